@@ -9,7 +9,7 @@ pub use cluster::level::{
 };
 
 /// The highest level that this build reads, and says in its hellos. Raised with every change of what logs, snapshots or orders mean.
-pub const FEATURE_LEVEL: u32 = ACCESS;
+pub const FEATURE_LEVEL: u32 = cluster::level::NEWEST;
 
 /// States hash alike since this level: a snapshot of an older one is not compared with its hash.
 pub(crate) const HASHES: u32 = FIRST;

@@ -43,6 +43,9 @@ pub const DEFAULTS: u32 = 10;
 /// Containers may reboot and power off from inside.
 pub const ACCESS: u32 = 10;
 
+/// The highest level that this build reads.
+pub const NEWEST: u32 = 11;
+
 /// A value that is stored or sent.
 pub trait Level {
     /// Returns the lowest feature level that reads all of this value.
