@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-const PUBLIC: [&str; 11] = [
+const PUBLIC: [&str; 12] = [
     "common",
     "access",
     "cluster",
@@ -14,6 +14,7 @@ const PUBLIC: [&str; 11] = [
     "events",
     "manifests",
     "validation",
+    "plans",
 ];
 const WIRE: [&str; 5] = ["model", "log", "snapshot", "agent", "peer"];
 

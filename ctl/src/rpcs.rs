@@ -147,6 +147,10 @@ rpcs! {
     ManifestService {
         asks Plan(PlanManifestRequest) -> PlanManifestReply;
     }
+    PlanService {
+        asks Foresee(ForeseeRequest) -> ForeseeReply;
+        does CarryOut(CarryOutRequest) -> Change;
+    }
     ValidationService {
         asks Validate(ValidateRequest) -> ValidateReply;
     }

@@ -417,7 +417,7 @@ fn every_mutating_request_has_a_request_id_and_every_service_a_comment() {
         let input = service.methods().find(|known| known.name() == method).expect("known").input();
         let batch = input.get_field_by_name("items").is_some();
         // This read is too long for a query.
-        let asks = route.grpc_path == "/quorate.v1.ManifestService/Plan";
+        let asks = ["/quorate.v1.ManifestService/Plan", "/quorate.v1.PlanService/Foresee"].contains(&&*route.grpc_path);
         assert!(asks || batch || input.get_field_by_name("request_id").is_some(), "{}", route.grpc_path);
     }
     let document: Value = serde_json::from_str(proto::rest::openapi()).expect("JSON");

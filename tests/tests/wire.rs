@@ -489,7 +489,7 @@ macro_rules! protos {
 }
 
 const PUBLIC: &[(&str, &str)] = protos!("v1": "common" "access" "cluster" "nodes" "containers" "templates" "storages" "networks"
-    "events" "manifests" "validation");
+    "events" "manifests" "validation" "plans");
 const INNER: &[(&str, &str)] = protos!("wire/v1": "model" "log" "snapshot" "agent" "peer");
 
 fn source(file: &str) -> &'static str {

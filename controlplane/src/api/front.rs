@@ -17,6 +17,7 @@ use proto::v1::event_service_server::EventServiceServer;
 use proto::v1::manifest_service_server::ManifestServiceServer;
 use proto::v1::network_service_server::NetworkServiceServer;
 use proto::v1::node_service_server::NodeServiceServer;
+use proto::v1::plan_service_server::PlanServiceServer;
 use proto::v1::storage_service_server::StorageServiceServer;
 use proto::v1::template_service_server::TemplateServiceServer;
 use proto::v1::validation_service_server::ValidationServiceServer;
@@ -41,6 +42,7 @@ use super::metrics;
 use super::networks::Networks;
 use super::nodes::Nodes;
 use super::peer::PeerApi;
+use super::plans::Plans;
 use super::storages::Storages;
 use super::templates::Templates;
 use super::validation::ValidationApi;
@@ -80,6 +82,7 @@ impl Front {
             .add_service(limited!(NetworkServiceServer, Networks(gateway.clone())))
             .add_service(limited!(EventServiceServer, EventApi(gateway.clone())))
             .add_service(limited!(ManifestServiceServer, Manifests(gateway.clone())))
+            .add_service(limited!(PlanServiceServer, Plans(gateway.clone())))
             .add_service(limited!(AccessServiceServer, AccessApi(gateway.clone())))
             .add_service(limited!(ValidationServiceServer, ValidationApi(gateway.clone())))
             .prepare();

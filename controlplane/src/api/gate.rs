@@ -161,13 +161,7 @@ impl Gate {
                 None => self.account(state, shown)?,
             },
         };
-        let needed = role_of(needs.role);
-        if actor.role < needed {
-            let text = format!("{} has the role {}, and this needs {needed}", actor.name, actor.role);
-            let hint =
-                format!("an administrator can change it: `quoratectl account create {} --role {needed}`", actor.name);
-            return Err(Problem::new(Code::PermissionDenied, "role-too-low", text).hint(hint));
-        }
+        has_role(&actor, role_of(needs.role))?;
         if needs.socket_only {
             return Err(only_by_socket());
         }
@@ -225,6 +219,16 @@ impl Gate {
             warn!(%client, reason = &*problem.reason, "refused a call: {problem}");
         }
     }
+}
+
+/// Errs unless `actor` has at least the role `needed`.
+pub(super) fn has_role(actor: &Actor, needed: AccountRole) -> Result<(), Problem> {
+    if actor.role >= needed {
+        return Ok(());
+    }
+    let text = format!("{} has the role {}, and this needs {needed}", actor.name, actor.role);
+    let hint = format!("an administrator can change it: `quoratectl account create {} --role {needed}`", actor.name);
+    Err(Problem::new(Code::PermissionDenied, "role-too-low", text).hint(hint))
 }
 
 /// Returns the present time. The clock of the cluster stands still in the state while nothing changes.

@@ -18,6 +18,7 @@ mod templates;
 mod storages;
 mod networks;
 mod manifests;
+mod plans;
 mod events;
 mod agent_tasks;
 mod template_imports;

@@ -12,6 +12,7 @@ use self::settings::{Settings, settings};
 use crate::args::{self, Profile};
 use crate::client::Client;
 use crate::commands::join::Machine;
+use crate::commands::plan::{WhatIf, what_if};
 use crate::output::{Format, emit, facts, json, table, word};
 use crate::session::{Awaited, Look, PATIENCE, Session};
 
@@ -93,6 +94,8 @@ pub enum Cluster {
     Quorum,
     /// Shows which losses of nodes the others have room for
     Capacity,
+    /// Shows what would happen if nodes were lost or containers were added; changes nothing
+    Whatif(WhatIf),
     /// Resumes automatic fencing after the brake stopped it because many nodes fell silent at once
     ReleaseBrake,
 }
@@ -146,6 +149,7 @@ pub async fn run(session: &Session, command: Cluster) -> Result<()> {
             session.print("CapacityReply", &reply, || capacity::shown(&reply));
             Ok(())
         }
+        Cluster::Whatif(asked) => what_if(session, asked).await,
         Cluster::ReleaseBrake => {
             let request = v1::ReleaseBrakeRequest { request_id: String::new() };
             session.change(request, "release the brake", "the brake is released").await

@@ -16,6 +16,7 @@ use tonic::Code;
 
 use super::health::Probes;
 use super::member::read;
+use super::plan::Planning;
 use super::spec::{OnQuorumLoss, Spec};
 use super::template;
 use crate::args;
@@ -81,7 +82,7 @@ pub enum Container {
         to: String,
         /// Move it to every other node that may run it, one after the other, and back, to prove that each can; it is
         /// stopped for a moment at every move
-        #[arg(long, conflicts_with_all = ["to", "no_wait"])]
+        #[arg(long, conflicts_with_all = ["to", "no_wait", "plan", "as_planned"])]
         drill: bool,
     },
     /// Changes the memory and CPU of a container, effective immediately; omitted options keep their values
@@ -180,6 +181,8 @@ pub struct Target {
     container: String,
     #[command(flatten)]
     wait: Wait,
+    #[command(flatten)]
+    planning: Planning,
 }
 
 #[derive(Args)]
@@ -362,9 +365,9 @@ async fn whole(session: &Session, spec: Spec) -> Result<v1::ContainerSpec> {
     Ok(spec)
 }
 
-async fn start(session: &Session, Target { container, wait }: Target) -> Result<()> {
+async fn start(session: &Session, Target { container, wait, planning }: Target) -> Result<()> {
     let request = v1::StartContainerRequest { request_id: String::new(), container: container.clone() };
-    let change = session.order(request, &format!("start {container}")).await?;
+    let Some(change) = planning.order(session, request, &format!("start {container}")).await? else { return Ok(()) };
     if !wait.or(false) {
         return ordered(session, &change, &format!("{container} is being started"));
     }
@@ -373,10 +376,10 @@ async fn start(session: &Session, Target { container, wait }: Target) -> Result<
     Ok(())
 }
 
-async fn restart(session: &Session, Target { container, wait }: Target) -> Result<()> {
+async fn restart(session: &Session, Target { container, wait, planning }: Target) -> Result<()> {
     let before = if wait.or(false) { get(session, &container).await?.epoch } else { 0 };
     let request = v1::RestartContainerRequest { request_id: String::new(), container: container.clone() };
-    let change = session.order(request, &format!("restart {container}")).await?;
+    let Some(change) = planning.order(session, request, &format!("restart {container}")).await? else { return Ok(()) };
     if !wait.or(false) {
         return ordered(session, &change, &format!("{container} is being restarted"));
     }
@@ -385,9 +388,9 @@ async fn restart(session: &Session, Target { container, wait }: Target) -> Resul
     Ok(())
 }
 
-async fn stop(session: &Session, Target { container, wait }: Target) -> Result<()> {
+async fn stop(session: &Session, Target { container, wait, planning }: Target) -> Result<()> {
     let request = v1::StopContainerRequest { request_id: String::new(), container: container.clone() };
-    let change = session.order(request, &format!("stop {container}")).await?;
+    let Some(change) = planning.order(session, request, &format!("stop {container}")).await? else { return Ok(()) };
     if !wait.or(false) {
         return ordered(session, &change, &format!("{container} is being stopped"));
     }
@@ -405,14 +408,17 @@ async fn stop(session: &Session, Target { container, wait }: Target) -> Result<(
 }
 
 /// Orders a move by the request that `asked` makes of the names of container and node.
-async fn relocate<R: Ask<Reply = v1::Change>>(
+async fn relocate<R: Ask<Reply = v1::Change> + Into<v1::Action>>(
     session: &Session,
-    Target { container, wait }: Target,
+    Target { container, wait, planning }: Target,
     to: String,
     asked: impl Fn(String, String) -> R,
 ) -> Result<()> {
     let before = if wait.or(true) { get(session, &container).await? } else { v1::Container::default() };
-    let change = session.order(asked(container.clone(), to), &format!("move {container}")).await?;
+    let Some(change) = planning.order(session, asked(container.clone(), to), &format!("move {container}")).await?
+    else {
+        return Ok(());
+    };
     if !wait.or(true) {
         return ordered(session, &change, &format!("{container} is being moved"));
     }
@@ -439,11 +445,11 @@ async fn moved(session: &Session, container: &str, before: &v1::Container, from:
     moved.await
 }
 
-async fn delete(session: &Session, Target { container, wait }: Target) -> Result<()> {
+async fn delete(session: &Session, Target { container, wait, planning }: Target) -> Result<()> {
     // By id, since a new container may get the name meanwhile.
     let id = if wait.or(false) { get(session, &container).await?.id } else { String::new() };
     let request = v1::DeleteContainerRequest { request_id: String::new(), container: container.clone() };
-    let change = session.order(request, &format!("delete {container}")).await?;
+    let Some(change) = planning.order(session, request, &format!("delete {container}")).await? else { return Ok(()) };
     if !wait.or(false) {
         return ordered(session, &change, &format!("{container} is being deleted"));
     }

@@ -12,6 +12,7 @@ pub mod join;
 pub mod member;
 pub mod network;
 pub mod node;
+mod plan;
 mod spec;
 pub mod storage;
 pub mod template;

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use proto::v1;
 
+use super::plan::Planning;
 use crate::args::{self, Role};
 use crate::errors::CliError;
 use crate::identity;
@@ -58,6 +59,8 @@ pub enum Node {
         /// Name of the node, or its id behind an @
         node: String,
         #[command(flatten)]
+        planning: Planning,
+        #[command(flatten)]
         wait: Wait,
     },
     /// Marks a drained node as under maintenance, so that switching it off raises no alarm
@@ -69,6 +72,8 @@ pub enum Node {
     Return {
         /// Name of the node, or its id behind an @
         node: String,
+        #[command(flatten)]
+        planning: Planning,
     },
     /// Has a node stop its containers and leave the cluster; they start elsewhere at once
     Leave {
@@ -84,6 +89,8 @@ pub enum Node {
     Remove {
         /// Name of the node, or its id behind an @
         node: String,
+        #[command(flatten)]
+        planning: Planning,
     },
 }
 
@@ -182,22 +189,29 @@ pub async fn run(session: &Session, command: Node) -> Result<()> {
                 .change(v1::UncordonRequest { request_id, node: node.clone() }, &format!("uncordon {node}"), &done)
                 .await
         }
-        Node::Drain { node, wait } => drain(session, &node, wait).await,
+        Node::Drain { node, planning, wait } => drain(session, &node, &planning, wait).await,
         Node::Maintain { node } => {
             let doing = format!("put {node} into maintenance");
             let done = format!("{node} may be switched off; `quoratectl node return {node}` ends the maintenance");
             session.change(v1::MaintainRequest { request_id, node }, &doing, &done).await
         }
-        Node::Return { node } => {
+        Node::Return { node, planning } => {
             let done = format!("{node} takes containers again");
-            session.change(v1::ReturnRequest { request_id, node: node.clone() }, &format!("return {node}"), &done).await
+            planning
+                .change(session, v1::ReturnRequest { request_id, node: node.clone() }, &format!("return {node}"), &done)
+                .await
         }
         Node::Leave { node, wait } => leave(session, &node, wait).await,
         Node::ConfirmDown(asked) => confirm_down(session, asked).await,
-        Node::Remove { node } => {
+        Node::Remove { node, planning } => {
             let done = format!("{node} is forgotten");
-            session
-                .change(v1::RemoveNodeRequest { request_id, node: node.clone() }, &format!("remove {node}"), &done)
+            planning
+                .change(
+                    session,
+                    v1::RemoveNodeRequest { request_id, node: node.clone() },
+                    &format!("remove {node}"),
+                    &done,
+                )
                 .await
         }
     }
@@ -257,9 +271,9 @@ fn about(node: &str) -> v1::EventFilter {
     v1::EventFilter { node: node.to_owned(), ..v1::EventFilter::default() }
 }
 
-async fn drain(session: &Session, node: &str, wait: Wait) -> Result<()> {
+async fn drain(session: &Session, node: &str, planning: &Planning, wait: Wait) -> Result<()> {
     let request = v1::DrainRequest { request_id: String::new(), node: node.to_owned() };
-    let change = session.order(request, &format!("drain {node}")).await?;
+    let Some(change) = planning.order(session, request, &format!("drain {node}")).await? else { return Ok(()) };
     if !wait.or(true) {
         session.print("Change", &change, || format!("{node} is being drained (revision {})", change.revision));
         return Ok(());

@@ -24,6 +24,7 @@ pub mod settings;
 pub mod capacity;
 pub mod import;
 pub mod inside;
+pub mod plans;
 pub mod request;
 pub mod validation;
 pub mod view;

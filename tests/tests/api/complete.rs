@@ -15,6 +15,7 @@ fn methods() -> (BTreeSet<String>, BTreeSet<String>) {
         include_str!("../../../proto/quorate/v1/networks.proto"),
         include_str!("../../../proto/quorate/v1/events.proto"),
         include_str!("../../../proto/quorate/v1/manifests.proto"),
+        include_str!("../../../proto/quorate/v1/plans.proto"),
         include_str!("../../../proto/quorate/v1/validation.proto"),
     ];
     let (mut plain, mut streamed) = (BTreeSet::new(), BTreeSet::new());

@@ -12,6 +12,7 @@ mod exec;
 mod manifests;
 mod late_members;
 mod old_backups;
+mod plans;
 mod probes;
 mod recovery;
 mod refused;

@@ -5,6 +5,7 @@ pub mod score;
 mod rules;
 mod ranking;
 mod common_failure;
+mod remedy;
 
 use std::collections::BTreeSet;
 use std::fmt;

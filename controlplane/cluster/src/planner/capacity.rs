@@ -113,6 +113,11 @@ pub fn capacity(state: &State) -> Capacity {
     Capacity { wanted: state.settings().tolerated_losses, covered: covered as u32, away, gap, losses }
 }
 
+/// Returns the room that the nodes which take containers have left.
+pub(super) fn room_left(state: &State) -> Resources {
+    total(Room::of(state).nodes.iter())
+}
+
 /// Whether `command` can open a gap, because it needs more room or takes some away.
 pub fn is_weighed(state: &State, command: &Command) -> bool {
     // A held container does not keep its room.

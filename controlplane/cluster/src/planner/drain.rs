@@ -2,16 +2,17 @@
 //! node can take.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::Draft;
+use super::{Draft, Observed};
 use crate::command::Command;
+use crate::event::confirm_down;
 use crate::model::container::{Class, Container, Order};
 use crate::model::decision::Trigger;
-use crate::model::ids::{ContainerId, NodeId};
+use crate::model::ids::{Name, NodeId};
 use crate::model::node::{Intent, Node};
-use crate::placement::{self, Unplaceable};
+use crate::placement::Unplaceable;
 use crate::state::{Claim, State};
 
 pub(super) fn empty_draining(draft: &mut Draft) {
@@ -39,15 +40,54 @@ pub(super) fn empty_draining(draft: &mut Draft) {
     }
 }
 
-/// Returns what keeps `node` from being drained, highest priority first: containers that run there and that no other
-/// node may take.
-pub fn drain_blockers(state: &State, node: NodeId) -> Vec<(ContainerId, Unplaceable)> {
-    let blocker = |container: Arc<Container>| {
-        let trigger = Trigger::Drain { from: node };
-        let decision = placement::decide(state, &container, trigger, Some(node), &BTreeSet::new());
-        Unplaceable::of(&decision).map(|nowhere| (container.id, nowhere))
+/// A container that should run or move, and cannot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Blocker {
+    pub container: Name,
+    /// The node where it keeps running, if it does.
+    pub stays_on: Option<NodeId>,
+    pub text: String,
+    /// The command or step that clears it; empty if it ends by itself.
+    pub remedy: String,
+}
+
+/// Returns what keeps `node` from being drained: containers that are stuck, then those that no other node can take
+/// after the ones before them have moved.
+pub fn drain_blockers(state: &State, node: NodeId) -> Vec<Blocker> {
+    let blocker = |container: &Container, (text, remedy)| Blocker {
+        container: container.spec.name.clone(),
+        stays_on: Some(node),
+        text,
+        remedy,
     };
-    movable(state, node).into_iter().filter_map(blocker).collect()
+    let owned = state.claims(node).filter(|(_, claim)| *claim == Claim::Owner);
+    let mut blockers: Vec<Blocker> = owned.filter_map(|(it, _)| Some(blocker(it, stuck(state, it)?))).collect();
+    let calm = Observed::default();
+    let mut draft = Draft::over(state, &calm, state.clock());
+    for container in movable(state, node) {
+        let decision = Box::new(draft.decide(&container, |_, _| Trigger::Drain { from: node }));
+        if let Some(nowhere) = Unplaceable::of(&decision) {
+            let text = format!("no node can take it: {}", nowhere.summary());
+            blockers.push(blocker(&container, (text, nowhere.remedy(state))));
+        } else if let Some(target) = decision.chosen {
+            let (id, epoch) = (container.id, container.epoch);
+            draft.suppose(Command::BeginHandover { container: id, epoch, target, decision }, Some(target));
+        }
+    }
+    blockers
+}
+
+/// Returns why the current order of `container` keeps it on its node, and the remedy.
+fn stuck(state: &State, container: &Container) -> Option<(String, String)> {
+    let held = container.assignment()?;
+    let confirm = || confirm_down(&state.node(held.node).expect("an owner exists").name);
+    let (text, remedy) = match held.order {
+        Order::Blocked { .. } => ("its handover is stuck: it could not be made to stop", confirm()),
+        Order::AwaitingReceipt { .. } => ("it may still run: proof that the machine is off is needed", confirm()),
+        Order::Job => ("there is work on its private area, which will end by itself", String::new()),
+        _ => return None,
+    };
+    Some((text.to_owned(), remedy))
 }
 
 fn drains(node: &Node) -> bool {

@@ -10,16 +10,18 @@ mod losses;
 mod drain;
 mod template_replication;
 mod capacity;
+mod whatif;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
 
 pub use capacity::{Capacity, Gap, Loss, capacity, first_gap, gap, is_weighed, weigh};
-pub use drain::drain_blockers;
+pub use drain::{Blocker, drain_blockers};
 pub use losses::loss;
 pub use place::explain;
 pub use template_replication::{Supply, supplies};
+pub use whatif::{ADDED_MAX, Forecast, Method, Move, Question, Refusal, foresee};
 
 use crate::apply::apply;
 use crate::command::{Command, Entry};

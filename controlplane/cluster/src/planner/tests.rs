@@ -302,11 +302,8 @@ fn drain_names_what_has_nowhere_to_go() {
     story.plan();
     carry_out_handovers(&mut story);
     let blockers = drain_blockers(&story.state, N1);
-    assert_eq!(blockers.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [stuck]);
-    assert_eq!(
-        blockers[0].1.to_string(),
-        "no node may take c1\n     2  not-possible-owner  not among the possible owners (n2 n3)"
-    );
+    assert_eq!(blockers.iter().map(|it| &it.container).collect::<Vec<_>>(), [&story.container(stuck).spec.name]);
+    assert!(blockers[0].text.contains("2 nodes: not among the possible owners"), "{blockers:?}");
     assert_eq!(story.plan(), 0);
 }
 

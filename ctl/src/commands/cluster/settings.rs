@@ -6,6 +6,7 @@ use proto::convert::settings::{PLAIN_SETTINGS, PlainSetting, Unit};
 use proto::v1;
 
 use crate::args::{self, Profile, Switch};
+use crate::commands::plan::Planning;
 use crate::commands::spec::Class;
 use crate::errors::CliError;
 use crate::output::{facts, time, word};
@@ -63,6 +64,8 @@ pub struct Settings {
     /// Set --restarts and --failovers for containers of this class only
     #[arg(long, value_enum)]
     class: Option<Class>,
+    #[command(flatten)]
+    planning: Planning,
 }
 
 /// Returns the limits that `settings` have for a class, or for all containers.
@@ -107,9 +110,18 @@ pub async fn settings(session: &Session, wanted: Settings) -> Result<()> {
         bail!(CliError::usage("--class needs --restarts or --failovers, which it sets for one class".to_owned()));
     }
     let Some(request) = wanted.request(now.settings.as_ref().unwrap_or(&v1::Settings::default())) else {
+        if wanted.planning.is_asked_for() {
+            bail!(CliError::usage("there is no change to plan; give the settings to change".to_owned()));
+        }
         session.print("GetSettingsReply", &now, || shown_settings(&now.settings.clone().unwrap_or_default()));
         return Ok(());
     };
+    if wanted.planning.is_asked_for() {
+        if let Some(change) = wanted.planning.act(session, request.into(), "change the settings").await? {
+            session.print("Change", &change, || format!("the settings are changed (revision {})", change.revision));
+        }
+        return Ok(());
+    }
     let reply = session.client.ask(request).await.context("change the settings")?;
     session.print("UpdateSettingsReply", &reply, || shown_settings(&reply.settings.clone().unwrap_or_default()));
     Ok(())

@@ -2,16 +2,24 @@
 //! command waits for the result.
 
 use anyhow::{Context, Result, bail};
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use proto::{Problem, v1};
 use tonic::Code;
 
 use super::super::spec::{LeftOut, Spec};
-use super::{Target, awaited, get, ordered, state, whole};
+use super::{awaited, get, ordered, state, whole};
 use crate::client::Failure;
 use crate::output::{memory, part, table, utc};
 use crate::rpcs::Ask;
 use crate::session::{Look, Session, Wait};
+
+#[derive(Args)]
+pub struct Target {
+    /// Name of the container, or its id behind an @
+    container: String,
+    #[command(flatten)]
+    wait: Wait,
+}
 
 /// Value of `last_end` after successful work on a container's data.
 const DONE: &str = "done";

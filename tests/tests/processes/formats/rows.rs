@@ -110,6 +110,8 @@ pub const ROWS: &[Row] = &[
     row("container set-on-quorum-loss c keep", CHANGE),
     row("container start c", CHANGE),
     row("container delete c --wait", CHANGE),
+    row("cluster whatif --lose node-1 --add 2 --like r", Message("ForeseeReply")),
+    row("container move r --plan", Message("ForeseeReply")),
     row("container move r", Message("Container")),
     row("container failover r", Message("Container")),
     row("container set-health r --probe exec:/none --probe-every 1h", CHANGE),

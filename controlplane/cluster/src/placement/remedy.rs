@@ -1,0 +1,75 @@
+//! Says what an operator can do about each reason for which a node refuses a container.
+
+use super::{Rejection, Unplaceable};
+use crate::names::Names;
+use crate::state::State;
+
+impl Rejection {
+    /// Returns the command or step that lets `node` take `container`.
+    pub fn remedy(&self, container: &str, node: &str) -> String {
+        let stop = format!("`quoratectl container stop {container}`");
+        match self {
+            Rejection::NotUp | Rejection::Suspect => format!("bring {node} back; see `quoratectl node show {node}`"),
+            Rejection::NotSchedulable => {
+                format!("`quoratectl node uncordon {node}`, or `quoratectl node return {node}` after a drain")
+            }
+            Rejection::NotPossibleOwner => {
+                format!("add {node} to its possible owners with `quoratectl apply`, or {stop}")
+            }
+            Rejection::TemplateUnknown { template } | Rejection::TemplateDamaged { template, .. } => {
+                format!("import {template} again with `quoratectl template import`")
+            }
+            Rejection::TemplateMissing { template, storage } => {
+                format!("`quoratectl template sync {template} --storage {storage}`")
+            }
+            Rejection::StorageUnknown { storage } => format!("`quoratectl storage add {storage}`"),
+            Rejection::StorageLost { storage, .. } => {
+                format!("repair it on {node}; see `quoratectl storage show {storage}`")
+            }
+            Rejection::NetworkMissing { network, .. } => {
+                format!("repair it on {node}; see `quoratectl network show {network}`")
+            }
+            Rejection::NoRuntime | Rejection::ForwardsNothing { .. } => {
+                format!("repair {node}; see `quoratectl node show {node}`")
+            }
+            Rejection::AgentTooOld => format!("upgrade the agent of {node}"),
+            Rejection::CpuShort { .. } => format!("add a node, or `quoratectl container set {container} --cpu CORES`"),
+            Rejection::MemoryShort { .. } => {
+                format!("add a node, or `quoratectl container set {container} --memory SIZE`")
+            }
+            Rejection::StartFailedHere { .. } | Rejection::GaveUpHere => {
+                format!("`quoratectl container reset-budget {container}`")
+            }
+            Rejection::AreaElsewhere { .. } => stop,
+            Rejection::PortTaken { .. } | Rejection::TooClose { .. } | Rejection::WrongArchitecture { .. } => {
+                format!("add a node that can run it, or {stop}")
+            }
+        }
+    }
+}
+
+impl Unplaceable {
+    /// Returns the remedy for the nodes that came closest to taking the container.
+    pub fn remedy(&self, state: &State) -> String {
+        let container = state.container_name(self.container);
+        let own = state.container(self.container).and_then(|it| it.assignment()).map(|held| held.node);
+        let each = self
+            .rejections
+            .iter()
+            .filter_map(|count| Some((&count.reason, *count.examples.iter().find(|node| Some(**node) != own)?)));
+        match each.min_by_key(|(reason, _)| distance(reason)) {
+            Some((reason, node)) => reason.remedy(&container, &state.node_name(node)),
+            None => format!("add a node, or `quoratectl container stop {container}`"),
+        }
+    }
+}
+
+/// Ranks rejections: a node that a single command makes usable comes before one that the container's spec rules out.
+fn distance(reason: &Rejection) -> u8 {
+    match reason {
+        Rejection::NotSchedulable => 1,
+        Rejection::NotUp | Rejection::Suspect => 2,
+        Rejection::NotPossibleOwner | Rejection::WrongArchitecture { .. } => 3,
+        _ => 0,
+    }
+}

@@ -1,0 +1,357 @@
+//! Foresees what commands or the loss of nodes would do. The planner runs on a copy of the state until it has nothing
+//! left to do, while this module plays agents that do at once what they are told. The result is compared with the same
+//! run without the commands, so changes that are under way anyway are left out.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::capacity::{self, Gap};
+use super::drain::{Blocker, drain_blockers};
+use super::{Observed, explain, plan};
+use crate::apply::{Rejected, apply};
+use crate::command::{Command, Entry, IntentOrder, Report, Reported};
+use crate::model::container::{
+    self, Assignment, Container, ContainerSpec, Desired, End, OnQuorumLoss, Order, Placement, Unplaced,
+};
+use crate::model::decision::Trigger;
+use crate::model::fence::{FenceCause, Proof};
+use crate::model::ids::{ContainerId, Name, NodeId, Revision};
+use crate::model::network::Attachment;
+use crate::model::resources::Resources;
+use crate::model::settings::Settings;
+use crate::model::time::{Span, WallTime};
+use crate::names::{Names, Tell};
+use crate::placement::Unplaceable;
+use crate::state::State;
+
+/// Maximum number of containers that a question may add: as many as the largest cluster that was measured has.
+pub const ADDED_MAX: u32 = 10_000;
+/// Maximum number of planning rounds. The longest chain of dependent stops and starts needs about a third of this.
+const ROUNDS_MAX: usize = 256;
+
+/// The events to foresee, in the order in which they are assumed to happen.
+#[derive(Clone, Debug, Default)]
+pub struct Question {
+    pub lose: BTreeSet<NodeId>,
+    pub command: Option<Command>,
+    /// The number of new containers, and the spec that they copy.
+    pub add: Option<(u32, Arc<ContainerSpec>)>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Forecast {
+    /// In the order in which they are decided; stops come first.
+    pub moves: Vec<Move>,
+    pub blockers: Vec<Blocker>,
+    pub notes: Vec<String>,
+    /// The room left on the nodes that take containers.
+    pub left: Resources,
+    /// The first further loss that should be covered and is not.
+    pub gap: Option<Gap>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Move {
+    pub container: Name,
+    pub from: Option<NodeId>,
+    pub to: Option<NodeId>,
+    pub method: Method,
+    /// Upper estimate of the time without service, apart from the container's own boot.
+    pub pause: Span,
+    pub note: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Method {
+    Start,
+    Stop,
+    Restart,
+    Live,
+    Failover,
+}
+
+/// The reason why the command of a question would not be carried out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    Rejected(Rejected),
+    Uncovered(Gap),
+}
+
+impl Forecast {
+    /// Identifies containers, nodes and methods, but no estimates, which change all the time. `action` tells apart
+    /// actions with equal effects.
+    pub fn digest(&self, action: &[u8]) -> String {
+        let moves: BTreeMap<_, _> = self.moves.iter().map(|it| (&it.container, (it.from, it.to, it.method))).collect();
+        let blockers: BTreeSet<_> = self.blockers.iter().map(|it| (&it.container, it.stays_on)).collect();
+        format!("{:012x}", crate::digest::of(&(action, moves, blockers)) >> 80)
+    }
+}
+
+/// Returns what would happen. Errs if the command, or the creation of an added container, would be refused.
+pub fn foresee(state: &State, observed: &Observed, now: WallTime, question: &Question) -> Result<Forecast, Refusal> {
+    let anyway = Rehearsal::of(state, observed, now).settled();
+    let mut rehearsal = Rehearsal::of(state, observed, now);
+    if !question.lose.is_empty() {
+        question.lose.iter().for_each(|node| rehearsal.lose(*node));
+        rehearsal = rehearsal.settled();
+    }
+    if let Some(command) = &question.command {
+        if capacity::is_weighed(&rehearsal.state, command)
+            && let Some((_, gap)) = capacity::first_gap(&rehearsal.state, std::slice::from_ref(command))
+        {
+            return Err(Refusal::Uncovered(gap));
+        }
+        rehearsal.suppose(command.clone()).map_err(Refusal::Rejected)?;
+        rehearsal = rehearsal.settled();
+    }
+    if let Some((count, like)) = &question.add {
+        rehearsal.add(*count, like).map_err(Refusal::Rejected)?;
+        rehearsal = rehearsal.settled();
+    }
+    let comparison = Comparison { before: state, anyway: &anyway.state, after: &rehearsal, question };
+    Ok(Forecast {
+        moves: comparison.moves(),
+        blockers: comparison.blockers(),
+        notes: comparison.notes(),
+        left: capacity::room_left(&rehearsal.state),
+        gap: capacity::gap(&rehearsal.state),
+    })
+}
+
+/// A copy of the state on which the future is played.
+struct Rehearsal<'a> {
+    state: State,
+    observed: &'a Observed,
+    now: WallTime,
+}
+
+impl<'a> Rehearsal<'a> {
+    fn of(state: &State, observed: &'a Observed, now: WallTime) -> Rehearsal<'a> {
+        Rehearsal { state: state.clone(), observed, now }
+    }
+
+    fn suppose(&mut self, command: Command) -> Result<(), Rejected> {
+        let index = Revision(self.state.revision().0 + 1);
+        apply(&mut self.state, index, &Entry { at: self.now, request: None, actor: None, command }).outcome.map(drop)
+    }
+
+    /// Refusals are ignored: the node may be fenced already, or may never have registered.
+    fn lose(&mut self, node: NodeId) {
+        let incarnation = self.state.node(node).map(|node| node.health.incarnation()).unwrap_or_default();
+        let reason = Arc::<str>::from("rehearsed");
+        let cause = FenceCause::Operator { reason: Arc::clone(&reason) };
+        let _ = self.suppose(Command::BeginFencing { node, incarnation, cause });
+        let _ = self.suppose(Command::RecordFenced { node, incarnation, proof: Proof::Operator { reason } });
+    }
+
+    fn add(&mut self, count: u32, like: &ContainerSpec) -> Result<(), Rejected> {
+        // Leaves room for the suffix within the 63 characters of a name.
+        let stem: String = like.name.as_str().chars().take(48).collect();
+        let networks: Arc<[_]> = like.networks.iter().map(|it| Attachment { address: None, ..it.clone() }).collect();
+        let taken = self.state.clone();
+        let names = (1..).filter_map(|number| Name::new(&format!("{stem}-new-{number}")).ok());
+        for name in names.filter(|name| taken.container_named(name).is_none()).take(count as usize) {
+            let spec = Arc::new(ContainerSpec { name, networks: Arc::clone(&networks), ..like.clone() });
+            self.suppose(Command::CreateContainer { spec, annotations: Arc::default(), desired: Desired::Running })?;
+        }
+        Ok(())
+    }
+
+    /// Plans and acts until nothing changes. The limits on simultaneous moves are lifted: they delay moves, but do not
+    /// choose nodes.
+    fn settled(mut self) -> Rehearsal<'a> {
+        let settings = self.state.settings().clone();
+        self.state.set_settings(Settings { handovers: u32::MAX, handovers_per_node: u32::MAX, ..settings });
+        for _ in 0..ROUNDS_MAX {
+            let mut changed = self.play_agents();
+            for command in plan(&self.state, self.observed, self.now).commands {
+                changed |= self.suppose(command).is_ok();
+            }
+            if !changed {
+                break;
+            }
+        }
+        self
+    }
+
+    /// Completes every stop and handover on nodes that answer. Returns whether there was any.
+    fn play_agents(&mut self) -> bool {
+        let is_busy = |it: &&Arc<Container>| it.assignment().is_some_and(|held| held.order != Order::Run);
+        let busy: Vec<Arc<Container>> = self.state.containers().filter(is_busy).cloned().collect();
+        let mut changed = false;
+        for container in busy {
+            let Some(held) = container.assignment() else { continue };
+            let is_up = self.state.node(held.node).and_then(|node| node.up()) == Some(held.incarnation);
+            if !is_up || self.observed.suspects.contains(&held.node) {
+                continue;
+            }
+            match held.order {
+                Order::Prepare { target, .. } | Order::Handoff { target, .. }
+                    if container.desired == Desired::Running =>
+                {
+                    self.arrive(&container, held, target);
+                }
+                Order::Stop { .. } | Order::Handoff { .. } => {
+                    self.report(
+                        &container,
+                        held,
+                        Reported::Observed(container::Observed::Closed { end: End::Stopped }),
+                    );
+                }
+                _ => continue,
+            }
+            changed = true;
+        }
+        changed
+    }
+
+    fn report(&mut self, container: &Container, held: &Assignment, what: Reported) {
+        let reports = vec![Report { container: container.id, epoch: held.epoch, what }];
+        let _ = self.suppose(Command::ReportStatus { node: held.node, incarnation: held.incarnation, reports });
+    }
+
+    /// Ends a handover with the container on `target`.
+    fn arrive(&mut self, container: &Container, held: &Assignment, target: NodeId) {
+        let incarnation = self.state.node(target).map(|node| node.health.incarnation()).unwrap_or_default();
+        let decision = container.decision.and_then(|revision| self.state.decision(revision));
+        let is_deliberate = decision.is_some_and(|it| it.trigger == Trigger::Moved { by_request: true });
+        let (epoch, since) = (container.epoch.next(), container.decision.unwrap_or(held.since));
+        let arrived = Assignment { node: target, incarnation, epoch, order: Order::Run, since, ..held.clone() };
+        self.state.put_container(Container {
+            placement: Placement::Assigned(arrived),
+            epoch,
+            begun_as: None,
+            home: if is_deliberate { Some(target) } else { container.home },
+            ..container.clone()
+        });
+    }
+}
+
+/// The present state, the state that it leads to by itself, and the state that the question leads to.
+struct Comparison<'a> {
+    before: &'a State,
+    anyway: &'a State,
+    after: &'a Rehearsal<'a>,
+    question: &'a Question,
+}
+
+fn node_of(state: &State, container: ContainerId) -> Option<NodeId> {
+    let held = state.container(container)?.assignment()?;
+    (held.order != Order::Job).then_some(held.node)
+}
+
+impl Comparison<'_> {
+    /// Returns the containers that end up otherwise than they would by themselves, deleted ones included.
+    fn affected(&self) -> impl Iterator<Item = &Arc<Container>> {
+        let after = &self.after.state;
+        let outcome = |it: &Container| (it.assignment().map(|held| (held.node, held.epoch)), it.desired);
+        let differs = move |it: &&Arc<Container>| {
+            self.anyway.container(it.id).is_none_or(|other| !Arc::ptr_eq(it, other) && outcome(it) != outcome(other))
+        };
+        let is_gone = move |it: &&Arc<Container>| after.container(it.id).is_none();
+        after.containers().filter(differs).chain(self.anyway.containers().filter(is_gone))
+    }
+
+    fn moves(&self) -> Vec<Move> {
+        let decided = |id| self.after.state.container(id).and_then(|it| it.assignment()).map(|held| held.since);
+        let mut moves: Vec<_> = self.affected().filter_map(|it| Some((decided(it.id), self.step(it)?))).collect();
+        moves.sort_by_key(|(decided, _)| *decided);
+        moves.into_iter().map(|(_, step)| step).collect()
+    }
+
+    fn step(&self, container: &Container) -> Option<Move> {
+        let (from, to) = (node_of(self.before, container.id), node_of(&self.after.state, container.id));
+        let is_lost = from.is_some_and(|node| self.question.lose.contains(&node));
+        let (method, pause) = match (from, to) {
+            (None, None) => return None,
+            (Some(_), None) if is_lost => return None,
+            (Some(_), None) => (Method::Stop, Span::ZERO),
+            (None, Some(_)) => (Method::Start, Span::ZERO),
+            (Some(_), Some(_)) if is_lost => (Method::Failover, self.before.settings().longest_wait()),
+            (Some(_), Some(_)) => (Method::Restart, container.spec.stop_grace),
+        };
+        let mut notes = Vec::new();
+        if is_lost && container.spec.on_quorum_loss == OnQuorumLoss::Keep {
+            notes.push("only after proof that its machine is off");
+        }
+        if from.is_some() && to.is_some() && from != to && !container.spec.ports.is_empty() {
+            notes.push("its published ports move to the address of the new node");
+        }
+        if method == Method::Restart && self.before.container(container.id).is_some_and(|it| it.awaits_start()) {
+            notes.push("its changed spec takes effect");
+        }
+        Some(Move { container: container.spec.name.clone(), from, to, method, pause, note: notes.join("; ") })
+    }
+
+    fn blockers(&self) -> Vec<Blocker> {
+        let after = &self.after.state;
+        let mut concerned: BTreeSet<ContainerId> = self.affected().map(|it| it.id).collect();
+        let mut blockers = Vec::new();
+        match &self.question.command {
+            Some(Command::SetNodeIntent { node, intent: IntentOrder::Drain }) => {
+                blockers = drain_blockers(after, *node)
+            }
+            Some(
+                Command::SetDesired { container, .. }
+                | Command::RestartContainer { container }
+                | Command::Unhold { container },
+            ) => concerned.extend([*container]),
+            _ => {}
+        }
+        blockers.extend(concerned.into_iter().filter_map(|id| stays_down(after, after.container(id)?)));
+        blockers
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let lost = self.question.lose.iter().filter_map(|node| self.before.node(*node));
+        let weak = lost.filter(|node| node.up().is_some() && !node.class().lease_proves_end());
+        let mut notes: Vec<String> = weak
+            .map(|node| {
+                let (name, class) = (&node.name, node.class());
+                format!(
+                    "{name} is fencing class {class}: its containers wait for `quoratectl node confirm-down {name}`"
+                )
+            })
+            .collect();
+        let name = |container: &ContainerId| self.before.container_name(*container);
+        notes.extend(match &self.question.command {
+            Some(Command::Hold { container, .. }) => {
+                Some(format!("{} is not started again after a failure until the hold ends", name(container)))
+            }
+            Some(Command::Unhold { container }) => {
+                Some(format!("{} is started again after failures, with full budgets", name(container)))
+            }
+            Some(Command::SetNodeIntent { node, intent: IntentOrder::Return | IntentOrder::Uncordon }) => {
+                Some(format!("{} takes containers again", self.before.node_name(*node)))
+            }
+            _ => None,
+        });
+        notes
+    }
+}
+
+/// Returns why `container` does not run although it should.
+fn stays_down(state: &State, container: &Container) -> Option<Blocker> {
+    let Placement::Unplaced { reason, .. } = &container.placement else { return None };
+    if container.desired != Desired::Running {
+        return None;
+    }
+    let name = &container.spec.name;
+    let (text, remedy) = match reason {
+        Unplaced::Held { .. } => (reason.told(state).to_string(), format!("`quoratectl container unhold {name}`")),
+        _ if !container.wants_place() => (
+            "its class or priority lets no failure start it elsewhere".to_owned(),
+            format!("`quoratectl container start {name}`"),
+        ),
+        _ => {
+            // The planner has recorded its decision, unless the container is in a restart delay.
+            let recorded = container.decision.and_then(|revision| Unplaceable::of(state.decision(revision)?));
+            let nowhere = recorded.or_else(|| Unplaceable::of(&explain(state, container)))?;
+            (format!("no node can take it: {}", nowhere.summary()), nowhere.remedy(state))
+        }
+    };
+    Some(Blocker { container: name.clone(), stays_on: None, text, remedy })
+}
+
+#[cfg(test)]
+mod tests;
