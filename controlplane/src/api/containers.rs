@@ -514,7 +514,7 @@ impl Line {
     }
 
     /// Sends one item; its answer arrives as `number`.
-    async fn send<I: Mutation + Clone>(&mut self, item: I, number: u64) -> Result<(), Problem> {
+    async fn send<I: Mutation + Clone + Sync>(&mut self, item: I, number: u64) -> Result<(), Problem> {
         let id = request::request_id(item.request_id())?;
         let view = self.handle.view();
         let command = match view.state.as_ref() {

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tokio_stream::Stream;
 use tonic::body::Body;
 use tonic::client::Grpc;
-use tonic::codec::{Codec, EncodeBuf, Encoder};
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
@@ -77,10 +77,20 @@ impl CallContext {
         Q: Message,
         R: Message + Default + Send + 'static,
     {
+        decoded(self.exchange(channel, path, self.message(request)).await?)
+    }
+
+    /// As [`CallContext::unary`], with encoded messages.
+    pub async fn exchange(
+        &self,
+        channel: Channel,
+        path: &'static str,
+        request: Bytes,
+    ) -> Result<Response<Bytes>, Status> {
         let mut client = ready(channel).await?;
-        let mut call = Request::new(self.message(request));
+        let mut call = Request::new(request);
         call.set_timeout(self.deadline.saturating_duration_since(Instant::now()));
-        client.unary(self.marked(call), PathAndQuery::from_static(path), AsItCame::default()).await
+        client.unary(self.marked(call), PathAndQuery::from_static(path), Verbatim).await
     }
 
     /// Sends the call to `channel` and returns its stream of answers, without a deadline.
@@ -133,9 +143,16 @@ impl CallContext {
 
     /// Returns the encoded message. Calls from REST have none and are encoded here, because all of their fields are
     /// known.
-    fn message(&self, request: &impl Message) -> Bytes {
+    pub fn message(&self, request: &impl Message) -> Bytes {
         self.encoded.messages().whole.front().cloned().unwrap_or_else(|| request.encode_to_vec().into())
     }
+}
+
+/// Decodes the answer of another member.
+pub fn decoded<R: Message + Default>(response: Response<Bytes>) -> Result<Response<R>, Status> {
+    let (metadata, bytes, extensions) = response.into_parts();
+    let reply = R::decode(bytes).map_err(|error| Status::internal(error.to_string()))?;
+    Ok(Response::from_parts(metadata, reply, extensions))
 }
 
 async fn ready(channel: Channel) -> Result<Grpc<Channel>, Status> {
@@ -212,7 +229,32 @@ impl<R: Message + Default + Send + 'static> Codec for AsItCame<R> {
     }
 }
 
+/// A codec that neither encodes nor decodes.
 struct Verbatim;
+
+impl Codec for Verbatim {
+    type Encode = Bytes;
+    type Decode = Bytes;
+    type Encoder = Verbatim;
+    type Decoder = Verbatim;
+
+    fn encoder(&mut self) -> Verbatim {
+        Verbatim
+    }
+
+    fn decoder(&mut self) -> Verbatim {
+        Verbatim
+    }
+}
+
+impl Decoder for Verbatim {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+}
 
 impl Encoder for Verbatim {
     type Item = Bytes;

@@ -1,13 +1,16 @@
 //! The way of every call to the leader. A member that does not lead passes the call on, once. Calls that only read or
 //! that carry a request id are repeated until their deadline, so that a change of leader is only a delay.
 
+use std::any::Any;
 use std::collections::{BTreeMap, HashMap};
 use std::future::Future;
 use std::net::IpAddr;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use cluster::apply::Done;
 use cluster::{Applied, Command, Member, NodeId, RequestId, Revision, SessionId, State, WallTime};
 use prost::Message;
@@ -22,7 +25,7 @@ use tonic::{Code, Request, Response, Status};
 use uuid::Uuid;
 
 use super::error::{self, status};
-use super::forwarding::CallContext;
+use super::forwarding::{CallContext, decoded};
 use super::limits::{Limits, Paces, Streams};
 use crate::encryption::CONNECT;
 use crate::runtime::{Handle, View};
@@ -184,12 +187,12 @@ impl Gateway {
         call: Request<Q>,
         path: &'static str,
         answer: fn(&View, Done, Revision) -> R,
-        weigh: impl Fn(Arc<ActiveMember>, Q) -> F,
+        weigh: impl Fn(Arc<ActiveMember>, Q) -> F + Sync,
     ) -> Result<Response<R>, Status>
     where
         Q: Mutation + Message + Default + Clone + 'static,
         R: Message + Default + Send + 'static,
-        F: Future<Output = Result<(), Problem>>,
+        F: Future<Output = Result<(), Problem>> + Send,
     {
         let context = CallContext::of(&call);
         let mut request = call.into_inner();
@@ -219,12 +222,12 @@ impl Gateway {
         path: &'static str,
         repeat: Repeat,
         request: Q,
-        local: impl Fn(Arc<ActiveMember>, Q) -> F,
+        local: impl Fn(Arc<ActiveMember>, Q) -> F + Sync,
     ) -> Result<Response<R>, Status>
     where
         Q: Message + Clone + 'static,
         R: Message + Default + Send + 'static,
-        F: Future<Output = Result<R, Failure>>,
+        F: Future<Output = Result<R, Failure>> + Send,
     {
         self.ask_leader(context, path, repeat, request, local).await.map_err(status)
     }
@@ -237,13 +240,34 @@ impl Gateway {
         path: &'static str,
         repeat: Repeat,
         request: Q,
-        local: impl Fn(Arc<ActiveMember>, Q) -> F,
+        local: impl Fn(Arc<ActiveMember>, Q) -> F + Sync,
     ) -> Result<Response<R>, Problem>
     where
         Q: Message + Clone + 'static,
         R: Message + Default + Send + 'static,
-        F: Future<Output = Result<R, Failure>>,
+        F: Future<Output = Result<R, Failure>> + Send,
     {
+        let here = |active| -> Attempt<'_> {
+            let made = local(active, request.clone());
+            Box::pin(async move { Ok(Box::new(made.await?) as _) })
+        };
+        let encoded = || context.message(&request);
+        match self.reach_leader(&context, path, repeat, &here, &encoded).await? {
+            Reached::Here(reply) => Ok(Response::new(*reply.downcast().expect("`here` has put it into the box"))),
+            Reached::There(response) => decoded(response).map_err(|error| Problem::from(&error)),
+        }
+    }
+
+    /// Does the work of [`Gateway::ask_leader`]. It knows no types of messages, so that it is compiled once instead of
+    /// once for each method.
+    async fn reach_leader<'a>(
+        &self,
+        context: &CallContext,
+        path: &'static str,
+        repeat: Repeat,
+        here: &(dyn Fn(Arc<ActiveMember>) -> Attempt<'a> + Sync),
+        encoded: &(dyn Fn() -> Bytes + Sync),
+    ) -> Result<Reached, Problem> {
         // Whether the call may have had an effect that nobody has confirmed.
         let may_be_done = AtomicBool::new(false);
         let attempts = async {
@@ -254,15 +278,15 @@ impl Gateway {
                 let was_done = may_be_done.load(Ordering::Relaxed);
                 may_be_done.store(repeat != Repeat::Reads, Ordering::Relaxed);
                 let failure = if view.leads {
-                    match local(Arc::clone(&active), request.clone()).await {
-                        Ok(reply) => return Ok(Response::new(reply)),
+                    match here(Arc::clone(&active)).await {
+                        Ok(reply) => return Ok(Reached::Here(reply)),
                         Err(failure) => failure,
                     }
                 } else if context.passed_on {
                     return Err(error::not_leader(leader(&view)));
                 } else if let Some(leader) = leader(&view) {
-                    match self.pass_on(leader, path, &context, &request).await {
-                        Ok(reply) => return Ok(reply),
+                    match self.pass_on(leader, path, context, encoded()).await {
+                        Ok(reply) => return Ok(Reached::There(reply)),
                         Err(failure) => failure,
                     }
                 } else {
@@ -311,19 +335,15 @@ impl Gateway {
         }
     }
 
-    async fn pass_on<Q, R>(
+    async fn pass_on(
         &self,
         leader: &Member,
         path: &'static str,
         context: &CallContext,
-        request: &Q,
-    ) -> Result<Response<R>, Failure>
-    where
-        Q: Message,
-        R: Message + Default + Send + 'static,
-    {
+        request: Bytes,
+    ) -> Result<Response<Bytes>, Failure> {
         let channel = self.channel(&leader.api_address)?;
-        context.unary(channel, path, request).await.map_err(from_leader)
+        context.exchange(channel, path, request).await.map_err(from_leader)
     }
 
     /// Returns the shared connection for short calls to another member.
@@ -354,6 +374,15 @@ impl Gateway {
     fn channels(&self) -> MutexGuard<'_, HashMap<Arc<str>, Channel>> {
         self.0.channels.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// One attempt to carry out a call on this member.
+type Attempt<'a> = Pin<Box<dyn Future<Output = Result<Box<dyn Any + Send>, Failure>> + Send + 'a>>;
+
+/// The answer of the leader: a message if this member leads, else its bytes.
+enum Reached {
+    Here(Box<dyn Any + Send>),
+    There(Response<Bytes>),
 }
 
 type Reply<T> = tokio::sync::oneshot::Sender<Result<T, Problem>>;
@@ -457,34 +486,34 @@ fn behind(forgotten: Option<SessionId>, drawn: Uuid) -> Uuid {
 }
 
 /// Converts a request to a command, proposes it and waits. Works only on the leader.
-pub async fn change<Q: Mutation + Clone>(handle: &Handle, id: RequestId, request: Q) -> Result<Applied, Failure> {
-    let view = handle.view();
-    let state = view.state.as_ref().ok_or(Failure::Moved)?;
-    let command = match request.clone().command(state) {
-        Ok(command) => command,
-        Err(_) => match look_again(handle, id, request).await? {
-            Ok(command) => command,
-            Err(remembered) => return Ok(remembered),
-        },
-    };
-    Ok(handle.propose(Some(id), command).await?)
-}
-
-/// Looks again in a state that contains everything acknowledged. An unknown name may have been created meanwhile, and a
-/// repeated request may name what its first run removed.
-async fn look_again<Q: Mutation>(
+pub async fn change<Q: Mutation + Clone + Sync>(
     handle: &Handle,
     id: RequestId,
     request: Q,
-) -> Result<Result<Command, Applied>, Failure> {
-    let state = handle.read().await?;
-    match request.command(&state) {
-        Ok(command) => Ok(Ok(command)),
-        Err(error) => match recall(&state, id) {
-            Some(applied) => Ok(Err(applied)),
-            None => Err(Failure::Final(error.into())),
-        },
-    }
+) -> Result<Applied, Failure> {
+    propose(handle, id, &|state| request.clone().command(state).map_err(Problem::from)).await
+}
+
+/// Does the work of [`change`] for any type of request.
+async fn propose(
+    handle: &Handle,
+    id: RequestId,
+    command_in: &(dyn Fn(&State) -> Result<Command, Problem> + Sync),
+) -> Result<Applied, Failure> {
+    let view = handle.view();
+    let command = match command_in(view.state.as_ref().ok_or(Failure::Moved)?) {
+        Ok(command) => command,
+        Err(_) => {
+            // Look again in a state that contains everything acknowledged. An unknown name may have been created
+            // meanwhile, and a repeated request may name what its first run removed.
+            let state = handle.read().await?;
+            match command_in(&state) {
+                Ok(command) => command,
+                Err(problem) => return recall(&state, id).ok_or(Failure::Final(problem)),
+            }
+        }
+    };
+    Ok(handle.propose(Some(id), command).await?)
 }
 
 /// Returns the result of the first run of this request.
