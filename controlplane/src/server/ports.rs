@@ -26,6 +26,9 @@ const STREAMS_PER_CONNECTION: u32 = 4_096;
 /// and streams of agents are read at once.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
+/// Maximum number of connections that wait in the kernel, which lowers it to `net.core.somaxconn`. With the 128 of the
+/// standard library, most of a thousand nodes that reconnect at once would wait seconds for a repeated SYN.
+const BACKLOG: i32 = 65_535;
 
 pub(super) fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, ServerError> {
     let bound = match TcpListener::bind(address) {
@@ -35,7 +38,8 @@ pub(super) fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener
         }
         other => other,
     };
-    bound.map_err(|source| match source.kind() {
+    let widened = |listener: TcpListener| Ok(rustix::net::listen(&listener, BACKLOG).map(|()| listener)?);
+    bound.and_then(widened).map_err(|source| match source.kind() {
         std::io::ErrorKind::AddrInUse => ServerError::PortInUse { key, address },
         _ => ServerError::Listen { key, address, source },
     })
@@ -79,5 +83,25 @@ where
 pub(super) fn said_end(port: &str, served: Result<(), tonic::transport::Error>) {
     if let Err(error) = served {
         error!(port, error = %chain(&error), "the server of a port has ended");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpStream;
+
+    use super::*;
+
+    #[test]
+    fn many_connections_can_wait_to_be_accepted() {
+        let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").expect("Linux has it");
+        let many = allowed.trim().parse::<usize>().expect("a number").min(500);
+        let listener = bind("listen", (Ipv4Addr::LOCALHOST, 0).into()).expect("a free port");
+        let address = listener.local_addr().expect("it is bound");
+        // A connection that its client has closed still takes a place.
+        for at in 0..many {
+            let connected = TcpStream::connect_timeout(&address, Duration::from_secs(5));
+            assert!(connected.is_ok(), "connection {at}: {connected:?}");
+        }
     }
 }
