@@ -2,7 +2,7 @@
 //! in the log, the state or a snapshot, because deleted values stay readable in Raft's files. Each member signs its own
 //! certificates. One that lacks a key asks another member.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -69,6 +69,8 @@ struct Inner {
     /// Ends connections without encryption.
     refuses_plain: Arc<AtomicBool>,
     held: Mutex<Held>,
+    /// Held while a file is replaced, because a call and `run` may both want to.
+    writing: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -80,6 +82,8 @@ struct Held {
     revision: u64,
     /// Those whose private key is here.
     keys: BTreeMap<PublicKey, Authority>,
+    /// Hosts of this member's addresses in the state. `join --address` names them after the process has started.
+    known_as: Vec<String>,
 }
 
 impl Held {
@@ -118,6 +122,7 @@ impl Encryption {
             connector,
             refuses_plain: Arc::default(),
             held: Mutex::new(held),
+            writing: Mutex::default(),
         };
         let encryption = Encryption(Arc::new(inner));
         encryption.show()?;
@@ -143,6 +148,18 @@ impl Encryption {
         if state.revision().0 < held.revision { held.accepts_plain } else { state.authorities().accepts_plain }
     }
 
+    /// Adds the hosts at which the cluster knows this member to its certificate for browsers.
+    fn answer_to(&self, member: &Member) -> Result<(), EncryptionError> {
+        let hosts = || hosts_of(&member.api_address).chain(hosts_of(&member.peer_address));
+        // A name that no certificate can hold must not cost the member its certificate.
+        let names: Vec<String> = hosts().filter(|host| tls::is_certifiable(host)).collect();
+        if self.held().known_as == names {
+            return Ok(());
+        }
+        self.held().known_as = names;
+        self.show()
+    }
+
     /// Whether the cluster of this member has an authority.
     pub fn is_on(&self) -> bool {
         !self.held().authorities.is_empty()
@@ -160,6 +177,7 @@ impl Encryption {
     /// Takes over the authorities of the cluster.
     pub fn follow(&self, revision: Revision, authorities: &Authorities) -> Result<(), EncryptionError> {
         let Authorities { certificates, accepts_plain } = authorities;
+        let _writing = self.0.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let held = self.held();
         let is_known = held.authorities[..] == certificates[..] && held.accepts_plain == *accepts_plain;
         if is_known || revision.0 < held.revision {
@@ -208,7 +226,8 @@ impl Encryption {
                 tls::of_files(&read_given(certificate)?, &read_given(key)?).map_err(EncryptionError::Host)?
             }
             (None, Some(newest)) => {
-                let signed = newest.sign_host(&self.0.host.names, SystemTime::now());
+                let names: BTreeSet<&String> = self.0.host.names.iter().chain(&held.known_as).collect();
+                let signed = newest.sign_host(&names.into_iter().cloned().collect::<Vec<_>>(), SystemTime::now());
                 tls::certified(signed.map_err(|error| EncryptionError::Host(error.to_string()))?)
             }
         };
@@ -217,6 +236,7 @@ impl Encryption {
     }
 
     fn save_keys(&self) -> Result<(), EncryptionError> {
+        let _writing = self.0.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let text: String = self.held().keys.values().map(Authority::private_key).collect();
         replace(&self.0.folder.join(KEYS), text.as_bytes())
     }
@@ -241,6 +261,10 @@ pub async fn run(active: Arc<ActiveMember>) {
                     Ok(()) => followed = Some(Arc::clone(authorities)),
                     Err(error) => warn!(error = %chain(&error), "could not take over the authorities of the cluster"),
                 }
+            }
+            let own = state.members().find(|member| member.id == active.handle.id);
+            if let Some(Err(error)) = own.map(|own| encryption.answer_to(own)) {
+                warn!(error = %chain(&error), "could not put the addresses of this member into its certificate");
             }
         }
         let lacks = encryption.held().lacks();
@@ -267,6 +291,27 @@ pub async fn run(active: Arc<ActiveMember>) {
             Err(_) => {}
         }
     }
+}
+
+/// Whether nobody who can be reached has the private key of the newest authority in `state`. Its only holder may have
+/// died before the others asked for it.
+pub async fn has_lost_newest(active: &ActiveMember, state: &State) -> Result<bool, EncryptionError> {
+    let encryption = &active.credentials.encryption;
+    // `run` follows the state with a delay.
+    encryption.follow(state.revision(), state.authorities())?;
+    let is_missing = || {
+        let held = encryption.held();
+        held.trusted().first().is_some_and(|key| !held.keys.contains_key(key))
+    };
+    if is_missing() {
+        ask_for_keys(active).await?;
+    }
+    Ok(is_missing())
+}
+
+/// Returns the hosts of an address with one or more ways.
+pub fn hosts_of(address: &str) -> impl Iterator<Item = String> {
+    ways(address).filter_map(|way| way.rsplit_once(':')).map(|(host, _)| host.trim_matches(['[', ']']).to_owned())
 }
 
 /// Asks the other members for the private keys that this one lacks.

@@ -17,6 +17,7 @@ use super::gateway::{Failure, Gateway, Identity, Repeat};
 use super::nodes::said_before;
 use crate::acting;
 use crate::clock;
+use crate::encryption::{self, EncryptionError};
 use crate::runtime::chain;
 use crate::secret::Secret;
 use crate::standing::ActiveMember;
@@ -322,16 +323,17 @@ async fn secure(
     let is_moving = now.accepts_plain != now.certificates.is_empty() || now.certificates.len() > 1;
     let mut revision = state.revision().0;
     let mut authorities = Authorities::clone(&now);
-    if !is_moving && !asked.dry_run && !asked.finish {
+    let not_kept = |error: EncryptionError| {
+        Failure::Final(Problem::new(Code::Internal, "internal", format!("cannot keep the new key: {}", chain(&error))))
+    };
+    let begins = !asked.dry_run && !asked.finish;
+    // Nobody could ever move to an authority whose key is lost, so another takes its place.
+    let is_lost = begins && is_moving && encryption::has_lost_newest(active, &state).await.map_err(not_kept)?;
+    if begins && (!is_moving || is_lost) {
         active.handle.levels().ensure(&state, proto::level::ACCESS)?;
-        let made = active.credentials.encryption.create().map_err(|error| {
-            Failure::Final(Problem::new(
-                Code::Internal,
-                "internal",
-                format!("cannot keep the new key: {}", chain(&error)),
-            ))
-        })?;
-        authorities.certificates = [made].into_iter().chain(now.certificates.iter().cloned()).collect();
+        let made = active.credentials.encryption.create().map_err(not_kept)?;
+        let kept = now.certificates.iter().skip(usize::from(is_lost)).cloned();
+        authorities.certificates = [made].into_iter().chain(kept).collect();
         revision = propose(active, id, Command::SetAuthorities(authorities.clone())).await?;
     }
     let newest = authorities.certificates.first().and_then(|newest| PublicKey::of_certificate(newest).ok());

@@ -2,10 +2,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use cluster::ways;
 use proto::v1;
 
 use crate::config::Config;
+use crate::encryption::hosts_of;
 
 /// Returns `bound` as others reach it. A port that is open on all addresses is reached at that of the default route.
 pub(super) fn outward(bound: SocketAddr) -> String {
@@ -36,11 +36,11 @@ pub(super) fn at(host: &str, address: String) -> String {
 
 /// Returns the names in the certificate for browsers and other programs.
 pub(super) fn names(config: &Config, reached: &v1::MemberAddress) -> Vec<String> {
-    let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.trim_matches(['[', ']']).to_owned());
     let mut names: Vec<String> = config.tls_names.clone();
     let own = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    names.extend(Some(own).filter(|name| !name.is_empty()));
-    names.extend(ways(&reached.api).chain(ways(&reached.peer)).filter_map(host));
+    // The kernel accepts host names that no certificate can hold.
+    names.extend(Some(own).filter(|name| tls::is_certifiable(name)));
+    names.extend(hosts_of(&reached.api).chain(hosts_of(&reached.peer)));
     names.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
     names.sort_unstable();
     names.dedup();

@@ -207,6 +207,11 @@ impl Authority {
     }
 }
 
+/// Whether a certificate can hold `name`: an address, or a host name.
+pub fn is_certifiable(name: &str) -> bool {
+    IpAddr::from_str(name).is_ok() || is_host_name(name)
+}
+
 /// Whether `name` can be a host name (RFC 1123, 2.1), perhaps with `*` for its first part.
 fn is_host_name(name: &str) -> bool {
     let name = name.strip_prefix("*.").unwrap_or(name);

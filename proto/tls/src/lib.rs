@@ -11,7 +11,7 @@ mod pem;
 mod server;
 mod token;
 
-pub use authority::{Authority, AuthorityError, AuthorityId, PublicKey, Signed};
+pub use authority::{Authority, AuthorityError, AuthorityId, PublicKey, Signed, is_certifiable};
 pub use client::{Connector, HANDSHAKE, NotConnected, Trust};
 pub use connection::{Caller, Connection, Way};
 pub use pem::{certificate_pem, certificates, private_keys};
