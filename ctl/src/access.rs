@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use tls::{Connector, Token, TokenKind, Trust};
+use tls::{Connector, PublicKey, Token, TokenKind, Trust};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -29,6 +29,8 @@ pub struct Access {
     pub authorization: Authorization,
     /// Through the socket of the member on this machine.
     pub is_local: bool,
+    /// The token, if it is that of an earlier login.
+    pub login: Option<Token>,
 }
 
 /// Adds the token to each call.
@@ -57,7 +59,7 @@ impl Access {
     /// Without encryption.
     pub fn plain(servers: Vec<String>) -> Access {
         let (connector, authorization) = (Connector::default(), Authorization::default());
-        Access { servers, connector, authorization, is_local: false }
+        Access { servers, connector, authorization, is_local: false, login: None }
     }
 
     /// Through the socket of the member on this machine.
@@ -71,7 +73,7 @@ impl Access {
         value.set_sensitive(true);
         let servers = if servers.is_empty() { token.addresses.clone() } else { servers };
         let connector = Connector::new(Trust::of(vec![token.authority]));
-        Access { servers, connector, authorization: Authorization(Some(value)), is_local: false }
+        Access { servers, connector, authorization: Authorization(Some(value)), is_local: false, login: None }
     }
 
     /// Decides by what is `given` on the command line and in the environment, by earlier logins, and by the member on
@@ -90,7 +92,9 @@ impl Access {
         // A login counts for its own cluster, so that commands for other clusters work as before.
         let fits = |token: &&Token| given.is_empty() || token.addresses.iter().any(|address| given.contains(address));
         if let Some(token) = logins.iter().find(fits) {
-            return Ok(Access::with(token.clone(), given));
+            let authorities = logins.iter().filter(|it| it.secret == token.secret).map(|it| it.authority).collect();
+            let (connector, login) = (Connector::new(Trust::of(authorities)), Some(token.clone()));
+            return Ok(Access { connector, login, ..Access::with(token.clone(), given) });
         }
         Ok(Access::plain(if given.is_empty() { vec![DEFAULT.to_owned()] } else { given }))
     }
@@ -100,7 +104,8 @@ fn may_open(socket: &Path) -> bool {
     rustix::fs::access(socket, rustix::fs::Access::READ_OK | rustix::fs::Access::WRITE_OK).is_ok()
 }
 
-/// File with the tokens of earlier logins, one a line, the newest first.
+/// File with the tokens of earlier logins, one a line, the newest first. While a cluster moves to a new authority, its
+/// login has a line for each authority.
 fn file() -> Option<PathBuf> {
     let given = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let folder = given("XDG_CONFIG_HOME").or_else(|| given("HOME").map(|home| home.join(".config")))?;
@@ -120,6 +125,15 @@ pub fn logins() -> Result<Vec<Token>> {
         .map(read)
         .collect::<Result<_, _>>()
         .with_context(|| format!("read the logins in {}; `quoratectl logout --all` removes them", path.display()))
+}
+
+/// Lets `login` recognize members by these authorities from now on.
+pub fn follow(login: &Token, authorities: &[PublicKey]) -> Result<()> {
+    let before = logins()?;
+    let Some(place) = before.iter().position(|it| it.secret == login.secret) else { return Ok(()) };
+    let mut now: Vec<Token> = before.iter().filter(|it| it.secret != login.secret).cloned().collect();
+    now.splice(place..place, authorities.iter().map(|authority| Token { authority: *authority, ..login.clone() }));
+    if authorities.is_empty() || now == before { Ok(()) } else { keep(&now) }
 }
 
 /// Replaces the logins. Only their owner can read the file.

@@ -134,7 +134,19 @@ fn in_runtime(cli: Cli) -> anyhow::Result<()> {
 
 async fn run(cli: Cli) -> anyhow::Result<()> {
     let session = Session::new(cli.global)?;
-    match cli.command {
+    // The others work without a cluster, or bring their own token.
+    let uses_login = !matches!(
+        cli.command,
+        Command::Join(_)
+            | Command::Login(_)
+            | Command::Logout(_)
+            | Command::Schema
+            | Command::Dev(_)
+            | Command::Completion { .. }
+            | Command::Manual { .. }
+            | Command::Verbs
+    );
+    let done = match cli.command {
         Command::Join(asked) => join::run(&session, asked).await,
         Command::Login(asked) => account::login(&session, asked).await,
         Command::Logout(asked) => account::logout(&session, &asked),
@@ -179,7 +191,11 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
             output::answer(session.format, programs, || api_calls::methods().join("\n"));
             Ok(())
         }
+    };
+    if uses_login && done.is_ok() {
+        session.keep_login_current().await;
     }
+    done
 }
 
 #[cfg(test)]

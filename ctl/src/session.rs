@@ -7,7 +7,7 @@ use clap::Args;
 use prost::Message;
 use proto::v1;
 
-use crate::access::Access;
+use crate::access::{self, Access};
 use crate::args;
 use crate::client::Client;
 use crate::errors::CliError;
@@ -21,6 +21,8 @@ const WITHIN: Duration = Duration::from_secs(15);
 pub const PATIENCE: Duration = Duration::from_secs(300);
 /// Interval at which a state is looked at again without an event. Values that are not replicated change without one.
 const LOOK: Duration = Duration::from_millis(500);
+/// Time limit of a call that nobody asked for.
+const ASIDE: Duration = Duration::from_secs(1);
 
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Global options")]
@@ -114,6 +116,17 @@ impl Session {
             .wait_for_majority(global.timeout.is_some())
             .insist_on_majority(global.consistent);
         Ok(Session { client, format: global.output, access, global })
+    }
+
+    /// Tells the login about a new authority of its cluster, so that it still works when the old one has ended. If that
+    /// fails, the next command tries again.
+    pub async fn keep_login_current(&self) {
+        let Some(login) = &self.access.login else { return };
+        let asked = tokio::time::timeout(ASIDE, self.client.ask(v1::AuthoritiesRequest {}));
+        let Ok(Ok(reply)) = asked.await else { return };
+        let certificates = reply.authorities.iter().filter_map(|it| tls::certificates(&it.certificate)).flatten();
+        let keys: Vec<_> = certificates.filter_map(|it| tls::PublicKey::of_certificate(&it).ok()).collect();
+        let _ = access::follow(login, &keys);
     }
 
     /// Returns a client that asks this member only.

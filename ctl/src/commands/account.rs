@@ -1,5 +1,6 @@
 //! `account`, `login`, `logout`, `whoami`: who may use the cluster, and as whom this program does.
 
+use std::collections::BTreeSet;
 use std::io::{IsTerminal, Read};
 use std::time::Duration;
 
@@ -177,13 +178,10 @@ pub async fn login(session: &Session, asked: Login) -> Result<()> {
 
 pub fn logout(session: &Session, asked: &Logout) -> Result<()> {
     let mut logins = access::logins().or_else(|error| if asked.all { Ok(Vec::new()) } else { Err(error) })?;
-    let before = logins.len();
-    match asked.all {
-        true => logins.clear(),
-        false => drop((!logins.is_empty()).then(|| logins.remove(0))),
-    }
+    let newest = logins.first().map(|token| token.secret.0);
+    let ended = logins.extract_if(.., |token| asked.all || Some(token.secret.0) == newest);
+    let forgotten = ended.map(|token| token.secret.0).collect::<BTreeSet<_>>().len();
     access::keep(&logins)?;
-    let forgotten = before.saturating_sub(logins.len());
     output::answer(
         session.format,
         || json!({ "forgotten": forgotten }),
