@@ -1,7 +1,8 @@
 //! Admits a machine that shows a join token. The machine draws its own secrets and sends their hashes, so that it can
 //! ask again, and any leader gives the same answer.
 
-use cluster::{Command, Entrant};
+use cluster::validation::clock_of_new_member;
+use cluster::{Command, Entrant, WallTime};
 use proto::convert::generation_id;
 use proto::convert::request::said_as;
 use proto::{Problem, wire};
@@ -9,6 +10,7 @@ use tonic::Code;
 
 use super::error;
 use super::gateway::Failure;
+use crate::clock;
 use crate::secret::Secret;
 use crate::standing::ActiveMember;
 
@@ -21,12 +23,20 @@ pub async fn enter(active: &ActiveMember, asked: wire::Entering) -> Result<wire:
     if entrant.member.is_none() && entrant.node.is_none() {
         return Err(Failure::Final(Problem::invalid("join", "asks for neither a member nor a node")));
     }
+    if entrant.member.is_some() && asked.clock_ms > 0 {
+        clock_of_new_member(WallTime(asked.clock_ms), clock::wall()).map_err(|apart| {
+            let text = format!("the clock of this machine is {apart} that of the cluster's leader");
+            Problem::new(Code::FailedPrecondition, "wrong-clock", text).hint(
+                "set the wrong one, for example with `timedatectl set-ntp true`, or join nevertheless with --force",
+            )
+        })?;
+    }
     let applied = active.handle.propose(None, Command::Join(Box::new(entrant.clone()))).await?;
     if let Err(refusal) = applied.outcome {
         let problem = error::refused(&refusal, said_as, &active.handle.view());
         return Err(Failure::Final(match problem.code {
             Code::AlreadyExists => problem.hint(format!(
-                "choose another name with `--name`; or, if {0} was reinstalled, remove what is left of it first: `quoratectl \
+                "choose another name with `--as`; or, if {0} was reinstalled, remove what is left of it first: `quoratectl \
                  cluster remove-member {0}`, `quoratectl node remove {0}`",
                 entrant.name
             )),

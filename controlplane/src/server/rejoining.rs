@@ -129,7 +129,7 @@ async fn by_token(
         secret: secret.hash().0.to_be_bytes().to_vec().into(),
     };
     let join = wire::Join { name: before.name.to_string(), member: Some(member), ..wire::Join::default() };
-    let asked = wire::Entering { secret: token.secret.0.to_vec().into(), join: Some(join) };
+    let asked = wire::Entering { secret: token.secret.0.to_vec().into(), join: Some(join), clock_ms: 0 };
     let mut last = Problem::invalid("token", "names no member");
     for way in &token.addresses {
         let channel =

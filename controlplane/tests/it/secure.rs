@@ -231,7 +231,7 @@ async fn a_join_token_admits_as_many_machines_as_it_says() {
             ..wire::join::Node::default()
         };
         let join = wire::Join { name: name.into(), node: Some(node), ..wire::Join::default() };
-        wire::Entering { secret: token.secret.0.to_vec().into(), join: Some(join) }
+        wire::Entering { secret: token.secret.0.to_vec().into(), join: Some(join), clock_ms: 0 }
     };
     let (one, other) = (entering("n1"), entering("n2"));
     let mut agents = AgentsClient::new(door.clone());

@@ -5,7 +5,7 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
@@ -53,7 +53,7 @@ pub struct Join {
     /// Be only one of the two
     #[arg(long, value_enum)]
     only: Option<Only>,
-    /// Join although a check of this machine fails, as `quoratectl validate --local` shows them
+    /// Join although a check of this machine fails, as `quoratectl validate --local` shows them, or its clock is wrong
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -128,7 +128,7 @@ pub async fn run(session: &Session, asked: Join) -> Result<()> {
     if !asked.force && !asked.machine.is_node() {
         check(&asked.machine, asked.only != Some(Only::Member)).await?;
     }
-    let outcome = asked.machine.join(session, &token, asked.only).await?;
+    let outcome = asked.machine.join(session, &token, &asked).await?;
     if let Some(path) = &asked.token_file {
         fs::remove_file(path).with_context(|| format!("delete the used token in {}", path.display()))?;
     }
@@ -194,8 +194,8 @@ impl Machine {
         Client::new(Access::local(self.socket.clone()), session.client.within())
     }
 
-    async fn join(&self, session: &Session, token: &Token, only: Option<Only>) -> Result<Outcome> {
-        let (votes, runs) = (only != Some(Only::Node), only != Some(Only::Member));
+    async fn join(&self, session: &Session, token: &Token, asked: &Join) -> Result<Outcome> {
+        let (votes, runs) = (asked.only != Some(Only::Node), asked.only != Some(Only::Member));
         let own = self.member(session);
         let status = match votes {
             true => Some(own.ask(v1::StatusRequest {}).await.with_context(|| {
@@ -241,7 +241,9 @@ impl Machine {
             node: runs.then_some(node),
             ..wire::Join::default()
         };
-        let entered = enter(token, join).await.with_context(|| format!("join as {name}"))?;
+        let clock_ms = if asked.force { 0 } else { clock_ms() };
+        let entering = wire::Entering { secret: token.secret.0.to_vec().into(), join: Some(join), clock_ms };
+        let entered = enter(token, entering).await.with_context(|| format!("join as {name}"))?;
         let mut already = seated.is_some() || !votes;
         if votes && seated.is_none() {
             let admission = proto::convert::admission(&entered, &name, drawn.member, false);
@@ -280,9 +282,9 @@ impl Machine {
 
     /// Writes the identity of the agent and starts it. Returns whether it had that identity already.
     pub fn write_identity(&self, name: &str, identity: &v1::JoinReply) -> Result<bool> {
-        let before = fs::read(&self.identity).ok();
+        let before = without_members(&self.identity);
         identity::write(&self.identity, name, identity)?;
-        let same = before.is_some_and(|before| fs::read(&self.identity).is_ok_and(|now| now == before));
+        let same = before.is_some() && before == without_members(&self.identity);
         if !self.no_start {
             start_agent(!same)?;
         }
@@ -331,6 +333,13 @@ async fn is_of(own: &Client, token: &Token, status: &v1::StatusReply) -> Result<
     Err(Failure::from(problem).into())
 }
 
+/// Returns an identity without its list of members. That list grows as others join, and a running agent knows it anyway.
+fn without_members(identity: &Path) -> Option<serde_json::Value> {
+    let mut read: serde_json::Value = serde_json::from_slice(&fs::read(identity).ok()?).ok()?;
+    read.as_object_mut()?.remove("members");
+    Some(read)
+}
+
 /// Returns the name of the node that this machine is already.
 fn name_in(identity: &Path) -> Option<String> {
     let read: serde_json::Value = serde_json::from_slice(&fs::read(identity).ok()?).ok()?;
@@ -357,10 +366,14 @@ fn write_private(path: &Path, text: &str) -> io::Result<()> {
     file.sync_all()
 }
 
+/// Returns the wall clock for the leader to compare. It is never 0, which would skip the comparison.
+fn clock_ms() -> u64 {
+    UNIX_EPOCH.elapsed().map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX)).max(1)
+}
+
 /// Asks the members that the token names, one after another.
-async fn enter(token: &Token, join: wire::Join) -> Result<wire::Entered, Failure> {
+async fn enter(token: &Token, asked: wire::Entering) -> Result<wire::Entered, Failure> {
     let connector = Connector::new(Trust::of(vec![token.authority])).reach_within(Duration::from_secs(2));
-    let asked = wire::Entering { secret: token.secret.0.to_vec().into(), join: Some(join) };
     let mut last = Problem::invalid("token", "names no member");
     for address in &token.addresses {
         let unreachable = |error: &dyn std::error::Error| {
@@ -400,13 +413,12 @@ fn start_agent(is_new: bool) -> Result<()> {
         return Ok(());
     }
     let units = ["quorate-agent", "quorate-leave", "quorate-awake"];
-    let run = std::process::Command::new("systemctl").args(["enable", "--now", "--quiet"]).args(units).status();
-    let mut ended = run.context("start the agent with systemctl")?;
-    if ended.success() && is_new {
-        let again = std::process::Command::new("systemctl").args(["restart", "quorate-agent"]).status();
-        ended = again.context("start the agent again with systemctl")?;
-    }
-    if ended.success() {
+    let systemctl = |words: &[&str], units: &[&str]| {
+        let ended = std::process::Command::new("systemctl").args(words).args(units).status();
+        ended.map(|ended| ended.success()).context("start the agent with systemctl")
+    };
+    let restarted = !is_new || systemctl(&["try-restart"], &units[..1])?;
+    if restarted && systemctl(&["enable", "--now", "--quiet"], &units)? {
         return Ok(());
     }
     Err(Problem::new(Code::Internal, "agent-not-started", "systemctl could not start the agent")

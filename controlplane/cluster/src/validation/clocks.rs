@@ -6,6 +6,8 @@ use super::{Check, Verdict, precise};
 use crate::model::time::{Moment, Span, WallTime};
 
 const OFFSET_MAX: Span = Span::seconds(1);
+/// Largest offset of a new member. It is below the hour by which a wrong time zone shifts a clock.
+const MEMBER_OFFSET_MAX_MS: u64 = 30 * 60_000;
 const RATE_WARN_PPM: u64 = 1_000;
 /// What lease terms allow, see [`LeaseTerms::drift_ppm`](crate::LeaseTerms::drift_ppm).
 const RATE_FAIL_PPM: u64 = 5_000;
@@ -41,6 +43,21 @@ impl ClockSample {
 pub fn clocks(subject: &str, us: &str, samples: &[ClockSample]) -> Vec<Check> {
     let trips: Vec<Span> = samples.iter().map(ClockSample::round_trip).collect();
     vec![offset(subject, us, samples), rate(subject, us, samples), round_trip(&format!("{us} – {subject}"), &trips)]
+}
+
+/// Errs, saying by how much, if the wall clock of a new member is far from that of the leader. The clock of the cluster
+/// never goes back, so a member that leads once with a clock far ahead would end every token that has an end.
+pub fn clock_of_new_member(own: WallTime, leader: WallTime) -> Result<(), String> {
+    let apart = own.0.abs_diff(leader.0);
+    if apart <= MEMBER_OFFSET_MAX_MS {
+        return Ok(());
+    }
+    let amount = match apart / 60_000 {
+        minutes @ ..120 => format!("{minutes} minutes"),
+        minutes @ ..2_880 => format!("{} hours", minutes / 60),
+        minutes => format!("{} days", minutes / 1_440),
+    };
+    Err(format!("{amount} {}", if own > leader { "ahead of" } else { "behind" }))
 }
 
 fn quickest(samples: &[ClockSample]) -> Option<&ClockSample> {

@@ -6,7 +6,7 @@ mod clocks;
 mod machine;
 mod whole;
 
-pub use clocks::{ClockSample, clocks, local_clock};
+pub use clocks::{ClockSample, clock_of_new_member, clocks, local_clock};
 pub use machine::{
     Link, absent_node, address_conflict, connection, kernel, node_class, port, round_trip, runtimes, storage, sync,
     unmeasured,
