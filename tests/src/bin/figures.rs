@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
-use tests::figures::{Figure, containers, crowd, failover, heartbeats, writes};
+use tests::figures::{Figure, containers, crowd, failover, heartbeats, outage, writes};
 
 #[derive(Parser)]
 #[command(about = "Measures the figures of the README", version)]
@@ -76,6 +76,23 @@ enum What {
         /// Encrypt the connections of the nodes
         #[arg(long)]
         encrypted: bool,
+        /// End with all nodes reconnecting at once
+        #[arg(long)]
+        reconnect: bool,
+    },
+    /// Measures the time from the silence of one of many simulated nodes until others are told to run its containers
+    Outage {
+        #[arg(long, default_value = "1000", value_parser = at_least_one)]
+        nodes: usize,
+        /// Containers for each node
+        #[arg(long, default_value = "3", value_parser = at_least_one)]
+        containers: usize,
+        /// Nodes that fall silent, one after another
+        #[arg(long, default_value = "10", value_parser = at_least_one)]
+        cuts: usize,
+        /// Encrypt the connections of the nodes
+        #[arg(long)]
+        encrypted: bool,
     },
     /// Simulates the nodes that send heartbeats to one member
     #[command(hide = true)]
@@ -136,12 +153,16 @@ fn measured(cli: &Cli, runtime: &tokio::runtime::Runtime) -> Result<Figure> {
             };
             runtime.block_on(writes::measure(&dir, &options))
         }
-        What::Heartbeats { nodes, seconds, members, sessions, encrypted } => {
-            let (nodes, seconds, encrypted) = (*nodes, *seconds, *encrypted);
+        &What::Heartbeats { nodes, seconds, members, sessions, encrypted, reconnect } => {
             let sessions = sessions.unwrap_or(nodes.min(1_000));
             ensure!(sessions <= nodes, "{nodes} nodes cannot open {sessions} sessions: each has one at most");
-            let options = heartbeats::Options { nodes, seconds, hear: usize::from(*members), sessions, encrypted };
+            let options =
+                heartbeats::Options { nodes, seconds, hear: usize::from(members), sessions, encrypted, reconnect };
             runtime.block_on(heartbeats::measure(&dir, &options))
+        }
+        &What::Outage { nodes, containers, cuts, encrypted } => {
+            ensure!(cuts < nodes, "after {cuts} cuts none of {nodes} nodes would be left; give fewer cuts");
+            runtime.block_on(outage::measure(&dir, outage::Options { nodes, containers, cuts, encrypted }))
         }
         What::Crowd { .. } => anyhow::bail!("this is no figure"),
     }

@@ -16,6 +16,9 @@ use proto::v1::template_service_client::TemplateServiceClient;
 use tonic::transport::{Channel, Endpoint};
 use uuid::Uuid;
 
+/// Containers in one request.
+const BATCH: usize = 500;
+
 pub struct Members {
     all: Vec<Member>,
 }
@@ -78,8 +81,8 @@ impl Members {
         anyhow::bail!("no member leads")
     }
 
-    /// Registers what containers need and creates `count` of them. They stay stopped and are only written to.
-    pub async fn create_containers(&self, dir: &Path, count: usize) -> Result<()> {
+    /// Registers what containers need and creates `count` of them.
+    pub async fn create_containers(&self, dir: &Path, count: usize, desired: v1::DesiredState) -> Result<()> {
         let leader = self.leader().await?;
         let channel = connect(&leader.api).await?;
         let path = dir.join("shared").display().to_string();
@@ -95,7 +98,7 @@ impl Members {
             .await?;
         let item = |number: usize| v1::CreateContainerRequest {
             request_id: request_id(),
-            desired: v1::DesiredState::Stopped.into(),
+            desired: desired.into(),
             spec: Some(v1::ContainerSpec {
                 name: container(number),
                 template: "plain".into(),
@@ -105,10 +108,12 @@ impl Members {
                 ..v1::ContainerSpec::default()
             }),
         };
-        let request = v1::BatchCreateContainersRequest { items: (0..count).map(item).collect() };
-        let reply = ContainerServiceClient::new(channel).batch_create(request).await?.into_inner();
-        for result in reply.results {
-            ensure!(result.problem.is_none(), "create a container: {:?}", result.problem);
+        for first in (0..count).step_by(BATCH) {
+            let request = v1::BatchCreateContainersRequest { items: (first..count).take(BATCH).map(item).collect() };
+            let reply = ContainerServiceClient::new(channel.clone()).batch_create(request).await?.into_inner();
+            for result in reply.results {
+                ensure!(result.problem.is_none(), "create a container: {:?}", result.problem);
+            }
         }
         Ok(())
     }

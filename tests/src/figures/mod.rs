@@ -9,6 +9,8 @@ pub mod failover;
 pub mod heartbeats;
 mod line;
 pub mod members;
+mod nodes;
+pub mod outage;
 pub mod usage;
 pub mod writes;
 

@@ -52,7 +52,7 @@ enum Phase {
 /// Needs a runtime of one thread: a closed loop needs no more, and the members need the cores.
 pub async fn measure(dir: &Path, options: &Options) -> Result<Figure> {
     let cluster = Members::start(dir, &options.store).await?;
-    cluster.create_containers(dir, CONTAINERS).await?;
+    cluster.create_containers(dir, CONTAINERS, v1::DesiredState::Stopped).await?;
     let leader = cluster.leader().await?;
     let local = tokio::task::LocalSet::new();
     let before = members::status(&leader.api).await?.revision;
