@@ -10,7 +10,7 @@ use tests::nemesis::{Options, doubt, hosts, run, witness, world};
 const USAGE: &str = "\
 Runs a cluster of real processes under random faults and checks its promises. Needs root.
 
-usage: tests/nemesis [--minutes N] [--seed K] [--only TEXT] [--profile NAME] [--runtime NAME] [--json] [--keep]
+usage: tests/nemesis [--minutes N] [--seed K] [--only TEXT] [--profile NAME] [--runtime NAME] [--secure] [--json] [--keep]
        tests/nemesis --doubt [--minutes N] [--profile NAME] [--runtime NAME] [--json] [--keep]
        tests/nemesis deeds [--seed K]
 
@@ -19,6 +19,7 @@ usage: tests/nemesis [--minutes N] [--seed K] [--only TEXT] [--profile NAME] [--
   --only TEXT     cause only faults whose description contains TEXT; `deeds` lists them
   --profile NAME  use the lease profile fast, default or relaxed (default)
   --runtime NAME  run containers by crun, runc or process (the best that is installed)
+  --secure        begin `cluster secure` just before the first fault; everybody must have moved at the end
   --doubt         cause no fault but overload the machine: every fenced node is a mistake
   --json          print the report as JSON
   --keep          keep the logs and records, even if everything was as promised
@@ -39,6 +40,7 @@ fn options() -> Result<(Options, Option<String>), String> {
             "--only" => options.only = Some(value()?),
             "--profile" => options.profile = value()?,
             "--runtime" => runtime = Some(value()?),
+            "--secure" => options.secure = true,
             "--doubt" => options.doubt = true,
             "--json" => options.json = true,
             "--keep" => options.keep = true,

@@ -178,17 +178,7 @@ impl Hosts {
 
     /// Starts the machine again with a wall clock of its own.
     pub fn power_on_with_clock(&self, host: Host) -> io::Result<Clock> {
-        let shim = self.lab.dir.join("clock.so");
-        if !shim.exists() {
-            let source = self.lab.dir.join("clock.c");
-            fs::write(&source, SHIM)?;
-            let built = Command::new("cc").args(["-shared", "-fPIC", "-O1", "-o"]).arg(&shim).arg(&source).output()?;
-            if !built.status.success() {
-                return Err(io::Error::other(format!("cc: {}", String::from_utf8_lossy(&built.stderr))));
-            }
-        }
-        let clock = Clock { shim, file: self.lab.dir.join(format!("clock-{host}")) };
-        clock.set(0)?;
+        let clock = Clock::new(&self.lab.dir, &format!("clock-{host}"))?;
         let environment = clock.environment();
         let environment: Vec<(&str, &str)> = environment.iter().map(|(name, value)| (*name, value.as_str())).collect();
         self.lab.dev_with("power-on", &[&name(host)], &environment);
@@ -319,11 +309,29 @@ pub struct Clock {
 }
 
 impl Clock {
-    fn environment(&self) -> [(&'static str, String); 2] {
+    /// Makes a clock that is right so far, with its files in `dir`.
+    pub fn new(dir: &Path, name: &str) -> io::Result<Clock> {
+        let shim = dir.join("clock.so");
+        if !shim.exists() {
+            let source = dir.join("clock.c");
+            fs::write(&source, SHIM)?;
+            let built = Command::new("cc").args(["-shared", "-fPIC", "-O1", "-o"]).arg(&shim).arg(&source).output()?;
+            if !built.status.success() {
+                return Err(io::Error::other(format!("cc: {}", String::from_utf8_lossy(&built.stderr))));
+            }
+        }
+        let clock = Clock { shim, file: dir.join(name) };
+        clock.set(0)?;
+        Ok(clock)
+    }
+
+    /// Returns the variables with which a program reads this clock.
+    pub fn environment(&self) -> [(&'static str, String); 2] {
         [("LD_PRELOAD", self.shim.display().to_string()), ("NEMESIS_CLOCK", self.file.display().to_string())]
     }
 
-    fn set(&self, seconds: i64) -> io::Result<()> {
+    /// Makes the clock wrong by this many seconds.
+    pub fn set(&self, seconds: i64) -> io::Result<()> {
         // Written in place, so that processes that have mapped the file see the jump.
         let mut file = File::options().create(true).truncate(false).write(true).open(&self.file)?;
         file.write_all(&seconds.to_ne_bytes())

@@ -59,6 +59,8 @@ pub struct Options {
     pub keep: bool,
     /// Cause no fault but leave the machine no time, see `doubt`.
     pub doubt: bool,
+    /// Move members and nodes to encryption during the faults. Clients stay plain, so the move is not finished.
+    pub secure: bool,
 }
 
 struct Nemesis {
@@ -150,13 +152,38 @@ impl Nemesis {
                 break;
             }
             eprintln!("{:>6.1} s  {:>3}  {deed}", began.elapsed().as_secs_f64(), at + 1);
+            if options.secure {
+                // Every call but the first changes nothing, unless a fault has destroyed the only copy of the key.
+                self.secure().map_err(io::Error::other)?;
+            }
             self.commit(&deed, options.seed)?;
             if !self.report.broken.is_empty() {
                 return Ok(());
             }
         }
+        if options.secure {
+            self.until_encrypted();
+        }
         self.compare("the run");
         Ok(())
+    }
+
+    fn secure(&self) -> Result<Value, String> {
+        self.hosts.order("POST", "/v1/cluster:secure", json!({}))
+    }
+
+    fn until_encrypted(&mut self) {
+        let deadline = Instant::now() + RECOVERY;
+        let is_none = |names: &Value| names.as_array().is_none_or(Vec::is_empty);
+        loop {
+            match self.secure() {
+                Ok(left) if is_none(&left["members"]) && is_none(&left["nodes"]) => return,
+                left if Instant::now() > deadline => {
+                    return self.report.broken.push(format!("NOT ENCRYPTED: {left:?}"));
+                }
+                _ => std::thread::sleep(Duration::from_millis(200)),
+            }
+        }
     }
 
     fn commit(&mut self, deed: &Deed, seed: u64) -> io::Result<()> {

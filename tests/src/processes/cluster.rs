@@ -25,6 +25,8 @@ pub struct Member {
     pub peer: String,
     /// The version that its next start runs.
     pub programs: Programs,
+    /// Variables of its next start.
+    pub environment: Vec<(&'static str, String)>,
     /// The address that others use for `peer`, if it is another one.
     ways: Option<String>,
     /// Options of every start.
@@ -42,8 +44,8 @@ impl Member {
 
     /// A member whose data folder may have come from elsewhere.
     pub fn of_folder(name: &str, data_dir: PathBuf, api: String, peer: String) -> Member {
-        let (programs, options) = Default::default();
-        Member { name: name.to_owned(), data_dir, api, peer, programs, ways: None, options, child: None }
+        let (programs, environment, options) = Default::default();
+        Member { name: name.to_owned(), data_dir, api, peer, programs, environment, ways: None, options, child: None }
     }
 
     /// Returns the arguments of `quorated`.
@@ -62,7 +64,7 @@ impl Member {
         assert!(self.child.is_none(), "{} runs already", self.name);
         let log = File::options().create(true).append(true).open(self.data_dir.with_extension("log")).expect("a log");
         let mut command = Command::new(self.programs.path("quorated"));
-        command.args(self.words()).args(more).stdin(Stdio::null());
+        command.args(self.words()).args(more).envs(self.environment.iter().cloned()).stdin(Stdio::null());
         command.stdout(log.try_clone().expect("a log")).stderr(log).process_group(0);
         die_with_test(&mut command);
         let mut child = command.spawn().expect("quorated starts");

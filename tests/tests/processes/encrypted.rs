@@ -3,9 +3,11 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use serde_json::{Value, json};
+use tests::nemesis::hosts::Clock;
 use tests::processes::{Cluster, Ended, Folder, Machine, Member, run, until, until_so};
 
 /// Commands that need an encrypted cluster. `formats` leaves them to the tests here.
@@ -26,20 +28,39 @@ pub const COMMANDS: [&str; 10] = [
 struct Host {
     name: String,
     folder: PathBuf,
-    _member: Member,
+    member: Member,
 }
 
 impl Host {
     fn start(folder: &Path, number: u8) -> Host {
+        Host::start_with(folder, number, Vec::new())
+    }
+
+    /// Starts a machine whose programs all get these variables.
+    fn start_with(folder: &Path, number: u8, environment: Vec<(&'static str, String)>) -> Host {
         let name = format!("m{number}");
         let folder = folder.join(&name);
         fs::create_dir_all(&folder).expect("a folder");
         // An address of its own, as a machine has. The whole network 127.0.0.0/8 is this machine.
-        let address = format!("127.{}.{}.{number}", std::process::id() % 200 + 10, std::process::id() / 200 % 250);
+        static NEXT: AtomicU8 = AtomicU8::new(100);
+        let (pid, host) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let address = format!("127.{}.{}.{host}", pid % 200 + 10, pid / 200 % 250);
         let (api, peer) = (format!("{address}:7440"), format!("{address}:7441"));
         let mut member = Member::of_folder(&name, folder.join("member"), api, peer);
+        member.environment = environment;
         member.start(&["--secure", "--socket", &folder.join("api.sock").display().to_string()]);
-        Host { name, folder, _member: member }
+        Host { name, folder, member }
+    }
+
+    fn environment(&self) -> Vec<(&str, &str)> {
+        self.member.environment.iter().map(|(name, value)| (*name, value.as_str())).collect()
+    }
+
+    /// Begins a cluster here, and returns the token for two more machines.
+    fn begins(&self) -> String {
+        let begun = self.root(&["cluster", "init", "--as", &self.name, "--identity", &self.identity(), "--no-start"]);
+        assert_eq!(begun.code, Some(0), "{begun:?}");
+        token_in(&begun.out)
     }
 
     fn identity(&self) -> String {
@@ -49,7 +70,8 @@ impl Host {
     /// Runs `quoratectl` as root on this machine.
     fn root(&self, words: &[&str]) -> Ended {
         let socket = self.folder.join("api.sock").display().to_string();
-        run("quoratectl", words, &[("QUORATE_SOCKET", &socket), ("HOME", &self.folder.display().to_string())])
+        let home = self.folder.display().to_string();
+        run("quoratectl", words, &[vec![("QUORATE_SOCKET", &*socket), ("HOME", &*home)], self.environment()].concat())
     }
 
     fn joins(&self, token: &str, more: &[&str]) -> Ended {
@@ -60,7 +82,7 @@ impl Host {
 
     fn agent(&self) -> Machine {
         let mut machine = Machine::of_folder(&self.name, self.folder.join("state"), self.folder.clone());
-        machine.start(&[], &[]);
+        machine.start(&[], &self.environment());
         machine
     }
 }
@@ -96,7 +118,9 @@ fn three_machines_become_an_encrypted_cluster_and_repetitions_change_nothing() {
     for host in &hosts[1..] {
         let joined = good(&host.joins(&token, &[]));
         assert_eq!((&joined["name"], &joined["already"]), (&json!(host.name), &json!(false)));
-        assert_eq!(good(&host.joins(&token, &[]))["already"], true, "a second run");
+    }
+    for host in &hosts[1..] {
+        assert_eq!(good(&host.joins(&token, &[]))["already"], true, "a second run, after others have joined");
     }
     assert_eq!(hosts[0].root(&init).code, Some(0), "a second run");
 
@@ -123,6 +147,70 @@ fn three_machines_become_an_encrypted_cluster_and_repetitions_change_nothing() {
     let left = good(&hosts[0].root(&["cluster", "join-tokens", "-o", "json"]));
     assert_eq!(left["tokens"], json!([]));
     drop(agents);
+}
+
+/// The same token reaches all machines at the same moment, as from cloud-init or Ansible.
+#[test]
+fn twenty_machines_join_at_once_with_one_token_in_one_file() {
+    let folder = Folder::new("twenty");
+    let first = Host::start(folder.path(), 1);
+    first.begins();
+    let token = first.root(&["cluster", "join-token", "--nodes", "20"]).out;
+    let join = |number: u8| {
+        let home = folder.path().join(format!("n{number}"));
+        let [file, identity] = ["join", "identity.json"].map(|name| home.join(name).display().to_string());
+        if !home.exists() {
+            fs::create_dir_all(&home).expect("a folder");
+            fs::write(&file, &token).expect("a file");
+        }
+        let name = format!("n-{number}");
+        let words = ["join", "--token-file", &file, "--as", &name, "--identity", &identity, "--only", "node"];
+        run("quoratectl", &[&words[..], &["--no-start", "--force", "-o", "json"]].concat(), &[("HOME", "/nonexistent")])
+    };
+    // One machine more than the token admits.
+    let ended: Vec<Ended> = std::thread::scope(|scope| {
+        let all: Vec<_> = (1..=21).map(|number| scope.spawn(move || join(number))).collect();
+        all.into_iter().map(|it| it.join().expect("it ends")).collect()
+    });
+    let (joined, late): (Vec<_>, Vec<_>) = (1..).zip(&ended).partition(|(_, ended)| ended.code == Some(0));
+    assert_eq!((joined.len(), late.len()), (20, 1), "{late:?}");
+    refused(late[0].1, 5, "used up");
+    let before = good(&first.root(&["cluster", "status", "-o", "json"]))["revision"].clone();
+    for (number, _) in joined {
+        assert_eq!(good(&join(number))["already"], true, "a second run");
+    }
+    assert_eq!(good(&first.root(&["cluster", "status", "-o", "json"]))["revision"], before);
+    assert_eq!(good(&first.root(&["node", "list", "-o", "json"]))["nodes"].as_array().map(Vec::len), Some(21));
+}
+
+/// Certificates and secrets have no dates. A member with such a clock is refused, but only until the operator insists.
+#[test]
+fn clocks_of_1970_and_2100_lock_no_machine_out() {
+    let folder = Folder::new("clocks");
+    let first = Host::start(folder.path(), 1);
+    let token = first.begins();
+    let now = i64::try_from(UNIX_EPOCH.elapsed().expect("after 1970").as_secs()).expect("seconds");
+    let mut hosts = vec![first];
+    for (number, unix_time, says) in [(2, 86_400, "days behind"), (3, 4_102_444_800, "days ahead of")] {
+        let clock = Clock::new(folder.path(), &format!("clock-{number}")).expect("a C compiler");
+        clock.set(unix_time - now).expect("a file");
+        let host = Host::start_with(folder.path(), number, clock.environment().into());
+        let words = ["join", &token, "--as", &host.name, "--identity", &host.identity(), "--only", "member"];
+        refused(&host.root(&words), 5, says);
+        good(&host.joins(&token, &[]));
+        hosts.push(host);
+    }
+    let _agents: Vec<Machine> = hosts.iter().map(Host::agent).collect();
+    for host in &hosts {
+        until_so("every node is up", || {
+            let nodes = good(&host.root(&["node", "list", "-o", "json"]));
+            nodes["nodes"].as_array().expect("nodes").iter().filter(|it| it["health"] == "NODE_HEALTH_UP").count() == 3
+        });
+        let made = good(&host.root(&["account", "create", &host.name, "--role", "viewer", "-o", "json"]));
+        let own = vec![("HOME", "/nonexistent"), ("QUORATE_TOKEN", made["token"].as_str().expect("a token"))];
+        let who = run("quoratectl", &["whoami", "-o", "json"], &[own, host.environment()].concat());
+        assert_eq!(good(&who)["account"], host.name);
+    }
 }
 
 #[test]
@@ -192,7 +280,7 @@ fn the_playground_can_be_encrypted_too() {
 
 /// Members, nodes and clients move one by one. No lease is lost, nothing restarts, and every write is kept.
 #[test]
-fn a_plain_cluster_moves_to_encryption_while_it_serves() {
+fn a_plain_cluster_moves_to_encryption_and_to_a_new_authority_while_it_serves() {
     let mut cluster = Cluster::start("secured", 3, "default");
     cluster.furnish();
     for node in ["node-1", "node-2"] {
@@ -222,8 +310,21 @@ fn a_plain_cluster_moves_to_encryption_while_it_serves() {
     assert_eq!(good(&plain(&["cluster", "secure", "--finish"]))["finished"], true);
 
     refused(&plain(&["node", "list"]), 5, "encrypted connections only");
-    let boss = [("HOME", "/nonexistent"), ("QUORATE_TOKEN", &*token)];
+
+    // The same again, to a new authority.
+    // The token names the old authority, which ends with the move; a login keeps up with the cluster.
+    let home = cluster.path().join("laptop").display().to_string();
+    let boss = [("HOME", &*home), ("QUORATE_SOCKET", "/nonexistent")];
+    good(&run("quoratectl", &["login", &token, "-o", "json"], &boss));
     let encrypted = |words: &[&str]| good(&run("quoratectl", &[words, &["-o", "json"]].concat(), &boss));
+    assert_ne!(encrypted(&["cluster", "secure"])["authority"], begun["authority"]);
+    until_so("everybody has moved again", || {
+        written += 1;
+        encrypted(&["container", "annotate", "ledger", &format!("value={written}")]);
+        let left = encrypted(&["cluster", "secure", "--dry-run"]);
+        left["members"] == json!([]) && left["nodes"] == json!([])
+    });
+    assert_eq!(encrypted(&["cluster", "secure", "--finish"])["finished"], true);
     // Leases last three seconds: whoever had lost one would be fenced by now.
     let finished = Instant::now();
     until_so("a lease has passed", || finished.elapsed() > Duration::from_secs(4));
@@ -241,4 +342,27 @@ fn a_plain_cluster_moves_to_encryption_while_it_serves() {
         events["events"].as_array().expect("events").iter().filter_map(|it| it["kind"].as_str()).collect();
     assert!(!kinds.iter().any(|kind| kind.starts_with("fencing") || *kind == "container-closed"), "{kinds:?}");
     assert!(kinds.contains(&"encryption-changed"), "{kinds:?}");
+}
+
+/// The member that made the key of the new authority may die before others have got it.
+#[test]
+fn a_move_to_an_authority_whose_key_is_lost_begins_again() {
+    let mut cluster = Cluster::start("lost-key", 1, "default");
+    let server = cluster.members[0].api.clone();
+    let secure = |words: &[&str]| {
+        run("quoratectl", &[&["--server", &server, "-o", "json", "cluster", "secure"], words].concat(), &[])
+    };
+    let first = good(&secure(&[]))["authority"].clone();
+    assert_eq!(good(&secure(&[]))["authority"], first, "a second run changes nothing");
+
+    let member = &mut cluster.members[0];
+    member.kill();
+    fs::remove_file(member.data_dir.join("ca.key")).expect("it was there");
+    member.start(&[]);
+    until_so("the member serves and has not moved", || {
+        let seen = secure(&["--dry-run"]);
+        seen.code == Some(0) && good(&seen)["members"] != json!([])
+    });
+    assert_ne!(good(&secure(&[]))["authority"], first);
+    until_so("the member has moved", || good(&secure(&["--dry-run"]))["members"] == json!([]));
 }
