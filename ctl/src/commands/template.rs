@@ -48,7 +48,8 @@ pub enum Template {
         /// Name of the template
         name: String,
         /// Source, as the node sees it: the absolute path of a folder, a tar archive (plain, gzip, xz or zstd) or a
-        /// saved image, or an image in a registry, for example docker.io/library/debian:12
+        /// saved image, or an image in a registry, for example docker.io/library/debian:12. For a file that only one
+        /// node has, name that node with --node
         #[arg(long, value_name = "SOURCE")]
         from: String,
         /// Storage to copy it to [default: the only shared one]
