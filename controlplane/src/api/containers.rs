@@ -284,7 +284,7 @@ impl ContainerService for Containers {
 /// Hides the values of environment variables from callers who may only look: they often hold passwords.
 fn for_caller(mut container: v1::Container) -> v1::Container {
     let may_only_look = acting::actor().is_some_and(|actor| actor.role < AccountRole::Operator);
-    if let Some(spec) = container.spec.as_mut().filter(|_| may_only_look) {
+    for spec in container.spec.iter_mut().chain(&mut container.runs_as).filter(|_| may_only_look) {
         spec.environment.values_mut().for_each(|value| *value = HIDDEN.to_owned());
     }
     container
