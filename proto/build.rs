@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-const PUBLIC: [&str; 12] = [
+const PUBLIC: [&str; 13] = [
     "common",
     "access",
     "cluster",
@@ -12,6 +12,7 @@ const PUBLIC: [&str; 12] = [
     "storages",
     "networks",
     "events",
+    "dashboard",
     "manifests",
     "validation",
     "plans",

@@ -142,6 +142,11 @@ impl Events {
         Ok(Part { batches, through: through.max(Revision(revision.0.saturating_sub(1))) })
     }
 
+    /// Returns all events that are kept.
+    pub fn all(&self) -> Vec<Arc<Batch>> {
+        self.ring().batches.iter().cloned().collect()
+    }
+
     pub fn oldest(&self) -> Revision {
         self.ring().oldest
     }

@@ -26,6 +26,7 @@ use tracing::{error, info, warn};
 
 use crate::api::front::{self, Front};
 use crate::api::gateway::Gateway;
+use crate::api::usage_history;
 use crate::clock;
 use crate::config::Config;
 use crate::encryption::{self, Encryption, EncryptionError, HostNames};
@@ -127,7 +128,8 @@ impl Server {
             api: config.advertise_api.clone().unwrap_or_else(|| address::outward(api)),
             peer: config.advertise_peer.clone().unwrap_or_else(|| address::outward(peer)),
         };
-        let host = HostNames { names: address::names(&config, &address), files: config.tls_files.clone() };
+        let names = address::names(&config, &address);
+        let host = HostNames { names: names.clone(), files: config.tls_files.clone() };
         let data = config.data_dir.clone();
         let encryption = blocking(move || Encryption::open(&data, host)).await?;
         let gateway = Gateway::new(shown, give, &config.limits, address);
@@ -139,10 +141,11 @@ impl Server {
             describing(health_service),
             config.secure,
             encryption.clone(),
-        );
+        )
+        .named(names);
         let incoming =
             incoming(api_listener).map_err(|source| ServerError::Listen { key: "listen", address: api, source })?;
-        let mut ports = Vec::new();
+        let mut ports = vec![tokio::spawn(usage_history::record(gateway.clone()))];
         if let Some(path) = &config.socket {
             let failed = |source| ServerError::Socket { path: path.display().to_string(), source };
             let (front, connections) = (front.clone(), acceptor::local(path).map_err(failed)?);
@@ -375,6 +378,7 @@ impl Server {
             meter,
             secrets: Default::default(),
             sessions: Default::default(),
+            usage: Default::default(),
             imports: Arc::default(),
             stays_learner: Mutex::new(BTreeSet::new()),
             pending_changes: PendingChanges::default(),

@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 use tonic::Code;
 
 use crate::api::sessions::Sessions;
+use crate::api::usage_history::UsageHistory;
 use crate::identity_file::Admission;
 use crate::runtime::{Arrivals, Credentials, Handle, StoreMeter};
 use crate::secret::Secrets;
@@ -33,6 +34,7 @@ pub struct ActiveMember {
     pub meter: StoreMeter,
     pub secrets: Secrets,
     pub sessions: Sessions,
+    pub usage: UsageHistory,
     /// Imports hold a read lock while they run, so that no template is discarded that is about to be registered.
     pub imports: Arc<tokio::sync::RwLock<()>>,
     /// Members that said in their hello that they do not want to vote.

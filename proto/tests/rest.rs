@@ -418,7 +418,9 @@ fn every_mutating_request_has_a_request_id_and_every_service_a_comment() {
         let batch = input.get_field_by_name("items").is_some();
         // This read is too long for a query.
         let asks = ["/quorate.v1.ManifestService/Plan", "/quorate.v1.PlanService/Foresee"].contains(&&*route.grpc_path);
-        assert!(asks || batch || input.get_field_by_name("request_id").is_some(), "{}", route.grpc_path);
+        // Sessions and terminals of browsers are opened anew instead of repeated.
+        let of_browsers = route.grpc_path.starts_with("/quorate.v1.DashboardService/");
+        assert!(asks || of_browsers || batch || input.get_field_by_name("request_id").is_some(), "{}", route.grpc_path);
     }
     let document: Value = serde_json::from_str(proto::rest::openapi()).expect("JSON");
     assert_eq!(document["openapi"], "3.1.0");

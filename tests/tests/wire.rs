@@ -488,7 +488,7 @@ macro_rules! protos {
     };
 }
 
-const PUBLIC: &[(&str, &str)] = protos!("v1": "common" "access" "cluster" "nodes" "containers" "templates" "storages" "networks"
+const PUBLIC: &[(&str, &str)] = protos!("v1": "common" "dashboard" "access" "cluster" "nodes" "containers" "templates" "storages" "networks"
     "events" "manifests" "validation" "plans");
 const INNER: &[(&str, &str)] = protos!("wire/v1": "model" "log" "snapshot" "agent" "peer");
 

@@ -222,7 +222,7 @@ fn shown(standing: &Standing) -> v1::StatusReply {
     }
 }
 
-fn seated_shown(active: &ActiveMember) -> v1::StatusReply {
+pub(super) fn seated_shown(active: &ActiveMember) -> v1::StatusReply {
     let (view, status) = (active.handle.view(), active.handle.status());
     let standing = match view.leader {
         _ if view.leads => v1::MemberStanding::Leader,

@@ -62,6 +62,10 @@ fn list(active: &ActiveMember, state: &State, asked: &v1::ListEventsRequest) -> 
     let filter = filter(active, asked.filter.clone())?;
     let events = &active.handle.events;
     let oldest = events.oldest();
+    if asked.last > 0 {
+        let (revision, events) = (state.revision().0, newest(active, state, asked, &filter)?);
+        return Ok(v1::ListEventsReply { events, revision, oldest_revision: oldest.0, ..Default::default() });
+    }
     // The key of an event is its revision and its number within that revision.
     let after = page.after.as_deref().map(key).transpose()?;
     let mut next =
@@ -79,6 +83,25 @@ fn list(active: &ActiveMember, state: &State, asked: &v1::ListEventsRequest) -> 
     let page = page.cut(&mut found, |event| format!("{}-{}", event.revision, event.ordinal));
     let revision = state.revision().0;
     Ok(v1::ListEventsReply { events: found, page: Some(page), revision, oldest_revision: oldest.0, no_majority: None })
+}
+
+/// Returns the last `asked.last` events that pass the filter, oldest first.
+fn newest(
+    active: &ActiveMember,
+    state: &State,
+    asked: &v1::ListEventsRequest,
+    filter: &Filter,
+) -> Result<Vec<v1::Event>, Problem> {
+    if asked.page.is_some() || asked.from_revision != 0 {
+        return Err(Problem::invalid("last", "cannot be given together with page or from_revision"));
+    }
+    let window = v1::PageRequest { size: asked.last, token: String::new() };
+    let size = Page::of(Some(&window), "").map_err(|problem| problem.at("last"))?.size;
+    let batches = active.handle.events.all();
+    let shown = batches.iter().rev().flat_map(|batch| filter.shown(state, batch).into_iter().rev());
+    let mut found: Vec<v1::Event> = shown.take(size).collect();
+    found.reverse();
+    Ok(found)
 }
 
 fn key(text: &str) -> Result<(Revision, u32), Problem> {

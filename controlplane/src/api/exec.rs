@@ -11,8 +11,8 @@ use proto::wire::{self, errand, from_inside, to_inside};
 use proto::{Problem, v1};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{Duration, Instant, timeout, timeout_at};
-use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::agent_tasks::{self, QUEUE, failed_there, off_topic, told, unasked};
@@ -35,13 +35,10 @@ pub async fn exec(gateway: &Gateway, call: Request<Streaming<v1::ExecRequest>>) 
     let active = gateway.active().map_err(status)?;
     let context = CallContext::of(&call);
     let view = active.handle.view();
-    let mut asked = call.into_inner();
+    let asked = call.into_inner();
     if view.leads {
-        let begun = begin(&active, &mut asked, context.deadline).await;
-        let begun = begun.map_err(|failure| status(told(&active, failure)))?;
-        let (out, replies) = mpsc::channel(QUEUE);
-        acting::spawn(begun.follow(asked, out, place));
-        return Ok(Response::new(Box::pin(ReceiverStream::new(replies))));
+        let replies = serve(&active, asked, place, context.deadline).await;
+        return replies.map(Response::new).map_err(|failure| status(told(&active, failure)));
     }
     let Some(leader) = leader(&view).filter(|_| !context.passed_on) else {
         return Err(status(without_leader(&view)));
@@ -57,18 +54,32 @@ pub async fn exec(gateway: &Gateway, call: Request<Streaming<v1::ExecRequest>>) 
     }))))
 }
 
+/// The messages of a caller to a program or a console.
+pub trait Said: Stream<Item = Result<v1::ExecRequest, Status>> + Send + Unpin + 'static {}
+
+impl<S: Stream<Item = Result<v1::ExecRequest, Status>> + Send + Unpin + 'static> Said for S {}
+
+/// Starts what the first message asks for, and returns its output. Works only on the leader.
+pub async fn serve(
+    active: &ActiveMember,
+    mut asked: impl Said,
+    place: OwnedSemaphorePermit,
+    until: Instant,
+) -> Result<Spoken, Failure> {
+    let begun = begin(active, &mut asked, until).await?;
+    let (out, replies) = mpsc::channel(QUEUE);
+    acting::spawn(begun.follow(asked, out, place));
+    Ok(Box::pin(ReceiverStream::new(replies)))
+}
+
 /// A running program in a container, or its console.
 struct Begun {
     node: Arc<Node>,
     talk: Talk,
 }
 
-async fn begin(
-    active: &ActiveMember,
-    asked: &mut Streaming<v1::ExecRequest>,
-    until: Instant,
-) -> Result<Begun, Failure> {
-    let first = timeout_at(until, asked.message()).await.map_err(|_| error::deadline())?;
+async fn begin(active: &ActiveMember, asked: &mut impl Said, until: Instant) -> Result<Begun, Failure> {
+    let first = timeout_at(until, asked.next()).await.map_err(|_| error::deadline())?.transpose();
     let first = first.map_err(|broken| Problem::from(&broken))?.and_then(|first| first.message);
     let state = active.handle.read().await?;
     let (node, what) = match first {
@@ -154,7 +165,7 @@ impl Begun {
     /// Passes data both ways until the program ends or the caller is gone. Dropping `talk` ends the program.
     async fn follow(
         mut self,
-        asked: Streaming<v1::ExecRequest>,
+        asked: impl Said,
         out: mpsc::Sender<Result<v1::ExecReply, Status>>,
         _place: OwnedSemaphorePermit,
     ) {
@@ -188,13 +199,13 @@ impl Begun {
 
 /// Passes the caller's input to the program. An invalid message ends both.
 async fn listen(
-    mut asked: Streaming<v1::ExecRequest>,
+    mut asked: impl Said,
     say: mpsc::Sender<Result<wire::ToInside, Status>>,
     out: mpsc::Sender<Result<v1::ExecReply, Status>>,
 ) {
     use to_inside::Message as Told;
     // If the caller breaks off, `out` is closed as well, which `follow` notices.
-    while let Ok(message) = asked.message().await {
+    while let Ok(message) = asked.next().await.transpose() {
         let told = match message.map(|message| message.message) {
             None => Ok(Told::InputEnded(wire::Nothing {})),
             Some(Some(exec_request::Message::Input(bytes))) => Ok(Told::Input(bytes.into())),

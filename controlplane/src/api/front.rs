@@ -1,5 +1,5 @@
-//! The public port. It tells gRPC, REST, health checks, metrics and the OpenAPI document apart, over HTTP/1.1 and
-//! HTTP/2, encrypted or not. REST calls become gRPC calls and pass the same limits.
+//! The public port. It tells gRPC, REST, health checks, metrics, the OpenAPI document and the web page apart, over
+//! HTTP/1.1 and HTTP/2, encrypted or not. REST calls become gRPC calls and pass the same limits.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -13,6 +13,7 @@ use proto::rest::{Rest, openapi, without_body};
 use proto::v1::access_service_server::AccessServiceServer;
 use proto::v1::cluster_service_server::ClusterServiceServer;
 use proto::v1::container_service_server::ContainerServiceServer;
+use proto::v1::dashboard_service_server::DashboardServiceServer;
 use proto::v1::event_service_server::EventServiceServer;
 use proto::v1::manifest_service_server::ManifestServiceServer;
 use proto::v1::network_service_server::NetworkServiceServer;
@@ -30,8 +31,10 @@ use tower::Service;
 
 use super::access::AccessApi;
 use super::agent::{AgentApi, ENTER, JOIN};
+use super::browsers;
 use super::cluster::ClusterApi;
 use super::containers::Containers;
+use super::dashboard::Dashboard;
 use super::events::EventApi;
 use super::forwarding::Recording;
 use super::gate::{Gate, Gated, Passing, Private};
@@ -63,6 +66,8 @@ pub struct Front {
     gateway: Gateway,
     gate: Gate,
     traffic: Arc<Traffic>,
+    /// Host names at which browsers may reach this member.
+    names: Arc<[String]>,
 }
 
 impl Front {
@@ -80,6 +85,7 @@ impl Front {
             .add_service(limited!(TemplateServiceServer, Templates(gateway.clone())))
             .add_service(limited!(StorageServiceServer, Storages(gateway.clone())))
             .add_service(limited!(NetworkServiceServer, Networks(gateway.clone())))
+            .add_service(limited!(DashboardServiceServer, Dashboard::new(gateway.clone())))
             .add_service(limited!(EventServiceServer, EventApi(gateway.clone())))
             .add_service(limited!(ManifestServiceServer, Manifests(gateway.clone())))
             .add_service(limited!(PlanServiceServer, Plans(gateway.clone())))
@@ -92,7 +98,12 @@ impl Front {
         let routes = Gated::new(routes, gate.clone());
         let grpc = Limited::new(routes, limits, Arc::clone(&traffic), gateway.paces().clone());
         let rest = Rest::new(grpc.clone()).body_limit(MESSAGE_BYTES);
-        Front { grpc, rest, gateway, gate, traffic }
+        Front { grpc, rest, gateway, gate, traffic, names: Arc::default() }
+    }
+
+    /// Sets the host names at which browsers may reach this member without encryption.
+    pub fn named(self, names: Vec<String>) -> Front {
+        Front { names: names.into(), ..self }
     }
 
     /// Answers requests for paths outside the API.
@@ -104,7 +115,11 @@ impl Front {
             "/healthz" => Some(answer(StatusCode::OK, "text/plain; charset=utf-8", "ok\n")),
             "/readyz" => Some(self.ready()),
             "/openapi.json" => Some(answer(StatusCode::OK, "application/json", OPENAPI.clone())),
-            _ => None,
+            path => browsers::file(path).map(|(content_type, content)| {
+                let mut file = answer(StatusCode::OK, content_type, content);
+                file.headers_mut().extend(browsers::HEADERS.map(|(name, it)| (name, HeaderValue::from_static(it))));
+                file
+            }),
         }
     }
 
@@ -212,6 +227,13 @@ impl Service<Request<Body>> for Front {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Answering {
+        // The page itself is open to all, and shows why its calls are refused.
+        if let Err(problem) = browsers::admit(&request, &self.names)
+            && (is_grpc(&request) || self.plain(&request).is_none())
+        {
+            let refused = answer(problem.http_status(), "application/problem+json", problem.json().to_string());
+            return Answering::Plain(Some(refused));
+        }
         if is_grpc(&request) {
             return Answering::Grpc(self.grpc.call(request));
         }

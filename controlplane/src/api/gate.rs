@@ -26,6 +26,7 @@ use tracing::warn;
 
 use super::gateway::Gateway;
 use super::limits::{Traffic, client_of};
+use super::login;
 use crate::acting::{Actor, poll_as};
 use crate::clock;
 use crate::encryption::Encryption;
@@ -149,6 +150,7 @@ impl Gate {
         }
         let shown = request.headers().get(header::AUTHORIZATION);
         let actor = match shown.map(|shown| shown.to_str().unwrap_or_default()) {
+            None if let Some(session) = login::session_of(request.headers()) => account_with(state, session)?,
             // While plain calls may do everything, encrypted ones without a token may too.
             None if accepts_plain => return Ok(None),
             None => return Err(no_token()),
@@ -176,18 +178,7 @@ impl Gate {
         let text = scheme.map(|_| &shown[BEARER.len()..]);
         let text = text.ok_or_else(|| bad("the authorization must have the form `Bearer qt1_…`".to_owned()))?;
         let token = Token::of_kind(TokenKind::Account, text).map_err(|error| bad(error.to_string()))?;
-        let secret = SecretHash(token.secret.hash());
-        let known = state.account_with(secret);
-        let ended = || {
-            Problem::new(Code::Unauthenticated, "unknown-token", "this token was removed, has expired, or is of another cluster")
-                .hint("ask an administrator for another one; root on a member's machine makes one with `quoratectl account token NAME`")
-        };
-        let account = known.ok_or_else(ended)?;
-        let now = now(state);
-        if account.tokens.iter().any(|token| token.secret == secret && token.has_expired(now)) {
-            return Err(ended());
-        }
-        Ok(Actor { name: account.name.as_str().into(), role: account.role, token: Some(secret) })
+        account_with(state, SecretHash(token.secret.hash()))
     }
 
     /// Whether `actor` may still do what it was let in for.
@@ -201,10 +192,7 @@ impl Gate {
         let view = active.handle.view();
         let Some(state) = &view.state else { return false };
         let Some(secret) = secret else { return self.encryption.accepts_plain(state) };
-        let now = now(state);
-        state.account_with(secret).is_some_and(|account| {
-            account.role >= needed && !account.tokens.iter().any(|it| it.secret == secret && it.has_expired(now))
-        })
+        account_with(state, secret).is_ok_and(|actor| actor.role >= needed)
     }
 
     fn refused(&self, client: Option<IpAddr>, problem: &Problem) {
@@ -229,6 +217,17 @@ pub(super) fn has_role(actor: &Actor, needed: AccountRole) -> Result<(), Problem
     let text = format!("{} has the role {}, and this needs {needed}", actor.name, actor.role);
     let hint = format!("an administrator can change it: `quoratectl account create {} --role {needed}`", actor.name);
     Err(Problem::new(Code::PermissionDenied, "role-too-low", text).hint(hint))
+}
+
+/// Returns the account that has a valid token or session with this secret.
+fn account_with(state: &State, secret: SecretHash) -> Result<Actor, Problem> {
+    let ended = || {
+        Problem::new(Code::Unauthenticated, "unknown-token", "this token was removed, has expired, or is of another cluster")
+            .hint("ask an administrator for another one; root on a member's machine makes one with `quoratectl account token NAME`")
+    };
+    let account =
+        state.account_with(secret).filter(|it| !login::has_ended(it, secret, now(state))).ok_or_else(ended)?;
+    Ok(Actor { name: account.name.as_str().into(), role: account.role, token: Some(secret) })
 }
 
 /// Returns the present time. The clock of the cluster stands still in the state while nothing changes.

@@ -57,7 +57,7 @@ fn stranded(loss: v1::NodeLoss) -> v1::NodeLoss {
     v1::NodeLoss { covered: loss.containers == 0, text, ..loss }
 }
 
-fn members(active: &ActiveMember, state: &State) -> v1::QuorumReply {
+pub fn members(active: &ActiveMember, state: &State) -> v1::QuorumReply {
     let membership = state.membership();
     let up: BTreeSet<MemberId> = membership.all_voters().into_iter().filter(|id| active.handle.reaches(*id)).collect();
     let needed = membership.voters.len() / 2 + 1;

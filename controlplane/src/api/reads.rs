@@ -66,6 +66,8 @@ reads! {
     GetContainerRequest -> GetContainerReply,
     WhyRequest -> WhyReply,
     ListEventsRequest -> ListEventsReply,
+    OverviewRequest -> OverviewReply,
+    SearchRequest -> SearchReply,
     ListAccountsRequest -> ListAccountsReply,
     ListJoinTokensRequest -> ListJoinTokensReply,
 }

@@ -67,7 +67,7 @@ async fn unknown_fields_and_huge_bodies_are_refused() {
     let refusal = member.nodes().join(request).await.expect_err("too large");
     assert_eq!(refusal.code(), Code::ResourceExhausted);
     assert_eq!(reason(&refusal), "body-too-large");
-    for (verb, path, expected) in [("GET", "/v1/nothing", 404), ("PUT", "/v1/nodes", 405), ("GET", "/", 404)] {
+    for (verb, path, expected) in [("GET", "/v1/nothing", 404), ("PUT", "/v1/nodes", 405), ("GET", "/page/", 404)] {
         assert_eq!(member.http(verb, path, "").await.0, expected, "{verb} {path}");
     }
 }

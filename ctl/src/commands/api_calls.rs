@@ -233,7 +233,8 @@ mod tests {
     #[test]
     fn every_method_with_a_route_has_a_command() {
         let called = methods();
-        for route in proto::rest::routes() {
+        // The web page is the client of the dashboard's methods.
+        for route in proto::rest::routes().iter().filter(|route| !route.grpc_path.contains(".DashboardService/")) {
             let name = route.grpc_path.trim_start_matches("/quorate.v1.").replace('/', ".");
             assert!(called.contains(&name.as_str()), "{name} has no command");
         }

@@ -11,6 +11,7 @@ use cluster::{
 
 use crate::v1;
 
+pub mod briefs;
 mod reports;
 mod jobs;
 pub(super) mod networks;

@@ -180,7 +180,7 @@ where
 
 /// Returns the headers of the gRPC answer that belong to the API.
 fn ours(headers: &HeaderMap) -> HeaderMap {
-    let ours = headers.iter().filter(|(name, _)| name.as_str().starts_with("quorate-"));
+    let ours = headers.iter().filter(|(name, _)| name.as_str().starts_with("quorate-") || **name == header::SET_COOKIE);
     ours.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 

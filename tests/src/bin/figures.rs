@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
-use tests::figures::{Figure, containers, crowd, failover, heartbeats, outage, writes};
+use tests::figures::{Figure, containers, crowd, failover, heartbeats, outage, page, writes};
 
 #[derive(Parser)]
 #[command(about = "Measures the figures of the README", version)]
@@ -94,6 +94,15 @@ enum What {
         #[arg(long)]
         encrypted: bool,
     },
+    /// Measures the web page of a large cluster in Chromium; run `tests/page/run` once before
+    Page {
+        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=5))]
+        members: u8,
+        #[arg(long, default_value = "1000", value_parser = at_least_one)]
+        nodes: usize,
+        #[arg(long, default_value = "10000", value_parser = at_least_one)]
+        containers: usize,
+    },
     /// Simulates the nodes that send heartbeats to one member
     #[command(hide = true)]
     Crowd { member: String, authority: String },
@@ -163,6 +172,9 @@ fn measured(cli: &Cli, runtime: &tokio::runtime::Runtime) -> Result<Figure> {
         &What::Outage { nodes, containers, cuts, encrypted } => {
             ensure!(cuts < nodes, "after {cuts} cuts none of {nodes} nodes would be left; give fewer cuts");
             runtime.block_on(outage::measure(&dir, outage::Options { nodes, containers, cuts, encrypted }))
+        }
+        What::Page { members, nodes, containers } => {
+            runtime.block_on(page::measure(&dir, *members, *nodes, *containers))
         }
         What::Crowd { .. } => anyhow::bail!("this is no figure"),
     }

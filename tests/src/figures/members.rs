@@ -49,13 +49,18 @@ impl Drop for Member {
 impl Members {
     /// Starts `quorated` three times with `store` as its engine, a data folder of its own in `dir`, and real syncs.
     pub async fn start(dir: &Path, store: &str) -> Result<Members> {
+        Members::start_of(3, dir, store).await
+    }
+
+    /// The same with `count` members, at least one.
+    pub async fn start_of(count: u8, dir: &Path, store: &str) -> Result<Members> {
         let program = beside("quorated")?;
         let mut all = Vec::new();
-        for number in 1..=3 {
+        for number in 1..=count {
             all.push(launch(&program, dir, &format!("member-{number}"), store, number == 1)?);
         }
         let members = Members { all };
-        let [first, others @ ..] = members.all.as_slice() else { unreachable!("three were started") };
+        let [first, others @ ..] = members.all.as_slice() else { unreachable!("one at least was started") };
         within(Duration::from_secs(20), "the first member leads", async || {
             let status = status(&first.api).await?;
             Ok(status.standing() == v1::MemberStanding::Leader)

@@ -11,6 +11,7 @@ mod line;
 pub mod members;
 mod nodes;
 pub mod outage;
+pub mod page;
 pub mod usage;
 pub mod writes;
 

@@ -148,7 +148,7 @@ pub async fn attend(
     }
 }
 
-async fn next(incoming: &mut Streaming<wire::ToAgent>) -> Result<to_agent::Message> {
+pub async fn next(incoming: &mut Streaming<wire::ToAgent>) -> Result<to_agent::Message> {
     incoming.message().await?.and_then(|said| said.message).context("the session ended")
 }
 

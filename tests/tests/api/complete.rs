@@ -14,6 +14,7 @@ fn methods() -> (BTreeSet<String>, BTreeSet<String>) {
         include_str!("../../../proto/quorate/v1/storages.proto"),
         include_str!("../../../proto/quorate/v1/networks.proto"),
         include_str!("../../../proto/quorate/v1/events.proto"),
+        include_str!("../../../proto/quorate/v1/dashboard.proto"),
         include_str!("../../../proto/quorate/v1/manifests.proto"),
         include_str!("../../../proto/quorate/v1/plans.proto"),
         include_str!("../../../proto/quorate/v1/validation.proto"),
@@ -43,7 +44,8 @@ fn every_method_has_a_route_and_a_verb() {
     let verbs = run("quoratectl", &["verbs"], &[]);
     assert_eq!(verbs.code, Some(0), "{verbs:?}");
     let verbs: BTreeSet<String> = verbs.out.lines().map(str::to_owned).collect();
-    let missing: Vec<&String> = methods.difference(&verbs).collect();
+    // The web page is the client of the dashboard's methods.
+    let missing: Vec<&String> = methods.difference(&verbs).filter(|it| !it.starts_with("DashboardService.")).collect();
     assert!(missing.is_empty(), "no verb of quoratectl calls {missing:?}");
     let known: BTreeSet<String> = methods.union(&streamed).cloned().collect();
     let strange: Vec<&String> = verbs.difference(&known).collect();

@@ -18,7 +18,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests is a folder of the root").to_owned()
 }
 
-/// The text of every file, by its path from the root. Other files are left out.
+/// The text of every file, by its path from the root. Pictures and other binary files are empty.
 struct Tree(BTreeMap<String, String>);
 
 impl Tree {
@@ -32,15 +32,13 @@ impl Tree {
                     let path = entry.expect("an entry").path();
                     let name = path.strip_prefix(root()).expect("below the root").to_str().expect("UTF-8").to_owned();
                     // In a worktree `.git` is a file that names the repository's folder.
-                    if matches!(name.as_str(), "target" | ".git") {
+                    if matches!(name.as_str(), "target" | ".git" | "tests/page/node_modules") {
                         continue;
                     }
                     if path.is_dir() && !path.is_symlink() {
                         folders.push(path);
-                    } else if path.is_file()
-                        && let Ok(text) = std::fs::read_to_string(&path)
-                    {
-                        tree.insert(name, text);
+                    } else if path.is_file() {
+                        tree.insert(name, std::fs::read_to_string(&path).unwrap_or_default());
                     }
                 }
             }

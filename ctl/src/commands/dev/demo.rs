@@ -491,7 +491,7 @@ pub fn how_to_reach(playground: &Playground) -> String {
     let api = apis.first().map(String::as_str).unwrap_or_default();
     if let Some(token) = &playground.token {
         return format!(
-            "The cluster stays up. Its administrator is:\n\nexport QUORATE_TOKEN={token}\n\n  ctl   quoratectl container list\n  \
+            "The cluster stays up. Its administrator is:\n\nexport QUORATE_TOKEN={token}\n\n  page  https://{api}/\n  ctl   quoratectl container list\n  \
              files {}\n  end   quoratectl dev down --dir {}",
             playground.dir.display(),
             playground.dir.display()
@@ -499,7 +499,7 @@ pub fn how_to_reach(playground: &Playground) -> String {
     }
     let inside = playground.net.map_or(String::new(), |net| format!("nsenter --net={} ", net.path()));
     format!(
-        "The cluster stays up.\n  ctl   {inside}quoratectl --server {} container list\n  REST  {inside}curl \
+        "The cluster stays up.\n  page  http://{api}/\n  ctl   {inside}quoratectl --server {} container list\n  REST  {inside}curl \
          http://{api}/v1/containers\n  gRPC  {api} \
          (reflection is on; service quorate.v1.ContainerService)\n  files {}\n  end   quoratectl dev down --dir {}",
         apis.join(","),

@@ -1,0 +1,159 @@
+// The actions that each object offers in its present state. Each shows its plan first, then its progress.
+
+import { call, requestId } from './api.js';
+import { h } from './dom.js';
+import { live, mayOperate } from './live.js';
+import { badge, link, prose, quiet, table, trouble } from './parts.js';
+import { Dialog, followMoves, planned } from './plan.js';
+import { capital, count, span } from './words.js';
+/** @import { Child, Children } from './dom.js' */
+
+/** @typedef {Api.Asked<Api.Action>} Action */
+/** @typedef {(value: string, set: (event: {target: HTMLInputElement}) => void) => Child} Field An input of a dialog. */
+
+/** Maximum number of nodes that a drill visits. */
+const DRILL_MAX = 8;
+
+/** @param {[string, unknown, () => unknown][]} offers Label, condition and effect of each. */
+function buttons(offers) {
+  const button = (/** @type {typeof offers[0]} */ [label, , onclick]) =>
+    h('button', { key: label, onclick, disabled: Boolean(live.problem || live.cluster?.noMajority) }, label);
+  return mayOperate() && h('div.buttons', { role: 'group', 'aria-label': 'Actions' }, offers.filter(([, fits]) => fits).map(button));
+}
+
+/** Returns the nodes other than `own` that take containers. @param {string | undefined} own */
+const otherNodes = (own) => (live.cluster?.nodes ?? [])
+  .filter((node) => node.health === 'NODE_HEALTH_UP' && node.intent === 'NODE_INTENT_SCHEDULABLE' && node.name !== own).map((node) => node.name);
+
+/** @param {Api.Container} it */
+export function containerActions(it) {
+  const container = it.spec?.name ?? '';
+  const [isWanted, runs] = [it.desired === 'DESIRED_STATE_RUNNING', it.state === 'CONTAINER_STATE_RUNNING'];
+  const isHeld = it.upkeep?.hold || it.state === 'CONTAINER_STATE_HELD';
+  /** @type {Field} */
+  const target = (_, onchange) => h('label', {}, 'To', h('select', { onchange }, h('option', { value: '' }, 'the best node'),
+    otherNodes(it.assignment?.node).map((name) => h('option', {}, name))));
+  /** @type {Field} */
+  const reason = (value, onchange) => h('label', {}, 'Reason', h('input', { value, onchange, maxlength: 200 }));
+  return buttons([
+    ['Start', !isWanted, () => act(`Start ${container}`, () => ({ start: { container } }))],
+    ['Stop', isWanted, () => act(`Stop ${container}`, () => ({ stop: { container } }))],
+    ['Restart', runs, () => act(`Restart ${container}`, () => ({ restart: { container } }))],
+    ['Move', runs, () => act(`Move ${container}`, (node) => ({ move: { container, node } }), '', target)],
+    ['Hold', isWanted && !isHeld, () => act(`Hold ${container}`, (text) => ({ hold: { container, reason: text || 'no reason given' } }),
+      'It keeps running, but is not started again after a failure until it is released.', reason)],
+    ['Release', isHeld, () => act(`Release ${container}`, () => ({ unhold: { container } }), 'Its hold ends, and its failures are forgiven.')],
+    ['Failover drill', runs, () => drill(container, it.assignment?.node ?? '', it.spec?.possibleOwners ?? [])],
+  ]);
+}
+
+/** @param {Api.Node} it */
+export function nodeActions({ name: node, intent }) {
+  const isAway = intent === 'NODE_INTENT_DRAINING' || intent === 'NODE_INTENT_MAINTENANCE';
+  return buttons([
+    ['Drain', !isAway, () => act(`Drain ${node}`, () => ({ drain: { node } }), 'Its containers move away, and it takes no new ones until it is returned.')],
+    ['Return', isAway, () => act(`Return ${node}`, () => ({ returnNode: { node } }), 'It takes containers again.')],
+    ['Cordon', intent === 'NODE_INTENT_SCHEDULABLE', () => act(`Cordon ${node}`, () => ({ cordon: { node } }), 'It keeps its containers and takes no new ones.')],
+    ['Uncordon', intent === 'NODE_INTENT_CORDONED', () => act(`Uncordon ${node}`, () => ({ uncordon: { node } }), 'It takes containers again.')],
+    ['What if it fails?', true, () => whatIf(node)],
+  ]);
+}
+
+/**
+ * Shows the plan of an action, and carries out exactly that plan.
+ * @param {string} title @param {(value: string) => Action} actionOf @param {Field} [field] Asks for the value.
+ */
+function act(title, actionOf, meaning = '', field) {
+  const dialog = new Dialog(title);
+  let value = '';
+  /** @type {Api.ForeseeReply | undefined} */
+  let plan;
+  let planning = Promise.resolve();
+  let id = '';
+  const draw = (/** @type {Child} */ content, canConfirm = false) => dialog.show(
+    [meaning && quiet(meaning), field?.(value, ({ target }) => ((value = target.value), (planning = foresee()))), content], canConfirm && confirm);
+
+  /** @param {Child} [remark] */
+  async function foresee(remark) {
+    const asked = value;
+    try {
+      const reply = await call('POST /v1/plans:foresee', { action: actionOf(asked) }, 60_000);
+      if (asked !== value) return;
+      [plan, id] = [reply, requestId()];
+      draw([remark, planned(plan)], true);
+    } catch (problem) {
+      if (asked !== value) return;
+      plan = undefined;
+      draw(trouble(problem));
+    }
+  }
+
+  async function confirm() {
+    // The click itself may have completed the field. A plan that differs from the one on the screen needs another click.
+    const seen = JSON.stringify(plan?.moves);
+    await planning;
+    if (!plan || JSON.stringify(plan.moves) !== seen) return;
+    const { digest, moves, blockers } = plan;
+    dialog.show(quiet('Sending…'), false, 'Close');
+    try {
+      const { revision } = await call('POST /v1/plans:carryOut', { requestId: id, action: actionOf(value), digest }, 20_000);
+      const stay = blockers.length > 0 && h('p.note.warn', {}, `${count(blockers.length, 'container is', 'containers are')} blocked: ${blockers[0].text}`);
+      await followMoves(moves, revision, dialog.signal, (progress) => dialog.show([progress, stay], false, 'Close'));
+    } catch (problem) {
+      if (Object(problem).reason === 'plan-changed') return foresee(h('p.note.warn', { role: 'alert' }, 'The cluster has changed, so nothing was done. This is the new plan.'));
+      // The request keeps its id, so another click has no second effect.
+      draw([trouble(problem), planned(plan)], true);
+    }
+  }
+
+  draw(quiet('Planning…'));
+  planning = foresee();
+}
+
+/** @param {string} node */
+async function whatIf(node) {
+  const dialog = new Dialog(`If ${node} fails`);
+  dialog.show(quiet('Planning…'), false, 'Close');
+  const content = await call('POST /v1/plans:foresee', { lose: [node] }, 60_000).then(planned, trouble);
+  dialog.show([quiet('This is only a rehearsal. Nothing is changed.'), content], false, 'Close');
+}
+
+/** Moves a container to each node that may run it, and back. @param {string} container @param {string} home @param {string[]} owners */
+async function drill(container, home, owners) {
+  const dialog = new Dialog(`Drill ${container}`);
+  dialog.show(quiet('Planning…'), false);
+  const nodes = otherNodes(home).filter((node) => !owners.length || owners.includes(node));
+  const stops = await Promise.all(nodes.slice(0, DRILL_MAX).map((node) =>
+    call('POST /v1/plans:foresee', { action: { failOver: { container, node } } }, 60_000).then(
+      ({ moves: [move] }) => ({ node, move: /** @type {Api.PlannedMove | undefined} */ (move), result: /** @type {Child} */ ('') }),
+      (problem) => ({ node, move: undefined, result: [badge(['left out', 'warn']), ' ', prose(problem.message)] }))));
+  const first = stops.find((stop) => stop.move)?.move;
+  if (first) stops.push({ node: home, move: { ...first, to: home }, result: '' });
+  const route = () => table(['Node', 'Pause', 'Result'], stops.map(({ node, move, result }) =>
+    [[link('nodes', node), node === home && ' (back)'], move && `up to ${span(move.pauseMs)}`, result]), 'No other node may run it.');
+  const meaning = `${container} is stopped and started on ${nodes.length > DRILL_MAX ? `${DRILL_MAX} of the nodes that may` : 'each node that may'} run it, `
+    + `and ends on ${home}. Keep this open: closing it ends the drill wherever the container is then.`;
+  dialog.show([quiet(meaning), route()], Boolean(first) && run);
+
+  async function run() {
+    let [from, failed] = [home, 0];
+    const draw = (/** @type {Children} */ ...more) => dialog.show([more, route()], false, 'Close');
+    for (const stop of stops) {
+      if (!stop.move || stop.node === from || dialog.signal.aborted) continue;
+      const began = performance.now();
+      stop.result = badge(['moving', 'busy']);
+      draw(quiet(meaning));
+      try {
+        const { revision } = await call('POST /v1/containers/{container}:failOver', { requestId: requestId(), container, node: stop.node });
+        const [end] = await followMoves([{ ...stop.move, from }], revision, dialog.signal, () => {});
+        from = end.node || from;
+        if (end.fault || from !== stop.node) throw new Error(end.fault || `it runs on ${from} instead`);
+        stop.result = badge([`ran after ${span(performance.now() - began)}`, 'good']);
+      } catch (problem) {
+        stop.result = [badge(['failed', 'bad']), ' ', prose(capital(Object(problem).message))];
+        failed++;
+      }
+    }
+    draw(h(`p.note.${failed ? 'bad' : 'good'}`, { role: 'status' }, failed ? `${count(failed, 'move')} failed.` : `Done. ${container} is back on ${home}.`));
+  }
+}

@@ -1,0 +1,101 @@
+// The page of a container: its state and the reason, its history and figures, its log, console and manifest.
+
+import { containerActions } from './actions.js';
+import { call } from './api.js';
+import { figures } from './charts.js';
+import { h } from './dom.js';
+import { lazily, mayOperate } from './live.js';
+import { logs } from './logs.js';
+import { manifest } from './manifest.js';
+import { objectPage } from './object.js';
+import { badge, card, facts, link, links, prose, quiet, table, timeline } from './parts.js';
+import { terminal } from './terminal.js';
+import { bytes, containerState, cores, count, sentence, word } from './words.js';
+/** @import { Children } from './dom.js' */
+/** @import { View } from './main.js' */
+
+/** @type {Record<string, string>} Reason why a candidate lost, by the first field of its score that differs. */
+const LOST_BY = {
+  standby: 'It is a standby node.',
+  flapping: 'It fell silent several times lately.',
+  'preferred-tier': 'The container prefers other nodes.',
+  'kept-apart-there': 'It runs a container that this one is kept apart from.',
+  'kept-apart-nearby': 'Its failure domain has a container that this one is kept apart from.',
+  'memory-headroom-permille': 'It would have less memory left.',
+  'cpu-headroom-permille': 'It would have less CPU left.',
+};
+
+/** @type {View} */
+export function containerPage(route) {
+  const container = route.name;
+  const usage = lazily(() => call('GET /v1/containers:usageHistory', { container }), 5000);
+  /** @type {Element | undefined} The log or the terminal, which keeps itself current. */
+  let streaming;
+  return async () => {
+    const tab = mayOperate() || route.tab === 'manifest' ? route.tab : '';
+    const [{ container: it }, why, history] = await Promise.all([
+      call('GET /v1/containers/{container}', { container }),
+      !tab && call('GET /v1/containers/{container}:why', { container }),
+      !tab && call('GET /v1/events', { last: 30, filter: { container } }),
+    ]);
+    if (!it?.spec) return '';
+    const head = {
+      state: containerState(it.state, Boolean(it.unready)),
+      detail: [it.assignment && ['on ', link('nodes', it.assignment.node)], it.upkeep?.hold && [' ', badge(['on hold', 'warn'])]],
+      actions: containerActions(it),
+      tabs: mayOperate() ? ['logs', 'console', 'manifest'] : ['manifest'],
+    };
+    if (tab === 'logs' || tab === 'console') streaming ??= (tab === 'logs' ? logs : terminal)(container, route.signal);
+    if (!why || !history) return objectPage(route, head, streaming ?? manifest(route, it.spec));
+    return objectPage(route, head, h('div.columns', {},
+      h('div', {}, reason(why), figures(usage(), it.spec.resources), card('History', timeline(history.events))),
+      h('div', {}, card('Facts', details(it, it.spec)),
+        Object.keys(it.spec.annotations).length > 0 && card('Annotations', facts(Object.entries(it.spec.annotations))))));
+  };
+}
+
+/** @param {Api.WhyReply} why */
+function reason({ lines, decision }) {
+  // The table says what these lines say.
+  const told = lines.filter((line) => !decision || !/^\S+ (was chosen at|would also have been possible)|^\d+ nodes? refused/.test(line));
+  return card('Why', told.map((line, at) => h(at ? 'p' : 'p.lead', {}, prose(sentence(line)))),
+    decision && [quiet(`The last choice of a node (${decision.trigger}):`), choices(decision)]);
+}
+
+/** @param {Api.Decision} decision */
+function choices({ candidates, chosen, examples, rejections, feasible }) {
+  /** @type {Children[]} */
+  const rows = candidates.map(({ node, score }) => {
+    const left = Number(score.find((field) => field.name === 'memory-headroom-permille')?.value ?? 0) / 10;
+    if (node === chosen) return [link('nodes', node), badge(['chosen', 'good']), `${Math.round(left)} % of its memory stays free.`];
+    const differs = score.find((field, at) => field.value !== candidates[0].score[at]?.value);
+    return [link('nodes', node), badge(['possible', 'idle']), differs ? LOST_BY[differs.name] ?? `It ranks lower by ${differs.name}.` : 'It is as good; the tie went to the other.'];
+  });
+  for (const { rule, nodes } of rejections) {
+    const named = examples.filter((example) => example.rule === rule);
+    const more = nodes > named.length && ` and ${nodes - named.length} more`;
+    rows.push([[links('nodes', named.map((it) => it.node)), more], badge(['ruled out', 'bad']), prose(sentence(named[0]?.text ?? rule))]);
+  }
+  const others = feasible - candidates.length;
+  return [table(['Node', 'Result', 'Reason'], rows, 'There were no nodes.'), others > 0 && quiet(`${count(others, 'more node')} could have taken it.`)];
+}
+
+/** @param {Api.Container} it @param {Api.ContainerSpec} spec */
+function details(it, spec) {
+  return facts([
+    ['Memory', bytes(spec.resources?.memoryBytes)],
+    ['CPU', cores(spec.resources?.cpuMillis)],
+    ['Addresses', it.addresses.map((one) => h('div', {}, `${one.address} in `, link('networks', one.network)))],
+    ['Ports', spec.ports.map((port) => `${port.nodePort} → ${port.containerPort}`).join(', ')],
+    ['Template', links('templates', [spec.template, ...spec.applicationTemplates])],
+    ['Storage', link('storages', spec.storage)],
+    ['Home', link('nodes', it.home)],
+    ['Class', `${word(spec.class)}, priority ${spec.priority}`],
+    ['Restarts', it.restarts || ''],
+    ['Last end', it.lastEnd],
+    ['On hold', it.upkeep?.hold],
+    ['Changes', it.runsAs && 'wait for the next start'],
+    ['Snapshots', it.snapshots.map((snapshot) => snapshot.name).join(', ')],
+    ['Command', spec.command.length > 0 && h('code', {}, spec.command.join(' '))],
+  ]);
+}

@@ -1,0 +1,159 @@
+// Starts the page: logs in, shows the view that the address names, and draws it again whenever the cluster changes.
+
+import { Problem, call, useToken } from './api.js';
+import { containerPage } from './container.js';
+import { byId, h, patch } from './dom.js';
+import { KINDS } from './kinds.js';
+import { containerList, eventList, objectList } from './lists.js';
+import { follow, live, read } from './live.js';
+import { logIn, logOut } from './login.js';
+import { nodePage } from './node.js';
+import { genericPage } from './object.js';
+import { overview } from './overview.js';
+import { mark, trouble } from './parts.js';
+import { judge } from './verdict.js';
+import { capital, clock, word } from './words.js';
+/** @import { Child } from './dom.js' */
+/** @import { Cluster } from './live.js' */
+
+/**
+ * @typedef {object} Route The address `#/KIND/NAME/TAB?QUERY`.
+ * @property {string} kind
+ * @property {string} name
+ * @property {string} tab
+ * @property {URLSearchParams} query
+ * @property {(values: Record<string, string>) => void} set Changes the query.
+ * @property {AbortSignal} signal Aborted when the view is left.
+ */
+/** @typedef {(route: Route) => (picture: Promise<Cluster>) => Promise<Child>} View Opens a view, and returns what draws it. */
+
+const SECTIONS = ['', 'containers', 'nodes', 'events', ...Object.keys(KINDS).filter((kind) => kind !== 'nodes')];
+
+let leaving = new AbortController();
+let { route, view } = open();
+/** Numbers of the last drawing that was begun and that was shown. A slow one must not replace a later one. */
+const drawings = { begun: 0, shown: 0 };
+/** @type {Promise<unknown>} The latest read of the cluster and of the account. */
+let reading = Promise.resolve();
+
+function open() {
+  leaving.abort();
+  leaving = new AbortController();
+  const [path, search] = location.hash.split('?');
+  const [, kind = '', name = '', tab = ''] = path.split('/');
+  /** @type {Route} */
+  const route = {
+    kind, name: name.replace('%40', '@'), tab, query: new URLSearchParams(search), signal: leaving.signal,
+    set(values) {
+      for (const [key, value] of Object.entries(values)) value ? route.query.set(key, value) : route.query.delete(key);
+      history.replaceState(null, '', `${path}?${route.query}`);
+      drawView();
+    },
+  };
+  return { route, view: viewOf(route)(route) };
+}
+
+/** @param {Route} route @returns {View} */
+function viewOf({ kind, name }) {
+  if (kind === 'containers') return name ? containerPage : containerList;
+  if (kind === 'nodes' && name) return nodePage;
+  if (kind === 'events') return eventList;
+  return Object.hasOwn(KINDS, kind) ? (name ? genericPage : objectList)(KINDS[kind]) : overview;
+}
+
+/** Draws the view. Unless `waits`, it takes the picture of the cluster that is at hand. */
+async function drawView(waits = !live.cluster) {
+  const [number, shown] = [++drawings.begun, route];
+  const picture = Promise.resolve(waits && reading).then(() => live.cluster ?? Promise.reject(live.problem));
+  // A view may depend on the role, so the first one waits for it.
+  const drawn = (live.caller || !shown.name ? view(picture) : picture.then(() => view(picture))).catch((problem) => {
+    if (!(problem instanceof Problem)) reportError(problem);
+    return problem.reason === 'unreachable' && byId('main').dataset.shows === location.hash ? undefined : trouble(problem);
+  });
+  const [content] = await Promise.all([drawn, picture.catch(() => {})]);
+  if (shown !== route || number < drawings.shown || needsLogin()) return;
+  drawings.shown = number;
+  drawFrame();
+  if (content === undefined) return;
+  flying(() => patch(byId('main'), h('div', { key: `${route.kind}/${route.name}` }, content)));
+  byId('main').dataset.shows = location.hash;
+}
+
+/** Carries out `change`, and lets containers that changed their node fly there. @param {() => void} change */
+function flying(change) {
+  const chips = () => /** @type {HTMLElement[]} */ ([...document.querySelectorAll('[data-flies]')]);
+  const before = new Map(chips().map((chip) => [chip.dataset.flies, { on: chip.dataset.on, box: chip.getBoundingClientRect() }]));
+  change();
+  if (matchMedia('(prefers-reduced-motion)').matches) return;
+  for (const chip of chips()) {
+    const old = before.get(chip.dataset.flies);
+    if (!old || old.on === chip.dataset.on) continue;
+    const box = chip.getBoundingClientRect();
+    chip.animate({ translate: [`${old.box.x - box.x}px ${old.box.y - box.y}px`, '0 0'] }, { duration: 700, easing: 'ease-in-out' });
+  }
+}
+
+/** Draws what stands around every view: the sections, the verdict in short, and the account. */
+function drawFrame() {
+  const { cluster, caller, problem } = live;
+  const { tone, headline } = cluster && !problem ? judge(cluster) : { tone: /** @type {const} */ ('idle'), headline: 'No connection' };
+  const name = cluster?.status.clusterName || 'Quorate';
+  document.title = `${tone === 'good' ? '' : `${headline} · `}${route.name && `${route.name} · `}${name}`;
+  document.body.classList.toggle('outdated', Boolean(problem && cluster));
+  const section = (/** @type {string} */ kind) => h('a', { href: `#/${kind}`, 'aria-current': route.kind === kind && 'page' }, capital(kind || 'overview'));
+  patch(byId('name'), name);
+  patch(byId('sections'), SECTIONS.map(section));
+  patch(byId('verdict'), h(`a.${tone}`, { href: '#/' }, mark(tone), h('span', {}, headline.replace('All containers run, but ', ''))));
+  const onclick = () => logOut().catch((error) => alert(`You are still logged in: ${error.message}`));
+  patch(byId('account'), caller?.account && [h('span', { title: word(caller.role) }, caller.account), h('button', { onclick }, 'Log out')]);
+  const others = cluster?.status.members.map((it) => [' ', h('a', { href: `${location.protocol}//${it.address?.api}/${location.hash}` }, it.name)]);
+  patch(byId('banner'), problem && cluster && h('p.note.bad', {},
+    h('b', {}, `${capital(problem.message)}.`), ` What you see is from ${clock(live.readAt)}. Every member has this page:`, others));
+}
+
+const needsLogin = () => live.problem?.status === 401 || live.problem?.reason === 'role-too-low';
+
+/** Reads the cluster and draws it. Returns false if a login is needed. */
+async function round() {
+  const identified = live.caller && !live.problem ? undefined : call('GET /v1/access:whoami').then((caller) => (live.caller = caller), () => {});
+  reading = Promise.all([read(), identified]);
+  await drawView(true).catch((error) => {
+    // A fault of the page must not leave an old verdict standing.
+    reportError(error);
+    document.title = 'Quorate';
+    patch(byId('verdict'), '');
+    patch(byId('main'), trouble(error));
+  });
+  return !needsLogin();
+}
+
+addEventListener('hashchange', async () => {
+  const before = route;
+  ({ route, view } = open());
+  if (needsLogin()) return;
+  await drawView();
+  if (before.kind === route.kind && before.name === route.name) return;
+  scrollTo(0, 0);
+  byId(route.query.has('filter') ? 'filter' : 'main')?.focus({ preventScroll: true });
+});
+
+addEventListener('keydown', (event) => {
+  if (event.key !== '/' || /** @type {Element} */ (event.target).closest('input, textarea, dialog')) return;
+  event.preventDefault();
+  if (byId('filter')) byId('filter').focus();
+  else location.hash = '#/containers?filter=';
+});
+
+byId('skip').onclick = () => byId('main').focus();
+
+for (;;) {
+  await follow(round);
+  leaving.abort();
+  useToken('');
+  /** @type {HTMLDialogElement} */ (byId('dialog')).close();
+  for (const id of ['sections', 'verdict', 'account', 'banner']) patch(byId(id), '');
+  document.body.classList.remove('outdated');
+  await logIn(/** @type {Problem} */ (live.problem));
+  Object.assign(live, { caller: undefined, cluster: undefined, problem: undefined });
+  ({ route, view } = open());
+}

@@ -1,0 +1,68 @@
+// Writes an object as the manifest that would make it.
+
+import { h } from './dom.js';
+import { mayOperate } from './live.js';
+import { card, prose, quiet } from './parts.js';
+import { word } from './words.js';
+/** @import { Route } from './main.js' */
+
+/** Fields whose keys and values users choose. */
+const MAPS = ['environment', 'annotations', 'labels'];
+/** Fields with a value of an enum. */
+const ENUMS = ['class', 'condition', 'onQuorumLoss', 'protocol', 'role', 'kind'];
+/** Fields where 0 is not the same as unset. */
+const ZERO_COUNTS = ['priority', 'max', 'stopGraceMs', 'graceMs'];
+/** @type {[RegExp, Record<string, number>][]} */
+const UNITS = [[/Bytes$/, { TiB: 2 ** 40, GiB: 2 ** 30, MiB: 2 ** 20, KiB: 1024, B: 1 }], [/Ms$/, { h: 36e5, m: 6e4, s: 1000, ms: 1 }]];
+
+/** @param {Route} route @param {object} spec */
+export function manifest({ kind, name }, spec) {
+  const text = `${lines({ [kind]: [spec] }).join('\n')}\n`;
+  const save = () => {
+    const href = URL.createObjectURL(new Blob([text], { type: 'application/yaml' }));
+    Object.assign(document.createElement('a'), { href, download: `${name}.yaml` }).click();
+    URL.revokeObjectURL(href);
+  };
+  const hidden = kind === 'containers' && !mayOperate() ? ' Values of the environment are hidden from viewers.' : '';
+  return card('Manifest', quiet(prose(`\`quoratectl apply -f ${name}.yaml\` makes the same.${hidden}`)),
+    h('pre.code', { tabindex: 0 }, text), h('button', { onclick: save }, `Save ${name}.yaml`));
+}
+
+/** Returns the YAML of the fields that are set. @param {object} message @returns {string[]} */
+function lines(message) {
+  const indented = (/** @type {string} */ key, /** @type {string[]} */ inner) =>
+    (inner.length ? [`${key}:`, ...inner.map((line) => `  ${line}`)] : []);
+  return Object.entries(message).flatMap(([key, value]) => {
+    if (Array.isArray(value)) return indented(key, value.flatMap(item));
+    if (MAPS.includes(key)) return indented(key, Object.entries(value).map(([name, text]) => `${plain(name)}: ${plain(String(text))}`));
+    // These probes have no fields, so their presence says everything.
+    if (value && (key === 'ping' || key === 'boot')) return [`${key}: {}`];
+    if (typeof value === 'object') return indented(key, lines(value));
+    const text = scalar(key, value);
+    return text ? [`${key}: ${text}`] : [];
+  });
+}
+
+/** @param {any} value */
+function item(value) {
+  const inner = typeof value === 'object' ? lines(value) : [typeof value === 'string' ? plain(value) : String(value)];
+  return inner.length ? inner.map((line, at) => `${at ? ' ' : '-'} ${line}`) : ['- {}'];
+}
+
+/** @param {string} key @param {unknown} value */
+function scalar(key, value) {
+  const isAmount = /(Bytes|Ms|Millis|^bytes)$/.test(key);
+  if (value === 0 || (isAmount && value === '0')) return ZERO_COUNTS.includes(key) ? '0' : '';
+  if (typeof value !== 'string' || !value) return value ? String(value) : '';
+  if (ENUMS.includes(key)) return word(value);
+  if (!isAmount) return plain(value);
+  const unit = Object.entries(UNITS.find(([ending]) => ending.test(key))?.[1] ?? {}).find(([, size]) => Number(value) % size === 0);
+  return unit ? `${Number(value) / unit[1]}${unit[0]}` : value;
+}
+
+/** Leaves out the quotes only where every YAML parser reads text. @param {string} text */
+function plain(text) {
+  if (/^[a-z/][\w./-]*$/i.test(text) && !/^(y|n|yes|no|on|off|true|false|null)$/i.test(text)) return text;
+  const escape = (/** @type {string} */ letter) => `\\u${letter.charCodeAt(0).toString(16).padStart(4, '0')}`;
+  return JSON.stringify(text).replace(/[\x7f-\x9f\u200b-\u200f\u2028-\u202e\u2060-\u2069\ufeff]/g, escape);
+}

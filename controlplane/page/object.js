@@ -1,0 +1,46 @@
+// The frame of the page of any object, and the page of those that `kinds.js` describes.
+
+import { Problem, call } from './api.js';
+import { h } from './dom.js';
+import { manifest } from './manifest.js';
+import { address, badge, card, facts, timeline } from './parts.js';
+import { capital } from './words.js';
+/** @import { Child } from './dom.js' */
+/** @import { Kind } from './kinds.js' */
+/** @import { Route, View } from './main.js' */
+/** @import { Tone } from './words.js' */
+
+/**
+ * @param {Route} route
+ * @param {{state: [string, Tone], detail?: Child, actions?: Child, tabs: string[]}} head
+ * @param {Child} content
+ */
+export function objectPage(route, { state, detail, actions, tabs }, content) {
+  const tab = (/** @type {string} */ name) => h('a', {
+    href: `${address(route.kind, route.name)}${name && `/${name}`}`, 'aria-current': route.tab === name && 'page',
+  }, capital(name || 'summary'));
+  return [
+    h('header.title', {},
+      h('div', {}, h('a.quiet', { href: `#/${route.kind}` }, capital(route.kind)),
+        h('div.named', {}, h('h1', {}, route.name), badge(state), h('span.quiet', {}, detail))),
+      actions),
+    tabs.length > 0 && h('nav.tabs', { 'aria-label': 'Sections' }, ['', ...tabs].map(tab)),
+    content,
+  ];
+}
+
+/** @param {Kind<any>} kind @returns {View} */
+export const genericPage = (kind) => (route) => async (picture) => {
+  const cluster = await picture;
+  const { name } = route;
+  const it = kind.get ? await kind.get(name) : (await kind.all(cluster)).find((one) => one.name === name);
+  if (!it) throw new Problem({ reason: 'not-found', detail: `there is no ${kind.one} ${name}` });
+  const head = { state: kind.state(it, cluster), tabs: kind.spec ? ['manifest'] : [] };
+  if (kind.spec && route.tab === 'manifest') return objectPage(route, head, manifest(route, kind.spec(it)));
+  const { events } = await call('GET /v1/events', { last: 1000, filter: { kinds: kind.events } });
+  const columns = Object.entries(kind.columns).map(([label, cell]) => /** @type {[string, Child]} */ ([label, cell(it)]));
+  return objectPage(route, head, h('div.columns', {},
+    h('div', {}, kind.cards?.(it).map(([title, content]) => card(title, content)),
+      card('History', timeline(events.filter((event) => event.text.split(/[^\w-]+/).includes(name)).slice(-30)))),
+    h('div', {}, card('Facts', facts([...columns, ...kind.facts?.(it, cluster) ?? []])))));
+};

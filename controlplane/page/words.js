@@ -1,0 +1,92 @@
+// Turns values of the API into words and tones. A tone is never shown by its colour alone.
+
+/** @typedef {'good' | 'busy' | 'warn' | 'bad' | 'idle'} Tone */
+
+/** Returns the short word of an enum value, as `best-effort` for `CONTAINER_CLASS_BEST_EFFORT`. @param {string} value */
+export function word(value) {
+  const prefix = /^(ON_QUORUM_LOSS|[A-Z]+_[A-Z]+)_/;
+  return value.replace(prefix, '').toLowerCase().replaceAll('_', '-').replace('unspecified', '');
+}
+
+/** @param {number} number @param {string} one */
+export const count = (number, one, many = `${one}s`) => `${number.toLocaleString('en')} ${number === 1 ? one : many}`;
+/** @param {string} text */
+export const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+/** Completes a text of the API to a sentence. A name at its beginning stays as it is. @param {string} text */
+export const sentence = (text) => (/^(it|its|the|a|no|once|there|every|on|this)\s/.test(text) ? capital(text) : text).replace(/[^.]$/, '$&.');
+/** @param {number} number */
+const rounded = (number) => String(Number(number.toPrecision(number < 100 ? 2 : number < 1000 ? 3 : 4)));
+
+/** @param {string | number | undefined} amount */
+export function bytes(amount = 0) {
+  const power = Math.min(5, Math.floor(Math.log2(Math.max(1, Number(amount))) / 10));
+  return `${rounded(Number(amount) / 1024 ** power)} ${['B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB'][power]}`;
+}
+
+/** @param {string | number | undefined} millis */
+export const cores = (millis = 0) => `${rounded(Number(millis) / 1000)} ${Number(millis) === 1000 ? 'core' : 'cores'}`;
+
+/** @param {string | number} ms */
+export function span(ms) {
+  const seconds = Number(ms) / 1000;
+  if (seconds < 1) return `${Math.round(Number(ms))} ms`;
+  if (seconds < 120) return `${rounded(seconds)} s`;
+  return seconds < 7200 ? `${Math.round(seconds / 60)} min` : `${Math.round(seconds / 3600)} h`;
+}
+
+const TIME = new Intl.DateTimeFormat(undefined, { timeStyle: 'medium', hourCycle: 'h23' });
+const DAY = new Intl.DateTimeFormat(undefined, { month: 'short', day: 'numeric' });
+
+/** Returns the local time, with the day if that is not today. @param {string | number} unixMs */
+export function clock(unixMs) {
+  const time = new Date(Number(unixMs));
+  return `${time.toDateString() === new Date().toDateString() ? '' : `${DAY.format(time)} `}${TIME.format(time)}`;
+}
+
+/** Names up to three, and counts the others. @param {string[]} all */
+export function some(all) {
+  return all.length > 3 ? `${all.slice(0, 3).join(', ')} and ${all.length - 3} more` : all.join(', ');
+}
+
+/** @type {Record<string, [string, Tone]>} */
+const CONTAINER_STATES = {
+  running: ['running', 'good'],
+  unplaced: ['waits for a node', 'bad'],
+  recovering: ['failing over', 'warn'],
+  unmonitored: ['node silent', 'warn'],
+  assigned: ['starting', 'busy'],
+  held: ['held', 'bad'],
+  blocked: ['move stuck', 'bad'],
+  stopped: ['stopped', 'idle'],
+};
+
+/** @param {Api.ContainerState} state @param {boolean} troubled @returns {[string, Tone]} */
+export function containerState(state, troubled) {
+  if (state === 'CONTAINER_STATE_RUNNING' && troubled) return ['probes fail', 'warn'];
+  return CONTAINER_STATES[word(state)] ?? [word(state), 'busy'];
+}
+
+/** @param {Pick<Api.Node, 'health' | 'intent' | 'role'>} node @returns {[string, Tone]} */
+export function nodeState({ health, intent, role }) {
+  if (intent === 'NODE_INTENT_MAINTENANCE') return ['maintenance', 'idle'];
+  if (health === 'NODE_HEALTH_SUSPECT') return ['silent', 'warn'];
+  if (health === 'NODE_HEALTH_FENCING') return ['cut off', 'bad'];
+  if (health === 'NODE_HEALTH_FENCED') return ['down', 'bad'];
+  if (health === 'NODE_HEALTH_JOINED') return ['never seen', 'warn'];
+  if (intent !== 'NODE_INTENT_SCHEDULABLE') return [word(intent), intent === 'NODE_INTENT_DRAINING' ? 'busy' : 'idle'];
+  return role === 'NODE_ROLE_STANDBY' ? ['standby', 'idle'] : ['up', 'good'];
+}
+
+/** @param {Api.Member} member @param {Api.StatusReply} status @returns {[string, Tone]} */
+export function memberState(member, status) {
+  if (!member.reachable) return ['unreachable', 'bad'];
+  if (member.id === status.leader) return ['leader', 'good'];
+  return member.role === 'MEMBER_ROLE_VOTER' ? ['voter', 'good'] : ['learner', 'busy'];
+}
+
+/** @param {string} kind Kind of an event. @returns {Tone} */
+export function eventTone(kind) {
+  if (/fenc|lost|unplaceable|given-up|-held|blocked|failed|tripped|awaits/.test(kind)) return 'bad';
+  if (/displaced|unready|backs-off|aborted/.test(kind)) return 'warn';
+  return /running|-back$|-ready|registered|drained|done/.test(kind) ? 'good' : 'idle';
+}

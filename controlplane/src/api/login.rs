@@ -1,0 +1,132 @@
+//! Sessions of browsers. A session is a token of the account that lasts 12 hours, so every member knows it, and its
+//! secret is in a cookie that scripts cannot read. Its label names the token that opened it, and it ends with that one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::{Account, AccountToken, Command, Name, SecretHash, State, WallTime, token_id};
+use http::{HeaderMap, header};
+use proto::convert::request::{said_as, secret_hash};
+use proto::{Problem, v1};
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Request, Response, Status};
+
+use super::browsers::FETCH_SITE;
+use super::error::{self, status};
+use super::forwarding::CallContext;
+use super::gateway::{Failure, Gateway, Repeat};
+use crate::secret::Secret;
+use crate::standing::ActiveMember;
+use crate::{acting, clock};
+
+const COOKIE: &str = "__Host-quorate=";
+/// Beginning of the label of a session. The id of the token that opened it follows.
+const LABEL: &str = "web page, opened with token ";
+/// Lifetime of a session: one shift.
+const LASTS: Duration = Duration::from_secs(12 * 3_600);
+/// Maximum number of sessions of one account. A further one replaces the oldest, so that room for other tokens remains.
+const SESSIONS_MAX: usize = 20;
+/// Time for this member to apply a session that the leader has acknowledged.
+const APPLIED: Duration = Duration::from_secs(2);
+
+/// Returns the hash of the session in the cookie. Only calls of the page itself count, because browsers also send the
+/// cookie for pages on other ports of the host.
+pub fn session_of(headers: &HeaderMap) -> Option<SecretHash> {
+    headers.get(FETCH_SITE).filter(|site| *site == "same-origin")?;
+    let cookies = headers.get_all(header::COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let mut ours = cookies.filter_map(|cookie| std::str::from_utf8(cookie).ok()?.trim().strip_prefix(COOKIE));
+    Some(Secret::from_hex(ours.next()?)?.hash())
+}
+
+/// Whether the token with this secret has expired, or is a session whose opening token is gone.
+pub fn has_ended(account: &Account, secret: SecretHash, now: WallTime) -> bool {
+    let is_gone = |id: &str| account.tokens.iter().all(|token| token_id(token.secret) != id);
+    let ended = |token: &AccountToken| token.has_expired(now) || token.label.strip_prefix(LABEL).is_some_and(is_gone);
+    account.tokens.iter().any(|token| token.secret == secret && ended(token))
+}
+
+pub async fn log_in(gateway: &Gateway, call: Request<v1::LogInRequest>) -> Result<Response<v1::Change>, Status> {
+    const PATH: &str = "/quorate.v1.DashboardService/LogIn";
+    let context = CallContext::of(&call);
+    // The leader sees neither the token of a call that was passed on, nor the secret of the session.
+    let Some(shown) = acting::actor().and_then(|actor| actor.token) else {
+        return match context.passed_on {
+            true => gateway.led(context, PATH, Repeat::Harmful, call.into_inner(), open).await,
+            false => Err(status(without_token())),
+        };
+    };
+    let secret = Secret::draw();
+    let asked = v1::LogInRequest { secret_hash: format!("{:032x}", secret.hash().0), token_id: token_id(shown) };
+    context.add(&asked);
+    let opened = gateway.led(context, PATH, Repeat::Harmful, asked, open).await?.into_inner();
+    // The next call of the browser comes to this member, which must know the session by then.
+    let mut views = gateway.active().map_err(status)?.handle.views();
+    let applied = views.wait_for(|view| view.state.as_ref().is_some_and(|it| it.revision().0 >= opened.revision));
+    drop(tokio::time::timeout(APPLIED, applied).await);
+    Ok(with_cookie(opened, &secret.hex(), LASTS))
+}
+
+async fn open(active: Arc<ActiveMember>, asked: v1::LogInRequest) -> Result<v1::Change, Failure> {
+    let state = active.handle.read().await?;
+    let (account, shown) = own_token(&state, &asked.token_id).ok_or_else(without_token)?;
+    let now = state.clock().max(clock::wall());
+    let end = WallTime(now.0.saturating_add(LASTS.as_millis() as u64));
+    let token = AccountToken {
+        secret: secret_hash(&asked.secret_hash).map_err(Problem::from)?,
+        label: if is_session(shown) { Arc::clone(&shown.label) } else { format!("{LABEL}{}", asked.token_id).into() },
+        created: now,
+        expires: Some(shown.expires.map_or(end, |earlier| earlier.min(end))),
+    };
+    let sessions: Vec<&AccountToken> = account.tokens.iter().filter(|token| is_session(token)).collect();
+    let replaces = sessions.first().filter(|_| sessions.len() >= SESSIONS_MAX).map(|oldest| oldest.secret);
+    propose(&active, Command::AddToken { account: account.name.clone(), token, replaces }).await
+}
+
+pub async fn log_out(gateway: &Gateway, call: Request<v1::LogOutRequest>) -> Result<Response<v1::Change>, Status> {
+    let context = CallContext::of(&call);
+    let mut asked = call.into_inner();
+    if let Some(shown) = acting::actor().and_then(|actor| actor.token) {
+        asked.token_id = token_id(shown);
+        context.add(&asked);
+    }
+    let closed = gateway.led(context, "/quorate.v1.DashboardService/LogOut", Repeat::Harmless, asked, close).await?;
+    Ok(with_cookie(closed.into_inner(), "", Duration::ZERO))
+}
+
+async fn close(active: Arc<ActiveMember>, asked: v1::LogOutRequest) -> Result<v1::Change, Failure> {
+    let state = active.handle.read().await?;
+    match own_token(&state, &asked.token_id).filter(|(_, token)| is_session(token)) {
+        Some((account, token)) => {
+            propose(&active, Command::RemoveToken { account: account.name.clone(), secret: token.secret }).await
+        }
+        None => Ok(v1::Change { revision: state.revision().0 }),
+    }
+}
+
+fn is_session(token: &AccountToken) -> bool {
+    token.label.starts_with(LABEL)
+}
+
+/// Returns the account of the caller, and its token with this id.
+fn own_token<'s>(state: &'s State, id: &str) -> Option<(&'s Arc<Account>, &'s AccountToken)> {
+    let account = state.account(&Name::new(&acting::actor()?.name).ok()?)?;
+    Some((account, account.tokens.iter().find(|token| token_id(token.secret) == id)?))
+}
+
+async fn propose(active: &ActiveMember, command: Command) -> Result<v1::Change, Failure> {
+    let applied = active.handle.propose(None, command).await?;
+    applied.outcome.map_err(|refusal| error::refused(&refusal, said_as, &active.handle.view()))?;
+    Ok(v1::Change { revision: applied.revision.0 })
+}
+
+fn with_cookie(change: v1::Change, value: &str, lasts: Duration) -> Response<v1::Change> {
+    let cookie = format!("{COOKIE}{value}; Max-Age={}; Path=/; Secure; HttpOnly; SameSite=Strict", lasts.as_secs());
+    let mut response = Response::new(change);
+    response.metadata_mut().insert("set-cookie", MetadataValue::try_from(cookie).expect("it is plain text"));
+    response
+}
+
+fn without_token() -> Problem {
+    Problem::new(Code::FailedPrecondition, "no-own-token", "this call came without a token of an account")
+        .hint("send `Authorization: Bearer qt1_…` over https; a cluster without encryption needs no login")
+}

@@ -1,0 +1,90 @@
+//! Shows containers and nodes in short form, for dashboards of large clusters.
+
+use cluster::{Claim, Container, Desired, Names as _, Node, NodeId, NodeReport, State};
+
+use super::{Sight, standing, unready};
+use crate::v1;
+
+/// A container with what is needed to filter and order it. Only those that are shown become messages.
+pub struct Glance<'s> {
+    pub container: &'s Container,
+    pub state: v1::ContainerState,
+    pub troubled: bool,
+    text: String,
+}
+
+impl<'s> Glance<'s> {
+    /// `suspect` says whether the leader considers a node silent.
+    pub fn of(state: &State, container: &'s Container, suspect: impl Fn(NodeId) -> bool) -> Glance<'s> {
+        use v1::ContainerState as Shown;
+        let status = state.status(container.id).map(|status| &**status);
+        let (shown, _, text) = standing(state, container, status, suspect);
+        let troubled = match shown {
+            Shown::Unplaced | Shown::Recovering | Shown::Held | Shown::Unmonitored => {
+                container.desired == Desired::Running
+            }
+            Shown::Blocked => true,
+            Shown::Running => !unready(container, status).is_empty(),
+            _ => false,
+        };
+        Glance { container, state: shown, troubled, text }
+    }
+
+    /// Returns the key that puts containers in trouble first, and `web-2` before `web-10`.
+    pub fn order(&self) -> (bool, (&'s str, usize, &'s str)) {
+        (!self.troubled, natural(self.container.spec.name.as_str()))
+    }
+
+    pub fn brief(self, state: &State) -> v1::ContainerBrief {
+        let spec = &self.container.spec;
+        v1::ContainerBrief {
+            name: spec.name.to_string(),
+            state: self.state.into(),
+            node: self.container.assignment().map_or_else(String::new, |held| state.node_name(held.node)),
+            text: self.text,
+            troubled: self.troubled,
+            memory_bytes: spec.resources.memory_bytes,
+            template: spec.template.to_string(),
+        }
+    }
+}
+
+/// Returns the key that orders names by their stem, then by the number at their end.
+pub fn natural(name: &str) -> (&str, usize, &str) {
+    (name.trim_end_matches(|letter: char| letter.is_ascii_digit()), name.len(), name)
+}
+
+/// Returns a node with up to `containers_max` of its containers.
+pub fn node_brief(state: &State, node: &Node, sight: Sight, containers_max: usize) -> v1::NodeBrief {
+    let owned = || state.claims(node.id).filter(|(_, claim)| *claim == Claim::Owner);
+    let mut shown: Vec<Glance> = Vec::new();
+    if containers_max > 0 {
+        shown.extend(owned().map(|(container, _)| Glance::of(state, container, |_| sight.suspect)));
+        shown.sort_unstable_by_key(Glance::order);
+    }
+    let v1::Node { name, role, intent, health, .. } = super::node(state, node, sight);
+    v1::NodeBrief {
+        name,
+        role,
+        intent,
+        health,
+        memory_bytes: node.capacity().memory_bytes,
+        memory_assigned_bytes: state.used(node.id).memory_bytes,
+        container_count: u32::try_from(owned().count()).unwrap_or(u32::MAX),
+        containers: shown.into_iter().take(containers_max).map(|glance| glance.brief(state)).collect(),
+        faults: if node.up().is_some() { faults(state, node) } else { Vec::new() },
+    }
+}
+
+/// Returns the storages and networks that a node cannot use, and the members that it cannot reach.
+fn faults(state: &State, node: &Node) -> Vec<String> {
+    let Some(kept) = state.node_report(node.id) else { return Vec::new() };
+    let NodeReport { storages, networks, paths, .. } = &*kept.report;
+    let storages = storages.iter().filter(|(_, found)| !found.is_usable());
+    let storages = storages.map(|(name, found)| format!("cannot use the storage {name}: {}", found.fault));
+    let networks = networks.iter().filter(|(_, fault)| !fault.is_empty());
+    let networks = networks.map(|(name, fault)| format!("cannot use the network {name}: {fault}"));
+    let paths = paths.iter().filter(|(_, path)| !path.works);
+    let paths = paths.map(|(address, path)| format!("cannot reach {} at {address}", state.member_name(path.member)));
+    storages.chain(networks).chain(paths).collect()
+}

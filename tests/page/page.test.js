@@ -1,0 +1,211 @@
+// Uses the page as an operator does, in Chromium against an encrypted playground. The tests follow one another.
+
+import assert from 'node:assert/strict';
+import { readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { after, afterEach, before, test } from 'node:test';
+import { Playground, launch, notRun, runsSystems, visit } from './support.js';
+/** @import { Browser, Page } from 'playwright-core' */
+
+const MARKUP = '<img src=x onerror=alert(1)><b id=injected>';
+const cluster = new Playground();
+/** @type {Browser} */ let browser;
+/** @type {Page} */ let page;
+/** @type {string[]} */ let faults;
+
+/** @param {string} account @param {string} role @returns {Promise<string>} */
+const tokenOf = async (account, role) => (await cluster.json('account', 'create', account, '--role', role)).token;
+/** @param {string} container @returns {Promise<string | undefined>} */
+const nodeOf = async (container) => (await cluster.json('container', 'show', container)).container.assignment?.node;
+/** @param {string} name */
+const button = (name) => page.getByRole('button', { name, exact: true });
+/** @param {string | RegExp} name */
+const heading = (name, on = page) => on.getByRole('heading', { name, level: 1 }).waitFor();
+/** @param {string | RegExp} text */
+const inDialog = (text) => page.getByRole('dialog').getByText(text).first().waitFor();
+/** @param {string} path */
+const go = (path, on = page) => on.evaluate((hash) => (location.hash = hash), `#/${path}`);
+
+/** @param {Page} on @param {string} token */
+async function logIn(on, token) {
+  await on.getByLabel('Token of your account').fill(token);
+  await on.keyboard.press('Enter');
+}
+
+/** Chooses an action, reads its plan, confirms it, and waits for its end.
+ * @param {string} label @param {string} title @param {string | RegExp} plan */
+async function act(label, title, plan) {
+  await button(label).click();
+  await inDialog(plan);
+  await button(title).click();
+  await inDialog(/^Done/);
+  await button('Close').click();
+}
+
+before(async () => {
+  [browser] = await Promise.all([launch(), cluster.up('--secure')]);
+  await cluster.run('db', '--memory', '256MiB', '--env', 'PASSWORD=secret: 1', '--env', 'EMPTY=', '--priority', '900');
+  await Promise.all([cluster.run('web', '--memory', '128MiB', '--env', 'KEY=old-secret'), cluster.ctl('container', 'annotate', 'db', `note=${MARKUP}`)]);
+  ({ page, faults } = await visit(browser, cluster.url()));
+});
+
+afterEach(() => assert.deepEqual(faults.splice(0), []));
+after(() => Promise.all([browser?.close(), cluster.down()]));
+
+test('an operator logs in with a token, and stays logged in', async () => {
+  await logIn(page, 'qt1_wrong');
+  await page.getByText('The token is damaged').waitFor();
+  await logIn(page, ` ${await tokenOf('alice', 'operator')}\u200b`);
+  await heading('Everything is well');
+  const [cookie] = await page.context().cookies();
+  assert.deepEqual([cookie.name, cookie.httpOnly, cookie.secure, cookie.sameSite], ['__Host-quorate', true, true, 'Strict']);
+  await page.reload();
+  await page.getByText('2 of 2 containers running').waitFor();
+  await page.getByText('The cluster survives 1 loss').waitFor();
+  await page.getByText('There is room for its containers').waitFor();
+  await page.getByRole('article', { name: 'node-3' }).getByText('standby').waitFor();
+  const notFromThePage = await page.request.get(`${cluster.url()}v1/nodes`, { headers: { cookie: `${cookie.name}=${cookie.value}` } });
+  assert.equal(notFromThePage.status(), 401);
+});
+
+test('a viewer sees no actions and no secrets, and logging out ends the session', async () => {
+  const viewer = await visit(browser, `${cluster.url(0)}#/containers/db`, { viewport: { width: 340, height: 700 }, colorScheme: 'dark' });
+  await logIn(viewer.page, await tokenOf('bob', 'viewer'));
+  await viewer.page.getByText(MARKUP).waitFor();
+  assert.equal(await viewer.page.locator('main button, main img, #injected').count(), 0);
+  assert.equal(await viewer.page.getByRole('link', { name: /Logs|Console/ }).count(), 0);
+  for (const [path, shows] of [['containers/db/manifest', '(hidden)'], ['', 'If a node fails'], ['containers', 'in trouble first'], ['nodes', '3 nodes'], ['nodes/node-1', 'Fencing'], ['events', 'The latest'], ['members/member-1', 'If it is lost'], ['storages/shared', 'As the nodes find it'], ['networks', '0 networks'], ['templates', '1 template'], ['containers/none', 'no container none']]) {
+    await go(path, viewer.page);
+    await viewer.page.locator('main').getByText(shows).first().waitFor();
+    assert.ok(await viewer.page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `#/${path} is wider than a phone`);
+  }
+  // While a change waits for a restart, a container has two definitions.
+  writeFileSync(join(cluster.folder, 'web.yaml'), (await cluster.ctl('get', 'container', 'web')).replace('old-secret', 'new-secret'));
+  await cluster.ctl('apply', '-f', join(cluster.folder, 'web.yaml'));
+  const { container } = await viewer.page.evaluate(() => fetch('/v1/containers/web').then((answer) => answer.json()));
+  assert.deepEqual([container.spec.environment.KEY, container.runsAs.environment.KEY], ['(hidden)', '(hidden)']);
+  await viewer.page.getByRole('button', { name: 'Log out' }).click();
+  await heading('Log in', viewer.page);
+  const { accounts } = await cluster.json('account', 'list');
+  assert.equal(accounts.find((/** @type {Api.Account} */ it) => it.name === 'bob').tokens.length, 1);
+  assert.deepEqual(viewer.faults, []);
+  await viewer.page.close();
+});
+
+test('the manifest of an object would change nothing', async () => {
+  const [template] = (await cluster.json('template', 'list')).templates;
+  for (const path of ['containers/db', 'nodes/node-3', 'storages/shared', `templates/${template.name}`]) {
+    await go(`${path}/manifest`);
+    const [download] = await Promise.all([page.waitForEvent('download'), button(`Save ${path.split('/')[1]}.yaml`).click()]);
+    const file = join(cluster.folder, download.suggestedFilename());
+    await download.saveAs(file);
+    const { changes } = await cluster.json('apply', '-f', file, '--dry-run');
+    assert.deepEqual(changes.map((/** @type {Api.PlannedChange} */ it) => it.kind), ['CHANGE_KIND_NONE'], readFileSync(file, 'utf8'));
+  }
+});
+
+test('the keyboard finds a container', async () => {
+  await go('');
+  await heading('Everything is well');
+  await page.keyboard.press('/');
+  await page.locator('#filter:focus').waitFor();
+  await page.keyboard.type('we');
+  await page.getByText('1 container,').waitFor();
+  await page.keyboard.press('Tab');
+  await page.keyboard.press('Enter');
+  await heading('web');
+});
+
+test('a container is stopped, started, held, released, moved and drilled, each after its plan', async () => {
+  await go('containers/web');
+  await act('Stop', 'Stop web', 'Room afterwards');
+  assert.equal(await nodeOf('web'), undefined);
+  await act('Start', 'Start web', /node-\d/);
+  await button('Hold').click();
+  await page.getByLabel('Reason').fill('disk swap');
+  await button('Hold web').click();
+  await inDialog(/^Done/);
+  await button('Close').click();
+  await page.getByText('disk swap', { exact: true }).waitFor();
+  await act('Release', 'Release web', 'Room afterwards');
+  const home = await nodeOf('web');
+  await act('Failover drill', 'Drill web', `${home} (back)`);
+  assert.equal(await nodeOf('web'), home);
+  await button('Move').click();
+  await page.getByLabel('To').selectOption('node-3');
+  await inDialog(`${home} → node-3`);
+  await button('Move web').click();
+  await inDialog(/^Done/);
+  await button('Close').click();
+  assert.equal(await nodeOf('web'), 'node-3');
+  await page.getByText('by alice').first().waitFor();
+});
+
+test('a node is drained and returned', async () => {
+  await go('nodes/node-3');
+  await act('Drain', 'Drain node-3', /node-3 → node-[12]/);
+  assert.notEqual(await nodeOf('web'), 'node-3');
+  await act('Return', 'Return node-3', 'Room afterwards');
+  await page.locator('.named').getByText('standby').waitFor();
+});
+
+test('console, shell and log show what is typed', { skip: !runsSystems && notRun('console of the web page', 'it needs root, crun and busybox') }, async () => {
+  await cluster.importSystem();
+  await cluster.runSystem('system');
+  await go('containers/system/console');
+  const shows = (/** @type {string | RegExp} */ text) => page.locator('.screen').getByText(text).first().waitFor();
+  await page.getByText('Console of system').waitFor();
+  await page.keyboard.type(`echo '${MARKUP}' $((6 * 7))x`);
+  await page.keyboard.press('Backspace');
+  await page.keyboard.press('Enter');
+  await shows(`${MARKUP} 42`);
+  await button('Open a shell').click();
+  await page.getByText('Shell of system').waitFor();
+  await page.keyboard.insertText('echo size $(stty size); exit\n');
+  await shows(/size 2\d 1\d\d/);
+  await page.getByText('Not connected').waitFor();
+  await go('containers/system/logs');
+  await page.getByLabel('Log of system').getByText(`${MARKUP} 42`).waitFor();
+  assert.equal(await page.locator('main img, #injected').count(), 0);
+});
+
+test('a power cut is seen as it happens, and the container says why it moved', async () => {
+  await go('containers/db');
+  await page.getByRole('figure').filter({ hasText: /Memory.*of 256 MiB/ }).waitFor();
+  await go('');
+  await heading('Everything is well');
+  const lost = await nodeOf('db') ?? '';
+  await page.evaluate(() => {
+    const seen = Reflect.set(window, 'seen', new Set()) && Reflect.get(window, 'seen');
+    new MutationObserver(() => seen.add(document.querySelector('h1')?.textContent)).observe(document.body, { subtree: true, characterData: true });
+  });
+  await cluster.ctl('dev', 'kill', lost);
+  await page.getByRole('article', { name: lost }).getByText('down', { exact: true }).waitFor();
+  await heading('All containers run, but');
+  const seen = await page.evaluate(() => [...Reflect.get(window, 'seen')].join('\n'));
+  assert.match(seen, new RegExp(`(No heartbeats|Failing over) from ${lost}`));
+  await page.getByText('The majority would be lost').waitFor();
+  const now = await nodeOf('db');
+  await page.getByRole('article', { name: now }).getByRole('link', { name: 'db, running' }).click();
+  await page.getByRole('row', { name: new RegExp(`${now} chosen`) }).waitFor();
+  await page.getByRole('row', { name: new RegExp(`${lost} ruled out`) }).waitFor();
+  await page.getByRole('figure').filter({ hasText: /Memory.*of 256 MiB/ }).waitFor();
+  await cluster.ctl('dev', 'power-on', lost);
+  await page.locator('#verdict').getByText('Everything is well').waitFor();
+});
+
+test('a session ends with the token that opened it', async () => {
+  const { accounts } = await cluster.json('account', 'list');
+  await cluster.ctl('account', 'remove-token', 'alice', accounts.find((/** @type {Api.Account} */ it) => it.name === 'alice').tokens[0].id);
+  await page.getByText('Your session has ended').waitFor();
+});
+
+test('without a majority one can still log in and look; without its member the page says so', async () => {
+  await Promise.all(['member-1', 'member-2'].map((member) => cluster.ctl('dev', 'pause', member)));
+  await go('');
+  await logIn(page, cluster.token);
+  await heading('The members have no majority');
+  await cluster.ctl('dev', 'kill', 'member-3');
+  await page.getByRole('alert').getByText('The member does not answer').waitFor();
+  assert.equal(await page.getByRole('alert').getByRole('link', { name: 'member-1' }).getAttribute('href'), `${cluster.url(0)}#/`);
+});

@@ -1,0 +1,39 @@
+// Takes the pictures in docs/pictures/ of a playground with the containers of the demonstration. Needs root, crun and busybox.
+
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { Playground, ROOT, launch, visit } from './support.js';
+
+const cluster = new Playground();
+const browser = await launch();
+try {
+  await cluster.up();
+  await cluster.importSystem();
+  const manifest = readFileSync(join(ROOT, 'ctl/src/commands/dev/manifest.toml'), 'utf8');
+  for (const [, name, mib] of manifest.matchAll(/name = "(.*)"[^]*?memory_mib = (\d+)/g)) await cluster.runSystem(name, `${mib}MiB`);
+  const { page } = await visit(browser, cluster.url(), { viewport: { width: 1280, height: 720 }, reducedMotion: 'reduce' });
+  const take = (/** @type {string} */ name) => page.screenshot({ path: join(ROOT, 'docs/pictures', `${name}.png`) });
+  const go = (/** @type {string} */ path) => page.evaluate((hash) => (location.hash = hash), `#/${path}`);
+  await page.getByText('There is room').waitFor();
+  await take('overview');
+
+  const node = (await cluster.json('container', 'show', 'db-1')).container.assignment.node;
+  await go(`nodes/${node}`);
+  await page.getByRole('button', { name: 'Drain' }).click();
+  await page.getByText('Room afterwards').waitFor();
+  await take('drain');
+
+  await go('');
+  await page.emulateMedia({ colorScheme: 'dark' });
+  await cluster.ctl('dev', 'kill', node);
+  await page.getByRole('heading', { name: `from ${node}` }).waitFor();
+  await take('failover');
+
+  await page.getByRole('heading', { name: 'All containers run' }).waitFor();
+  await page.emulateMedia({ colorScheme: 'light' });
+  await go('containers/db-1');
+  await page.getByText('ruled out').waitFor();
+  await take('why');
+} finally {
+  await Promise.all([browser.close(), cluster.down()]);
+}

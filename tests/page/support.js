@@ -1,0 +1,117 @@
+// Starts a playground and Chromium, for the tests, the measurement and the screenshots.
+
+import { execFile } from 'node:child_process';
+import { appendFileSync, copyFileSync, existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { delimiter, join } from 'node:path';
+import { fileURLToPath } from 'node:url';
+import { promisify } from 'node:util';
+import { chromium } from 'playwright-core';
+/** @import { Browser, BrowserContextOptions } from 'playwright-core' */
+
+export const ROOT = fileURLToPath(new URL('../..', import.meta.url));
+const CTL = join(process.env.QUORATE_BIN_DIR ?? join(ROOT, 'target/debug'), 'quoratectl');
+
+/** @param {string} program */
+const onPath = (program) => (process.env.PATH ?? '').split(delimiter).map((folder) => join(folder, program)).find(existsSync);
+
+/** Whether containers can have a root and an init of their own on this machine. */
+export const runsSystems = process.getuid?.() === 0 && Boolean(onPath('crun') && onPath('busybox'));
+
+/** Reports a test that cannot run on this machine. @param {string} what @param {string} why */
+export function notRun(what, why) {
+  if (process.env.QUORATE_NOT_RUN) appendFileSync(process.env.QUORATE_NOT_RUN, `NOT RUN: ${what}: ${why}\n`);
+  return why;
+}
+
+/** @param {string[]} [more] Further flags. */
+export function launch(more = []) {
+  const args = ['--disable-gpu', '--disable-quic', '--no-first-run', '--disable-background-networking', '--disable-component-update', '--disable-sync', '--no-proxy-server'];
+  const executablePath = process.env.QUORATE_CHROMIUM ?? onPath('chromium') ?? onPath('chromium-browser');
+  // Chromium has no sandbox for root.
+  return chromium.launch({ executablePath, args: [...args, ...more], chromiumSandbox: process.getuid?.() !== 0 });
+}
+
+/**
+ * Opens a tab with a profile of its own. `faults` collects script errors, violations of the content security policy, and
+ * requests that leave the member. With QUORATE_PAGE_FROM_DISK set, the page's files come from the checkout, without a build.
+ * @param {Browser} browser @param {string} url @param {BrowserContextOptions} [options]
+ */
+export async function visit(browser, url, options = {}) {
+  const context = await browser.newContext({ ignoreHTTPSErrors: true, viewport: { width: 1280, height: 800 }, locale: 'en-GB', ...options });
+  context.setDefaultTimeout(30_000);
+  const { origin, hostname } = new URL(url);
+  if (process.env.QUORATE_PAGE_FROM_DISK) {
+    await context.route((asked) => asked.origin === origin && !asked.pathname.startsWith('/v1/'), async (route) => {
+      const path = join(ROOT, 'controlplane/page', route.request().url().split('/page/')[1] ?? 'index.html');
+      const policy = (await route.fetch({ url: origin.replace(hostname, '127.0.0.1') })).headers()['content-security-policy'];
+      await route.fulfill({ path, headers: { 'content-security-policy': policy } });
+    });
+  }
+  const page = await context.newPage();
+  /** @type {string[]} */
+  const faults = [];
+  page.on('pageerror', (error) => faults.push(error.stack ?? error.message));
+  page.on('console', (message) => /Content.Security|Trusted/i.test(message.text()) && faults.push(message.text()));
+  page.on('request', (request) => new URL(request.url()).origin !== origin && faults.push(`request to ${request.url()}`));
+  await page.goto(url);
+  return { page, faults };
+}
+
+export class Playground {
+  folder = mkdtempSync(join(tmpdir(), 'quorate-page-'));
+  dir = join(this.folder, 'cluster');
+  /** @type {string[]} Addresses of the members. The third one is on a machine without a node. */
+  servers = [];
+  token = '';
+
+  /** @param {string[]} flags Flags of `dev up`. */
+  async up(...flags) {
+    this.servers = (await this.json('dev', 'up', ...flags)).servers;
+    this.token = JSON.parse(readFileSync(join(this.dir, 'dev.json'), 'utf8')).token ?? '';
+    // The first token names only the first member.
+    if (this.token) this.token = (await this.json('account', 'create', 'tester', '--role', 'admin')).token;
+  }
+
+  async down() {
+    await this.ctl('dev', 'down').finally(() => rmSync(this.folder, { recursive: true, force: true }));
+  }
+
+  url(member = 2) {
+    return `${this.token ? 'https' : 'http'}://${this.servers[member]}/`;
+  }
+
+  /** Runs `quoratectl` as administrator, and returns its output. @param {string[]} words */
+  async ctl(...words) {
+    const access = this.token ? { QUORATE_TOKEN: this.token } : { QUORATE_SERVERS: this.servers.join(',') || undefined };
+    const env = { ...process.env, HOME: this.folder, QUORATE_DEV_DIR: this.dir, ...access };
+    return (await promisify(execFile)(CTL, words, { env })).stdout;
+  }
+
+  /** @param {string[]} words */
+  async json(...words) {
+    return JSON.parse(await this.ctl('-o', 'json', ...words));
+  }
+
+  /** Runs a container that does little. @param {string} name @param {string[]} flags */
+  async run(name, ...flags) {
+    const { templates } = await this.json('template', 'list');
+    const template = templates.find((/** @type {Api.Template} */ it) => it.name !== 'busybox').name;
+    await this.ctl('container', 'run', name, '--template', template, '--cpu', '100m', '--stop-grace', '100ms', ...flags, '--', CTL, 'dev', 'witness', '--every-ms', '1000');
+  }
+
+  /** Imports the template `busybox`: an init, with a shell on its console. */
+  async importSystem() {
+    const tree = join(this.dir, 'busybox');
+    for (const folder of ['bin', 'sbin', 'etc', 'root', 'tmp']) mkdirSync(join(tree, folder), { recursive: true });
+    copyFileSync(onPath('busybox') ?? '', join(tree, 'bin/busybox'));
+    for (const path of ['sbin/init', ...'sh echo cat ls stty top vi sleep'.split(' ').map((it) => `bin/${it}`)]) symlinkSync('/bin/busybox', join(tree, path));
+    writeFileSync(join(tree, 'etc/inittab'), '::sysinit:/bin/echo begins\n::respawn:-/bin/sh\n');
+    await this.ctl('template', 'import', 'busybox', '--from', tree);
+  }
+
+  /** @param {string} name */
+  async runSystem(name, memory = '64MiB') {
+    await this.ctl('container', 'run', name, '--template', 'busybox', '--memory', memory, '--cpu', '500m', '--stop-grace', '5s');
+  }
+}
