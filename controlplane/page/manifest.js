@@ -8,10 +8,10 @@ import { word } from './words.js';
 
 /** Fields whose keys and values users choose. */
 const MAPS = ['environment', 'annotations', 'labels'];
-/** Fields with a value of an enum. */
-const ENUMS = ['class', 'condition', 'onQuorumLoss', 'protocol', 'role', 'kind'];
+/** Fields with a value of an enum, which has a short word. Others keep the long one, which manifests accept too. */
+const ENUMS = ['class', 'condition', 'onQuorumLoss', 'protocol', 'role', 'kind', 'moves', 'privileges', 'mode', 'affinity'];
 /** Fields where 0 is not the same as unset. */
-const ZERO_COUNTS = ['priority', 'max', 'stopGraceMs', 'graceMs'];
+const ZERO_COUNTS = ['priority', 'max', 'stopGraceMs', 'graceMs', 'weight', 'drainMs', 'failbackAfterMs'];
 /** @type {[RegExp, Record<string, number>][]} */
 const UNITS = [[/Bytes$/, { TiB: 2 ** 40, GiB: 2 ** 30, MiB: 2 ** 20, KiB: 1024, B: 1 }], [/Ms$/, { h: 36e5, m: 6e4, s: 1000, ms: 1 }]];
 
@@ -54,6 +54,7 @@ function scalar(key, value) {
   const isAmount = /(Bytes|Ms|Millis|^bytes)$/.test(key);
   if (value === 0 || (isAmount && value === '0')) return ZERO_COUNTS.includes(key) ? '0' : '';
   if (typeof value !== 'string' || !value) return value ? String(value) : '';
+  if (/^[A-Z_]+_UNSPECIFIED$/.test(value)) return '';
   if (ENUMS.includes(key)) return word(value);
   if (!isAmount) return plain(value);
   const unit = Object.entries(UNITS.find(([ending]) => ending.test(key))?.[1] ?? {}).find(([, size]) => Number(value) % size === 0);

@@ -4,7 +4,7 @@
 
 /** Returns the short word of an enum value, as `best-effort` for `CONTAINER_CLASS_BEST_EFFORT`. @param {string} value */
 export function word(value) {
-  const prefix = /^(ON_QUORUM_LOSS|[A-Z]+_[A-Z]+)_/;
+  const prefix = /^(MOVES|PRIVILEGES|AFFINITY|ON_QUORUM_LOSS|SERVICE_MEMBER_STATE|[A-Z]+_[A-Z]+)_/;
   return value.replace(prefix, '').toLowerCase().replaceAll('_', '-').replace('unspecified', '');
 }
 
