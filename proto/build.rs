@@ -17,7 +17,7 @@ const PUBLIC: [&str; 13] = [
     "validation",
     "plans",
 ];
-const WIRE: [&str; 5] = ["model", "log", "snapshot", "agent", "peer"];
+const WIRE: [&str; 6] = ["model", "log", "snapshot", "agent", "peer", "transfer"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=quorate");

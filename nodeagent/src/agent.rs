@@ -206,7 +206,7 @@ impl AgentLoop {
         let work = Work::new(containers.clone(), inputs.clone(), config.workers, threads.clone());
         let prober = Prober::new(containers.clone(), inputs.clone(), threads.clone());
         follow_exits(&containers, &work, guarding.link()).map_err(start_error("start a thread"))?;
-        let driven = containers.clone();
+        let (driven, movable) = (containers.clone(), containers.clone());
         let prove = {
             let (inputs, mut facts) = (inputs.clone(), facts.clone());
             move || {
@@ -235,6 +235,7 @@ impl AgentLoop {
         };
         let surroundings =
             Surroundings::start(identity.node, inputs.clone(), inventory, config.state_dir.clone(), ways, threads);
+        surroundings.watch_moves(movable).map_err(start_error("start a thread"))?;
         // Never 0, because a version 4 UUID has fixed bits.
         let run = AgentRun(uuid::Uuid::new_v4().as_u64_pair().0);
         let settings = decide::Config {
@@ -389,6 +390,10 @@ impl AgentLoop {
             Effect::Probe { container, epoch, ask, probe } => self.prober.ask((container, epoch), ask, probe),
             Effect::Prepare { container, epoch, spec } => self.work.prepare(container, epoch, spec),
             Effect::Unprepare { container, epoch } => self.work.unprepare(container, epoch),
+            Effect::Depart { container, epoch, attempt, receiver, pause_max } => {
+                self.work.depart((container, epoch), attempt, receiver, pause_max);
+            }
+            Effect::Resume { container, epoch } => self.work.resume((container, epoch)),
             Effect::Resize { container, epoch, resources } => self.work.resize(container, epoch, resources),
             Effect::Watch(watch) => self.surroundings.watch(watch),
             Effect::Farewell => self.farewell = true,

@@ -45,6 +45,12 @@ pub struct Options {
     /// Number of containers that may be started at the same time [default: 4 per core]
     #[arg(long, env = "QUORATE_AGENT_WORKERS", value_name = "N")]
     pub workers: Option<usize>,
+    /// Folder on a local disk for the memory of containers during live moves [default: `moves` in the state folder]
+    #[arg(long, env = "QUORATE_AGENT_MOVES_DIR", value_name = "DIR")]
+    pub moves_dir: Option<PathBuf>,
+    /// Port at which other nodes send the memory of containers in live moves [default: 7442]
+    #[arg(long, env = "QUORATE_AGENT_MOVES_PORT", value_name = "PORT")]
+    pub moves_port: Option<u16>,
     /// CPU for containers, in thousandths of a core [default: all cores minus the reserve]
     #[arg(long, env = "QUORATE_AGENT_CPU_MILLIS", value_name = "N")]
     pub cpu_millis: Option<u64>,
@@ -146,6 +152,8 @@ pub struct Config {
     pub on_shutdown: OnShutdown,
     pub leave_within: std::time::Duration,
     pub workers: usize,
+    pub moves_dir: PathBuf,
+    pub moves_port: u16,
     pub capacity: Resources,
     pub guard: GuardConfig,
     pub boot: BootId,
@@ -210,6 +218,8 @@ impl Options {
             on_shutdown: self.on_shutdown.or(beneath.on_shutdown),
             leave_seconds: self.leave_seconds.or(beneath.leave_seconds),
             workers: self.workers.or(beneath.workers),
+            moves_dir: self.moves_dir.or(beneath.moves_dir),
+            moves_port: self.moves_port.or(beneath.moves_port),
             cpu_millis: self.cpu_millis.or(beneath.cpu_millis),
             memory_bytes: self.memory_bytes.or(beneath.memory_bytes),
             reserve_cpu_millis: self.reserve_cpu_millis.or(beneath.reserve_cpu_millis),
@@ -267,6 +277,8 @@ impl Options {
             on_shutdown: said.on_shutdown.unwrap_or_default(),
             leave_within: std::time::Duration::from_secs(said.leave_seconds.unwrap_or(90)),
             workers,
+            moves_dir: absolute("moves-dir", said.moves_dir.unwrap_or_else(|| state_dir.join("moves")))?,
+            moves_port: said.moves_port.unwrap_or(crate::transfer::PORT),
             capacity,
             guard: GuardConfig {
                 start: said.guard.unwrap_or_default(),

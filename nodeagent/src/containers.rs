@@ -3,6 +3,9 @@
 //! whichever runtime and whichever agent started them.
 //! Absent: the order of work on different containers, which `work` keeps.
 
+mod usage;
+mod moves;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
@@ -16,23 +19,22 @@ use std::time::{Duration, Instant};
 
 use cluster::agent::{AreaJob, WantedSpec};
 use cluster::{
-    BootId, ClusterId, ContainerSpec, End, Exit, Generation, Incarnation, NodeId, OnQuorumLoss, Resources, StorageKind,
-    Template,
+    BootId, ClusterId, ContainerSpec, End, Generation, Incarnation, NodeId, OnQuorumLoss, Receiver, Resources,
+    Revision, StorageKind, Template,
 };
 use decide::{Shape, Workload};
 use guard::Policy;
 use guard::starter::Greeting;
-use proto::wire;
 
-use crate::area_sizes::AreaSizes;
 use crate::chain;
 use crate::config::{Config, RuntimeChoice};
 use crate::drivers::areas::{self, Plan};
+use crate::drivers::checkpoint::restore::Memory;
 use crate::drivers::claims::{self, Claim, ClaimFault};
 use crate::drivers::guard::GuardLink;
 use crate::drivers::images::{self, Image};
 use crate::drivers::inside::{Console, Inside, Program, Size};
-use crate::drivers::oci::{self, OciRuntime};
+use crate::drivers::oci::OciRuntime;
 use crate::drivers::process::ProcessRuntime;
 use crate::drivers::runtime::{self, Exited, Runtime, StartSpec};
 use crate::drivers::runtime_check;
@@ -42,8 +44,7 @@ use crate::drivers::{marks, network};
 use crate::guarding::Guarding;
 use crate::identity::Identity;
 use crate::template_inventory::TemplateInventory;
-use crate::usage::{self, Hierarchies};
-use crate::work::{Driver, Key, NotStarted, StartOrder};
+use crate::work::{Driver, Key, NotMoved, NotStarted, StartOrder};
 
 /// Time for the guard to make the namespaces of a new registration. It needs milliseconds.
 const NAMESPACE_WITHIN: Duration = Duration::from_secs(5);
@@ -73,6 +74,7 @@ pub struct Containers {
     inventory: TemplateInventory,
     /// Set once interfaces that an earlier agent left half plugged in were removed, before anything is started.
     swept: OnceLock<()>,
+    moves: moves::Moves,
 }
 
 /// A workload that this agent has started.
@@ -136,6 +138,7 @@ impl Containers {
             started: Mutex::default(),
             inventory,
             swept: OnceLock::new(),
+            moves: moves::Moves::new(config, identity),
         }
     }
 
@@ -191,6 +194,11 @@ impl Containers {
         for runtime in &self.runtimes {
             runtime.watch(exits.clone());
         }
+    }
+
+    /// Whether the runtimes have been tried.
+    pub fn has_chosen(&self) -> bool {
+        self.chosen.get().is_some()
     }
 
     fn chosen(&self) -> Result<&Arc<dyn Runtime>, String> {
@@ -290,55 +298,10 @@ impl Containers {
         fs::read_link(self.area_link(&leaf_of(workload))).ok()
     }
 
-    /// Returns `exit` with what only this node can tell about it.
-    pub fn explained(&self, workload: &runtime::Workload, exit: Exit) -> Exit {
-        let is_system = || {
-            let known = self.known((workload.container, workload.epoch));
-            known.is_ok_and(|(runtime, workload)| runtime.runs_init(&workload))
-        };
-        match exit {
-            Exit::Signal(9) if self.ran_out_of_memory(workload) => Exit::OutOfMemory,
-            // Only reboot(2) ends an init by these signals.
-            Exit::Signal(1) if is_system() => Exit::Rebooted,
-            Exit::Signal(2) if is_system() => Exit::PoweredOff,
-            exit => exit,
-        }
-    }
-
-    /// Whether the kernel has killed a process of the workload for want of memory, as far as its control group still
-    /// tells.
-    fn ran_out_of_memory(&self, workload: &runtime::Workload) -> bool {
-        let group = self.greeting(workload).and_then(|greeting| oci::cgroups_path(&greeting, &leaf_of(workload)));
-        group.is_some_and(|group| Hierarchies::find().ran_out_of_memory(&group))
-    }
-
     /// Description of the workload's starter. All workloads of one policy and incarnation have the same
     /// starter.
     fn greeting(&self, workload: &runtime::Workload) -> Option<Greeting> {
         self.starters.client(workload).and_then(|mut client| client.greeting()).ok()
-    }
-
-    /// Resource usage of one container or of all.
-    pub fn usage(&self, asked: wire::Measure, sizes: &AreaSizes) -> wire::UsageFound {
-        let hierarchies = Hierarchies::find();
-        let mut greetings = BTreeMap::new();
-        let alive = self.found().unwrap_or_default().into_iter().map(|(_, found)| found).filter(|found| found.alive);
-        let wanted = alive.filter(|found| asked.container == 0 || found.workload.container.0 == asked.container);
-        let containers = wanted.filter_map(|found| {
-            let workload = found.workload;
-            let place = (workload.policy, workload.incarnation);
-            let greeting = greetings.entry(place).or_insert_with(|| self.greeting(&workload)).as_ref()?;
-            let leaf = leaf_of(&workload);
-            // Even if the guard has no control groups of its own, the runtime has made some.
-            let own = greeting.cgroup.as_ref().map(|branch| Path::new(branch).join(&leaf));
-            let usage = hierarchies.usage(&own.or_else(|| oci::cgroups_path(greeting, &leaf))?, asked.processes)?;
-            let (container, epoch) = (workload.container, workload.epoch);
-            let (copied_bytes, copy_bytes) = areas::progress(&self.room_of_job((container, epoch))).unwrap_or_default();
-            let area_bytes = self.area_of(&workload).map_or(0, |area| sizes.of(&area));
-            let (container, epoch) = (container.0, epoch.0);
-            Some(wire::ContainerUsage { container, epoch, copied_bytes, copy_bytes, area_bytes, ..usage })
-        });
-        wire::UsageFound { containers: containers.collect(), node: Some(usage::node()) }
     }
 
     /// Link to the private area of a workload, for later agents.
@@ -382,6 +345,7 @@ impl Containers {
             interfaces: order.spec.interfaces.clone(),
             ports: spec.ports.clone(),
             ssh_keys: spec.ssh_keys.iter().map(ToString::to_string).collect(),
+            memory: None,
         }
     }
 
@@ -486,10 +450,8 @@ impl Containers {
     fn started(&self) -> std::sync::MutexGuard<'_, BTreeMap<Key, Started>> {
         self.started.lock().expect("nothing panics while it holds what was started")
     }
-}
 
-impl Driver for Containers {
-    fn start(&self, order: &StartOrder) -> Result<(), NotStarted> {
+    fn start_epoch(&self, order: &StartOrder, memory: Option<Memory>) -> Result<(), NotStarted> {
         let failed = |error: runtime::DriverError| NotStarted::Failed(chain(&error));
         let runtime = self.chosen().map_err(NotStarted::Failed)?;
         if order.spec.job.is_none() {
@@ -506,10 +468,17 @@ impl Driver for Containers {
         let area = self.claimed(order)?;
         let workload = self.note_started(order, runtime);
         self.link_area(&workload, &area);
-        runtime.start(&self.start_spec(order, area, layers)).map_err(failed)
+        runtime.start(&StartSpec { memory, ..self.start_spec(order, area, layers) }).map_err(failed)
+    }
+}
+
+impl Driver for Containers {
+    fn start(&self, order: &StartOrder) -> Result<(), NotStarted> {
+        self.start_with_memory(order, |memory| self.start_epoch(order, memory))
     }
 
     fn stop(&self, key: Key, grace: Duration) -> Result<(), String> {
+        self.before_stop(key, grace);
         let began = self.started().get(&key).cloned();
         match &began {
             Some(began) => began.runtime.stop(&began.workload, grace).map_err(|error| chain(&error))?,
@@ -541,8 +510,21 @@ impl Driver for Containers {
         storage.check().and_then(|()| self.layers_of(&storage, spec).map(drop)).map_err(|error| chain(&error))
     }
 
-    /// Does nothing: preparing has no effect that would have to be undone.
-    fn unprepare(&self, _key: Key) {}
+    fn unprepare(&self, key: Key) {
+        self.end_receiving(key.0);
+    }
+
+    fn receive(&self, key: Key, attempt: Revision, spec: &WantedSpec) -> Result<Receiver, NotMoved> {
+        self.begin_receiving(key, attempt, spec)
+    }
+
+    fn depart(&self, key: Key, attempt: Revision, receiver: &Receiver, pause_max: Duration) -> Result<(), NotMoved> {
+        self.send_memory(key, attempt, receiver, pause_max)
+    }
+
+    fn resume(&self, key: Key) {
+        self.thaw(key);
+    }
 
     fn resize(&self, key: Key, resources: Resources) -> Result<(), String> {
         let (runtime, workload) = self.known(key)?;

@@ -8,6 +8,7 @@ pub mod agent;
 pub mod link;
 pub mod work;
 pub mod containers;
+mod transfer;
 mod health_probes;
 pub mod tasks;
 pub mod machine_check;

@@ -13,6 +13,7 @@ use nodeagent::agent::{self, Ended};
 use nodeagent::config::{self, LogFormat, Options};
 use nodeagent::control::{self, Status};
 use nodeagent::drivers::areas::Plan;
+use nodeagent::drivers::checkpoint::{dump, proof, restore};
 use nodeagent::drivers::images::attach;
 use nodeagent::drivers::network::{announce, plug};
 use nodeagent::drivers::oci::{shift, system, users};
@@ -83,6 +84,15 @@ enum Order {
         #[arg(last = true)]
         runtime: Vec<OsString>,
     },
+    /// Freeze a container and save its memory (used by the agent itself)
+    #[command(hide = true)]
+    Freeze { plan: String },
+    /// Start a container from saved memory (used by the agent itself)
+    #[command(hide = true)]
+    Resume { plan: String },
+    /// Save and resume a test process (used by the agent itself)
+    #[command(hide = true)]
+    ProveCriu { part: proof::Part },
     /// Copy or replace a private area (used by the agent itself)
     #[command(hide = true)]
     WorkOnArea { plan: String },
@@ -168,6 +178,9 @@ fn carry_out(order: Order) -> anyhow::Result<()> {
         }
         Order::ShiftUsers { plan } => shift::run(&serde_json::from_str(&plan)?),
         Order::BeginSystem { plan, runtime } => match system::begin(&serde_json::from_str(&plan)?, &runtime)? {},
+        Order::Freeze { plan } => dump::run(&serde_json::from_str(&plan)?),
+        Order::Resume { plan } => restore::run(&serde_json::from_str(&plan)?),
+        Order::ProveCriu { part } => proof::run(part),
         Order::WorkOnArea { plan } => {
             let plan: Plan = serde_json::from_str(&plan)?;
             println!("{}", plan.carry_out().line());

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cluster::agent::WantedSpec;
-use cluster::{ContainerId, Epoch, Incarnation, OnQuorumLoss, Resources, Span};
+use cluster::{ContainerId, Epoch, Exit, Incarnation, LiveOrder, OnQuorumLoss, Receiver, Resources, Revision, Span};
 use decide::{Happened, Input, Workload};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
@@ -41,6 +41,29 @@ pub struct StartOrder {
 pub enum NotStarted {
     Claim(String),
     Failed(String),
+    /// Its saved memory was not used, and no process of it has run.
+    NotResumed(String),
+}
+
+/// Reason why this node's part in a live move failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NotMoved {
+    /// The container runs on, and another attempt would fail alike.
+    Refused(String),
+    /// The container runs on.
+    Failed(String),
+    /// The container may have been damaged, and was killed.
+    Killed,
+}
+
+impl NotMoved {
+    fn happened(self, attempt: Revision) -> Happened {
+        match self {
+            NotMoved::Refused(reason) => Happened::NotLive { attempt, reason: reason.into(), refused: true },
+            NotMoved::Failed(reason) => Happened::NotLive { attempt, reason: reason.into(), refused: false },
+            NotMoved::Killed => Happened::Exited { exit: Exit::Signal(9) },
+        }
+    }
 }
 
 /// The work itself. Every call may block, and errors are text for operators.
@@ -59,6 +82,14 @@ pub trait Driver: Send + Sync + 'static {
 
     fn unprepare(&self, key: Key);
 
+    /// Waits for the memory of a live move, after `prepare`.
+    fn receive(&self, key: Key, attempt: Revision, spec: &WantedSpec) -> Result<Receiver, NotMoved>;
+
+    /// Freezes the container and sends its memory. After a success it stays frozen until `stop` or `resume`.
+    fn depart(&self, key: Key, attempt: Revision, receiver: &Receiver, pause_max: Duration) -> Result<(), NotMoved>;
+
+    fn resume(&self, key: Key);
+
     /// Changes the limits of a running container.
     fn resize(&self, key: Key, resources: Resources) -> Result<(), String>;
 
@@ -73,6 +104,8 @@ enum Deed {
     Prepare { epoch: Epoch, spec: Arc<WantedSpec> },
     Unprepare { epoch: Epoch },
     Resize { epoch: Epoch, resources: Resources },
+    Depart { epoch: Epoch, attempt: Revision, receiver: Receiver, pause_max: Duration },
+    Resume { epoch: Epoch },
 }
 
 /// Queue of orders. Clones share it.
@@ -137,6 +170,14 @@ impl Work {
 
     pub fn unprepare(&self, container: ContainerId, epoch: Epoch) {
         self.take(container, Deed::Unprepare { epoch });
+    }
+
+    pub fn depart(&self, (container, epoch): Key, attempt: Revision, receiver: Receiver, pause_max: Span) {
+        self.take(container, Deed::Depart { epoch, attempt, receiver, pause_max: clock::duration(pause_max) });
+    }
+
+    pub fn resume(&self, (container, epoch): Key) {
+        self.take(container, Deed::Resume { epoch });
     }
 
     pub fn resize(&self, container: ContainerId, epoch: Epoch, resources: Resources) {
@@ -223,6 +264,7 @@ impl Work {
                     Ok(()) => Happened::Started,
                     Err(NotStarted::Claim(reason)) => Happened::ClaimRefused { reason: reason.into() },
                     Err(NotStarted::Failed(reason)) => Happened::StartFailed { reason: reason.into() },
+                    Err(NotStarted::NotResumed(reason)) => Happened::NotResumed { reason: reason.into() },
                 };
                 (epoch, what)
             }
@@ -235,12 +277,23 @@ impl Work {
                 (epoch, what)
             }
             Deed::Prepare { epoch, spec } => {
-                let what = match self.work(move || driver.prepare((container, epoch), &spec)).await {
-                    Ok(()) => Happened::Prepared,
-                    Err(reason) => Happened::CannotPrepare { reason: reason.into() },
+                let prepare = move || match (driver.prepare((container, epoch), &spec), spec.live.as_deref()) {
+                    (Err(reason), _) => Happened::CannotPrepare { reason: reason.into() },
+                    (Ok(()), Some(&LiveOrder::Receive { attempt })) => {
+                        match driver.receive((container, epoch), attempt, &spec) {
+                            Ok(receiver) => Happened::Receiving { attempt, receiver },
+                            Err(failure) => failure.happened(attempt),
+                        }
+                    }
+                    (Ok(()), _) => Happened::Prepared,
                 };
-                (epoch, what)
+                (epoch, self.work(prepare).await)
             }
+            Deed::Depart { epoch, attempt, receiver, pause_max } => {
+                let sent = self.work(move || driver.depart((container, epoch), attempt, &receiver, pause_max)).await;
+                (epoch, sent.map_or_else(|failure| failure.happened(attempt), |()| Happened::Sent { attempt }))
+            }
+            Deed::Resume { epoch } => return blocking(move || driver.resume((container, epoch))).await,
             Deed::Unprepare { epoch } => {
                 return self.work(move || driver.unprepare((container, epoch))).await;
             }
@@ -317,7 +370,7 @@ async fn blocking<T: Send + 'static>(deed: impl FnOnce() -> T + Send + 'static) 
 mod tests {
     use std::sync::Condvar;
 
-    use cluster::{ContainerSpec, Name, Revision, Storage, StorageKind, Template, TemplateKind};
+    use cluster::{ContainerSpec, Name, Storage, StorageKind, Template, TemplateKind};
 
     use super::*;
 
@@ -381,6 +434,16 @@ mod tests {
 
         fn unprepare(&self, _: Key) {}
 
+        fn receive(&self, _: Key, _: Revision, _: &WantedSpec) -> Result<Receiver, NotMoved> {
+            Err(NotMoved::Refused("it moves nothing".to_owned()))
+        }
+
+        fn depart(&self, _: Key, _: Revision, _: &Receiver, _: Duration) -> Result<(), NotMoved> {
+            Err(NotMoved::Refused("it moves nothing".to_owned()))
+        }
+
+        fn resume(&self, _: Key) {}
+
         fn look(&self) -> Result<Vec<Workload>, String> {
             Ok(Vec::new())
         }
@@ -420,6 +483,7 @@ mod tests {
                 health: None,
                 interfaces: Arc::default(),
                 job: None,
+                live: None,
             }),
         }
     }

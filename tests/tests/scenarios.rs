@@ -1,6 +1,9 @@
 //! Runs every story of `scenarios/` and compares its transcript; `UPDATE=1` writes the new one. File names are claims,
 //! and the first lines of each file say what it shows and why that matters.
 
+#[path = "scenarios/live_moves.rs"]
+mod live_moves;
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
@@ -53,6 +56,8 @@ stories! {
     hung_storage_that_cannot_be_let_go_of_costs_its_node "hung-storage-that-cannot-be-let-go-of-costs-its-node.txt"
     no_room_anywhere_is_said "no-room-anywhere-is-said.txt"
     drain_moves_everything_off "drain-moves-everything-off.txt"
+    drain_moves_live_what_it_can "drain-moves-live-what-it-can.txt"
+    memory_goes_back "memory-that-cannot-be-resumed-goes-back.txt"
     repeated_request_has_one_effect "repeated-request-has-one-effect.txt"
     damaged_store_is_noticed_and_replaced "damaged-store-is-noticed-and-replaced.txt"
     kept_container_waits_for_the_operator "kept-container-waits-for-the-operator.txt"

@@ -490,7 +490,7 @@ macro_rules! protos {
 
 const PUBLIC: &[(&str, &str)] = protos!("v1": "common" "dashboard" "access" "cluster" "nodes" "containers" "templates" "storages" "networks"
     "events" "manifests" "validation" "plans");
-const INNER: &[(&str, &str)] = protos!("wire/v1": "model" "log" "snapshot" "agent" "peer");
+const INNER: &[(&str, &str)] = protos!("wire/v1": "model" "log" "snapshot" "agent" "peer" "transfer");
 
 fn source(file: &str) -> &'static str {
     INNER.iter().find(|(name, _)| *name == file).expect("a proto").1

@@ -5,12 +5,13 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use crate::command::{Registration, Report};
-use crate::model::container::{Container, ContainerSpec, OnQuorumLoss, added};
+use crate::model::container::{Container, ContainerSpec, OnQuorumLoss, Order, added};
 use crate::model::fence::{FencingClass, Proof};
 use crate::model::health::Probing;
 use crate::model::ids::{BootId, ContainerId, Epoch, Generation, Incarnation, MemberId, Name, NodeId, Revision};
 use crate::model::job::Job;
 use crate::model::lease::LeaseTerms;
+use crate::model::live::{LiveOrder, LiveStage};
 use crate::model::network::{Address, Attachment, HardwareAddress, NameService, Network, Subnet};
 use crate::model::report::NodeReport;
 use crate::model::storage::Storage;
@@ -285,6 +286,8 @@ pub struct WantedSpec {
     pub interfaces: Arc<[Interface]>,
     /// Work on its private area, to be done instead of running it.
     pub job: Option<Arc<AreaJob>>,
+    /// The node's part in a live move.
+    pub live: Option<Arc<LiveOrder>>,
 }
 
 /// A network interface of a container.
@@ -312,7 +315,7 @@ impl Hash for Interface {
 /// A container without applications, probes, networks or a job keeps the digest it always had.
 impl Hash for WantedSpec {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let WantedSpec { container, spec, template, storage, applications, health, interfaces, job } = self;
+        let WantedSpec { container, spec, template, storage, applications, health, interfaces, job, live } = self;
         (container, spec, template, storage).hash(state);
         if !applications.is_empty() {
             applications.hash(state);
@@ -326,6 +329,7 @@ impl Hash for WantedSpec {
         if let Some(job) = job {
             ("job", job).hash(state);
         }
+        added(140, live, state);
     }
 }
 
@@ -346,6 +350,7 @@ impl WantedSpec {
             health: None,
             interfaces: Interface::all_of(state, container)?,
             job: AreaJob::of(container).map(Arc::new),
+            live: live_order(state, container, claim).map(Arc::new),
         };
         if container.upkeep().hold.is_none() {
             let settings = &state.settings().health;
@@ -372,6 +377,20 @@ impl WantedSpec {
     /// Returns all its templates, the lowest first.
     pub fn layers(&self) -> impl DoubleEndedIterator<Item = &Arc<Template>> {
         std::iter::once(&self.template).chain(self.applications.iter())
+    }
+}
+
+/// Returns the part that a node with that claim has in a live move of `container`.
+fn live_order(state: &State, container: &Container, claim: Claim) -> Option<LiveOrder> {
+    let assignment = container.assignment()?;
+    match (assignment.stage(), claim, &assignment.order) {
+        (LiveStage::Leaving { attempt, .. }, Claim::Target, _) => Some(LiveOrder::Receive { attempt: *attempt }),
+        (LiveStage::Leaving { attempt, receiver, .. }, Claim::Owner, Order::Handoff { .. }) => {
+            let (receiver, pause_max) = (receiver.clone()?, state.settings().pause_max);
+            Some(LiveOrder::Send { attempt: *attempt, receiver, pause_max })
+        }
+        (LiveStage::Arriving { attempt, .. }, Claim::Owner, _) => Some(LiveOrder::Resume { attempt: *attempt }),
+        _ => None,
     }
 }
 

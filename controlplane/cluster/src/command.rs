@@ -11,10 +11,11 @@ use crate::model::decision::Decision;
 use crate::model::fence::{FenceCause, FencingClass, Proof};
 use crate::model::health::Probe;
 use crate::model::ids::{
-    AgentRun, BootId, ContainerId, Epoch, Incarnation, MemberId, Name, NodeId, RequestId, SecretHash,
+    AgentRun, BootId, ContainerId, Epoch, Incarnation, MemberId, Name, NodeId, RequestId, Revision, SecretHash,
 };
 use crate::model::job::Job;
 use crate::model::lease::LeaseTerms;
+use crate::model::live::{MoveMethod, Receiver};
 use crate::model::network::NetworkPlan;
 use crate::model::node::{NodeFacts, Role};
 use crate::model::report::NodeReport;
@@ -167,6 +168,12 @@ pub enum Command {
     MoveContainer {
         container: ContainerId,
         target: Option<NodeId>,
+    },
+    /// The same, by this method only.
+    MoveBy {
+        container: ContainerId,
+        target: Option<NodeId>,
+        method: MoveMethod,
     },
     /// `None` removes the key.
     AnnotateContainer {
@@ -394,5 +401,17 @@ pub enum Reported {
     /// From the target of a handover: it cannot take the container.
     CannotPrepare {
         reason: Arc<str>,
+    },
+    /// From the target of a live move: as `Prepared`, and it waits for the memory.
+    Receiving {
+        attempt: Revision,
+        receiver: Receiver,
+    },
+    /// From either node of a live move: the attempt has failed, and the container runs on. With `refused`, another
+    /// attempt would fail alike.
+    NotLive {
+        attempt: Revision,
+        reason: Arc<str>,
+        refused: bool,
     },
 }

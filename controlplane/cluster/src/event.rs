@@ -388,6 +388,34 @@ pub enum Event {
         storage: Name,
         fault: Arc<str>,
     },
+
+    /// A handover that has just begun takes the container's memory along. `pause` is an estimate.
+    LiveMoveBegun {
+        container: ContainerId,
+        name: Name,
+        epoch: Epoch,
+        to: NodeId,
+        pause: Span,
+    },
+    MovesByRestart {
+        container: ContainerId,
+        name: Name,
+        epoch: Epoch,
+        reason: Arc<str>,
+    },
+    MemoryResumed {
+        container: ContainerId,
+        name: Name,
+        node: NodeId,
+        epoch: Epoch,
+    },
+    /// A live move has failed too late for the container to run on.
+    MemoryLost {
+        container: ContainerId,
+        name: Name,
+        epoch: Epoch,
+        reason: Arc<str>,
+    },
 }
 
 impl Event {
@@ -442,6 +470,10 @@ impl Event {
             HandoffBegun { .. } => "handoff-begun",
             HandoverAborted { .. } => "handover-aborted",
             HandoverBlocked { .. } => "handover-blocked",
+            LiveMoveBegun { .. } => "live-move-begun",
+            MovesByRestart { .. } => "moves-by-restart",
+            MemoryResumed { .. } => "memory-resumed",
+            MemoryLost { .. } => "memory-lost",
             TemplateRegistered { .. } => "template-registered",
             TemplateRemoved { .. } => "template-removed",
             StorageRegistered { .. } => "storage-registered",
@@ -501,7 +533,8 @@ impl Event {
             | HandoverBlocked { on, .. }
             | ContainerBacksOff { on, .. }
             | ContainerGivenUp { on, .. } => Some(*on),
-            HandoverReady { to, .. } => Some(*to),
+            HandoverReady { to, .. } | LiveMoveBegun { to, .. } => Some(*to),
+            MemoryResumed { node, .. } => Some(*node),
             _ => None,
         }
     }
@@ -529,6 +562,10 @@ impl Event {
             | HandoffBegun { container, .. }
             | HandoverAborted { container, .. }
             | HandoverBlocked { container, .. }
+            | LiveMoveBegun { container, .. }
+            | MovesByRestart { container, .. }
+            | MemoryResumed { container, .. }
+            | MemoryLost { container, .. }
             | ContainerBacksOff { container, .. }
             | ContainerGivenUp { container, .. }
             | ContainerBudgetReset { container, .. }

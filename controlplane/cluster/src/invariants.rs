@@ -296,6 +296,7 @@ fn sound_assignment(state: &State, container: &Container, assignment: &Assignmen
             format!("the job of {id} outlives its lease")
         }),
     }
+    found.unless(assignment.stage_fits(), "StageFitsOrder", || format!("{id} moves live under another order"));
     if let Some(target) = assignment.target() {
         found.unless(target != assignment.node && state.node(target).is_some(), "HandoverHasATarget", || {
             format!("{id} is handed over to {target}")
@@ -364,7 +365,8 @@ fn sound_change(before: &State, after: &State, old: &Container, new: &Container,
             });
             let thawed = matches!(was.order, Order::Handoff { .. } | Order::Blocked { .. })
                 && matches!(is.order, Order::Run | Order::Prepare { .. })
-                && is.incarnation == was.incarnation;
+                && is.incarnation == was.incarnation
+                && was.leaving().is_none();
             let runs_after_all = was.order == Order::Job && !matches!(is.order, Order::Job | Order::Stop { .. });
             found.unless(!runs_after_all, "JobRunsAlone", || format!("{id} {} runs, and had a job", was.epoch));
             found.unless(!thawed, "HandoffGoesForward", || format!("{id} {} runs again after its handoff", was.epoch));

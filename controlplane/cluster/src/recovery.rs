@@ -132,6 +132,8 @@ fn carried_over(container: &Container, fencing: Option<Incarnation>, jump: u64) 
     let order = order_for(&container);
     if let Placement::Assigned(assignment) = &mut container.placement {
         assignment.epoch = container.epoch;
+        // Saved memory belongs to an epoch of the old generation.
+        assignment.live = None;
         if fencing == Some(assignment.incarnation) {
             assignment.order = order;
         }

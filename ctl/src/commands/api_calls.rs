@@ -75,7 +75,7 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("container start c", &["ContainerService.Start"]),
     ("container stop c", &["ContainerService.Stop"]),
     ("container restart c", &["ContainerService.Restart"]),
-    ("container move c", &["ContainerService.Get", "ContainerService.Move", WATCH]),
+    ("container move c", &["ContainerService.Get", "ContainerService.Move", WATCH, "EventService.List"]),
     ("container delete c", &["ContainerService.Delete"]),
     ("container why c", &["ContainerService.Why"]),
     ("container exec c -- true", &[EXEC]),

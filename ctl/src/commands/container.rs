@@ -3,6 +3,7 @@
 mod snapshots;
 mod batch;
 mod drill;
+mod moves;
 mod exec;
 mod display;
 mod usage;
@@ -22,7 +23,6 @@ use super::template;
 use crate::args;
 use crate::client::Failure;
 use crate::errors::CliError;
-use crate::rpcs::Ask;
 use crate::session::{Awaited, Look, PATIENCE, Session, Wait};
 use display::{listed, node_of, runs, shown, state, why};
 
@@ -65,15 +65,21 @@ pub enum Container {
     Stop(Target),
     /// Stops a container and starts it again
     Restart(Target),
-    /// Moves a container to another node, and waits until it runs there; it is stopped meanwhile
+    /// Moves a container to another node, and waits until it runs there; live if possible, else by restart
     Move {
         #[command(flatten)]
         target: Target,
         /// Node to move it to [default: the best other node]
         #[arg(long, value_name = "NODE", default_value = "", hide_default_value = true)]
         to: String,
+        /// Move it with its memory and open connections, or not at all
+        #[arg(long, conflicts_with = "restart")]
+        live: bool,
+        /// Stop it and start it on the other node, even if it could move live
+        #[arg(long)]
+        restart: bool,
     },
-    /// Moves a container like `move`, but keeps its home, the node that it was first placed on
+    /// Moves a container like `move --restart`, but keeps its home, the node that it was first placed on
     Failover {
         #[command(flatten)]
         target: Target,
@@ -276,15 +282,16 @@ pub async fn run(session: &Session, command: Container) -> Result<()> {
         Container::Start(target) => start(session, target).await,
         Container::Stop(target) => stop(session, target).await,
         Container::Restart(target) => restart(session, target).await,
-        Container::Move { target, to } => {
-            let asked = |container, node| v1::MoveContainerRequest { request_id: String::new(), container, node };
-            relocate(session, target, to, asked).await
+        Container::Move { target, to, live, restart } => {
+            let method = match (live, restart) {
+                (true, _) => v1::MoveMethod::Live,
+                (_, true) => v1::MoveMethod::Restart,
+                _ => v1::MoveMethod::Unspecified,
+            };
+            moves::run(session, target, to, method).await
         }
         Container::Failover { target, drill: true, .. } => drill::drill(session, &target.container).await,
-        Container::Failover { target, to, drill: false } => {
-            let asked = |container, node| v1::FailOverContainerRequest { request_id: String::new(), container, node };
-            relocate(session, target, to, asked).await
-        }
+        Container::Failover { target, to, drill: false } => fail_over(session, target, to).await,
         Container::Set { container, memory, cpu } => {
             let (request_id, name) = (String::new(), container.clone());
             let request =
@@ -407,18 +414,10 @@ async fn stop(session: &Session, Target { container, wait, planning }: Target) -
     Ok(())
 }
 
-/// Orders a move by the request that `asked` makes of the names of container and node.
-async fn relocate<R: Ask<Reply = v1::Change> + Into<v1::Action>>(
-    session: &Session,
-    Target { container, wait, planning }: Target,
-    to: String,
-    asked: impl Fn(String, String) -> R,
-) -> Result<()> {
+async fn fail_over(session: &Session, Target { container, wait, planning }: Target, node: String) -> Result<()> {
     let before = if wait.or(true) { get(session, &container).await? } else { v1::Container::default() };
-    let Some(change) = planning.order(session, asked(container.clone(), to), &format!("move {container}")).await?
-    else {
-        return Ok(());
-    };
+    let request = v1::FailOverContainerRequest { request_id: String::new(), container: container.clone(), node };
+    let Some(change) = planning.order(session, request, &format!("move {container}")).await? else { return Ok(()) };
     if !wait.or(true) {
         return ordered(session, &change, &format!("{container} is being moved"));
     }

@@ -93,6 +93,9 @@ pub struct Spec {
     /// voters]
     #[arg(long, value_enum)]
     on_quorum_loss: Option<OnQuorumLoss>,
+    /// Planned moves that it allows, such as those of a drain [default: any]
+    #[arg(long, value_enum)]
+    moves: Option<Moves>,
     /// Time between the stop signal and the kill [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = args::millis)]
     stop_grace: Option<u64>,
@@ -145,6 +148,26 @@ impl Class {
             Class::Guaranteed => v1::ContainerClass::Guaranteed,
             Class::BestEffort => v1::ContainerClass::BestEffort,
             Class::None => v1::ContainerClass::None,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Moves {
+    /// Live if possible, else by restart
+    Any,
+    /// Only with its memory and connections
+    LiveOnly,
+    /// None; only `container move` and the loss of its node move it
+    Never,
+}
+
+impl Moves {
+    fn message(self) -> v1::Moves {
+        match self {
+            Moves::Any => v1::Moves::Any,
+            Moves::LiveOnly => v1::Moves::LiveOnly,
+            Moves::Never => v1::Moves::Never,
         }
     }
 }
@@ -224,6 +247,7 @@ impl Spec {
             pids_max: self.pids_max.unwrap_or_default(),
             apart: apart.collect(),
             ssh_keys: self.ssh_key.iter().map(|file| keys(file)).collect::<Result<Vec<_>>>()?.concat(),
+            moves: self.moves.map_or(v1::Moves::Unspecified, Moves::message) as i32,
         })
     }
 }

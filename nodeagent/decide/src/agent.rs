@@ -9,6 +9,7 @@ use cluster::{Generation, Incarnation, Moment, Span};
 use planted::planted;
 
 use crate::actual::{Actual, Phase};
+use crate::departure::Departures;
 use crate::desired::Desired;
 use crate::fencing_class::ClassMessage;
 use crate::findings::Findings;
@@ -45,6 +46,7 @@ pub struct Agent {
     pub(crate) desired: Desired,
     pub(crate) actual: Actual,
     pub(crate) preparations: Preparations,
+    pub(crate) departures: Departures,
     pub(crate) reports: Reports,
     pub(crate) health: HealthProbes,
     pub(crate) given: Given,
@@ -63,7 +65,7 @@ impl Agent {
         if planted!("epoch-memory-lost") {
             journal.closed.clear();
         }
-        let terms = journal.terms;
+        let (terms, departures) = (journal.terms, Departures::after(&journal));
         Agent {
             config,
             journal,
@@ -82,6 +84,7 @@ impl Agent {
             desired: Desired::default(),
             actual: Actual::default(),
             preparations: Preparations::default(),
+            departures,
             reports: Reports::default(),
             health: HealthProbes::default(),
             given: Given::default(),

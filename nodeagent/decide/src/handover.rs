@@ -1,11 +1,12 @@
 //! The target's side of a handover: gets resources, template and storage ready, and leaves the private area alone *(10)*.
-//! Reports the result once for each epoch. The source's side needs no file of its own, because it only stops the container.
+//! Reports the result once for each epoch. The source only stops the container, unless the move is live (`departure`).
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use cluster::Moment;
 use cluster::agent::{DesiredItem, Wanted};
 use cluster::command::Reported;
+use cluster::{LiveOrder, Moment};
 
 use crate::actual::Key;
 use crate::agent::Agent;
@@ -14,26 +15,32 @@ use crate::interface::{Effect, Happened};
 /// Preparations by container and the epoch that is handed over.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Preparations {
-    ordered: BTreeSet<Key>,
+    /// Each with its part in a live move. Another attempt needs another preparation.
+    ordered: BTreeMap<Key, Option<Arc<LiveOrder>>>,
 }
 
 impl Agent {
     pub(crate) fn prepare(&mut self, now: Moment, item: &DesiredItem) {
         let key = (item.container, item.epoch);
-        if self.preparations.ordered.contains(&key) || !self.may_start(now) {
+        let Some(spec) = self.desired.spec(item.spec).cloned() else { return };
+        if self.preparations.ordered.get(&key).is_some_and(|live| *live != spec.live) {
+            self.drop_preparation(key, false);
+        }
+        if self.preparations.ordered.contains_key(&key) || !self.may_start(now) {
             return;
         }
-        let Some(spec) = self.desired.spec(item.spec).cloned() else { return };
-        self.preparations.ordered.insert(key);
+        self.preparations.ordered.insert(key, spec.live.clone());
         self.out.push(Effect::Prepare { container: key.0, epoch: key.1, spec });
     }
 
     pub(crate) fn prepared(&mut self, now: Moment, key: Key, what: Happened) {
-        if !self.preparations.ordered.contains(&key) {
+        if !self.preparations.ordered.contains_key(&key) {
             return;
         }
         let word = match what {
             Happened::CannotPrepare { reason } => Reported::CannotPrepare { reason },
+            Happened::Receiving { attempt, receiver } => Reported::Receiving { attempt, receiver },
+            Happened::NotLive { attempt, reason, refused } => Reported::NotLive { attempt, reason, refused },
             _ => Reported::Prepared,
         };
         let policy = self.desired.item(key.0).map(|item| item.on_quorum_loss).unwrap_or_default();
@@ -48,7 +55,7 @@ impl Agent {
         let stale: Vec<(Key, bool)> = self
             .preparations
             .ordered
-            .iter()
+            .keys()
             .filter(|key| {
                 !self.desired.item(key.0).is_some_and(|item| item.wanted == Wanted::Prepare && item.epoch == key.1)
             })
@@ -60,7 +67,7 @@ impl Agent {
     }
 
     pub(crate) fn drop_preparations(&mut self) {
-        for key in self.preparations.ordered.clone() {
+        for key in self.preparations.ordered.clone().into_keys() {
             self.drop_preparation(key, false);
         }
     }

@@ -109,6 +109,11 @@ impl Agent {
         for (key, watched) in &mut self.health.watched {
             for place in 0..watched.courses.len() {
                 let course = &mut watched.courses[place];
+                // A frozen container answers no probe, and that is not its fault.
+                if self.departures.is_paused(*key) {
+                    (course.open, course.due) = (None, now + watched.health.probes[place].every);
+                    continue;
+                }
                 let unanswered = course.open.is_some_and(|(_, until)| until <= now);
                 if unanswered || course.open.is_none() && course.due <= now {
                     let probe = watched.health.probes[place].clone();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use cluster::agent::{Heartbeat, HeartbeatReply, MembershipIdentity, ToAgent, ToLeader, WantedSpec, Watch};
 use cluster::{
     AgentRun, BootId, ContainerId, End, Epoch, Exit, Generation, Incarnation, MemberId, Moment, NodeFacts, NodeId,
-    NodeReport, OnQuorumLoss, PacedProbe, Resources, Span,
+    NodeReport, OnQuorumLoss, PacedProbe, Receiver, Resources, Revision, Span,
 };
 
 use crate::journal::Record;
@@ -107,6 +107,26 @@ pub enum Happened {
     CannotPrepare {
         reason: Arc<str>,
     },
+    /// As `Prepared`, and this node waits for the memory of that attempt.
+    Receiving {
+        attempt: Revision,
+        receiver: Receiver,
+    },
+    /// It is frozen, and the target has confirmed its memory. It stays frozen until `Stop` or `Resume`.
+    Sent {
+        attempt: Revision,
+    },
+    /// This node's part of the attempt has failed, and the container runs on. With `refused`, another attempt would fail
+    /// alike.
+    NotLive {
+        attempt: Revision,
+        reason: Arc<str>,
+        refused: bool,
+    },
+    /// It was to begin with saved memory, and none of its processes has run or ever will. Parts of it may be left.
+    NotResumed {
+        reason: Arc<str>,
+    },
 }
 
 /// One epoch of a container, as control groups and the mount table show it.
@@ -184,7 +204,7 @@ pub enum Effect {
         ask: u64,
     },
     /// Claim, mount and start. Ends in `Started`, `StartFailed` or `ClaimRefused`. A spec with a job starts that job instead,
-    /// which ends with `JobOver`.
+    /// which ends with `JobOver`. A spec with saved memory resumes that, and may also end in `NotResumed`.
     Start {
         container: ContainerId,
         epoch: Epoch,
@@ -193,7 +213,8 @@ pub enum Effect {
         spec: Arc<WantedSpec>,
     },
     /// Signal, kill after `grace`, wait until the group is empty, unmount. Ends in `Stopped` or `StopFailed`. Also used for
-    /// what has ended already. Another order may come with a shorter grace, which then counts.
+    /// what has ended already. Another order may come with a shorter grace, which then counts. A frozen container is
+    /// thawed only if there is a grace.
     Stop {
         container: ContainerId,
         epoch: Epoch,
@@ -210,6 +231,20 @@ pub enum Effect {
         container: ContainerId,
         epoch: Epoch,
         spec: Arc<WantedSpec>,
+    },
+    /// Freeze the container and send its memory. Ends in `Sent`, `NotLive` or `Exited`. If the agent ends before a `Stop`
+    /// has killed the container, it runs on.
+    Depart {
+        container: ContainerId,
+        epoch: Epoch,
+        attempt: Revision,
+        receiver: Receiver,
+        pause_max: Span,
+    },
+    /// Let the container run on after `Sent`, and discard its saved memory.
+    Resume {
+        container: ContainerId,
+        epoch: Epoch,
     },
     /// The handover was cancelled. Undo `Prepare`.
     Unprepare {

@@ -22,6 +22,7 @@ mod fencing_class;
 mod findings;
 mod heartbeats;
 mod handover;
+mod departure;
 mod health;
 mod limits;
 mod reconcile;

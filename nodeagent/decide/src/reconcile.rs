@@ -61,7 +61,9 @@ impl Agent {
             return;
         }
         self.stop_gracefully(now, self.actual.keys_where(|key, work| work.is_living() && !self.is_wanted(key)));
+        self.forget_departures();
         for item in self.desired.items().copied().collect::<Vec<_>>() {
+            self.move_live(now, &item);
             match item.wanted {
                 Wanted::Run | Wanted::Job => self.bring_up(now, &item),
                 Wanted::Prepare if planted!("target-starts-at-prepare") => self.bring_up(now, &item),
@@ -217,7 +219,7 @@ impl Agent {
     /// Writes that an epoch never starts again, when nothing of it is left. It is reported when that is on disk.
     pub(crate) fn close(&mut self, key @ (container, epoch): Key, end: End) {
         // Older agents must be able to read this journal.
-        let kept = if let End::Exited(exit) = end { End::Exited(exit.plain()) } else { end.clone() };
+        let kept = if let End::Exited(exit) = end { End::Exited(exit.plain()) } else { end.without_memory() };
         let record = self.write(Record::Closed { container, epoch, end: kept });
         if let Some(work) = self.actual.get_mut(key) {
             work.phase = Phase::Closing { end, record };
@@ -236,12 +238,28 @@ impl Agent {
     }
 
     pub(crate) fn happened(&mut self, now: Moment, key: Key, what: Happened) {
-        if let Happened::Prepared | Happened::CannotPrepare { .. } = what {
-            return self.prepared(now, key, what);
+        match what {
+            Happened::Sent { attempt } => return self.sent(now, key, attempt),
+            Happened::NotLive { attempt, reason, refused } if self.is_departing(key) => {
+                return self.stay(now, key, attempt, reason, refused);
+            }
+            Happened::Prepared
+            | Happened::CannotPrepare { .. }
+            | Happened::Receiving { .. }
+            | Happened::NotLive { .. } => {
+                return self.prepared(now, key, what);
+            }
+            _ => {}
         }
         let Some(work) = self.actual.get(key) else { return };
         match (what, work.phase.clone()) {
             (Happened::Started, Phase::Starting) => self.run(now, key),
+            (Happened::NotResumed { reason }, Phase::Starting) => {
+                self.stop(now, key, End::NotResumed { reason }, Span::ZERO)
+            }
+            (Happened::StartFailed { reason }, Phase::Starting) if planted!("late-failure-goes-back") => {
+                self.stop(now, key, End::NotResumed { reason }, Span::ZERO)
+            }
             (Happened::StartFailed { reason }, Phase::Starting) => {
                 self.stop(now, key, End::StartFailed { reason }, Span::ZERO)
             }
@@ -268,6 +286,7 @@ impl Agent {
                 | Happened::JobOver { .. }
                 | Happened::EndedWithGuard
                 | Happened::StartFailed { .. }
+                | Happened::NotResumed { .. }
                 | Happened::ClaimRefused { .. },
                 Phase::Halting { .. },
             ) => self.stop(now, key, End::Stopped, Span::ZERO),

@@ -49,6 +49,8 @@ struct Word {
 #[derive(Clone, Debug, Default)]
 pub struct Reports {
     words: BTreeMap<Key, Word>,
+    /// Reports of failed live moves, which must not replace the report that the epoch runs.
+    asides: BTreeMap<Key, Word>,
 }
 
 impl Reports {
@@ -60,6 +62,15 @@ impl Reports {
             Some(standing) if standing.what == word.what || standing.is_closing() && word.is_closing() => {}
             _ => drop(self.words.insert((container, epoch), word)),
         }
+    }
+
+    /// Sets a second report of an epoch, which stands until it is retracted.
+    pub fn say_aside(&mut self, now: Moment, key: Key, policy: OnQuorumLoss, what: Reported) {
+        self.asides.insert(key, Word { what, policy, repeat: Repeat::at_once(now), said: None });
+    }
+
+    pub fn retract_aside(&mut self, key: Key) {
+        self.asides.remove(&key);
     }
 
     pub fn retract(&mut self, key: Key) {
@@ -77,12 +88,13 @@ impl Reports {
     /// Drops the reports of the last incarnation, which its receipt covers. Only `keep` epochs outlive an incarnation.
     pub fn begin_anew(&mut self, now: Moment) {
         self.words.retain(|_, word| word.policy == OnQuorumLoss::Keep);
+        self.asides.clear();
         self.repeat_all(now);
     }
 
     /// Makes all reports due, because the leader has changed.
     pub fn repeat_all(&mut self, now: Moment) {
-        for word in self.words.values_mut() {
+        for word in self.words.values_mut().chain(self.asides.values_mut()) {
             word.repeat = Repeat::at_once(now);
             word.said = None;
         }
@@ -90,8 +102,8 @@ impl Reports {
 
     /// Returns the reports that are due, by container and epoch. Leaves out closings while `hold_closings` is true.
     pub fn take_due(&mut self, now: Moment, seen: Revision, hold_closings: bool) -> Vec<Report> {
-        let due =
-            self.words.iter_mut().filter(|(_, word)| word.repeat.due <= now && !(hold_closings && word.is_closing()));
+        let all = self.words.iter_mut().chain(&mut self.asides);
+        let due = all.filter(|(_, word)| word.repeat.due <= now && !(hold_closings && word.is_closing()));
         due.map(|((container, epoch), word)| {
             word.repeat.said_up_to(now, if word.is_awaited() { Repeat::AWAITED } else { Repeat::LAST });
             word.said.get_or_insert(seen);
@@ -101,14 +113,15 @@ impl Reports {
     }
 
     pub fn next_due(&self, hold_closings: bool) -> Option<Moment> {
-        let waiting = self.words.values().filter(|word| !(hold_closings && word.is_closing()));
+        let waiting =
+            self.words.values().chain(self.asides.values()).filter(|word| !(hold_closings && word.is_closing()));
         waiting.map(|word| word.repeat.due).min()
     }
 }
 
 impl Word {
     fn is_awaited(&self) -> bool {
-        matches!(self.what, Reported::Prepared | Reported::CannotPrepare { .. })
+        !matches!(self.what, Reported::Observed(_) | Reported::Unready { .. })
     }
 
     fn is_closing(&self) -> bool {

@@ -7,6 +7,7 @@
 pub mod runtime;
 
 pub mod areas;
+pub mod checkpoint;
 pub mod claims;
 pub mod fake;
 pub mod guard;

@@ -13,6 +13,7 @@ use cluster::agent::Interface;
 use cluster::{ContainerId, Epoch, Incarnation, OnQuorumLoss, PortForward, Resources};
 use guard::starter::StarterError;
 
+use super::checkpoint::restore::Memory;
 use super::images::Image;
 use super::inside::{Console, Inside, Program, Size};
 
@@ -72,6 +73,8 @@ pub struct StartSpec {
     pub ports: Arc<[PortForward]>,
     /// Lines for `authorized_keys` of a system's root.
     pub ssh_keys: Vec<String>,
+    /// Saved processes, which are resumed in place of `command`. `process` cannot do this.
+    pub memory: Option<Memory>,
 }
 
 impl StartSpec {
@@ -96,6 +99,7 @@ impl StartSpec {
             interfaces: Arc::default(),
             ports: Arc::default(),
             ssh_keys: Vec::new(),
+            memory: None,
         }
     }
 }

@@ -161,6 +161,11 @@ impl Starters {
         self.end_guests(same).map_err(failed)
     }
 
+    /// Kills the programs that run beside one epoch of a container.
+    pub fn end_guests_of(&self, (container, epoch): (ContainerId, Epoch)) -> Result<(), StarterError> {
+        self.end_guests(|label| (label.container, label.epoch) == (container.0, epoch.0))
+    }
+
     /// Kills programs that run beside workloads, and forgets them.
     fn end_guests(&self, whose: impl Fn(&Label) -> bool) -> Result<(), StarterError> {
         for (place, task) in self.tasks(|label| label.runtime == GUEST && whose(label))? {
@@ -214,7 +219,7 @@ impl Starters {
     }
 
     /// The task of `workload` in its starter. `None` if it does not run.
-    pub(super) fn task_of(&self, workload: &Workload) -> Result<Option<Task>, StarterError> {
+    pub fn task_of(&self, workload: &Workload) -> Result<Option<Task>, StarterError> {
         let same = |label: &Label| {
             (label.container, label.epoch) == (workload.container.0, workload.epoch.0) && label.runtime != GUEST
         };

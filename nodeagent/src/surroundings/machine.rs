@@ -1,12 +1,10 @@
-//! Describes the machine, from /proc and /sys and by asking `criu` whether it works here.
+//! Describes the machine, from /proc and /sys. The lines about CRIU come from `live`.
 //! In: the folder of the agent's own files. Out: a `Machine`. What cannot be read is left out.
 
 use std::fs;
-use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::Duration;
 
 use cluster::{CgroupMode, Machine, Resources};
 use rustix::fs::statvfs;
@@ -16,27 +14,19 @@ use super::Findings;
 
 /// Interval of looks. Memory and processors are rarely added to a running machine.
 const EVERY: Duration = Duration::from_secs(60);
-/// Time for `criu` to answer. After that it counts as hanging.
-const CHECK_WITHIN: Duration = Duration::from_secs(10);
-const CHECK_LOOK: Duration = Duration::from_millis(20);
 
-/// Looks again and again until the agent ends. Only the first look is expensive.
+/// Looks again and again until the agent ends.
 pub async fn attend(findings: Findings, own: PathBuf) {
-    let mut checked = Checked::default();
     while !findings.inputs.is_closed() {
         let own = own.clone();
-        let look = move || {
-            checked.look();
-            (machine(&own, &checked), checked)
-        };
+        let look = move || machine(&own);
         // Its own thread, because nothing waits for it when the agent ends.
         let (done, looked) = oneshot::channel();
         let spawned = std::thread::Builder::new().name("machine".to_owned()).spawn(move || done.send(look()).is_ok());
         if let Err(error) = spawned {
             return tracing::warn!(%error, "no thread to look at this machine");
         }
-        let Ok((machine, kept)) = looked.await else { return };
-        checked = kept;
+        let Ok(machine) = looked.await else { return };
         findings.note(|report| report.machine = Arc::new(steady(&report.machine, machine)));
         tokio::time::sleep(EVERY).await;
     }
@@ -48,10 +38,10 @@ fn steady(before: &Machine, mut now: Machine) -> Machine {
     let told = |before: u64, now: u64| if before.abs_diff(now) <= before / 20 { before } else { now };
     now.disk_bytes = told(before.disk_bytes, now.disk_bytes);
     now.total.memory_bytes = told(before.total.memory_bytes, now.total.memory_bytes);
-    now
+    Machine { checkpoint: before.checkpoint.clone(), checkpoint_fault: before.checkpoint_fault.clone(), ..now }
 }
 
-fn machine(own: &Path, checked: &Checked) -> Machine {
+fn machine(own: &Path) -> Machine {
     let uname = rustix::system::uname();
     let (release, architecture) = (uname.release().to_string_lossy(), uname.machine().to_string_lossy());
     Machine {
@@ -70,8 +60,7 @@ fn machine(own: &Path, checked: &Checked) -> Machine {
             &text("/proc/cpuinfo"),
         )
         .into(),
-        checkpoint: checked.able.as_str().into(),
-        checkpoint_fault: checked.fault.as_str().into(),
+        ..Machine::default()
     }
 }
 
@@ -124,82 +113,13 @@ fn hypervisor(kind: &str, vendor: &str, product: &str, processors: &str) -> Stri
     named.map_or(if hyper_v { "Hyper-V" } else { "an unnamed hypervisor" }, |(_, name)| name).to_owned()
 }
 
-/// Answer of `criu`, and the program that gave it. Checking makes and ends processes, so it is repeated only after
-/// the program was changed.
-#[derive(Default)]
-struct Checked {
-    program: Option<(PathBuf, Option<SystemTime>)>,
-    able: String,
-    fault: String,
-}
-
-impl Checked {
-    fn look(&mut self) {
-        let found = std::env::var_os("PATH").and_then(|path| {
-            std::env::split_paths(&path).map(|folder| folder.join("criu")).find(|file| file.is_file())
-        });
-        let found = found.map(|file| {
-            let changed = fs::metadata(&file).and_then(|it| it.modified()).ok();
-            (file, changed)
-        });
-        if found.is_some() && found == self.program {
-            return;
-        }
-        (self.able, self.fault) = match &found {
-            None => (String::new(), "there is no criu".to_owned()),
-            Some((criu, _)) => match ask(criu, "check") {
-                Ok(_) => (format!("criu {}", version(&ask(criu, "--version").unwrap_or_default())), String::new()),
-                Err(fault) => (String::new(), fault),
-            },
-        };
-        self.program = found;
-    }
-}
-
-fn version(said: &str) -> &str {
-    said.lines().find_map(|line| line.strip_prefix("Version:")).unwrap_or_default().trim()
-}
-
-/// Runs the program and returns its output. Fails with its last line, or if it does not end in time.
-fn ask(program: &Path, word: &str) -> Result<String, String> {
-    let mut command = Command::new(program);
-    let command = command.arg(word).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().map_err(|error| format!("start criu: {error}"))?;
-    let began = Instant::now();
-    let ended = loop {
-        match child.try_wait() {
-            Ok(Some(ended)) => break ended,
-            Ok(None) if began.elapsed() < CHECK_WITHIN => std::thread::sleep(CHECK_LOOK),
-            _ => {
-                // These fail only if the program has just ended.
-                let _ = child.kill();
-                let _ = child.wait();
-                return Err(format!("criu {word} did not end within {} s", CHECK_WITHIN.as_secs()));
-            }
-        }
-    };
-    let read = |from: Option<&mut dyn Read>| {
-        let mut text = String::new();
-        // Output that is no text is ignored.
-        let _ = from.map(|from| from.take(64 << 10).read_to_string(&mut text));
-        text
-    };
-    let said = read(child.stdout.as_mut().map(|it| it as &mut dyn Read));
-    if ended.success() {
-        return Ok(said);
-    }
-    let complaint = read(child.stderr.as_mut().map(|it| it as &mut dyn Read));
-    let last = complaint.lines().chain(said.lines()).rfind(|line| !line.trim().is_empty()).unwrap_or("no reason given");
-    Err(format!("criu {word}: {}", last.trim().chars().filter(|c| !c.is_control()).take(200).collect::<String>()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn this_machine_is_described() {
-        let found = machine(Path::new("/"), &Checked::default());
+        let found = machine(Path::new("/"));
         assert!(found.total.cpu_millis >= 1_000 && found.total.memory_bytes > 1 << 20 && found.disk_bytes > 1 << 20);
         assert!(found.kernel.contains('.') && found.kernel.contains(' '), "{}", found.kernel);
     }
@@ -231,20 +151,5 @@ mod tests {
         assert_eq!(hypervisor("", "", "", virt), "an unnamed hypervisor");
         assert_eq!(hypervisor("", "Amazon EC2", "m7i.metal-24xl", virt), "");
         assert_eq!(hypervisor("", "Dell Inc.", "PowerEdge", bare), "");
-    }
-
-    #[test]
-    fn checkpoints_are_taken_by_what_proves_itself_and_asked_about_once() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let program = |text: &str| {
-            let file = folder.path().join("criu");
-            fs::write(&file, format!("#!/bin/sh\n{text}\n")).expect("written");
-            fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o755)).expect("made a program");
-            file
-        };
-        let good = program("echo Version: 4.2.1; echo GitID: v4");
-        assert_eq!(version(&ask(&good, "--version").expect("it works")), "4.2.1");
-        let bad = program("echo 'Error (a.c:1): too old' >&2; exit 1");
-        assert_eq!(ask(&bad, "check"), Err("criu check: Error (a.c:1): too old".to_owned()));
     }
 }

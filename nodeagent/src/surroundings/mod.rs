@@ -4,6 +4,7 @@
 //! Absent: when the report is sent, and what follows from it.
 
 mod areas;
+mod live;
 mod machine;
 mod networks;
 mod paths;
@@ -22,6 +23,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use crate::containers::Containers;
 use crate::drivers::network;
 use crate::link::ways::Ways;
 use crate::template_inventory::TemplateInventory;
@@ -36,6 +38,7 @@ const NETWORKS_PACE: storages::Pace = storages::Pace { every: Duration::from_sec
 /// All tasks that look at something. They end when this is dropped.
 pub struct Surroundings {
     watch: watch::Sender<Arc<Watch>>,
+    findings: Findings,
 }
 
 impl Surroundings {
@@ -66,8 +69,17 @@ impl Surroundings {
         threads.spawn(networks::attend(watched.clone(), findings.clone(), look, NETWORKS_PACE, networks::LOST_AFTER));
         let seen = inventory.clone();
         let look: templates::Look = Arc::new(move |storage, wanted| templates::look(storage, wanted, &seen));
-        threads.spawn(templates::attend(watched, findings, inventory, look, TEMPLATES_PACE));
-        Surroundings { watch }
+        threads.spawn(templates::attend(watched, findings.clone(), inventory, look, TEMPLATES_PACE));
+        Surroundings { watch, findings }
+    }
+
+    /// Also reports which of these containers can move live.
+    pub fn watch_moves(&self, containers: Arc<Containers>) -> std::io::Result<()> {
+        let findings = self.findings.clone();
+        std::thread::Builder::new()
+            .name("moves".to_owned())
+            .spawn(move || live::attend(&findings, &containers))
+            .map(drop)
     }
 
     /// Replaces the list of what to watch.

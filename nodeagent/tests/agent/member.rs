@@ -131,6 +131,7 @@ impl Shared {
             health: None,
             interfaces: Arc::default(),
             job: None,
+            live: None,
         });
         let item = DesiredItem {
             container: ContainerId(container),

@@ -306,6 +306,7 @@ impl TryFrom<wire::WantedSpec> for Digested {
             health: maybe("health", wanted.health)?.map(Arc::new),
             interfaces: each::<_, Interface, _>("interfaces", wanted.interfaces)?,
             job: maybe("job", wanted.job)?.map(Arc::new),
+            live: maybe("live", wanted.live)?.map(Arc::new),
         };
         Ok(Digested(SpecDigest(wide("digest", &wanted.digest)?), Arc::new(spec)))
     }
@@ -358,7 +359,8 @@ impl From<&DesiredSet> for wire::DesiredSet {
     fn from(set: &DesiredSet) -> wire::DesiredSet {
         let DesiredSet { generation, incarnation, revision, terms, items, specs, watch } = set;
         let spec = |(digest, wanted): &(SpecDigest, Arc<WantedSpec>)| {
-            let WantedSpec { container, spec, template, storage, applications, health, interfaces, job } = &**wanted;
+            let WantedSpec { container, spec, template, storage, applications, health, interfaces, job, live } =
+                &**wanted;
             wire::WantedSpec {
                 digest: wide_bytes(digest.0),
                 container: container.0,
@@ -369,6 +371,7 @@ impl From<&DesiredSet> for wire::DesiredSet {
                 health: health.as_deref().map(Into::into),
                 interfaces: interfaces.iter().map(Into::into).collect(),
                 job: job.as_deref().map(Into::into),
+                live: live.as_deref().map(Into::into),
             }
         };
         wire::DesiredSet {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use cluster::command::{Brought, ChangeOfSpec, Command, Entry, IntentOrder, Registration, Report, Reported};
 use cluster::{
-    AgentRun, BootId, ContainerId, Epoch, Incarnation, MemberId, NodeId, RequestId, SecretHash, SessionId, Span,
-    WallTime,
+    AgentRun, BootId, ContainerId, Epoch, Incarnation, MemberId, NodeId, RequestId, Revision, SecretHash, SessionId,
+    Span, WallTime,
 };
 
 use super::access::hash;
@@ -47,6 +47,12 @@ impl From<&Report> for wire::Report {
             Reported::Unready { .. } => report::What::Observed((&cluster::Observed::Running).into()),
             Reported::Prepared => report::What::Prepared(NOTHING),
             Reported::CannotPrepare { reason } => report::What::CannotPrepare(text(reason)),
+            Reported::Receiving { attempt, receiver } => {
+                report::What::Receiving(wire::Receiving { attempt: attempt.0, receiver: Some(receiver.into()) })
+            }
+            Reported::NotLive { attempt, reason, refused } => {
+                report::What::NotLive(wire::NotLive { attempt: attempt.0, reason: text(reason), refused: *refused })
+            }
         };
         wire::Report { container: container.0, epoch: epoch.0, what: Some(what), unready, ready_for_ns }
     }
@@ -63,6 +69,12 @@ impl TryFrom<wire::Report> for Report {
             report::What::Observed(observed) => Reported::Observed(part("observed", Some(observed))?),
             report::What::Prepared(_) => Reported::Prepared,
             report::What::CannotPrepare(reason) => Reported::CannotPrepare { reason: reason.into() },
+            report::What::Receiving(wire::Receiving { attempt, receiver }) => {
+                Reported::Receiving { attempt: Revision(attempt), receiver: part("receiving.receiver", receiver)? }
+            }
+            report::What::NotLive(wire::NotLive { attempt, reason, refused }) => {
+                Reported::NotLive { attempt: Revision(attempt), reason: reason.into(), refused }
+            }
         };
         Ok(Report { container: ContainerId(report.container), epoch: Epoch(report.epoch), what })
     }
@@ -224,6 +236,11 @@ impl From<&Command> for log_entry::Command {
             Command::MoveContainer { container, target } => {
                 Said::MoveContainer(wire::MoveContainer { container: container.0, target: target.map(|node| node.0) })
             }
+            Command::MoveBy { container, target, method } => Said::MoveBy(wire::MoveBy {
+                container: container.0,
+                target: target.map(|node| node.0),
+                method: wire::MoveMethod::from(*method).into(),
+            }),
             Command::AnnotateContainer { container, changes } => Said::AnnotateContainer(annotate(*container, changes)),
             Command::SetOnQuorumLoss { container, on_quorum_loss } => Said::SetOnQuorumLoss(wire::SetOnQuorumLoss {
                 container: container.0,
@@ -445,6 +462,11 @@ impl TryFrom<log_entry::Command> for Command {
             Said::MoveContainer(said) => {
                 Command::MoveContainer { container: ContainerId(said.container), target: said.target.map(NodeId) }
             }
+            Said::MoveBy(said) => Command::MoveBy {
+                container: ContainerId(said.container),
+                target: said.target.map(NodeId),
+                method: choice::<wire::MoveMethod, _>("method", said.method)?,
+            },
             Said::AnnotateContainer(said) => Command::AnnotateContainer {
                 container: ContainerId(said.container),
                 changes: annotations(said.set, said.remove)?,

@@ -64,6 +64,8 @@ impl From<&End> for wire::End {
             End::Unhealthy { reason } => end::End::Unhealthy(text(reason)),
             End::Done { bytes } => end::End::Done(*bytes),
             End::Failed { reason } => end::End::Failed(text(reason)),
+            End::HandedOver { attempt } => end::End::HandedOver(attempt.0),
+            End::NotResumed { reason } => end::End::NotResumed(text(reason)),
         };
         wire::End { end: Some(end) }
     }
@@ -81,6 +83,8 @@ impl TryFrom<wire::End> for End {
             end::End::Unhealthy(reason) => End::Unhealthy { reason: reason.into() },
             end::End::Done(bytes) => End::Done { bytes },
             end::End::Failed(reason) => End::Failed { reason: reason.into() },
+            end::End::HandedOver(attempt) => End::HandedOver { attempt: Revision(attempt) },
+            end::End::NotResumed(reason) => End::NotResumed { reason: reason.into() },
         })
     }
 }
@@ -196,7 +200,7 @@ impl TryFrom<wire::Order> for Order {
 
 impl From<&Assignment> for wire::Assignment {
     fn from(assignment: &Assignment) -> wire::Assignment {
-        let Assignment { node, incarnation, epoch, on_quorum_loss, order, since } = assignment;
+        let Assignment { node, incarnation, epoch, on_quorum_loss, order, since, live } = assignment;
         wire::Assignment {
             node: node.0,
             incarnation: incarnation.0,
@@ -204,6 +208,7 @@ impl From<&Assignment> for wire::Assignment {
             on_quorum_loss: wire::OnQuorumLoss::from(*on_quorum_loss).into(),
             order: Some(order.into()),
             since: since.0,
+            live: live.as_deref().map(Into::into),
         }
     }
 }
@@ -219,6 +224,7 @@ impl TryFrom<wire::Assignment> for Assignment {
             on_quorum_loss: choice::<wire::OnQuorumLoss, _>("on_quorum_loss", assignment.on_quorum_loss)?,
             order: part("order", assignment.order)?,
             since: Revision(assignment.since),
+            live: maybe("live", assignment.live)?.map(Arc::new),
         })
     }
 }

@@ -13,6 +13,7 @@ mod spec;
 mod upkeep;
 mod health;
 mod job;
+mod live;
 mod decision;
 mod fence;
 mod network;

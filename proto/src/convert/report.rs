@@ -18,8 +18,17 @@ same_variants! {
 
 impl From<&NodeReport> for wire::NodeReport {
     fn from(report: &NodeReport) -> wire::NodeReport {
-        let NodeReport { storages, templates, machine, networks, forwarding, paths, feature_level, networks_lost } =
-            report;
+        let NodeReport {
+            storages,
+            templates,
+            machine,
+            networks,
+            forwarding,
+            paths,
+            feature_level,
+            networks_lost,
+            live,
+        } = report;
         let path = |(address, path): (&Arc<str>, &PathFinding)| {
             let PathFinding { member, works } = *path;
             wire::PathFinding { address: text(address), member: member.0, works }
@@ -49,6 +58,7 @@ impl From<&NodeReport> for wire::NodeReport {
             paths: paths.iter().map(path).collect(),
             feature_level: *feature_level,
             networks_lost: networks_lost.iter().map(ToString::to_string).collect(),
+            live: (**live != cluster::LiveReport::default()).then(|| (&**live).into()),
         }
     }
 }
@@ -100,6 +110,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
             paths,
             feature_level,
             networks_lost,
+            live,
         } = report;
         let path =
             |it: wire::PathFinding| (it.address.into(), PathFinding { member: MemberId(it.member), works: it.works });
@@ -133,6 +144,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
             paths: Arc::new(paths.into_iter().map(path).collect()),
             feature_level,
             networks_lost: Arc::new(networks_lost.into_iter().map(lost).collect::<Result<_>>()?),
+            live: super::live::live_report(live),
         })
     }
 }

@@ -271,10 +271,13 @@ mutations! {
     RestartContainerRequest, said, state => {
         Ok(Command::RestartContainer { container: container(state, "container", &said.container)?.id })
     };
-    MoveContainerRequest, said, state => Ok(Command::MoveContainer {
-        container: container(state, "container", &said.container)?.id,
-        target: target(state, &said.node)?,
-    });
+    MoveContainerRequest, said, state => {
+        let (container, target) = (container(state, "container", &said.container)?.id, target(state, &said.node)?);
+        Ok(match said.method {
+            0 => Command::MoveContainer { container, target },
+            method => Command::MoveBy { container, target, method: super::choice::<v1::MoveMethod, _>("method", method)? },
+        })
+    };
     AnnotateContainerRequest [annotate_path], said, state => Ok(Command::AnnotateContainer {
         container: container(state, "container", &said.container)?.id,
         changes: annotations(said.set, said.remove)?,

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster::{
-    AntiAffinity, Attachment, Budget, Class, Container, ContainerSpec, HealthPolicy, IO_WEIGHT_MAX, Name, Names as _,
-    NodeId, OnQuorumLoss, PortForward, Resources, RestartCondition, RestartPolicy, Span, State, TemplateKind,
+    AntiAffinity, Attachment, Budget, Class, Container, ContainerSpec, HealthPolicy, IO_WEIGHT_MAX, Moves, Name,
+    Names as _, NodeId, OnQuorumLoss, PortForward, Resources, RestartCondition, RestartPolicy, Span, State,
+    TemplateKind,
 };
 
 use super::request::{self, millis, unset_or};
@@ -42,6 +43,7 @@ impl From<&ContainerSpec> for wire::ContainerSpec {
             pids_max,
             apart,
             ssh_keys,
+            moves,
         } = spec;
         let nodes = |nodes: &[NodeId]| nodes.iter().map(|id| id.0).collect();
         wire::ContainerSpec {
@@ -69,6 +71,7 @@ impl From<&ContainerSpec> for wire::ContainerSpec {
             pids_max: *pids_max,
             apart: apart.iter().map(Into::into).collect(),
             ssh_keys: ssh_keys.iter().map(|key| key.to_string()).collect(),
+            moves: if *moves == Moves::Any { 0 } else { wire::Moves::from(*moves).into() },
         }
     }
 }
@@ -117,6 +120,7 @@ impl TryFrom<wire::ContainerSpec> for ContainerSpec {
             pids_max: spec.pids_max,
             apart: each::<_, AntiAffinity, _>("apart", spec.apart)?,
             ssh_keys: spec.ssh_keys.into_iter().map(String::into_boxed_str).collect(),
+            moves: unset_or::<wire::Moves, _>("moves", spec.moves, Moves::Any)?,
         })
     }
 }
@@ -169,6 +173,7 @@ pub(super) fn asked(
         pids_max,
         apart,
         ssh_keys,
+        moves,
     } = spec;
     let v1::Resources { cpu_millis, memory_bytes } = resources.unwrap_or_default();
     let resources = Resources {
@@ -237,6 +242,7 @@ pub(super) fn asked(
         pids_max,
         apart: kept_apart(&apart)?,
         ssh_keys: ssh_keys.into_iter().map(String::into_boxed_str).collect(),
+        moves: unset_or::<v1::Moves, _>("moves", moves, Moves::Any)?,
     };
     Ok((spec, annotations))
 }
@@ -356,6 +362,7 @@ pub fn shown(state: &State, container: &Container, spec: &ContainerSpec) -> v1::
         pids_max: spec.pids_max,
         apart: spec.apart.iter().map(apart).collect(),
         ssh_keys: spec.ssh_keys.iter().map(|key| key.to_string()).collect(),
+        moves: v1::Moves::from(spec.moves).into(),
     }
 }
 

@@ -195,6 +195,7 @@ pub fn container(state: &State, container: &Container, suspect: impl Fn(NodeId) 
         addresses: networks::addresses(state, container),
         upkeep: Some(upkeep::upkeep(state, container, status)),
         snapshots: container.snapshots.iter().map(jobs::snapshot).collect(),
+        move_outlook: container.assignment().map(|_| (&cluster::moves::method(state, container, None)).into()),
     }
 }
 
@@ -260,7 +261,7 @@ fn standing(
         }
         _ if suspect(held.node) => (Shown::Unmonitored, held.since, "its node sends no heartbeats".to_owned()),
         (Order::Prepare { target: to, since, .. } | Order::Handoff { target: to, since, .. }, _) => {
-            (Shown::Moving, *since, target(*to))
+            (Shown::Moving, *since, target(*to) + if held.leaving().is_some() { ", live" } else { "" })
         }
         (Order::Stop { .. }, _) => (Shown::Stopping, held.since, String::new()),
         (Order::Job, _) => (Shown::Busy, held.since, jobs::told(state, container)),
@@ -540,6 +541,10 @@ fn epoch(event: &Event) -> u64 {
         | HandoverReady { epoch, .. }
         | HandoffBegun { epoch, .. }
         | HandoverAborted { epoch, .. }
+        | LiveMoveBegun { epoch, .. }
+        | MovesByRestart { epoch, .. }
+        | MemoryResumed { epoch, .. }
+        | MemoryLost { epoch, .. }
         | HandoverBlocked { epoch, .. } => epoch.0,
         _ => 0,
     }

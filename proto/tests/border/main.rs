@@ -6,6 +6,7 @@ mod access;
 mod capacity;
 mod defaults;
 mod images;
+mod live;
 mod networks;
 mod requests;
 mod wire;

@@ -32,6 +32,10 @@ pub const TABLE: &[Bug] = &[
     bug("guard-sweeps-once", "(5)", "the guard sweeps once and waits for ever"),
     bug("empty-without-a-look", "(b10)", "the same boot calls itself empty while kept containers run"),
     bug("removed-with-its-containers", "a node is forgotten with what may run there", "only its incarnation is asked for, not its containers"),
+    // Live moves:
+    bug("runs-on-after-it-was-sent", "memory used after the source ran on", "the source thaws the container before it kills it"),
+    bug("late-failure-goes-back", "memory used twice", "a restore that failed when the processes ran is tried again on the source"),
+    bug("memory-outlives-a-fence", "memory used after a fence", "the source resumes its memory when the target is fenced"),
     // Orders that the node carries out:
     bug("desired-set-out-of-order", "(9); desired set applied out of order", "an older desired set is believed"),
     bug("desired-set-of-another-incarnation", "(9)", "a desired set for an earlier incarnation is believed"),

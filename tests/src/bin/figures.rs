@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
-use tests::figures::{Figure, containers, crowd, failover, heartbeats, outage, page, writes};
+use tests::figures::{Figure, containers, crowd, failover, heartbeats, moves, outage, page, writes};
 
 #[derive(Parser)]
 #[command(about = "Measures the figures of the README", version)]
@@ -43,6 +43,15 @@ enum What {
         singly: usize,
         #[arg(long, default_value = "crun", value_parser = ["crun", "runc"])]
         runtime: String,
+    },
+    /// Measures the pause of a live move, beside runc and criu used by hand (needs root and criu)
+    Moves {
+        /// Memory that the container uses, in MiB
+        #[arg(long, default_value = "10,100,1000", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..=3_000))]
+        sizes: Vec<u64>,
+        /// Moves of each size
+        #[arg(long, default_value = "5", value_parser = at_least_one)]
+        times: usize,
     },
     /// Measures committed writes a second over the API of three members
     Writes {
@@ -148,6 +157,7 @@ fn measured(cli: &Cli, runtime: &tokio::runtime::Runtime) -> Result<Figure> {
     };
     match &cli.what {
         What::Failover { cuts, profile } => failover::measure(&dir, *cuts, profile),
+        What::Moves { sizes, times } => moves::measure(&dir, sizes, *times),
         What::Containers { count, singly, runtime: name } => {
             let options = containers::Options { containers: *count, singly: *singly, runtime: name.clone() };
             runtime.block_on(containers::measure(&dir, &options))

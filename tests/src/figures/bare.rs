@@ -1,8 +1,10 @@
 //! Runs the same containers by the bare runtime, from a bundle that a node has made, for comparison with the cluster:
-//! one after another, and many at a time. Everything happens on threads with a mount namespace of their own, which ends
+//! one after another, many at a time, and moved by hand. Everything happens on threads with a mount namespace of their own, which ends
 //! with them.
 
 use std::fs;
+use std::io::{self, Read};
+use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -88,6 +90,51 @@ impl Bare {
         })
     }
 
+    /// Saves and restores one `quoratectl dev counter` `times` times, and returns the pauses.
+    pub fn moved(mut self, times: usize) -> Result<Sample> {
+        // It gets an empty network namespace.
+        let namespaces = self.bundle["linux"]["namespaces"].as_array_mut().into_iter().flatten();
+        namespaces.filter_map(Value::as_object_mut).for_each(|namespace| drop(namespace.remove("path")));
+        self.apart(|| {
+            let (id, place) = self.place(0);
+            self.start(0)?;
+            let pauses = (0..times).try_fold(Sample::default(), |mut pauses, _| {
+                crate::processes::until_so("it has filled its memory", || place.join("area/count").exists());
+                pauses.add(self.move_once(&id, &place)?);
+                anyhow::Ok(pauses)
+            });
+            self.end(0).and(pauses)
+        })
+    }
+
+    fn move_once(&self, id: &str, place: &Path) -> Result<Duration> {
+        // In the same place as the images of the nodes.
+        let images = std::env::var_os("QUORATE_AGENT_MOVES_DIR").map_or_else(|| self.dir.clone(), PathBuf::from);
+        let [saved, arrived] = ["saved", "arrived"].map(|name| images.join(name));
+        fs::create_dir_all(&arrived)?;
+        let [from, to, bundle] = [&saved, &arrived, place].map(|path| path.display().to_string());
+        let began = Instant::now();
+        self.order(&["pause", id])?;
+        self.order(&["checkpoint", "--tcp-established", "--file-locks", "--image-path", &from, id])?;
+        copy_over_tcp(&saved, &arrived)?;
+        // A paused container dies only when it is thawed.
+        let _ = self.order(&["delete", "--force", id]);
+        self.order(&[
+            "restore",
+            "--detach",
+            "--tcp-established",
+            "--file-locks",
+            "--image-path",
+            &to,
+            "--bundle",
+            &bundle,
+            id,
+        ])?;
+        let pause = began.elapsed();
+        [saved, arrived].iter().try_for_each(fs::remove_dir_all)?;
+        Ok(pause)
+    }
+
     fn apart<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         let work = || {
             // SAFETY: no other thread shares what this one leaves.
@@ -142,4 +189,26 @@ impl Bare {
         ensure!(status.success(), "{} {words:?} ended with {status}: see {}", self.runtime, log.display());
         Ok(())
     }
+}
+
+/// Copies the files of a folder through one connection on the loopback, without encryption.
+fn copy_over_tcp(from: &Path, to: &Path) -> Result<()> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let (mut sending, (receiving, _)) = (TcpStream::connect(listener.local_addr()?)?, listener.accept()?);
+    let sized =
+        |entry: io::Result<fs::DirEntry>| entry.and_then(|entry| Ok((entry.file_name(), entry.metadata()?.len())));
+    let files = fs::read_dir(from)?.map(sized).collect::<io::Result<Vec<_>>>()?;
+    std::thread::scope(|scope| {
+        let files = &files;
+        scope.spawn(move || {
+            files
+                .iter()
+                .try_for_each(|(name, _)| io::copy(&mut fs::File::open(from.join(name))?, &mut sending).map(drop))
+        });
+        for (name, bytes) in files {
+            let copied = io::copy(&mut (&receiving).take(*bytes), &mut fs::File::create(to.join(name))?)?;
+            ensure!(copied == *bytes, "{} was cut short", name.display());
+        }
+        Ok(())
+    })
 }

@@ -9,6 +9,7 @@ pub mod failover;
 pub mod heartbeats;
 mod line;
 pub mod members;
+pub mod moves;
 mod nodes;
 pub mod outage;
 pub mod page;

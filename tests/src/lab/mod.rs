@@ -5,6 +5,7 @@
 //! The hosts share one kernel, so the lab cannot show torn writes, differing clocks or separate page caches.
 
 pub mod history;
+pub mod moves;
 pub mod outside;
 pub mod power;
 pub mod small;
@@ -103,6 +104,10 @@ impl Lab {
         lab.switch = known["net"]["switch"].as_i64().expect("a network of its own");
         for node in lab.nodes() {
             assert_eq!(node.class, format!("FENCING_CLASS_{class}"), "the story is about what that class promises");
+        }
+        // A witness that moved live would go on writing its old epoch.
+        if namespaces::tool("criu") {
+            lab.ctl(&["cluster", "settings", "--prefer-live", "off"]);
         }
         self
     }

@@ -81,7 +81,7 @@ fn tell_in(test: &str, end: End, disk: Option<u64>, switch: Option<&Switch>, sto
 
 /// Runs `story` in namespaces of its own, with an empty folder and the container runtime.
 #[track_caller]
-fn tell_of(test: &str, end: End, environment: &[(&str, String)], story: impl FnOnce(&Path, &'static str)) {
+pub(super) fn tell_of(test: &str, end: End, environment: &[(&str, String)], story: impl FnOnce(&Path, &'static str)) {
     if let Some(dir) = std::env::var_os(INSIDE) {
         return story(Path::new(&dir), runtime().expect("it was there outside"));
     }

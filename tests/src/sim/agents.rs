@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster::agent::{Answer, MembershipIdentity, WatchedNetwork};
-use cluster::{AgentRun, MemberId, NodeId, NodeReport, OnQuorumLoss, Span, StorageFinding};
+use cluster::{AgentRun, LiveOrder, MemberId, NodeId, NodeReport, OnQuorumLoss, Span, StorageFinding};
 use decide::{
     Agent, Audience, Backoff, Config, Effect, GuardInput, GuardSays, Guardian, Happened, Input, Shape, Workload,
 };
@@ -121,6 +121,7 @@ impl World {
 
     /// Ends the agent's process. Some of its last writes may not have reached the disk.
     pub(crate) fn stop_agent(&mut self, id: NodeId, power: bool) -> bool {
+        self.release_frozen(id, power);
         let Some(node) = self.nodes.get_mut(&id) else { return false };
         let ran = node.agent.take().is_some();
         node.life += 1;
@@ -266,8 +267,8 @@ impl World {
                 let networks: BTreeMap<_, _> = process.watch.networks.iter().map(found).collect();
                 let lost = networks.iter().filter(|(_, fault)| !fault.is_empty());
                 let networks_lost = Arc::new(lost.map(|(network, _)| network.clone()).collect());
-                let report =
-                    NodeReport { storages, networks: Arc::new(networks), networks_lost, ..NodeReport::default() };
+                let (networks, live) = (Arc::new(networks), self.live_report(id));
+                let report = NodeReport { storages, networks, networks_lost, live, ..NodeReport::default() };
                 self.agent_input(id, Input::Finds(Arc::new(report)));
             }
             ToNode::Probed { container, epoch, ask, well } => {
@@ -292,7 +293,7 @@ impl World {
             let point = match effect {
                 Effect::Journal { .. } => Some(AgentPoint::BeforePersist),
                 Effect::ToLeader(_) => Some(AgentPoint::BeforeWord),
-                Effect::Start { .. } => Some(AgentPoint::BeforeStart),
+                Effect::Start { .. } | Effect::Depart { .. } => Some(AgentPoint::BeforeStart),
                 Effect::Stop { .. } => Some(AgentPoint::BeforeStop),
                 _ => None,
             };
@@ -340,6 +341,9 @@ impl World {
             if let Some(machine) = self.machines.get_mut(&site) {
                 machine.after_lease = Span(machine.after_lease.0.max(kill.0));
             }
+        }
+        if let Effect::Stop { container, epoch, grace } = effect {
+            self.before_stop(id, (container, epoch), grace);
         }
         if let Some(input) = Guardian::input_of(&effect) {
             return self.guard_input(id, input);
@@ -398,6 +402,9 @@ impl World {
                     (container, epoch),
                     Work { incarnation, policy, phase: WorkPhase::Starting, job: spec.job.clone() },
                 );
+                if let Some(&LiveOrder::Resume { attempt }) = spec.live.as_deref() {
+                    self.will_resume(id, (container, epoch), attempt);
+                }
                 let took = self.runtime_jitter(CLAIM);
                 self.after(took, hands(Act::Claim { container, epoch }));
             }
@@ -422,11 +429,19 @@ impl World {
                 let what = ToNode::Probed { container, epoch, ask, well };
                 self.after(MS, Happening::Node { node: id, life, what });
             }
-            Effect::Prepare { container, epoch, spec: _ } => {
+            Effect::Prepare { container, epoch, spec } => {
                 let took = self.runtime_jitter(START);
-                self.after(took, hands(Act::Prepared { container, epoch }));
+                match spec.live.as_deref() {
+                    Some(&LiveOrder::Receive { attempt }) => self.receive(id, (container, epoch), attempt, took),
+                    _ => self.after(took, hands(Act::Prepared { container, epoch })),
+                }
             }
-            Effect::Unprepare { .. } | Effect::Resize { .. } => {}
+            Effect::Depart { container, epoch, attempt, receiver, pause_max } => {
+                self.depart(id, (container, epoch), attempt, &receiver, pause_max);
+            }
+            Effect::Resume { container, epoch } => self.thaw_container(id, (container, epoch)),
+            Effect::Unprepare { container, .. } => self.unprepare(id, container),
+            Effect::Resize { .. } => {}
             Effect::Watch(watch) => {
                 process.watch = watch;
                 self.looks_around(id, LOOK);

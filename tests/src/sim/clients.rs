@@ -379,6 +379,10 @@ impl World {
                 let settings = Box::new(SettingsChange { terms: Some(profile.terms()), ..SettingsChange::default() });
                 Command::UpdateSettings { settings }
             }
+            Ask::PreferLive => {
+                let settings = Box::new(SettingsChange { prefer_live: Some(true), ..SettingsChange::default() });
+                Command::UpdateSettings { settings }
+            }
             Ask::ReleaseBrake => Command::ReleaseBrake,
             Ask::AddNetwork => lan()?,
             Ask::Read | Ask::Look { .. } => return None,

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::sim::clock::SimTime;
 use crate::sim::disk::Speed;
 use crate::sim::jobs::Chore;
+use crate::sim::moves::Criu;
 use crate::sim::net::{Site, Weather};
 
 /// One machine.
@@ -206,6 +207,8 @@ pub enum Deed {
         at: Site,
         length: u64,
     },
+    /// The machine has CRIU from now on, which behaves like this.
+    Criu(Site, Criu),
     /// The first task of some container there ends by itself.
     Exit {
         at: Site,
@@ -297,6 +300,7 @@ pub enum Ask {
     SetRole(Site, Role),
     SetProfile(Profile),
     ReleaseBrake,
+    PreferLive,
     /// Adds `lan`, where containers named `lan-…` have an address.
     AddNetwork,
     Read,

@@ -230,6 +230,12 @@ pub enum Act {
         container: ContainerId,
         epoch: Epoch,
     },
+    /// The memory of a frozen container is saved and sent, if nothing has failed.
+    Dumped {
+        container: ContainerId,
+        epoch: Epoch,
+        attempt: cluster::Revision,
+    },
     /// A job is done, if it still runs.
     JobOver {
         container: ContainerId,

@@ -52,6 +52,7 @@ fn call_of(command: &Command) -> Option<Call> {
         | Command::RestartContainer { container }
         | Command::SetOnQuorumLoss { container, .. }
         | Command::MoveContainer { container, .. }
+        | Command::MoveBy { container, .. }
         | Command::ResetBudget { container }
         | Command::Hold { container, .. }
         | Command::Unhold { container }

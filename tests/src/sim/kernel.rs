@@ -11,6 +11,7 @@ use crate::sim::claims::{Slots, newest};
 use crate::sim::clock::MS;
 use crate::sim::happenings::{Act, Happening, ToNode};
 use crate::sim::host::{Work, WorkPhase};
+use crate::sim::moves::Begins;
 use crate::sim::net::Site;
 use crate::sim::transcript::{Line, Show};
 use crate::sim::world::World;
@@ -50,13 +51,18 @@ impl World {
                 self.after(took, Happening::Hands { node: id, boot, act: Act::Run { container, epoch } });
             }
             Act::Run { container, epoch } => {
-                let Some(work) =
-                    node.works.get_mut(&(container, epoch)).filter(|work| work.phase == WorkPhase::Starting)
-                else {
+                if !node.works.get(&(container, epoch)).is_some_and(|work| work.phase == WorkPhase::Starting) {
                     return;
-                };
+                }
+                let begins = self.begins(id, (container, epoch));
+                let node = self.nodes.get_mut(&id).expect("just seen");
+                if let Begins::Not(what) = begins {
+                    node.works.remove(&(container, epoch));
+                    return self.after(MS, tell(container, epoch, what));
+                }
+                let work = node.works.get_mut(&(container, epoch)).expect("just seen");
                 work.phase = WorkPhase::Alive;
-                let lies = now < node.lying_until;
+                let lies = now < node.lying_until || matches!(begins, Begins::ButFails);
                 let Work { incarnation, policy, job, .. } = work.clone();
                 if let Some(job) = &job {
                     self.job_begins(id, boot, (container, epoch), job);
@@ -113,6 +119,7 @@ impl World {
                     self.after(MS, tell(container, epoch, Happened::Stopped));
                 }
             }
+            Act::Dumped { container, epoch, attempt } => self.dumped(id, (container, epoch), attempt),
             Act::JobOver { container, epoch } => self.job_ends(id, container, epoch),
             Act::Prepared { container, epoch } => self.after(MS, tell(container, epoch, Happened::Prepared)),
         }

@@ -5,7 +5,7 @@
 //! - `deeds` describes what is done to a cluster; `swarm` and `further` draw that from a seed;
 //! - `clock`, `table`, `net`, `disk`, `host`, `log_mirror` and `snapshot_bodies` are the parts of the world;
 //! - `happenings`, `queue` and `world` deliver everything in the order of time;
-//! - `setup`, `members`, `turns`, `agents`, `guards`, `kernel`, `sessions`, `stray_messages`, `recovery`, `clients`,
+//! - `setup`, `members`, `turns`, `agents`, `guards`, `kernel`, `moves`, `sessions`, `stray_messages`, `recovery`, `clients`,
 //!   `operator` and `acts` define the behaviour of each part;
 //! - `checks` and `rules` are the oracles, `histories` records what clients saw for `crate::history`, and `coverage`
 //!   counts transitions;
@@ -42,6 +42,7 @@ mod agents;
 mod guards;
 mod kernel;
 mod jobs;
+pub mod moves;
 mod sessions;
 mod stray_messages;
 mod recovery;

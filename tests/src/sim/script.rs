@@ -12,6 +12,7 @@ use crate::sim::clock::{MS, SECOND, SimTime};
 use crate::sim::deeds::{Ask, Care, Deed, Layout, Machine, Plan};
 use crate::sim::disk::Speed;
 use crate::sim::jobs::Chore;
+use crate::sim::moves::Criu;
 use crate::sim::net::{Site, Weather};
 use crate::sim::transcript::{Show, Stamp, Transcript};
 use crate::sim::world::World;
@@ -27,6 +28,7 @@ at T VERB …   with VERB one of
   power-off, power-on, freeze, suspend, thaw, isolate, rejoin TARGET | cut, mend TARGET TARGET | slow TARGET TARGET T
   kill-member, pause-member, resume-member mK | kill-agent, pause-agent, resume-agent nK | kill-guard, kill-node nK
   stall-disk mK T | wipe-disk mK | rot-disk mK | slow-stops nK T T | hang-kills nK T | fail-starts nK T | lose-storage, forget-writes, lose-network nK T | exit nK CODE
+  prefer-live | criu nK works|refuses|crashes|is-slow|cannot-restore|fails-late
   transfer-leader [mK] | add-member machine K | remove-member mK | leave, remove-node, join-node, confirm-down nK | replay nK | heal
   expect NAME runs on nK | expect NAME runs nowhere | expect NAME has no place | expect leader mK | expect well
 until T
@@ -246,6 +248,10 @@ fn step(world: &mut World, words: &[&str]) -> Result<(), String> {
         ["forget-writes", at, length] => Deed::ForgetWrites { at: site(at)?, length: span(length)? },
         ["lose-network", at, length] => Deed::LoseNetwork { at: site(at)?, length: span(length)? },
         ["fail-starts", at, length] => Deed::FailStarts { at: site(at)?, length: span(length)? },
+        ["criu", at, how] => {
+            let known = Criu::NAMES.into_iter().find(|(name, _)| name == how);
+            Deed::Criu(site(at)?, known.ok_or(format!("criu cannot be {how:?}"))?.1)
+        }
         ["exit", at, code] => Deed::Exit { at: site(at)?, code: number(code)? as i32 },
         ["transfer-leader"] => Deed::TransferLeader(None),
         ["transfer-leader", to] => Deed::TransferLeader(Some(site(to)?)),
@@ -299,6 +305,7 @@ fn ask(world: &World, words: &[&str]) -> Result<Ask, String> {
         ["role", at, "active"] => Ask::SetRole(node(at)?, Role::Active),
         ["role", at, "standby"] => Ask::SetRole(node(at)?, Role::Standby),
         ["profile", name] => Ask::SetProfile(profile(name)?),
+        ["prefer-live"] => Ask::PreferLive,
         ["read"] => Ask::Read,
         ["add-network"] => Ask::AddNetwork,
         ["look", container] => Ask::Look { name: name(container), stale: false },

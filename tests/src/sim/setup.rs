@@ -54,6 +54,7 @@ impl World {
             clients: Vec::new(),
             operator: Operator::default(),
             claims: BTreeMap::new(),
+            moves: Default::default(),
             dark: BTreeMap::new(),
             newest: state.clone(),
             looked_at: Default::default(),

@@ -11,6 +11,7 @@ use crate::sim::deeds::{AgentPoint, Ask, CrashPoint, Deed, Layout, Machine, Plan
 use crate::sim::disk::Speed;
 use crate::sim::further::{cares, changes, guards, policies, storages, writes};
 use crate::sim::jobs::chores;
+use crate::sim::moves::live_moves;
 use crate::sim::net::{Site, Weather};
 use crate::sim::operator::replacements;
 use crate::sim::random::Chance;
@@ -57,6 +58,7 @@ impl Plan {
         storages(&mut Chance::new(seed, "storages"), &layout, length, &mut schedule);
         writes(&mut Chance::new(seed, "writes"), &layout, length, &mut schedule);
         guards(&mut Chance::new(seed, "guards"), &layout, length, &mut schedule);
+        live_moves(&mut Chance::new(seed, "live moves"), &layout, length, &mut schedule);
         replacements(&mut Chance::new(seed, "replacements"), &layout, length, &mut schedule);
         schedule.sort_by_key(|timed| timed.at);
         Plan { seed, layout, schedule, faults_until: length }

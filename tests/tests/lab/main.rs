@@ -6,6 +6,7 @@ mod areas;
 mod templates;
 mod networks;
 mod loads;
+mod moves;
 mod limits;
 mod systems;
 mod users;

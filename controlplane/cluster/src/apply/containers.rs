@@ -14,7 +14,9 @@ use crate::model::container::{
 };
 use crate::model::decision::{Decision, Trigger};
 use crate::model::ids::{ContainerId, Epoch, Incarnation, NodeId};
+use crate::model::live::MoveMethod;
 use crate::model::time::WallTime;
+use crate::moves;
 use crate::names::Tell as _;
 use crate::placement::{self, Rejection, Unplaceable};
 
@@ -124,18 +126,20 @@ impl Step<'_> {
             Placement::Unplaced { .. } if changed => self.unplace(container, Unplaced::Stopped),
             Placement::Unplaced { .. } => {}
             Placement::Assigned(assignment) => {
+                let is_live = assignment.leaving().is_some();
                 match &assignment.order {
                     Order::Run | Order::Stop { .. } | Order::Job => {
                         assignment.order = Order::Stop { then: AfterStop::Rest }
                     }
-                    Order::Prepare { .. } => {
+                    // On its way to a closed epoch or a receipt. The request takes effect then.
+                    Order::Handoff { .. } if !is_live => {}
+                    Order::Blocked { .. } | Order::AwaitingReceipt { .. } => {}
+                    Order::Prepare { .. } | Order::Handoff { .. } => {
                         assignment.order = Order::Stop { then: AfterStop::Rest };
                         let (name, epoch) = (container.spec.name.clone(), assignment.epoch);
                         let reason = "it is to stop".into();
                         self.events.push(Event::HandoverAborted { container: container.id, name, epoch, reason });
                     }
-                    // On its way to a closed epoch or a receipt. The request takes effect then.
-                    Order::Handoff { .. } | Order::Blocked { .. } | Order::AwaitingReceipt { .. } => {}
                 }
                 self.put(container);
             }
@@ -174,6 +178,17 @@ impl Step<'_> {
 
     /// Moves it off its node, or to its first one. The `trigger` says who asked, and with it whether its home changes.
     pub(super) fn relocate(&mut self, id: ContainerId, target: Option<NodeId>, trigger: Trigger) -> Outcome {
+        self.relocate_by(id, target, trigger, None)
+    }
+
+    /// The same, by the method that an operator insists on.
+    pub(super) fn relocate_by(
+        &mut self,
+        id: ContainerId,
+        target: Option<NodeId>,
+        trigger: Trigger,
+        method: Option<MoveMethod>,
+    ) -> Outcome {
         let container = self.container(id)?;
         wanted_running(&container)?;
         let from = container.assignment().map(|assignment| assignment.node);
@@ -186,11 +201,16 @@ impl Step<'_> {
                 return Err(wrong_state(format!("{} is on {} already", container.spec.name, assignment.node)));
             }
         }
-        let decision = self.decide_move(&container, from, target, trigger)?;
+        let mut decision = self.decide_move(&container, from, target, trigger)?;
+        let tries_live = || moves::method(self.state, &container, None).is_live();
+        if target.is_none() && method.map_or_else(tries_live, |method| method == MoveMethod::Live) {
+            decision = moves::prefer_receiver(self.state, &container, decision, &BTreeSet::new());
+        }
         let node = decision.chosen.expect("a move is decided only with a target");
         let incarnation = self.current_incarnation(node)?;
+        let course = self.course(&container, node, &decision.trigger, method)?;
         if from.is_some() {
-            self.prepare(container, node, incarnation, decision);
+            self.prepare(container, node, incarnation, decision, course);
         } else {
             self.assign(container, node, incarnation, decision);
         }
@@ -401,6 +421,7 @@ impl Step<'_> {
             on_quorum_loss,
             order: if container.job.is_some() { Order::Job } else { Order::Run },
             since: self.index,
+            live: None,
         });
         let (id, name) = (container.id, container.spec.name.clone());
         self.events.push(Event::ContainerAssigned { container: id, name, node, epoch, trigger });

@@ -212,6 +212,11 @@ impl Step<'_> {
         container.displacements += 1;
         let name = container.spec.name.clone();
         self.events.push(Event::ContainerDisplaced { container: container.id, name, from, epoch });
+        if planted!("memory-outlives-a-fence") && container.assignment().is_some_and(|held| held.stage().is_arriving())
+        {
+            return self.not_resumed(container, from, &"it is fenced".into());
+        }
+        self.memory_lost(&container, "its node was fenced during the move".into());
         match self.carrier(&container) {
             Some(reason) if container.job.is_some() => self.job_failed(container, reason),
             Some(reason) => self.hold(container, reason, Retry::Never),

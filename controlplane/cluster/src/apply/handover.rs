@@ -1,10 +1,12 @@
 //! Moves a container to another node without a loss: prepare, hand off, close, run there.
-//! Rule: before `Handoff` everything can return to the source under the same epoch; after it there is no way back.
+//! Rule: before `Handoff` everything can return to the source under the same epoch; after it there is no way back,
+//! except for a live move that fails (`live`).
 
 use std::sync::Arc;
 
 use planted::planted;
 
+use super::live::{Course, change_live};
 use super::{Done, Outcome, Rejected, Step, valid, wrong_state};
 use crate::event::Event;
 use crate::model::container::{Assignment, Container, Order, Placement, Unplaced};
@@ -31,7 +33,8 @@ impl Step<'_> {
         }
         let incarnation = self.current_incarnation(target)?;
         self.check_target(&container, target, incarnation, decision)?;
-        self.prepare(container, target, incarnation, decision.clone());
+        let course = self.course(&container, target, &decision.trigger, None)?;
+        self.prepare(container, target, incarnation, decision.clone(), course);
         Ok(Done::Container(id))
     }
 
@@ -42,12 +45,14 @@ impl Step<'_> {
         target: NodeId,
         incarnation: Incarnation,
         why: Decision,
+        course: Course,
     ) {
         let Placement::Assigned(assignment) = &mut container.placement else { return };
         let since = self.index;
         assignment.order = Order::Prepare { target, target_incarnation: incarnation, ready: false, since };
         let (from, epoch, name) = (assignment.node, assignment.epoch, container.spec.name.clone());
         self.events.push(Event::HandoverBegun { container: container.id, name, from, to: target, epoch });
+        self.set_course(&mut container, target, course);
         container.decision = Some(self.index);
         self.state.put_decision(self.index, why);
         self.put(container);
@@ -88,8 +93,14 @@ impl Step<'_> {
 
     pub(super) fn abort_handover(&mut self, id: ContainerId, epoch: Epoch, reason: &Arc<str>) -> Outcome {
         valid::reason(reason)?;
-        let (container, assignment) = self.assigned(id, epoch)?;
+        let (mut container, assignment) = self.assigned(id, epoch)?;
         match assignment.order {
+            // Counted, or a drain would try a target that never gets ready for ever.
+            Order::Prepare { .. } if assignment.leaving().is_some() => {
+                let setback = self.setback(&container, reason, false);
+                change_live(&mut container, |live| live.setback = Some(setback));
+                self.back_to_run(container, Arc::clone(reason));
+            }
             Order::Prepare { .. } => self.back_to_run(container, Arc::clone(reason)),
             Order::Handoff { .. } if planted!("handoff-goes-back") => self.back_to_run(container, Arc::clone(reason)),
             Order::Handoff { .. } | Order::Blocked { .. } => {
@@ -115,6 +126,7 @@ impl Step<'_> {
         let Order::Handoff { target, .. } = assignment.order else {
             return Err(wrong_state(format!("{} is not past its handoff", container.spec.name)));
         };
+        self.memory_lost(&container, "its node has not finished the live move in time".into());
         assignment.order = Order::Blocked { target, since: self.index };
         let (on, name) = (assignment.node, container.spec.name.clone());
         container.placement = Placement::Assigned(assignment);
@@ -126,14 +138,7 @@ impl Step<'_> {
     /// The source has closed its epoch after `Handoff`. The target gets the container at once, if it still may.
     /// Otherwise an event says why, and the container waits for a place.
     pub(super) fn hand_over(&mut self, container: Container, from: NodeId, target: NodeId, prepared: Incarnation) {
-        let called = self.state.node_name(target);
-        let current = self.state.node(target).and_then(|node| node.up());
-        let lost = match placement::feasible(self.state, &container, target) {
-            _ if current != Some(prepared) => Some(format!("{called} is no longer up as {prepared}")),
-            Err(rejection) => Some(format!("{called}: {rejection}")),
-            Ok(_) => None,
-        };
-        if let Some(why) = lost {
+        if let Some(why) = self.cannot_take(&container, target, prepared) {
             let (name, epoch) = (container.spec.name.clone(), container.epoch);
             let reason = format!("{why}; it goes where there is a place").into();
             self.events.push(Event::HandoverAborted { container: container.id, name, epoch, reason });
@@ -146,6 +151,17 @@ impl Step<'_> {
             _ => container.home,
         };
         self.hand_to(Container { home, ..container }, target, prepared, trigger);
+    }
+
+    /// Returns why the target of a handover can no longer take the container.
+    pub(super) fn cannot_take(&self, container: &Container, target: NodeId, prepared: Incarnation) -> Option<String> {
+        let called = self.state.node_name(target);
+        let current = self.state.node(target).and_then(|node| node.up());
+        match placement::feasible(self.state, container, target) {
+            _ if current != Some(prepared) => Some(format!("{called} is no longer up as {prepared}")),
+            Err(rejection) => Some(format!("{called}: {rejection}")),
+            Ok(_) => None,
+        }
     }
 
     /// Returns the container and its assignment, if `epoch` is the current one.

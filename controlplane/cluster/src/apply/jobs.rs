@@ -192,7 +192,9 @@ impl Step<'_> {
             End::Stopped | End::Exited(Exit::Unknown) => self.unplace(container, Unplaced::Stopped),
             End::StartFailed { reason } => self.job_not_begun(container, on, reason),
             End::Refused { reason } | End::Failed { reason } => self.job_failed(container, Arc::clone(reason)),
-            End::Exited(_) | End::Unhealthy { .. } => self.job_failed(container, end.to_string().into()),
+            End::Exited(_) | End::Unhealthy { .. } | End::HandedOver { .. } | End::NotResumed { .. } => {
+                self.job_failed(container, end.to_string().into())
+            }
         }
     }
 

@@ -13,6 +13,7 @@ mod fencing;
 mod containers;
 mod changes;
 mod handover;
+mod live;
 mod reports;
 mod upkeep;
 mod jobs;
@@ -329,6 +330,7 @@ impl<'a> Step<'a> {
             SetDesired { container, desired } => self.set_desired(*container, *desired),
             RestartContainer { container } => self.restart_container(*container),
             MoveContainer { container, target } => self.move_container(*container, *target),
+            MoveBy { container, target, method } => self.move_by(*container, *target, *method),
             AnnotateContainer { container, changes } => self.annotate_container(*container, changes),
             SetOnQuorumLoss { container, on_quorum_loss } => self.set_on_quorum_loss(*container, *on_quorum_loss),
             Assign { container, after, node, incarnation, decision } => {
@@ -391,7 +393,8 @@ impl<'a> Step<'a> {
     }
 
     /// Writes a container and notes which nodes it may have left.
-    fn put(&mut self, container: Container) {
+    fn put(&mut self, mut container: Container) {
+        live::settle_stage(&mut container);
         if let Some(old) = self.state.container(container.id).and_then(|old| old.assignment()) {
             self.touched.insert(old.node);
             self.touched.extend(old.target());

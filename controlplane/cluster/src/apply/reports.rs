@@ -33,7 +33,18 @@ impl Step<'_> {
                 Reported::Unready { fault, ready_for } if owns(&container, node, incarnation, *epoch) => {
                     self.unready(container, fault, *ready_for);
                 }
+                // A live move needs a receiver too.
+                Reported::Prepared if container.assignment().is_some_and(|held| held.leaving().is_some()) => {}
                 Reported::Prepared if is_target(&container, node, incarnation, *epoch) => self.prepared(container),
+                Reported::Receiving { attempt, receiver } if is_target(&container, node, incarnation, *epoch) => {
+                    self.receiving(container, *attempt, receiver);
+                }
+                Reported::NotLive { attempt, reason, refused }
+                    if owns(&container, node, incarnation, *epoch)
+                        || is_target(&container, node, incarnation, *epoch) =>
+                {
+                    self.not_live(container, *attempt, reason, *refused);
+                }
                 Reported::CannotPrepare { reason } if is_target(&container, node, incarnation, *epoch) => {
                     let container = self.penalised(container, node, reason);
                     self.back_to_run(container, Arc::clone(reason));
@@ -93,6 +104,7 @@ impl Step<'_> {
                     let container = container.with_upkeep(|upkeep| upkeep.start_retries = 0);
                     self.put(Container { start_failures: Arc::default(), ..container });
                 }
+                self.arrived(id);
             }
             Observed::Stopping => {
                 self.events.push(Event::ContainerStopping { container: id, name, node, epoch });
@@ -139,6 +151,18 @@ impl Step<'_> {
         if container.desired != Desired::Running {
             return self.unplace(container, Unplaced::Stopped);
         }
+        let leaving = container.assignment().and_then(|assignment| assignment.leaving());
+        match end {
+            End::HandedOver { attempt } if leaving == Some(*attempt) => {
+                return self.hand_over_live(container, *attempt);
+            }
+            End::NotResumed { reason } if order == Some(Order::Run) => {
+                return self.not_resumed(container, from, reason);
+            }
+            // It was resumed, and has ended before that was reported.
+            End::Exited(_) | End::Unhealthy { .. } if leaving.is_none() => {}
+            _ => self.memory_lost(&container, format!("on {}: {end}", self.state.node_name(from)).into()),
+        }
         match order {
             Some(Order::Handoff { target, target_incarnation, .. }) => {
                 self.hand_over(container, from, target, target_incarnation);
@@ -159,7 +183,7 @@ impl Step<'_> {
         }
         match end {
             // Its node stopped everything, for example for a shutdown. For the container this is the loss of its node.
-            End::Stopped => {
+            End::Stopped | End::HandedOver { .. } => {
                 container.displacements += 1;
                 self.unplace(container, Unplaced::Displaced { from: on });
             }
@@ -167,7 +191,10 @@ impl Step<'_> {
             // Reported about an epoch that was to run the container, not a job.
             End::Done { .. } => self.ended(container, on, Exit::Unknown),
             End::Unhealthy { reason } => self.unhealthy(container, on, reason),
-            End::StartFailed { reason } | End::Refused { reason } | End::Failed { reason } => {
+            End::StartFailed { reason }
+            | End::Refused { reason }
+            | End::Failed { reason }
+            | End::NotResumed { reason } => {
                 let container = self.penalised(container, on, reason);
                 if container.start_failures.len() >= StartFailure::KEPT {
                     let failures = container.start_failures.iter();

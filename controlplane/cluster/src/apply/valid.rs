@@ -3,6 +3,9 @@
 
 mod settings;
 mod ssh_keys;
+mod live;
+
+pub(super) use live::{receiver, tidied};
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -500,7 +503,9 @@ pub(super) fn report(report: &NodeReport) -> Result<(), Rejected> {
         paths,
         feature_level: _,
         networks_lost,
+        live,
     } = report;
+    live::report(live)?;
     // Lost networks must be among the checked ones, whose number is limited already.
     if let Some(stranger) = networks_lost.iter().find(|network| !networks.contains_key(*network)) {
         return Err(invalid("report.networks_lost", format!("nothing is said of {stranger}")));

@@ -122,6 +122,16 @@ impl Tell for Event {
                 write!(f, "{name} {epoch} handoff: {} stops it", names.node_name(*from))
             }
             HandoverAborted { name, epoch, reason, .. } => write!(f, "{name} {epoch} handover aborted: {reason}"),
+            LiveMoveBegun { name, epoch, to, pause, .. } => {
+                write!(f, "{name} {epoch} moves live to {}, with a pause of about {pause}", names.node_name(*to))
+            }
+            MovesByRestart { name, epoch, reason, .. } => write!(f, "{name} {epoch} moves by restart: {reason}"),
+            MemoryResumed { name, node, epoch, .. } => {
+                write!(f, "{name} {epoch} goes on with its memory on {}", names.node_name(*node))
+            }
+            MemoryLost { name, epoch, reason, .. } => {
+                write!(f, "{name} {epoch} has lost its memory in a live move and starts anew: {reason}")
+            }
             HandoverBlocked { name, on, epoch, .. } => {
                 write!(f, "{name} {epoch} handover blocked: {} does not stop it", names.node_name(*on))
             }

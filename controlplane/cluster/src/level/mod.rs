@@ -43,6 +43,9 @@ pub const DEFAULTS: u32 = 10;
 /// Containers may reboot and power off from inside.
 pub const ACCESS: u32 = 10;
 
+/// Containers move live, and their spec says which planned moves they allow.
+pub const MIGRATION: u32 = 11;
+
 /// The highest level that this build reads.
 pub const NEWEST: u32 = 11;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{CAPACITY, Level, OWN, SYSTEM};
+use super::{CAPACITY, Level, OWN, SHELTER, SYSTEM};
 use crate::command::{Command, Report, Reported};
 use crate::model::container::{End, Observed};
 use crate::model::report::{Forwarding, NodeReport};
@@ -33,7 +33,10 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
     if of_report(&report) <= level {
         return report;
     }
-    let mut kept = NodeReport { networks_lost: Arc::default(), ..(*report).clone() };
+    let mut kept = NodeReport { live: Arc::default(), ..(*report).clone() };
+    if level < SHELTER {
+        kept.networks_lost = Arc::default();
+    }
     if level < OWN {
         kept = NodeReport { forwarding: Forwarding::default(), paths: Arc::default(), feature_level: 0, ..kept };
     }

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::{
-    ACCESS, BUDGETS, CAPACITY, DEFAULTS, FIRST, Level, OWN, RECOVERY, SHELTER, SUPPLY, SYSTEM, TEMPLATES, newest,
+    ACCESS, BUDGETS, CAPACITY, DEFAULTS, FIRST, Level, MIGRATION, OWN, RECOVERY, SHELTER, SUPPLY, SYSTEM, TEMPLATES,
+    newest,
 };
 use crate::command::{HealthChange, Registration, Report, Reported};
 use crate::model::container::{
@@ -103,6 +104,7 @@ since_for_members_and_agents! {
         pids_max: SUPPLY, SUPPLY;
         apart: CAPACITY, FIRST;
         ssh_keys: ACCESS, ACCESS;
+        moves: MIGRATION, FIRST;
     }
 }
 
@@ -167,6 +169,7 @@ since! {
         on_quorum_loss: FIRST,
         order: inside,
         since: FIRST,
+        live: MIGRATION,
     }
 
     Status {
@@ -310,6 +313,7 @@ since! {
         paths: OWN,
         feature_level: OWN,
         networks_lost: SHELTER,
+        live: MIGRATION,
     }
 
     StorageFinding {
@@ -385,6 +389,8 @@ impl Level for Reported {
             Reported::Observed(observed) => observed.level(),
             Reported::Unready { fault: _, ready_for: _ } => CAPACITY,
             Reported::Prepared | Reported::CannotPrepare { reason: _ } => FIRST,
+            Reported::Receiving { attempt: _, receiver: _ } => MIGRATION,
+            Reported::NotLive { attempt: _, reason: _, refused: _ } => MIGRATION,
         }
     }
 }
@@ -404,6 +410,7 @@ impl Level for End {
             End::Stopped | End::StartFailed { reason: _ } | End::Refused { reason: _ } => FIRST,
             End::Exited(exit) => exit.level(),
             End::Unhealthy { reason: _ } | End::Done { bytes: _ } | End::Failed { reason: _ } => SYSTEM,
+            End::HandedOver { attempt: _ } | End::NotResumed { reason: _ } => MIGRATION,
         }
     }
 }

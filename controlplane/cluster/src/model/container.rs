@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::health::HealthPolicy;
 use super::ids::{ContainerId, Epoch, Incarnation, Name, NodeId, Revision};
 use super::job::{Job, Snapshot};
+use super::live::{Live, Moves};
 use super::network::{Address, Attachment};
 use super::port::PortForward;
 use super::resources::Resources;
@@ -97,6 +98,8 @@ pub struct ContainerSpec {
     pub apart: Arc<[AntiAffinity]>,
     /// Lines for `authorized_keys` of its root, at most [`SSH_KEYS_MAX`]. Written at its first start only.
     pub ssh_keys: Arc<[Box<str>]>,
+    /// The planned moves that it allows. Used by the control plane only.
+    pub moves: Moves,
 }
 
 /// Maximum number of SSH keys of a container. More people than this have a directory service.
@@ -151,6 +154,7 @@ impl Hash for ContainerSpec {
             pids_max,
             apart,
             ssh_keys,
+            moves,
         } = self;
         (name, template, storage, command, environment, resources).hash(state);
         (class, priority, possible_owners, preferred_owners, restart, on_quorum_loss, stop_grace).hash(state);
@@ -169,6 +173,7 @@ impl Hash for ContainerSpec {
         added(44, pids_max, state);
         added(46, apart, state);
         added(47, ssh_keys, state);
+        added(140, moves, state);
     }
 }
 
@@ -248,7 +253,7 @@ pub enum Placement {
     Assigned(Assignment),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
     pub node: NodeId,
     pub incarnation: Incarnation,
@@ -257,6 +262,17 @@ pub struct Assignment {
     pub on_quorum_loss: OnQuorumLoss,
     pub order: Order,
     pub since: Revision,
+    /// `None` unless a live move is under way or has failed.
+    pub live: Option<Arc<Live>>,
+}
+
+/// Hashed like [`ContainerSpec`].
+impl Hash for Assignment {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let Assignment { node, incarnation, epoch, on_quorum_loss, order, since, live } = self;
+        (node, incarnation, epoch, on_quorum_loss, order, since).hash(state);
+        added(140, live, state);
+    }
 }
 
 /// The order to the assigned node.
@@ -274,7 +290,7 @@ pub enum Order {
         ready: bool,
         since: Revision,
     },
-    /// No node runs it from here on, and the handover cannot be aborted.
+    /// The source ends it. Only a live move can still fail and leave it running there.
     Handoff {
         target: NodeId,
         target_incarnation: Incarnation,
@@ -421,6 +437,10 @@ pub enum End {
     Done { bytes: u64 },
     /// The work failed; the private area is as it was.
     Failed { reason: Arc<str> },
+    /// It was killed while frozen, after the target of this live move had confirmed its memory.
+    HandedOver { attempt: Revision },
+    /// Its memory could not be resumed, and none of its processes has run.
+    NotResumed { reason: Arc<str> },
 }
 
 impl Container {
@@ -499,6 +519,7 @@ impl ContainerSpec {
             pids_max: 0,
             apart: Arc::default(),
             ssh_keys: Arc::default(),
+            moves: Moves::default(),
         }
     }
 
@@ -514,6 +535,7 @@ impl ContainerSpec {
             failover: other.failover,
             health: other.health.clone(),
             apart: Arc::clone(&other.apart),
+            moves: other.moves,
             // Of no use after the first start, so a change asks for no restart.
             ssh_keys: Arc::clone(&other.ssh_keys),
             // The assignment keeps the policy of its epoch.

@@ -9,6 +9,7 @@ pub mod fence;
 pub mod node;
 pub mod member;
 pub mod container;
+pub mod live;
 pub mod job;
 pub mod upkeep;
 pub mod health;

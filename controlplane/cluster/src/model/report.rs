@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::{Incarnation, MemberId, Name, Revision};
 use super::inventory::Inventory;
+use super::live::LiveReport;
 use super::machine::Machine;
 use super::network::Address;
 use super::time::Span;
@@ -30,13 +31,23 @@ pub struct NodeReport {
     /// Networks that have been missing or down for long. Containers that need them are moved. Older agents do not
     /// report this, and older members never store it, because they could not read why a container was moved.
     pub networks_lost: Arc<BTreeSet<Name>>,
+    pub live: Arc<LiveReport>,
 }
 
 /// Later fields are hashed only if they are set, each with its number.
 impl Hash for NodeReport {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let NodeReport { storages, templates, machine, networks, forwarding, paths, feature_level, networks_lost } =
-            self;
+        let NodeReport {
+            storages,
+            templates,
+            machine,
+            networks,
+            forwarding,
+            paths,
+            feature_level,
+            networks_lost,
+            live,
+        } = self;
         (storages, templates).hash(state);
         if **machine != Machine::default() {
             (4_u8, machine).hash(state);
@@ -56,6 +67,7 @@ impl Hash for NodeReport {
         if !networks_lost.is_empty() {
             (29_u8, networks_lost).hash(state);
         }
+        super::container::added(140, live, state);
     }
 }
 

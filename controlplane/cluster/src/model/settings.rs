@@ -67,6 +67,14 @@ macro_rules! plain_settings {
             container_cpu_millis: u64 = 1_000; since DEFAULTS; hashes (40_u8, container_cpu_millis);
                 stored container_cpu_millis, container_cpu_millis; api container_cpu_millis;
                 flag "container-cpu", "cores of a new container", Unit::Cores;
+            /// Whether planned moves keep a container's memory and connections where that is possible
+            prefer_live: bool = false; since MIGRATION; hashes ("prefer_live");
+                stored prefer_live, prefer_live; api prefer_live;
+                flag "prefer-live", "planned moves", Unit::Switch("are live where possible", "restart the container");
+            /// Longest time to save and send a container's memory; after it the container runs on where it was
+            pause_max: Span = Span::seconds(10); since MIGRATION; hashes (141_u8, pause_max);
+                stored pause_max_ns, pause_max_ns; api pause_max_ms;
+                flag "pause-max", "longest pause of a live move", Unit::Time;
         }
     };
 }
@@ -290,7 +298,7 @@ impl Settings {
     pub fn of_a_new_cluster(terms: LeaseTerms) -> Settings {
         let mut budgets = BudgetSettings::default();
         budgets.all.restarts.period = Some(Span::seconds(20 * 60));
-        Settings { terms, tolerated_losses: 1, budgets, ..Settings::default() }
+        Settings { terms, tolerated_losses: 1, prefer_live: true, budgets, ..Settings::default() }
     }
 
     /// What a node with that many thousandths of a core may promise.

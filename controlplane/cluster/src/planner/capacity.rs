@@ -139,7 +139,7 @@ pub fn is_weighed(state: &State, command: &Command) -> bool {
         Command::RestartContainer { container }
         | Command::Unhold { container }
         | Command::ResetBudget { container } => is_held(container),
-        Command::MoveContainer { .. } | Command::FailOver { .. } => true,
+        Command::MoveContainer { .. } | Command::MoveBy { .. } | Command::FailOver { .. } => true,
         Command::SetNodeIntent { node, intent: IntentOrder::Drain } => {
             state.node(*node).is_some_and(|node| !matches!(node.intent, Intent::Draining { .. }))
         }
@@ -279,7 +279,7 @@ fn spec_of(state: &State, command: &Command) -> Option<Arc<ContainerSpec>> {
 /// Whether `command` is a move, or a change that needs no more room and adds nothing to what is covered.
 fn asks_for_no_more(state: &State, command: &Command) -> bool {
     match command {
-        Command::MoveContainer { .. } | Command::FailOver { .. } => true,
+        Command::MoveContainer { .. } | Command::MoveBy { .. } | Command::FailOver { .. } => true,
         Command::ApplyContainer { spec, .. } => state.container_named(&spec.name).is_some_and(|there| {
             spec.resources.within(there.spec.resources) && is_counted(&there.spec) >= is_counted(spec)
         }),

@@ -12,6 +12,7 @@ use crate::model::container::{Class, Container, Order};
 use crate::model::decision::Trigger;
 use crate::model::ids::{Name, NodeId};
 use crate::model::node::{Intent, Node};
+use crate::moves;
 use crate::placement::Unplaceable;
 use crate::state::{Claim, State};
 
@@ -31,8 +32,15 @@ pub(super) fn empty_draining(draft: &mut Draft) {
             if under_way.get(&from).copied().unwrap_or(0) >= per_node {
                 break;
             }
-            let decision = Box::new(draft.decide(&container, |_, _| Trigger::Drain { from }));
+            let mut decision = draft.decide(&container, |_, _| Trigger::Drain { from });
+            if moves::method(&draft.scratch, &container, None).is_live() {
+                decision = moves::prefer_receiver(&draft.scratch, &container, decision, &draft.observed.suspects);
+            }
             let Some(target) = decision.chosen else { continue };
+            if !moves::method(&draft.scratch, &container, Some(target)).is_allowed_by(container.spec.moves) {
+                continue;
+            }
+            let decision = Box::new(decision);
             let (id, epoch) = (container.id, container.epoch);
             draft.propose(Command::BeginHandover { container: id, epoch, target, decision }, Some(target));
             *under_way.entry(from).or_default() += 1;

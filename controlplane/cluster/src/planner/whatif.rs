@@ -216,7 +216,8 @@ impl<'a> Rehearsal<'a> {
         let decision = container.decision.and_then(|revision| self.state.decision(revision));
         let is_deliberate = decision.is_some_and(|it| it.trigger == Trigger::Moved { by_request: true });
         let (epoch, since) = (container.epoch.next(), container.decision.unwrap_or(held.since));
-        let arrived = Assignment { node: target, incarnation, epoch, order: Order::Run, since, ..held.clone() };
+        let arrived =
+            Assignment { node: target, incarnation, epoch, order: Order::Run, since, live: None, ..held.clone() };
         self.state.put_container(Container {
             placement: Placement::Assigned(arrived),
             epoch,

@@ -80,7 +80,9 @@ impl Overdue {
                 Order::Prepare { since, .. } => (Phase::Prepare, since, PREPARE_BUDGET),
                 Order::Handoff { since, .. } => {
                     let budget = draft.state.settings().handover_budget;
-                    (Phase::Handoff, since, container.spec.stop_grace + budget + REPORT_BUDGET)
+                    // A live move that fails may go on by restart.
+                    let pause = assignment.live.as_ref().map_or(Span::ZERO, |_| draft.state.settings().pause_max);
+                    (Phase::Handoff, since, pause + container.spec.stop_grace + budget + REPORT_BUDGET)
                 }
                 _ => continue,
             };

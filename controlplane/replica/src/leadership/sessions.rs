@@ -9,8 +9,8 @@ use cluster::agent::{DesiredItem, DesiredSet, SpecDigest, ToAgent, ToLeader, Wan
 use cluster::apply::Done;
 use cluster::command::{Command, Registration, Report, Reported};
 use cluster::{
-    Claim, Container, ContainerId, Event, FenceCause, Health, Incarnation, LeaseTerms, Moment, NodeId, NodeReport,
-    Observed, Order, Outcome, Proof, ReceiptScope, Rejected, Revision, Span, State,
+    Claim, Container, ContainerId, Event, FenceCause, Health, Incarnation, LeaseTerms, LiveStage, Moment, NodeId,
+    NodeReport, Observed, Order, Outcome, Proof, ReceiptScope, Rejected, Revision, Span, State,
 };
 use planted::planted;
 
@@ -234,6 +234,10 @@ fn wanted(container: &Container, claim: Claim, incarnation: Incarnation) -> Opti
     match (claim, &assignment.order) {
         (Claim::Owner, _) if assignment.incarnation != incarnation => None,
         (Claim::Owner, Order::Run | Order::Prepare { .. }) => Some(item(assignment.epoch, Wanted::Run)),
+        // The spec tells the source to send the memory. It kills the container only when the target has that.
+        (Claim::Owner, Order::Handoff { .. }) if assignment.leaving().is_some() => {
+            Some(item(assignment.epoch, Wanted::Run))
+        }
         (Claim::Owner, Order::Job) => Some(item(assignment.epoch, Wanted::Job)),
         (Claim::Owner, Order::Stop { .. } | Order::Handoff { .. } | Order::Blocked { .. }) => {
             Some(item(assignment.epoch, Wanted::Stop))
@@ -420,6 +424,12 @@ fn is_news(state: &State, node: NodeId, report: &Report) -> bool {
         Reported::Prepared | Reported::CannotPrepare { .. } => {
             assignment.target() == Some(node) && !matches!(assignment.order, Order::Prepare { ready: true, .. })
         }
+        Reported::Receiving { attempt, receiver } => {
+            let is_known =
+                matches!(assignment.stage(), LiveStage::Leaving { receiver: Some(it), .. } if it == receiver);
+            assignment.leaving() == Some(*attempt) && matches!(assignment.order, Order::Prepare { .. }) && !is_known
+        }
+        Reported::NotLive { attempt, .. } => assignment.leaving() == Some(*attempt),
         Reported::Observed(observed) => {
             let status = state.status(report.container).filter(|status| status.epoch == report.epoch);
             let is_ready_again = |status: &cluster::Status| *observed == Observed::Running && status.unready.is_some();

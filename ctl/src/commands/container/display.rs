@@ -135,6 +135,7 @@ pub(super) fn shown(container: &v1::Container) -> String {
             ),
         ),
         ("failover", failover(&failovers, container)),
+        ("planned moves", super::moves::outlook(container)),
         ("probes", spec.health.as_ref().map_or(String::new(), health::describe)),
         ("on hold", container.upkeep.as_ref().map_or(String::new(), |it| it.hold.clone())),
         ("failed recently on", container.upkeep.as_ref().map_or(String::new(), |it| it.failed_on.join(", "))),

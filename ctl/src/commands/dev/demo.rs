@@ -1,5 +1,7 @@
 //! The demonstration: a machine loses power, then the machine with the leader; all containers come back on other nodes.
-//! The result is judged by what the containers themselves wrote down.
+//! The result is judged by what the containers themselves wrote down. Before that, one container moves live (`live`).
+
+mod live;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -52,6 +54,7 @@ pub struct Report {
     pub runtime: String,
     pub fencing_class: String,
     pub fencing_class_reason: String,
+    pub live_move: live::LiveMove,
     pub rounds: Vec<Round>,
     pub containers: Vec<Place>,
     /// Number of times that a container ran on two nodes at once.
@@ -98,6 +101,9 @@ pub async fn run(playground: &mut Playground, rounds: usize, progress: &Progress
     let runtime = describe_runtime(&client).await?;
     progress.line(&format!("six containers run on {} ({})", playground.profile.name(), runtime.text));
 
+    let live_move = live::show(playground, &client, progress).await.context("the live move")?;
+    progress.line(&live_move.for_people());
+
     if rounds > 1 {
         forgive_restarts(&client).await?;
     }
@@ -124,6 +130,7 @@ pub async fn run(playground: &mut Playground, rounds: usize, progress: &Progress
         runtime: runtime.name,
         fencing_class: runtime.class,
         fencing_class_reason: runtime.reason,
+        live_move,
         rounds: cuts,
         containers: places(&client).await?,
         overlaps: 0,
@@ -141,7 +148,7 @@ impl Report {
     }
 
     pub fn for_people(&self) -> String {
-        let mut text = String::new();
+        let mut text = format!("\n{}\n", self.live_move.for_people());
         for round in &self.rounds {
             text += &format!("\n{}\n", round.what);
             for step in &round.timeline {

@@ -1,6 +1,7 @@
 //! `dev`: runs a cluster of real processes on this machine, to demonstrate and test failures.
 
 mod cgroups;
+mod counter;
 mod demo;
 mod machine;
 mod net;
@@ -23,7 +24,7 @@ use playground::{Layout, Playground, Profile};
 
 #[derive(Subcommand)]
 pub enum Dev {
-    /// Demonstrates failover: a node loses power, then a node together with the leader
+    /// Demonstrates a live move, and failover: a node loses power, then a node together with the leader
     Demo {
         #[command(flatten)]
         start: Start,
@@ -113,6 +114,15 @@ pub enum Dev {
         #[arg(long, env = "WITNESS_EVERY_MS", default_value_t = 10)]
         every_ms: u64,
     },
+    #[command(hide = true)]
+    Counter {
+        /// Memory that it fills, in MiB
+        #[arg(long, default_value_t = 0)]
+        memory_mib: usize,
+        /// Hold a connection to itself
+        #[arg(long)]
+        own_client: bool,
+    },
 }
 
 #[derive(Args)]
@@ -186,6 +196,7 @@ pub fn before_threads(dev: &Dev) -> Option<Result<()>> {
         Dev::MachineFirst { spec, own_proc } => Some(machine::first(spec, *own_proc)),
         Dev::Switch => Some(net::keep()),
         Dev::Witness { port, every_ms } => Some(witness::run(*port, Duration::from_millis(*every_ms))),
+        Dev::Counter { memory_mib, own_client } => Some(counter::run(*memory_mib, *own_client)),
         // This process reaches the cluster from inside the playground's network.
         Dev::Up { start } | Dev::Demo { start, .. } if start.net => net::enter_own().err().map(Err),
         _ => None,
@@ -233,7 +244,7 @@ pub async fn run(format: Format, dev: Dev) -> Result<()> {
         Dev::Resume { target } => target.signal(format, Signal::CONT, "resumed"),
         Dev::Cut { machine, to, at } => cut(format, &Playground::load(&at.dir)?, &machine, to.as_deref()),
         Dev::Heal { machine, at } => heal(format, &Playground::load(&at.dir)?, &machine),
-        Dev::Machine { .. } | Dev::MachineFirst { .. } | Dev::Switch | Dev::Witness { .. } => {
+        Dev::Machine { .. } | Dev::MachineFirst { .. } | Dev::Switch | Dev::Witness { .. } | Dev::Counter { .. } => {
             unreachable!("`before_threads` carries these out")
         }
     }

@@ -52,6 +52,18 @@ pub fn enter_own() -> Result<()> {
     )
 }
 
+/// Returns the public bridge as a network for containers.
+pub fn for_containers() -> proto::v1::Network {
+    proto::v1::Network {
+        name: "demo".into(),
+        subnet: format!("{PUBLIC}.0/24"),
+        bridge: "public".into(),
+        pool: format!("{PUBLIC}.240-{PUBLIC}.249"),
+        role: proto::v1::NetworkRole::Public.into(),
+        ..Default::default()
+    }
+}
+
 /// `quoratectl dev switch`: keeps its network namespace alive until it is killed.
 pub fn keep() -> Result<()> {
     loop {

@@ -74,6 +74,7 @@ pub fn spec(container: u64) -> Arc<WantedSpec> {
         health: None,
         interfaces: Arc::default(),
         job: None,
+        live: None,
     })
 }
 
@@ -421,6 +422,8 @@ pub fn line(effect: &Effect) -> String {
         Effect::Probe { container, epoch, probe, .. } => format!("probe {container} {epoch} {}", probe.what),
         Effect::Prepare { container, epoch, .. } => format!("prepare {container} {epoch}"),
         Effect::Resize { container, epoch, resources } => format!("resize {container} {epoch} {resources}"),
+        Effect::Depart { container, epoch, attempt, .. } => format!("depart {container} {epoch} {}", attempt.0),
+        Effect::Resume { container, epoch } => format!("resume {container} {epoch}"),
         Effect::Unprepare { container, epoch } => format!("unprepare {container} {epoch}"),
         Effect::Watch(watch) => {
             let names = watch.storages.iter().map(|storage| format!(" {}", storage.name));
@@ -487,6 +490,8 @@ fn report(report: &Report) -> String {
         Reported::Unready { fault, ready_for } => format!("not well after {ready_for}, {fault}"),
         Reported::Prepared => "prepared".to_owned(),
         Reported::CannotPrepare { reason } => format!("cannot prepare, {reason}"),
+        Reported::Receiving { attempt, .. } => format!("receiving {}", attempt.0),
+        Reported::NotLive { attempt, reason, .. } => format!("not live {}, {reason}", attempt.0),
     };
     format!("{} {} {what}", report.container, report.epoch)
 }

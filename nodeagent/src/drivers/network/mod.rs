@@ -6,11 +6,13 @@
 //! by this agent when it stops a container (`unplug`), by the guard when it ends all of them (`guard::network`).
 //! Modules: `plug` makes the namespace, in a process that is born in the starter, and leaves `announce` behind;
 //! `voice` finds out who uses an address, with frames from `arp` and `ndp`; `rivals` asks that about the node's own;
+//! `pause` takes a container out of its bridges for a live move;
 //! `forwards` leads ports of the node to a container; `firewall` reads the host's own rules; `bounded` waits for the
 //! programs of both; `netlink` speaks to the kernel.
 
 pub mod plug;
 pub mod announce;
+pub mod pause;
 mod voice;
 mod rivals;
 mod arp;
@@ -64,19 +66,22 @@ pub(super) struct Order<'a> {
     /// File for the output of the program that does it.
     pub log: &'a Path,
     pub label: &'a Label,
+    /// It arrives by a live move, so its interfaces stay out of their bridges for now.
+    pub is_paused: bool,
 }
 
 /// Makes the namespace with interfaces eth0, eth1 and so on, and leads the ports there. After an error [`unplug`]
 /// removes what is left of it. After a time-out it is still under way, as a task with this label.
 pub(super) fn plug(client: &mut Client, order: &Order<'_>) -> Result<(), DriverError> {
-    let Order { workload, interfaces, ports, agent, run_dir, netns, log, label } = *order;
+    let Order { workload, interfaces, ports, agent, run_dir, netns, log, label, is_paused } = *order;
+    let out = if is_paused { pause::OUT } else { "" };
     let group = match workload.policy {
         OnQuorumLoss::Stop => guard::network::group_of(run_dir, workload.incarnation.0),
         _ => 0,
     };
     let end = |(place, interface): (usize, &Interface)| End {
         host: end_name(run_dir, &leaf_of(workload), place),
-        alias: alias(run_dir, &leaf_of(workload), &interface.bridge),
+        alias: alias(run_dir, &leaf_of(workload), &format!("{out}{}", interface.bridge)),
         group,
         bridge: interface.bridge.to_string(),
         address: interface.address.0,
@@ -88,6 +93,7 @@ pub(super) fn plug(client: &mut Client, order: &Order<'_>) -> Result<(), DriverE
         netns: netns.to_owned(),
         ends: interfaces.iter().enumerate().map(end).collect(),
         patience_ms: PATIENCE.as_millis() as u64,
+        is_paused,
     };
     Own { doing: "plug in", workload: *workload, agent, verb: "plug", log, label }.run(client, &plan, PLUG_WITHIN)?;
     // The container has its addresses now, and nobody else uses them.

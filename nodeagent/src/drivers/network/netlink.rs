@@ -237,6 +237,11 @@ impl Netlink {
         self.set(index, vec![LinkAttribute::Controller(bridge.index)], true)
     }
 
+    /// Takes an interface out of its bridge. It stays on.
+    pub fn take_out(&mut self, index: u32) -> io::Result<()> {
+        self.set(index, vec![LinkAttribute::Controller(0)], true)
+    }
+
     pub fn switch_on(&mut self, index: u32) -> io::Result<()> {
         self.set(index, Vec::new(), true)
     }

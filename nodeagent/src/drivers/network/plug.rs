@@ -39,6 +39,10 @@ pub struct Plan {
     pub ends: Vec<End>,
     /// Time for which an old copy of this container that is being ended elsewhere may still answer.
     pub patience_ms: u64,
+    /// The interfaces stay out of their bridges, and nobody is asked about their addresses: the container had them a moment
+    /// ago.
+    #[serde(default)]
+    pub is_paused: bool,
 }
 
 /// One interface.
@@ -80,21 +84,25 @@ pub fn run(plan: &Plan) -> anyhow::Result<()> {
     for (place, end) in plan.ends.iter().enumerate() {
         let (index, bridge) = connect(&mut node, &mut own, &netns, &format!("eth{place}"), end)
             .with_context(|| format!("bridge {}", end.bridge))?;
+        let port = node.index(&end.host).context("find the node's end")?;
+        let joined = if plan.is_paused { node.switch_on(port) } else { super::plug_into(&mut node, port, bridge) };
+        joined.with_context(|| format!("bridge {}: connect to the bridge", end.bridge))?;
         connected.push((index, bridge, end));
     }
     // All bridges learn at the same time.
     let until = Instant::now() + FORWARDS_WITHIN;
-    for (.., end) in &connected {
+    for (.., end) in connected.iter().filter(|_| !plan.is_paused) {
         forwards(&mut node, &changes, &end.host, until).with_context(|| format!("bridge {}", end.bridge))?;
     }
     // Each family gets one default route.
     let mut routed = Vec::new();
     for (index, bridge, end) in connected {
-        let voice = Voice::open(index, end.hardware, end.address).context("listen for neighbours")?;
-        let voice = voice.asking_as(asker(end.hardware, bridge.hardware));
-        claim(&voice, end, Duration::from_millis(plan.patience_ms))?;
+        let voice = (!plan.is_paused).then(|| Voice::open(index, end.hardware, end.address)).transpose();
+        let voice =
+            voice.context("listen for neighbours")?.map(|it| it.asking_as(asker(end.hardware, bridge.hardware)));
+        voice.iter().try_for_each(|voice| claim(voice, end, Duration::from_millis(plan.patience_ms)))?;
         own.add_address(index, end.address, end.prefix).with_context(|| format!("take {}", end.address))?;
-        voice.announce().context("announce")?;
+        voice.iter().try_for_each(Voice::announce).context("announce")?;
         let family = end.address.is_ipv4();
         if let Some(gateway) = end.gateway.filter(|_| !routed.contains(&family)) {
             own.add_default_route(index, gateway).with_context(|| format!("route by {gateway}"))?;
@@ -117,7 +125,7 @@ fn is_namespace(path: &Path) -> bool {
     rustix::fs::statfs(path).is_ok_and(|found| found.f_type == NAMESPACES)
 }
 
-/// Makes a cable from the bridge to this namespace.
+/// Makes a cable that fits the bridge, from the node to this namespace.
 fn connect(
     node: &mut Netlink,
     own: &mut Netlink,
@@ -135,7 +143,6 @@ fn connect(
     node.note(port, &end.alias).context("set its alias")?;
     let index = own.index(name).context("find the container's end")?;
     own.switch_on(index).context("switch the container's end on")?;
-    super::plug_into(node, port, bridge).context("connect to the bridge")?;
     Ok((index, bridge))
 }
 

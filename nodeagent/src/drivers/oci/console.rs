@@ -3,8 +3,9 @@
 //! In: the program that holds it, and a log. Out: the terminal and its output.
 
 use std::fs::{self, File};
-use std::io;
-use std::os::fd::OwnedFd;
+use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -13,6 +14,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use guard::console::received;
 use guard::starter::by_short_path;
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 
 use super::state::Place;
 use crate::drivers::inside::{Console, Size};
@@ -32,7 +34,7 @@ pub(super) fn holder(agent: &Path) -> Option<PathBuf> {
 }
 
 /// Starts `holder`, in the group of this process, which ends with the container *(c19)*.
-pub(super) fn open(holder: &Path, log: &Path) -> Result<()> {
+pub(crate) fn open(holder: &Path, log: &Path) -> Result<()> {
     let listen = |name: &str| {
         // A failed start may have left it.
         let _ = fs::remove_file(name);
@@ -44,6 +46,15 @@ pub(super) fn open(holder: &Path, log: &Path) -> Result<()> {
     let mut holder = Command::new(holder);
     holder.stdin(Stdio::from(OwnedFd::from(terminal))).stdout(Stdio::from(OwnedFd::from(door)));
     holder.stderr(said).spawn().context("start quorate-console")?;
+    Ok(())
+}
+
+/// Sends a terminal to the holder that [`open`] has started, as a runtime does.
+pub(crate) fn hand_over(terminal: &OwnedFd) -> io::Result<()> {
+    let (mut space, terminal) = ([MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))], [terminal.as_fd()]);
+    let mut sent = SendAncillaryBuffer::new(&mut space);
+    sent.push(SendAncillaryMessage::ScmRights(&terminal));
+    sendmsg(UnixStream::connect(TERMINAL)?, &[IoSlice::new(b"t")], &mut sent, SendFlags::NOSIGNAL)?;
     Ok(())
 }
 

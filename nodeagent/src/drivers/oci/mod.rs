@@ -35,11 +35,12 @@ use super::storage::{LOG, OWN, make_folder, output_log};
 use crate::usage::Hierarchies;
 
 mod bundle;
-mod console;
+pub(super) mod console;
 mod guests;
 mod identity;
 mod limits;
 mod names;
+mod resume;
 mod root;
 mod seccomp;
 pub mod shift;
@@ -183,6 +184,9 @@ impl OciRuntime {
             init,
             console: console.is_some(),
         };
+        if let Some(memory) = &spec.memory {
+            return self.resume(client, (&greeting, place), spec, bundle, resume::Saved { memory, console });
+        }
         place.write(bundle)?;
         if init == Some(Init::Systemd) {
             let mark = place.booting();
@@ -284,7 +288,17 @@ impl OciRuntime {
         let (netns, agent, log) = (place.netns(), &self.agent, &place.log);
         let StartSpec { workload, interfaces, ports, .. } = spec;
         let run_dir = self.starters.run_dir();
-        let order = network::Order { workload, interfaces, ports, agent, run_dir, netns: &netns, log, label };
+        let order = network::Order {
+            workload,
+            interfaces,
+            ports,
+            agent,
+            run_dir,
+            netns: &netns,
+            log,
+            label,
+            is_paused: spec.memory.is_some(),
+        };
         network::plug(client, &order)?;
         Ok((Prepared { root, netns: Some(netns), users, mounts }, ground))
     }

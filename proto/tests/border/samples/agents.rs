@@ -62,6 +62,7 @@ pub fn to_agent() -> Vec<ToAgent> {
         health: None,
         interfaces: Arc::default(),
         job: None,
+        live: None,
     };
     let set = DesiredSet {
         generation: Generation::numbered(2),

@@ -297,6 +297,13 @@ pub fn commands() -> Vec<(String, Command)> {
         ("remove_node", vec![Command::RemoveNode { node }]),
         ("restart_container", vec![Command::RestartContainer { container }]),
         (
+            "move_by",
+            vec![
+                Command::MoveBy { container, target: None, method: cluster::MoveMethod::Live },
+                Command::MoveBy { container, target: Some(node), method: cluster::MoveMethod::Restart },
+            ],
+        ),
+        (
             "move_container",
             vec![
                 Command::MoveContainer { container, target: None },

@@ -51,6 +51,7 @@ fn placements() -> Vec<Placement> {
             on_quorum_loss: OnQuorumLoss::Keep,
             order,
             since: Revision(32),
+            live: None,
         })
     });
     unplaced.chain(assigned).collect()

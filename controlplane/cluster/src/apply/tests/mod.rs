@@ -12,3 +12,4 @@ mod inventory;
 mod networks;
 mod random;
 mod jobs;
+mod live;

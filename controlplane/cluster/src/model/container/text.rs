@@ -73,6 +73,8 @@ impl fmt::Display for End {
             End::Unhealthy { reason } => write!(f, "unhealthy: {reason}"),
             End::Done { .. } => f.write_str("done"),
             End::Failed { reason } => write!(f, "failed: {reason}"),
+            End::HandedOver { .. } => f.write_str("handed over with its memory"),
+            End::NotResumed { reason } => write!(f, "not resumed: {reason}"),
         }
     }
 }

@@ -1,0 +1,235 @@
+//! Live moves: the choice of the method, and what each failure leaves.
+
+use std::sync::Arc;
+
+use crate::agent::WantedSpec;
+use crate::moves::{self, Method};
+use crate::story::{GIB, Story, spec};
+use crate::*;
+
+const N1: NodeId = NodeId(1);
+const N2: NodeId = NodeId(2);
+const N3: NodeId = NodeId(3);
+
+fn reports(story: &mut Story, node: NodeId, live: LiveReport) {
+    let report = Arc::new(NodeReport { live: Arc::new(live), ..NodeReport::default() });
+    story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
+}
+
+fn able(flags: &str) -> LiveReport {
+    LiveReport { works: true, cpu_flags: flags.into(), ..LiveReport::default() }
+}
+
+fn prefer_live(story: &mut Story, prefer: bool) {
+    let settings = SettingsChange { prefer_live: Some(prefer), ..SettingsChange::default() };
+    story.done(Command::UpdateSettings { settings: settings.into() });
+}
+
+/// Three nodes that can move containers live, and a container on the first.
+fn running(moves: Moves) -> (Story, ContainerId) {
+    let mut story = Story::with_nodes(3);
+    prefer_live(&mut story, true);
+    [N1, N2, N3].into_iter().for_each(|node| reports(&mut story, node, able("avx sse2")));
+    let web = story.run(ContainerSpec { moves, ..spec("web") });
+    assert_eq!(story.on(web), Some(N1));
+    (story, web)
+}
+
+fn stage(story: &Story, web: ContainerId) -> LiveStage {
+    story.container(web).assignment().expect("an assignment").stage().clone()
+}
+
+fn receiving(attempt: Revision) -> Reported {
+    Reported::Receiving { attempt, receiver: Receiver { address: "n2:7442".into(), key: [1; 64].into(), ticket: 5 } }
+}
+
+/// Takes a live move that has begun to its handoff, and returns its attempt.
+fn hand_off(story: &mut Story, web: ContainerId) -> Revision {
+    let attempt = story.container(web).assignment().and_then(Assignment::leaving).expect("a live move");
+    story.target_says(web, receiving(attempt));
+    story.plan();
+    assert!(matches!(story.order(web), Order::Handoff { .. }));
+    attempt
+}
+
+fn frozen(story: &mut Story, web: ContainerId) -> Revision {
+    story.done(Command::MoveContainer { container: web, target: Some(N2) });
+    hand_off(story, web)
+}
+
+fn source_fails(story: &mut Story, web: ContainerId, attempt: Revision, refused: bool) {
+    let what = Reported::NotLive { attempt, reason: "no\nluck".into(), refused };
+    story.report(N1, story.incarnation(N1), web, story.container(web).epoch, what).expect("taken");
+}
+
+fn order_to(story: &Story, web: ContainerId, claim: Claim) -> Option<LiveOrder> {
+    WantedSpec::of(&story.state, story.container(web), claim).expect("a spec").live.as_deref().cloned()
+}
+
+fn reason(story: &Story, web: ContainerId, target: NodeId) -> String {
+    match moves::method(&story.state, story.container(web), Some(target)) {
+        Method::Live { .. } => "live".to_owned(),
+        Method::Restart { reason } => reason.to_string(),
+    }
+}
+
+#[test]
+fn the_next_epoch_gets_the_memory_once() {
+    let (mut story, web) = running(Moves::Any);
+    story.done(Command::MoveContainer { container: web, target: Some(N2) });
+    story.target_says(web, Reported::Prepared);
+    assert!(matches!(story.order(web), Order::Prepare { ready: false, .. }), "without a receiver nothing is frozen");
+    assert_eq!(order_to(&story, web, Claim::Owner), None);
+    let attempt = hand_off(&mut story, web);
+    assert!(matches!(order_to(&story, web, Claim::Owner), Some(LiveOrder::Send { .. })));
+    story.close(web, End::HandedOver { attempt });
+    assert_eq!((story.on(web), order_to(&story, web, Claim::Owner)), (Some(N2), Some(LiveOrder::Resume { attempt })));
+    story.refused(Command::MoveContainer { container: web, target: Some(N3) });
+    story.observe(web, Observed::Running);
+    assert_eq!(story.container(web).assignment().expect("it runs").live, None);
+    assert_eq!(story.life(web).last(), Some(&"memory-resumed"));
+}
+
+#[test]
+fn each_obstacle_is_named_beforehand() {
+    let (mut story, web) = running(Moves::Any);
+    assert_eq!(reason(&story, web, N2), "live");
+    reports(&mut story, N2, able("avx avx512f sse2"));
+    assert_eq!(reason(&story, web, N2), "live");
+    reports(&mut story, N2, able("sse2"));
+    assert_eq!(reason(&story, web, N2), "node-2 has a processor without the feature avx");
+    reports(&mut story, N2, LiveReport::default());
+    assert_eq!(reason(&story, web, N2), "node-2 has not reported that it can move containers live");
+    let finds = |epoch, memory_bytes, obstacle: &str| LiveReport {
+        findings: [(web, LiveFinding { epoch: Epoch(epoch), memory_bytes, obstacle: obstacle.into() })].into(),
+        ..able("avx sse2")
+    };
+    reports(&mut story, N1, finds(1, 0, "it uses io_uring"));
+    assert_eq!(reason(&story, web, N3), "it uses io_uring");
+    reports(&mut story, N1, finds(0, 0, "of an earlier epoch"));
+    assert_eq!(reason(&story, web, N3), "live");
+    reports(&mut story, N1, finds(1, GIB, ""));
+    let settings = SettingsChange { pause_max: Some(Span::seconds(2)), ..SettingsChange::default() };
+    story.done(Command::UpdateSettings { settings: settings.into() });
+    assert!(reason(&story, web, N3).starts_with("it would pause for about 4.5"), "{}", reason(&story, web, N3));
+}
+
+#[test]
+fn an_upgraded_cluster_restarts_unless_somebody_asks() {
+    let (mut story, web) = running(Moves::Any);
+    prefer_live(&mut story, false);
+    assert!(reason(&story, web, N2).contains("--prefer-live"));
+    story.done(Command::MoveBy { container: web, target: None, method: MoveMethod::Live });
+    assert!(matches!(stage(&story, web), LiveStage::Leaving { or_restart: false, .. }));
+}
+
+#[test]
+fn what_must_move_live_is_restarted_only_on_request() {
+    let (mut story, web) = running(Moves::LiveOnly);
+    reports(&mut story, N2, LiveReport::default());
+    let refused = story.refused(Command::MoveContainer { container: web, target: Some(N2) }).to_string();
+    assert!(refused.contains("cannot move live: node-2") && refused.contains("--restart"), "{refused}");
+    story.done(Command::MoveBy { container: web, target: Some(N2), method: MoveMethod::Restart });
+    assert_eq!(stage(&story, web), LiveStage::Idle);
+}
+
+#[test]
+fn among_equal_nodes_one_that_takes_the_memory_is_chosen() {
+    let (mut story, web) = running(Moves::Any);
+    reports(&mut story, N2, able("sse2"));
+    story.done(Command::MoveContainer { container: web, target: None });
+    assert!(matches!(story.order(web), Order::Prepare { target: N3, .. }));
+}
+
+#[test]
+fn a_refusal_goes_on_by_restart_if_that_is_allowed() {
+    for (moves, goes_on) in [(Moves::Any, true), (Moves::LiveOnly, false)] {
+        let (mut story, web) = running(moves);
+        let attempt = frozen(&mut story, web);
+        source_fails(&mut story, web, attempt, true);
+        assert_eq!(matches!(story.order(web), Order::Handoff { .. }), goes_on);
+        assert_eq!(stage(&story, web), LiveStage::Idle);
+        assert_eq!(reason(&story, web, N2), "its last live move failed: noluck");
+    }
+}
+
+#[test]
+fn a_report_about_an_earlier_attempt_changes_nothing() {
+    let (mut story, web) = running(Moves::Any);
+    let first = frozen(&mut story, web);
+    source_fails(&mut story, web, first, false);
+    assert_eq!((story.order(web), story.container(web).epoch), (Order::Run, Epoch(1)));
+    story.done(Command::MoveContainer { container: web, target: Some(N2) });
+    story.target_says(web, receiving(first));
+    assert!(matches!(story.order(web), Order::Prepare { ready: false, .. }));
+    hand_off(&mut story, web);
+    source_fails(&mut story, web, first, false);
+    assert!(matches!(story.order(web), Order::Handoff { .. }));
+    story.close(web, End::HandedOver { attempt: first });
+    assert_eq!((story.on(web), stage(&story, web)), (Some(N2), LiveStage::Idle));
+    assert!(story.life(web).contains(&"memory-lost"));
+}
+
+#[test]
+fn planned_moves_try_three_times_and_again_after_an_hour() {
+    let (mut story, web) = running(Moves::Any);
+    for _ in 0..Setback::TRIES {
+        let attempt = frozen(&mut story, web);
+        source_fails(&mut story, web, attempt, false);
+    }
+    assert!(reason(&story, web, N2).starts_with("its last live move failed"));
+    story.pass(Setback::COUNTS_FOR);
+    story.done(Command::Settle);
+    assert_eq!(reason(&story, web, N2), "live");
+}
+
+#[test]
+fn the_memory_goes_back_to_a_draining_source_once() {
+    let (mut story, web) = running(Moves::Any);
+    let attempt = frozen(&mut story, web);
+    story.done(Command::SetNodeIntent { node: N1, intent: IntentOrder::Cordon });
+    story.close(web, End::HandedOver { attempt });
+    story.close(web, End::NotResumed { reason: "no file".into() });
+    assert_eq!((story.on(web), story.container(web).epoch), (Some(N1), Epoch(3)));
+    assert_eq!(stage(&story, web), LiveStage::Arriving { attempt, way_back: None });
+    story.close(web, End::NotResumed { reason: "no file".into() });
+    story.plan();
+    assert_eq!(stage(&story, web), LiveStage::Idle);
+    assert!(story.life(web).contains(&"memory-lost") && story.container(web).restarts.is_empty());
+}
+
+#[test]
+fn a_target_that_is_lost_before_the_close_sends_the_memory_back() {
+    let (mut story, web) = running(Moves::Any);
+    let attempt = frozen(&mut story, web);
+    story.lose(N2);
+    story.close(web, End::HandedOver { attempt });
+    assert_eq!((story.on(web), stage(&story, web)), (Some(N1), LiveStage::Arriving { attempt, way_back: None }));
+}
+
+#[test]
+fn memory_that_may_have_run_is_never_used_again() {
+    let ends: [fn(&mut Story, ContainerId); 2] =
+        [|story, _| story.lose(N2), |story, web| story.close(web, End::StartFailed { reason: "late".into() })];
+    for end in ends {
+        let (mut story, web) = running(Moves::Any);
+        let attempt = frozen(&mut story, web);
+        story.close(web, End::HandedOver { attempt });
+        end(&mut story, web);
+        story.plan();
+        assert_eq!((stage(&story, web), story.container(web).epoch), (LiveStage::Idle, Epoch(3)));
+        assert!(story.life(web).contains(&"memory-lost"));
+    }
+}
+
+#[test]
+fn a_stop_ends_a_live_handoff_and_voids_the_memory() {
+    let (mut story, web) = running(Moves::Any);
+    let attempt = frozen(&mut story, web);
+    story.done(Command::SetDesired { container: web, desired: Desired::Stopped });
+    assert_eq!(story.order(web), Order::Stop { then: AfterStop::Rest });
+    story.done(Command::SetDesired { container: web, desired: Desired::Running });
+    story.close(web, End::HandedOver { attempt });
+    story.plan();
+    assert_eq!(order_to(&story, web, Claim::Owner), None);
+}

@@ -1,0 +1,168 @@
+//! Tells how a planned move of a container would go: live, or by restart and why. `apply`, the planner and the API all
+//! ask here, so what is shown beforehand is what happens.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use crate::model::container::Container;
+use crate::model::decision::Decision;
+use crate::model::ids::NodeId;
+use crate::model::live::{LiveFinding, LiveReport, Moves, Setback};
+use crate::model::report::NodeReport;
+use crate::model::time::Span;
+use crate::names::Names as _;
+use crate::placement::{self, Score};
+use crate::planner::loss;
+use crate::state::State;
+
+/// Pause of a container without memory: freezing, two entries of the log, and resuming.
+const PAUSE_BASE: Span = Span::millis(500);
+/// Memory that is saved, sent and read again in a second. A guess for a network of 10 Gbit/s; `pause_max` limits the
+/// real pause.
+const BYTES_PER_SECOND: u64 = 256 << 20;
+
+/// The way in which a planned move would go.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Method {
+    /// With its memory and its connections. `pause` is an estimate.
+    Live { pause: Span },
+    /// It is stopped and started anew, because it cannot move live.
+    Restart { reason: Arc<str> },
+}
+
+impl Method {
+    pub fn is_live(&self) -> bool {
+        matches!(self, Method::Live { .. })
+    }
+
+    /// Whether a drain or another move that nobody asked for by name may use this method.
+    pub fn is_allowed_by(&self, moves: Moves) -> bool {
+        match moves {
+            Moves::Any => true,
+            Moves::LiveOnly => self.is_live(),
+            Moves::Never => false,
+        }
+    }
+
+    fn of(pause: Result<Span, String>) -> Method {
+        pause.map_or_else(|reason| Method::Restart { reason: reason.into() }, |pause| Method::Live { pause })
+    }
+}
+
+impl fmt::Display for Method {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Method::Live { pause } => write!(f, "live, with a pause of about {pause}"),
+            Method::Restart { reason } => write!(f, "by restart: {reason}"),
+        }
+    }
+}
+
+/// Returns how a planned move of `container` to `target` would go. Without a target, it considers the container and its
+/// present node only. Whether the spec allows the method is for [`Method::is_allowed_by`] to say.
+pub fn method(state: &State, container: &Container, target: Option<NodeId>) -> Method {
+    Method::of(live_pause(state, container, target).and_then(|pause| {
+        if !state.settings().prefer_live && container.spec.moves != Moves::LiveOnly {
+            return Err(
+                "the cluster does not prefer live moves; see `quoratectl cluster settings --prefer-live`".into()
+            );
+        }
+        let setback = container.assignment().and_then(|held| held.live.as_ref()?.setback.as_ref());
+        match setback.filter(|setback| setback.count >= Setback::TRIES && setback.counts(state.clock())) {
+            Some(setback) => Err(format!("its last live move failed: {}", setback.reason)),
+            None => Ok(pause),
+        }
+    }))
+}
+
+/// As [`method`], for an operator who asks for a live move: the cluster's preference and earlier failures do not count.
+pub fn method_on_request(state: &State, container: &Container, target: Option<NodeId>) -> Method {
+    Method::of(live_pause(state, container, target))
+}
+
+/// Returns `decision` with a node that can take the container's memory, if the chosen one cannot and another one is
+/// equally preferred. Otherwise a drain would restart what another node could have taken live.
+pub fn prefer_receiver(
+    state: &State,
+    container: &Container,
+    mut decision: Decision,
+    suspects: &BTreeSet<NodeId>,
+) -> Decision {
+    let receives = |node: NodeId| method_on_request(state, container, Some(node)).is_live();
+    let Some(chosen) = decision.chosen else { return decision };
+    if !method_on_request(state, container, None).is_live() || receives(chosen) {
+        return decision;
+    }
+    let source = container.assignment().map(|held| held.node);
+    let all = placement::candidates(state, container, source, suspects);
+    let rank = |score: &Score| (score.astray, score.role, score.preferred_tier, score.same_node, score.same_domain);
+    let best = all.iter().find(|(node, _)| *node == chosen).map(|(_, score)| rank(score));
+    if let Some(better) = all.iter().find(|(node, score)| Some(rank(score)) == best && receives(*node)) {
+        let others = decision.candidates.iter().filter(|(node, _)| *node != better.0);
+        let kept = decision.candidates.len();
+        decision.candidates = std::iter::once(better).chain(others).take(kept).cloned().collect();
+        decision.chosen = Some(better.0);
+    }
+    decision
+}
+
+/// Returns the expected pause, or the reason why a live move is impossible.
+fn live_pause(state: &State, container: &Container, target: Option<NodeId>) -> Result<Span, String> {
+    let held = container.assignment().filter(|_| container.job.is_none()).ok_or("it does not run")?;
+    let source = able(state, held.node)?;
+    if container.spec_in_force().user_namespace {
+        return Err("it has users of its own, which cannot be saved".into());
+    }
+    if container.begun_as.is_some() {
+        return Err("a change of its definition waits for a start".into());
+    }
+    if loss(state, container).is_some() {
+        return Err("its node has lost a storage or network that it needs".into());
+    }
+    let finding = source.live.findings.get(&container.id).filter(|finding| finding.epoch == held.epoch);
+    if let Some(LiveFinding { obstacle, .. }) = finding.filter(|finding| !finding.obstacle.is_empty()) {
+        return Err(obstacle.to_string());
+    }
+    let used = finding.map_or(0, |finding| finding.memory_bytes).max(LiveReport::SMALL_BYTES);
+    let bytes = used.min(container.spec.resources.memory_bytes);
+    let pause = PAUSE_BASE + Span::millis((bytes.saturating_mul(10) / BYTES_PER_SECOND) * 100);
+    let pause_max = state.settings().pause_max;
+    if pause > pause_max {
+        return Err(format!(
+            "it would pause for about {pause}, and `quoratectl cluster settings --pause-max` allows {pause_max}"
+        ));
+    }
+    if let Some(target) = target {
+        fits(source, able(state, target)?).map_err(|lack| format!("{} {lack}", state.node_name(target)))?;
+    }
+    Ok(pause)
+}
+
+/// Returns the report of a node that can move containers live.
+fn able(state: &State, node: NodeId) -> Result<&NodeReport, String> {
+    let current = state.node(node).and_then(|node| node.up());
+    let report = state.node_report(node).filter(|kept| Some(kept.incarnation) == current).map(|kept| &*kept.report);
+    match report {
+        Some(report) if report.live.works => Ok(report),
+        Some(report) if !report.machine.checkpoint_fault.is_empty() => {
+            Err(format!("{} cannot move containers live: {}", state.node_name(node), report.machine.checkpoint_fault))
+        }
+        _ => Err(format!("{} has not reported that it can move containers live", state.node_name(node))),
+    }
+}
+
+/// Errs with what `target` lacks to run the programs that were started on `source`.
+fn fits(source: &NodeReport, target: &NodeReport) -> Result<(), String> {
+    if source.machine.cgroups != target.machine.cgroups {
+        return Err("has another version of control groups".into());
+    }
+    if source.live.cpu_flags == target.live.cpu_flags {
+        return Ok(());
+    }
+    let has: BTreeSet<&str> = target.live.cpu_flags.split_whitespace().collect();
+    match source.live.cpu_flags.split_whitespace().find(|flag| !has.contains(flag)) {
+        Some(flag) => Err(format!("has a processor without the feature {flag}")),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,58 @@
+//! `container move`: orders a move, waits for its end, and says by which method it went.
+
+use anyhow::{Result, bail};
+use proto::v1;
+
+use super::display::{node_of, runs};
+use super::{Target, get, moved, ordered};
+use crate::output::time;
+use crate::session::Session;
+
+pub(super) async fn run(session: &Session, target: Target, to: String, method: v1::MoveMethod) -> Result<()> {
+    let Target { container, wait, planning } = target;
+    let before = if wait.or(true) { get(session, &container).await? } else { v1::Container::default() };
+    let (request_id, name) = (String::new(), container.clone());
+    let request = v1::MoveContainerRequest { request_id, container: name, node: to, method: method.into() };
+    let Some(change) = planning.order(session, request, &format!("move {container}")).await? else { return Ok(()) };
+    if !wait.or(true) {
+        return ordered(session, &change, &format!("{container} is being moved"));
+    }
+    let moved = moved(session, &container, &before, change.revision).await?;
+    let events = events_since(session, &container, change.revision).await;
+    let last = |kind: &str| events.iter().rfind(|event| event.kind == kind);
+    if let Some(lost) = last("memory-lost").filter(|_| method == v1::MoveMethod::Live) {
+        bail!("{}; {}", runs(&container, &moved), lost.text);
+    }
+    let how = match (last("memory-resumed"), last("memory-lost").or(last("moves-by-restart"))) {
+        _ if node_of(&before).is_none() || events.is_empty() => String::new(),
+        (Some(_), _) => "\nmoved live, with its memory and connections".to_owned(),
+        (None, Some(why)) => format!("\n{}", why.text),
+        (None, None) => match before.move_outlook.filter(|it| !it.reason.is_empty()) {
+            Some(outlook) if method != v1::MoveMethod::Restart => format!("\nmoved by restart: {}", outlook.reason),
+            _ => "\nmoved by restart".to_owned(),
+        },
+    };
+    session.print("Container", &moved, || runs(&container, &moved) + &how);
+    Ok(())
+}
+
+/// Returns the events of a container from that revision on; none if they cannot be read, for the move is done anyway.
+async fn events_since(session: &Session, container: &str, from_revision: u64) -> Vec<v1::Event> {
+    let filter = Some(v1::EventFilter { container: container.to_owned(), ..v1::EventFilter::default() });
+    let request = v1::ListEventsRequest { from_revision, filter, ..Default::default() };
+    session.client.ask_all(request).await.map(|reply| reply.events).unwrap_or_default()
+}
+
+/// Describes the planned moves that a container allows, and how one would go now.
+pub(super) fn outlook(container: &v1::Container) -> String {
+    let allowed = match container.spec.as_ref().map(v1::ContainerSpec::moves) {
+        Some(v1::Moves::LiveOnly) => Some("live only".to_owned()),
+        Some(v1::Moves::Never) => Some("only by `container move`".to_owned()),
+        _ => None,
+    };
+    let now = container.move_outlook.as_ref().map(|outlook| match outlook.method() {
+        v1::MoveMethod::Live => format!("can move live, with a pause of about {}", time(outlook.pause_ms)),
+        _ => format!("would not move live: {}", outlook.reason),
+    });
+    allowed.into_iter().chain(now).collect::<Vec<_>>().join("; ")
+}

@@ -1,0 +1,119 @@
+//! The source's side of a live move: has the container frozen and its memory sent, then kills it or lets it run on.
+//! The kill is the point of no return. It needs the target's confirmation, an order that still stands, and a lease.
+//! An attempt is begun once, even across restarts of the agent: a target must never hold memory that has run on.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cluster::agent::{DesiredItem, Wanted};
+use cluster::command::Reported;
+use cluster::{End, Incarnation, LiveOrder, Moment, Revision, Span};
+use planted::planted;
+
+use crate::actual::{Key, Phase};
+use crate::agent::Agent;
+use crate::interface::Effect;
+use crate::journal::Journal;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Departures {
+    /// The newest revision that an earlier agent has acted on. It may have begun any attempt up to that.
+    inherited: (Incarnation, Revision),
+    all: BTreeMap<Key, Departure>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Departure {
+    attempt: Revision,
+    step: Step,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    /// Waits until this record is on disk, and with it the revision of the order.
+    Noting(u64),
+    Sending,
+    /// The container runs on, and that is being reported.
+    Failed,
+}
+
+impl Departures {
+    pub fn after(journal: &Journal) -> Departures {
+        Departures { inherited: (journal.incarnation, journal.revision), all: BTreeMap::new() }
+    }
+
+    /// Whether the container may be frozen now.
+    pub fn is_paused(&self, key: Key) -> bool {
+        self.all.get(&key).is_some_and(|departure| departure.step == Step::Sending)
+    }
+}
+
+impl Agent {
+    /// Takes the next step of a live move, if `item` asks for one.
+    pub(crate) fn move_live(&mut self, now: Moment, item: &DesiredItem) {
+        let key @ (container, epoch) = (item.container, item.epoch);
+        let order = self.desired.spec(item.spec).and_then(|spec| spec.live.as_deref());
+        let Some(LiveOrder::Send { attempt, receiver, pause_max }) = order.cloned() else { return };
+        if !self.actual.get(key).is_some_and(|work| work.phase == Phase::Running) {
+            return;
+        }
+        let (incarnation, seen) = self.departures.inherited;
+        let noting = Departure { attempt, step: Step::Noting(self.written) };
+        let departure = *self.departures.all.entry(key).or_insert(noting);
+        let Step::Noting(record) = departure.step else { return };
+        if incarnation == self.journal.incarnation && attempt <= seen {
+            return self.stay(now, key, attempt, "the agent of its node was restarted".into(), false);
+        }
+        if self.durable >= record && self.may_start(now) {
+            self.departures.all.insert(key, Departure { attempt, step: Step::Sending });
+            self.out.push(Effect::Depart { container, epoch, attempt, receiver, pause_max });
+        }
+    }
+
+    /// The container is frozen, and the target has confirmed its memory.
+    pub(crate) fn sent(&mut self, now: Moment, key @ (container, epoch): Key, attempt: Revision) {
+        let runs = self.actual.get(key).is_some_and(|work| work.phase == Phase::Running);
+        if runs && self.is_ordered(key, attempt) && self.may_start(now) {
+            if planted!("runs-on-after-it-was-sent") {
+                self.out.push(Effect::Resume { container, epoch });
+            }
+            self.departures.all.remove(&key);
+            return self.stop(now, key, End::HandedOver { attempt }, Span::ZERO);
+        }
+        self.out.push(Effect::Resume { container, epoch });
+        self.stay(now, key, attempt, "its node had no lease when the memory was sent".into(), false);
+    }
+
+    /// Reports that the attempt has failed and the container runs on.
+    pub(crate) fn stay(&mut self, now: Moment, key: Key, attempt: Revision, reason: Arc<str>, refused: bool) {
+        self.say(format!("{} {} does not move live: {reason}", key.0, key.1));
+        self.departures.all.insert(key, Departure { attempt, step: Step::Failed });
+        if let Some(work) = self.actual.get(key).filter(|work| work.phase == Phase::Running) {
+            self.reports.say_aside(now, key, work.policy, Reported::NotLive { attempt, reason, refused });
+        }
+    }
+
+    /// Forgets attempts that are no longer ordered. One that is being sent stays until the driver has answered.
+    pub(crate) fn forget_departures(&mut self) {
+        let is_over = |key: Key, it: &Departure| match it.step {
+            Step::Sending => self.actual.get(key).is_none(),
+            Step::Noting(_) | Step::Failed => !self.is_ordered(key, it.attempt),
+        };
+        let all = self.departures.all.iter();
+        let over: Vec<Key> = all.filter(|(key, it)| is_over(**key, it)).map(|(key, _)| *key).collect();
+        for key in over {
+            self.departures.all.remove(&key);
+            self.reports.retract_aside(key);
+        }
+    }
+
+    fn is_ordered(&self, (container, epoch): Key, attempt: Revision) -> bool {
+        let item = self.desired.item(container).filter(|item| item.epoch == epoch && item.wanted == Wanted::Run);
+        let order = item.and_then(|item| self.desired.spec(item.spec)?.live.as_deref());
+        matches!(order, Some(LiveOrder::Send { attempt: ordered, .. }) if *ordered == attempt)
+    }
+
+    pub(crate) fn is_departing(&self, key: Key) -> bool {
+        self.departures.all.contains_key(&key)
+    }
+}

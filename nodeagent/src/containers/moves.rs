@@ -1,0 +1,366 @@
+//! Live moves with the drivers of this node: sends a container's memory, waits for it, and finds out beforehand which
+//! containers cannot move.
+//! Absent: whether a container whose memory has arrived is killed or runs on, which `decide` says.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use cluster::agent::WantedSpec;
+use cluster::{ContainerId, LiveFinding, LiveOrder, LiveReport, Receiver, Revision};
+use tokio::runtime::{Builder, Handle, Runtime as Threads};
+
+use super::Containers;
+use crate::chain;
+use crate::config::Config;
+use crate::drivers::checkpoint::dump::{self, Frozen, Outcome};
+use crate::drivers::checkpoint::image::{self, Images};
+use crate::drivers::checkpoint::restore::Memory;
+use crate::drivers::checkpoint::{self, obstacles, proof};
+use crate::drivers::network::pause;
+use crate::drivers::oci;
+use crate::drivers::runtime::Workload;
+use crate::drivers::starters::leaf_of;
+use crate::drivers::storage::{LOG, OWN};
+use crate::identity::{self, Identity};
+use crate::transfer::{NotSent, Receivers, Sender};
+use crate::usage::Hierarchies;
+use crate::work::{Key, NotMoved, NotStarted, StartOrder};
+
+/// Time for which the source keeps an image, in case the target cannot resume it.
+const KEPT_FOR: Duration = Duration::from_secs(120);
+/// Interval at which new pages are sent while CRIU writes them.
+const PAGES_LOOK: Duration = Duration::from_millis(5);
+/// Interval of looks at all open files of a container. A young one is looked at more often, because it is still opening
+/// them.
+const OBSTACLES_EVERY: Duration = Duration::from_secs(300);
+
+pub(super) struct Moves {
+    images: Images,
+    state_dir: PathBuf,
+    /// Addresses of members from the configuration.
+    seeds: Vec<String>,
+    port: u16,
+    /// Made for the first move. A transfer has threads of its own, so that it delays no report to the leader.
+    transfers: OnceLock<(Threads, Receivers)>,
+    /// Containers whose memory has arrived at their target.
+    frozen: Mutex<BTreeMap<Key, Frozen>>,
+    looks: Mutex<BTreeMap<Key, Look>>,
+}
+
+struct Look {
+    first: Instant,
+    next: Instant,
+    finding: LiveFinding,
+}
+
+/// A running container, as the agent's own namespaces show it.
+struct Sighted {
+    /// Folder of its control group in cgroup2.
+    group: PathBuf,
+    /// Name of that group.
+    name: PathBuf,
+    bundle: PathBuf,
+}
+
+impl Moves {
+    pub fn new(config: &Config, identity: &Identity) -> Moves {
+        Moves {
+            images: Images(config.moves_dir.join(identity.node.to_string())),
+            state_dir: config.state_dir.clone(),
+            seeds: [config.members.clone(), identity.members.clone()].concat(),
+            port: config.moves_port,
+            transfers: OnceLock::new(),
+            frozen: Mutex::default(),
+            looks: Mutex::default(),
+        }
+    }
+
+    fn transfers(&self) -> (&Handle, &Receivers) {
+        let (threads, receivers) = self.transfers.get_or_init(|| {
+            let threads = Builder::new_multi_thread().worker_threads(2).thread_name("transfer").enable_all().build();
+            (threads.expect("an agent that cannot start threads cannot go on"), Receivers::new(self.port))
+        });
+        (threads.handle(), receivers)
+    }
+
+    fn frozen(&self) -> MutexGuard<'_, BTreeMap<Key, Frozen>> {
+        self.frozen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the address from which this node reaches the members; that of the loopback only if there is no other.
+    fn own_address(&self) -> Option<IpAddr> {
+        let towards = |member: String| {
+            let member = member.to_socket_addrs().ok()?.next()?;
+            // Connecting such a socket sends nothing.
+            let socket = UdpSocket::bind(if member.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+            socket.connect(member).and_then(|()| socket.local_addr()).ok().map(|own| own.ip())
+        };
+        let members = identity::known_members(&self.state_dir).into_iter().chain(self.seeds.iter().cloned());
+        members.filter_map(towards).min_by_key(IpAddr::is_loopback)
+    }
+
+    /// Removes images that no move needs: all that are old, and younger ones until `bytes` are free.
+    fn make_room(&self, bytes: u64) {
+        for (age, image) in self.images.all() {
+            let is_awaited = self.transfers.get().is_some_and(|(_, receivers)| receivers.awaits(&image));
+            let is_frozen = self.frozen().values().any(|frozen| frozen.plan.image == image);
+            // An image without a seal is being written or resumed.
+            let gives_way = || image.is_sealed() && self.images.free_bytes() < bytes;
+            let limit = if image.is_sealed() { KEPT_FOR } else { 10 * KEPT_FOR };
+            if !is_awaited && !is_frozen && (age > limit || gives_way()) {
+                image.discard();
+            }
+        }
+    }
+}
+
+impl Drop for Moves {
+    fn drop(&mut self) {
+        // The last owner may be a task, which must not wait for threads.
+        if let Some((threads, _)) = self.transfers.take() {
+            threads.shutdown_background();
+        }
+    }
+}
+
+impl Containers {
+    pub(super) fn begin_receiving(&self, key: Key, attempt: Revision, spec: &WantedSpec) -> Result<Receiver, NotMoved> {
+        if let Some(obstacle) = pause::obstacle(spec.interfaces.iter().map(|interface| &*interface.bridge)) {
+            return Err(NotMoved::Refused(format!("on {}, {obstacle}", self.node_name)));
+        }
+        let failed = |what: &str, error| NotMoved::Failed(format!("{} cannot {what}: {error}", self.node_name));
+        let image = self.moves.images.begin(key.0, attempt).map_err(|error| failed("store its memory", error))?;
+        let address = self.moves.own_address().ok_or_else(|| std::io::Error::other("it reaches no member"));
+        let (threads, receivers) = self.moves.transfers();
+        let receiver = address.and_then(|address| receivers.expect(threads, address, key.0, image));
+        self.moves.make_room(spec.spec.resources.memory_bytes);
+        receiver.map_err(|error| failed("listen for its memory", error))
+    }
+
+    /// Stops waiting for memory, and removes what has arrived.
+    pub(super) fn end_receiving(&self, container: ContainerId) {
+        if let Some(image) = self.moves.transfers.get().and_then(|(_, receivers)| receivers.forget(container)) {
+            image.discard();
+        }
+    }
+
+    /// Calls `start` with the saved memory that the order names, if any. That memory is gone afterwards.
+    pub(super) fn start_with_memory(
+        &self,
+        order: &StartOrder,
+        start: impl FnOnce(Option<Memory>) -> Result<(), NotStarted>,
+    ) -> Result<(), NotStarted> {
+        let Some(LiveOrder::Resume { attempt }) = order.spec.live.as_deref() else {
+            self.end_receiving(order.key.0);
+            return start(None);
+        };
+        let image = self.moves.images.of(order.key.0, *attempt);
+        let outcome = match proof::program() {
+            _ if !image.is_sealed() => Err(NotStarted::NotResumed("its memory is not on this node".to_owned())),
+            None => Err(NotStarted::NotResumed("there is no criu".to_owned())),
+            Some(criu) => match start(Some(Memory { criu, image: image.clone() })) {
+                // With the seal in this hand, no process of the image has run or ever will.
+                Err(NotStarted::Failed(reason)) if image.unseal() => Err(NotStarted::NotResumed(reason)),
+                outcome => outcome,
+            },
+        };
+        if outcome.is_err() {
+            image.keep_log();
+        }
+        self.moves.transfers.get().and_then(|(_, receivers)| receivers.forget(order.key.0));
+        image.unseal();
+        // Removing gigabytes takes a while, and the leader waits for the report.
+        std::thread::spawn(move || image.discard());
+        outcome
+    }
+
+    pub(super) fn send_memory(
+        &self,
+        key: Key,
+        attempt: Revision,
+        receiver: &Receiver,
+        pause_max: Duration,
+    ) -> Result<(), NotMoved> {
+        let plan = self.plan_dump(key, attempt)?;
+        let image = plan.image.clone();
+        let begun = Sender::connect(self.moves.transfers().0, receiver).and_then(|sender| {
+            // Their streams lead out of the container.
+            self.starters.end_guests_of(key).map_err(|error| chain(&error))?;
+            Ok((sender, Frozen::begin(plan).map_err(|error| format!("start the dump: {error}"))?))
+        });
+        let (sender, frozen) = begun.map_err(NotMoved::Failed).inspect_err(|_| image.discard())?;
+        let began = Instant::now();
+        match stream(&frozen, sender, pause_max) {
+            Ok(bytes) => {
+                let elapsed_ms = began.elapsed().as_millis();
+                tracing::info!(container = %key.0, epoch = %key.1, bytes, elapsed_ms, "the target has its memory");
+                self.moves.frozen().insert(key, frozen);
+                Ok(())
+            }
+            Err(failure) => {
+                let runs_on = frozen.release();
+                image.keep_log();
+                image.discard();
+                Err(if runs_on { failure } else { NotMoved::Killed })
+            }
+        }
+    }
+
+    /// Checks that the container can be saved, and makes room for it.
+    fn plan_dump(&self, key: Key, attempt: Revision) -> Result<dump::Plan, NotMoved> {
+        let (_, workload) = self.known(key).map_err(NotMoved::Failed)?;
+        let gone = || NotMoved::Failed("its processes were not found".to_owned());
+        let criu = proof::program().ok_or_else(|| NotMoved::Refused("its node has no criu".to_owned()))?;
+        let sighted = self.sight(&workload).ok_or_else(gone)?;
+        let pid = self.first_process(&workload, &sighted).ok_or_else(gone)?;
+        let (run_dir, leaf) = (self.starters.run_dir().to_owned(), leaf_of(&workload));
+        if let Some(obstacle) = obstacle(&sighted, pid, &leaf, &pause::bridges(&run_dir).unwrap_or_default()) {
+            return Err(NotMoved::Refused(obstacle));
+        }
+        let images = &self.moves.images;
+        let folder = images.0.display();
+        let image =
+            images.begin(key.0, attempt).map_err(|error| NotMoved::Failed(format!("make {folder}: {error}")))?;
+        let bytes = Hierarchies::find().held_memory(&sighted.name).unwrap_or(0);
+        self.moves.make_room(bytes);
+        if images.free_bytes() < bytes {
+            image.discard();
+            return Err(NotMoved::Refused(format!("its {} MiB of memory do not fit into {folder}", bytes >> 20)));
+        }
+        let area = self.area_of(&workload).ok_or_else(gone)?;
+        // The unmount during the pause then has little left to write.
+        let _ = std::fs::File::open(&area).map(rustix::fs::syncfs);
+        let Sighted { group, bundle, .. } = sighted;
+        Ok(dump::Plan { criu, image, group, pid, bundle, output: area.join(OWN).join(LOG), run_dir, leaf })
+    }
+
+    /// Lets a frozen container run on.
+    pub(super) fn thaw(&self, key: Key) {
+        let Some(frozen) = self.moves.frozen().remove(&key) else { return };
+        let image = frozen.plan.image.clone();
+        image.unseal();
+        frozen.release();
+        image.discard();
+    }
+
+    /// Prepares a stop. A frozen container is killed as it is, unless it has time to end in order.
+    pub(super) fn before_stop(&self, key: Key, grace: Duration) {
+        if !grace.is_zero() {
+            return self.thaw(key);
+        }
+        if let Some(frozen) = self.moves.frozen().remove(&key) {
+            frozen.abandon();
+        }
+    }
+
+    /// Returns why this node's way of running containers rules out live moves.
+    pub fn live_fault(&self) -> Option<String> {
+        let runtime = match self.chosen() {
+            Ok(runtime) => runtime,
+            Err(fault) => return Some(fault),
+        };
+        let client = guard::starter::Client::connect(self.starters.run_dir(), guard::Policy::Stop, 0);
+        let greeting = client.and_then(|mut client| client.greeting());
+        let is_whole = greeting.is_ok_and(|it| it.cgroup.is_some() && it.pid_namespace && !it.user_namespace);
+        match runtime.name() {
+            "process" => Some("it runs containers as plain processes; install crun or runc".to_owned()),
+            _ => (!is_whole).then(|| "its guard has no control groups or no pid namespaces".to_owned()),
+        }
+    }
+
+    /// Looks at the running containers for obstacles and for much memory, and clears away what moves have left.
+    pub fn live_findings(&self) -> BTreeMap<ContainerId, LiveFinding> {
+        self.moves.make_room(0);
+        let (now, hierarchies) = (Instant::now(), Hierarchies::find());
+        let bridges = pause::bridges(self.starters.run_dir()).unwrap_or_default();
+        let mut looks = self.moves.looks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut before = std::mem::take(&mut *looks);
+        for (_, found) in self.found().unwrap_or_default().into_iter().filter(|(_, found)| found.alive) {
+            let (workload, key) = (found.workload, (found.workload.container, found.workload.epoch));
+            let Some(sighted) = self.sight(&workload) else { continue };
+            dump::end_if_orphaned(&sighted.bundle, &sighted.group);
+            let finding = LiveFinding { epoch: key.1, ..LiveFinding::default() };
+            let mut look = before.remove(&key).unwrap_or(Look { first: now, next: now, finding });
+            if look.next <= now {
+                let pid = self.first_process(&workload, &sighted);
+                let found = pid.and_then(|pid| obstacle(&sighted, pid, &leaf_of(&workload), &bridges));
+                look.finding.obstacle = found.unwrap_or_default().into();
+                look.next = now + (now - look.first).min(OBSTACLES_EVERY);
+            }
+            let bytes = hierarchies.held_memory(&sighted.name).unwrap_or(0);
+            look.finding.memory_bytes = rounded(look.finding.memory_bytes, bytes);
+            looks.insert(key, look);
+        }
+        let told = looks.iter().filter(|(_, look)| look.finding.memory_bytes > 0 || !look.finding.obstacle.is_empty());
+        let mut told: Vec<_> = told.map(|(key, look)| (key.0, look.finding.clone())).collect();
+        told.sort_by_key(|(_, finding)| (finding.obstacle.is_empty(), std::cmp::Reverse(finding.memory_bytes)));
+        told.into_iter().take(LiveReport::FINDINGS_MAX).collect()
+    }
+
+    fn sight(&self, workload: &Workload) -> Option<Sighted> {
+        let leaf = leaf_of(workload);
+        let name = oci::cgroups_path(&self.greeting(workload)?, &leaf)?;
+        let group = guard::cgroup::Hierarchy::find()?.mount.join(name.strip_prefix("/").ok()?);
+        Some(Sighted { group, name, bundle: self.starters.run_dir().join("bundles").join(leaf) })
+    }
+
+    fn first_process(&self, workload: &Workload, sighted: &Sighted) -> Option<i32> {
+        checkpoint::first_process(&sighted.group, self.starters.task_of(workload).ok()??.pid)
+    }
+}
+
+/// Sends the image while it is written. Returns its size once the target has confirmed it.
+fn stream(frozen: &Frozen, mut sender: Sender, pause_max: Duration) -> Result<u64, NotMoved> {
+    let (image, until) = (&frozen.plan.image, Instant::now() + pause_max);
+    let late = || {
+        let allowed = cluster::Span::millis(pause_max.as_millis() as u64);
+        NotMoved::Refused(format!("saving and sending its memory took longer than the {allowed} of `--pause-max`"))
+    };
+    let not_sent = |failure| match failure {
+        NotSent::Late => late(),
+        NotSent::Failed(reason) => NotMoved::Failed(reason),
+    };
+    loop {
+        match frozen.outcome(PAGES_LOOK) {
+            Some(Outcome::Saved) => break,
+            Some(Outcome::Refused(reason)) => return Err(NotMoved::Refused(reason)),
+            None if Instant::now() >= until => return Err(late()),
+            None => sender.send(image, image::is_pages, until).map_err(not_sent)?,
+        }
+    }
+    sender.send(image, |_| true, until).map_err(not_sent)?;
+    let bytes = sender.finish(until).map_err(not_sent)?;
+    image.seal().map_err(|error| NotMoved::Failed(format!("write to {}: {error}", image.0.display())))?;
+    Ok(bytes)
+}
+
+fn obstacle(sighted: &Sighted, pid: i32, leaf: &str, bridges: &[(String, String)]) -> Option<String> {
+    let own = bridges.iter().filter(|(owner, _)| owner == leaf).map(|(_, bridge)| bridge.as_str());
+    pause::obstacle(own).or_else(|| obstacles::find(&sighted.group, pid))
+}
+
+/// Returns the memory to report: a power of two, or 0 for little. It stays as `before` until it has really changed.
+fn rounded(before: u64, bytes: u64) -> u64 {
+    match bytes {
+        bytes if bytes <= before && bytes > before / 3 => before,
+        0..=LiveReport::SMALL_BYTES => 0,
+        bytes => bytes.next_power_of_two(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_that_trembles_around_a_step_is_reported_once() {
+        let steps = [10, 100, 130, 127, 130, 80, 10].into_iter().scan(0, |told, mib: u64| {
+            *told = rounded(*told, mib << 20);
+            Some(*told >> 20)
+        });
+        assert_eq!(steps.collect::<Vec<_>>(), [0, 128, 256, 256, 256, 128, 0]);
+    }
+}

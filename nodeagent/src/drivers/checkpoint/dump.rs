@@ -1,0 +1,233 @@
+//! `quorate-agent freeze`: freezes a container, takes it out of its bridges and saves it. The container stays frozen as
+//! long as the agent keeps this program's input open. When that ends, also by the agent's death, it runs on.
+//! The freezer is that of cgroup2, where SIGKILL still works, so the guard ends a frozen container like any other.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use rustix::fs::{AtFlags, CWD, StatxFlags};
+use rustix::process::{Resource, Rlimit, Signal};
+use serde::{Deserialize, Serialize};
+
+use super::criu::{self, Criu, Failure, Options, Pair};
+use super::image::{Externals, Image, NETWORK};
+use crate::drivers::network::pause;
+
+/// Time for all processes to freeze. One that takes longer waits for a storage.
+const FREEZES_WITHIN: Duration = Duration::from_secs(1);
+const FREEZE_LOOK: Duration = Duration::from_micros(500);
+/// Time for CRIU to clean up after a dump was cancelled. After that the container is killed.
+const CANCELS_WITHIN: Duration = Duration::from_secs(5);
+/// Control group of this program and CRIU, beside those of the containers, so that they end with the lease too.
+const GROUP: &str = "saving";
+/// File in the bundle. It is locked by this program, and not empty while the container may be frozen.
+const MARK: &str = "frozen";
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Plan {
+    pub criu: PathBuf,
+    pub image: Image,
+    /// Folder of the container's control group in cgroup2.
+    pub group: PathBuf,
+    /// Its first process.
+    pub pid: i32,
+    pub bundle: PathBuf,
+    /// The file that takes its output, in the starter's mounts.
+    pub output: PathBuf,
+    /// Run folder of the agent and name of the workload, which together name its interfaces.
+    pub run_dir: PathBuf,
+    pub leaf: String,
+}
+
+/// The one line that the program prints.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    Saved,
+    Refused(String),
+}
+
+/// The running program, as the agent holds it.
+pub struct Frozen {
+    process: Child,
+    outcome: Receiver<Outcome>,
+    pub plan: Plan,
+}
+
+impl Frozen {
+    pub fn begin(plan: Plan) -> io::Result<Frozen> {
+        let mut command = Command::new("/proc/self/exe");
+        command.arg("freeze").arg(serde_json::to_string(&plan)?).process_group(0);
+        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let output = BufReader::new(process.stdout.take().expect("it was piped"));
+        let (say, outcome) = mpsc::channel();
+        std::thread::spawn(move || {
+            let said = output.lines().next().and_then(|line| serde_json::from_str(&line.ok()?).ok());
+            said.map(|said| say.send(said))
+        });
+        Ok(Frozen { process, outcome, plan })
+    }
+
+    /// Waits for the end of the dump. `None` if it goes on.
+    pub fn outcome(&self, within: Duration) -> Option<Outcome> {
+        match self.outcome.recv_timeout(within) {
+            Ok(outcome) => Some(outcome),
+            Err(RecvTimeoutError::Timeout) => None,
+            Err(RecvTimeoutError::Disconnected) => Some(Outcome::Refused("the dump has ended without a result".into())),
+        }
+    }
+
+    /// Cancels the dump and lets the container run on. False if it had to be killed instead.
+    pub fn release(mut self) -> bool {
+        drop(self.process.stdin.take());
+        let is_unharmed = self.process.wait().is_ok_and(|ended| ended.success());
+        if !is_unharmed {
+            kill(&self.plan.group);
+        }
+        is_unharmed
+    }
+
+    /// Ends the program without a thaw, for a container that is being killed.
+    pub fn abandon(mut self) {
+        kill(&self.plan.group);
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// Kills the container if this program died while it was frozen: it would never run again, or with code of CRIU in it.
+pub fn end_if_orphaned(bundle: &Path, group: &Path) {
+    let Ok(mark) = File::open(bundle.join(MARK)) else { return };
+    if mark.try_lock().is_ok() && mark.metadata().is_ok_and(|found| found.len() > 0) {
+        tracing::warn!(group = %group.display(), "killing a container whose dump was broken off");
+        kill(group);
+    }
+}
+
+fn kill(group: &Path) {
+    let _ = fs::write(group.join("cgroup.kill"), "1");
+}
+
+/// The program itself. It fails only if the container cannot run on, and has killed it then.
+pub fn run(plan: &Plan) -> anyhow::Result<()> {
+    let (mut mark, criu) = match prepare(plan) {
+        Ok(prepared) => prepared,
+        Err(error) => {
+            say(&Outcome::Refused(format!("{error:#}")));
+            return Ok(());
+        }
+    };
+    let (done, dumping) = mpsc::channel::<()>();
+    let pid = criu.pid();
+    let until_released = std::thread::spawn(move || {
+        let _ = io::copy(&mut io::stdin(), &mut io::sink());
+        if dumping.try_recv() == Err(mpsc::TryRecvError::Empty) {
+            // CRIU's next write fails, and it cleans up.
+            let _ = rustix::process::prlimit(Some(pid), Resource::Fsize, Rlimit { current: Some(0), maximum: Some(0) });
+            if dumping.recv_timeout(CANCELS_WITHIN) == Err(RecvTimeoutError::Timeout) {
+                let _ = rustix::process::kill_process(pid, Signal::KILL);
+            }
+        }
+    });
+    // Frozen first: a segment that is sent after the unplugging would be repeated only after a second.
+    let frozen = mark.write_all(b"1").map_err(Into::into).and_then(|()| freeze(&plan.group));
+    let unplugged = frozen.and_then(|()| pause::unplug(&plan.run_dir, &plan.leaf).context("unplug"));
+    let saved = match unplugged {
+        Ok(()) => criu.dump(&plan.image.0),
+        Err(error) => Err(Failure::Refused(format!("{error:#}"))),
+    };
+    drop(done);
+    match saved {
+        Ok(()) => {
+            say(&Outcome::Saved);
+            let _ = until_released.join();
+        }
+        Err(Failure::Refused(reason)) => say(&Outcome::Refused(reason)),
+        Err(Failure::Broken(reason)) => {
+            kill(&plan.group);
+            bail!("{} is killed, because it may be damaged: {reason}", plan.leaf);
+        }
+    }
+    if let Err(error) = pause::plug_in(&plan.run_dir, &plan.leaf) {
+        eprintln!("quorate-agent: connect {} again: {error}", plan.leaf);
+    }
+    fs::write(plan.group.join("cgroup.freeze"), "0").inspect_err(|_| kill(&plan.group)).context("thaw")?;
+    Ok(mark.set_len(0)?)
+}
+
+/// The agent may be gone.
+fn say(outcome: &Outcome) {
+    let _ = writeln!(io::stdout(), "{}", serde_json::to_string(outcome).unwrap_or_default());
+}
+
+/// Does everything that can be done while the container runs.
+fn prepare(plan: &Plan) -> anyhow::Result<(File, Criu)> {
+    let mark = File::options().create(true).append(true).open(plan.bundle.join(MARK)).context("open its bundle")?;
+    mark.lock().context("wait for an earlier dump")?;
+    if mark.metadata()?.len() > 0 {
+        kill(&plan.group);
+        bail!("an earlier dump was broken off");
+    }
+    let own = plan.group.with_file_name(GROUP);
+    fs::create_dir_all(&own)
+        .and_then(|()| fs::write(own.join("cgroup.procs"), "0"))
+        .context("join the guard's tree")?;
+    let mut options = Options {
+        pid: Some(plan.pid),
+        leave_running: true,
+        freeze_cgroup: plan.group.to_string_lossy().into_owned(),
+        ..Options::usual(criu::CGROUPS_SOFT)
+    };
+    let externals = externals(plan, &mut options).context("look at its mounts")?;
+    plan.image.write_externals(&externals).context("write its image")?;
+    Ok((mark, Criu::start(&plan.criu, options)?))
+}
+
+fn freeze(group: &Path) -> anyhow::Result<()> {
+    fs::write(group.join("cgroup.freeze"), "1").context("freeze")?;
+    let until = Instant::now() + FREEZES_WITHIN;
+    while !fs::read_to_string(group.join("cgroup.events"))?.contains("frozen 1") {
+        if Instant::now() > until {
+            bail!("its processes did not freeze within {} s", FREEZES_WITHIN.as_secs());
+        }
+        std::thread::sleep(FREEZE_LOOK);
+    }
+    Ok(())
+}
+
+/// Names everything that the container has of its node. Mounts are recognised by their files, because a destination in
+/// the bundle may lead through links.
+fn externals(plan: &Plan, options: &mut Options) -> anyhow::Result<Externals> {
+    let starter = super::status(plan.pid, "PPid:").context("it has ended")?;
+    let seen_by = |pid: &str, path: &Path| PathBuf::from(format!("/proc/{}/root{}", pid.trim(), path.display()));
+    let identity = |found: &fs::Metadata| (found.dev(), found.ino());
+    let mut sources = Vec::new();
+    for (destination, source) in super::binds(&plan.bundle.join("config.json"))? {
+        sources.extend(fs::metadata(seen_by(&starter, &source)).map(|found| (identity(&found), destination)));
+    }
+    let mut externals = Externals::default();
+    let table = fs::read_to_string(format!("/proc/{}/mountinfo", plan.pid))?;
+    for point in table.lines().filter_map(|line| line.split(' ').nth(4)).map(|point| point.replace("\\040", " ")) {
+        let Ok(found) = fs::symlink_metadata(seen_by(&plan.pid.to_string(), Path::new(&point))) else { continue };
+        let bound = sources.iter().find(|(source, _)| *source == identity(&found));
+        let is_masked = found.file_type().is_char_device() && found.rdev() == rustix::fs::makedev(1, 3);
+        if bound.is_some() || is_masked {
+            let name = format!("mount-{}", externals.mounts.len());
+            options.external_mounts.push(Pair { key: point, value: name.clone() });
+            externals.mounts.push((name, bound.map(|(_, destination)| destination.clone())));
+        }
+    }
+    let wanted = StatxFlags::MNT_ID | StatxFlags::INO;
+    if let Ok(output) = rustix::fs::statx(CWD, seen_by(&starter, &plan.output), AtFlags::empty(), wanted) {
+        externals.output = Some(format!("file[{:x}:{:x}]", output.stx_mnt_id, output.stx_ino));
+    }
+    let network = fs::metadata(format!("/proc/{}/ns/net", plan.pid))?.ino();
+    options.external = externals.output.iter().cloned().chain([format!("net[{network}]:{NETWORK}")]).collect();
+    Ok(externals)
+}

@@ -1,0 +1,140 @@
+//! Live moves: their state, the orders to agents, and what nodes report about them.
+
+use std::sync::Arc;
+
+use cluster::moves::Method;
+use cluster::{
+    ContainerId, Epoch, Incarnation, Live, LiveFinding, LiveOrder, LiveReport, LiveStage, MoveMethod, Moves, NodeId,
+    Receiver, Revision, Setback, Span, WallTime,
+};
+
+use super::{ConvertError, NOTHING, Result, maybe, part, required, same_variants, text, wide, wide_bytes};
+use crate::v1;
+use crate::wire::{self, live, live_order, live_report};
+
+same_variants! {
+    Moves = wire::Moves { Any, LiveOnly, Never }
+    Moves = v1::Moves { Any, LiveOnly, Never }
+    MoveMethod = wire::MoveMethod { Live, Restart }
+    MoveMethod = v1::MoveMethod { Live, Restart }
+}
+
+impl From<&Method> for v1::MoveOutlook {
+    fn from(method: &Method) -> v1::MoveOutlook {
+        let (method, pause_ms, reason) = match method {
+            Method::Live { pause } => (v1::MoveMethod::Live, pause.as_millis(), String::new()),
+            Method::Restart { reason } => (v1::MoveMethod::Restart, 0, text(reason)),
+        };
+        v1::MoveOutlook { method: method.into(), pause_ms, reason }
+    }
+}
+
+impl From<&Receiver> for wire::Receiver {
+    fn from(Receiver { address, key, ticket }: &Receiver) -> wire::Receiver {
+        wire::Receiver { address: text(address), key: key.to_vec().into(), ticket: wide_bytes(*ticket) }
+    }
+}
+
+impl TryFrom<wire::Receiver> for Receiver {
+    type Error = ConvertError;
+
+    fn try_from(wire::Receiver { address, key, ticket }: wire::Receiver) -> Result<Receiver> {
+        Ok(Receiver { address: address.into(), key: key[..].into(), ticket: wide("ticket", &ticket)? })
+    }
+}
+
+impl From<&Live> for wire::Live {
+    fn from(Live { stage, setback }: &Live) -> wire::Live {
+        let stage = match stage {
+            LiveStage::Idle => None,
+            LiveStage::Leaving { attempt, or_restart, receiver } => Some(live::Stage::Leaving(live::Leaving {
+                attempt: attempt.0,
+                or_restart: *or_restart,
+                receiver: receiver.as_ref().map(Into::into),
+            })),
+            LiveStage::Arriving { attempt, way_back } => Some(live::Stage::Arriving(live::Arriving {
+                attempt: attempt.0,
+                source: way_back.map(|(node, _)| node.0),
+                source_incarnation: way_back.map_or(0, |(_, incarnation)| incarnation.0),
+            })),
+        };
+        let setback = setback.as_ref().map(|Setback { at, reason, count }| live::Setback {
+            at_unix_ms: at.0,
+            reason: text(reason),
+            count: *count,
+        });
+        wire::Live { stage, setback }
+    }
+}
+
+impl TryFrom<wire::Live> for Live {
+    type Error = ConvertError;
+
+    fn try_from(wire::Live { stage, setback }: wire::Live) -> Result<Live> {
+        let stage = match stage {
+            None => LiveStage::Idle,
+            Some(live::Stage::Leaving(live::Leaving { attempt, or_restart, receiver })) => {
+                let receiver = maybe("leaving.receiver", receiver)?;
+                LiveStage::Leaving { attempt: Revision(attempt), or_restart, receiver }
+            }
+            Some(live::Stage::Arriving(live::Arriving { attempt, source, source_incarnation })) => {
+                let way_back = source.map(|node| (NodeId(node), Incarnation(source_incarnation)));
+                LiveStage::Arriving { attempt: Revision(attempt), way_back }
+            }
+        };
+        let setback = setback.map(|live::Setback { at_unix_ms, reason, count }| Setback {
+            at: WallTime(at_unix_ms),
+            reason: reason.into(),
+            count,
+        });
+        Ok(Live { stage, setback })
+    }
+}
+
+impl From<&LiveOrder> for wire::LiveOrder {
+    fn from(order: &LiveOrder) -> wire::LiveOrder {
+        let (attempt, part) = match order {
+            LiveOrder::Receive { attempt } => (attempt, live_order::Part::Receive(NOTHING)),
+            LiveOrder::Send { attempt, receiver, pause_max } => {
+                let send = live_order::Send { receiver: Some(receiver.into()), pause_max_ns: pause_max.0 };
+                (attempt, live_order::Part::Send(send))
+            }
+            LiveOrder::Resume { attempt } => (attempt, live_order::Part::Resume(NOTHING)),
+        };
+        wire::LiveOrder { attempt: attempt.0, part: Some(part) }
+    }
+}
+
+impl TryFrom<wire::LiveOrder> for LiveOrder {
+    type Error = ConvertError;
+
+    fn try_from(order: wire::LiveOrder) -> Result<LiveOrder> {
+        let attempt = Revision(order.attempt);
+        Ok(match required("part", order.part)? {
+            live_order::Part::Receive(_) => LiveOrder::Receive { attempt },
+            live_order::Part::Send(live_order::Send { receiver, pause_max_ns }) => {
+                LiveOrder::Send { attempt, receiver: part("send.receiver", receiver)?, pause_max: Span(pause_max_ns) }
+            }
+            live_order::Part::Resume(_) => LiveOrder::Resume { attempt },
+        })
+    }
+}
+
+impl From<&LiveReport> for wire::LiveReport {
+    fn from(LiveReport { works, cpu_flags, findings }: &LiveReport) -> wire::LiveReport {
+        let finding = |(container, finding): (&ContainerId, &LiveFinding)| {
+            let LiveFinding { epoch, memory_bytes, obstacle } = finding;
+            let (container, epoch) = (container.0, epoch.0);
+            live_report::Finding { container, epoch, memory_bytes: *memory_bytes, obstacle: text(obstacle) }
+        };
+        wire::LiveReport { works: *works, cpu_flags: text(cpu_flags), findings: findings.iter().map(finding).collect() }
+    }
+}
+
+pub(super) fn live_report(report: Option<wire::LiveReport>) -> Arc<LiveReport> {
+    let wire::LiveReport { works, cpu_flags, findings } = report.unwrap_or_default();
+    let finding = |live_report::Finding { container, epoch, memory_bytes, obstacle }| {
+        (ContainerId(container), LiveFinding { epoch: Epoch(epoch), memory_bytes, obstacle: obstacle.into() })
+    };
+    Arc::new(LiveReport { works, cpu_flags: cpu_flags.into(), findings: findings.into_iter().map(finding).collect() })
+}

@@ -1,0 +1,69 @@
+//! Live moves: everything about them is read as it was written, and needs their feature level.
+
+use std::sync::Arc;
+
+use cluster::agent::ToAgent;
+use cluster::level::{Level, MIGRATION};
+use cluster::{
+    ContainerId, End, Epoch, Incarnation, Live, LiveFinding, LiveOrder, LiveReport, LiveStage, NodeId, NodeReport,
+    Observed, Receiver, Report, Reported, Revision, Setback, Span, WallTime,
+};
+use proto::wire;
+
+use crate::samples;
+
+const ATTEMPT: Revision = Revision(40);
+
+fn receiver() -> Receiver {
+    Receiver { address: "10.0.0.2:7442".into(), key: [7; 64].into(), ticket: u128::MAX - 1 }
+}
+
+#[test]
+fn every_stage_of_a_live_move_comes_back() {
+    let stages = [
+        LiveStage::Idle,
+        LiveStage::Leaving { attempt: ATTEMPT, or_restart: true, receiver: None },
+        LiveStage::Leaving { attempt: ATTEMPT, or_restart: false, receiver: Some(receiver()) },
+        LiveStage::Arriving { attempt: ATTEMPT, way_back: Some((NodeId(1), Incarnation(9))) },
+        LiveStage::Arriving { attempt: ATTEMPT, way_back: None },
+    ];
+    for stage in stages {
+        let live = Live { stage, setback: Some(Setback { at: WallTime(5), reason: "refused".into(), count: 2 }) };
+        assert_eq!(Live::try_from(wire::Live::from(&live)).expect("reads"), live);
+    }
+}
+
+#[test]
+fn orders_and_reports_of_a_live_move_come_back() {
+    let closed = |end| Reported::Observed(Observed::Closed { end });
+    for what in [
+        Reported::Receiving { attempt: ATTEMPT, receiver: receiver() },
+        Reported::NotLive { attempt: ATTEMPT, reason: "refused".into(), refused: true },
+        closed(End::HandedOver { attempt: ATTEMPT }),
+        closed(End::NotResumed { reason: "no file".into() }),
+    ] {
+        let report = Report { container: ContainerId(1), epoch: Epoch(2), what };
+        assert_eq!(Report::try_from(wire::Report::from(&report)).expect("reads"), report);
+        assert_eq!(report.level(), MIGRATION);
+    }
+    let set = samples::to_agent().into_iter().find_map(|said| match said {
+        ToAgent::Desired(set) if !set.specs.is_empty() => Some(set),
+        _ => None,
+    });
+    let mut set = set.expect("there is a desired set");
+    let send = LiveOrder::Send { attempt: ATTEMPT, receiver: receiver(), pause_max: Span::seconds(3) };
+    for order in [LiveOrder::Receive { attempt: ATTEMPT }, send, LiveOrder::Resume { attempt: ATTEMPT }] {
+        Arc::make_mut(&mut Arc::make_mut(&mut set).specs[0].1).live = Some(Arc::new(order));
+        let said = ToAgent::Desired(set.clone());
+        assert_eq!(ToAgent::try_from(wire::ToAgent::from(&said)).expect("reads"), said);
+    }
+}
+
+#[test]
+fn older_members_learn_of_no_node_that_moves_live() {
+    let finding = LiveFinding { epoch: Epoch(2), memory_bytes: 1 << 30, obstacle: "it uses io_uring".into() };
+    let live = LiveReport { works: true, cpu_flags: "avx sse2".into(), findings: [(ContainerId(3), finding)].into() };
+    let report = Arc::new(NodeReport { live: Arc::new(live), ..samples::report() });
+    assert_eq!(NodeReport::try_from(wire::NodeReport::from(&*report)).expect("reads"), *report);
+    assert_eq!(*cluster::level::reduced(report, MIGRATION - 1), samples::report());
+}

@@ -1,0 +1,148 @@
+//! Live moves of real containers, judged by a client whose connection must count on without a reset or a wrong byte.
+
+use std::time::Duration;
+
+use tests::lab::moves::{Connection, await_step, before_next, tell};
+
+use super::*;
+
+/// Messages that the client has under way at once, so that the container is frozen with data in its queues.
+const LOAD: usize = 16;
+
+fn place(lab: &Lab, name: &str) -> (String, u64) {
+    let container = lab.containers(&[name.to_owned()]).remove(0);
+    (container.node, container.epoch)
+}
+
+/// Moves `name` live `times` times, and returns the pauses in nanoseconds.
+#[track_caller]
+fn back_and_forth(lab: &Lab, name: &str, connection: &Connection, times: usize) -> Vec<u64> {
+    let once = |_| {
+        let (node, epoch) = place(lab, name);
+        let said = lab.say(&["container", "move", name]).unwrap_or_else(|said| panic!("{said}"));
+        assert!(said.contains("moved live"), "{said}");
+        let (new_node, new_epoch) = place(lab, name);
+        assert!(new_node != node && new_epoch == epoch + 1, "{said}");
+        connection.counts_on().as_nanos() as u64
+    };
+    (0..times).map(once).collect()
+}
+
+/// Orders a live move and returns at once.
+fn order_move(lab: &Lab, name: &str) {
+    lab.ctl(&["container", "move", name, "--live", "--no-wait"]);
+}
+
+#[track_caller]
+fn await_running(lab: &Lab, name: &str) {
+    until_so(&format!("{name} runs"), || lab.containers(&[name.to_owned()])[0].running);
+}
+
+fn events(lab: &Lab, kind: &str) -> String {
+    lab.say(&["events", "--kind", kind]).expect("events")
+}
+
+#[test]
+fn a_connection_counts_on_through_moves_and_their_failures() {
+    tell("moves::a_connection_counts_on_through_moves_and_their_failures", |lab| {
+        let connection = Connection::open(lab, lab.run_counter("web", 4, "--cpu 500m"), LOAD);
+        assert!(lab.say(&["container", "show", "web"]).expect("shown").contains("can move live"));
+        println!("pause of a live move: {}", figures(back_and_forth(lab, "web", &connection, 2)));
+        let own = program("quoratectl").canonicalize().expect("a program").display().to_string();
+        assert!(lab.inside("web", &[&own, "--version"]).expect("programs run inside").contains("quoratectl"));
+        assert_eq!(lab.say(&["container", "logs", "web"]).expect("its log"), "counting\n");
+
+        // The target cannot resume it: it comes back with its memory.
+        before_next("restore", "exit 1");
+        assert!(lab.say(&["container", "move", "web"]).expect_err("it fails").contains("stays on node-1"));
+        assert_eq!(place(lab, "web"), ("node-1".to_owned(), 5));
+        connection.counts_on();
+
+        // The dump takes too long: it runs on.
+        lab.ctl(&["cluster", "settings", "--pause-max", "1s"]);
+        before_next("dump", "sleep 1.1");
+        assert!(lab.say(&["container", "move", "web", "--live"]).is_err());
+        assert!(events(lab, "handover-aborted").contains("took longer than"), "{}", events(lab, "handover-aborted"));
+        assert_eq!(place(lab, "web"), ("node-1".to_owned(), 5));
+        connection.counts_on();
+        connection.close().expect("no reset and no wrong byte");
+
+        let said = lab.say(&["container", "move", "web"]).expect("moved");
+        assert!(said.contains("moves by restart: its last live move failed"), "{said}");
+    });
+}
+
+#[test]
+fn a_hundred_moves_lose_no_byte() {
+    tell("moves::a_hundred_moves_lose_no_byte", |lab| {
+        let connection = Connection::open(lab, lab.run_counter("web", 10, ""), LOAD);
+        let pauses = figures(back_and_forth(lab, "web", &connection, 100));
+        println!("pause of a live move: {pauses}; {} answers", connection.close().expect("no reset and no wrong byte"));
+    });
+}
+
+#[test]
+fn a_drain_moves_live_from_an_image_storage() {
+    tell("moves::a_drain_moves_live_from_an_image_storage", |lab| {
+        let path = lab.dir.join("images");
+        std::fs::create_dir(&path).expect("a folder");
+        lab.ctl(&["storage", "add", "images", "--loop", &path.display().to_string(), "--size", "64MiB"]);
+        let connection = Connection::open(lab, lab.run_counter("web", 4, "--storage images --moves live-only"), LOAD);
+        lab.ctl(&["node", "drain", "node-1"]);
+        await_running(lab, "web");
+        assert_eq!(place(lab, "web"), ("node-2".to_owned(), 2));
+        connection.counts_on();
+        connection.close().expect("no reset and no wrong byte");
+    });
+}
+
+#[test]
+fn whatever_is_killed_in_a_move_the_container_runs_once() {
+    tell("moves::whatever_is_killed_in_a_move_the_container_runs_once", |lab| {
+        let address = lab.run_counter("web", 4, "");
+        let connection = Connection::open(lab, address, LOAD);
+        for node in ["node-1", "node-2"] {
+            before_next("dump", "sleep 1");
+            order_move(lab, "web");
+            await_step("dump");
+            lab.dev("kill", &[node, "--service", "agent"]);
+            await_running(lab, "web");
+            assert_eq!(place(lab, "web"), ("node-1".to_owned(), 1), "after the agent of {node} was killed");
+            connection.counts_on();
+            lab.await_criu(node);
+        }
+        connection.close().expect("no reset and no wrong byte");
+
+        // Too late for its memory: the agent of the target dies during the restore, or CRIU during the dump.
+        for (step, commands) in [("restore", "sleep 5"), ("dump", "sleep 1; kill -9 $$")] {
+            let (losses, (_, epoch)) = (events(lab, "memory-lost").lines().count(), place(lab, "web"));
+            before_next(step, commands);
+            order_move(lab, "web");
+            await_step(step);
+            if step == "restore" {
+                lab.dev("kill", &["node-2", "--service", "agent"]);
+            }
+            await_running(lab, "web");
+            assert!(place(lab, "web").1 > epoch && events(lab, "memory-lost").lines().count() > losses, "{step}");
+            Connection::open(lab, address, LOAD).close().expect("it counts from the beginning");
+            lab.await_criu("node-2");
+        }
+
+        // A frozen container ends with its lease like any other.
+        let (source, _) = place(lab, "web");
+        before_next("dump", "sleep 30");
+        order_move(lab, "web");
+        await_step("dump");
+        let (incarnation, cut) = (lab.node(&source).incarnation, std::time::Instant::now());
+        lab.dev("pause", &[&source, "--service", "agent"]);
+        let is_populated = |tree: &PathBuf| {
+            std::fs::read_to_string(tree.join("stop/cgroup.events")).is_ok_and(|events| events.contains("populated 1"))
+        };
+        until_so("nothing is left there", || !lab.cgroups_of(&source, incarnation).iter().any(is_populated));
+        assert!(cut.elapsed() < LEASE_AND_KILL + Duration::from_secs(2), "{:?}", cut.elapsed());
+        until_so("it runs elsewhere", || place(lab, "web").0 != source);
+        await_running(lab, "web");
+        Connection::open(lab, address, LOAD).close().expect("it counts from the beginning");
+        lab.dev("resume", &[&source, "--service", "agent"]);
+    });
+}
