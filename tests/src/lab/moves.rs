@@ -88,8 +88,8 @@ impl Lab {
     pub fn run_counter(&self, name: &str, memory_mib: u64, more: &str) -> IpAddr {
         let program = program("quoratectl").canonicalize().expect("a program").display().to_string();
         let limit = memory_mib + 128;
-        let spec =
-            format!("container run {name} --template demo --network lan --memory {limit}MiB --stop-grace 1s {more}");
+        let template = if more.contains("--template") { "" } else { "--template demo" };
+        let spec = format!("container run {name} {template} --network lan --memory {limit}MiB --stop-grace 1s {more}");
         let (memory, place) = (memory_mib.to_string(), ["--preferred-owner", "node-1", "--"]);
         let command = [&program, "dev", "counter", "--memory-mib", &memory];
         self.ctl(&[&spec.split_whitespace().collect::<Vec<_>>(), &place[..], &command].concat());

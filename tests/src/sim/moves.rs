@@ -193,6 +193,8 @@ impl World {
         let (reason, refused) = match self.criu(id) {
             Criu::Crashes => {
                 self.moves.frozen.remove(&(id, key));
+                // It happens at once, without the agenda, and counts like every happening.
+                self.counts.scheduled += 1;
                 self.hands(id, self.boot_of(id).0, Act::End { container, epoch });
                 return self.tell_agent(id, MS, key, Happened::Exited { exit: Exit::Signal(9) });
             }

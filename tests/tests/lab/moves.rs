@@ -87,7 +87,10 @@ fn a_drain_moves_live_from_an_image_storage() {
         let path = lab.dir.join("images");
         std::fs::create_dir(&path).expect("a folder");
         lab.ctl(&["storage", "add", "images", "--loop", &path.display().to_string(), "--size", "64MiB"]);
-        let connection = Connection::open(lab, lab.run_counter("web", 4, "--storage images --moves live-only"), LOAD);
+        let tree = lab.dir.join("shared/templates/demo").display().to_string();
+        lab.ctl(&["template", "import", "packed", "--storage", "shared", "--from", &tree]);
+        let address = lab.run_counter("web", 4, "--template packed --storage images --moves live-only");
+        let connection = Connection::open(lab, address, LOAD);
         lab.ctl(&["node", "drain", "node-1"]);
         await_running(lab, "web");
         assert_eq!(place(lab, "web"), ("node-2".to_owned(), 2));
