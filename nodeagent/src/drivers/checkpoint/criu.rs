@@ -68,6 +68,9 @@ pub struct Options {
     pub cgroups: Option<i32>,
     #[prost(uint32, tag = "35")]
     pub ghost_limit: u32,
+    /// Where to look for watched files besides /etc and /var/log. An overlay cannot name the file of a watch.
+    #[prost(string, repeated, tag = "36")]
+    pub watched_below: Vec<String>,
     #[prost(string, repeated, tag = "37")]
     pub external: Vec<String>,
     #[prost(string, tag = "44")]
@@ -148,6 +151,7 @@ impl Options {
             orphan_pts_master: true,
             log_file: LOG.to_owned(),
             ghost_limit: DELETED_BYTES_MAX,
+            watched_below: vec!["/usr/share/dbus-1".to_owned()],
             network_lock: NO_NETWORK_LOCK,
             cgroups: Some(cgroups),
             ..Options::default()
