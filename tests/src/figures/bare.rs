@@ -44,6 +44,8 @@ impl Bare {
     pub fn new(dir: PathBuf, runtime: &str, bundle: &Value) -> Result<Bare> {
         fs::create_dir_all(&dir)?;
         fs::write(dir.join("file"), "")?;
+        // Nothing reaches these containers, so CRIU needs no iptables to hold packets back.
+        fs::write(dir.join("criu.conf"), "network-lock skip\n")?;
         Ok(Bare { dir, runtime: runtime.to_owned(), bundle: bundle.clone() })
     }
 
@@ -184,6 +186,7 @@ impl Bare {
         let log = self.dir.join("runtime.log");
         let mut command = Command::new(&self.runtime);
         command.arg("--root").arg(self.dir.join("state")).arg("--log").arg(&log).args(words);
+        command.env("CRIU_CONFIG_FILE", self.dir.join("criu.conf"));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let status = command.status().with_context(|| format!("start {}", self.runtime))?;
         ensure!(status.success(), "{} {words:?} ended with {status}: see {}", self.runtime, log.display());
