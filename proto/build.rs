@@ -2,12 +2,13 @@
 
 use std::path::PathBuf;
 
-const PUBLIC: [&str; 13] = [
+const PUBLIC: [&str; 14] = [
     "common",
     "access",
     "cluster",
     "nodes",
     "containers",
+    "groups",
     "templates",
     "storages",
     "networks",

@@ -17,6 +17,7 @@ mod private_file;
 pub mod identity_file;
 pub mod standing;
 mod voter_promotion;
+mod idle_groups;
 mod template_replication;
 pub mod api;
 pub mod config;

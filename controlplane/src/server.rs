@@ -386,6 +386,7 @@ impl Server {
         let tasks = vec![
             self.streams.spawn(voter_promotion::run(Arc::clone(&active))),
             self.streams.spawn(template_replication::run(Arc::clone(&active))),
+            self.streams.spawn(crate::idle_groups::run(Arc::clone(&active))),
             tokio::spawn(encryption::run(Arc::clone(&active))),
             tokio::spawn(keep_papers(Arc::clone(&active), self.config.data_dir.clone())),
         ];

@@ -23,7 +23,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use serde_json::json;
 
 use commands::{
-    account, api_calls, apply, cluster, container, dev, events, join, member, network, node, storage, template,
+    account, api_calls, apply, cluster, container, dev, events, group, join, member, network, node, storage, template,
     validate,
 };
 use session::{Global, Session};
@@ -79,6 +79,9 @@ enum Command {
     /// Creates, runs, moves and inspects containers
     #[command(subcommand)]
     Container(container::Container),
+    /// Manages resource groups: containers that run on one node, start in order and move as one
+    #[command(subcommand)]
+    Group(group::Group),
     /// Applies a manifest: shows how the cluster differs from it, then changes that
     Apply(apply::Apply),
     /// Deletes the objects of a manifest; objects that do not exist are skipped
@@ -159,6 +162,7 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Storage(command) => storage::run(&session, command).await,
         Command::Network(command) => network::run(&session, command).await,
         Command::Container(command) => container::run(&session, command).await,
+        Command::Group(command) => group::run(&session, command).await,
         Command::Apply(asked) => apply::apply(&session, asked).await,
         Command::Delete(asked) => apply::delete(&session, asked).await,
         Command::Get(asked) => apply::get(&session, &asked).await,

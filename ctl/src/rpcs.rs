@@ -89,6 +89,8 @@ rpcs! {
         does Maintain(MaintainRequest) -> Change;
         does Uncordon(UncordonRequest) -> Change;
         does Drain(DrainRequest) -> Change;
+        does ExpectReboot(ExpectRebootRequest) -> Change;
+        asks Reboot(RebootRequest) -> Change;
         does Return(ReturnRequest) -> Change;
         does Leave(LeaveNodeRequest) -> Change;
         does ConfirmDown(ConfirmDownRequest) -> Change;
@@ -144,6 +146,16 @@ rpcs! {
         does Import(ImportContainerRequest) -> CreateContainerReply;
         asks BatchAnnotate(BatchAnnotateContainersRequest) -> BatchAnnotateContainersReply;
     }
+    GroupService {
+        does Add(AddGroupRequest) -> Change;
+        does Apply(ApplyGroupRequest) -> Change;
+        does Start(StartGroupRequest) -> Change;
+        does Stop(StopGroupRequest) -> Change;
+        does Move(MoveGroupRequest) -> Change;
+        does Remove(RemoveGroupRequest) -> Change;
+        reads List(ListGroupsRequest) -> ListGroupsReply;
+        reads Get(GetGroupRequest) -> GetGroupReply;
+    }
     ManifestService {
         asks Plan(PlanManifestRequest) -> PlanManifestReply;
     }
@@ -195,5 +207,6 @@ paged! {
     ListStoragesRequest: storages;
     ListNetworksRequest: networks;
     ListContainersRequest: containers;
+    ListGroupsRequest: groups;
     ListEventsRequest: events;
 }

@@ -134,6 +134,8 @@ async fn live(
             Some(request) = requests.recv() => match request {
                 Request::Status(answer) => drop(answer.send(agent.status())),
                 Request::Leave => agent.take(Input::Leave),
+                Request::ShuttingDown(asked, sent) if agent.session.is_some() => agent.leader.announce(asked, sent),
+                Request::ShuttingDown(..) => {}
             },
             () = sleep_until(next) => agent.take_time(),
             () = sleep_until(leave_by.unwrap_or(next)), if leave_by.is_some() => {
@@ -230,7 +232,7 @@ impl AgentLoop {
                 .map_err(start_error("start a thread"))?;
             let tasks = tasks.with_inside(Inside::start(pass.clone(), driven, threads.clone()));
             let check = MachineCheck::new(&pass, config.state_dir.clone(), threads.clone());
-            let tasks = tasks.with_machine_check(check);
+            let tasks = tasks.with_machine_check(check).with_reboot(config.guard.allow_reboot);
             Leader::start(pass, seeds, inputs.clone(), pulse, tasks)
         };
         let surroundings =

@@ -79,7 +79,7 @@ pub struct Options {
     /// Do without pid namespaces; the node then has fencing class F0
     #[arg(long, env = "QUORATE_AGENT_NO_NAMESPACES", num_args = 0..=1, default_missing_value = "true")]
     pub no_namespaces: Option<bool>,
-    /// Let the guard reboot this machine if containers cannot be ended in time
+    /// Let the guard reboot this machine if containers cannot be ended in time, and let `quoratectl node reboot` do it
     #[arg(long, env = "QUORATE_AGENT_ALLOW_REBOOT", num_args = 0..=1, default_missing_value = "true")]
     pub allow_reboot: Option<bool>,
     /// Require a fence method or an operator to confirm that this machine is off; waiting does not count. For virtual

@@ -1,5 +1,5 @@
 //! Control socket of the agent in the run folder, for `quorate-agent status` and `leave`.
-//! In: one word a line. Out: the status as JSON, or `left` when nothing runs here any more. Everybody who may open
+//! In: one request a line. Out: the status as JSON, or `left` when nothing runs here any more. Everybody who may open
 //! the run folder may use it.
 
 use std::io::{self, BufRead, BufReader, Write};
@@ -66,6 +66,8 @@ pub struct ContainerStatus {
 pub enum Request {
     Status(oneshot::Sender<Status>),
     Leave,
+    /// Tells the leader. The sender is dropped if there is no leader that understands this.
+    ShuttingDown(proto::wire::ShuttingDown, oneshot::Sender<()>),
 }
 
 /// The listening socket. Dropping it removes the file.
@@ -114,7 +116,13 @@ async fn serve(
     let (reader, mut writer) = stream.into_split();
     let mut lines = tokio::io::BufReader::new(reader).lines();
     while let Some(line) = lines.next_line().await? {
-        match line.trim() {
+        let mut line = line.trim();
+        if let Some((within, asked)) = shutdown(line) {
+            // The node leaves afterwards, however far the drain has come.
+            let _ = tokio::time::timeout(within, crate::shutdown::announce(asked, &requests, left.clone())).await;
+            line = "leave";
+        }
+        match line {
             "status" => {
                 let (answer, status) = oneshot::channel();
                 let _ = requests.send(Request::Status(answer));
@@ -136,6 +144,15 @@ async fn serve(
     Ok(())
 }
 
+/// Reads `shutdown WITHIN BACK_WITHIN`, both in milliseconds.
+fn shutdown(line: &str) -> Option<(Duration, proto::wire::ShuttingDown)> {
+    let (within, back_within) = line.strip_prefix("shutdown ")?.split_once(' ')?;
+    Some((
+        Duration::from_millis(within.parse().ok()?),
+        proto::wire::ShuttingDown { back_within_ms: back_within.parse().ok()? },
+    ))
+}
+
 /// Asks the agent of `run_dir` for its status. Fails with `NotFound` or `ConnectionRefused` if none runs.
 pub fn status(run_dir: &Path) -> io::Result<Status> {
     Ok(serde_json::from_str(&ask(run_dir, "status", Some(ANSWER_WITHIN))?)?)
@@ -146,6 +163,17 @@ pub fn leave(run_dir: &Path, within: Duration) -> io::Result<()> {
     match ask(run_dir, "leave", Some(within))?.trim() {
         "left" => Ok(()),
         other => Err(io::Error::other(format!("the agent ended without having left {other}"))),
+    }
+}
+
+/// As [`leave`], but tells the leader first, which has two thirds of the time to drain the node. With `back_within` the
+/// containers wait that long for the node instead.
+pub fn shut_down(run_dir: &Path, within: Duration, back_within: Option<Duration>) -> io::Result<()> {
+    let request = format!("shutdown {} {}", (within / 3 * 2).as_millis(), back_within.unwrap_or_default().as_millis());
+    match ask(run_dir, &request, Some(within))?.trim() {
+        "left" => Ok(()),
+        // An agent from before an upgrade does not know this request.
+        _ => leave(run_dir, within),
     }
 }
 

@@ -10,6 +10,7 @@ pub mod work;
 pub mod containers;
 mod transfer;
 mod health_probes;
+pub mod shutdown;
 pub mod tasks;
 pub mod machine_check;
 mod template_copies;

@@ -18,6 +18,7 @@ use nodeagent::drivers::images::attach;
 use nodeagent::drivers::network::{announce, plug};
 use nodeagent::drivers::oci::{shift, system, users};
 use nodeagent::identity::Identity;
+use nodeagent::shutdown::OnOsShutdown;
 use tracing_subscriber::EnvFilter;
 
 /// Run the containers of this node, as the leader of the cluster orders and only while the node holds a lease
@@ -110,6 +111,12 @@ enum Order {
         /// Longest time that stopping may take
         #[arg(long, default_value_t = 90, value_name = "SECONDS")]
         within: u64,
+        /// What happens to the containers; the unit quorate-leave sets this to drain
+        #[arg(long, value_enum, env = "QUORATE_ON_OS_SHUTDOWN", default_value = "leave", value_name = "HOW")]
+        containers: OnOsShutdown,
+        /// Time for which containers that stay wait for this node
+        #[arg(long, env = "QUORATE_BACK_WITHIN_SECONDS", default_value_t = 600, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=604_800))]
+        back_within: u64,
     },
 }
 
@@ -190,9 +197,14 @@ fn carry_out(order: Order) -> anyhow::Result<()> {
         Order::Manual { folder } => {
             clap_mangen::generate_to(Arguments::command(), folder).context("write the manual pages")
         }
-        Order::Leave { place, within } => {
-            let run_dir = place.run_dir();
-            control::leave(&run_dir, Duration::from_secs(within)).map_err(|error| nobody(error, &run_dir))
+        Order::Leave { place, within, containers, back_within } => {
+            let (run_dir, within) = (place.run_dir(), Duration::from_secs(within));
+            let left = match containers {
+                OnOsShutdown::Drain => control::shut_down(&run_dir, within, None),
+                OnOsShutdown::Stay => control::shut_down(&run_dir, within, Some(Duration::from_secs(back_within))),
+                OnOsShutdown::Leave => control::leave(&run_dir, within),
+            };
+            left.map_err(|error| nobody(error, &run_dir))
         }
     }
 }

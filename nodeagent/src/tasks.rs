@@ -41,6 +41,8 @@ pub struct Tasks {
     tries: Arc<AtomicUsize>,
     inside: Option<Inside>,
     machine: Option<MachineCheck>,
+    /// The service manager, if the operator lets the agent reboot the machine.
+    rebooter: Option<&'static str>,
 }
 
 type Lane = mpsc::Sender<(wire::Errand, Session)>;
@@ -85,6 +87,7 @@ impl Tasks {
             tries: Arc::default(),
             inside: None,
             machine: None,
+            rebooter: None,
         })
     }
 
@@ -96,6 +99,11 @@ impl Tasks {
     /// Adds the check of this machine.
     pub fn with_machine_check(self, machine: MachineCheck) -> Tasks {
         Tasks { machine: Some(machine), ..self }
+    }
+
+    /// Lets the leader reboot this machine, if `allowed`.
+    pub fn with_reboot(self, allowed: bool) -> Tasks {
+        Tasks { rebooter: allowed.then_some("systemctl"), ..self }
     }
 
     /// Runs `work` on a thread of its own, because the file system may hang.
@@ -164,6 +172,11 @@ impl SessionTasks {
                 let read = wire::ClocksRead { lease_clock_ns: clock::now().0, wall_unix_ms };
                 // A leader that takes no answer in time asks again.
                 return drop(words.try_send(said(id, Word::Clocks(read))));
+            }
+            Some(errand::What::Reboot(_)) => {
+                let rebooter = self.tasks.rebooter;
+                let reboot = move || drop(words.try_send(said(id, crate::shutdown::reboot(rebooter))));
+                return drop(tokio::task::spawn_blocking(reboot));
             }
             Some(errand::What::TryStorage(storage)) => {
                 return self.tasks.on_storage(id, Some(storage), words, move |storage| {

@@ -54,6 +54,7 @@ fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
         .chain(truth.templates.values().map(|template| Record::Template((&**template).into())))
         .chain(truth.storages.values().map(|storage| Record::Storage((&**storage).into())))
         .chain(truth.networks.values().map(|network| Record::Network((&**network).into())))
+        .chain(truth.groups.values().map(|group| Record::Group((&**group).into())))
         .chain(truth.accounts.values().map(|account| Record::Account((&**account).into())))
         .chain(truth.join_tokens.values().map(|token| Record::JoinToken((&**token).into())))
         .chain(authorities.map(|authorities| Record::Authorities(authorities.into())))
@@ -88,6 +89,7 @@ fn header(truth: &Truth) -> wire::SnapshotHeader {
         templates: _,
         storages: _,
         networks: _,
+        groups: _,
         accounts: _,
         join_tokens: _,
         authorities: _,
@@ -242,6 +244,10 @@ impl Reader {
                 let network: cluster::Network = part("network", Some(network))?;
                 once(truth.networks.insert(network.name.clone(), Arc::new(network)), "network")
             }
+            Record::Group(group) => {
+                let group: cluster::Group = part("group", Some(group))?;
+                once(truth.groups.insert(group.name.clone(), Arc::new(group)), "group")
+            }
             Record::Account(account) => {
                 let account: cluster::Account = part("account", Some(account))?;
                 once(truth.accounts.insert(account.name.clone(), Arc::new(account)), "account")
@@ -299,6 +305,7 @@ impl Reader {
             templates: Default::default(),
             storages: Default::default(),
             networks: Default::default(),
+            groups: Default::default(),
             accounts: Default::default(),
             join_tokens: Default::default(),
             authorities: Default::default(),

@@ -127,6 +127,7 @@ fn beats_down() -> Vec<heartbeat_down::Message> {
 
 fn agent_says() -> Vec<from_agent::Message> {
     let mut all = vec![from_agent::Message::Hello(agent_hello())];
+    all.push(from_agent::Message::ShuttingDown(wire::ShuttingDown { back_within_ms: 300 }));
     all.extend(samples::to_leader().iter().filter_map(|said| wire::FromAgent::from(said).message));
     let word = |word| from_agent::Message::Errand(wire::ErrandWord { errand: 7, word: Some(word) });
     let progress =
@@ -326,7 +327,7 @@ kinds! {
     heartbeat_down::Message { Reply => "reply", Refused => "refused" }
     from_agent::Message {
         Hello => "hello", Register => "register", Report => "report", Ended => "ended", TermsInForce => "terms_in_force",
-        Holding => "holding", Finds => "finds", ClassChanged => "class_changed", Errand => "errand",
+        Holding => "holding", Finds => "finds", ClassChanged => "class_changed", Errand => "errand", ShuttingDown => "shutting_down",
     }
     to_agent::Message {
         Welcome => "welcome", Registered => "registered", NotRegistered => "not_registered", Desired => "desired",
@@ -489,7 +490,7 @@ macro_rules! protos {
 }
 
 const PUBLIC: &[(&str, &str)] = protos!("v1": "common" "dashboard" "access" "cluster" "nodes" "containers" "templates" "storages" "networks"
-    "events" "manifests" "validation" "plans");
+    "events" "manifests" "validation" "plans" "groups");
 const INNER: &[(&str, &str)] = protos!("wire/v1": "model" "log" "snapshot" "agent" "peer" "transfer");
 
 fn source(file: &str) -> &'static str {

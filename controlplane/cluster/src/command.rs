@@ -2,6 +2,8 @@
 //! A new variant also needs an arm in `apply`, a feature level, a field in `log.proto` and frozen bytes in
 //! `proto/tests/border`.
 
+mod planned;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -26,6 +28,7 @@ use crate::model::time::{Span, WallTime};
 
 pub use crate::model::health::HealthSettingsChange;
 pub use crate::model::settings::SettingsChange;
+pub use planned::{GroupCommand, WorkCommand};
 
 /// One normal entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -307,6 +310,10 @@ pub enum Command {
         resources: Resources,
     },
 
+    // Planned work on nodes, and resource groups.
+    Work(WorkCommand),
+    Group(GroupCommand),
+
     // Private areas.
     /// Starts work on the area of a stopped container, which cannot be started before that is over.
     BeginJob {
@@ -396,6 +403,8 @@ pub enum Reported {
         fault: Arc<str>,
         ready_for: Span,
     },
+    /// From the node of a member of a group: it runs, and every probe has passed.
+    Ready,
     /// From the target of a handover: room, template and storage are there; the private area is not mounted *(10)*.
     Prepared,
     /// From the target of a handover: it cannot take the container.

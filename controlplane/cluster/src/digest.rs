@@ -58,6 +58,7 @@ pub(crate) enum Table {
     JoinToken,
     /// Absent while it has its default, so that states without encryption hash as before.
     Authorities,
+    Group,
 }
 
 /// The fields that exist once.

@@ -2,6 +2,7 @@
 //! deliver them, and tests print them.
 
 mod text;
+mod planned;
 
 use std::sync::Arc;
 
@@ -15,6 +16,8 @@ use crate::model::ids::{BootId, ContainerId, Epoch, Incarnation, MemberId, Name,
 use crate::model::job::Job;
 use crate::model::node::Role;
 use crate::model::time::Span;
+
+pub use planned::PlannedEvent;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Event {
@@ -275,6 +278,7 @@ pub enum Event {
         name: Name,
     },
 
+    Planned(PlannedEvent),
     ContainerBacksOff {
         container: ContainerId,
         name: Name,
@@ -437,6 +441,7 @@ impl Event {
             NodeSecretRenewed { .. } => "node-secret-renewed",
             BrakeTripped { .. } => "brake-tripped",
             BrakeReleased => "brake-released",
+            Planned(event) => event.kind(),
             NodeJoined { .. } => "node-joined",
             NodeRegistered { .. } => "node-registered",
             NodeRoleChanged { .. } => "node-role-changed",
@@ -535,6 +540,7 @@ impl Event {
             | ContainerGivenUp { on, .. } => Some(*on),
             HandoverReady { to, .. } | LiveMoveBegun { to, .. } => Some(*to),
             MemoryResumed { node, .. } => Some(*node),
+            Planned(event) => event.node(),
             _ => None,
         }
     }
@@ -578,6 +584,7 @@ impl Event {
             | JobBegun { container, .. }
             | JobDone { container, .. }
             | JobFailed { container, .. } => Some(*container),
+            Planned(event) => event.container(),
             _ => None,
         }
     }

@@ -12,11 +12,12 @@ use crate::digest::{StateHash, Table};
 use crate::model::container::{
     AfterStop, Assignment, Container, ContainerSpec, Desired, Observed, OnQuorumLoss, Order, Placement, Unplaced,
 };
-use crate::model::decision::Decision;
+use crate::model::decision::{Decision, Trigger};
 use crate::model::fence::ReceiptScope;
 use crate::model::ids::{Epoch, Incarnation, Revision};
 use crate::model::job::SNAPSHOTS_MAX;
 use crate::model::node::{Health, Node};
+use crate::model::planned_work::REPORT_AWAITED;
 use crate::sessions::{SESSIONS, WINDOW};
 use crate::state::{DECISIONS, Derived, State};
 
@@ -145,6 +146,8 @@ fn indexes(state: &State, decisions: StateHash, found: &mut Found) {
         ("network uses", kept.network_uses == fresh.network_uses),
         ("addresses", kept.addresses == fresh.addresses),
         ("copies", kept.copied == fresh.copied),
+        ("time limits", kept.timed == fresh.timed),
+        ("groups", (&kept.group_members, &kept.failing_back) == (&fresh.group_members, &fresh.failing_back)),
     ];
     for (index, same) in same {
         found
@@ -225,6 +228,7 @@ fn sound_container(state: &State, container: &Container, found: &mut Found) {
         });
     }
     sound_job(state, container, found);
+    sound_plans(state, container, found);
     match &container.placement {
         Placement::Assigned(assignment) => sound_assignment(state, container, assignment, found),
         Placement::Unplaced { reason, .. } => {
@@ -236,6 +240,29 @@ fn sound_container(state: &State, container: &Container, found: &mut Found) {
             });
         }
     }
+}
+
+/// Checks that no two nodes run members of one group, and that no container waits for a reboot that was given up.
+fn sound_plans(state: &State, container: &Container, found: &mut Found) {
+    let id = container.id;
+    if let Some((node, until)) = container.awaited_node() {
+        let limit = state.node(node).and_then(|node| node.work.reboot_until);
+        found.unless(until <= limit.unwrap_or(state.clock().after(REPORT_AWAITED)), "RebootEnds", || {
+            format!("{id} waits for {node} beyond the time limit")
+        });
+    }
+    let Some(member) = &container.spec.group else { return };
+    found.unless(state.group(&member.group).is_some(), "NothingUsedIsGone", || format!("the group of {id} is gone"));
+    // An order to stop may also be that of a cancelled job, which any node may have had.
+    let was_no_job =
+        |it: &Container| it.decision.and_then(|at| state.decision(at)).is_some_and(|it| it.trigger != Trigger::Job);
+    let runs = |it: &Container| {
+        it.assignment().filter(|held| held.order == Order::Run || was_no_job(it)).map(|held| held.node)
+    };
+    let elsewhere =
+        |other: &&Arc<Container>| runs(container).zip(runs(other)).is_some_and(|(own, theirs)| own != theirs);
+    let split = state.group_members(&member.group).find(elsewhere);
+    found.unless(split.is_none(), "GroupTogether", || format!("group {} runs on two nodes", member.group));
 }
 
 /// Checks that a container does not run while its area is worked on or read.
@@ -281,6 +308,8 @@ fn sound_assignment(state: &State, container: &Container, assignment: &Assignmen
         .is_some_and(|status| status.epoch == assignment.epoch && matches!(status.observed, Observed::Closed { .. }));
     found.unless(!closed, "EpochOwner", || format!("{id} is assigned under {}, which is closed", assignment.epoch));
     match assignment.order {
+        // A member of a group runs on until those that need it have stopped.
+        Order::Run if container.spec.group.is_some() => {}
         Order::Run | Order::Prepare { .. } | Order::Stop { then: AfterStop::Restart } => {
             found.unless(container.desired == Desired::Running, "DesiredIsDone", || {
                 format!("{id} is told {:?} and wanted {}", assignment.order, container.desired)

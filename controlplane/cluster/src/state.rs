@@ -11,6 +11,7 @@ use crate::digest::StateHash;
 use crate::model::access::{Account, Authorities, JoinToken};
 use crate::model::container::{Container, ContainerSpec, Status};
 use crate::model::decision::Decision;
+use crate::model::group::Group;
 use crate::model::ids::{ClusterId, ContainerId, Generation, MemberId, Name, NodeId, Revision, SecretHash};
 use crate::model::inventory::TemplateSight;
 use crate::model::member::{Member, Membership};
@@ -54,6 +55,7 @@ pub struct Truth {
     pub templates: OrdMap<Name, Arc<Template>>,
     pub storages: OrdMap<Name, Arc<Storage>>,
     pub networks: OrdMap<Name, Arc<Network>>,
+    pub groups: OrdMap<Name, Arc<Group>>,
     pub accounts: OrdMap<Name, Arc<Account>>,
     pub join_tokens: OrdMap<SecretHash, Arc<JoinToken>>,
     pub authorities: Arc<Authorities>,
@@ -87,6 +89,12 @@ pub(crate) struct Derived {
     pub handovers: OrdSet<ContainerId>,
     /// Nodes whose fencing is open.
     pub fencing: OrdSet<NodeId>,
+    /// Nodes whose drain or reboot has a time limit that is still to be acted on.
+    pub timed: OrdSet<NodeId>,
+    /// The members of each resource group.
+    pub group_members: OrdSet<(Name, ContainerId)>,
+    /// Groups that should return to their home.
+    pub failing_back: OrdSet<Name>,
     /// Number of containers that use it.
     pub template_uses: OrdMap<Name, u64>,
     pub storage_uses: OrdMap<Name, u64>,
@@ -160,6 +168,7 @@ impl State {
             templates: OrdMap::new(),
             storages: OrdMap::new(),
             networks: OrdMap::new(),
+            groups: OrdMap::new(),
             accounts: OrdMap::new(),
             join_tokens: OrdMap::new(),
             authorities: Arc::default(),
@@ -274,6 +283,11 @@ impl State {
     /// Returns nodes whose fencing is open, by id.
     pub fn fencing(&self) -> impl Iterator<Item = &Arc<Node>> {
         self.derived.fencing.iter().filter_map(|id| self.node(*id))
+    }
+
+    /// Whether the planner may find something to do as time passes, without any further entry.
+    pub fn has_timers(&self) -> bool {
+        !self.derived.timed.is_empty() || !self.derived.failing_back.is_empty()
     }
 
     /// After a recovery without the logs of a majority: returns the first node that may still serve an earlier

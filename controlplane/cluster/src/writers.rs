@@ -12,6 +12,7 @@ use crate::digest::{Header, StateHash, Table};
 use crate::model::access::{Account, Authorities, JoinToken};
 use crate::model::container::{AntiAffinity, Container, Status, added};
 use crate::model::decision::Decision;
+use crate::model::group::Group;
 use crate::model::ids::{ContainerId, MemberId, Name, NodeId, RequestId, Revision, SecretHash};
 use crate::model::member::{Member, Membership};
 use crate::model::network::Network;
@@ -215,6 +216,19 @@ impl State {
         }
     }
 
+    pub(crate) fn put_group(&mut self, group: Group) {
+        self.drop_group(&group.name);
+        self.derived.enter_group(&group);
+        self.truth.groups.insert(group.name.clone(), Arc::new(group));
+    }
+
+    pub(crate) fn drop_group(&mut self, name: &Name) {
+        if let Some(old) = self.truth.groups.remove(name) {
+            self.derived.hash.remove(Table::Group, name, &old);
+            self.derived.failing_back.remove(name);
+        }
+    }
+
     /// Keeps the decision of `revision`. The oldest one is removed when there are too many.
     pub(crate) fn put_decision(&mut self, revision: Revision, decision: Decision) {
         let decision = Arc::new(decision);
@@ -274,6 +288,7 @@ impl Derived {
             hash.add(Table::Authorities, &(), &truth.authorities);
         }
         truth.accounts.values().for_each(|account| derived.enter_account(account));
+        truth.groups.values().for_each(|group| derived.enter_group(group));
         derived
     }
 
@@ -289,9 +304,15 @@ impl Derived {
         }
     }
 
+    fn enter_group(&mut self, group: &Group) {
+        self.hash.add(Table::Group, &group.name, group);
+        self.failing_back.extend(group.fails_back_to().map(|_| group.name.clone()));
+    }
+
     fn enter_node(&mut self, node: &Node) {
         self.hash.add(Table::Node, &node.id, node);
         self.node_names.insert(node.name.clone(), node.id);
+        self.timed.extend(node.drain_deadline().or(node.work.reboot_until).map(|_| node.id));
         if matches!(node.health, Health::Fencing { .. }) {
             self.fencing.insert(node.id);
         }
@@ -301,10 +322,12 @@ impl Derived {
         self.hash.remove(Table::Node, &node.id, node);
         self.node_names.remove(&node.name);
         self.fencing.remove(&node.id);
+        self.timed.remove(&node.id);
     }
 
     fn enter_container(&mut self, container: &Container) {
         self.container_names.insert(container.spec.name.clone(), container.id);
+        self.group_members.extend(container.spec.group.as_ref().map(|it| (it.group.clone(), container.id)));
         for template in templates_used(container) {
             *self.template_uses.entry(template.clone()).or_default() += 1;
         }
@@ -321,6 +344,9 @@ impl Derived {
 
     fn leave_container(&mut self, container: &Container) {
         self.container_names.remove(&container.spec.name);
+        if let Some(member) = &container.spec.group {
+            self.group_members.remove(&(member.group.clone(), container.id));
+        }
         templates_used(container).for_each(|template| one_less(&mut self.template_uses, template));
         one_less(&mut self.storage_uses, &container.spec.storage);
         container.spec.networks.iter().for_each(|it| one_less(&mut self.network_uses, &it.network));

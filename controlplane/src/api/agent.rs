@@ -338,6 +338,10 @@ impl Session {
             self.entered.said(word);
             return Ok(());
         }
+        if let Some(from_agent::Message::ShuttingDown(asked)) = message.message {
+            tokio::spawn(super::reboots::shutting_down(Arc::clone(&self.active), self.node, asked));
+            return Ok(());
+        }
         let said = match ToLeader::try_from(message)? {
             ToLeader::Register(registration) if registration.node != self.node => {
                 return Err(other_node("a registration", registration.node, self.node));

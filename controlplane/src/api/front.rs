@@ -15,6 +15,7 @@ use proto::v1::cluster_service_server::ClusterServiceServer;
 use proto::v1::container_service_server::ContainerServiceServer;
 use proto::v1::dashboard_service_server::DashboardServiceServer;
 use proto::v1::event_service_server::EventServiceServer;
+use proto::v1::group_service_server::GroupServiceServer;
 use proto::v1::manifest_service_server::ManifestServiceServer;
 use proto::v1::network_service_server::NetworkServiceServer;
 use proto::v1::node_service_server::NodeServiceServer;
@@ -39,6 +40,7 @@ use super::events::EventApi;
 use super::forwarding::Recording;
 use super::gate::{Gate, Gated, Passing, Private};
 use super::gateway::{ANSWER_BYTES, Gateway, MESSAGE_BYTES};
+use super::groups::Groups;
 use super::limits::{Guarded, Limited, Limits, Traffic};
 use super::manifests::Manifests;
 use super::metrics;
@@ -82,6 +84,7 @@ impl Front {
             .add_service(limited!(ClusterServiceServer, ClusterApi(gateway.clone())))
             .add_service(limited!(NodeServiceServer, Nodes(gateway.clone())))
             .add_service(limited!(ContainerServiceServer, Containers(gateway.clone())))
+            .add_service(limited!(GroupServiceServer, Groups(gateway.clone())))
             .add_service(limited!(TemplateServiceServer, Templates(gateway.clone())))
             .add_service(limited!(StorageServiceServer, Storages(gateway.clone())))
             .add_service(limited!(NetworkServiceServer, Networks(gateway.clone())))

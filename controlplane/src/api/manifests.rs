@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ::cluster::{Command, Entry, Name, Rejected, Revision, State, apply, planner};
 use proto::convert::ConvertError;
 use proto::convert::request::Mutation;
-use proto::convert::view;
+use proto::convert::{groups, view};
 use proto::rest::{Difference, differences};
 use proto::v1::manifest_service_server::ManifestService;
 use proto::{Problem, v1};
@@ -29,8 +29,8 @@ pub struct Manifests(pub Gateway);
 impl ManifestService for Manifests {
     async fn plan(&self, call: Request<v1::PlanManifestRequest>) -> Result<Response<v1::PlanManifestReply>, Status> {
         let count = |it: &v1::Manifest| {
-            let v1::Manifest { storages, templates, networks, nodes, containers } = it;
-            storages.len() + templates.len() + networks.len() + nodes.len() + containers.len()
+            let v1::Manifest { storages, templates, networks, nodes, groups, containers } = it;
+            storages.len() + templates.len() + networks.len() + nodes.len() + groups.len() + containers.len()
         };
         let objects = call.get_ref().manifest.as_ref().map_or(0, count);
         if objects > OBJECTS_MAX {
@@ -54,7 +54,8 @@ impl ManifestService for Manifests {
 }
 
 fn plan(active: &ActiveMember, state: &State, asked: &v1::PlanManifestRequest) -> v1::PlanManifestReply {
-    let v1::Manifest { storages, templates, networks, nodes, containers } = asked.manifest.clone().unwrap_or_default();
+    let v1::Manifest { storages, templates, networks, nodes, groups, containers } =
+        asked.manifest.clone().unwrap_or_default();
     let mut scratch = state.clone();
     let mut changes = Vec::new();
     for (place, storage) in storages.into_iter().enumerate() {
@@ -79,6 +80,10 @@ fn plan(active: &ActiveMember, state: &State, asked: &v1::PlanManifestRequest) -
     for (place, spec) in nodes.into_iter().enumerate() {
         let change = named("nodes", place, &spec.name);
         changes.push(node(&mut scratch, change, spec, asked.delete));
+    }
+    for (place, spec) in groups.into_iter().enumerate() {
+        let change = named("groups", place, &spec.name);
+        changes.push(group(&mut scratch, change, spec, asked.delete));
     }
     let (used, mut weighed) = (scratch.clone(), Vec::new());
     for (place, spec) in containers.into_iter().enumerate() {
@@ -186,6 +191,24 @@ fn node(scratch: &mut State, change: v1::PlannedChange, spec: v1::NodeSpec, dele
     let field = |Difference { field, before, after }| v1::FieldChange { field, before, after, awaits_start: false };
     let fields = differences("quorate.v1.NodeSpec", &before, &after).into_iter().map(field).collect();
     v1::PlannedChange { kind: v1::ChangeKind::Update.into(), fields, ..change }
+}
+
+fn group(scratch: &mut State, change: v1::PlannedChange, spec: v1::GroupSpec, delete: bool) -> v1::PlannedChange {
+    let shown = |state: &State| groups::named(state, &change.name).ok().map(|group| groups::spec(state, group));
+    let before = shown(scratch);
+    if delete {
+        return gone(change, before.is_some());
+    }
+    if let Err(problem) = tried(scratch, v1::ApplyGroupRequest { request_id: String::new(), spec: Some(spec) }) {
+        return v1::PlannedChange { problem: Some(beneath(&change.object, problem).into()), ..change };
+    }
+    let Some((before, after)) = before.zip(shown(scratch)) else {
+        return v1::PlannedChange { kind: v1::ChangeKind::Create.into(), ..change };
+    };
+    let field = |Difference { field, before, after }| v1::FieldChange { field, before, after, awaits_start: false };
+    let fields = differences("quorate.v1.GroupSpec", &before, &after).into_iter().map(field).collect();
+    let kind = if before == after { v1::ChangeKind::None } else { v1::ChangeKind::Update };
+    v1::PlannedChange { kind: kind.into(), fields, ..change }
 }
 
 /// Plans a container as every member can read it, and applies the change to `scratch`. Returns the command too.

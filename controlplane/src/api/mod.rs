@@ -14,6 +14,8 @@ mod cluster;
 mod quorum;
 mod nodes;
 mod containers;
+mod groups;
+mod reboots;
 mod templates;
 mod storages;
 mod networks;
@@ -40,6 +42,7 @@ mod metrics;
 pub mod front;
 
 pub use template_sync::bring;
+pub use usage::gather;
 
 use ::cluster::Revision;
 use ::cluster::apply::Done;

@@ -92,6 +92,15 @@ impl NodeService for Nodes {
         self.0.mutate(call, path!("Drain"), change).await
     }
 
+    async fn expect_reboot(&self, call: Request<v1::ExpectRebootRequest>) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, path!("ExpectReboot"), change).await
+    }
+
+    async fn reboot(&self, call: Request<v1::RebootRequest>) -> Result<Response<v1::Change>, Status> {
+        let context = CallContext::of(&call);
+        self.0.led(context, path!("Reboot"), Repeat::Harmless, call.into_inner(), super::reboots::reboot).await
+    }
+
     async fn r#return(&self, call: Request<v1::ReturnRequest>) -> Result<Response<v1::Change>, Status> {
         self.0.mutate(call, path!("Return"), change).await
     }

@@ -65,6 +65,8 @@ reads! {
     ListContainersRequest -> ListContainersReply,
     GetContainerRequest -> GetContainerReply,
     WhyRequest -> WhyReply,
+    ListGroupsRequest -> ListGroupsReply,
+    GetGroupRequest -> GetGroupReply,
     ListEventsRequest -> ListEventsReply,
     OverviewRequest -> OverviewReply,
     SearchRequest -> SearchReply,

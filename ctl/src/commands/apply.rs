@@ -64,7 +64,7 @@ pub struct Delete {
 #[command(after_help = "Example: quoratectl get container web > web.yaml")]
 pub struct Get {
     /// Objects to print: a kind (`containers`), an object (`container web` or `containers/web`), or several of these.
-    /// Kinds are storages, templates, networks, nodes and containers [default: all but nodes]
+    /// Kinds are storages, templates, networks, nodes, groups and containers [default: all but nodes]
     #[arg(value_name = "KIND [NAME]")]
     objects: Vec<String>,
     /// Answer from the state of the member that is asked, which may be old; works without a majority
@@ -82,11 +82,12 @@ struct Selected {
 /// Parses the words of `get`. Behind a kind in the singular, the next word is a name whatever it is; behind one in the
 /// plural, a word that is a kind itself starts a new selection.
 fn selected(words: &[String]) -> Result<Vec<Selected>, CliError> {
-    const KINDS: [(&str, &str); 5] = [
+    const KINDS: [(&str, &str); 6] = [
         ("storage", "storages"),
         ("template", "templates"),
         ("network", "networks"),
         ("node", "nodes"),
+        ("group", "groups"),
         ("container", "containers"),
     ];
     let kind_of = |word: &str| KINDS.into_iter().find(|(one, many)| [*one, *many].contains(&word)).map(|(one, _)| one);
@@ -184,6 +185,7 @@ async fn make(session: &Session, what: What, desired: i32, restart: bool) -> Res
             let request = v1::RegisterNetworkRequest { request_id, network: Some(network) };
             session.client.ask(request).await.map(drop)
         }
+        What::Group(spec) => session.client.ask(v1::ApplyGroupRequest { request_id, spec: Some(spec) }).await.map(drop),
         What::Node(v1::NodeSpec { role: 0, .. }) => Ok(()),
         What::Node(v1::NodeSpec { name: node, role }) => {
             session.client.ask(v1::SetNodeRoleRequest { request_id, node, role }).await.map(drop)
@@ -241,6 +243,7 @@ async fn forget(session: &Session, what: &What) -> Result<(), Failure> {
         What::Storage(_) => session.client.ask(v1::RemoveStorageRequest { request_id, storage: name }).await,
         What::Template(_) => session.client.ask(v1::RemoveTemplateRequest { request_id, template: name }).await,
         What::Network(_) => session.client.ask(v1::RemoveNetworkRequest { request_id, network: name }).await,
+        What::Group(_) => session.client.ask(v1::RemoveGroupRequest { request_id, group: name }).await,
         // The plan has refused the manifest if such a node exists.
         What::Node(_) => return Ok(()),
         What::Container(_) => session.client.ask(v1::DeleteContainerRequest { request_id, container: name }).await,
@@ -285,6 +288,16 @@ pub async fn get(session: &Session, asked: &Get) -> Result<()> {
         manifest.containers =
             containers.into_iter().filter(is_to_stay).filter_map(|container| container.spec).collect();
     }
+    // Members from before groups existed cannot list them.
+    if wanted("group") {
+        match session.client.ask_all(v1::ListGroupsRequest { stale, ..Default::default() }).await {
+            Err(Failure::Problem(Problem { code: Code::Unimplemented, .. })) if whole => {}
+            listed => {
+                manifest.groups =
+                    listed.context("list the groups")?.groups.into_iter().filter_map(|it| it.spec).collect()
+            }
+        }
+    }
     for Selected { kind, name } in &objects {
         let Some(name) = name else { continue };
         let there = match *kind {
@@ -292,6 +305,7 @@ pub async fn get(session: &Session, asked: &Get) -> Result<()> {
             "template" => manifest.templates.iter().any(|it| it.name == *name),
             "network" => manifest.networks.iter().any(|it| it.name == *name),
             "node" => manifest.nodes.iter().any(|it| it.name == *name),
+            "group" => manifest.groups.iter().any(|it| it.name == *name),
             _ => manifest.containers.iter().any(|it| it.name == *name),
         };
         if !there {
@@ -307,6 +321,7 @@ pub async fn get(session: &Session, asked: &Get) -> Result<()> {
     manifest.templates.retain(|it| is_meant("template", &it.name));
     manifest.networks.retain(|it| is_meant("network", &it.name));
     manifest.nodes.retain(|it| is_meant("node", &it.name));
+    manifest.groups.retain(|it| is_meant("group", &it.name));
     manifest.containers.retain(|it| is_meant("container", &it.name));
     session.print("Manifest", &manifest, || manifest::write(&manifest));
     Ok(())

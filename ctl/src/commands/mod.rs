@@ -7,6 +7,7 @@ pub mod cluster;
 pub mod container;
 pub mod dev;
 pub mod events;
+pub mod group;
 pub mod health;
 pub mod join;
 pub mod member;

@@ -1,9 +1,9 @@
 //! `node`: manages the machines that run containers.
 
+mod drain;
 mod report;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
@@ -15,11 +15,10 @@ use crate::errors::CliError;
 use crate::identity;
 use crate::output::{cores, count, dash, facts, memory, table, time, word};
 use crate::session::{Awaited, Look, PATIENCE, Session, Wait};
+use drain::left;
 
 /// Path at which an agent looks for its identity by default.
 const IDENTITY: &str = "/var/lib/quorate/agent/identity.json";
-/// Default time limit of a drain: moving everything off a full node takes long.
-const LONG: Duration = Duration::from_secs(3_600);
 
 #[derive(Subcommand)]
 pub enum Node {
@@ -54,15 +53,10 @@ pub enum Node {
         /// Name of the node, or its id behind an @
         node: String,
     },
-    /// Moves all containers off a node, and waits until it is empty; each is stopped meanwhile
-    Drain {
-        /// Name of the node, or its id behind an @
-        node: String,
-        #[command(flatten)]
-        planning: Planning,
-        #[command(flatten)]
-        wait: Wait,
-    },
+    /// Moves all containers off a node, and waits until it is empty; `node cordon` pauses this, `node return` ends it
+    Drain(drain::Drain),
+    /// Reboots a node without moving its containers: they stop, and start there again if it is back in time
+    Reboot(drain::Reboot),
     /// Marks a drained node as under maintenance, so that switching it off raises no alarm
     Maintain {
         /// Name of the node, or its id behind an @
@@ -189,7 +183,8 @@ pub async fn run(session: &Session, command: Node) -> Result<()> {
                 .change(v1::UncordonRequest { request_id, node: node.clone() }, &format!("uncordon {node}"), &done)
                 .await
         }
-        Node::Drain { node, planning, wait } => drain(session, &node, &planning, wait).await,
+        Node::Drain(asked) => drain::drain(session, asked).await,
+        Node::Reboot(asked) => drain::reboot(session, asked).await,
         Node::Maintain { node } => {
             let doing = format!("put {node} into maintenance");
             let done = format!("{node} may be switched off; `quoratectl node return {node}` ends the maintenance");
@@ -271,50 +266,6 @@ fn about(node: &str) -> v1::EventFilter {
     v1::EventFilter { node: node.to_owned(), ..v1::EventFilter::default() }
 }
 
-async fn drain(session: &Session, node: &str, planning: &Planning, wait: Wait) -> Result<()> {
-    let request = v1::DrainRequest { request_id: String::new(), node: node.to_owned() };
-    let Some(change) = planning.order(session, request, &format!("drain {node}")).await? else { return Ok(()) };
-    if !wait.or(true) {
-        session.print("Change", &change, || format!("{node} is being drained (revision {})", change.revision));
-        return Ok(());
-    }
-    let awaited = Awaited {
-        what: format!("draining {node}"),
-        next: format!("make room for the remaining containers, or end the drain with `quoratectl node return {node}`"),
-        patience: LONG,
-        from: change.revision,
-        about: about(node),
-    };
-    let empty = session.until(awaited, async || {
-        let now = get(session, node).await?;
-        if now.intent() != v1::NodeIntent::Draining {
-            bail!("the drain of {node} was ended by another command; the node is {} now", intent(&now));
-        }
-        Ok(if now.containers == 0 { Look::Reached(now) } else { Look::NotYet(left(&now)) })
-    });
-    let empty = empty.await?;
-    session.print("Node", &empty, || {
-        format!("{node} is empty\nnext: `quoratectl node maintain {node}`, then it may be switched off")
-    });
-    Ok(())
-}
-
-/// Describes in one line what is left on a node that is being drained.
-fn left(node: &v1::Node) -> String {
-    let drain = node.drain.clone().unwrap_or_default();
-    let mut text = format!("{} left", count(node.containers, "container"));
-    if node.health() != v1::NodeHealth::Up {
-        text.push_str(&format!("; it is {}", health(node)));
-    }
-    for blocker in drain.blockers.iter().take(3) {
-        text.push_str(&format!("; {}: {}", blocker.container, blocker.text));
-    }
-    if drain.blockers.len() > 3 {
-        text.push_str(&format!("; and {} more", drain.blockers.len() - 3));
-    }
-    text
-}
-
 async fn leave(session: &Session, node: &str, wait: Wait) -> Result<()> {
     let before = get(session, node).await?;
     let request = v1::LeaveNodeRequest { request_id: String::new(), node: node.to_owned() };
@@ -378,7 +329,7 @@ fn listed(nodes: &[v1::Node], wide: bool) -> String {
             node.name.clone(),
             word(node.role().as_str_name(), "NODE_ROLE_"),
             health(node),
-            intent(node),
+            intent(node) + &drain::in_short(node),
             class(node),
             node.containers.to_string(),
             format!("{} / {}", cores(used.cpu_millis), cores(has.cpu_millis)),
@@ -426,10 +377,6 @@ fn shown(node: &v1::Node) -> String {
             receipt.text
         )
     });
-    let drain = node.drain.as_ref().map(|drain| {
-        let blockers = drain.blockers.iter().map(|it| format!("\n{}: {}", it.container, it.text));
-        format!("{} left{}", count(drain.left, "container"), blockers.collect::<String>())
-    });
     facts(&[
         ("name", format!("{} ({})", node.name, node.id)),
         ("role", word(node.role().as_str_name(), "NODE_ROLE_")),
@@ -446,7 +393,8 @@ fn shown(node: &v1::Node) -> String {
             },
         ),
         ("intent", intent(node)),
-        ("drain", drain.unwrap_or_default()),
+        ("drain", drain::shown(node)),
+        ("reboot", drain::reboot_shown(node)),
         ("receipt", receipt.unwrap_or_default()),
         ("fencing class", format!("{}{reason}", class(node))),
         ("containers", node.containers.to_string()),
@@ -504,7 +452,12 @@ fn example() -> v1::Node {
         containers: 2,
         drain: Some(v1::DrainProgress {
             left: 2,
-            blockers: vec![v1::DrainBlocker { container: "db".into(), text: "no node has room".into() }],
+            blockers: vec![v1::DrainBlocker {
+                container: "db".into(),
+                text: "no node has room".into(),
+                remedy: String::new(),
+            }],
+            ..v1::DrainProgress::default()
         }),
         ..v1::Node::default()
     }

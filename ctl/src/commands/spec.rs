@@ -79,6 +79,15 @@ pub struct Spec {
     /// Like --apart, but wait for a free node rather than share one; may be repeated
     #[arg(long, value_name = "GROUP")]
     strictly_apart: Vec<String>,
+    /// Resource group to join; its members run on one node and move together
+    #[arg(long, value_name = "NAME")]
+    group: Option<String>,
+    /// Members of its group that must be ready before it starts, for example db or 'db & (cache-1 | cache-2)'
+    #[arg(long, value_name = "MEMBERS", requires = "group")]
+    after: Option<String>,
+    /// Leave its group where it is when this container fails or finds no room there
+    #[arg(long, requires = "group")]
+    optional: bool,
     /// When to restart it on its node after it ended: always, on-failure or never, optionally with a limit such as
     /// on-failure:5/10m [default: always, 3/15m unless its class or the cluster has another limit]
     #[arg(long, value_name = "POLICY", value_parser = args::restart)]
@@ -246,6 +255,9 @@ impl Spec {
             disk_bytes: self.disk.unwrap_or_default(),
             pids_max: self.pids_max.unwrap_or_default(),
             apart: apart.collect(),
+            group: self.group.unwrap_or_default(),
+            after: self.after.unwrap_or_default(),
+            is_optional: self.optional,
             ssh_keys: self.ssh_key.iter().map(|file| keys(file)).collect::<Result<Vec<_>>>()?.concat(),
             moves: self.moves.map_or(v1::Moves::Unspecified, Moves::message) as i32,
         })

@@ -36,11 +36,13 @@ pub struct Object {
 
 /// In the order in which objects are created. They are deleted in the reverse order.
 #[derive(Clone, Debug, PartialEq)]
+#[allow(clippy::large_enum_variant, reason = "most objects are containers")]
 pub enum What {
     Storage(v1::Storage),
     Template(v1::Template),
     Network(v1::Network),
     Node(v1::NodeSpec),
+    Group(v1::GroupSpec),
     Container(v1::ContainerSpec),
 }
 
@@ -51,6 +53,7 @@ impl What {
             What::Template(_) => "template",
             What::Network(_) => "network",
             What::Node(_) => "node",
+            What::Group(_) => "group",
             What::Container(_) => "container",
         }
     }
@@ -61,6 +64,7 @@ impl What {
             What::Template(template) => &template.name,
             What::Network(network) => &network.name,
             What::Node(node) => &node.name,
+            What::Group(group) => &group.name,
             What::Container(spec) => &spec.name,
         }
     }
@@ -72,6 +76,7 @@ impl What {
             What::Template(_) => "quorate.v1.Template",
             What::Network(_) => "quorate.v1.Network",
             What::Node(_) => "quorate.v1.NodeSpec",
+            What::Group(_) => "quorate.v1.GroupSpec",
             What::Container(_) => "quorate.v1.ContainerSpec",
         }
     }
@@ -86,6 +91,7 @@ pub fn message<'o>(objects: impl IntoIterator<Item = &'o Object>) -> v1::Manifes
             What::Template(template) => manifest.templates.push(template),
             What::Network(network) => manifest.networks.push(network),
             What::Node(node) => manifest.nodes.push(node),
+            What::Group(group) => manifest.groups.push(group),
             What::Container(spec) => manifest.containers.push(spec),
         }
     }
@@ -191,7 +197,7 @@ impl Reading {
             if faults.is_empty() {
                 let read: v1::Manifest = proto::rest::from_value(MANIFEST, &read)
                     .map_err(|error| CliError::usage(format!("{file}: {error}")))?;
-                let v1::Manifest { containers, storages, templates, networks, nodes } = read;
+                let v1::Manifest { containers, storages, templates, networks, nodes, groups } = read;
                 let mut note = |list, all: Vec<What>| {
                     let places = lines(&document, list).map(|line| format!("{file}:{line}"));
                     self.objects.extend(places.zip(all).map(|(place, what)| Object { place, what }));
@@ -200,6 +206,7 @@ impl Reading {
                 note("templates", templates.into_iter().map(What::Template).collect());
                 note("networks", networks.into_iter().map(What::Network).collect());
                 note("nodes", nodes.into_iter().map(What::Node).collect());
+                note("groups", groups.into_iter().map(What::Group).collect());
                 note("containers", containers.into_iter().map(What::Container).collect());
             }
             for fault in faults {
@@ -238,7 +245,8 @@ impl Reading {
             What::Template(_) => 1,
             What::Network(_) => 2,
             What::Node(_) => 3,
-            What::Container(_) => 4,
+            What::Group(_) => 4,
+            What::Container(_) => 5,
         });
         Ok(self.objects)
     }

@@ -20,6 +20,8 @@ use crate::journal::Record;
 const ANSWER_WITHIN: Span = Span::seconds(15);
 /// Time for which a container must pass all probes before it is reported as ready again, so that a flapping one is not.
 const READY_AGAIN_AFTER: Span = Span::seconds(60);
+/// Interval of probes that have not passed yet, while other members of a group may wait for them and failures do not count.
+const AWAITED_EVERY: Span = Span::millis(500);
 
 #[derive(Debug, Default)]
 pub struct HealthProbes {
@@ -39,6 +41,9 @@ struct Watched {
     unready: bool,
     /// This agent has seen no failure.
     flawless: bool,
+    is_member: bool,
+    /// It is a member of a group, and has yet to be reported as ready.
+    awaited: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -61,12 +66,14 @@ enum Verdict {
         over: Option<Arc<str>>,
     },
     Ready,
+    /// Every probe of a member of a group has passed.
+    FirstReady,
 }
 
 impl Watched {
     fn judge(&mut self, now: Moment, place: usize, fault: Option<&str>) -> Verdict {
         let ready_since = self.ready_since();
-        let Watched { health, since, courses, unready, flawless } = self;
+        let Watched { health, since, courses, unready, flawless, awaited, is_member: _ } = self;
         let (course, probe) = (&mut courses[place], &health.probes[place]);
         course.open = None;
         course.due = now + probe.every;
@@ -76,6 +83,10 @@ impl Watched {
             let is_ready = self.ready_since().is_some_and(|since| now.since(since) >= READY_AGAIN_AFTER);
             let is_again = self.unready && is_ready;
             self.unready &= !is_ready;
+            if self.awaited && !self.unready && self.ready_since().is_some() {
+                self.awaited = false;
+                return Verdict::FirstReady;
+            }
             return if is_again { Verdict::Ready } else { Verdict::Nothing };
         };
         course.content = None;
@@ -85,6 +96,9 @@ impl Watched {
             false => ready_since.map_or(Span::ZERO, |since| now.since(since)),
         };
         if now.since(*since) < health.grace {
+            if *awaited {
+                course.due = course.due.min(now + AWAITED_EVERY);
+            }
             return Verdict::Nothing;
         }
         course.failures += 1;
@@ -133,6 +147,7 @@ impl Agent {
         let Some(place) = watched.courses.iter().position(open) else { return };
         match watched.judge(now, place, fault) {
             Verdict::Nothing => {}
+            Verdict::FirstReady => self.say_of(now, key, Reported::Ready),
             Verdict::Ready => self.say_of(now, key, Reported::Observed(Observed::Running)),
             Verdict::Unready { news, over } => {
                 if let Some(news) = news {
@@ -163,20 +178,21 @@ impl Agent {
             else {
                 continue;
             };
+            let is_member = self.desired.spec(item.spec).is_some_and(|spec| spec.spec.group.is_some());
             let known = before.remove(&key);
             let watched = match known {
-                Some(watched) if watched.health == health => watched,
+                Some(watched) if watched.health == health && watched.is_member == is_member => watched,
                 known => {
                     let known = known.map(|watched| (watched.since, watched.unready, watched.flawless));
                     let (since, unready, flawless) = known.unwrap_or((now, false, true));
                     let course = |probe: &cluster::PacedProbe| Course {
-                        due: now + probe.every,
+                        due: if is_member { now } else { now + probe.every },
                         open: None,
                         failures: 0,
                         content: None,
                     };
                     let courses = health.probes.iter().map(course).collect();
-                    Watched { health, since, courses, unready, flawless }
+                    Watched { health, since, courses, unready, flawless, is_member, awaited: is_member }
                 }
             };
             self.health.watched.insert(key, watched);

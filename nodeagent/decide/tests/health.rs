@@ -156,3 +156,29 @@ fn question_without_an_answer_is_no_failure() {
     let asked = lines(&orders).iter().filter(|line| line.starts_with("probe")).count();
     assert!((2..=5).contains(&asked) && !has(&orders, "stop"), "{asked}");
 }
+
+#[test]
+fn member_of_a_group_is_reported_ready_once_its_probe_has_passed() {
+    let mut bench = Bench::leased();
+    let mut set = bench.set(10, &[item(1, 7, Wanted::Run)]);
+    let wanted = Arc::make_mut(&mut set.specs[0].1);
+    wanted.health = Some(Arc::new(health()));
+    let member = GroupMember { group: wanted.spec.name.clone(), after: After::default(), optional: false };
+    Arc::make_mut(&mut wanted.spec).group = Some(Arc::new(member));
+    bench.push(set);
+    let mut reports_ready = |fault: Option<&str>| {
+        let mut is_ready = false;
+        for _ in 0..20 {
+            bench.run_leased(100);
+            for effect in bench.take() {
+                is_ready |= line(&effect).contains("c1 e7 ready");
+                if let Effect::Probe { container, epoch, ask, .. } = effect {
+                    bench.send(Input::Probed { container, epoch, ask, fault: fault.map(Into::into) });
+                }
+            }
+        }
+        is_ready
+    };
+    assert!(!reports_ready(Some("refused")));
+    assert!(reports_ready(None));
+}

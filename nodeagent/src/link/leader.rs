@@ -14,7 +14,7 @@ use decide::{Backoff, Input};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use proto::wire::agents_client::AgentsClient;
 use proto::wire::{self, from_agent, to_agent};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -52,6 +52,7 @@ pub struct Leader {
 enum Order {
     Seek,
     Say(Box<wire::FromAgent>),
+    Announce(wire::ShuttingDown, oneshot::Sender<()>),
 }
 
 impl Leader {
@@ -79,6 +80,11 @@ impl Leader {
     /// Sends a message. Without a session it is dropped.
     pub fn say(&self, said: &ToLeader) {
         let _ = self.orders.send(Order::Say(Box::new(said.into())));
+    }
+
+    /// Tells the leader that the machine goes down. `sent` is dropped unless a leader that knows this message is told.
+    pub fn announce(&self, asked: wire::ShuttingDown, sent: oneshot::Sender<()>) {
+        let _ = self.orders.send(Order::Announce(asked, sent));
     }
 
     /// Address at which the last session was opened.
@@ -127,7 +133,7 @@ async fn attend(
     loop {
         match orders.recv().await {
             Some(Order::Seek) => {}
-            Some(Order::Say(_)) => continue,
+            Some(Order::Say(_) | Order::Announce(..)) => continue,
             None => return,
         }
         let mut session = seeker.seek().await;
@@ -185,6 +191,12 @@ async fn hold(
             order = orders.recv() => match order {
                 None => return Next::End,
                 Some(Order::Seek) => {}
+                Some(Order::Announce(asked, sent)) => {
+                    let word = wire::FromAgent { message: Some(from_agent::Message::ShuttingDown(asked)) };
+                    if session.level >= proto::level::DRAINS && session.words.try_send(word).is_ok() {
+                        let _ = sent.send(());
+                    }
+                }
                 // A member that does not know the message would take the agent for broken.
                 Some(Order::Say(word)) if level_of(&word) > session.level => {}
                 Some(Order::Say(word)) => {

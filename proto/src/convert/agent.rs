@@ -173,6 +173,9 @@ impl TryFrom<wire::FromAgent> for ToLeader {
             from_agent::Message::Hello(_) => {
                 return Err(ConvertError::invalid("hello", "comes first on a stream, and only once"));
             }
+            from_agent::Message::ShuttingDown(_) => {
+                return Err(ConvertError::invalid("shutting_down", "is for the connection, not for the leader's core"));
+            }
             from_agent::Message::Errand(_) => {
                 return Err(ConvertError::invalid("errand", "is for whoever waits for it, not for the leader's mind"));
             }

@@ -3,18 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::command::{Brought, ChangeOfSpec, Command, Entry, IntentOrder, Registration, Report, Reported};
+use cluster::command::{Brought, ChangeOfSpec, Command, Entry, IntentOrder, Registration};
 use cluster::{
-    AgentRun, BootId, ContainerId, Epoch, Incarnation, MemberId, NodeId, RequestId, Revision, SecretHash, SessionId,
-    Span, WallTime,
+    AgentRun, BootId, ContainerId, Epoch, Incarnation, MemberId, NodeId, RequestId, SecretHash, SessionId, WallTime,
 };
 
 use super::access::hash;
 use super::object::template_defaults;
-use super::{
-    ConvertError, NOTHING, Result, choice, each, maybe, name, part, required, same_variants, text, wide, wide_bytes,
-};
-use crate::wire::{self, log_entry, report};
+use super::{ConvertError, NOTHING, Result, choice, each, maybe, name, part, same_variants, text, wide, wide_bytes};
+use crate::wire::{self, log_entry};
 
 same_variants! {
     IntentOrder = wire::IntentOrder { Cordon, Uncordon, Drain, Maintenance, Return }
@@ -32,51 +29,6 @@ impl TryFrom<wire::RequestId> for RequestId {
 
     fn try_from(request: wire::RequestId) -> Result<RequestId> {
         Ok(RequestId { session: SessionId(wide("session", &request.session)?), sequence: request.sequence })
-    }
-}
-
-impl From<&Report> for wire::Report {
-    fn from(report: &Report) -> wire::Report {
-        let Report { container, epoch, what } = report;
-        let (unready, ready_for_ns) = match what {
-            Reported::Unready { fault, ready_for } => (text(fault), ready_for.0),
-            _ => Default::default(),
-        };
-        let what = match what {
-            Reported::Observed(observed) => report::What::Observed(observed.into()),
-            Reported::Unready { .. } => report::What::Observed((&cluster::Observed::Running).into()),
-            Reported::Prepared => report::What::Prepared(NOTHING),
-            Reported::CannotPrepare { reason } => report::What::CannotPrepare(text(reason)),
-            Reported::Receiving { attempt, receiver } => {
-                report::What::Receiving(wire::Receiving { attempt: attempt.0, receiver: Some(receiver.into()) })
-            }
-            Reported::NotLive { attempt, reason, refused } => {
-                report::What::NotLive(wire::NotLive { attempt: attempt.0, reason: text(reason), refused: *refused })
-            }
-        };
-        wire::Report { container: container.0, epoch: epoch.0, what: Some(what), unready, ready_for_ns }
-    }
-}
-
-impl TryFrom<wire::Report> for Report {
-    type Error = ConvertError;
-
-    fn try_from(report: wire::Report) -> Result<Report> {
-        let what = match required("what", report.what)? {
-            report::What::Observed(_) if !report.unready.is_empty() => {
-                Reported::Unready { fault: report.unready.into(), ready_for: Span(report.ready_for_ns) }
-            }
-            report::What::Observed(observed) => Reported::Observed(part("observed", Some(observed))?),
-            report::What::Prepared(_) => Reported::Prepared,
-            report::What::CannotPrepare(reason) => Reported::CannotPrepare { reason: reason.into() },
-            report::What::Receiving(wire::Receiving { attempt, receiver }) => {
-                Reported::Receiving { attempt: Revision(attempt), receiver: part("receiving.receiver", receiver)? }
-            }
-            report::What::NotLive(wire::NotLive { attempt, reason, refused }) => {
-                Reported::NotLive { attempt: Revision(attempt), reason: reason.into(), refused }
-            }
-        };
-        Ok(Report { container: ContainerId(report.container), epoch: Epoch(report.epoch), what })
     }
 }
 
@@ -331,6 +283,8 @@ impl From<&Command> for log_entry::Command {
             Command::Hold { container, reason } => {
                 Said::Hold(wire::Hold { container: container.0, reason: text(reason) })
             }
+            Command::Work(command) => Said::Work(command.into()),
+            Command::Group(command) => Said::Group(command.into()),
             Command::Unhold { container } => Said::Unhold(container.0),
             Command::SetResources { container, resources } => {
                 Said::SetResources(wire::SetResources { container: container.0, resources: Some(resources.into()) })
@@ -546,6 +500,8 @@ impl TryFrom<log_entry::Command> for Command {
             Said::RetryStart(container) => Command::RetryStart { container: ContainerId(container) },
             Said::Excuse(said) => Command::Excuse { container: ContainerId(said.container), node: NodeId(said.node) },
             Said::Hold(said) => Command::Hold { container: ContainerId(said.container), reason: said.reason.into() },
+            Said::Work(said) => Command::Work(part("work", Some(said))?),
+            Said::Group(said) => Command::Group(part("group", Some(said))?),
             Said::Unhold(container) => Command::Unhold { container: ContainerId(container) },
             Said::SetResources(said) => Command::SetResources {
                 container: ContainerId(said.container),

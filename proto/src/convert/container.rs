@@ -246,6 +246,9 @@ impl From<&Unplaced> for wire::Unplaced {
             Unplaced::Unhealthy { on, reason } => {
                 unplaced::Reason::Unhealthy(unplaced::StartFailed { on: on.0, reason: text(reason) })
             }
+            Unplaced::AwaitsNode { node, until } => {
+                unplaced::Reason::AwaitsNode(wire::AwaitsNode { node: node.0, until_unix_ms: until.0 })
+            }
             Unplaced::GivenUp { on, reason } => {
                 unplaced::Reason::GivenUp(unplaced::StartFailed { on: on.0, reason: text(reason) })
             }
@@ -272,6 +275,9 @@ impl TryFrom<wire::Unplaced> for Unplaced {
             unplaced::Reason::Held(reason) => Unplaced::Held { reason: reason.into() },
             unplaced::Reason::Unhealthy(failed) => {
                 Unplaced::Unhealthy { on: NodeId(failed.on), reason: failed.reason.into() }
+            }
+            unplaced::Reason::AwaitsNode(awaited) => {
+                Unplaced::AwaitsNode { node: NodeId(awaited.node), until: WallTime(awaited.until_unix_ms) }
             }
             unplaced::Reason::GivenUp(failed) => {
                 Unplaced::GivenUp { on: NodeId(failed.on), reason: failed.reason.into() }

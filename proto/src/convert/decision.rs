@@ -27,6 +27,7 @@ impl From<&Trigger> for wire::Trigger {
                 trigger::Trigger::Failed(wire::FailedOn { on: on.0, what: what.to_string() })
             }
             Trigger::Job => trigger::Trigger::Job(NOTHING),
+            Trigger::Failback => trigger::Trigger::Failback(NOTHING),
             Trigger::NetworkLost { from, network } => {
                 trigger::Trigger::NetworkLost(wire::NetworkLostOn { from: from.0, network: network.to_string() })
             }
@@ -55,6 +56,7 @@ impl TryFrom<wire::Trigger> for Trigger {
             trigger::Trigger::FailoverAsked(_) => Trigger::FailoverAsked,
             trigger::Trigger::Failed(failed) => Trigger::Failed { on: NodeId(failed.on), what: failed.what.into() },
             trigger::Trigger::Job(_) => Trigger::Job,
+            trigger::Trigger::Failback(_) => Trigger::Failback,
             trigger::Trigger::NetworkLost(lost) => {
                 let network = name("network_lost.network", &lost.network)?;
                 Trigger::NetworkLost { from: NodeId(lost.from), network }
@@ -95,6 +97,7 @@ impl From<&Rejection> for wire::Rejection {
             }
             Rejection::ForwardsNothing { fault } => Shown::ForwardsNothing(text(fault)),
             Rejection::TooClose { group } => Shown::TooClose(group.to_string()),
+            Rejection::GroupElsewhere { group } => Shown::GroupElsewhere(group.to_string()),
             Rejection::WrongArchitecture { template, architecture } => {
                 let (template, architecture) = (template.to_string(), text(architecture));
                 Shown::WrongArchitecture(wire::WrongArchitecture { template, architecture })
@@ -149,6 +152,7 @@ impl TryFrom<wire::Rejection> for Rejection {
             }
             Shown::ForwardsNothing(fault) => Rejection::ForwardsNothing { fault: fault.into() },
             Shown::TooClose(group) => Rejection::TooClose { group: name("too_close", &group)? },
+            Shown::GroupElsewhere(group) => Rejection::GroupElsewhere { group: name("group_elsewhere", &group)? },
             Shown::WrongArchitecture(wrong) => Rejection::WrongArchitecture {
                 template: name("wrong_architecture.template", &wrong.template)?,
                 architecture: wrong.architecture.into(),

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use cluster::{
-    AgentRun, BootId, Health, Incarnation, Intent, Member, MemberId, Membership, Node, NodeFacts, NodeId, RegisteredBy,
-    Resources, Revision, Role, SecretHash,
+    AgentRun, BootId, Health, Incarnation, Intent, Member, MemberId, Membership, Node, NodeFacts, NodeId, PlannedWork,
+    RegisteredBy, Resources, Revision, Role, SecretHash, WallTime,
 };
 
 use super::{
@@ -129,7 +129,7 @@ impl TryFrom<wire::NodeFacts> for NodeFacts {
 
 impl From<&Node> for wire::Node {
     fn from(node: &Node) -> wire::Node {
-        let Node { id, name, role, intent, health, secret, labels, failure_domain, facts, joined, registered_by } =
+        let Node { id, name, role, intent, health, secret, labels, failure_domain, facts, joined, registered_by, work } =
             node;
         let (run, ends) = registered_by.0.unwrap_or_default();
         wire::Node {
@@ -145,6 +145,8 @@ impl From<&Node> for wire::Node {
             joined: joined.0,
             registered_run: run.0,
             registered_ends: ends.0,
+            drain: work.drain.as_ref().map(Into::into),
+            reboot_until_unix_ms: work.reboot_until.map(|until| until.0),
         }
     }
 }
@@ -165,6 +167,10 @@ impl TryFrom<wire::Node> for Node {
             facts: maybe("facts", node.facts)?.map(Arc::new),
             joined: Revision(node.joined),
             registered_by: RegisteredBy::new(AgentRun(node.registered_run), Incarnation(node.registered_ends)),
+            work: PlannedWork {
+                drain: maybe("drain", node.drain)?,
+                reboot_until: node.reboot_until_unix_ms.map(WallTime),
+            },
         })
     }
 }

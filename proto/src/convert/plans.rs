@@ -61,6 +61,10 @@ actions! {
     "cordon" Cordon CordonRequest;
     "uncordon" Uncordon UncordonRequest;
     "remove_node" RemoveNode RemoveNodeRequest;
+    "expect_reboot" ExpectReboot ExpectRebootRequest;
+    "start_group" StartGroup StartGroupRequest;
+    "stop_group" StopGroup StopGroupRequest;
+    "move_group" MoveGroup MoveGroupRequest;
     "update_settings" UpdateSettings UpdateSettingsRequest;
 }
 

@@ -3,6 +3,7 @@
 
 mod access;
 mod jobs;
+mod planned_work;
 mod references;
 pub(super) mod networks;
 mod storages;
@@ -10,16 +11,16 @@ mod templates;
 
 use std::sync::Arc;
 
-use cluster::command::{ChangeOfSpec, Command, IntentOrder};
+use cluster::command::{ChangeOfSpec, Command, GroupCommand, IntentOrder};
 use cluster::{
     Class, Desired, FenceCause, Health, Name, NodeId, OnQuorumLoss, Profile, Proof, Protocol, RequestId, Resources,
     RestartCondition, Role, SecretHash, Span, State, TemplateKind,
 };
 
 use super::command::annotations;
-use super::health;
 use super::spec::{self, Usual};
 use super::{ConvertError, Result, choice, name, required};
+use super::{groups, health};
 use crate::v1::{self, submit_request::Change};
 
 pub use access::{account, role, secret_hash, secret_hash_of};
@@ -257,7 +258,8 @@ mutations! {
     });
     CordonRequest, said, state => intent(state, &said.node, IntentOrder::Cordon);
     UncordonRequest, said, state => intent(state, &said.node, IntentOrder::Uncordon);
-    DrainRequest, said, state => intent(state, &said.node, IntentOrder::Drain);
+    DrainRequest, said, state => planned_work::drain(&said, state);
+    ExpectRebootRequest, said, state => planned_work::expect_reboot(&said, state);
     MaintainRequest, said, state => intent(state, &said.node, IntentOrder::Maintenance);
     ReturnRequest, said, state => intent(state, &said.node, IntentOrder::Return);
     ConfirmDownRequest, said, state => confirm_down(&said, state);
@@ -314,6 +316,19 @@ mutations! {
         container: container(state, "container", &said.container)?.id,
         target: target(state, &said.node)?,
     });
+
+    AddGroupRequest "spec", said, state => {
+        groups::asked(said.spec, state).map(|(group, spec)| Command::Group(GroupCommand::Add { group, spec }))
+    };
+    ApplyGroupRequest "spec", said, state => {
+        groups::asked(said.spec, state).map(|(group, spec)| Command::Group(GroupCommand::Apply { group, spec }))
+    };
+    RemoveGroupRequest, said, _state => Ok(Command::Group(GroupCommand::Remove { group: name("group", &said.group)? }));
+    StartGroupRequest, said, _state => Ok(Command::Group(GroupCommand::Start { group: name("group", &said.group)? }));
+    StopGroupRequest, said, _state => Ok(Command::Group(GroupCommand::Stop { group: name("group", &said.group)? }));
+    MoveGroupRequest, said, state => {
+        Ok(Command::Group(GroupCommand::Move { group: name("group", &said.group)?, target: target(state, &said.node)? }))
+    };
 
     TakeSnapshotRequest, said, state => jobs::take_snapshot(&said, state);
     RestoreSnapshotRequest, said, state => jobs::restore_snapshot(&said, state);

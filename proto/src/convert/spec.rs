@@ -42,6 +42,7 @@ impl From<&ContainerSpec> for wire::ContainerSpec {
             disk_bytes,
             pids_max,
             apart,
+            group,
             ssh_keys,
             moves,
         } = spec;
@@ -70,6 +71,7 @@ impl From<&ContainerSpec> for wire::ContainerSpec {
             disk_bytes: *disk_bytes,
             pids_max: *pids_max,
             apart: apart.iter().map(Into::into).collect(),
+            group: group.as_deref().map(Into::into),
             ssh_keys: ssh_keys.iter().map(|key| key.to_string()).collect(),
             moves: if *moves == Moves::Any { 0 } else { wire::Moves::from(*moves).into() },
         }
@@ -119,6 +121,7 @@ impl TryFrom<wire::ContainerSpec> for ContainerSpec {
             disk_bytes: spec.disk_bytes,
             pids_max: spec.pids_max,
             apart: each::<_, AntiAffinity, _>("apart", spec.apart)?,
+            group: maybe("group", spec.group)?.map(Arc::new),
             ssh_keys: spec.ssh_keys.into_iter().map(String::into_boxed_str).collect(),
             moves: unset_or::<wire::Moves, _>("moves", spec.moves, Moves::Any)?,
         })
@@ -172,6 +175,9 @@ pub(super) fn asked(
         disk_bytes,
         pids_max,
         apart,
+        group,
+        after,
+        is_optional,
         ssh_keys,
         moves,
     } = spec;
@@ -241,6 +247,7 @@ pub(super) fn asked(
         disk_bytes,
         pids_max,
         apart: kept_apart(&apart)?,
+        group: super::groups::membership(&group, &after, is_optional)?,
         ssh_keys: ssh_keys.into_iter().map(String::into_boxed_str).collect(),
         moves: unset_or::<v1::Moves, _>("moves", moves, Moves::Any)?,
     };
@@ -308,7 +315,7 @@ fn registered<'s>(state: &'s State, field: &str, template: &Name) -> Result<&'s 
     })
 }
 
-fn owners(state: &State, field: &str, names: &[String]) -> Result<Arc<[NodeId]>> {
+pub(super) fn owners(state: &State, field: &str, names: &[String]) -> Result<Arc<[NodeId]>> {
     let owner = |(place, name): (usize, &String)| Ok(request::node(state, &format!("{field}[{place}]"), name)?.id);
     names.iter().enumerate().map(owner).collect()
 }
@@ -321,7 +328,7 @@ fn restart_policy(policy: v1::RestartPolicy) -> Result<RestartPolicy> {
     })
 }
 
-fn failover_policy(policy: v1::FailoverPolicy) -> Result<Budget> {
+pub(super) fn failover_policy(policy: v1::FailoverPolicy) -> Result<Budget> {
     let v1::FailoverPolicy { max, period_ms } = policy;
     Ok(Budget { max, period: period_ms.map(|given| millis("period_ms", given)).transpose()? })
 }
@@ -361,6 +368,9 @@ pub fn shown(state: &State, container: &Container, spec: &ContainerSpec) -> v1::
         disk_bytes: spec.disk_bytes,
         pids_max: spec.pids_max,
         apart: spec.apart.iter().map(apart).collect(),
+        group: spec.group.as_ref().map_or_else(String::new, |it| it.group.to_string()),
+        after: spec.group.as_ref().map_or_else(String::new, |it| it.after.to_string()),
+        is_optional: spec.group.as_ref().is_some_and(|it| it.optional),
         ssh_keys: spec.ssh_keys.iter().map(|key| key.to_string()).collect(),
         moves: v1::Moves::from(spec.moves).into(),
     }

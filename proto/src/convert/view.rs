@@ -14,6 +14,7 @@ use crate::v1;
 pub mod briefs;
 mod reports;
 mod jobs;
+mod drain;
 pub(super) mod networks;
 pub(super) mod upkeep;
 
@@ -74,7 +75,8 @@ pub fn node(state: &State, node: &Node, sight: Sight) -> v1::Node {
         lease_ms: facts.map_or(0, |facts| millis(facts.terms.lease)),
         runtimes: facts.map_or_else(Vec::new, |facts| lines(&facts.runtimes)),
         runtimes_refused: facts.map_or_else(Vec::new, |facts| lines(&facts.runtimes_refused)),
-        drain: matches!(node.intent, Intent::Draining { .. }).then(|| drain(state, node)),
+        drain: drain::progress(state, node),
+        reboot_until_unix_ms: node.work.reboot_until.map_or(0, drain::unix_ms),
         receipt: match &node.health {
             Health::Fenced { receipt: held } => Some(receipt(held)),
             _ => None,
@@ -141,26 +143,6 @@ fn receipt(receipt: &Receipt) -> v1::Receipt {
     }
 }
 
-/// Returns the containers that are still on a draining node, and why each of them is.
-fn drain(state: &State, node: &Node) -> v1::DrainProgress {
-    let here = || state.claims(node.id).filter(|(_, claim)| *claim == cluster::Claim::Owner);
-    let blocker = |container: &Container| {
-        let text = match &container.assignment()?.order {
-            Order::Blocked { .. } => "its handover is stuck: it could not be made to stop".to_owned(),
-            Order::AwaitingReceipt { .. } => "it may still run: proof that the machine is off is needed".to_owned(),
-            Order::Job => "there is work on its private area, which will end by itself".to_owned(),
-            Order::Run => {
-                let decision = state.decision(container.decision?).filter(|decision| decision.chosen.is_none())?;
-                rejections_in_words(decision)
-            }
-            _ => return None,
-        };
-        Some(v1::DrainBlocker { container: container.spec.name.to_string(), text })
-    };
-    let left = u32::try_from(here().count()).unwrap_or(u32::MAX);
-    v1::DrainProgress { left, blockers: here().filter_map(|(container, _)| blocker(container)).take(100).collect() }
-}
-
 /// Returns one line: why no node could take a container.
 fn rejections_in_words(decision: &Decision) -> String {
     let counts: Vec<String> =
@@ -176,6 +158,11 @@ fn rejections_in_words(decision: &Decision) -> String {
 pub fn container(state: &State, container: &Container, suspect: impl Fn(NodeId) -> bool) -> v1::Container {
     let status = state.status(container.id).map(|status| &**status);
     let (standing, since, text) = standing(state, container, status, suspect);
+    let text = match super::groups::waits(state, container) {
+        Some(waits) if text.is_empty() && standing == v1::ContainerState::Running => waits,
+        Some(waits) if container.assignment().is_none() => format!("{text}; {waits}"),
+        _ => text,
+    };
     v1::Container {
         id: container.id.to_string(),
         spec: Some(spec::shown(state, container, &container.spec)),
@@ -395,6 +382,7 @@ pub fn why(state: &State, of: &Container, suspect: impl Fn(NodeId) -> bool) -> v
     } else if let Some((at, None)) = recorded {
         lines.push(format!("the decision of {at} is no longer kept"));
     }
+    lines.extend(state.group_of(of).into_iter().flat_map(|group| super::groups::why(state, group, state.clock())));
     lines.extend(upkeep::why(state, of));
     if of.displacements > 0 {
         let times = if of.displacements == 1 { "once".to_owned() } else { format!("{} times", of.displacements) };

@@ -8,5 +8,6 @@ mod defaults;
 mod images;
 mod live;
 mod networks;
+mod planned;
 mod requests;
 mod wire;

@@ -43,6 +43,10 @@ pub const TABLE: &[Bug] = &[
     bug("stop-before-unmount", "stop reported before unmount", "an exit is taken for a stop: nothing is unmounted"),
     bug("claim-not-read-back", "(19); claim not read back", "a claim counts as made when the storage says that it is durable"),
     bug("target-starts-at-prepare", "(10)", "the target of a handover starts where it should get ready"),
+    // Groups and reboots:
+    bug("member-starts-before-the-last-closed", "a group runs on two nodes", "a member starts on the new node while others still run on the old one"),
+    bug("group-or-read-as-and", "a member waits for ever", "a member waits for all of its alternatives"),
+    bug("reboot-waits-for-ever", "a reboot has a time limit", "containers go on waiting for a node that is not back in time"),
     // Answers of voters and duties of leaders:
     bug("acknowledges-while-fencing", "acknowledgement while Fencing is in the log", "only the state is asked, not the log"),
     bug("age-of-another-incarnation", "age of another incarnation", "a registration does not count as the first heartbeat"),

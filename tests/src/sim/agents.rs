@@ -268,7 +268,14 @@ impl World {
                 let lost = networks.iter().filter(|(_, fault)| !fault.is_empty());
                 let networks_lost = Arc::new(lost.map(|(network, _)| network.clone()).collect());
                 let (networks, live) = (Arc::new(networks), self.live_report(id));
-                let report = NodeReport { storages, networks, networks_lost, live, ..NodeReport::default() };
+                let report = NodeReport {
+                    storages,
+                    networks,
+                    networks_lost,
+                    live,
+                    feature_level: cluster::level::NEWEST,
+                    ..NodeReport::default()
+                };
                 self.agent_input(id, Input::Finds(Arc::new(report)));
             }
             ToNode::Probed { container, epoch, ask, well } => {

@@ -365,6 +365,7 @@ impl World {
             Ask::Job { name, chore } => chore.command(self.container(name)?, name)?,
             Ask::Cordon(site) => intent(site, IntentOrder::Cordon)?,
             Ask::Uncordon(site) => intent(site, IntentOrder::Uncordon)?,
+            Ask::Planned(planned) => self.planned_command(planned)?,
             Ask::Drain(site) => intent(site, IntentOrder::Drain)?,
             Ask::Maintain(site) => intent(site, IntentOrder::Maintenance)?,
             Ask::Return(site) => intent(site, IntentOrder::Return)?,
@@ -404,7 +405,12 @@ fn lan() -> Option<Command> {
     Some(Command::RegisterNetwork { name: Name::new("lan").ok()?, plan: Arc::new(plan) })
 }
 
-fn spec(name: &str, memory_mib: u64, policy: OnQuorumLoss, preferred: Option<NodeId>) -> Option<ContainerSpec> {
+pub(crate) fn spec(
+    name: &str,
+    memory_mib: u64,
+    policy: OnQuorumLoss,
+    preferred: Option<NodeId>,
+) -> Option<ContainerSpec> {
     let attachment = Attachment { network: Name::new("lan").ok()?, address: None };
     let pair = AntiAffinity { group: Name::new("pair").ok()?, strictly: false };
     let (template, storage) = (Name::new("base").ok()?, Name::new("shared").ok()?);

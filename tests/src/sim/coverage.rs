@@ -114,6 +114,7 @@ fn placement(placement: &Placement) -> &'static str {
             Unplaced::Held { .. } => "held",
             Unplaced::GivenUp { .. } => "given up",
             Unplaced::Unhealthy { .. } => "unhealthy",
+            Unplaced::AwaitsNode { .. } => "awaits node",
         },
         Placement::Assigned(assignment) => match &assignment.order {
             Order::Run => "run",

@@ -293,6 +293,7 @@ pub enum Ask {
     Cordon(Site),
     Uncordon(Site),
     Drain(Site),
+    Planned(crate::sim::planned::Planned),
     Maintain(Site),
     Return(Site),
     /// Fences a node on an operator's order, even if it is well.
@@ -325,6 +326,7 @@ impl Ask {
     pub fn name(&self) -> Option<&Arc<str>> {
         match self {
             Ask::Create { name, .. }
+            | Ask::Planned(crate::sim::planned::Planned::AddMember { name, .. })
             | Ask::Start(name)
             | Ask::Stop(name)
             | Ask::Delete(name)

@@ -43,6 +43,7 @@ mod guards;
 mod kernel;
 mod jobs;
 pub mod moves;
+mod planned;
 mod sessions;
 mod stray_messages;
 mod recovery;

@@ -145,6 +145,9 @@ impl World {
         {
             return Some(format!("{container}, which is deleted, runs on {}", runner.node));
         }
+        if let Some(open) = crate::sim::planned::waits_in_vain(state) {
+            return Some(open);
+        }
         let plan = cluster::planner::plan(state, &Observed::default(), self.wall());
         if let Some(command) = plan.commands.first() {
             return Some(format!("the planner would still do {command:?}"));

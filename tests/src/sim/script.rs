@@ -14,6 +14,7 @@ use crate::sim::disk::Speed;
 use crate::sim::jobs::Chore;
 use crate::sim::moves::Criu;
 use crate::sim::net::{Site, Weather};
+use crate::sim::planned::Planned;
 use crate::sim::transcript::{Show, Stamp, Transcript};
 use crate::sim::world::World;
 
@@ -24,6 +25,8 @@ at T VERB …   with VERB one of
   create NAME [memory MIB] [keep] [prefer nK] | start, stop, delete, restart NAME | apply NAME memory MIB [restart] | move NAME [to nK]
   snapshot, restore, remove-snapshot, clone, clone-snapshot, export NAME
   annotate NAME KEY=VALUE | policy NAME stop|keep | look NAME [stale] | cordon, uncordon, drain, maintain, return nK | role nK active|standby | profile NAME | read
+  group prefer nK failback WHEN | member NAME MIB [after CONDITION] | start-group, stop-group | move-group [to nK]
+  drain nK within T pause|stop | reboot nK within T
   add-network (`lan`: a container called lan-… has an address there)
   power-off, power-on, freeze, suspend, thaw, isolate, rejoin TARGET | cut, mend TARGET TARGET | slow TARGET TARGET T
   kill-member, pause-member, resume-member mK | kill-agent, pause-agent, resume-agent nK | kill-guard, kill-node nK
@@ -300,6 +303,21 @@ fn ask(world: &World, words: &[&str]) -> Result<Ask, String> {
         ["cordon", at] => Ask::Cordon(node(at)?),
         ["uncordon", at] => Ask::Uncordon(node(at)?),
         ["drain", at] => Ask::Drain(node(at)?),
+        ["drain", at, "within", time, then @ ("pause" | "stop")] => {
+            Ask::Planned(Planned::Drain { at: node(at)?, within: span(time)?, stops: *then == "stop" })
+        }
+        ["reboot", at, "within", time] => Ask::Planned(Planned::Reboot { at: node(at)?, within: span(time)? }),
+        ["group", "prefer", at, "failback", when] => {
+            Ask::Planned(Planned::AddGroup { preferred: node(at)?, failback: name(when) })
+        }
+        ["member", member, mib, after @ ..] if matches!(after, [] | ["after", _, ..]) => {
+            let after = name(&after.get(1..).unwrap_or_default().join(" "));
+            Ask::Planned(Planned::AddMember { name: name(member), after, memory_mib: number(mib)? })
+        }
+        ["start-group"] => Ask::Planned(Planned::StartGroup),
+        ["stop-group"] => Ask::Planned(Planned::StopGroup),
+        ["move-group"] => Ask::Planned(Planned::MoveGroup(None)),
+        ["move-group", "to", to] => Ask::Planned(Planned::MoveGroup(Some(node(to)?))),
         ["maintain", at] => Ask::Maintain(node(at)?),
         ["return", at] => Ask::Return(node(at)?),
         ["role", at, "active"] => Ask::SetRole(node(at)?, Role::Active),

@@ -14,6 +14,7 @@ use crate::sim::jobs::chores;
 use crate::sim::moves::live_moves;
 use crate::sim::net::{Site, Weather};
 use crate::sim::operator::replacements;
+use crate::sim::planned::planned_work;
 use crate::sim::random::Chance;
 use crate::sim::recovery::recoveries;
 
@@ -55,6 +56,7 @@ impl Plan {
         cares(&mut Chance::new(seed, "cares"), &layout, length, &mut schedule);
         changes(&mut Chance::new(seed, "changes"), &layout, length, &mut schedule);
         chores(&mut Chance::new(seed, "chores"), &layout, length, &mut schedule);
+        planned_work(&mut Chance::new(seed, "planned"), &layout, length, &mut schedule);
         storages(&mut Chance::new(seed, "storages"), &layout, length, &mut schedule);
         writes(&mut Chance::new(seed, "writes"), &layout, length, &mut schedule);
         guards(&mut Chance::new(seed, "guards"), &layout, length, &mut schedule);

@@ -173,6 +173,7 @@ impl fmt::Display for Ask {
             Ask::Job { name, chore: Chore::CloneSnapshot } => write!(f, "clone the snapshot of {name}"),
             Ask::Cordon(site) => write!(f, "cordon n{}", site.0),
             Ask::Uncordon(site) => write!(f, "uncordon n{}", site.0),
+            Ask::Planned(planned) => planned.fmt(f),
             Ask::Drain(site) => write!(f, "drain n{}", site.0),
             Ask::Fence(site) => write!(f, "fence n{}", site.0),
             Ask::Maintain(site) => write!(f, "maintain n{}", site.0),

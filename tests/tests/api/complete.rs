@@ -10,6 +10,7 @@ fn methods() -> (BTreeSet<String>, BTreeSet<String>) {
         include_str!("../../../proto/quorate/v1/cluster.proto"),
         include_str!("../../../proto/quorate/v1/nodes.proto"),
         include_str!("../../../proto/quorate/v1/containers.proto"),
+        include_str!("../../../proto/quorate/v1/groups.proto"),
         include_str!("../../../proto/quorate/v1/templates.proto"),
         include_str!("../../../proto/quorate/v1/storages.proto"),
         include_str!("../../../proto/quorate/v1/networks.proto"),

@@ -7,6 +7,7 @@ mod documented;
 mod drills;
 mod encrypted;
 mod formats;
+mod groups;
 mod configuration;
 mod exec;
 mod manifests;

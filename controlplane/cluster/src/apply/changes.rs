@@ -61,6 +61,9 @@ impl Step<'_> {
             self.events.push(Event::ContainerAnnotated { container: id, name });
         }
         self.put(container);
+        if there.spec.group.as_ref().map(|it| &it.group) != spec.group.as_ref().map(|it| &it.group) {
+            self.note_new_member(id);
+        }
         Ok(Done::Container(id))
     }
 

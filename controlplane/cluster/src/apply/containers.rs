@@ -72,7 +72,7 @@ impl Step<'_> {
         valid::annotations(annotations)?;
         self.state.template(&spec.template).ok_or_else(|| not_found(Kind::Template, &spec.template))?;
         self.state.storage(&spec.storage).ok_or_else(|| not_found(Kind::Storage, &spec.storage))?;
-        Ok(())
+        self.check_member(spec)
     }
 
     pub(super) fn set_desired(&mut self, id: ContainerId, desired: Desired) -> Outcome {
@@ -122,6 +122,9 @@ impl Step<'_> {
     }
 
     fn stop(&mut self, mut container: Container, changed: bool) {
+        if self.stops_later(&container) {
+            return self.put(container);
+        }
         match &mut container.placement {
             Placement::Unplaced { .. } if changed => self.unplace(container, Unplaced::Stopped),
             Placement::Unplaced { .. } => {}
@@ -192,6 +195,7 @@ impl Step<'_> {
         let container = self.container(id)?;
         wanted_running(&container)?;
         let from = container.assignment().map(|assignment| assignment.node);
+        self.moves_alone(&container)?;
         if let Some(assignment) = container.assignment() {
             if assignment.order != Order::Run {
                 let doing = doing(&assignment.order);
@@ -266,6 +270,7 @@ impl Step<'_> {
         let mut container = self.container(id)?;
         if container.spec.on_quorum_loss != on_quorum_loss {
             Arc::make_mut(&mut container.spec).on_quorum_loss = on_quorum_loss;
+            self.check_member(&container.spec)?;
             if planted!("policy-of-the-running-epoch")
                 && let Placement::Assigned(assignment) = &mut container.placement
             {
@@ -424,6 +429,7 @@ impl Step<'_> {
             live: None,
         });
         let (id, name) = (container.id, container.spec.name.clone());
+        self.follow_member(&container, node, &trigger);
         self.events.push(Event::ContainerAssigned { container: id, name, node, epoch, trigger });
         self.put(container);
     }

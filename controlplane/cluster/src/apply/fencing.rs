@@ -8,7 +8,7 @@ use planted::planted;
 use super::upkeep::Retry;
 use super::{Done, Outcome, Rejected, Step, valid, wrong_state};
 use crate::event::Event;
-use crate::model::container::{Container, OnQuorumLoss, Order, Placement, Unplaced};
+use crate::model::container::{Container, OnQuorumLoss, Order, Placement};
 use crate::model::fence::{FenceCause, Proof, Receipt, ReceiptScope};
 use crate::model::ids::{Incarnation, NodeId};
 use crate::model::node::{Health, Node};
@@ -220,7 +220,7 @@ impl Step<'_> {
         match self.carrier(&container) {
             Some(reason) if container.job.is_some() => self.job_failed(container, reason),
             Some(reason) => self.hold(container, reason, Retry::Never),
-            None => self.unplace(container, Unplaced::Displaced { from }),
+            None => self.lose_place(container, from),
         }
     }
 

@@ -165,7 +165,7 @@ impl Step<'_> {
     }
 
     /// Returns the container and its assignment, if `epoch` is the current one.
-    fn assigned(&self, id: ContainerId, epoch: Epoch) -> Result<(Container, Assignment), Rejected> {
+    pub(super) fn assigned(&self, id: ContainerId, epoch: Epoch) -> Result<(Container, Assignment), Rejected> {
         let container = self.container(id)?;
         match container.assignment() {
             Some(assignment) if assignment.epoch == epoch => {

@@ -17,6 +17,9 @@ mod live;
 mod reports;
 mod upkeep;
 mod jobs;
+mod planned_work;
+mod groups;
+mod group_members;
 mod findings;
 mod words;
 #[cfg(test)]
@@ -137,6 +140,7 @@ pub enum Kind {
     Address,
     /// A snapshot of a container's private area.
     Snapshot,
+    Group,
 }
 
 impl fmt::Display for Kind {
@@ -150,6 +154,7 @@ impl fmt::Display for Kind {
             Kind::Network => "network",
             Kind::Address => "address",
             Kind::Snapshot => "snapshot",
+            Kind::Group => "group",
         })
     }
 }
@@ -375,6 +380,9 @@ impl<'a> Step<'a> {
             FailOver { container, target } => self.fail_over(*container, *target),
             SetHealth { container, change } => self.set_health(*container, change),
             SetResources { container, resources } => self.set_resources(*container, *resources),
+
+            Work(command) => self.planned_work(command),
+            Group(command) => self.group_command(command),
 
             BeginJob { container, job } => self.begin_job(*container, job),
             CloneContainer { source, snapshot, name } => self.clone_container(*source, snapshot.as_ref(), name),

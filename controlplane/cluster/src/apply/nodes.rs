@@ -13,6 +13,7 @@ use crate::model::fence::{FencingClass, Proof, ReceiptScope};
 use crate::model::ids::{Incarnation, Name, NodeId, SecretHash};
 use crate::model::lease::LeaseTerms;
 use crate::model::node::{Health, Intent, Node, RegisteredBy, Role};
+use crate::model::planned_work::Drain;
 
 impl Step<'_> {
     pub(super) fn join_node(
@@ -42,6 +43,7 @@ impl Step<'_> {
             facts: None,
             joined: self.index,
             registered_by: RegisteredBy::default(),
+            work: Default::default(),
         });
         self.events.push(Event::NodeJoined { node: id, name: name.clone(), role });
         Ok(Done::Node(id))
@@ -83,7 +85,9 @@ impl Step<'_> {
         }
         let mut node = self.node(*id)?;
         let incarnation = Incarnation(self.index.0);
-        if self.state.settings().rejoin_cordoned && was_lost(&node.health) && node.intent == Intent::Schedulable {
+        let was_lost = was_lost(&node.health) && node.work.reboot_until.is_none();
+        self.end_work_by_registration(&mut node);
+        if self.state.settings().rejoin_cordoned && was_lost && node.intent == Intent::Schedulable {
             node.intent = Intent::Cordoned;
             self.events.push(intent_changed(&node));
         }
@@ -167,8 +171,14 @@ impl Step<'_> {
             }
             (IntentOrder::Return, _) => Intent::Schedulable,
         };
+        if order == IntentOrder::Return && node.work.reboot_until.is_some() {
+            self.give_up_reboot(&mut node);
+        }
         if intent != node.intent {
             node.intent = intent;
+            // Cordoning pauses a drain. Every other change of the intent ends it.
+            let paused = node.work.drain.filter(|_| intent == Intent::Cordoned);
+            node.work.drain = paused.map(|drain| Drain { afterwards: None, ..drain });
             self.events.push(intent_changed(&node));
             self.touched.insert(id);
             self.state.put_node(node);
@@ -194,7 +204,7 @@ impl Step<'_> {
     }
 
     pub(super) fn remove_node(&mut self, id: NodeId) -> Outcome {
-        let node = self.node(id)?;
+        let mut node = self.node(id)?;
         if matches!(node.health, Health::Up { .. } | Health::Fencing { .. }) {
             let problem = format!("{} is {}; let it leave, or confirm that it is down", node.name, node.health);
             return Err(wrong_state(problem));
@@ -203,6 +213,9 @@ impl Step<'_> {
         if claims > 0 && !planted!("removed-with-its-containers") {
             let by = format!("{claims} containers that may still run there; confirm that it is down").into();
             return Err(Rejected::InUse { kind: Kind::Node, what: node.name.as_str().into(), by });
+        }
+        if node.work.reboot_until.is_some() {
+            self.give_up_reboot(&mut node);
         }
         self.state.drop_node(id);
         self.settle_terms();
@@ -221,6 +234,6 @@ fn was_lost(health: &Health) -> bool {
     matches!(health, Health::Fenced { receipt } if receipt.proof != Proof::Left)
 }
 
-fn intent_changed(node: &Node) -> Event {
+pub(super) fn intent_changed(node: &Node) -> Event {
     Event::NodeIntentChanged { node: node.id, name: node.name.clone(), intent: node.intent.to_string().into() }
 }

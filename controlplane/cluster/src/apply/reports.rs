@@ -35,6 +35,7 @@ impl Step<'_> {
                 }
                 // A live move needs a receiver too.
                 Reported::Prepared if container.assignment().is_some_and(|held| held.leaving().is_some()) => {}
+                Reported::Ready if owns(&container, node, incarnation, *epoch) => self.member_ready(container),
                 Reported::Prepared if is_target(&container, node, incarnation, *epoch) => self.prepared(container),
                 Reported::Receiving { attempt, receiver } if is_target(&container, node, incarnation, *epoch) => {
                     self.receiving(container, *attempt, receiver);
@@ -72,7 +73,7 @@ impl Step<'_> {
         }
     }
 
-    fn observe(&mut self, container: Container, observed: &Observed) {
+    pub(super) fn observe(&mut self, container: Container, observed: &Observed) {
         let Some(assignment) = container.assignment() else { return };
         let (id, node, epoch) = (container.id, assignment.node, assignment.epoch);
         let before = self.state.status(id).filter(|status| status.node == node && status.epoch == epoch);
@@ -185,7 +186,7 @@ impl Step<'_> {
             // Its node stopped everything, for example for a shutdown. For the container this is the loss of its node.
             End::Stopped | End::HandedOver { .. } => {
                 container.displacements += 1;
-                self.unplace(container, Unplaced::Displaced { from: on });
+                self.lose_place(container, on);
             }
             End::Exited(exit) => self.ended(container, on, *exit),
             // Reported about an epoch that was to run the container, not a job.

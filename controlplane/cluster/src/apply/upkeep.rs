@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::{Done, Outcome, Step, valid, wrong_state};
 use crate::command::HealthChange;
 use crate::event::Event;
+use crate::groups::is_optional;
 use crate::model::container::{
     Assignment, Class, Container, Desired, Exit, Order, Placement, RestartCondition, Unplaced,
 };
@@ -124,12 +125,20 @@ impl Step<'_> {
         let seeking = Unplaced::GivenUp { on, reason: "".into() };
         let seeker =
             Container { placement: Placement::Unplaced { reason: seeking, since: self.index }, ..container.clone() };
-        let decision = placement::decide(self.state, &seeker, trigger, Some(on), &BTreeSet::new());
-        let allowed = self.state.settings().budgets.failovers(&container.spec);
+        let group = self.state.shared_group_of(&container);
+        if let Some(group) = group.filter(|_| is_optional(&container)) {
+            let why = format!("{spent}; it is optional, so its group {} stays", group.name);
+            return self.hold(container, why.into(), Retry::Later);
+        }
+        let together = group.and_then(|group| self.decide_for_group(group, trigger.clone(), |node| node != on));
+        let alone = || placement::decide(self.state, &seeker, trigger, Some(on), &BTreeSet::new());
+        let decision = together.unwrap_or_else(alone);
+        let (allowed, by_others) = self.failovers_allowed(&container);
         let made = container.upkeep().failovers.iter().filter(|made| made.at.is_within(allowed.period, now));
         let mut made: Vec<Failover> = made.copied().collect();
-        let max = allowed.max.unwrap_or((made.len() as u32 + decision.feasible).clamp(1, FAILOVERS_USUAL));
-        if made.len() >= max as usize {
+        let used = made.len() as u32 + by_others;
+        let max = allowed.max.unwrap_or((used + decision.feasible).clamp(1, FAILOVERS_USUAL));
+        if used >= max {
             let why = format!("{spent}; so are {max} failovers in {}", allowed.period);
             return self.hold(container, why.into(), Retry::Later);
         }
@@ -329,5 +338,6 @@ pub(crate) fn has_failed_on(state: &State, container: &Container, node: NodeId) 
                 upkeep.hold.is_none() && held_lately && last.is_some_and(|status| status.node == node)
             }
             Unplaced::New | Unplaced::Stopped | Unplaced::Displaced { .. } | Unplaced::Moving { .. } => false,
+            Unplaced::AwaitsNode { .. } => false,
         }
 }

@@ -293,7 +293,7 @@ fn failures(field: &'static str, failures: Option<u32>) -> Result<(), Rejected> 
 }
 
 /// Refusals are stored with their text, so the texts about specs must not change.
-fn failover(budget: Budget) -> Result<(), Rejected> {
+pub(super) fn failover(budget: Budget) -> Result<(), Rejected> {
     if let Some(max) = budget.max.filter(|max| *max > RESTARTS_MAX) {
         return Err(invalid("failover.max", format!("{max} is above {RESTARTS_MAX}")));
     }

@@ -49,6 +49,7 @@ impl Tell for Event {
             NodeSecretRenewed { name, .. } => write!(f, "{name} has a new secret; the old one has ended"),
             BrakeTripped { silent, of } => write!(f, "brake tripped: {silent} of {of} nodes silent together"),
             BrakeReleased => f.write_str("brake released"),
+            Planned(event) => event.tell(names, f),
             NodeJoined { node, name, role } => write!(f, "{name} ({node}) joined as {role}"),
             NodeRegistered { name, incarnation, .. } => write!(f, "{name} registered as {incarnation}"),
             NodeRoleChanged { name, role, .. } => write!(f, "{name} is now {role}"),

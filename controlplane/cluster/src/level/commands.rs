@@ -80,6 +80,8 @@ impl Level for Command {
             | Command::BeginJob { container: _, job: _ }
             | Command::CloneContainer { source: _, snapshot: _, name: _ } => SYSTEM,
             Command::SetHealth { container: _, change } => change.level().max(SYSTEM),
+            Command::Work(_) => super::DRAINS,
+            Command::Group(_) => super::GROUPS,
             Command::SetResources { container: _, resources: _ } => ACCESS,
             Command::TryAgain { container: _ } => SUPPLY,
             Command::RetryStart { container: _ } => DEFAULTS,

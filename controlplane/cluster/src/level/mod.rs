@@ -45,6 +45,10 @@ pub const ACCESS: u32 = 10;
 
 /// Containers move live, and their spec says which planned moves they allow.
 pub const MIGRATION: u32 = 11;
+/// Drains have options and a deadline. Containers wait for a node that reboots.
+pub const DRAINS: u32 = 11;
+/// Containers belong to resource groups. Agents report when a member is ready.
+pub const GROUPS: u32 = 11;
 
 /// The highest level that this build reads.
 pub const NEWEST: u32 = 11;

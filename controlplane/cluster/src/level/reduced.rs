@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use super::{CAPACITY, Level, OWN, SHELTER, SYSTEM};
-use crate::command::{Command, Report, Reported};
+use crate::command::{Command, IntentOrder, Report, Reported, WorkCommand};
 use crate::model::container::{End, Observed};
+use crate::model::planned_work::DrainOptions;
 use crate::model::report::{Forwarding, NodeReport};
 use crate::model::upkeep::Limit;
 
@@ -44,7 +45,13 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
 }
 
 /// Returns `command` without budgets that say what is usual anyway: members below [`BUDGETS`](super::BUDGETS) read them as left out.
+/// A drain without options becomes the drain that all versions know.
 pub fn made_plain(mut command: Command) -> Command {
+    if let Command::Work(WorkCommand::Drain { node, options }) = command
+        && options == DrainOptions::default()
+    {
+        return Command::SetNodeIntent { node, intent: IntentOrder::Drain };
+    }
     let (Command::CreateContainer { spec, .. }
     | Command::ApplyContainer { spec, .. }
     | Command::ImportContainer { spec, .. }) = &mut command

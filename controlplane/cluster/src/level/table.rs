@@ -9,8 +9,8 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::{
-    ACCESS, BUDGETS, CAPACITY, DEFAULTS, FIRST, Level, MIGRATION, OWN, RECOVERY, SHELTER, SUPPLY, SYSTEM, TEMPLATES,
-    newest,
+    ACCESS, BUDGETS, CAPACITY, DEFAULTS, DRAINS, FIRST, GROUPS, Level, MIGRATION, OWN, RECOVERY, SHELTER, SUPPLY,
+    SYSTEM, TEMPLATES, newest,
 };
 use crate::command::{HealthChange, Registration, Report, Reported};
 use crate::model::container::{
@@ -105,6 +105,7 @@ since_for_members_and_agents! {
         apart: CAPACITY, FIRST;
         ssh_keys: ACCESS, ACCESS;
         moves: MIGRATION, FIRST;
+        group: GROUPS, GROUPS;
     }
 }
 
@@ -277,6 +278,7 @@ since! {
         facts: inside,
         joined: FIRST,
         registered_by: FIRST,
+        work: DRAINS,
     }
 
     NodeFacts {
@@ -342,6 +344,7 @@ since! {
         templates: inside,
         storages: inside,
         networks: SYSTEM inside,
+        groups: GROUPS,
         accounts: ACCESS,
         join_tokens: ACCESS,
         authorities: ACCESS,
@@ -388,6 +391,7 @@ impl Level for Reported {
         match self {
             Reported::Observed(observed) => observed.level(),
             Reported::Unready { fault: _, ready_for: _ } => CAPACITY,
+            Reported::Ready => GROUPS,
             Reported::Prepared | Reported::CannotPrepare { reason: _ } => FIRST,
             Reported::Receiving { attempt: _, receiver: _ } => MIGRATION,
             Reported::NotLive { attempt: _, reason: _, refused: _ } => MIGRATION,
@@ -444,6 +448,7 @@ impl Level for Unplaced {
             | Unplaced::Moving { from: _ }
             | Unplaced::Held { reason: _ } => FIRST,
             Unplaced::Ended { on: _, exit } => exit.level(),
+            Unplaced::AwaitsNode { node: _, until: _ } => DRAINS,
             Unplaced::GivenUp { on: _, reason: _ } | Unplaced::Unhealthy { on: _, reason: _ } => SYSTEM,
         }
     }
@@ -498,6 +503,7 @@ impl Level for Trigger {
             | Trigger::Failed { on: _, what: _ }
             | Trigger::Job => SYSTEM,
             Trigger::NetworkLost { from: _, network: _ } => SHELTER,
+            Trigger::Failback => GROUPS,
         }
     }
 }
@@ -523,6 +529,7 @@ impl Level for Rejection {
             | Rejection::GaveUpHere
             | Rejection::NetworkMissing { network: _, fault: _ } => SYSTEM,
             Rejection::PortTaken { port: _, by: _ } | Rejection::ForwardsNothing { fault: _ } => OWN,
+            Rejection::GroupElsewhere { group: _ } => GROUPS,
             Rejection::TooClose { group: _ } | Rejection::WrongArchitecture { template: _, architecture: _ } => {
                 CAPACITY
             }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::group::GroupMember;
 use super::health::HealthPolicy;
 use super::ids::{ContainerId, Epoch, Incarnation, Name, NodeId, Revision};
 use super::job::{Job, Snapshot};
@@ -100,6 +101,8 @@ pub struct ContainerSpec {
     pub ssh_keys: Arc<[Box<str>]>,
     /// The planned moves that it allows. Used by the control plane only.
     pub moves: Moves,
+    /// Its resource group. Changes take effect at once.
+    pub group: Option<Arc<GroupMember>>,
 }
 
 /// Maximum number of SSH keys of a container. More people than this have a directory service.
@@ -155,6 +158,7 @@ impl Hash for ContainerSpec {
             apart,
             ssh_keys,
             moves,
+            group,
         } = self;
         (name, template, storage, command, environment, resources).hash(state);
         (class, priority, possible_owners, preferred_owners, restart, on_quorum_loss, stop_grace).hash(state);
@@ -174,6 +178,7 @@ impl Hash for ContainerSpec {
         added(46, apart, state);
         added(47, ssh_keys, state);
         added(140, moves, state);
+        added(150, group, state);
     }
 }
 
@@ -337,6 +342,8 @@ pub enum Unplaced {
     GivenUp { on: NodeId, reason: Arc<str> },
     /// Its probes failed, so its node stopped it.
     Unhealthy { on: NodeId, reason: Arc<str> },
+    /// Its node reboots. It starts there as soon as it can, and elsewhere only from `until` on.
+    AwaitsNode { node: NodeId, until: WallTime },
 }
 
 /// Keeps a container away from a node that could not start it, until it runs elsewhere, an operator starts it, or no
@@ -520,6 +527,7 @@ impl ContainerSpec {
             apart: Arc::default(),
             ssh_keys: Arc::default(),
             moves: Moves::default(),
+            group: None,
         }
     }
 
@@ -536,6 +544,7 @@ impl ContainerSpec {
             health: other.health.clone(),
             apart: Arc::clone(&other.apart),
             moves: other.moves,
+            group: other.group.clone(),
             // Of no use after the first start, so a change asks for no restart.
             ssh_keys: Arc::clone(&other.ssh_keys),
             // The assignment keeps the policy of its epoch.

@@ -72,6 +72,8 @@ pub enum Trigger {
         from: NodeId,
         network: Name,
     },
+    /// Its group returns to its home.
+    Failback,
 }
 
 impl Tell for Trigger {
@@ -95,6 +97,7 @@ impl Tell for Trigger {
             Trigger::FailoverAsked => f.write_str("failover on request"),
             Trigger::Failed { on, what } => write!(f, "restart after it failed on {}: {what}", names.node_name(*on)),
             Trigger::Job => f.write_str("work on its private area"),
+            Trigger::Failback => f.write_str("failback to its home"),
         }
     }
 }

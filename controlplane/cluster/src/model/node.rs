@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::fence::{FenceCause, FencingClass, LogsRead, Proof, Receipt};
 use super::ids::{AgentRun, BootId, Incarnation, Name, NodeId, Revision, SecretHash};
 use super::lease::LeaseTerms;
+use super::planned_work::PlannedWork;
 use super::resources::Resources;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -30,6 +31,7 @@ pub struct Node {
     pub joined: Revision,
     /// The registration that the current incarnation comes from.
     pub registered_by: RegisteredBy,
+    pub work: PlannedWork,
 }
 
 /// Identifies a registration, so that a repeated request is recognised. `None` if the agent did not say.
@@ -129,7 +131,9 @@ pub struct NodeFacts {
 
 impl Node {
     pub fn accepts_new_work(&self) -> bool {
-        matches!(self.health, Health::Up { .. }) && self.intent == Intent::Schedulable
+        matches!(self.health, Health::Up { .. })
+            && self.intent == Intent::Schedulable
+            && self.work.reboot_until.is_none()
     }
 
     /// Returns the incarnation that may get assignments now.

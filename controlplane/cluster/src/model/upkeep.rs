@@ -235,7 +235,16 @@ impl Container {
 
     /// Whether it may be placed now, because no delay is running. A job waits for none.
     pub fn is_due(&self, now: WallTime) -> bool {
-        self.job.is_some() || self.upkeep().not_before <= now
+        let awaits_node = self.awaited_node().is_some_and(|(_, until)| now < until);
+        self.job.is_some() || self.upkeep().not_before <= now && !awaits_node
+    }
+
+    /// Returns the rebooting node that it waits for, and until when.
+    pub fn awaited_node(&self) -> Option<(NodeId, WallTime)> {
+        match self.placement {
+            Placement::Unplaced { reason: Unplaced::AwaitsNode { node, until }, .. } => Some((node, until)),
+            _ => None,
+        }
     }
 
     /// Whether `node` was given up lately because it could not keep this running. Only while the container looks for

@@ -6,6 +6,7 @@ mod rules;
 mod ranking;
 mod common_failure;
 mod remedy;
+mod groups;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use common_failure::{CommonFailure, common_failure};
+pub use groups::{Piece, feasible_with_group};
 pub use ranking::{Ranking, Seat, Unplaceable};
 pub use score::Score;
 
@@ -165,6 +167,10 @@ pub enum Rejection {
         template: Name,
         architecture: Arc<str>,
     },
+    /// Its group has another node, or members that have not yet ended on another one.
+    GroupElsewhere {
+        group: Name,
+    },
 }
 
 impl Rejection {
@@ -191,6 +197,7 @@ impl Rejection {
             Rejection::ForwardsNothing { .. } => "forwards-nothing",
             Rejection::TooClose { .. } => "too-close",
             Rejection::WrongArchitecture { .. } => "wrong-architecture",
+            Rejection::GroupElsewhere { .. } => "group-elsewhere",
         }
     }
 }
@@ -215,6 +222,7 @@ impl fmt::Display for Rejection {
             Rejection::AgentTooOld => f.write_str(
                 "its agent has not said that it knows all that the container asks for: upgrade it, if it is older",
             ),
+            Rejection::GroupElsewhere { group } => write!(f, "its group {group} is on another node"),
             Rejection::GaveUpHere => f.write_str("it failed there again and again within the last hour"),
             Rejection::NoRuntime => f.write_str("no runtime works there"),
             Rejection::CpuShort { missing_millis } => write!(f, "{missing_millis} mCPU short"),

@@ -26,12 +26,18 @@ pub struct Seat {
     pub(super) used: Resources,
     /// Whether the leader has seen it fall silent again and again.
     pub flaps: bool,
+    /// Room that the planner keeps for members of groups that have yet to start there; part of `used`.
+    pub kept: Resources,
 }
 
 impl Seat {
     /// Returns one for each node, by id.
     pub fn all(state: &State) -> Vec<Seat> {
-        state.nodes().map(|node| Seat { node: Arc::clone(node), used: state.used(node.id), flaps: false }).collect()
+        state.nodes().map(|node| Seat::of(state, node)).collect()
+    }
+
+    pub fn of(state: &State, node: &Arc<Node>) -> Seat {
+        Seat { node: Arc::clone(node), used: state.used(node.id), flaps: false, kept: Resources::default() }
     }
 
     pub fn node(&self) -> NodeId {
@@ -40,7 +46,7 @@ impl Seat {
 
     /// Updates the reserved resources.
     pub fn refresh(&mut self, state: &State) {
-        self.used = state.used(self.node.id);
+        self.used = state.used(self.node.id).plus(self.kept);
     }
 }
 
@@ -48,7 +54,7 @@ impl Seat {
 #[derive(Clone, Debug)]
 pub struct Ranking {
     /// In the order of the seats.
-    verdicts: Vec<Result<Score, Rejection>>,
+    pub(super) verdicts: Vec<Result<Score, Rejection>>,
 }
 
 impl Ranking {

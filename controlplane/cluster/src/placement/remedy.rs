@@ -41,6 +41,7 @@ impl Rejection {
                 format!("`quoratectl container reset-budget {container}`")
             }
             Rejection::AreaElsewhere { .. } => stop,
+            Rejection::GroupElsewhere { group } => format!("`quoratectl group move {group}`"),
             Rejection::PortTaken { .. } | Rejection::TooClose { .. } | Rejection::WrongArchitecture { .. } => {
                 format!("add a node that can run it, or {stop}")
             }
@@ -67,9 +68,10 @@ impl Unplaceable {
 /// Ranks rejections: a node that a single command makes usable comes before one that the container's spec rules out.
 fn distance(reason: &Rejection) -> u8 {
     match reason {
-        Rejection::NotSchedulable => 1,
-        Rejection::NotUp | Rejection::Suspect => 2,
-        Rejection::NotPossibleOwner | Rejection::WrongArchitecture { .. } => 3,
-        _ => 0,
+        Rejection::GroupElsewhere { .. } => 0,
+        Rejection::NotSchedulable => 2,
+        Rejection::NotUp | Rejection::Suspect => 3,
+        Rejection::NotPossibleOwner | Rejection::WrongArchitecture { .. } => 4,
+        _ => 1,
     }
 }

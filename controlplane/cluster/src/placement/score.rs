@@ -61,7 +61,9 @@ impl Score {
     /// Returns the score of `case.node` with the container on it. Call only if the node passes the rules.
     pub(super) fn of(case: &Case) -> Score {
         let spec = &case.container.spec;
-        let tier = spec.preferred_owners.iter().position(|tier| tier.contains(&case.node.id));
+        let of_group = case.seeker.group.map(|group| &group.spec.preferred_owners).filter(|tiers| !tiers.is_empty());
+        let tiers = of_group.unwrap_or(&spec.preferred_owners);
+        let tier = tiers.iter().position(|tier| tier.contains(&case.node.id));
         let (capacity, used) = (case.node.capacity(), case.used_by_others.plus(spec.resources));
         let cpu_capacity = case.seeker.state().settings().cpu_promised(capacity.cpu_millis);
         let (same_node, same_domain) = anti_affinity::others_near(case);
@@ -69,7 +71,7 @@ impl Score {
             astray: is_astray(case.container, case.node.id),
             role: if planted!("standby-counted-as-free") { Role::Active } else { case.node.role },
             flapping: false,
-            preferred_tier: tier.unwrap_or(spec.preferred_owners.len()) as u32,
+            preferred_tier: tier.unwrap_or(tiers.len()) as u32,
             same_node,
             same_domain,
             memory_headroom: Reverse(headroom(used.memory_bytes, capacity.memory_bytes)),
@@ -95,6 +97,7 @@ fn is_astray(container: &Container, node: NodeId) -> bool {
         Placement::Unplaced { reason: Unplaced::Ended { on: home, .. } | Unplaced::Moving { from: home }, .. } => {
             node != *home
         }
+        Placement::Unplaced { reason: Unplaced::AwaitsNode { node: awaited, .. }, .. } => node != *awaited,
         Placement::Unplaced { reason: Unplaced::Displaced { from }, .. } => node == *from,
         _ => false,
     }

@@ -9,9 +9,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
+use super::groups::{self, Turn};
 use super::{Draft, Observed, place};
 use crate::apply::apply;
-use crate::command::{Command, Entry, IntentOrder};
+use crate::command::{Command, Entry, GroupCommand, IntentOrder, WorkCommand};
 use crate::model::container::{
     AfterStop, Assignment, Class, Container, ContainerSpec, Desired, Order, Placement, Unplaced,
 };
@@ -113,6 +114,13 @@ pub fn capacity(state: &State) -> Capacity {
     Capacity { wanted: state.settings().tolerated_losses, covered: covered as u32, away, gap, losses }
 }
 
+/// Returns the gap that `command` would open where there is none now.
+pub(super) fn opened_gap(state: &State, command: &Command) -> Option<Gap> {
+    let mut tried = state.clone();
+    suppose(&mut tried, command);
+    gap(&tried).filter(|_| gap(state).is_none())
+}
+
 /// Returns the room that the nodes which take containers have left.
 pub(super) fn room_left(state: &State) -> Resources {
     total(Room::of(state).nodes.iter())
@@ -140,7 +148,9 @@ pub fn is_weighed(state: &State, command: &Command) -> bool {
         | Command::Unhold { container }
         | Command::ResetBudget { container } => is_held(container),
         Command::MoveContainer { .. } | Command::MoveBy { .. } | Command::FailOver { .. } => true,
-        Command::SetNodeIntent { node, intent: IntentOrder::Drain } => {
+        Command::Group(GroupCommand::Start { .. } | GroupCommand::Move { .. }) => true,
+        Command::SetNodeIntent { node, intent: IntentOrder::Drain }
+        | Command::Work(WorkCommand::Drain { node, .. }) => {
             state.node(*node).is_some_and(|node| !matches!(node.intent, Intent::Draining { .. }))
         }
         _ => false,
@@ -279,7 +289,10 @@ fn spec_of(state: &State, command: &Command) -> Option<Arc<ContainerSpec>> {
 /// Whether `command` is a move, or a change that needs no more room and adds nothing to what is covered.
 fn asks_for_no_more(state: &State, command: &Command) -> bool {
     match command {
-        Command::MoveContainer { .. } | Command::MoveBy { .. } | Command::FailOver { .. } => true,
+        Command::MoveContainer { .. }
+        | Command::MoveBy { .. }
+        | Command::FailOver { .. }
+        | Command::Group(GroupCommand::Move { .. }) => true,
         Command::ApplyContainer { spec, .. } => state.container_named(&spec.name).is_some_and(|there| {
             spec.resources.within(there.spec.resources) && is_counted(&there.spec) >= is_counted(spec)
         }),
@@ -301,6 +314,9 @@ fn container_of(state: &State, command: &Command) -> Option<Name> {
         | Command::RestartContainer { container }
         | Command::Unhold { container }
         | Command::ResetBudget { container } => state.container(*container).map(|it| it.spec.name.clone()),
+        Command::Group(GroupCommand::Start { group }) => {
+            state.group_members(group).next().map(|it| it.spec.name.clone())
+        }
         _ => None,
     }
 }
@@ -334,12 +350,12 @@ fn losses_to_cover(state: &State) -> usize {
 fn settled(state: &State, asked: &BTreeSet<Name>) -> (State, Option<Gap>) {
     let mut scratch = state.clone();
     for container in state.containers() {
-        if let Some(placement) = outcome(container) {
+        if let Some(placement) = outcome(state, container) {
             scratch.put_container(Container { placement, begun_as: None, ..Container::clone(container) });
         }
     }
     let calm = Observed::default();
-    let mut draft = Draft::over(&scratch, &calm, scratch.clock());
+    let mut draft = rehearsal(&scratch, &calm);
     place::place_waiting(&mut draft);
     let waiting: Vec<Arc<Container>> =
         draft.scratch.unplaced().filter(|container| asked.contains(&container.spec.name)).cloned().collect();
@@ -349,19 +365,29 @@ fn settled(state: &State, asked: &BTreeSet<Name>) -> (State, Option<Gap>) {
     for node in settled.nodes().filter(left).cloned().collect::<Vec<_>>() {
         let Rehearsed { state: without, gap, .. } = lose(&settled, &[&node]);
         // Containers that are not guaranteed take what is left, as in reality.
-        let mut draft = Draft::over(&without, &calm, without.clock());
+        let mut draft = rehearsal(&without, &calm);
         place::place_waiting(&mut draft);
         (settled, short) = (draft.scratch, short.or(gap));
     }
     (settled, short)
 }
 
+/// Returns a draft in which the members of a group take their room at once, not one after the other.
+fn rehearsal<'a>(state: &State, calm: &'a Observed) -> Draft<'a> {
+    let mut draft = Draft::over(state, calm, state.clock());
+    draft.groups.hurries = true;
+    draft
+}
+
 /// Returns where `container` will be when what is under way is done; `None` if nothing is.
-fn outcome(container: &Container) -> Option<Placement> {
+fn outcome(state: &State, container: &Container) -> Option<Placement> {
     let held = container.assignment().filter(|held| held.order != Order::Job)?;
     let leaves = |reason| Some(Placement::Unplaced { since: held.since, reason });
     match held.order {
         _ if container.desired != Desired::Running => leaves(Unplaced::Stopped),
+        _ if state.shared_group_of(container).is_some_and(|group| group.node != Some(held.node)) => {
+            leaves(Unplaced::Moving { from: held.node })
+        }
         Order::Prepare { target, target_incarnation, .. } | Order::Handoff { target, target_incarnation, .. } => {
             let arrived =
                 Assignment { node: target, incarnation: target_incarnation, order: Order::Run, ..held.clone() };
@@ -396,7 +422,7 @@ fn lose(state: &State, lost: &[&Arc<Node>]) -> Rehearsed {
         suppose(&mut without, &Command::RecordFenced { node, incarnation, proof: Proof::Operator { reason } });
     }
     let calm = Observed::default();
-    let mut draft = Draft::over(&without, &calm, without.clock());
+    let mut draft = rehearsal(&without, &calm);
     let (mut gap, mut bound) = (None, 0);
     for container in without.unplaced().filter(|container| ran.contains(&container.id)) {
         match take_over(&mut draft, container, lost) {
@@ -418,7 +444,11 @@ enum Taken {
 
 /// Places `container` on the copy, as the planner would. Errs if only room is missing.
 fn take_over(draft: &mut Draft, container: &Container, lost: &[&Arc<Node>]) -> Result<Taken, Gap> {
-    let decision = Box::new(draft.decide(container, |_, _| Trigger::Retry));
+    let decision = Box::new(match groups::turn_of(draft, container) {
+        Turn::Now => draft.decide(container, |_, _| Trigger::Retry),
+        Turn::Later => return Ok(Taken::Placed),
+        Turn::Nowhere(decision) => decision,
+    });
     let Some(node) = decision.chosen else {
         let Some(nowhere) = short_of_room(&decision) else { return Ok(Taken::Bound) };
         let lost = lost.iter().map(|node| node.name.clone()).collect();
@@ -493,12 +523,18 @@ impl<'a> Room<'a> {
     /// the planner goes.
     fn one_takes_all(&self, lost: &[&Arc<Node>]) -> bool {
         let ran = || lost.iter().flat_map(|node| guaranteed_on(self.state, node.id));
+        // Members of groups come along whatever their class.
+        let claims = lost.iter().flat_map(|node| self.state.claims(node.id)).map(|(container, _)| container);
+        let along: Vec<_> = claims.filter(|it| it.spec.group.is_some() && !is_counted(&it.spec)).collect();
+        let ran = || ran().chain(along.iter().copied());
         let together = sum(ran());
         let roomy =
             self.nodes.iter().filter(|(node, left)| together.within(*left) && !lost.iter().any(|it| it.id == node.id));
         // Two containers with the same port, or of one anti-affinity group, may each fit there, but not together.
         ran().all(|container| container.spec.ports.is_empty() && container.spec.apart.is_empty())
-            && roomy.take(ASKED).any(|(node, _)| ran().all(|it| placement::feasible(self.state, it, node.id).is_ok()))
+            && roomy
+                .take(ASKED)
+                .any(|(node, _)| ran().all(|it| placement::feasible_with_group(self.state, it, node.id)))
     }
 
     fn loss(&self, node: &Arc<Node>) -> Loss {

@@ -1,51 +1,151 @@
-//! Empties draining nodes by handovers, as many at a time as the settings allow, and lists the containers that no other
-//! node can take.
+//! Empties draining nodes, as many containers at a time as the settings allow, acts on the time limits of drains and
+//! reboots, and lists the containers that cannot leave.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Draft, Observed};
-use crate::command::Command;
+use super::{Draft, Observed, groups};
+use crate::command::{Command, WorkCommand};
 use crate::event::confirm_down;
-use crate::model::container::{Class, Container, Order};
+use crate::model::container::{self, Class, Container, Desired, Order};
 use crate::model::decision::Trigger;
 use crate::model::ids::{Name, NodeId};
+use crate::model::live::Moves;
 use crate::model::node::{Intent, Node};
-use crate::moves;
+use crate::model::planned_work::AtDeadline;
+use crate::moves::{self, Method};
 use crate::placement::Unplaceable;
 use crate::state::{Claim, State};
 
+/// The reason why a container stays, and its remedy.
+type Obstacle = (String, String);
+
+pub(super) fn expire(draft: &mut Draft) {
+    let is_late =
+        |node: &&Arc<Node>| node.drain_deadline().into_iter().chain(node.work.reboot_until).any(|at| at <= draft.now);
+    let timed = draft.scratch.derived.timed.iter().filter_map(|node| draft.scratch.node(*node));
+    for node in timed.filter(is_late).map(|node| node.id).collect::<Vec<_>>() {
+        draft.propose(Command::Work(WorkCommand::Expire { node }), Some(node));
+    }
+}
+
 pub(super) fn empty_draining(draft: &mut Draft) {
-    let draining: Vec<NodeId> = draft.scratch.nodes().filter(|node| drains(node)).map(|node| node.id).collect();
+    let draining: Vec<Arc<Node>> = draft.scratch.nodes().filter(|node| drains(node)).cloned().collect();
     if draining.is_empty() {
         return;
     }
     let settings = draft.scratch.settings();
     let (per_node, in_all) = (settings.handovers_per_node, settings.handovers);
-    let mut under_way = under_way(&draft.scratch);
+    let mut under_way = under_way(&draft.scratch, &draining);
     for from in draining {
-        for container in movable(&draft.scratch, from) {
-            if draft.is_full() || under_way.values().sum::<u32>() >= in_all {
-                return;
-            }
-            if under_way.get(&from).copied().unwrap_or(0) >= per_node {
+        if from.work.drain.is_some_and(|drain| drain.has_come_to(AtDeadline::Stop)) {
+            evict(draft, from.id);
+            continue;
+        }
+        for container in movable(&draft.scratch, from.id) {
+            let is_busy = under_way.get(&from.id).copied().unwrap_or(0) >= per_node;
+            if draft.is_full() || is_busy || under_way.values().sum::<u32>() >= in_all {
                 break;
             }
-            let mut decision = draft.decide(&container, |_, _| Trigger::Drain { from });
-            if moves::method(&draft.scratch, &container, None).is_live() {
-                decision = moves::prefer_receiver(&draft.scratch, &container, decision, &draft.observed.suspects);
+            if !has_sibling_on_its_way(&draft.scratch, &container) && send(draft, &container, &from) == Ok(true) {
+                *under_way.entry(from.id).or_default() += 1;
             }
-            let Some(target) = decision.chosen else { continue };
-            if !moves::method(&draft.scratch, &container, Some(target)).is_allowed_by(container.spec.moves) {
-                continue;
-            }
-            let decision = Box::new(decision);
-            let (id, epoch) = (container.id, container.epoch);
-            draft.propose(Command::BeginHandover { container: id, epoch, target, decision }, Some(target));
-            *under_way.entry(from).or_default() += 1;
         }
     }
+}
+
+/// Begins the move of `container`, or of its group. Returns false if that has begun already.
+fn send(draft: &mut Draft, container: &Container, from: &Node) -> Result<bool, Obstacle> {
+    let trigger = Trigger::Drain { from: from.id };
+    let group = draft.scratch.shared_group_of(container).cloned();
+    let decision = match &group {
+        Some(group) if group.node != Some(from.id) => None,
+        Some(group) => groups::decide(draft, group, trigger, |node| node != from.id),
+        None if moves::method(&draft.scratch, container, None).is_live() => {
+            let decision = draft.decide(container, |_, _| trigger);
+            Some(moves::prefer_receiver(&draft.scratch, container, decision, &draft.observed.suspects))
+        }
+        None => Some(draft.decide(container, |_, _| trigger)),
+    };
+    let Some(decision) = decision else { return Ok(false) };
+    let Some(target) = decision.chosen else {
+        let nowhere = Unplaceable { container: container.id, rejections: decision.rejections };
+        let whom = group.map_or("it".to_owned(), |group| format!("all of group {}", group.name));
+        return Err((format!("no node can take {whom}: {}", nowhere.summary()), nowhere.remedy(&draft.scratch)));
+    };
+    let method = groups::method(&draft.scratch, container, target);
+    permit(container, &method, from)?;
+    if let Some(group) = &group {
+        let mut running = draft.scratch.group_members(&group.name).filter(|it| it.assignment().is_some());
+        if let Some(other) = running.find(|it| permit(it, &method, from).is_err()) {
+            let text = format!("{} of its group may not be restarted by a drain", other.spec.name);
+            return Err((text, format!("`quoratectl group move {}`", group.name)));
+        }
+    }
+    match group {
+        Some(group) => groups::send(draft, &group.name, decision),
+        None => {
+            let (id, epoch, decision) = (container.id, container.epoch, Box::new(decision));
+            draft.propose(Command::BeginHandover { container: id, epoch, target, decision }, Some(target));
+        }
+    }
+    Ok(true)
+}
+
+/// Errs if the spec of `container` or the options of the drain rule out its move by `method`.
+fn permit(container: &Container, method: &Method, from: &Node) -> Result<(), Obstacle> {
+    let by_hand = |how: &str| match &container.spec.group {
+        Some(member) => format!("`quoratectl group move {}`", member.group),
+        None => format!("`quoratectl container move {}{how}`", container.spec.name),
+    };
+    let (drain, moves) = (from.work.drain, container.spec.moves);
+    match method {
+        _ if moves == Moves::Never => Err(("it is defined to move only on request".to_owned(), by_hand(""))),
+        Method::Live { .. } => Ok(()),
+        Method::Restart { .. } if drain.is_some_and(|it| it.has_come_to(AtDeadline::Restart)) => Ok(()),
+        Method::Restart { reason } if moves == Moves::LiveOnly => {
+            Err((format!("it is defined to move only live, and cannot: {reason}"), by_hand(" --restart")))
+        }
+        Method::Restart { reason } if drain.is_some_and(|it| it.options.live_only) => Err((
+            format!("the drain moves only live, and it would be restarted: {reason}"),
+            format!("`quoratectl node drain {}` without `--live-only`", from.name),
+        )),
+        Method::Restart { .. } => Ok(()),
+    }
+}
+
+/// Stops everything that still runs on `node`, the members of groups in their order.
+fn evict(draft: &mut Draft, node: NodeId) {
+    for container in movable(&draft.scratch, node) {
+        match draft.scratch.shared_group_of(&container).cloned() {
+            Some(group) if group.node == Some(node) => {
+                let decision = groups::decide(draft, &group, Trigger::Drain { from: node }, |it| it != node);
+                decision.into_iter().for_each(|decision| groups::send(draft, &group.name, decision));
+            }
+            Some(_) => {}
+            None => draft
+                .propose(Command::Work(WorkCommand::Evict { container: container.id, epoch: container.epoch }), None),
+        }
+    }
+}
+
+/// Whether a drain is restarting another container of one of its anti-affinity groups. Such containers stand in for each
+/// other, so they must not be down together.
+fn has_sibling_on_its_way(state: &State, container: &Container) -> bool {
+    let is_on_its_way = |other: &Container| {
+        let decision = other.decision.and_then(|revision| state.decision(revision));
+        let has_run = state
+            .status(other.id)
+            .is_some_and(|it| it.epoch == other.epoch && it.observed >= container::Observed::Running);
+        decision.is_some_and(|it| matches!(it.trigger, Trigger::Drain { .. }))
+            && other.assignment().is_some_and(|held| held.target().is_some() || held.order == Order::Run && !has_run)
+    };
+    container.spec.apart.iter().any(|apart| {
+        let near = state.group_counts(&apart.group).flat_map(|(node, _)| state.claims(node));
+        near.filter(|(other, _)| other.id != container.id && other.spec.apart.iter().any(|it| it.group == apart.group))
+            .any(|(other, _)| is_on_its_way(other))
+    })
 }
 
 /// A container that should run or move, and cannot.
@@ -72,21 +172,16 @@ pub fn drain_blockers(state: &State, node: NodeId) -> Vec<Blocker> {
     let mut blockers: Vec<Blocker> = owned.filter_map(|(it, _)| Some(blocker(it, stuck(state, it)?))).collect();
     let calm = Observed::default();
     let mut draft = Draft::over(state, &calm, state.clock());
+    groups::keep_room_for_all(&mut draft);
+    let Some(from) = state.node(node) else { return blockers };
     for container in movable(state, node) {
-        let decision = Box::new(draft.decide(&container, |_, _| Trigger::Drain { from: node }));
-        if let Some(nowhere) = Unplaceable::of(&decision) {
-            let text = format!("no node can take it: {}", nowhere.summary());
-            blockers.push(blocker(&container, (text, nowhere.remedy(state))));
-        } else if let Some(target) = decision.chosen {
-            let (id, epoch) = (container.id, container.epoch);
-            draft.suppose(Command::BeginHandover { container: id, epoch, target, decision }, Some(target));
-        }
+        blockers.extend(send(&mut draft, &container, from).err().map(|obstacle| blocker(&container, obstacle)));
     }
     blockers
 }
 
 /// Returns why the current order of `container` keeps it on its node, and the remedy.
-fn stuck(state: &State, container: &Container) -> Option<(String, String)> {
+fn stuck(state: &State, container: &Container) -> Option<Obstacle> {
     let held = container.assignment()?;
     let confirm = || confirm_down(&state.node(held.node).expect("an owner exists").name);
     let (text, remedy) = match held.order {
@@ -104,7 +199,8 @@ fn drains(node: &Node) -> bool {
 
 /// Returns the containers that simply run on `node`: guaranteed ones first, then highest priority first.
 pub(super) fn movable(state: &State, node: NodeId) -> Vec<Arc<Container>> {
-    let runs = |container: &Container| container.assignment().is_some_and(|assignment| assignment.order == Order::Run);
+    let runs =
+        |it: &Container| it.desired == Desired::Running && it.assignment().is_some_and(|held| held.order == Order::Run);
     let mut movable: Vec<Arc<Container>> = state
         .claims(node)
         .filter(|(container, claim)| *claim == Claim::Owner && runs(container))
@@ -117,10 +213,15 @@ pub(super) fn movable(state: &State, node: NodeId) -> Vec<Arc<Container>> {
     movable
 }
 
-/// Returns the number of handovers in progress for each source. A blocked one waits for an operator and does not delay
-/// others.
-fn under_way(state: &State) -> BTreeMap<NodeId, u32> {
+/// Returns the number of moves in progress for each source. A group counts once. A blocked handover waits for an operator
+/// and does not delay others.
+fn under_way(state: &State, draining: &[Arc<Node>]) -> BTreeMap<NodeId, u32> {
     let mut counts = BTreeMap::new();
+    for node in draining {
+        let groups = state.claims(node.id).filter_map(|(container, _)| state.shared_group_of(container));
+        let leaving: BTreeSet<&Name> = groups.filter(|it| it.node != Some(node.id)).map(|it| &it.name).collect();
+        counts.insert(node.id, leaving.len() as u32);
+    }
     for assignment in state.handovers().filter_map(|container| container.assignment()) {
         if assignment.target().is_some() {
             *counts.entry(assignment.node).or_default() += 1;

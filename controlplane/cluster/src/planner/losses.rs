@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use super::Draft;
 use super::drain::movable;
+use super::{Draft, groups};
 use crate::apply::has_failed_on;
 use crate::command::Command;
 use crate::level::BUDGETS;
@@ -28,6 +28,12 @@ pub(super) fn shelter_from_losses(draft: &mut Draft) {
                 return;
             }
             let Some((lost, _)) = loss(&draft.scratch, &container) else { continue };
+            if let Some(group) = draft.scratch.shared_group_of(&container).cloned() {
+                if group.node == Some(from) {
+                    groups::send_away(draft, &group, lost);
+                }
+                continue;
+            }
             let decision = Box::new(draft.decide(&container, |_, _| lost));
             let Some(target) = decision.chosen else { continue };
             let (id, epoch) = (container.id, container.epoch);

@@ -8,6 +8,8 @@ mod handover;
 mod place;
 mod losses;
 mod drain;
+mod groups;
+mod failback;
 mod template_replication;
 mod capacity;
 mod whatif;
@@ -18,6 +20,7 @@ use std::collections::BTreeSet;
 
 pub use capacity::{Capacity, Gap, Loss, capacity, first_gap, gap, is_weighed, weigh};
 pub use drain::{Blocker, drain_blockers};
+pub use failback::{awaits_idleness, is_idle, why_no_failback};
 pub use losses::loss;
 pub use place::explain;
 pub use template_replication::{Supply, supplies};
@@ -63,19 +66,24 @@ pub struct Plan {
     pub commands: Vec<Command>,
 }
 
-/// Returns the next steps, in this order: continue handovers, forgive failures that a loss explains, place waiting
-/// containers, move containers that have lost a storage or network, empty draining nodes.
+/// Returns the next steps, in this order: act on time limits, continue handovers, forgive failures that a loss
+/// explains, place waiting containers, move containers that have lost a storage or network, empty draining nodes, bring
+/// groups home, stop members of groups.
 /// Empty if there is nothing to do; at most [`COMMANDS_MAX`] commands.
 pub fn plan(state: &State, observed: &Observed, now: WallTime) -> Plan {
     if state.awaited_from_before().is_some() {
         return Plan { based_on: state.revision(), commands: Vec::new() };
     }
     let mut draft = Draft::over(state, observed, now);
+    drain::expire(&mut draft);
     handover::carry_on(&mut draft);
     losses::excuse_failures(&mut draft);
+    groups::keep_room_for_all(&mut draft);
     place::place_waiting(&mut draft);
     losses::shelter_from_losses(&mut draft);
     drain::empty_draining(&mut draft);
+    failback::bring_home(&mut draft);
+    groups::stop_members(&mut draft);
     Plan { based_on: state.revision(), commands: draft.commands }
 }
 
@@ -85,6 +93,7 @@ struct Draft<'a> {
     observed: &'a Observed,
     now: WallTime,
     rankings: Rankings,
+    groups: groups::Notes,
     commands: Vec<Command>,
 }
 
@@ -95,7 +104,7 @@ impl<'a> Draft<'a> {
         // Members must be able to read a decision that mentions it.
         let flapping = if observed.reads(CAPACITY) { &observed.flapping } else { &BTreeSet::new() };
         let rankings = Rankings::over(state, flapping);
-        Draft { scratch, observed, now, rankings, commands: Vec::new() }
+        Draft { scratch, observed, now, rankings, groups: groups::Notes::default(), commands: Vec::new() }
     }
 
     fn decide(&mut self, container: &Container, trigger: impl FnOnce(&State, Option<NodeId>) -> Trigger) -> Decision {

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Draft;
+use super::groups::{self, Turn};
 use crate::command::Command;
 use crate::level::DEFAULTS;
 use crate::model::container::{Class, Container, Placement, Unplaced};
@@ -22,7 +23,14 @@ pub(super) fn place_waiting(draft: &mut Draft) {
     // equals, a container that crashes again and again comes after a healthy one.
     waiting.sort_by_key(|container| {
         let Container { spec, .. } = &**container;
-        (spec.class != Class::Guaranteed, Reverse(spec.priority), !container.is_due(draft.now))
+        // A node that is back from a reboot belongs to the containers that waited for it.
+        let is_back = |(node, _)| draft.scratch.node(node).is_some_and(|node| node.work.reboot_until.is_none());
+        (
+            !container.awaited_node().is_some_and(is_back),
+            spec.class != Class::Guaranteed,
+            Reverse(spec.priority),
+            !container.is_due(draft.now),
+        )
     });
     for container in waiting {
         if draft.is_full() {
@@ -33,7 +41,12 @@ pub(super) fn place_waiting(draft: &mut Draft) {
         if !is_due && matches!(container.placement, Placement::Unplaced { reason: Unplaced::Held { .. }, .. }) {
             continue;
         }
-        let decision = Box::new(draft.decide(&container, |scratch, chosen| trigger(scratch, &container, chosen)));
+        let decision = Box::new(match groups::turn_of(draft, &container) {
+            Turn::Now => draft.decide(&container, |scratch, chosen| trigger(scratch, &container, chosen)),
+            Turn::Later => continue,
+            Turn::Nowhere(decision) => decision,
+        });
+        let is_due = is_due || container.awaited_node().is_some_and(|(node, _)| decision.chosen == Some(node));
         match decision.chosen {
             Some(node) => {
                 let Some(incarnation) = draft.scratch.node(node).and_then(|node| node.up()) else { continue };
@@ -70,13 +83,20 @@ pub fn explain(state: &State, container: &Container) -> Decision {
     decision
 }
 
-fn trigger(state: &State, container: &Container, chosen: Option<NodeId>) -> Trigger {
+pub(super) fn trigger(state: &State, container: &Container, chosen: Option<NodeId>) -> Trigger {
     if container.job.is_some() {
         return Trigger::Job;
     }
     let Placement::Unplaced { reason, .. } = &container.placement else {
         return Trigger::Moved { by_request: false };
     };
+    // A member that was stopped for the move of its group goes where the group was sent.
+    if let Unplaced::Moving { from } = reason
+        && chosen != Some(*from)
+        && let Some(decision) = state.shared_group_of(container).and_then(|group| state.decision(group.decision?))
+    {
+        return decision.trigger.clone();
+    }
     match reason {
         Unplaced::New if container.epoch.0 == 0 => Trigger::Created,
         Unplaced::New | Unplaced::Stopped => Trigger::Started,
@@ -86,6 +106,8 @@ fn trigger(state: &State, container: &Container, chosen: Option<NodeId>) -> Trig
         Unplaced::Ended { on, exit } => Trigger::Failed { on: *on, what: exit.to_string().into() },
         Unplaced::Unhealthy { on, reason } => Trigger::Failed { on: *on, what: Arc::clone(reason) },
         Unplaced::StartFailed { .. } => Trigger::Retry,
+        Unplaced::AwaitsNode { node, .. } if chosen == Some(*node) => Trigger::Restart,
+        Unplaced::AwaitsNode { node, .. } => Trigger::Failover { from: *node },
         Unplaced::Moving { from } if chosen == Some(*from) => Trigger::Restart,
         Unplaced::Moving { from } => match state.node(*from).map(|node| node.intent) {
             Some(Intent::Draining { .. }) => Trigger::Drain { from: *from },

@@ -8,6 +8,7 @@ use crate::model::container::{Class, Container, Placement, Unplaced};
 use crate::model::decision::{Decision, Trigger};
 use crate::model::ids::{Name, NodeId, Revision};
 use crate::model::port::PortForward;
+use crate::model::resources::Resources;
 use crate::placement::{Ranking, Seat};
 use crate::state::State;
 
@@ -57,6 +58,7 @@ enum History {
     Ended(NodeId),
     Moving(NodeId),
     Displaced(NodeId),
+    Awaits(NodeId),
 }
 
 impl Shape {
@@ -68,6 +70,7 @@ impl Shape {
             }
             Placement::Unplaced { reason: Unplaced::Moving { from }, .. } => History::Moving(*from),
             Placement::Unplaced { reason: Unplaced::Displaced { from }, .. } => History::Displaced(*from),
+            Placement::Unplaced { reason: Unplaced::AwaitsNode { node, .. }, .. } => History::Awaits(*node),
             _ => History::None,
         };
         let counts = container.start_failures.iter().filter(|failure| failure.counts(state.clock()));
@@ -108,6 +111,22 @@ impl Rankings {
         }
     }
 
+    pub fn seats(&self) -> &[Seat] {
+        &self.seats
+    }
+
+    pub fn seat(&self, node: NodeId) -> Option<&Seat> {
+        self.seats.binary_search_by_key(&node, Seat::node).ok().map(|place| &self.seats[place])
+    }
+
+    /// Changes the room that is kept on `node` beside its claims.
+    pub fn keep(&mut self, state: &State, node: NodeId, change: impl FnOnce(Resources) -> Resources) {
+        if let Ok(place) = self.seats.binary_search_by_key(&node, Seat::node) {
+            self.seats[place].kept = change(self.seats[place].kept);
+            self.touch(state, node);
+        }
+    }
+
     /// Returns the decision for `container` in the current state.
     pub fn decide(
         &mut self,
@@ -117,7 +136,7 @@ impl Rankings {
         suspects: &BTreeSet<NodeId>,
     ) -> Decision {
         // Its place changes the scores of every node for the other containers of its groups.
-        if !container.spec.apart.is_empty() {
+        if !container.spec.apart.is_empty() || container.spec.group.is_some() {
             let ranking = Ranking::of(state, container, &self.seats, suspects);
             let mut decision = ranking.decision(container.id, Trigger::Retry, &self.seats, self.based_on);
             decision.trigger = trigger(decision.chosen);

@@ -9,25 +9,27 @@ use super::capacity::{self, Gap};
 use super::drain::{Blocker, drain_blockers};
 use super::{Observed, explain, plan};
 use crate::apply::{Rejected, apply};
-use crate::command::{Command, Entry, IntentOrder, Report, Reported};
+use crate::command::{Command, Entry, GroupCommand, IntentOrder, Registration, Report, Reported, WorkCommand};
+use crate::groups::{Members, is_ready};
 use crate::model::container::{
     self, Assignment, Container, ContainerSpec, Desired, End, OnQuorumLoss, Order, Placement, Unplaced,
 };
 use crate::model::decision::Trigger;
 use crate::model::fence::{FenceCause, Proof};
-use crate::model::ids::{ContainerId, Name, NodeId, Revision};
+use crate::model::ids::{AgentRun, BootId, ContainerId, Name, NodeId, Revision};
 use crate::model::network::Attachment;
 use crate::model::resources::Resources;
 use crate::model::settings::Settings;
 use crate::model::time::{Span, WallTime};
+use crate::moves;
 use crate::names::{Names, Tell};
 use crate::placement::Unplaceable;
 use crate::state::State;
 
 /// Maximum number of containers that a question may add: as many as the largest cluster that was measured has.
 pub const ADDED_MAX: u32 = 10_000;
-/// Maximum number of planning rounds. The longest chain of dependent stops and starts needs about a third of this.
-const ROUNDS_MAX: usize = 256;
+/// Maximum number of planning rounds. Containers that must move one after the other need two each.
+const ROUNDS_MAX: usize = 4_096;
 
 /// The events to foresee, in the order in which they are assumed to happen.
 #[derive(Clone, Debug, Default)]
@@ -102,6 +104,9 @@ pub fn foresee(state: &State, observed: &Observed, now: WallTime, question: &Que
             return Err(Refusal::Uncovered(gap));
         }
         rehearsal.suppose(command.clone()).map_err(Refusal::Rejected)?;
+        if let Command::Work(WorkCommand::ExpectReboot { node, .. }) = command {
+            rehearsal.reboot(*node);
+        }
         rehearsal = rehearsal.settled();
     }
     if let Some((count, like)) = &question.add {
@@ -123,11 +128,13 @@ struct Rehearsal<'a> {
     state: State,
     observed: &'a Observed,
     now: WallTime,
+    /// The pauses of the containers that have moved live.
+    live: BTreeMap<ContainerId, Span>,
 }
 
 impl<'a> Rehearsal<'a> {
     fn of(state: &State, observed: &'a Observed, now: WallTime) -> Rehearsal<'a> {
-        Rehearsal { state: state.clone(), observed, now }
+        Rehearsal { state: state.clone(), observed, now, live: BTreeMap::new() }
     }
 
     fn suppose(&mut self, command: Command) -> Result<(), Rejected> {
@@ -144,6 +151,19 @@ impl<'a> Rehearsal<'a> {
         let _ = self.suppose(Command::RecordFenced { node, incarnation, proof: Proof::Operator { reason } });
     }
 
+    /// Plays a node that leaves, comes back in time, and reports what it did before.
+    fn reboot(&mut self, node: NodeId) {
+        let Some(before) = self.state.node(node).cloned() else { return };
+        let (ends, Some(facts)) = (before.health.incarnation(), before.facts.as_deref().cloned()) else { return };
+        let _ = self.suppose(Command::RecordFenced { node, incarnation: ends, proof: Proof::Left });
+        let registration = Registration { node, ends, boot: BootId(0), empty: false, facts, run: AgentRun(0) };
+        let _ = self.suppose(Command::RegisterNode(Box::new(registration)));
+        let report = self.state.node_report(node).map(|kept| Arc::clone(&kept.report));
+        if let Some((incarnation, report)) = self.state.node(node).and_then(|node| node.up()).zip(report) {
+            let _ = self.suppose(Command::ReportNode { node, incarnation, report });
+        }
+    }
+
     fn add(&mut self, count: u32, like: &ContainerSpec) -> Result<(), Rejected> {
         // Leaves room for the suffix within the 63 characters of a name.
         let stem: String = like.name.as_str().chars().take(48).collect();
@@ -151,7 +171,7 @@ impl<'a> Rehearsal<'a> {
         let taken = self.state.clone();
         let names = (1..).filter_map(|number| Name::new(&format!("{stem}-new-{number}")).ok());
         for name in names.filter(|name| taken.container_named(name).is_none()).take(count as usize) {
-            let spec = Arc::new(ContainerSpec { name, networks: Arc::clone(&networks), ..like.clone() });
+            let spec = Arc::new(ContainerSpec { name, networks: Arc::clone(&networks), group: None, ..like.clone() });
             self.suppose(Command::CreateContainer { spec, annotations: Arc::default(), desired: Desired::Running })?;
         }
         Ok(())
@@ -174,9 +194,11 @@ impl<'a> Rehearsal<'a> {
         self
     }
 
-    /// Completes every stop and handover on nodes that answer. Returns whether there was any.
+    /// Completes every stop and handover on nodes that answer, and the starts that others may wait for. Returns whether
+    /// there was any.
     fn play_agents(&mut self) -> bool {
-        let is_busy = |it: &&Arc<Container>| it.assignment().is_some_and(|held| held.order != Order::Run);
+        let is_busy =
+            |it: &&Arc<Container>| it.assignment().is_some_and(|held| held.order != Order::Run || self.is_awaited(it));
         let busy: Vec<Arc<Container>> = self.state.containers().filter(is_busy).cloned().collect();
         let mut changed = false;
         for container in busy {
@@ -198,11 +220,27 @@ impl<'a> Rehearsal<'a> {
                         Reported::Observed(container::Observed::Closed { end: End::Stopped }),
                     );
                 }
+                Order::Run => self.report(&container, held, Reported::Ready),
                 _ => continue,
             }
             changed = true;
         }
         changed
+    }
+
+    /// Whether `container` has yet to report that it runs, and the planner may wait for that.
+    fn is_awaited(&self, container: &Container) -> bool {
+        let status = || self.state.status(container.id).filter(|status| status.epoch == container.epoch);
+        match &container.spec.group {
+            Some(_) => {
+                let is_fine =
+                    status().is_none_or(|it| it.observed <= container::Observed::Running && it.unready.is_none());
+                is_fine && !is_ready(&self.state, container)
+            }
+            None => {
+                !container.spec.apart.is_empty() && status().is_none_or(|it| it.observed < container::Observed::Running)
+            }
+        }
     }
 
     fn report(&mut self, container: &Container, held: &Assignment, what: Reported) {
@@ -218,6 +256,13 @@ impl<'a> Rehearsal<'a> {
         let (epoch, since) = (container.epoch.next(), container.decision.unwrap_or(held.since));
         let arrived =
             Assignment { node: target, incarnation, epoch, order: Order::Run, since, live: None, ..held.clone() };
+        match moves::method_on_request(&self.state, container, Some(target)) {
+            moves::Method::Live { pause } if held.leaving().is_some() => self.live.insert(container.id, pause),
+            _ => self.live.remove(&container.id),
+        };
+        if let Some(group) = self.state.group_of(container) {
+            self.state.put_group(group.placed_on(Some(target), is_deliberate));
+        }
         self.state.put_container(Container {
             placement: Placement::Assigned(arrived),
             epoch,
@@ -269,14 +314,26 @@ impl Comparison<'_> {
             (Some(_), None) => (Method::Stop, Span::ZERO),
             (None, Some(_)) => (Method::Start, Span::ZERO),
             (Some(_), Some(_)) if is_lost => (Method::Failover, self.before.settings().longest_wait()),
-            (Some(_), Some(_)) => (Method::Restart, container.spec.stop_grace),
+            (Some(_), Some(_)) => match self.after.live.get(&container.id) {
+                Some(pause) => (Method::Live, *pause),
+                None => (Method::Restart, container.spec.stop_grace),
+            },
         };
         let mut notes = Vec::new();
+        let alone = self.before.container(container.id).filter(|it| self.before.shared_group_of(it).is_none());
+        let changes_node = alone.filter(|_| method == Method::Restart && from != to);
+        let way = changes_node.map(|it| moves::method(self.before, it, to));
+        if let Some(moves::Method::Restart { reason }) = &way {
+            notes.push(&**reason);
+        }
         if is_lost && container.spec.on_quorum_loss == OnQuorumLoss::Keep {
             notes.push("only after proof that its machine is off");
         }
         if from.is_some() && to.is_some() && from != to && !container.spec.ports.is_empty() {
             notes.push("its published ports move to the address of the new node");
+        }
+        if method == Method::Restart && from != to && self.before.shared_group_of(container).is_some() {
+            notes.push("with its group");
         }
         if method == Method::Restart && self.before.container(container.id).is_some_and(|it| it.awaits_start()) {
             notes.push("its changed spec takes effect");
@@ -289,14 +346,18 @@ impl Comparison<'_> {
         let mut concerned: BTreeSet<ContainerId> = self.affected().map(|it| it.id).collect();
         let mut blockers = Vec::new();
         match &self.question.command {
-            Some(Command::SetNodeIntent { node, intent: IntentOrder::Drain }) => {
-                blockers = drain_blockers(after, *node)
-            }
+            Some(
+                Command::SetNodeIntent { node, intent: IntentOrder::Drain }
+                | Command::Work(WorkCommand::Drain { node, .. }),
+            ) => blockers = drain_blockers(after, *node),
             Some(
                 Command::SetDesired { container, .. }
                 | Command::RestartContainer { container }
                 | Command::Unhold { container },
             ) => concerned.extend([*container]),
+            Some(Command::Group(GroupCommand::Start { group })) => {
+                concerned.extend(after.group_members(group).map(|it| it.id))
+            }
             _ => {}
         }
         blockers.extend(concerned.into_iter().filter_map(|id| stays_down(after, after.container(id)?)));
@@ -319,6 +380,10 @@ impl Comparison<'_> {
             Some(Command::Hold { container, .. }) => {
                 Some(format!("{} is not started again after a failure until the hold ends", name(container)))
             }
+            Some(Command::Work(WorkCommand::ExpectReboot { node, within })) => Some(format!(
+                "the reboot adds to each pause; if {} is not back within {within}, its containers fail over",
+                self.before.node_name(*node)
+            )),
             Some(Command::Unhold { container }) => {
                 Some(format!("{} is started again after failures, with full budgets", name(container)))
             }
@@ -338,12 +403,16 @@ fn stays_down(state: &State, container: &Container) -> Option<Blocker> {
         return None;
     }
     let name = &container.spec.name;
+    let members = state.group_of(container).map(|group| Members::of(state, group, state.clock()));
     let (text, remedy) = match reason {
         Unplaced::Held { .. } => (reason.told(state).to_string(), format!("`quoratectl container unhold {name}`")),
         _ if !container.wants_place() => (
             "its class or priority lets no failure start it elsewhere".to_owned(),
             format!("`quoratectl container start {name}`"),
         ),
+        _ if let Some(awaited) = members.as_ref().and_then(|members| members.awaited_by(container)) => {
+            (format!("it waits for {awaited}"), format!("see `quoratectl group show {}`", members?.group.name))
+        }
         _ => {
             // The planner has recorded its decision, unless the container is in a restart delay.
             let recorded = container.decision.and_then(|revision| Unplaceable::of(state.decision(revision)?));

@@ -171,7 +171,9 @@ impl Leadership {
         }
         self.sessions.repeat(draft);
         let suspects = self.silence.suspects();
-        let unfinished = draft.state.unplaced().next().is_some() || draft.state.handovers().next().is_some();
+        let unfinished = draft.state.unplaced().next().is_some()
+            || draft.state.handovers().next().is_some()
+            || draft.state.has_timers();
         let stale = self.planning.last.is_none_or(|last| draft.now.since(last) >= Span::seconds(1));
         self.planning.wanted |= self.planning.suspects != suspects || (unfinished && stale);
         self.plan(draft);

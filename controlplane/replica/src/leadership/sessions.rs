@@ -421,6 +421,12 @@ fn is_news(state: &State, node: NodeId, report: &Report) -> bool {
             let is_known = status.is_some_and(|it| it.observed > Observed::Running || it.unready.is_some());
             (assignment.node, assignment.epoch) == (node, report.epoch) && !is_known
         }
+        Reported::Ready => {
+            let status = state.status(report.container).filter(|status| status.epoch == report.epoch);
+            let is_known = status
+                .is_some_and(|it| it.observed > Observed::Running || it.ready_since.0 != 0 && it.unready.is_none());
+            (assignment.node, assignment.epoch) == (node, report.epoch) && !is_known
+        }
         Reported::Prepared | Reported::CannotPrepare { .. } => {
             assignment.target() == Some(node) && !matches!(assignment.order, Order::Prepare { ready: true, .. })
         }

@@ -123,6 +123,8 @@ pub(super) fn shown(container: &v1::Container) -> String {
         ("priority", spec.priority.map_or(String::new(), |it| it.to_string())),
         ("possible owners", spec.possible_owners.join(", ")),
         ("preferred owners", tiers.join("\n")),
+        ("group", format!("{}{}", spec.group, if spec.is_optional { ", optional" } else { "" })),
+        ("starts after", spec.after.clone()),
         ("kept apart from", spec.apart.iter().map(group).collect::<Vec<_>>().join("\n")),
         (
             "restart",

@@ -492,6 +492,7 @@ fn report(report: &Report) -> String {
         Reported::CannotPrepare { reason } => format!("cannot prepare, {reason}"),
         Reported::Receiving { attempt, .. } => format!("receiving {}", attempt.0),
         Reported::NotLive { attempt, reason, .. } => format!("not live {}, {reason}", attempt.0),
+        Reported::Ready => "ready".to_owned(),
     };
     format!("{} {} {what}", report.container, report.epoch)
 }

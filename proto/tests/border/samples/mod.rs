@@ -3,6 +3,7 @@
 
 mod agents;
 mod objects;
+pub mod planned;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -394,6 +395,8 @@ pub fn commands() -> Vec<(String, Command)> {
         ("try_again", vec![Command::TryAgain { container }]),
         ("retry_start", vec![Command::RetryStart { container }]),
         ("excuse", vec![Command::Excuse { container, node }]),
+        ("work", planned::work_commands()),
+        ("group", planned::group_commands()),
         ("hold", vec![Command::Hold { container, reason: "database repair".into() }]),
         ("set_health", health_changes().map(|change| Command::SetHealth { container, change }).into()),
         (

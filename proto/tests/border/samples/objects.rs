@@ -109,6 +109,7 @@ fn nodes() -> Vec<Node> {
         facts: (place > 0).then(|| Arc::new(NodeFacts { class: classes[place % 4], ..facts() })),
         joined: Revision(2),
         registered_by: RegisteredBy::default(),
+        work: PlannedWork::default(),
     };
     healths.into_iter().enumerate().map(node).collect()
 }
@@ -179,6 +180,7 @@ pub fn state() -> State {
         nodes: nodes().into_iter().map(|node| (node.id, Arc::new(node))).collect(),
         node_reports: Default::default(),
         networks: Default::default(),
+        groups: Default::default(),
         accounts: Default::default(),
         join_tokens: Default::default(),
         authorities: Default::default(),

@@ -3,6 +3,7 @@
 
 mod up;
 mod schedulable;
+mod group;
 mod possible_owners;
 mod architecture;
 mod agent;
@@ -23,6 +24,7 @@ use std::sync::Arc;
 use super::Rejection;
 use crate::level;
 use crate::model::container::Container;
+use crate::model::group::Group;
 use crate::model::ids::{Name, NodeId};
 use crate::model::node::Node;
 use crate::model::report::NodeReport;
@@ -49,6 +51,10 @@ pub(super) struct Seeker<'a> {
     near: OnceCell<BTreeMap<Arc<str>, u32>>,
     /// It has room reserved somewhere, which counts as free for it.
     may_claim: bool,
+    /// Its resource group, whose owners count for it.
+    pub group: Option<&'a Group>,
+    /// It may run only where the other members of its group do.
+    pub follows_group: bool,
 }
 
 impl<'a> Seeker<'a> {
@@ -65,7 +71,14 @@ impl<'a> Seeker<'a> {
             agent_level: level::of_agent(state, spec),
             near: OnceCell::new(),
             may_claim: container.assignment().is_some(),
+            group: state.group_of(container).map(|group| &**group),
+            follows_group: state.shared_group_of(container).is_some(),
         }
+    }
+
+    /// Returns the seeker for the question where its whole group could go.
+    pub fn with_its_group(state: &'a State, container: &'a Container) -> Seeker<'a> {
+        Seeker { follows_group: false, ..Seeker::of(state, container) }
     }
 
     /// Returns the question whether it may run on `node`, where `used` is reserved.
@@ -109,8 +122,9 @@ pub(super) struct Case<'a> {
 
 type Rule = fn(&Case) -> Result<(), Rejection>;
 
-const TABLE: [Rule; 14] = [
+const TABLE: [Rule; 15] = [
     up::rule,
+    group::rule,
     schedulable::rule,
     possible_owners::rule,
     architecture::rule,

@@ -1,15 +1,17 @@
-//! The possible owners, if there are any, are the only nodes. A container of class `none` that ended by itself may only
+//! The possible owners of a container and of its group, if there are any, are the only nodes. A container of class `none` that ended by itself may only
 //! return to the node it ended on.
 
 use super::Case;
 use crate::model::container::{Class, Placement, Unplaced};
+use crate::model::ids::NodeId;
 use crate::placement::Rejection;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     let spec = &case.container.spec;
-    let may = spec.possible_owners.is_empty() || spec.possible_owners.contains(&case.node.id);
+    let allows = |owners: &[NodeId]| owners.is_empty() || owners.contains(&case.node.id);
+    let may = allows(&spec.possible_owners) && case.seeker.group.is_none_or(|it| allows(&it.spec.possible_owners));
     let bound_elsewhere = match &case.container.placement {
-        Placement::Unplaced { reason: Unplaced::Ended { on, .. }, .. } => {
+        Placement::Unplaced { reason: Unplaced::Ended { on, .. } | Unplaced::AwaitsNode { node: on, .. }, .. } => {
             spec.class == Class::None && *on != case.node.id
         }
         _ => false,

@@ -1,0 +1,180 @@
+//! What commands about containers do for members of resource groups: who may join, who stops later, who is ready.
+//! Rule: members that could never run together on one node are refused when they are written.
+
+use std::sync::Arc;
+
+use super::containers::doing;
+use super::{Rejected, Step, invalid, wrong_state};
+use crate::event::{Event, PlannedEvent};
+use crate::groups::{needs, runs_on};
+use crate::model::container::{
+    AfterStop, AntiAffinity, Container, ContainerSpec, Desired, Observed, Order, Placement, Status,
+};
+use crate::model::decision::Trigger;
+use crate::model::failback::Failback;
+use crate::model::group::{GROUP_MEMBERS_MAX, Group, GroupSpec};
+use crate::model::ids::{ContainerId, Name, NodeId};
+use crate::model::time::WallTime;
+use crate::model::upkeep::Limit;
+use crate::names::Names;
+
+impl Step<'_> {
+    /// Checks that the container of this spec may join, stay in, or leave its group.
+    pub(super) fn check_member(&self, spec: &ContainerSpec) -> Result<(), Rejected> {
+        let group_of = |spec: &ContainerSpec| spec.group.as_ref().map(|member| member.group.clone());
+        let changes = self.state.container_named(&spec.name).filter(|there| group_of(&there.spec) != group_of(spec));
+        if let Some((there, held)) = changes.and_then(|there| Some((there, there.assignment()?)))
+            && (held.order != Order::Run || there.desired != Desired::Running)
+        {
+            let doing = if held.order == Order::Run { "being stopped" } else { doing(&held.order) };
+            return Err(wrong_state(format!("{} is {doing}; try again afterwards", spec.name)));
+        }
+        let Some(member) = &spec.group else { return Ok(()) };
+        let group = self.group(&member.group)?;
+        let others: Vec<_> = self.state.group_members(&group.name).filter(|it| it.spec.name != spec.name).collect();
+        if let Some(own) = changes.and_then(|there| runs_on(there))
+            && let Some(theirs) = others.iter().filter_map(|it| runs_on(it)).find(|node| *node != own)
+        {
+            let (name, own, theirs) = (&spec.name, self.state.node_name(own), self.state.node_name(theirs));
+            let problem =
+                format!("{name} runs on {own} and group {} on {theirs}; move it there or stop it first", group.name);
+            return Err(invalid("group", problem));
+        }
+        let all: Vec<&ContainerSpec> = others.iter().map(|it| &*it.spec).chain([spec]).collect();
+        if let Some(cycle) = cycle(&all, &spec.name, &spec.name, &mut Vec::new()) {
+            return Err(invalid("after", format!("makes a cycle: {} after {cycle}", spec.name)));
+        }
+        self.fit_together(&group.spec, &all).map_err(|problem| invalid("group", problem))
+    }
+
+    /// Errs with the reason why `members` could never run as one group.
+    pub(super) fn fit_together(&self, group: &GroupSpec, members: &[&ContainerSpec]) -> Result<(), String> {
+        if members.len() > GROUP_MEMBERS_MAX {
+            return Err(format!("a group has at most {GROUP_MEMBERS_MAX} members"));
+        }
+        if members.len() > 1 && group.failback != Failback::Prevent && !group.failback_by_restart {
+            return Err("a group of several moves by restart, so its failback needs `--failback-by-restart`".to_owned());
+        }
+        let pairs =
+            members.iter().enumerate().flat_map(|(at, one)| members[..at].iter().map(move |other| (one, other)));
+        if let Some(problem) = pairs.into_iter().find_map(|(one, other)| conflict(one, other)) {
+            return Err(problem);
+        }
+        // A private area on a local storage binds its container to one node.
+        let is_local = |spec: &&&ContainerSpec| self.state.storage(&spec.storage).is_some_and(|it| it.kind.is_local());
+        let homes = members
+            .iter()
+            .filter(is_local)
+            .filter_map(|spec| Some(vec![self.state.container_named(&spec.name)?.home?]));
+        let owners = members.iter().map(|spec| &spec.possible_owners).chain([&group.possible_owners]);
+        let limits = owners.filter(|owners| !owners.is_empty()).map(|owners| owners.to_vec()).chain(homes);
+        match limits.reduce(|one, other| one.into_iter().filter(|node| other.contains(node)).collect()) {
+            Some(common) if common.is_empty() => {
+                Err("no node is allowed by the possible owners and local storages of the group and all members"
+                    .to_owned())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// A running container that joins a group brings the group to its node. The other members run there or nowhere.
+    pub(super) fn note_new_member(&mut self, id: ContainerId) {
+        if let Ok(container) = self.container(id)
+            && let Some(node) = runs_on(&container)
+        {
+            self.follow_member(&container, node, &Trigger::Retry);
+        }
+    }
+
+    /// Makes `node` the node of the container's group. Only a group of one can have had another.
+    pub(super) fn follow_member(&mut self, container: &Container, node: NodeId, trigger: &Trigger) {
+        if let Some(group) = self.state.group_of(container).filter(|group| group.node != Some(node)) {
+            let placed = group.placed_on(Some(node), *trigger == Trigger::Moved { by_request: true });
+            self.state.put_group(Group { decision: None, ..placed });
+        }
+    }
+
+    pub(super) fn moves_alone(&self, container: &Container) -> Result<(), Rejected> {
+        let Some(Group { name: group, .. }) = self.state.shared_group_of(container).map(|it| &**it) else {
+            return Ok(());
+        };
+        let name = &container.spec.name;
+        Err(wrong_state(format!("{name} moves only with its group; use `quoratectl group move {group}`")))
+    }
+
+    /// Whether `container` keeps running for now, because a running member needs it. The planner stops it in its turn.
+    pub(super) fn stops_later(&self, container: &Container) -> bool {
+        let runs = container.assignment().is_some_and(|held| held.order == Order::Run);
+        self.state.group_of(container).filter(|_| runs).is_some_and(|group| {
+            self.state.group_members(&group.name).any(|other| runs_on(other).is_some() && needs(other, container))
+        })
+    }
+
+    /// Orders the stop of a running container. It waits for a place afterwards, if it should run.
+    pub(super) fn order_stop(&mut self, mut container: Container, reason: Arc<str>) {
+        let then = if container.desired == Desired::Running { AfterStop::Restart } else { AfterStop::Rest };
+        let Placement::Assigned(held) = &mut container.placement else { return };
+        held.order = Order::Stop { then };
+        let (name, node) = (container.spec.name.clone(), held.node);
+        self.events.push(Event::Planned(PlannedEvent::StopOrdered { container: container.id, name, node, reason }));
+        self.put(container);
+    }
+
+    /// Its probes pass. The report that it runs may have been lost.
+    pub(super) fn member_ready(&mut self, container: Container) {
+        let (id, name) = (container.id, container.spec.name.clone());
+        self.observe(container, &Observed::Running);
+        let is_news = |status: &&Arc<Status>| status.observed == Observed::Running && status.ready_since == WallTime(0);
+        if let Some(status) = self.state.status(id).filter(is_news) {
+            let status = Status { ready_since: self.state.clock(), ..Status::clone(status) };
+            self.events.push(Event::Planned(PlannedEvent::MemberReady { container: id, name, node: status.node }));
+            self.state.put_status(id, status);
+        }
+    }
+
+    /// Returns the budget for failovers of `container`, and how much of it the other members of its group have used.
+    pub(super) fn failovers_allowed(&self, container: &Container) -> (Limit, u32) {
+        let budgets = &self.state.settings().budgets;
+        let own = budgets.failovers(&container.spec);
+        let Some(group) = self.state.group_of(container) else { return (own, 0) };
+        let (allowed, now) = (group.spec.failover.or_usual(own), self.state.clock());
+        let others = self.state.group_members(&group.name).filter(|it| it.id != container.id);
+        let unforgiven = others.filter(|it| self.state.status(it.id).is_none_or(|status| !status.ran_well(now)));
+        let made =
+            unforgiven.flat_map(|it| &it.upkeep().failovers).filter(|made| made.at.is_within(allowed.period, now));
+        (allowed, made.count() as u32)
+    }
+}
+
+/// Returns why two containers cannot be members of one group.
+fn conflict(one: &ContainerSpec, other: &ContainerSpec) -> Option<String> {
+    let both = format!("{} and {}", one.name, other.name);
+    let keeps_apart = |own: &&AntiAffinity| {
+        other.apart.iter().any(|theirs| theirs.group == own.group && (theirs.strictly || own.strictly))
+    };
+    if let Some(apart) = one.apart.iter().find(keeps_apart) {
+        return Some(format!("{both} are kept strictly apart by {}, so they cannot share a node", apart.group));
+    }
+    if let Some(port) = one.ports.iter().find(|own| other.ports.iter().any(|theirs| theirs.from == own.from)) {
+        return Some(format!("{both} both publish port {}, so they cannot share a node", port.from));
+    }
+    (one.on_quorum_loss != other.on_quorum_loss)
+        .then(|| format!("{both} differ in on_quorum_loss; the one that waits for proof would hold up the other"))
+}
+
+/// Returns the chain of conditions that leads from `from` to `to`. `seen` holds the members that lead nowhere.
+fn cycle<'a>(members: &[&'a ContainerSpec], from: &Name, to: &Name, seen: &mut Vec<&'a Name>) -> Option<String> {
+    let member = members.iter().copied().find(|spec| spec.name == *from)?.group.as_ref()?;
+    for next in member.after.names() {
+        if next == to {
+            return Some(to.to_string());
+        }
+        if !seen.contains(&next) {
+            seen.push(next);
+            if let Some(rest) = cycle(members, next, to, seen) {
+                return Some(format!("{next} after {rest}"));
+            }
+        }
+    }
+    None
+}

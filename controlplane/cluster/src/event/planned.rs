@@ -1,0 +1,122 @@
+//! Events of drains, reboots and resource groups.
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::decision::Trigger;
+use crate::model::ids::{ContainerId, Name, NodeId};
+use crate::model::planned_work::AtDeadline;
+use crate::model::time::Span;
+use crate::names::{Names, Tell};
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum PlannedEvent {
+    DrainBegun {
+        node: NodeId,
+        containers: u32,
+    },
+    DrainOverdue {
+        node: NodeId,
+        left: u32,
+        then: AtDeadline,
+    },
+    RebootExpected {
+        node: NodeId,
+        within: Span,
+    },
+    RebootOverdue {
+        node: NodeId,
+    },
+    /// The cluster stops a container for the sake of its group or of a drain.
+    StopOrdered {
+        container: ContainerId,
+        name: Name,
+        node: NodeId,
+        reason: Arc<str>,
+    },
+    GroupChanged {
+        group: Name,
+        is_new: bool,
+    },
+    GroupRemoved {
+        group: Name,
+    },
+    GroupPlaced {
+        group: Name,
+        node: Option<NodeId>,
+        trigger: Trigger,
+    },
+    MemberReady {
+        container: ContainerId,
+        name: Name,
+        node: NodeId,
+    },
+}
+
+use PlannedEvent::*;
+
+impl PlannedEvent {
+    pub(super) fn kind(&self) -> &'static str {
+        match self {
+            DrainBegun { .. } => "drain-begun",
+            DrainOverdue { .. } => "drain-overdue",
+            RebootExpected { .. } => "reboot-expected",
+            RebootOverdue { .. } => "reboot-overdue",
+            StopOrdered { .. } => "container-stop-ordered",
+            GroupChanged { .. } => "group-changed",
+            GroupRemoved { .. } => "group-removed",
+            GroupPlaced { .. } => "group-placed",
+            MemberReady { .. } => "group-member-ready",
+        }
+    }
+
+    pub(super) fn node(&self) -> Option<NodeId> {
+        match self {
+            DrainBegun { node, .. }
+            | DrainOverdue { node, .. }
+            | RebootExpected { node, .. }
+            | RebootOverdue { node }
+            | StopOrdered { node, .. }
+            | MemberReady { node, .. } => Some(*node),
+            GroupPlaced { node, .. } => *node,
+            GroupChanged { .. } | GroupRemoved { .. } => None,
+        }
+    }
+
+    pub(super) fn container(&self) -> Option<ContainerId> {
+        match self {
+            StopOrdered { container, .. } | MemberReady { container, .. } => Some(*container),
+            _ => None,
+        }
+    }
+}
+
+impl Tell for PlannedEvent {
+    fn tell(&self, names: &impl Names, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let on = self.node().map_or_else(String::new, |node| names.node_name(node));
+        match self {
+            DrainBegun { containers, .. } => write!(f, "drain of {on} begun, {containers} to move"),
+            DrainOverdue { left, then, .. } => {
+                let then = match then {
+                    AtDeadline::Pause => "the drain is paused",
+                    AtDeadline::Restart => "what cannot move live moves by restart",
+                    AtDeadline::Stop => "the rest is stopped",
+                };
+                write!(f, "drain of {on} reached its deadline with {left} left: {then}")
+            }
+            RebootExpected { within, .. } => write!(f, "{on} may reboot; its containers wait for it for {within}"),
+            RebootOverdue { .. } => write!(f, "{on} has not rebooted in time; no container waits for it any more"),
+            StopOrdered { name, reason, .. } => write!(f, "{name} is stopped on {on}: {reason}"),
+            GroupChanged { group, is_new: true } => write!(f, "group {group} added"),
+            GroupChanged { group, is_new: false } => write!(f, "group {group} has a new spec"),
+            GroupRemoved { group } => write!(f, "group {group} removed"),
+            GroupPlaced { group, node: None, trigger } => {
+                write!(f, "group {group} leaves its node and has no other: {}", trigger.told(names))
+            }
+            GroupPlaced { group, trigger, .. } => write!(f, "group {group} goes to {on}: {}", trigger.told(names)),
+            MemberReady { name, .. } => write!(f, "{name} is ready on {on}"),
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Resource groups: containers that run on one node, start in order and move as one.
+
+use proto::convert::groups;
+use proto::v1;
+use proto::v1::group_service_server::GroupService;
+use tonic::{Request, Response, Status};
+
+use super::change;
+use super::gateway::Gateway;
+use super::page::Page;
+use crate::clock;
+
+#[derive(Clone)]
+pub struct Groups(pub Gateway);
+
+#[tonic::async_trait]
+impl GroupService for Groups {
+    async fn add(&self, call: Request<v1::AddGroupRequest>) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, "/quorate.v1.GroupService/Add", change).await
+    }
+
+    async fn apply(&self, call: Request<v1::ApplyGroupRequest>) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, "/quorate.v1.GroupService/Apply", change).await
+    }
+
+    async fn start(&self, call: Request<v1::StartGroupRequest>) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, "/quorate.v1.GroupService/Start", change).await
+    }
+
+    async fn stop(&self, call: Request<v1::StopGroupRequest>) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, "/quorate.v1.GroupService/Stop", change).await
+    }
+
+    async fn r#move(&self, call: Request<v1::MoveGroupRequest>) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, "/quorate.v1.GroupService/Move", change).await
+    }
+
+    async fn remove(&self, call: Request<v1::RemoveGroupRequest>) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, "/quorate.v1.GroupService/Remove", change).await
+    }
+
+    async fn get(&self, call: Request<v1::GetGroupRequest>) -> Result<Response<v1::GetGroupReply>, Status> {
+        self.0
+            .look(call, "/quorate.v1.GroupService/Get", |_, state, asked| {
+                let group = groups::named(state, &asked.group)?;
+                let why = groups::why(state, group, clock::wall().max(state.clock()));
+                let group = Some(v1::Group { why, ..groups::shown(state, group) });
+                Ok(v1::GetGroupReply { group, revision: state.revision().0, no_majority: None })
+            })
+            .await
+    }
+
+    async fn list(&self, call: Request<v1::ListGroupsRequest>) -> Result<Response<v1::ListGroupsReply>, Status> {
+        self.0
+            .look(call, "/quorate.v1.GroupService/List", |_, state, asked| {
+                let page = Page::of(asked.page.as_ref(), "groups")?;
+                let found =
+                    state.groups().filter(|it| page.after.as_deref().is_none_or(|after| it.name.as_str() > after));
+                let mut found: Vec<_> = found.take(page.size + 1).collect();
+                let page = Some(page.cut(&mut found, |group| group.name.to_string()));
+                let groups = found.into_iter().map(|group| groups::shown(state, group)).collect();
+                Ok(v1::ListGroupsReply { groups, page, revision: state.revision().0, no_majority: None })
+            })
+            .await
+    }
+}

@@ -1,0 +1,54 @@
+//! Reports of agents about single containers.
+
+use cluster::command::{Report, Reported};
+use cluster::{ContainerId, Epoch, Revision, Span};
+
+use super::{ConvertError, NOTHING, Result, part, required, text};
+use crate::wire::{self, report};
+
+impl From<&Report> for wire::Report {
+    fn from(report: &Report) -> wire::Report {
+        let Report { container, epoch, what } = report;
+        let (unready, ready_for_ns) = match what {
+            Reported::Unready { fault, ready_for } => (text(fault), ready_for.0),
+            _ => Default::default(),
+        };
+        let what = match what {
+            Reported::Observed(observed) => report::What::Observed(observed.into()),
+            Reported::Unready { .. } => report::What::Observed((&cluster::Observed::Running).into()),
+            Reported::Ready => report::What::Ready(NOTHING),
+            Reported::Prepared => report::What::Prepared(NOTHING),
+            Reported::CannotPrepare { reason } => report::What::CannotPrepare(text(reason)),
+            Reported::Receiving { attempt, receiver } => {
+                report::What::Receiving(wire::Receiving { attempt: attempt.0, receiver: Some(receiver.into()) })
+            }
+            Reported::NotLive { attempt, reason, refused } => {
+                report::What::NotLive(wire::NotLive { attempt: attempt.0, reason: text(reason), refused: *refused })
+            }
+        };
+        wire::Report { container: container.0, epoch: epoch.0, what: Some(what), unready, ready_for_ns }
+    }
+}
+
+impl TryFrom<wire::Report> for Report {
+    type Error = ConvertError;
+
+    fn try_from(report: wire::Report) -> Result<Report> {
+        let what = match required("what", report.what)? {
+            report::What::Observed(_) if !report.unready.is_empty() => {
+                Reported::Unready { fault: report.unready.into(), ready_for: Span(report.ready_for_ns) }
+            }
+            report::What::Observed(observed) => Reported::Observed(part("observed", Some(observed))?),
+            report::What::Ready(_) => Reported::Ready,
+            report::What::Prepared(_) => Reported::Prepared,
+            report::What::CannotPrepare(reason) => Reported::CannotPrepare { reason: reason.into() },
+            report::What::Receiving(wire::Receiving { attempt, receiver }) => {
+                Reported::Receiving { attempt: Revision(attempt), receiver: part("receiving.receiver", receiver)? }
+            }
+            report::What::NotLive(wire::NotLive { attempt, reason, refused }) => {
+                Reported::NotLive { attempt: Revision(attempt), reason: reason.into(), refused }
+            }
+        };
+        Ok(Report { container: ContainerId(report.container), epoch: Epoch(report.epoch), what })
+    }
+}
