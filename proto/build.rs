@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-const PUBLIC: [&str; 14] = [
+const PUBLIC: [&str; 15] = [
     "common",
     "access",
     "cluster",
@@ -12,13 +12,14 @@ const PUBLIC: [&str; 14] = [
     "templates",
     "storages",
     "networks",
+    "services",
     "events",
     "dashboard",
     "manifests",
     "validation",
     "plans",
 ];
-const WIRE: [&str; 6] = ["model", "log", "snapshot", "agent", "peer", "transfer"];
+const WIRE: [&str; 7] = ["model", "services", "log", "snapshot", "agent", "peer", "transfer"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=quorate");

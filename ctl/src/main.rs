@@ -23,8 +23,8 @@ use clap::{CommandFactory, Parser, Subcommand};
 use serde_json::json;
 
 use commands::{
-    account, api_calls, apply, cluster, container, dev, events, group, join, member, network, node, storage, template,
-    validate,
+    account, api_calls, apply, cluster, container, dev, events, group, join, member, network, node, service, storage,
+    template, validate,
 };
 use session::{Global, Session};
 
@@ -76,6 +76,9 @@ enum Command {
     /// Manages networks, in which containers have addresses of their own
     #[command(subcommand)]
     Network(network::Network),
+    /// Manages balanced services: one address with many containers behind it
+    #[command(subcommand)]
+    Service(service::Service),
     /// Creates, runs, moves and inspects containers
     #[command(subcommand)]
     Container(container::Container),
@@ -161,6 +164,7 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Template(command) => template::run(&session, command).await,
         Command::Storage(command) => storage::run(&session, command).await,
         Command::Network(command) => network::run(&session, command).await,
+        Command::Service(command) => service::run(&session, command).await,
         Command::Container(command) => container::run(&session, command).await,
         Command::Group(command) => group::run(&session, command).await,
         Command::Apply(asked) => apply::apply(&session, asked).await,
@@ -219,7 +223,7 @@ mod tests {
 
     #[test]
     fn every_kind_of_object_takes_delete_remove_and_rm() {
-        for kind in ["account", "node", "template", "storage", "network", "container"] {
+        for kind in ["account", "node", "template", "storage", "network", "service", "container"] {
             for verb in ["delete", "remove", "rm"] {
                 assert!(Cli::try_parse_from(["quoratectl", kind, verb, "it"]).is_ok(), "{kind} {verb}");
             }

@@ -117,6 +117,19 @@ rpcs! {
         reads Get(GetNetworkRequest) -> GetNetworkReply;
         reads List(ListNetworksRequest) -> ListNetworksReply;
     }
+    BalanceService {
+        does Create(CreateServiceRequest) -> Change;
+        does Apply(ApplyServiceRequest) -> Change;
+        does Remove(RemoveServiceRequest) -> Change;
+        reads Get(GetServiceRequest) -> GetServiceReply;
+        reads List(ListServicesRequest) -> ListServicesReply;
+        does Join(JoinServiceRequest) -> Change;
+        does Part(PartServiceRequest) -> Change;
+        does Drain(DrainServiceMemberRequest) -> Change;
+        does Resume(ResumeServiceMemberRequest) -> Change;
+        does EndDrain(EndServiceDrainRequest) -> Change;
+        asks Stats(ServiceStatsRequest) -> ServiceStatsReply;
+    }
     ContainerService {
         does Create(CreateContainerRequest) -> CreateContainerReply;
         does Apply(ApplyContainerRequest) -> CreateContainerReply;
@@ -206,6 +219,7 @@ paged! {
     TemplateInventoryRequest: templates;
     ListStoragesRequest: storages;
     ListNetworksRequest: networks;
+    ListServicesRequest: services;
     ListContainersRequest: containers;
     ListGroupsRequest: groups;
     ListEventsRequest: events;

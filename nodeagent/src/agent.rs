@@ -16,6 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::balancer::Balancer;
 use crate::config::{Config, OnShutdown};
 use crate::containers::Containers;
 use crate::control::{ContainerStatus, Control, GuardStatus, Request, Status};
@@ -176,6 +177,7 @@ struct AgentLoop {
     leader: Leader,
     work: Work,
     prober: Prober,
+    balancer: Balancer,
     surroundings: Surroundings,
     threads: Handle,
     session: Option<MemberId>,
@@ -207,6 +209,8 @@ impl AgentLoop {
         let containers = Arc::new(Containers::new(config, &identity, &guarding, inventory.clone()));
         let work = Work::new(containers.clone(), inputs.clone(), config.workers, threads.clone());
         let prober = Prober::new(containers.clone(), inputs.clone(), threads.clone());
+        let balancer = Balancer::start(config.run_dir.clone(), containers.clone(), inputs.clone())
+            .map_err(start_error("start a thread"))?;
         follow_exits(&containers, &work, guarding.link()).map_err(start_error("start a thread"))?;
         let (driven, movable) = (containers.clone(), containers.clone());
         let prove = {
@@ -233,6 +237,7 @@ impl AgentLoop {
             let tasks = tasks.with_inside(Inside::start(pass.clone(), driven, threads.clone()));
             let check = MachineCheck::new(&pass, config.state_dir.clone(), threads.clone());
             let tasks = tasks.with_machine_check(check).with_reboot(config.guard.allow_reboot);
+            let tasks = tasks.with_balancer(balancer.clone());
             Leader::start(pass, seeds, inputs.clone(), pulse, tasks)
         };
         let surroundings =
@@ -267,6 +272,7 @@ impl AgentLoop {
             leader,
             work,
             prober,
+            balancer,
             surroundings,
             threads: threads.clone(),
             session: None,
@@ -398,6 +404,7 @@ impl AgentLoop {
             Effect::Resume { container, epoch } => self.work.resume((container, epoch)),
             Effect::Resize { container, epoch, resources } => self.work.resize(container, epoch, resources),
             Effect::Watch(watch) => self.surroundings.watch(watch),
+            Effect::Balance(order) => self.balancer.order(order),
             Effect::Farewell => self.farewell = true,
             Effect::Wake { at } => self.wake = Instant::now() + clock::until(at),
             Effect::Say(line) => tracing::info!(node = %self.identity.node, "{line}"),

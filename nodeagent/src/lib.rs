@@ -11,6 +11,7 @@ pub mod containers;
 mod transfer;
 mod health_probes;
 pub mod shutdown;
+pub mod balancer;
 pub mod tasks;
 pub mod machine_check;
 mod template_copies;

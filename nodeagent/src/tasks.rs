@@ -17,6 +17,7 @@ use proto::wire::{self, TemplatePresence as Is, TemplateTreatment, errand, from_
 use template::{Http, ImportError, ImportRequest, Imported, Layer, Limits, Phase, Policy, Progress, Treatment};
 use tokio::sync::mpsc as words;
 
+use crate::balancer::Balancer;
 use crate::clock;
 use crate::inside::Inside;
 use crate::leftovers::{self, Served};
@@ -43,6 +44,7 @@ pub struct Tasks {
     machine: Option<MachineCheck>,
     /// The service manager, if the operator lets the agent reboot the machine.
     rebooter: Option<&'static str>,
+    balancer: Option<Balancer>,
 }
 
 type Lane = mpsc::Sender<(wire::Errand, Session)>;
@@ -88,6 +90,7 @@ impl Tasks {
             inside: None,
             machine: None,
             rebooter: None,
+            balancer: None,
         })
     }
 
@@ -104,6 +107,11 @@ impl Tasks {
     /// Lets the leader reboot this machine, if `allowed`.
     pub fn with_reboot(self, allowed: bool) -> Tasks {
         Tasks { rebooter: allowed.then_some("systemctl"), ..self }
+    }
+
+    /// Adds the count of the traffic of services.
+    pub fn with_balancer(self, balancer: Balancer) -> Tasks {
+        Tasks { balancer: Some(balancer), ..self }
     }
 
     /// Runs `work` on a thread of its own, because the file system may hang.
@@ -164,6 +172,11 @@ impl SessionTasks {
                 // Fails if the session is over, and then nobody waits for the answer.
                 let _ = words.try_send(said(id, found.map_or_else(busy, Word::Machine)));
             });
+        }
+        if let (Some(errand::What::CountServices(only)), Some(balancer)) = (&errand.what, &self.tasks.balancer) {
+            // Fails if the session is over, and then nobody waits for the answer.
+            return balancer
+                .count(only.clone(), move |counted| drop(words.blocking_send(said(id, Word::Services(counted)))));
         }
         let (node, served) = (self.tasks.node, self.tasks.served);
         let lane = match errand.what {

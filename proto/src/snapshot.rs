@@ -55,6 +55,7 @@ fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
         .chain(truth.storages.values().map(|storage| Record::Storage((&**storage).into())))
         .chain(truth.networks.values().map(|network| Record::Network((&**network).into())))
         .chain(truth.groups.values().map(|group| Record::Group((&**group).into())))
+        .chain(truth.services.values().map(|service| Record::Service((&**service).into())))
         .chain(truth.accounts.values().map(|account| Record::Account((&**account).into())))
         .chain(truth.join_tokens.values().map(|token| Record::JoinToken((&**token).into())))
         .chain(authorities.map(|authorities| Record::Authorities(authorities.into())))
@@ -90,6 +91,7 @@ fn header(truth: &Truth) -> wire::SnapshotHeader {
         storages: _,
         networks: _,
         groups: _,
+        services: _,
         accounts: _,
         join_tokens: _,
         authorities: _,
@@ -248,6 +250,10 @@ impl Reader {
                 let group: cluster::Group = part("group", Some(group))?;
                 once(truth.groups.insert(group.name.clone(), Arc::new(group)), "group")
             }
+            Record::Service(service) => {
+                let service: cluster::Service = part("service", Some(service))?;
+                once(truth.services.insert(service.name.clone(), Arc::new(service)), "service")
+            }
             Record::Account(account) => {
                 let account: cluster::Account = part("account", Some(account))?;
                 once(truth.accounts.insert(account.name.clone(), Arc::new(account)), "account")
@@ -306,6 +312,7 @@ impl Reader {
             storages: Default::default(),
             networks: Default::default(),
             groups: Default::default(),
+            services: Default::default(),
             accounts: Default::default(),
             join_tokens: Default::default(),
             authorities: Default::default(),

@@ -50,6 +50,8 @@ stories! {
     lost_majority_decides_nothing "lost-majority-decides-nothing.txt"
     member_is_added_while_a_node_is_silent "member-is-added-while-a-node-is-silent.txt"
     stale_command_is_refused "stale-command-is-refused.txt"
+    service_address_moves_at_suspicion "service-address-moves-at-suspicion.txt"
+    service_member_is_drained_before_it_stops "service-member-is-drained-before-it-stops.txt"
     standby_is_used_last "standby-is-used-last.txt"
     storage_lost_on_one_node_moves_only_what_needs_it "storage-lost-on-one-node-moves-only-what-needs-it.txt"
     network_lost_on_one_node_moves_only_what_needs_it "network-lost-on-one-node-moves-only-what-needs-it.txt"

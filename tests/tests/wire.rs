@@ -326,7 +326,7 @@ kinds! {
     heartbeat_up::Message { Hello => "hello", Heartbeat => "heartbeat" }
     heartbeat_down::Message { Reply => "reply", Refused => "refused" }
     from_agent::Message {
-        Hello => "hello", Register => "register", Report => "report", Ended => "ended", TermsInForce => "terms_in_force",
+        Hello => "hello", Serves => "serves", Register => "register", Report => "report", Ended => "ended", TermsInForce => "terms_in_force",
         Holding => "holding", Finds => "finds", ClassChanged => "class_changed", Errand => "errand", ShuttingDown => "shutting_down",
     }
     to_agent::Message {
@@ -490,8 +490,8 @@ macro_rules! protos {
 }
 
 const PUBLIC: &[(&str, &str)] = protos!("v1": "common" "dashboard" "access" "cluster" "nodes" "containers" "templates" "storages" "networks"
-    "events" "manifests" "validation" "plans" "groups");
-const INNER: &[(&str, &str)] = protos!("wire/v1": "model" "log" "snapshot" "agent" "peer" "transfer");
+    "services" "events" "manifests" "validation" "plans" "groups");
+const INNER: &[(&str, &str)] = protos!("wire/v1": "model" "services" "log" "snapshot" "agent" "peer" "transfer");
 
 fn source(file: &str) -> &'static str {
     INNER.iter().find(|(name, _)| *name == file).expect("a proto").1

@@ -14,9 +14,11 @@ use crate::model::lease::LeaseTerms;
 use crate::model::live::{LiveOrder, LiveStage};
 use crate::model::network::{Address, Attachment, HardwareAddress, NameService, Network, Subnet};
 use crate::model::report::NodeReport;
+use crate::model::service::ServiceFinding;
 use crate::model::storage::Storage;
 use crate::model::template::Template;
 use crate::model::time::{Moment, Span};
+use crate::services::WantedService;
 use crate::state::{Claim, State};
 
 /// Sent to every voter each `terms.heartbeat`. Never enters the log.
@@ -109,6 +111,11 @@ pub enum ToLeader {
         incarnation: Incarnation,
         report: Arc<NodeReport>,
     },
+    /// The node's report about each service in which it has a part. Repeated ever more slowly.
+    Serves {
+        incarnation: Incarnation,
+        findings: Vec<(Name, Arc<ServiceFinding>)>,
+    },
 }
 
 /// From the leader to an agent.
@@ -146,6 +153,8 @@ pub struct DesiredSet {
     /// The specs that `items` refer to and that the agent probably lacks.
     pub specs: Vec<(SpecDigest, Arc<WantedSpec>)>,
     pub watch: Arc<Watch>,
+    /// The services in which the node has a part, by name; complete.
+    pub services: Arc<[WantedService]>,
 }
 
 /// Everything that a node must check and report on, whether it uses it or not. Complete.

@@ -266,6 +266,11 @@ pub enum Command {
     RemoveNetwork {
         name: Name,
     },
+    /// Changes a balanced service.
+    Service {
+        service: Name,
+        command: crate::services::ServiceCommand,
+    },
 
     // Failures and budgets.
     /// Forgives its failures. A container that was held for them is started again.

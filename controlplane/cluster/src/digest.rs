@@ -59,6 +59,7 @@ pub(crate) enum Table {
     /// Absent while it has its default, so that states without encryption hash as before.
     Authorities,
     Group,
+    Service,
 }
 
 /// The fields that exist once.

@@ -18,6 +18,7 @@ use crate::model::node::Role;
 use crate::model::time::Span;
 
 pub use planned::PlannedEvent;
+pub use text::confirm_down;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Event {
@@ -420,6 +421,10 @@ pub enum Event {
         epoch: Epoch,
         reason: Arc<str>,
     },
+    Service {
+        service: Name,
+        what: crate::services::ServiceEvent,
+    },
 }
 
 impl Event {
@@ -485,6 +490,7 @@ impl Event {
             StorageRemoved { .. } => "storage-removed",
             NetworkRegistered { .. } => "network-registered",
             NetworkRemoved { .. } => "network-removed",
+            Service { what, .. } => what.kind(),
             ContainerBacksOff { .. } => "container-backs-off",
             ContainerGivenUp { .. } => "container-given-up",
             ContainerBudgetReset { .. } => "container-budget-reset",
@@ -541,6 +547,7 @@ impl Event {
             HandoverReady { to, .. } | LiveMoveBegun { to, .. } => Some(*to),
             MemoryResumed { node, .. } => Some(*node),
             Planned(event) => event.node(),
+            Service { what, .. } => what.node(),
             _ => None,
         }
     }
@@ -548,6 +555,7 @@ impl Event {
     pub fn container(&self) -> Option<ContainerId> {
         use Event::*;
         match self {
+            Service { what, .. } => what.container(),
             ContainerCreated { container, .. }
             | ContainerDesired { container, .. }
             | ContainerAnnotated { container, .. }
@@ -588,9 +596,4 @@ impl Event {
             _ => None,
         }
     }
-}
-
-/// Returns what an operator must do to end the wait.
-pub fn confirm_down(node: &Name) -> String {
-    format!("when the machine is certainly off, run `quoratectl node confirm-down {node}`")
 }

@@ -145,6 +145,7 @@ fn indexes(state: &State, decisions: StateHash, found: &mut Found) {
         ("storage uses", kept.storage_uses == fresh.storage_uses),
         ("network uses", kept.network_uses == fresh.network_uses),
         ("addresses", kept.addresses == fresh.addresses),
+        ("service members", kept.service_members == fresh.service_members),
         ("copies", kept.copied == fresh.copied),
         ("time limits", kept.timed == fresh.timed),
         ("groups", (&kept.group_members, &kept.failing_back) == (&fresh.group_members, &fresh.failing_back)),
@@ -160,6 +161,8 @@ fn indexes(state: &State, decisions: StateHash, found: &mut Found) {
     found.unless(fresh.addresses.len() == addresses, "AddressesAreUnique", || {
         "two containers have the same address".into()
     });
+    let shared = state.services().flat_map(|it| &it.addresses).find(|it| fresh.addresses.contains_key(&it.address));
+    found.unless(shared.is_none(), "AddressesAreUnique", || "a container has the address of a service".into());
     found.unless(fresh.node_names.len() == state.node_count(), "NamesAreUnique", || "two nodes share a name".into());
     let members: BTreeSet<_> = state.members().map(|member| &member.name).collect();
     found.unless(members.len() == state.members().count(), "NamesAreUnique", || "two members share a name".into());

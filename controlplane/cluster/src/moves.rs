@@ -114,6 +114,10 @@ fn live_pause(state: &State, container: &Container, target: Option<NodeId>) -> R
     if container.spec_in_force().user_namespace {
         return Err("it has users of its own, which cannot be saved".into());
     }
+    // Its sockets are bound to an address that the next epoch gets only once it runs.
+    if let Some(part) = container.spec.services.first() {
+        return Err(format!("it is a member of service {}, which drains it instead", part.service));
+    }
     if container.begun_as.is_some() {
         return Err("a change of its definition waits for a start".into());
     }

@@ -97,6 +97,7 @@ pub fn recover(state: &State, recovery: &Recovery) -> Result<State, CannotRecove
         storages: truth.storages.clone(),
         networks: truth.networks.clone(),
         groups: truth.groups.clone(),
+        services: truth.services.clone(),
         accounts: truth.accounts.clone(),
         // An old log may bring back tokens that were used or removed.
         join_tokens: OrdMap::new(),

@@ -19,6 +19,7 @@ use crate::model::network::{Address, Network};
 use crate::model::node::Node;
 use crate::model::report::KeptReport;
 use crate::model::resources::Resources;
+use crate::model::service::Service;
 use crate::model::settings::Settings;
 use crate::model::storage::Storage;
 use crate::model::template::Template;
@@ -56,6 +57,7 @@ pub struct Truth {
     pub storages: OrdMap<Name, Arc<Storage>>,
     pub networks: OrdMap<Name, Arc<Network>>,
     pub groups: OrdMap<Name, Arc<Group>>,
+    pub services: OrdMap<Name, Arc<Service>>,
     pub accounts: OrdMap<Name, Arc<Account>>,
     pub join_tokens: OrdMap<SecretHash, Arc<JoinToken>>,
     pub authorities: Arc<Authorities>,
@@ -106,6 +108,8 @@ pub(crate) struct Derived {
     pub accounts_by_token: OrdMap<SecretHash, Name>,
     /// The owner of each address.
     pub addresses: OrdMap<Address, ContainerId>,
+    /// The members of each service.
+    pub service_members: OrdSet<(Name, ContainerId)>,
     /// Containers whose area or snapshot is being read, each with the new container that begins as a copy.
     pub copied: OrdSet<(ContainerId, ContainerId)>,
     pub hash: StateHash,
@@ -169,6 +173,7 @@ impl State {
             storages: OrdMap::new(),
             networks: OrdMap::new(),
             groups: OrdMap::new(),
+            services: OrdMap::new(),
             accounts: OrdMap::new(),
             join_tokens: OrdMap::new(),
             authorities: Arc::default(),
@@ -395,6 +400,21 @@ impl State {
     /// Returns how many container interfaces are in the network.
     pub fn network_uses(&self, name: &Name) -> u64 {
         self.derived.network_uses.get(name).copied().unwrap_or(0)
+    }
+
+    pub fn service(&self, name: &Name) -> Option<&Arc<Service>> {
+        self.truth.services.get(name)
+    }
+
+    /// By name, ascending.
+    pub fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
+        self.truth.services.values()
+    }
+
+    /// Returns the containers that name the service, by id.
+    pub fn service_members(&self, name: &Name) -> impl Iterator<Item = &Arc<Container>> + use<'_> {
+        let all = (name.clone(), ContainerId(0))..=(name.clone(), ContainerId(u64::MAX));
+        self.derived.service_members.range(all).filter_map(|(_, id)| self.container(*id))
     }
 
     /// Returns the container with this address. It has it from creation to deletion.

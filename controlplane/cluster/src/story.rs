@@ -30,6 +30,7 @@ pub struct Story {
     pub state: State,
     pub now: WallTime,
     pub suspects: BTreeSet<NodeId>,
+    pub unheard: BTreeSet<NodeId>,
     /// Every event so far.
     pub events: Vec<Event>,
 }
@@ -79,7 +80,13 @@ impl Story {
             members: (1..=members).map(member).collect(),
         };
         let state = State::bootstrap(bootstrap);
-        let mut story = Story { state, now: WallTime(1_000_000), suspects: BTreeSet::new(), events: Vec::new() };
+        let mut story = Story {
+            state,
+            now: WallTime(1_000_000),
+            suspects: BTreeSet::new(),
+            unheard: BTreeSet::new(),
+            events: Vec::new(),
+        };
         story.template("debian", TemplateKind::Os, "");
         let kind = StorageKind::Directory { path: "/srv/shared".into() };
         story.done(Command::RegisterStorage { name: name("shared"), kind });
@@ -244,7 +251,11 @@ impl Story {
     pub fn plan(&mut self) -> usize {
         let mut commands = 0;
         for _ in 0..20 {
-            let observed = planner::Observed { suspects: self.suspects.clone(), ..planner::Observed::default() };
+            let observed = planner::Observed {
+                suspects: self.suspects.clone(),
+                unheard: self.unheard.clone(),
+                ..planner::Observed::default()
+            };
             let plan = planner::plan(&self.state, &observed, self.now);
             if plan.commands.is_empty() {
                 return commands;

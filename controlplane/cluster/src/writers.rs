@@ -19,6 +19,7 @@ use crate::model::network::Network;
 use crate::model::node::{Health, Node};
 use crate::model::report::KeptReport;
 use crate::model::resources::Resources;
+use crate::model::service::Service;
 use crate::model::settings::Settings;
 use crate::model::storage::Storage;
 use crate::model::template::Template;
@@ -229,6 +230,20 @@ impl State {
         }
     }
 
+    pub(crate) fn put_service(&mut self, service: Service) {
+        let (name, service) = (service.name.clone(), Arc::new(service));
+        self.derived.hash.add(Table::Service, &name, &service);
+        if let Some(old) = self.truth.services.insert(name.clone(), service) {
+            self.derived.hash.remove(Table::Service, &name, &old);
+        }
+    }
+
+    pub(crate) fn drop_service(&mut self, name: &Name) {
+        if let Some(old) = self.truth.services.remove(name) {
+            self.derived.hash.remove(Table::Service, name, &old);
+        }
+    }
+
     /// Keeps the decision of `revision`. The oldest one is removed when there are too many.
     pub(crate) fn put_decision(&mut self, revision: Revision, decision: Decision) {
         let decision = Arc::new(decision);
@@ -282,6 +297,7 @@ impl Derived {
         truth.templates.iter().for_each(|(name, template)| hash.add(Table::Template, name, template));
         truth.storages.iter().for_each(|(name, storage)| hash.add(Table::Storage, name, storage));
         truth.networks.iter().for_each(|(name, network)| hash.add(Table::Network, name, network));
+        truth.services.iter().for_each(|(name, service)| hash.add(Table::Service, name, service));
         truth.sessions.hash_into(hash);
         truth.join_tokens.iter().for_each(|(secret, token)| hash.add(Table::JoinToken, secret, token));
         if *truth.authorities != Authorities::default() {
@@ -336,6 +352,7 @@ impl Derived {
             *self.network_uses.entry(attachment.network.clone()).or_default() += 1;
         }
         self.addresses.extend(container.addresses.iter().map(|address| (*address, container.id)));
+        self.service_members.extend(container.spec.services.iter().map(|it| (it.service.clone(), container.id)));
         self.hash.add(Table::Spec, &container.id, &container.spec);
         self.hash.add(Table::Annotations, &container.id, &container.annotations);
         self.hash.add(Table::Container, &container.id, &Rest(container));
@@ -352,6 +369,9 @@ impl Derived {
         container.spec.networks.iter().for_each(|it| one_less(&mut self.network_uses, &it.network));
         for address in container.addresses.iter() {
             self.addresses.remove(address);
+        }
+        for part in container.spec.services.iter() {
+            self.service_members.remove(&(part.service.clone(), container.id));
         }
         self.hash.remove(Table::Spec, &container.id, &container.spec);
         self.hash.remove(Table::Annotations, &container.id, &container.annotations);

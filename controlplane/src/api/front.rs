@@ -11,6 +11,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use proto::rest::{Rest, openapi, without_body};
 use proto::v1::access_service_server::AccessServiceServer;
+use proto::v1::balance_service_server::BalanceServiceServer;
 use proto::v1::cluster_service_server::ClusterServiceServer;
 use proto::v1::container_service_server::ContainerServiceServer;
 use proto::v1::dashboard_service_server::DashboardServiceServer;
@@ -89,6 +90,7 @@ impl Front {
             .add_service(limited!(StorageServiceServer, Storages(gateway.clone())))
             .add_service(limited!(NetworkServiceServer, Networks(gateway.clone())))
             .add_service(limited!(DashboardServiceServer, Dashboard::new(gateway.clone())))
+            .add_service(limited!(BalanceServiceServer, super::services::Services(gateway.clone())))
             .add_service(limited!(EventServiceServer, EventApi(gateway.clone())))
             .add_service(limited!(ManifestServiceServer, Manifests(gateway.clone())))
             .add_service(limited!(PlanServiceServer, Plans(gateway.clone())))

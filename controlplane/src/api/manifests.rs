@@ -29,8 +29,14 @@ pub struct Manifests(pub Gateway);
 impl ManifestService for Manifests {
     async fn plan(&self, call: Request<v1::PlanManifestRequest>) -> Result<Response<v1::PlanManifestReply>, Status> {
         let count = |it: &v1::Manifest| {
-            let v1::Manifest { storages, templates, networks, nodes, groups, containers } = it;
-            storages.len() + templates.len() + networks.len() + nodes.len() + groups.len() + containers.len()
+            let v1::Manifest { storages, templates, networks, services, nodes, groups, containers } = it;
+            storages.len()
+                + templates.len()
+                + networks.len()
+                + services.len()
+                + nodes.len()
+                + groups.len()
+                + containers.len()
         };
         let objects = call.get_ref().manifest.as_ref().map_or(0, count);
         if objects > OBJECTS_MAX {
@@ -54,7 +60,7 @@ impl ManifestService for Manifests {
 }
 
 fn plan(active: &ActiveMember, state: &State, asked: &v1::PlanManifestRequest) -> v1::PlanManifestReply {
-    let v1::Manifest { storages, templates, networks, nodes, groups, containers } =
+    let v1::Manifest { storages, templates, networks, services, nodes, groups, containers } =
         asked.manifest.clone().unwrap_or_default();
     let mut scratch = state.clone();
     let mut changes = Vec::new();
@@ -76,6 +82,10 @@ fn plan(active: &ActiveMember, state: &State, asked: &v1::PlanManifestRequest) -
         let there = Name::new(&network.name).ok().and_then(|name| state.network(&name)).is_some();
         let request = v1::RegisterNetworkRequest { network: Some(network), ..v1::RegisterNetworkRequest::default() };
         changes.push(if asked.delete { gone(change, there) } else { registered(&mut scratch, change, request) });
+    }
+    for (place, spec) in services.into_iter().enumerate() {
+        let change = named("services", place, &spec.name);
+        changes.push(service(&mut scratch, change, spec, asked.delete));
     }
     for (place, spec) in nodes.into_iter().enumerate() {
         let change = named("nodes", place, &spec.name);
@@ -153,6 +163,27 @@ fn is_done(state: &State, command: &Command) -> bool {
         Command::RegisterNetwork { name, plan } => state.network(name).is_some_and(|it| it.plan == *plan),
         _ => false,
     }
+}
+
+/// Plans a service, and applies the change to `scratch`.
+fn service(scratch: &mut State, change: v1::PlannedChange, spec: v1::Service, delete: bool) -> v1::PlannedChange {
+    let name = Name::new(&spec.name).ok();
+    let defined = |state: &State| {
+        let v1::Service { addresses, rules, drain_ms, .. } = view::service(state, state.service(name.as_ref()?)?);
+        Some(v1::Service { addresses, rules, drain_ms, ..v1::Service::default() })
+    };
+    let before = defined(scratch);
+    if delete {
+        return gone(change, before.is_some());
+    }
+    if let Err(problem) = tried(scratch, v1::ApplyServiceRequest { service: Some(spec), ..Default::default() }) {
+        return v1::PlannedChange { problem: Some(beneath(&change.object, problem).into()), ..change };
+    }
+    let Some(before) = before else { return v1::PlannedChange { kind: v1::ChangeKind::Create.into(), ..change } };
+    let field = |Difference { field, before, after }| v1::FieldChange { field, before, after, awaits_start: false };
+    let differs = differences("quorate.v1.Service", &before, &defined(scratch).unwrap_or_default());
+    let kind = if differs.is_empty() { v1::ChangeKind::None } else { v1::ChangeKind::Update };
+    v1::PlannedChange { kind: kind.into(), fields: differs.into_iter().map(field).collect(), ..change }
 }
 
 /// Plans a node. Manifests change nodes and never create or remove them.

@@ -77,6 +77,12 @@ pub async fn text(standing: &Standing, traffic: &Traffic) -> String {
     }
     usage_of_nodes(&mut registry, &used.nodes);
     usage_of_containers(&mut registry, &used.containers);
+    if let Some((active, view)) = standing.active().map(|active| (active, active.handle.view()))
+        && let Some(state) = view.state.as_ref().filter(|state| view.leads && state.services().next().is_some())
+    {
+        let traffic = super::services::Traffic::gather(active, state, None).await;
+        super::service_metrics::register(&mut registry, state, &traffic);
+    }
     let mut text = String::new();
     encode(&mut text, &registry).expect("a string takes any text");
     text

@@ -19,6 +19,8 @@ mod reboots;
 mod templates;
 mod storages;
 mod networks;
+mod services;
+mod service_metrics;
 mod manifests;
 mod plans;
 mod events;

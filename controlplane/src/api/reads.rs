@@ -62,6 +62,8 @@ reads! {
     GetStorageRequest -> GetStorageReply,
     ListNetworksRequest -> ListNetworksReply,
     GetNetworkRequest -> GetNetworkReply,
+    GetServiceRequest -> GetServiceReply,
+    ListServicesRequest -> ListServicesReply,
     ListContainersRequest -> ListContainersReply,
     GetContainerRequest -> GetContainerReply,
     WhyRequest -> WhyReply,

@@ -233,6 +233,7 @@ fn level_of(what: &errand::What) -> u32 {
         }
         errand::What::AttachConsole(_) => proto::level::SUPPLY,
         errand::What::Reboot(_) => proto::level::DRAINS,
+        errand::What::CountServices(_) => proto::level::BALANCE,
         errand::What::SurveyAreas(_) | errand::What::DiscardAreas(_) => proto::level::CAPACITY,
         errand::What::RunInside(_) | errand::What::ReadLog(_) | errand::What::Measure(_) => proto::level::SYSTEM,
         errand::What::ImportTemplate(_)

@@ -114,6 +114,7 @@ impl Examination {
         versions.extend(facts.map(|(name, facts)| (name, facts.version.to_string())));
         found.push(validation::versions(versions.iter().map(|(name, version)| (*name, version.as_str()))));
         found.extend(validation::templates(state));
+        found.extend(validation::services(state));
         found.extend(nodes.into_iter().flatten());
         // A member that no longer leads has lost its connections to agents, so that half of the answers are missing.
         if !self.active.handle.view().leads {

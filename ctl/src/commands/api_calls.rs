@@ -65,6 +65,17 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("network show n", &["NetworkService.Get"]),
     ("network list", &["NetworkService.List"]),
     ("network remove n", &["NetworkService.Remove"]),
+    ("service add s --address n --port 80", &["BalanceService.Create", "BalanceService.Get", WATCH]),
+    ("service set s --drain 0", &["BalanceService.Get", "BalanceService.Apply"]),
+    ("service show s", &["BalanceService.Get"]),
+    ("service list", &["BalanceService.List"]),
+    ("service stats s", &["BalanceService.Stats"]),
+    ("service join s c", &["BalanceService.Join"]),
+    ("service part s c", &["BalanceService.Part"]),
+    ("service drain s c", &["BalanceService.Drain"]),
+    ("service resume s c", &["BalanceService.Resume"]),
+    ("service end-drain s c", &["BalanceService.EndDrain"]),
+    ("service remove s", &["BalanceService.Remove"]),
     ("container create c --template t --storage s --memory 1MiB --cpu 1", &["ContainerService.Create"]),
     (
         "container run c --template t --storage s --memory 1MiB --cpu 1",
@@ -116,6 +127,7 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     (
         "get",
         &[
+            "BalanceService.List",
             "ContainerService.List",
             "GroupService.List",
             "NetworkService.List",

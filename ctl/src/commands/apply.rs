@@ -1,6 +1,8 @@
 //! `apply`, `delete` and `get`: manifests. Shows the differences, then changes one object after another. Changes
 //! nothing while any object would be refused; applying the manifest again continues after a failure.
 
+mod selection;
+
 use std::future::Future;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,6 +15,7 @@ use prost::Message;
 use proto::{Problem, v1};
 use tonic::Code;
 
+use self::selection::{Selected, selected};
 use crate::client::Failure;
 use crate::commands::template;
 use crate::errors::CliError;
@@ -64,63 +67,12 @@ pub struct Delete {
 #[command(after_help = "Example: quoratectl get container web > web.yaml")]
 pub struct Get {
     /// Objects to print: a kind (`containers`), an object (`container web` or `containers/web`), or several of these.
-    /// Kinds are storages, templates, networks, nodes, groups and containers [default: all but nodes]
+    /// Kinds are storages, templates, networks, services, nodes, groups and containers [default: all but nodes]
     #[arg(value_name = "KIND [NAME]")]
     objects: Vec<String>,
     /// Answer from the state of the member that is asked, which may be old; works without a majority
     #[arg(long)]
     stale: bool,
-}
-
-/// A kind of object, or one object of that kind.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Selected {
-    kind: &'static str,
-    name: Option<String>,
-}
-
-/// Parses the words of `get`. Behind a kind in the singular, the next word is a name whatever it is; behind one in the
-/// plural, a word that is a kind itself starts a new selection.
-fn selected(words: &[String]) -> Result<Vec<Selected>, CliError> {
-    const KINDS: [(&str, &str); 6] = [
-        ("storage", "storages"),
-        ("template", "templates"),
-        ("network", "networks"),
-        ("node", "nodes"),
-        ("group", "groups"),
-        ("container", "containers"),
-    ];
-    let kind_of = |word: &str| KINDS.into_iter().find(|(one, many)| [*one, *many].contains(&word)).map(|(one, _)| one);
-    let mut found: Vec<Selected> = Vec::new();
-    let mut words = words.iter().peekable();
-    while let Some(word) = words.next() {
-        let (kind, name) = word.split_once('/').map_or((word.as_str(), None), |(kind, name)| (kind, Some(name)));
-        let last = found.last().map(|last| last.kind);
-        let (kind, name) = match (kind_of(kind), name, last) {
-            (Some(_), Some(""), _) => {
-                return Err(CliError::usage(format!(
-                    "{word:?} has no name behind the slash; {kind} alone selects all of them"
-                )));
-            }
-            (Some(kind), Some(name), _) => (kind, Some(name.to_owned())),
-            (Some(kind), None, _) if kind == word => (kind, words.next_if(|next| !next.contains('/')).cloned()),
-            (Some(kind), None, _) => {
-                (kind, words.next_if(|next| !next.contains('/') && kind_of(next).is_none()).cloned())
-            }
-            // Another name of the same kind.
-            (None, None, Some(last)) => (last, Some(word.clone())),
-            (None, ..) => {
-                let kinds = KINDS.map(|(_, many)| many);
-                let known = match proto::nearest(kind, kinds) {
-                    Some(meant) => format!("did you mean {meant}?"),
-                    None => format!("there are {}", kinds.join(", ")),
-                };
-                return Err(CliError::usage(format!("{kind:?} is not a kind of object; {known}")));
-            }
-        };
-        found.push(Selected { kind, name });
-    }
-    Ok(found)
 }
 
 pub async fn apply(session: &Session, asked: Apply) -> Result<()> {
@@ -133,16 +85,16 @@ pub async fn apply(session: &Session, asked: Apply) -> Result<()> {
     let how = How { dry_run: asked.files.dry_run, restart: asked.restart };
     show(session, &objects, &changes, how);
     if !asked.files.dry_run {
-        let differs = |place: usize, change: &v1::PlannedChange, containers: bool| {
-            change.kind() != v1::ChangeKind::None && is_container(&objects[place]) == containers
+        let differs = |place: usize, change: &v1::PlannedChange, layer: u8| {
+            change.kind() != v1::ChangeKind::None && layer_of(&objects[place]) == layer
         };
-        // Objects that containers use are created before the containers.
-        for containers in [false, true] {
+        // Objects are created before those that use them.
+        for layer in 0..3 {
             each(
                 session.format,
                 "applying",
                 &mut changes,
-                |place, change| differs(place, change, containers),
+                |place, change| differs(place, change, layer),
                 |place| {
                     let what = objects[place].what.clone();
                     make(session, what, desired, asked.restart)
@@ -186,6 +138,9 @@ async fn make(session: &Session, what: What, desired: i32, restart: bool) -> Res
             session.client.ask(request).await.map(drop)
         }
         What::Group(spec) => session.client.ask(v1::ApplyGroupRequest { request_id, spec: Some(spec) }).await.map(drop),
+        What::Service(service) => {
+            session.client.ask(v1::ApplyServiceRequest { request_id, service: Some(service) }).await.map(drop)
+        }
         What::Node(v1::NodeSpec { role: 0, .. }) => Ok(()),
         What::Node(v1::NodeSpec { name: node, role }) => {
             session.client.ask(v1::SetNodeRoleRequest { request_id, node, role }).await.map(drop)
@@ -230,8 +185,11 @@ pub async fn delete(session: &Session, asked: Delete) -> Result<()> {
             let ordered = ordered.filter(|(_, change)| change.problem.is_none()).map(|(_, change)| reference(change));
             until_gone(session, ordered.collect()).await?;
         }
-        let others = |place: usize, change: &v1::PlannedChange| !is_container(&objects[place]) && is_there(change);
-        each(session.format, "deleting", &mut changes, others, |place| forget(session, &objects[place].what)).await;
+        for layer in [1, 0] {
+            let others =
+                |place: usize, change: &v1::PlannedChange| layer_of(&objects[place]) == layer && is_there(change);
+            each(session.format, "deleting", &mut changes, others, |place| forget(session, &objects[place].what)).await;
+        }
     }
     ended(session, &objects, changes, how)
 }
@@ -244,6 +202,7 @@ async fn forget(session: &Session, what: &What) -> Result<(), Failure> {
         What::Template(_) => session.client.ask(v1::RemoveTemplateRequest { request_id, template: name }).await,
         What::Network(_) => session.client.ask(v1::RemoveNetworkRequest { request_id, network: name }).await,
         What::Group(_) => session.client.ask(v1::RemoveGroupRequest { request_id, group: name }).await,
+        What::Service(_) => session.client.ask(v1::RemoveServiceRequest { request_id, service: name }).await,
         // The plan has refused the manifest if such a node exists.
         What::Node(_) => return Ok(()),
         What::Container(_) => session.client.ask(v1::DeleteContainerRequest { request_id, container: name }).await,
@@ -251,6 +210,15 @@ async fn forget(session: &Session, what: &What) -> Result<(), Failure> {
     match answer {
         Err(failure) if !is_gone(&failure) => Err(failure),
         _ => Ok(()),
+    }
+}
+
+/// Objects use only those of lower layers.
+fn layer_of(object: &Object) -> u8 {
+    match object.what {
+        What::Container(_) => 2,
+        What::Service(_) => 1,
+        _ => 0,
     }
 }
 
@@ -275,6 +243,14 @@ pub async fn get(session: &Session, asked: &Get) -> Result<()> {
     if wanted("network") {
         let request = v1::ListNetworksRequest { stale, ..v1::ListNetworksRequest::default() };
         manifest.networks = session.client.ask_all(request).await.context("list the networks")?.networks;
+    }
+    if wanted("service") {
+        let request = v1::ListServicesRequest { stale, ..v1::ListServicesRequest::default() };
+        manifest.services = match session.client.ask_all(request).await {
+            // Members of an older version have none.
+            Err(failure) if whole && failure.problem().code == tonic::Code::Unimplemented => Vec::new(),
+            listed => listed.context("list the services")?.services,
+        };
     }
     if wanted("node") {
         let request = v1::ListNodesRequest { stale, ..v1::ListNodesRequest::default() };
@@ -304,6 +280,7 @@ pub async fn get(session: &Session, asked: &Get) -> Result<()> {
             "storage" => manifest.storages.iter().any(|it| it.name == *name),
             "template" => manifest.templates.iter().any(|it| it.name == *name),
             "network" => manifest.networks.iter().any(|it| it.name == *name),
+            "service" => manifest.services.iter().any(|it| it.name == *name),
             "node" => manifest.nodes.iter().any(|it| it.name == *name),
             "group" => manifest.groups.iter().any(|it| it.name == *name),
             _ => manifest.containers.iter().any(|it| it.name == *name),
@@ -320,6 +297,7 @@ pub async fn get(session: &Session, asked: &Get) -> Result<()> {
     manifest.storages.retain(|it| is_meant("storage", &it.name));
     manifest.templates.retain(|it| is_meant("template", &it.name));
     manifest.networks.retain(|it| is_meant("network", &it.name));
+    manifest.services.retain(|it| is_meant("service", &it.name));
     manifest.nodes.retain(|it| is_meant("node", &it.name));
     manifest.groups.retain(|it| is_meant("group", &it.name));
     manifest.containers.retain(|it| is_meant("container", &it.name));

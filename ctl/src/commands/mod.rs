@@ -14,6 +14,7 @@ pub mod member;
 pub mod network;
 pub mod node;
 mod plan;
+pub mod service;
 mod spec;
 pub mod storage;
 pub mod template;

@@ -33,6 +33,10 @@ pub struct Spec {
     /// may be repeated
     #[arg(long = "publish", value_name = "PORT:PORT[/udp]", value_parser = args::forward)]
     ports: Vec<v1::PortForward>,
+    /// Balanced service to be a member of, for example web or web,weight=80,rank=1; may be repeated. It needs --network
+    /// for each network of the service
+    #[arg(long = "service", value_name = "NAME[,OPTION…]", value_parser = super::service::part)]
+    services: Vec<v1::MemberOf>,
     /// Memory reserved for it and its limit, for example 512MiB or 1.5GiB [default: 512MiB, unless the cluster's
     /// settings say otherwise]
     #[arg(long, value_name = "SIZE", value_parser = args::bytes)]
@@ -258,6 +262,7 @@ impl Spec {
             group: self.group.unwrap_or_default(),
             after: self.after.unwrap_or_default(),
             is_optional: self.optional,
+            services: self.services,
             ssh_keys: self.ssh_key.iter().map(|file| keys(file)).collect::<Result<Vec<_>>>()?.concat(),
             moves: self.moves.map_or(v1::Moves::Unspecified, Moves::message) as i32,
         })

@@ -41,6 +41,7 @@ pub enum What {
     Storage(v1::Storage),
     Template(v1::Template),
     Network(v1::Network),
+    Service(v1::Service),
     Node(v1::NodeSpec),
     Group(v1::GroupSpec),
     Container(v1::ContainerSpec),
@@ -52,6 +53,7 @@ impl What {
             What::Storage(_) => "storage",
             What::Template(_) => "template",
             What::Network(_) => "network",
+            What::Service(_) => "service",
             What::Node(_) => "node",
             What::Group(_) => "group",
             What::Container(_) => "container",
@@ -63,6 +65,7 @@ impl What {
             What::Storage(storage) => &storage.name,
             What::Template(template) => &template.name,
             What::Network(network) => &network.name,
+            What::Service(service) => &service.name,
             What::Node(node) => &node.name,
             What::Group(group) => &group.name,
             What::Container(spec) => &spec.name,
@@ -75,6 +78,7 @@ impl What {
             What::Storage(_) => "quorate.v1.Storage",
             What::Template(_) => "quorate.v1.Template",
             What::Network(_) => "quorate.v1.Network",
+            What::Service(_) => "quorate.v1.Service",
             What::Node(_) => "quorate.v1.NodeSpec",
             What::Group(_) => "quorate.v1.GroupSpec",
             What::Container(_) => "quorate.v1.ContainerSpec",
@@ -90,6 +94,7 @@ pub fn message<'o>(objects: impl IntoIterator<Item = &'o Object>) -> v1::Manifes
             What::Storage(storage) => manifest.storages.push(storage),
             What::Template(template) => manifest.templates.push(template),
             What::Network(network) => manifest.networks.push(network),
+            What::Service(service) => manifest.services.push(service),
             What::Node(node) => manifest.nodes.push(node),
             What::Group(group) => manifest.groups.push(group),
             What::Container(spec) => manifest.containers.push(spec),
@@ -197,7 +202,7 @@ impl Reading {
             if faults.is_empty() {
                 let read: v1::Manifest = proto::rest::from_value(MANIFEST, &read)
                     .map_err(|error| CliError::usage(format!("{file}: {error}")))?;
-                let v1::Manifest { containers, storages, templates, networks, nodes, groups } = read;
+                let v1::Manifest { containers, storages, templates, networks, services, nodes, groups } = read;
                 let mut note = |list, all: Vec<What>| {
                     let places = lines(&document, list).map(|line| format!("{file}:{line}"));
                     self.objects.extend(places.zip(all).map(|(place, what)| Object { place, what }));
@@ -205,6 +210,7 @@ impl Reading {
                 note("storages", storages.into_iter().map(What::Storage).collect());
                 note("templates", templates.into_iter().map(What::Template).collect());
                 note("networks", networks.into_iter().map(What::Network).collect());
+                note("services", services.into_iter().map(What::Service).collect());
                 note("nodes", nodes.into_iter().map(What::Node).collect());
                 note("groups", groups.into_iter().map(What::Group).collect());
                 note("containers", containers.into_iter().map(What::Container).collect());
@@ -244,9 +250,10 @@ impl Reading {
             What::Storage(_) => 0,
             What::Template(_) => 1,
             What::Network(_) => 2,
-            What::Node(_) => 3,
-            What::Group(_) => 4,
-            What::Container(_) => 5,
+            What::Service(_) => 3,
+            What::Node(_) => 4,
+            What::Group(_) => 5,
+            What::Container(_) => 6,
         });
         Ok(self.objects)
     }

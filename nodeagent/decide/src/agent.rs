@@ -50,6 +50,7 @@ pub struct Agent {
     pub(crate) reports: Reports,
     pub(crate) health: HealthProbes,
     pub(crate) given: Given,
+    pub(crate) services: crate::services::Services,
     /// The last look at the node that was ordered, and the last one that was answered.
     pub(crate) asked: u64,
     pub(crate) seen: u64,
@@ -88,6 +89,7 @@ impl Agent {
             reports: Reports::default(),
             health: HealthProbes::default(),
             given: Given::default(),
+            services: Default::default(),
             asked: 0,
             seen: 0,
             stirred: false,
@@ -105,6 +107,7 @@ impl Agent {
         self.advance_terms(now);
         self.reconcile(now);
         self.probe(now);
+        self.balance(now);
         self.beat(now);
         self.speak(now);
         self.order_wake(now);
@@ -112,7 +115,10 @@ impl Agent {
     }
 
     fn absorb(&mut self, now: Moment, input: Input) {
-        self.stirred |= !matches!(input, Input::Tick | Input::Reply(_) | Input::Finds(_) | Input::Probed { .. });
+        self.stirred |= !matches!(
+            input,
+            Input::Tick | Input::Reply(_) | Input::Finds(_) | Input::Probed { .. } | Input::Balanced { .. }
+        );
         match input {
             Input::Tick => {}
             Input::Reply(reply) => self.hear(now, *reply),
@@ -133,6 +139,7 @@ impl Agent {
             }
             Input::Facts(facts) => self.take_facts(now, *facts),
             Input::Finds(report) => self.take_report(now, report),
+            Input::Balanced { service, what } => self.services.found(service, what),
             Input::Leave => self.leave(),
         }
     }
@@ -212,6 +219,7 @@ impl Agent {
             _ => None,
         });
         let lease = self.lease.end().filter(|_| matches!(self.standing, Standing::Serving { .. }));
+        let stops = stops.chain(self.next_muting(now));
         let due = stops.chain(lease).chain(self.next_probe()).chain(self.next_beat()).chain(self.next_words()).min();
         if let Some(due) = due {
             self.out.push(Effect::Wake { at: due.max(now + Agent::TURN) });

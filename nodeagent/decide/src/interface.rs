@@ -70,6 +70,11 @@ pub enum Input {
     Facts(Box<NodeFacts>),
     /// Everything found about the node and what it watches. Sent whenever a part of it changes.
     Finds(Arc<NodeReport>),
+    /// The state of a director or a member that `Effect::Balance` has ordered.
+    Balanced {
+        service: cluster::ServiceId,
+        what: crate::Balanced,
+    },
     /// Leave the cluster: stop everything, latch, and report it. There is no way back.
     Leave,
 }
@@ -261,6 +266,8 @@ pub enum Effect {
     },
     /// Watch this and nothing else. Send `Input::Finds` with all findings whenever they change.
     Watch(Arc<Watch>),
+    /// Direct these addresses and serve these members, and no others. Send `Input::Balanced` about each.
+    Balance(Arc<crate::Balancing>),
     /// The node has left, and the leader knows, or there was nothing to leave. The agent may exit.
     Farewell,
     /// Send `Tick` at this time. Replaces the last `Wake`.

@@ -33,6 +33,7 @@ impl Agent {
         self.terms.repeat();
         self.class.repeat(now);
         self.findings.repeat(now);
+        self.services.repeat(now);
         match &mut self.standing {
             Standing::Registering { again, .. } | Standing::Left { again: Some(again) } => *again = now,
             _ => {}
@@ -59,6 +60,7 @@ impl Agent {
                 self.tell_terms(now);
                 self.tell_class(now);
                 self.tell_account(now);
+                self.tell_services(now);
             }
             Standing::Serving { .. } => {}
         }
@@ -115,7 +117,7 @@ impl Agent {
             Standing::Left { again } => again,
             Standing::Serving { registered } if registered <= self.durable => {
                 let words = self.reports.next_due(self.leaving).into_iter().chain(self.next_terms());
-                words.chain(self.next_class()).chain(self.next_account()).min()
+                words.chain(self.next_class()).chain(self.next_account()).chain(self.next_services()).min()
             }
             Standing::Ending(_) => self.next_class(),
             Standing::Serving { .. } | Standing::Waking => None,

@@ -17,6 +17,8 @@ pub struct Lease {
     /// The newest acknowledged heartbeat of each voter, by membership: only identical memberships count together *(1)*.
     acknowledged: BTreeMap<Arc<MembershipIdentity>, BTreeMap<MemberId, Moment>>,
     end: Option<Moment>,
+    /// When the newest heartbeat was sent that a majority acknowledged to this agent.
+    renewed: Option<Moment>,
     /// Whether the lease was renewed since the lease terms were last named.
     earned: bool,
 }
@@ -24,7 +26,7 @@ pub struct Lease {
 impl Lease {
     /// Returns a lease that has not begun.
     pub fn none(length: Span) -> Lease {
-        Lease { length, acknowledged: BTreeMap::new(), end: None, earned: false }
+        Lease { length, acknowledged: BTreeMap::new(), end: None, renewed: None, earned: false }
     }
 
     /// Returns the lease that an earlier agent earned, as the guard's slot has it.
@@ -55,6 +57,7 @@ impl Lease {
         *newest = sent_at.max(*newest);
 
         let end = start(identity, sends)? + self.length;
+        self.renewed = self.renewed.max(Some(end - self.length));
         if end <= now || self.end.is_some_and(|held| end <= held) {
             return None;
         }
@@ -98,6 +101,10 @@ impl Lease {
 
     pub fn end(&self) -> Option<Moment> {
         self.end
+    }
+
+    pub fn renewed(&self) -> Option<Moment> {
+        self.renewed
     }
 
     pub fn is_held(&self, now: Moment) -> bool {

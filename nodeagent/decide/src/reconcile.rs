@@ -30,6 +30,7 @@ impl Agent {
             .settle(set.revision, |container, epoch| desired.item(container).is_some_and(|item| item.epoch <= epoch));
         self.forget_what_cannot_come();
         self.look_after(&set.watch);
+        self.services.wanted = set.services.clone();
     }
 
     /// Removes closed epochs of containers that are neither in the desired set just accepted nor on this node. No acceptable

@@ -168,6 +168,7 @@ impl Truth {
             items: self.wanted.values().map(|(item, _)| *item).collect(),
             specs: self.wanted.values().map(|(item, spec)| (item.spec, spec.clone())).collect(),
             watch: Arc::default(),
+            services: Arc::default(),
         };
         (&ToAgent::Desired(Arc::new(set))).into()
     }
@@ -212,6 +213,7 @@ impl Truth {
                 vec![(&ToAgent::Void { incarnation }).into()]
             }
             ToLeader::TermsInForce { .. } | ToLeader::ClassChanged { .. } | ToLeader::Finds { .. } => Vec::new(),
+            ToLeader::Serves { .. } => Vec::new(),
             ToLeader::Holding { .. } => vec![self.desired()],
         }
     }

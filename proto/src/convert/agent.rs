@@ -155,6 +155,9 @@ impl From<&ToLeader> for wire::FromAgent {
                 revision: revision.0,
                 missing: missing.iter().map(|id| id.0).collect(),
             }),
+            ToLeader::Serves { incarnation, findings } => {
+                from_agent::Message::Serves(super::service::serves(*incarnation, findings))
+            }
             ToLeader::Finds { incarnation, report } => from_agent::Message::Finds(wire::NodeFinds {
                 incarnation: incarnation.0,
                 report: Some((&**report).into()),
@@ -204,6 +207,10 @@ impl TryFrom<wire::FromAgent> for ToLeader {
                 incarnation: Incarnation(holding.incarnation),
                 revision: Revision(holding.revision),
                 missing: holding.missing.into_iter().map(ContainerId).collect(),
+            },
+            from_agent::Message::Serves(said) => ToLeader::Serves {
+                incarnation: Incarnation(said.incarnation),
+                findings: super::service::findings(said)?,
             },
             from_agent::Message::Finds(finds) => ToLeader::Finds {
                 incarnation: Incarnation(finds.incarnation),
@@ -360,7 +367,7 @@ fn template_to_watch(said: wire::WatchedTemplate) -> Result<WatchedTemplate> {
 
 impl From<&DesiredSet> for wire::DesiredSet {
     fn from(set: &DesiredSet) -> wire::DesiredSet {
-        let DesiredSet { generation, incarnation, revision, terms, items, specs, watch } = set;
+        let DesiredSet { generation, incarnation, revision, terms, items, specs, watch, services } = set;
         let spec = |(digest, wanted): &(SpecDigest, Arc<WantedSpec>)| {
             let WantedSpec { container, spec, template, storage, applications, health, interfaces, job, live } =
                 &**wanted;
@@ -385,6 +392,7 @@ impl From<&DesiredSet> for wire::DesiredSet {
             terms: Some(terms.into()),
             items: items.iter().map(Into::into).collect(),
             specs: specs.iter().map(spec).collect(),
+            services: services.iter().map(Into::into).collect(),
             watch: (**watch != Watch::default()).then(|| (&**watch).into()),
         }
     }
@@ -406,6 +414,7 @@ impl TryFrom<wire::DesiredSet> for DesiredSet {
             terms: part("terms", set.terms)?,
             items,
             specs: specs.into_iter().map(|Digested(digest, wanted)| (digest, wanted)).collect(),
+            services: each("services", set.services)?,
             watch: Arc::new(maybe("watch", set.watch)?.unwrap_or_default()),
         })
     }

@@ -275,6 +275,7 @@ impl From<&Command> for log_entry::Command {
                 ..wire::Network::default()
             }),
             Command::RemoveNetwork { name } => Said::RemoveNetwork(name.to_string()),
+            Command::Service { service, command } => Said::Service(super::service::command_message(service, command)),
 
             Command::ResetBudget { container } => Said::ResetBudget(container.0),
             Command::TryAgain { container } => Said::TryAgain(container.0),
@@ -494,6 +495,7 @@ impl TryFrom<log_entry::Command> for Command {
                 Command::RegisterNetwork { name: name("name", &said.name)?, plan: Arc::new(part("plan", said.plan)?) }
             }
             Said::RemoveNetwork(said) => Command::RemoveNetwork { name: name("name", &said)? },
+            Said::Service(said) => super::service::command(said)?,
 
             Said::ResetBudget(container) => Command::ResetBudget { container: ContainerId(container) },
             Said::TryAgain(container) => Command::TryAgain { container: ContainerId(container) },

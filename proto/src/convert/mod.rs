@@ -17,6 +17,7 @@ mod live;
 mod decision;
 mod fence;
 mod network;
+mod service;
 mod node;
 mod object;
 mod outcome;

@@ -6,12 +6,14 @@ mod jobs;
 mod planned_work;
 mod references;
 pub(super) mod networks;
+pub(super) mod services;
 mod storages;
 mod templates;
 
 use std::sync::Arc;
 
 use cluster::command::{ChangeOfSpec, Command, GroupCommand, IntentOrder};
+use cluster::services::ServiceCommand;
 use cluster::{
     Class, Desired, FenceCause, Health, Name, NodeId, OnQuorumLoss, Profile, Proof, Protocol, RequestId, Resources,
     RestartCondition, Role, SecretHash, Span, State, TemplateKind,
@@ -25,6 +27,7 @@ use crate::v1::{self, submit_request::Change};
 
 pub use access::{account, role, secret_hash, secret_hash_of};
 pub use references::{container, member, network, node, request_id, storage};
+pub use services::service;
 
 /// A request that has its effect once, however often it is sent under its id.
 pub trait Identified {
@@ -352,6 +355,29 @@ mutations! {
         networks::register(network).map_err(|error| error.under("network"))
     };
     RemoveNetworkRequest, said, _state => Ok(Command::RemoveNetwork { name: name("network", &said.network)? });
+
+    CreateServiceRequest "service", said, state => services::define(state, said.service, ServiceCommand::Create);
+    ApplyServiceRequest "service", said, state => services::define(state, said.service, ServiceCommand::Apply);
+    RemoveServiceRequest, said, _state => {
+        Ok(Command::Service { service: name("service", &said.service)?, command: ServiceCommand::Remove })
+    };
+    JoinServiceRequest [services::member_path], said, state => services::join(state, &said);
+    PartServiceRequest, said, state => {
+        services::about_member(state, (&said.service, &said.container), |container| {
+            ServiceCommand::RemoveMember { container }
+        })
+    };
+    DrainServiceMemberRequest, said, state => {
+        services::about_member(state, (&said.service, &said.container), |id| services::set_out(id, true))
+    };
+    ResumeServiceMemberRequest, said, state => {
+        services::about_member(state, (&said.service, &said.container), |id| services::set_out(id, false))
+    };
+    EndServiceDrainRequest, said, state => {
+        services::about_member(state, (&said.service, &said.container), |container| {
+            ServiceCommand::EndDrain { container }
+        })
+    };
 }
 
 /// A change in a stream is one of the requests above. Each row has the field of the message, its variant, and the

@@ -43,6 +43,7 @@ impl From<&ContainerSpec> for wire::ContainerSpec {
             pids_max,
             apart,
             group,
+            services,
             ssh_keys,
             moves,
         } = spec;
@@ -72,6 +73,7 @@ impl From<&ContainerSpec> for wire::ContainerSpec {
             pids_max: *pids_max,
             apart: apart.iter().map(Into::into).collect(),
             group: group.as_deref().map(Into::into),
+            services: services.iter().map(Into::into).collect(),
             ssh_keys: ssh_keys.iter().map(|key| key.to_string()).collect(),
             moves: if *moves == Moves::Any { 0 } else { wire::Moves::from(*moves).into() },
         }
@@ -122,6 +124,7 @@ impl TryFrom<wire::ContainerSpec> for ContainerSpec {
             pids_max: spec.pids_max,
             apart: each::<_, AntiAffinity, _>("apart", spec.apart)?,
             group: maybe("group", spec.group)?.map(Arc::new),
+            services: each("services", spec.services)?,
             ssh_keys: spec.ssh_keys.into_iter().map(String::into_boxed_str).collect(),
             moves: unset_or::<wire::Moves, _>("moves", spec.moves, Moves::Any)?,
         })
@@ -178,6 +181,7 @@ pub(super) fn asked(
         group,
         after,
         is_optional,
+        services,
         ssh_keys,
         moves,
     } = spec;
@@ -248,6 +252,7 @@ pub(super) fn asked(
         pids_max,
         apart: kept_apart(&apart)?,
         group: super::groups::membership(&group, &after, is_optional)?,
+        services: request::services::parts(state, &services)?,
         ssh_keys: ssh_keys.into_iter().map(String::into_boxed_str).collect(),
         moves: unset_or::<v1::Moves, _>("moves", moves, Moves::Any)?,
     };
@@ -371,6 +376,7 @@ pub fn shown(state: &State, container: &Container, spec: &ContainerSpec) -> v1::
         group: spec.group.as_ref().map_or_else(String::new, |it| it.group.to_string()),
         after: spec.group.as_ref().map_or_else(String::new, |it| it.after.to_string()),
         is_optional: spec.group.as_ref().is_some_and(|it| it.optional),
+        services: view::services::parts(spec),
         ssh_keys: spec.ssh_keys.iter().map(|key| key.to_string()).collect(),
         moves: v1::Moves::from(spec.moves).into(),
     }

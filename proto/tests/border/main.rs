@@ -10,4 +10,5 @@ mod live;
 mod networks;
 mod planned;
 mod requests;
+mod services;
 mod wire;

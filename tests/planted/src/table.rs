@@ -101,6 +101,9 @@ pub const TABLE: &[Bug] = &[
     bug("session-of-another-generation", "(8)", "a leader takes the word of a node that serves the old generation"),
     bug("crosses-with-what-it-keeps", "(8)", "a node enters the new generation with containers the old one gave it"),
     bug("standby-counted-as-free", "standby counted as free", "a standby node is as good as an active one"),
+    // Balanced services:
+    bug("director-told-first", "director told first", "directors get a table before the members have it"),
+    bug("earlier-owner-forgotten", "earlier owner forgotten", "a bucket moves without a way to the connections in it"),
 ];
 
 /// Bugs that the simulator finds within a few seeds: those of `--quick`.

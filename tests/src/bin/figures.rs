@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
-use tests::figures::{Figure, containers, crowd, failover, heartbeats, moves, outage, page, writes};
+use tests::figures::{Figure, containers, crowd, failover, heartbeats, moves, outage, page, services, writes};
 
 #[derive(Parser)]
 #[command(about = "Measures the figures of the README", version)]
@@ -52,6 +52,15 @@ enum What {
         /// Moves of each size
         #[arg(long, default_value = "5", value_parser = at_least_one)]
         times: usize,
+    },
+    /// Compares a balanced service with the direct path, and with HAProxy behind keepalived (needs root)
+    Services {
+        /// Power cuts of the machine that receives the traffic
+        #[arg(long, default_value = "10", value_parser = at_least_one)]
+        cuts: usize,
+        /// Lease profile
+        #[arg(long, default_value = "default", value_parser = ["fast", "default", "relaxed"])]
+        profile: String,
     },
     /// Measures committed writes a second over the API of three members
     Writes {
@@ -158,6 +167,7 @@ fn measured(cli: &Cli, runtime: &tokio::runtime::Runtime) -> Result<Figure> {
     match &cli.what {
         What::Failover { cuts, profile } => failover::measure(&dir, *cuts, profile),
         What::Moves { sizes, times } => moves::measure(&dir, sizes, *times),
+        What::Services { cuts, profile } => services::measure(&dir, *cuts, profile),
         What::Containers { count, singly, runtime: name } => {
             let options = containers::Options { containers: *count, singly: *singly, runtime: name.clone() };
             runtime.block_on(containers::measure(&dir, &options))

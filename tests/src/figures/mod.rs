@@ -13,6 +13,7 @@ pub mod moves;
 mod nodes;
 pub mod outage;
 pub mod page;
+pub mod services;
 pub mod usage;
 pub mod writes;
 

@@ -7,6 +7,7 @@
 pub mod history;
 pub mod moves;
 pub mod outside;
+pub mod balanced;
 pub mod power;
 pub mod small;
 pub mod namespaces;

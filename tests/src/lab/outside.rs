@@ -67,7 +67,7 @@ fn ask(address: SocketAddr) -> Option<Answer> {
 }
 
 /// Runs `deed` on a thread in the network namespace that the machines are plugged into.
-fn outside<T: Send + 'static>(lab: &Lab, deed: impl FnOnce() -> T + Send + 'static) -> T {
+pub fn outside<T: Send + 'static>(lab: &Lab, deed: impl FnOnce() -> T + Send + 'static) -> T {
     let network = File::open(format!("/proc/{}/ns/net", lab.switch)).expect("the bridges' namespace");
     let done = std::thread::spawn(move || {
         move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network)).expect("this thread moves");

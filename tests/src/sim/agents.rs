@@ -168,6 +168,7 @@ impl World {
         node.guard = None;
         node.guard_life += 1;
         node.guard_paused = None;
+        node.tables = Default::default();
         self.counts.void += std::mem::take(&mut node.guard_waiting).len() as u64;
         node.slot = GuardSays::default();
         node.left = false;
@@ -205,6 +206,7 @@ impl World {
                 Ring::Void => {}
             },
             ToNode::Rested => self.seek_leader(id),
+            ToNode::LoadTables => self.load_tables(id),
             ToNode::Reply(reply) => {
                 if let Answer::Acknowledged(identity) = &reply.answer {
                     self.checks.heard(self.now, reply.member, &reply.echo, identity);
@@ -449,6 +451,7 @@ impl World {
             Effect::Resume { container, epoch } => self.thaw_container(id, (container, epoch)),
             Effect::Unprepare { container, .. } => self.unprepare(id, container),
             Effect::Resize { .. } => {}
+            Effect::Balance(order) => self.order_tables(id, order),
             Effect::Watch(watch) => {
                 process.watch = watch;
                 self.looks_around(id, LOOK);

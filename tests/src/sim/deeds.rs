@@ -304,6 +304,8 @@ pub enum Ask {
     PreferLive,
     /// Adds `lan`, where containers named `lan-…` have an address.
     AddNetwork,
+    /// Adds `web` in `lan`, whose members are the containers named `lan-web-…`.
+    AddService,
     Read,
     /// Reads one container through any member; with `stale`, whatever that member knows.
     Look {

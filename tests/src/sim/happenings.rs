@@ -151,6 +151,8 @@ pub enum Wish {
 
 #[derive(Debug)]
 pub enum ToNode {
+    /// The driver carries out the newest order about services.
+    LoadTables,
     Probed {
         container: ContainerId,
         epoch: Epoch,

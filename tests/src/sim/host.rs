@@ -154,6 +154,7 @@ pub struct Node {
     pub writes_forgotten_until: SimTime,
     /// Until then it has no network for containers.
     pub network_lost_until: SimTime,
+    pub tables: super::services::Tables,
     pub slow_stops: (SimTime, u64),
     /// Until then no kill works, because tasks wait in the kernel.
     pub hung_until: SimTime,

@@ -44,6 +44,7 @@ mod kernel;
 mod jobs;
 pub mod moves;
 mod planned;
+pub mod services;
 mod sessions;
 mod stray_messages;
 mod recovery;

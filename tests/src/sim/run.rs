@@ -148,6 +148,9 @@ impl World {
         if let Some(open) = crate::sim::planned::waits_in_vain(state) {
             return Some(open);
         }
+        if let Some(open) = self.service_unsettled() {
+            return Some(open);
+        }
         let plan = cluster::planner::plan(state, &Observed::default(), self.wall());
         if let Some(command) = plan.commands.first() {
             return Some(format!("the planner would still do {command:?}"));

@@ -27,7 +27,7 @@ at T VERB …   with VERB one of
   annotate NAME KEY=VALUE | policy NAME stop|keep | look NAME [stale] | cordon, uncordon, drain, maintain, return nK | role nK active|standby | profile NAME | read
   group prefer nK failback WHEN | member NAME MIB [after CONDITION] | start-group, stop-group | move-group [to nK]
   drain nK within T pause|stop | reboot nK within T
-  add-network (`lan`: a container called lan-… has an address there)
+  add-network (`lan`: a container called lan-… has an address there) | add-service (`web`: its members are called lan-web-…)
   power-off, power-on, freeze, suspend, thaw, isolate, rejoin TARGET | cut, mend TARGET TARGET | slow TARGET TARGET T
   kill-member, pause-member, resume-member mK | kill-agent, pause-agent, resume-agent nK | kill-guard, kill-node nK
   stall-disk mK T | wipe-disk mK | rot-disk mK | slow-stops nK T T | hang-kills nK T | fail-starts nK T | lose-storage, forget-writes, lose-network nK T | exit nK CODE
@@ -326,6 +326,7 @@ fn ask(world: &World, words: &[&str]) -> Result<Ask, String> {
         ["prefer-live"] => Ask::PreferLive,
         ["read"] => Ask::Read,
         ["add-network"] => Ask::AddNetwork,
+        ["add-service"] => Ask::AddService,
         ["look", container] => Ask::Look { name: name(container), stale: false },
         ["look", container, "stale"] => Ask::Look { name: name(container), stale: true },
         other => return Err(format!("{other:?} is no verb; these are:\n{VERBS}")),

@@ -197,6 +197,7 @@ impl Node {
             fail_starts_until: 0,
             storage_lost_until: 0,
             network_lost_until: 0,
+            tables: Default::default(),
             slow_stops: (0, 0),
             hung_until: 0,
             lying_until: 0,

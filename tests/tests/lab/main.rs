@@ -5,6 +5,7 @@
 mod areas;
 mod templates;
 mod networks;
+mod services;
 mod loads;
 mod moves;
 mod limits;

@@ -35,8 +35,8 @@ impl Step<'_> {
             let holder = holder.id.to_string().into();
             return Err(Rejected::NameTaken { kind: Kind::Container, name: spec.name.as_str().into(), holder });
         }
-        let addresses = self.addresses_for(spec)?;
-        self.note_given(spec, &addresses);
+        let addresses = self.addresses_for(&spec.networks)?;
+        self.note_given(&spec.networks, &addresses);
         let id = self.state.new_container_id();
         let reason = if desired == Desired::Running { Unplaced::New } else { Unplaced::Stopped };
         self.state.put_container(Container {
@@ -69,6 +69,7 @@ impl Step<'_> {
         annotations: &BTreeMap<String, String>,
     ) -> Result<(), Rejected> {
         valid::spec(self.state, spec)?;
+        super::services::memberships(self.state, spec)?;
         valid::annotations(annotations)?;
         self.state.template(&spec.template).ok_or_else(|| not_found(Kind::Template, &spec.template))?;
         self.state.storage(&spec.storage).ok_or_else(|| not_found(Kind::Storage, &spec.storage))?;

@@ -8,6 +8,7 @@ mod access;
 mod settings;
 mod objects;
 mod networks;
+mod services;
 mod nodes;
 mod fencing;
 mod containers;
@@ -28,6 +29,7 @@ mod tests;
 pub(crate) use containers::order_for;
 pub(crate) use upkeep::has_failed_on;
 
+pub use services::check_finding;
 pub use valid::program;
 pub use words::plain_words;
 
@@ -61,6 +63,7 @@ pub enum Done {
     /// The incarnation, which is the index of the entry.
     Registered(Incarnation),
     Container(ContainerId),
+    Service(crate::ServiceId),
 }
 
 /// One applied entry.
@@ -141,6 +144,7 @@ pub enum Kind {
     /// A snapshot of a container's private area.
     Snapshot,
     Group,
+    Service,
 }
 
 impl fmt::Display for Kind {
@@ -152,6 +156,7 @@ impl fmt::Display for Kind {
             Kind::Template => "template",
             Kind::Storage => "storage",
             Kind::Network => "network",
+            Kind::Service => "service",
             Kind::Address => "address",
             Kind::Snapshot => "snapshot",
             Kind::Group => "group",
@@ -370,6 +375,7 @@ impl<'a> Step<'a> {
             RemoveStorage { name } => self.remove_storage(name),
             RegisterNetwork { name, plan } => self.register_network(name, plan),
             RemoveNetwork { name } => self.remove_network(name),
+            Service { service, command } => self.change_service(service, command),
 
             ResetBudget { container } => self.reset_budget(*container),
             TryAgain { container } => self.try_again(*container),

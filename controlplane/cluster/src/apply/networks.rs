@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, objects, valid};
 use crate::event::Event;
-use crate::model::container::ContainerSpec;
 use crate::model::ids::{ContainerId, Name};
 use crate::model::network::{
     ATTACHMENTS_MAX, Access, Address, Attachment, NAME_SERVERS_MAX, NameService, Network, NetworkPlan, Pool,
@@ -44,20 +43,25 @@ impl Step<'_> {
     pub(super) fn remove_network(&mut self, name: &Name) -> Outcome {
         self.state.network(name).ok_or_else(|| not_found(Kind::Network, name))?;
         objects::unused(Kind::Network, name, self.state.derived.network_uses.get(name))?;
+        let uses = |service: &&Arc<crate::Service>| service.spec.addresses.iter().any(|it| it.network == *name);
+        if let Some(service) = self.state.services().find(uses) {
+            let by = format!("service {}", service.name).into();
+            return Err(Rejected::InUse { kind: Kind::Network, what: name.as_str().into(), by });
+        }
         self.state.drop_network(name);
         self.events.push(Event::NetworkRemoved { name: name.clone() });
         Ok(Done::Nothing)
     }
 
-    /// Returns the addresses of a new container, one in each of its networks. Changes nothing; [`Step::note_given`]
+    /// Returns the addresses of a new container or service, one in each of its networks. Changes nothing; [`Step::note_given`]
     /// does.
-    pub(super) fn addresses_for(&self, spec: &ContainerSpec) -> Result<Arc<[Address]>, Rejected> {
-        if spec.networks.len() > ATTACHMENTS_MAX {
-            let problem = format!("{} networks; at most {ATTACHMENTS_MAX} are allowed", spec.networks.len());
+    pub(super) fn addresses_for(&self, attachments: &[Attachment]) -> Result<Arc<[Address]>, Rejected> {
+        if attachments.len() > ATTACHMENTS_MAX {
+            let problem = format!("{} networks; at most {ATTACHMENTS_MAX} are allowed", attachments.len());
             return Err(invalid("networks", problem));
         }
         let mut given = BTreeSet::new();
-        for attachment in spec.networks.iter() {
+        for attachment in attachments {
             let (network, access) = self.access_of(attachment)?;
             let Some(address) = attachment.address else { continue };
             self.may_have(network, access, address)?;
@@ -65,8 +69,8 @@ impl Step<'_> {
                 return Err(invalid("networks", format!("{address} is named twice")));
             }
         }
-        let mut addresses = Vec::with_capacity(spec.networks.len());
-        for attachment in spec.networks.iter() {
+        let mut addresses = Vec::with_capacity(attachments.len());
+        for attachment in attachments {
             let address = match attachment.address {
                 Some(address) => address,
                 None => self.out_of_pool(self.access_of(attachment)?, &given)?,
@@ -78,8 +82,8 @@ impl Step<'_> {
     }
 
     /// The next search in each pool begins behind the addresses given out.
-    pub(super) fn note_given(&mut self, spec: &ContainerSpec, addresses: &[Address]) {
-        for (attachment, address) in spec.networks.iter().zip(addresses) {
+    pub(super) fn note_given(&mut self, attachments: &[Attachment], addresses: &[Address]) {
+        for (attachment, address) in attachments.iter().zip(addresses) {
             if let (None, Some(network)) = (attachment.address, self.state.network(&attachment.network)) {
                 let network = Network { newest: Some(*address), ..Network::clone(network) };
                 self.state.put_network(network);
@@ -103,6 +107,10 @@ impl Step<'_> {
         if access.gateway == Some(address) {
             return Err(invalid("networks", format!("{address} is the gateway of {}", network.name)));
         }
+        if let Some(service) = self.state.services().find(|it| it.addresses.iter().any(|it| it.address == address)) {
+            let (what, by) = (address.to_string().into(), format!("service {}", service.name).into());
+            return Err(Rejected::InUse { kind: Kind::Address, what, by });
+        }
         match self.state.owner(address) {
             Some(owner) => {
                 let (what, by) = (address.to_string().into(), format!("container {}", owner.spec.name).into());
@@ -120,7 +128,8 @@ impl Step<'_> {
         let Access { gateway, pool, .. } = *access;
         let mut taken = self.state.derived.addresses.clone();
         // Only whether an address is taken matters here, not by which container.
-        taken.extend(given.iter().copied().chain(gateway).map(|address| (address, ContainerId(0))));
+        let services = self.state.services().flat_map(|service| &service.addresses).map(|it| it.address);
+        taken.extend(given.iter().copied().chain(gateway).chain(services).map(|address| (address, ContainerId(0))));
         let within = |pool: Pool| taken.range(pool.first..=pool.last).map(|(address, _)| *address);
         pool.free(network.newest, within).ok_or_else(|| {
             let name = &network.name;

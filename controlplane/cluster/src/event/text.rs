@@ -2,10 +2,15 @@
 
 use std::fmt;
 
-use super::{Event, confirm_down};
+use super::Event;
 use crate::model::container::OnQuorumLoss;
-use crate::model::ids::MemberId;
+use crate::model::ids::{MemberId, Name};
 use crate::names::{Ids, Names, Tell};
+
+/// Returns what an operator must do to end the wait.
+pub fn confirm_down(node: &Name) -> String {
+    format!("when the machine is certainly off, run `quoratectl node confirm-down {node}`")
+}
 
 fn list(ids: &[MemberId], names: &impl Names) -> String {
     ids.iter().map(|id| names.member_name(*id)).collect::<Vec<_>>().join(" ")
@@ -143,6 +148,7 @@ impl Tell for Event {
             StorageRemoved { name } => write!(f, "storage {name} removed"),
             NetworkRegistered { name } => write!(f, "network {name} registered"),
             NetworkRemoved { name } => write!(f, "network {name} removed"),
+            Service { service, what } => write!(f, "service {service} {}", what.told(names)),
             ContainerBacksOff { name, on, delay, restart, of, .. } => {
                 write!(f, "{name} failed on {}: restart {restart} of {of} in {delay}", names.node_name(*on))
             }

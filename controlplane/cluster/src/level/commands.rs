@@ -72,6 +72,7 @@ impl Level for Command {
             Command::RegisterStorage { name: _, kind } => kind.level(),
             Command::RegisterNetwork { name: _, plan } => plan.level().max(SYSTEM),
             Command::RemoveNetwork { name: _ } => SYSTEM,
+            Command::Service { service: _, command: _ } => super::BALANCE,
 
             Command::ResetBudget { container: _ }
             | Command::Hold { container: _, reason: _ }

@@ -49,6 +49,8 @@ pub const MIGRATION: u32 = 11;
 pub const DRAINS: u32 = 11;
 /// Containers belong to resource groups. Agents report when a member is ready.
 pub const GROUPS: u32 = 11;
+/// Balanced services: addresses that many containers answer at.
+pub const BALANCE: u32 = 11;
 
 /// The highest level that this build reads.
 pub const NEWEST: u32 = 11;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::{
-    ACCESS, BUDGETS, CAPACITY, DEFAULTS, DRAINS, FIRST, GROUPS, Level, MIGRATION, OWN, RECOVERY, SHELTER, SUPPLY,
-    SYSTEM, TEMPLATES, newest,
+    ACCESS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DRAINS, FIRST, GROUPS, Level, MIGRATION, OWN, RECOVERY, SHELTER,
+    SUPPLY, SYSTEM, TEMPLATES, newest,
 };
 use crate::command::{HealthChange, Registration, Report, Reported};
 use crate::model::container::{
@@ -103,6 +103,7 @@ since_for_members_and_agents! {
         disk_bytes: OWN, OWN;
         pids_max: SUPPLY, SUPPLY;
         apart: CAPACITY, FIRST;
+        services: BALANCE, BALANCE;
         ssh_keys: ACCESS, ACCESS;
         moves: MIGRATION, FIRST;
         group: GROUPS, GROUPS;
@@ -346,6 +347,7 @@ since! {
         networks: SYSTEM inside,
         groups: GROUPS,
         accounts: ACCESS,
+        services: BALANCE,
         join_tokens: ACCESS,
         authorities: ACCESS,
         settings: inside,

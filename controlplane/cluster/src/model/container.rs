@@ -17,6 +17,7 @@ use super::live::{Live, Moves};
 use super::network::{Address, Attachment};
 use super::port::PortForward;
 use super::resources::Resources;
+use super::service::MemberOf;
 use super::time::{Span, WallTime};
 use super::upkeep::{Budget, Limit, Upkeep};
 
@@ -97,6 +98,8 @@ pub struct ContainerSpec {
     pub pids_max: u32,
     /// Its anti-affinity groups; none twice, at most [`APART_MAX`]. Used by the control plane only.
     pub apart: Arc<[AntiAffinity]>,
+    /// The balanced services that it is a member of; none twice. Changes take effect at once.
+    pub services: Arc<[MemberOf]>,
     /// Lines for `authorized_keys` of its root, at most [`SSH_KEYS_MAX`]. Written at its first start only.
     pub ssh_keys: Arc<[Box<str>]>,
     /// The planned moves that it allows. Used by the control plane only.
@@ -156,6 +159,7 @@ impl Hash for ContainerSpec {
             disk_bytes,
             pids_max,
             apart,
+            services,
             ssh_keys,
             moves,
             group,
@@ -176,6 +180,7 @@ impl Hash for ContainerSpec {
         added(43, disk_bytes, state);
         added(44, pids_max, state);
         added(46, apart, state);
+        added(170, services, state);
         added(47, ssh_keys, state);
         added(140, moves, state);
         added(150, group, state);
@@ -525,6 +530,7 @@ impl ContainerSpec {
             disk_bytes: 0,
             pids_max: 0,
             apart: Arc::default(),
+            services: Arc::default(),
             ssh_keys: Arc::default(),
             moves: Moves::default(),
             group: None,
@@ -545,12 +551,18 @@ impl ContainerSpec {
             apart: Arc::clone(&other.apart),
             moves: other.moves,
             group: other.group.clone(),
+            services: Arc::clone(&other.services),
             // Of no use after the first start, so a change asks for no restart.
             ssh_keys: Arc::clone(&other.ssh_keys),
             // The assignment keeps the policy of its epoch.
             on_quorum_loss: other.on_quorum_loss,
             ..self.clone()
         }
+    }
+
+    /// Returns its part in `service`, if it is a member.
+    pub fn member_of(&self, service: &Name) -> Option<&MemberOf> {
+        self.services.iter().find(|part| part.service == *service)
     }
 
     /// Whether a node would do the same with both specs.

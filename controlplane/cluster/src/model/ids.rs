@@ -32,6 +32,8 @@ numbers! {
     MemberId "m"
     /// A container. Allocated by the state, unique for ever.
     ContainerId "c"
+    /// A balanced service. Drawn from the numbers of containers, so that hardware addresses stay unique.
+    ServiceId "s"
     /// One registration of a node: the log index of the entry that registered it. 0 = never registered.
     Incarnation "i"
     /// One run of an agent's program: a random number, drawn when it starts. 0 if the agent does not say.

@@ -21,6 +21,7 @@ pub mod template;
 pub mod storage;
 pub mod network;
 pub mod port;
+pub mod service;
 pub mod inventory;
 pub mod machine;
 pub mod report;

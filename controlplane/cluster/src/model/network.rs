@@ -10,7 +10,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::container::added;
-use super::ids::{ClusterId, ContainerId, Name, Revision};
+use super::ids::{ClusterId, ContainerId, Name, Revision, ServiceId};
 
 /// Resolvers read no more than three.
 pub const NAME_SERVERS_MAX: usize = 3;
@@ -233,6 +233,11 @@ impl HardwareAddress {
         let own = (container.0 as u32) << 4 | (place as u32 & 0xf);
         let [a, b, c, d] = own.to_be_bytes();
         HardwareAddress([0x02, (cluster.0 >> 120) as u8, a, b, c, d])
+    }
+
+    /// Returns the hardware address of a service's address at `place`. No container has the number of a service.
+    pub fn of_service(cluster: ClusterId, service: ServiceId, place: usize) -> HardwareAddress {
+        HardwareAddress::of(cluster, ContainerId(service.0), place)
     }
 }
 

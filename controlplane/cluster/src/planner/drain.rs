@@ -48,6 +48,10 @@ pub(super) fn empty_draining(draft: &mut Draft) {
             if draft.is_full() || is_busy || under_way.values().sum::<u32>() >= in_all {
                 break;
             }
+            // Without a limit on handovers nothing waits.
+            if in_all < u32::MAX && super::services::waits_for_member(draft, &container) {
+                continue;
+            }
             if !has_sibling_on_its_way(&draft.scratch, &container) && send(draft, &container, &from) == Ok(true) {
                 *under_way.entry(from.id).or_default() += 1;
             }

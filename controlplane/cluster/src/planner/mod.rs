@@ -11,6 +11,7 @@ mod drain;
 mod groups;
 mod failback;
 mod template_replication;
+mod services;
 mod capacity;
 mod whatif;
 #[cfg(test)]
@@ -23,6 +24,7 @@ pub use drain::{Blocker, drain_blockers};
 pub use failback::{awaits_idleness, is_idle, why_no_failback};
 pub use losses::loss;
 pub use place::explain;
+pub use services::{may_direct, services_wait};
 pub use template_replication::{Supply, supplies};
 pub use whatif::{ADDED_MAX, Forecast, Method, Move, Question, Refusal, foresee};
 
@@ -47,12 +49,19 @@ pub struct Observed {
     pub suspects: BTreeSet<NodeId>,
     /// Nodes that have fallen silent again and again lately: used only if no other fits.
     pub flapping: BTreeSet<NodeId>,
+    /// Nodes that a majority does not hear, or did not hear a moment ago. Services do without them.
+    pub unheard: BTreeSet<NodeId>,
     /// The feature level that every member reads; `None` for no limit. The planner uses no command that a member could
     /// not read.
     pub read_by_all: Option<u32>,
 }
 
 impl Observed {
+    /// Whether a majority has not heard `node`, and the leader does not hear it now.
+    fn is_silent(&self, node: NodeId) -> bool {
+        self.unheard.contains(&node) && self.suspects.contains(&node)
+    }
+
     fn reads(&self, level: u32) -> bool {
         self.read_by_all.is_none_or(|read| read >= level)
     }
@@ -66,15 +75,16 @@ pub struct Plan {
     pub commands: Vec<Command>,
 }
 
-/// Returns the next steps, in this order: act on time limits, continue handovers, forgive failures that a loss
-/// explains, place waiting containers, move containers that have lost a storage or network, empty draining nodes, bring
-/// groups home, stop members of groups.
+/// Returns the next steps, in this order: balance services, act on time limits, continue handovers, forgive failures
+/// that a loss explains, place waiting containers, move containers that have lost a storage or network, empty draining
+/// nodes, bring groups home, stop members of groups.
 /// Empty if there is nothing to do; at most [`COMMANDS_MAX`] commands.
 pub fn plan(state: &State, observed: &Observed, now: WallTime) -> Plan {
     if state.awaited_from_before().is_some() {
         return Plan { based_on: state.revision(), commands: Vec::new() };
     }
     let mut draft = Draft::over(state, observed, now);
+    services::balance(&mut draft);
     drain::expire(&mut draft);
     handover::carry_on(&mut draft);
     losses::excuse_failures(&mut draft);

@@ -4,6 +4,7 @@
 
 mod clocks;
 mod machine;
+mod services;
 mod whole;
 
 pub use clocks::{ClockSample, clock_of_new_member, clocks, local_clock};
@@ -11,6 +12,7 @@ pub use machine::{
     Link, absent_node, address_conflict, connection, kernel, node_class, port, round_trip, runtimes, storage, sync,
     unmeasured,
 };
+pub use services::services;
 pub use whole::{spare_room, templates, versions, voters};
 
 use crate::model::time::Span;

@@ -78,6 +78,8 @@ impl Overdue {
             let Placement::Assigned(assignment) = &container.placement else { continue };
             let (phase, begun, budget) = match assignment.order {
                 Order::Prepare { since, .. } => (Phase::Prepare, since, PREPARE_BUDGET),
+                // The budget begins when the node is told to stop it.
+                Order::Handoff { .. } if cluster::services::is_draining(draft.state, container) => continue,
                 Order::Handoff { since, .. } => {
                     let budget = draft.state.settings().handover_budget;
                     // A live move that fails may go on by restart.

@@ -7,6 +7,7 @@ mod brake;
 mod fencing;
 mod handovers;
 mod sessions;
+mod services;
 mod silence;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -79,6 +80,7 @@ pub struct Leadership {
     confirmed: BTreeMap<(NodeId, Incarnation), Proof>,
     brake: BrakeWatch,
     overdue: Overdue,
+    unheard: services::Unheard,
     sessions: Sessions,
     /// Proposals of duties that are under way, so that none is made twice. Removed by the outcome or by the loss of the
     /// proposal.
@@ -170,12 +172,14 @@ impl Leadership {
             draft.leave_joint = true;
         }
         self.sessions.repeat(draft);
+        self.planning.wanted |= self.unheard.watch(draft, &self.silence);
         let suspects = self.silence.suspects();
         let unfinished = draft.state.unplaced().next().is_some()
             || draft.state.handovers().next().is_some()
             || draft.state.has_timers();
         let stale = self.planning.last.is_none_or(|last| draft.now.since(last) >= Span::seconds(1));
         self.planning.wanted |= self.planning.suspects != suspects || (unfinished && stale);
+        self.planning.wanted |= stale && cluster::planner::services_wait(draft.state);
         self.plan(draft);
     }
 
@@ -199,6 +203,7 @@ impl Leadership {
                 _ => {}
             }
         }
+        self.planning.wanted |= services::are_concerned(draft.state, events, outcome);
         self.sessions.applied(draft.state, events, outcome);
     }
 
@@ -220,7 +225,12 @@ impl Leadership {
         let state = Box::new(draft.state.clone());
         draft.effects.push(Effect::Plan {
             state,
-            observed: Observed { suspects, flapping: self.flapping(draft.wall), read_by_all: None },
+            observed: Observed {
+                suspects,
+                flapping: self.flapping(draft.wall),
+                unheard: self.unheard.nodes(),
+                read_by_all: None,
+            },
             now: draft.wall,
         });
     }

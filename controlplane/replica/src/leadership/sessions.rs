@@ -8,6 +8,7 @@ use std::sync::Arc;
 use cluster::agent::{DesiredItem, DesiredSet, SpecDigest, ToAgent, ToLeader, Wanted, WantedSpec, Watch};
 use cluster::apply::Done;
 use cluster::command::{Command, Registration, Report, Reported};
+use cluster::services::{self, ServiceEvent, WantedService};
 use cluster::{
     Claim, Container, ContainerId, Event, FenceCause, Health, Incarnation, LeaseTerms, LiveStage, Moment, NodeId,
     NodeReport, Observed, Order, Outcome, Proof, ReceiptScope, Rejected, Revision, Span, State,
@@ -55,6 +56,7 @@ struct Told {
     terms: LeaseTerms,
     items: Vec<DesiredItem>,
     watch: Arc<Watch>,
+    services: Arc<[WantedService]>,
 }
 
 impl Sessions {
@@ -73,6 +75,11 @@ impl Sessions {
             && let Some(assignment) = state.container(*id).and_then(|container| container.placement.assignment())
         {
             self.mark(assignment.node);
+        }
+        if let Ok(Done::Service(id)) = outcome
+            && let Some(service) = state.services().find(|service| service.id == *id)
+        {
+            services::nodes_of(state, service).into_iter().for_each(|node| self.mark(node));
         }
         // Annotations and health change nothing of what a node is to do.
         let is_idle = |event: &&Event| {
@@ -93,6 +100,10 @@ impl Sessions {
             match event {
                 // The former target is no longer named anywhere. It learns of it from its next set.
                 Event::HandoverAborted { .. } => self.all_dirty(),
+                // The same holds for the former director of an address.
+                Event::Service { what: ServiceEvent::AddressMoved { .. } | ServiceEvent::Removed, .. } => {
+                    self.all_dirty()
+                }
                 // Something changed that every node watches.
                 Event::StorageRegistered { .. }
                 | Event::StorageMarked { .. }
@@ -179,7 +190,9 @@ impl Session {
             return None;
         }
         let (items, wanted) = desired(draft.state, self.node, incarnation);
-        let told = Told { terms: draft.state.settings().terms, items, watch: Arc::new(Watch::of(draft.state)) };
+        let services = services::wanted_services(draft.state, self.node, incarnation).into();
+        let told =
+            Told { terms: draft.state.settings().terms, items, watch: Arc::new(Watch::of(draft.state)), services };
         if self.told.as_ref() == Some(&told) {
             return None;
         }
@@ -195,6 +208,7 @@ impl Session {
             items: told.items.clone(),
             specs,
             watch: told.watch.clone(),
+            services: told.services.clone(),
         };
         let revision = set.revision;
         self.told = Some(told);
@@ -213,7 +227,11 @@ fn desired(
     let mut items = Vec::new();
     let mut specs = Vec::new();
     for (container, claim) in state.claims(node) {
-        let Some(item) = wanted(container, claim, incarnation) else { continue };
+        let Some(mut item) = wanted(container, claim, incarnation) else { continue };
+        // The node hears of a stop only when the connections to the container's services have had their time.
+        if item.wanted == Wanted::Stop && services::is_draining(state, container) {
+            item.wanted = Wanted::Run;
+        }
         let Some(spec) = WantedSpec::of(state, container, claim) else { continue };
         let digest = SpecDigest::of(&spec);
         items.push(DesiredItem { spec: digest, ..item });
@@ -318,6 +336,12 @@ impl Leadership {
                 session.speaks_for(incarnation);
                 if is_up(&health, incarnation) {
                     session.found(incarnation, report, draft);
+                }
+            }
+            ToLeader::Serves { incarnation, findings } => {
+                session.speaks_for(incarnation);
+                if is_up(&health, incarnation) {
+                    super::services::reported(node, incarnation, &findings, draft);
                 }
             }
             ToLeader::Holding { incarnation, revision, missing } => {

@@ -125,6 +125,7 @@ pub(super) fn shown(container: &v1::Container) -> String {
         ("preferred owners", tiers.join("\n")),
         ("group", format!("{}{}", spec.group, if spec.is_optional { ", optional" } else { "" })),
         ("starts after", spec.after.clone()),
+        ("services", spec.services.iter().map(crate::commands::service::described).collect::<Vec<_>>().join("\n")),
         ("kept apart from", spec.apart.iter().map(group).collect::<Vec<_>>().join("\n")),
         (
             "restart",

@@ -3,6 +3,7 @@
 mod cgroups;
 mod counter;
 mod demo;
+mod echo;
 mod machine;
 mod net;
 mod playground;

@@ -34,6 +34,10 @@ pub fn run(port: Option<u16>, every: Duration) -> Result<()> {
         let body = format!("{epoch} {node}\n");
         std::thread::spawn(move || listener.incoming().flatten().for_each(|client| drop(answer(client, &body))));
     }
+    if let Ok(port) = word("WITNESS_ECHO_PORT") {
+        let port = port.parse().context("WITNESS_ECHO_PORT is no port")?;
+        super::echo::serve(port, &word("QUORATE_CONTAINER")?).with_context(|| format!("listen on port {port}"))?;
+    }
     let path = area.join(FILE);
     let mut file = File::options().create(true).append(true).open(&path).with_context(|| format!("open {path:?}"))?;
     for sequence in 0u64.. {

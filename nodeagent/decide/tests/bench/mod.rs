@@ -261,6 +261,7 @@ impl Bench {
             items: items.to_vec(),
             specs: items.iter().map(|item| (item.spec, spec(item.container.0))).collect(),
             watch: Arc::default(),
+            services: Arc::default(),
         }
     }
 
@@ -397,7 +398,7 @@ impl Bench {
 
 /// Prints the orders, one a line, without details that tests rarely need.
 pub fn lines(effects: &[Effect]) -> Vec<String> {
-    effects.iter().filter(|effect| !matches!(effect, Effect::Resize { .. })).map(line).collect()
+    effects.iter().filter(|effect| !matches!(effect, Effect::Resize { .. } | Effect::Balance(_))).map(line).collect()
 }
 
 pub fn line(effect: &Effect) -> String {
@@ -429,6 +430,7 @@ pub fn line(effect: &Effect) -> String {
             let names = watch.storages.iter().map(|storage| format!(" {}", storage.name));
             format!("watch{}", names.collect::<String>())
         }
+        Effect::Balance(_) => "balance".to_owned(),
         Effect::Farewell => "farewell".to_owned(),
         Effect::Wake { .. } => "wake".to_owned(),
         Effect::Say(text) => format!("say {text}"),
@@ -475,6 +477,7 @@ fn to_leader(word: &ToLeader) -> String {
             };
             format!("finds {incarnation}{}", report.storages.iter().map(finding).collect::<String>())
         }
+        ToLeader::Serves { findings, .. } => format!("serves {}", findings.len()),
         ToLeader::Holding { revision, missing, .. } => {
             let missing: Vec<String> = missing.iter().map(|container| format!(" {container}")).collect();
             format!("holding {revision}{}", missing.concat())

@@ -51,6 +51,23 @@ pub fn forget(port: u16) -> io::Result<usize> {
     Ok(known.len())
 }
 
+/// Whether nftables has the table `name`, for the family of `address`, in the network namespace of this thread. Much
+/// cheaper than asking `nft`. Source: linux/netfilter/nf_tables.h.
+pub fn has_table(address: std::net::IpAddr, name: &str) -> io::Result<bool> {
+    const GET_TABLE: u16 = 10 << 8 | 1;
+    const NAME: u16 = 1;
+    let mut socket = Socket::new(NETLINK_NETFILTER)?;
+    socket.bind_auto()?;
+    socket.connect(&SocketAddr::new(0, 0))?;
+    let mut named = [&(5 + name.len() as u16).to_ne_bytes()[..], &NAME.to_ne_bytes(), name.as_bytes(), &[0]].concat();
+    named.resize(named.len().next_multiple_of(4), 0);
+    socket.send(&message(GET_TABLE, ONE, if address.is_ipv4() { 2 } else { 10 }, &named), 0)?;
+    match hear(&socket, |_, _| {}) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        heard => heard.map(|()| true),
+    }
+}
+
 fn message(kind: u16, flags: u16, family: u8, attributes: &[u8]) -> Vec<u8> {
     let length = (HEADERS + attributes.len()) as u32;
     let mut bytes = length.to_ne_bytes().to_vec();

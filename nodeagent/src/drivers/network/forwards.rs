@@ -324,7 +324,7 @@ fn is_there(table: &str) -> Result<bool, String> {
     Ok(tables.iter().any(|it| it["table"]["family"] == "inet" && it["table"]["name"] == table))
 }
 
-fn program() -> Result<PathBuf, String> {
+pub(super) fn program() -> Result<PathBuf, String> {
     let path = std::env::var("PATH").unwrap_or_default();
     runtime_check::find_program("nft", &path)
         .ok_or_else(|| "it has no program nft; install the package nftables".to_owned())

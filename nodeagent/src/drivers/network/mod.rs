@@ -8,7 +8,7 @@
 //! `voice` finds out who uses an address, with frames from `arp` and `ndp`; `rivals` asks that about the node's own;
 //! `pause` takes a container out of its bridges for a live move;
 //! `forwards` leads ports of the node to a container; `firewall` reads the host's own rules; `bounded` waits for the
-//! programs of both; `netlink` speaks to the kernel.
+//! programs of both; `balance` is the packet path of services; `netlink` speaks to the kernel.
 
 pub mod plug;
 pub mod announce;
@@ -19,6 +19,7 @@ mod arp;
 mod ndp;
 mod flows;
 pub mod forwards;
+pub mod balance;
 mod bounded;
 mod firewall;
 mod netlink;

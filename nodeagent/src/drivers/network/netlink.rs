@@ -2,6 +2,8 @@
 //! In: names and numbers. Out: success or the kernel's error. A socket stays in the network namespace in which it was
 //! opened, even if its process moves to another one.
 
+mod sources;
+
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, BorrowedFd};

@@ -38,6 +38,7 @@ pub fn to_leader() -> Vec<ToLeader> {
         ToLeader::TermsInForce { incarnation, terms: terms() },
         ToLeader::ClassChanged { incarnation, class: FencingClass::F0, reason: "an end overran".into() },
         ToLeader::Finds { incarnation, report: Arc::new(report()) },
+        ToLeader::Serves { incarnation, findings: vec![(name("web"), super::services::finding())] },
         ToLeader::Holding { incarnation, revision: Revision(60), missing: vec![ContainerId(1), ContainerId(2)] },
     ];
     all.extend(proofs().into_iter().map(|proof| ToLeader::Ended { incarnation, proof }));
@@ -72,6 +73,7 @@ pub fn to_agent() -> Vec<ToAgent> {
         items: [Wanted::Run, Wanted::Stop, Wanted::Prepare].into_iter().enumerate().map(item).collect(),
         specs: vec![(SpecDigest(u128::MAX), Arc::new(wanted))],
         watch: Arc::default(),
+        services: Arc::default(),
     };
     vec![
         ToAgent::Registered {

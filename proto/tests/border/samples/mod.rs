@@ -4,6 +4,7 @@
 mod agents;
 mod objects;
 pub mod planned;
+pub mod services;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -382,6 +383,7 @@ pub fn commands() -> Vec<(String, Command)> {
                 .into(),
         ),
         ("remove_network", vec![Command::RemoveNetwork { name: name("lan") }]),
+        ("service", services::commands()),
         (
             "note_template_brought",
             [None, Some("no room".into())]

@@ -181,6 +181,7 @@ pub fn state() -> State {
         node_reports: Default::default(),
         networks: Default::default(),
         groups: Default::default(),
+        services: Default::default(),
         accounts: Default::default(),
         join_tokens: Default::default(),
         authorities: Default::default(),

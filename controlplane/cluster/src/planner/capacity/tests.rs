@@ -341,7 +341,13 @@ fn two_losses_are_covered_together() {
 
 /// Returns a copy of the cluster, in which the test loses nodes.
 fn again(story: &Story) -> Story {
-    Story { state: story.state.clone(), now: story.now, suspects: BTreeSet::new(), events: Vec::new() }
+    Story {
+        state: story.state.clone(),
+        now: story.now,
+        suspects: BTreeSet::new(),
+        unheard: BTreeSet::new(),
+        events: Vec::new(),
+    }
 }
 
 proptest! {

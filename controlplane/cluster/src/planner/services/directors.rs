@@ -1,0 +1,81 @@
+//! Chooses the node that receives each address of a service. An address stays where it is until that node is silent,
+//! drained or unable. It moves at suspicion and needs no receipt: directors keep no state, so two of them do no harm.
+
+use super::super::{Draft, Observed};
+use crate::level::BALANCE;
+use crate::model::node::{Intent, Node};
+use crate::model::service::Service;
+use crate::model::time::Span;
+use crate::names::Names;
+use crate::services::ServiceCommand;
+use crate::state::State;
+
+/// Time that a director gets to overcome a fault before another node tries.
+const FAULT_BORNE_FOR: Span = Span::seconds(3);
+
+pub(super) fn place_directors(draft: &mut Draft, service: &Service) {
+    for (place, address) in (0..=u8::MAX).zip(&service.addresses) {
+        let Some(reason) = reason_to_move(draft, service, usize::from(place)) else { continue };
+        let (state, observed) = (&draft.scratch, draft.observed);
+        let is_new =
+            |node: &Node| address.director.is_none_or(|it| it.node != node.id || node.up() != Some(it.incarnation));
+        let able = state.nodes().filter(|node| is_new(node) && may_direct(state, service, usize::from(place), node));
+        let heard = able.filter(|node| !observed.suspects.contains(&node.id));
+        let node = heard.min_by_key(|node| rank(state, observed, node)).map(|node| node.id);
+        // A director that is up is better than none.
+        let is_over =
+            address.director.is_some_and(|it| state.node(it.node).and_then(|node| node.up()) != Some(it.incarnation));
+        if node.is_some() || is_over {
+            super::propose(
+                draft,
+                service,
+                ServiceCommand::Direct { place, after: address.term, node, reason: reason.into() },
+            );
+        }
+    }
+}
+
+fn reason_to_move(draft: &Draft, service: &Service, place: usize) -> Option<String> {
+    let state = &draft.scratch;
+    let Some(director) = service.addresses[place].director else { return Some("it had no node".to_owned()) };
+    let name = state.node_name(director.node);
+    let Some(node) = state.node(director.node).filter(|node| node.up() == Some(director.incarnation)) else {
+        return Some(format!("{name} is no longer up as {}", director.incarnation));
+    };
+    let network = &service.spec.addresses[place].network;
+    let fault = service.director_finding(place).and_then(|found| found.fault.as_ref());
+    if draft.observed.is_silent(node.id) {
+        Some(format!("a majority of the members does not hear {name}"))
+    } else if is_leaving(node) {
+        Some(format!("{name} is {}", node.intent))
+    } else if let Some(lack) =
+        state.node_report(node.id).and_then(|kept| kept.report.networks.get(network)).filter(|it| !it.is_empty())
+    {
+        Some(format!("{name} has no network {network}: {lack}"))
+    } else {
+        fault.filter(|_| !director.since.is_within(FAULT_BORNE_FOR, draft.now)).map(|fault| format!("{name}: {fault}"))
+    }
+}
+
+/// Whether `node` is up, has the network of the address at `place`, and has not failed with that address.
+pub fn may_direct(state: &State, service: &Service, place: usize, node: &Node) -> bool {
+    let Some(kept) = state.node_report(node.id).filter(|kept| node.up() == Some(kept.incarnation)) else {
+        return false;
+    };
+    let found = service.findings.get(&node.id).filter(|found| found.incarnation == kept.incarnation);
+    let mut tried = found.into_iter().flat_map(|found| &found.directors);
+    let has_failed = tried.any(|it| usize::from(it.place) == place && it.fault.is_some());
+    let has_network = kept.report.networks.get(&service.spec.addresses[place].network).is_some_and(|it| it.is_empty());
+    kept.report.feature_level >= BALANCE && has_network && !has_failed && !is_leaving(node)
+}
+
+fn is_leaving(node: &Node) -> bool {
+    matches!(node.intent, Intent::Draining { .. } | Intent::Maintenance { .. })
+}
+
+/// Lowest first: nodes that were heard all along, that take new work, that are steady, with the fewest addresses.
+fn rank(state: &State, observed: &Observed, node: &Node) -> (bool, bool, bool, usize) {
+    let addresses = state.services().flat_map(|service| &service.addresses);
+    let directed = addresses.filter(|address| address.director.is_some_and(|it| it.node == node.id)).count();
+    (observed.unheard.contains(&node.id), !node.accepts_new_work(), observed.flapping.contains(&node.id), directed)
+}

@@ -1,0 +1,132 @@
+//! Works out what a node must do for services: which addresses it directs, and which of its containers are members.
+//! The result is part of its desired set.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use planted::planted;
+
+use crate::model::container::Container;
+use crate::model::ids::{ContainerId, Epoch, Incarnation, Name, NodeId, ServiceId};
+use crate::model::network::{Address, HardwareAddress};
+use crate::model::service::{Bucket, BucketTable, PortRule, Seat, Service};
+use crate::state::State;
+
+/// One service, as a node needs to know it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WantedService {
+    pub id: ServiceId,
+    pub name: Name,
+    pub rules: Vec<PortRule>,
+    pub addresses: Vec<WantedAddress>,
+    /// The table for directors; `None` if the node directs none of the addresses.
+    pub directing: Option<Routing>,
+    /// The containers of this node that must answer at the addresses, by container.
+    pub members: Vec<WantedMember>,
+    /// The table for them; `None` without any.
+    pub passing: Option<Routing>,
+    /// Every director uses the table of the members.
+    pub settled: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WantedAddress {
+    pub address: Address,
+    /// Length of the network prefix in bits.
+    pub prefix: u8,
+    pub gateway: Option<Address>,
+    pub bridge: Arc<str>,
+    /// It moves with the address, so that the caches of neighbours stay right.
+    pub hardware: HardwareAddress,
+    /// The term under which this node directs the address; `None` if it does not.
+    pub term: Option<u64>,
+    /// No other machine needs to be asked whether it uses the address.
+    pub claimed: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WantedMember {
+    pub container: ContainerId,
+    pub epoch: Epoch,
+    /// Its interface in the network of each address of the service; empty if the container is gone.
+    pub endpoints: Vec<Endpoint>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Endpoint {
+    pub address: Address,
+    pub hardware: HardwareAddress,
+}
+
+/// A table with the interfaces of its seats.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Routing {
+    pub version: u64,
+    pub seats: Vec<WantedMember>,
+    pub buckets: Arc<[Bucket]>,
+}
+
+/// Returns the services in which `node` has a part under `incarnation`, by name.
+pub fn wanted_services(state: &State, node: NodeId, incarnation: Incarnation) -> Vec<WantedService> {
+    state.services().filter_map(|service| wanted(state, service, node, incarnation)).collect()
+}
+
+fn wanted(state: &State, service: &Service, node: NodeId, incarnation: Incarnation) -> Option<WantedService> {
+    let here = (node, incarnation);
+    let term = |place: usize| {
+        let address = &service.addresses[place];
+        address.director.filter(|it| (it.node, it.incarnation) == here).map(|_| address.term)
+    };
+    // A container that has left keeps the addresses for as long as it has a seat.
+    let seated = service.table.seats.iter().chain(&service.newest().seats);
+    let members: BTreeMap<ContainerId, &Arc<Container>> = state
+        .service_members(&service.name)
+        .chain(seated.filter_map(|seat| state.container(seat.container).filter(|it| it.epoch == seat.epoch)))
+        .filter(|it| it.job.is_none() && it.assignment().is_some_and(|it| (it.node, it.incarnation) == here))
+        .map(|container| (container.id, container))
+        .collect();
+    let directs = (0..service.addresses.len()).any(|place| term(place).is_some());
+    if !directs && members.is_empty() {
+        return None;
+    }
+    let address = |(place, attachment): (usize, &crate::Attachment)| {
+        let network = state.network(&attachment.network)?;
+        let access = network.plan.access()?;
+        Some(WantedAddress {
+            address: service.addresses[place].address,
+            prefix: network.plan.subnet.prefix(),
+            gateway: access.gateway,
+            bridge: Arc::clone(&access.bridge),
+            hardware: HardwareAddress::of_service(state.cluster(), service.id, place),
+            term: term(place),
+            claimed: service.addresses[place].claimed,
+        })
+    };
+    let directed = if planted!("director-told-first") { service.newest() } else { &service.table };
+    Some(WantedService {
+        id: service.id,
+        name: service.name.clone(),
+        rules: service.spec.rules.clone(),
+        addresses: service.spec.addresses.iter().enumerate().map(address).collect::<Option<_>>()?,
+        directing: directs.then(|| routing(state, service, directed)),
+        passing: (!members.is_empty()).then(|| routing(state, service, service.newest())),
+        settled: !members.is_empty() && service.is_settled(),
+        members: members.values().map(|it| member(state, service, it.id, it.epoch)).collect(),
+    })
+}
+
+fn routing(state: &State, service: &Service, table: &BucketTable) -> Routing {
+    let seat = |seat: &Seat| member(state, service, seat.container, seat.epoch);
+    Routing { version: table.version, seats: table.seats.iter().map(seat).collect(), buckets: table.buckets.clone() }
+}
+
+fn member(state: &State, service: &Service, container: ContainerId, epoch: Epoch) -> WantedMember {
+    let endpoint = |attachment: &crate::Attachment| {
+        let found = state.container(container)?;
+        let place = found.spec.networks.iter().position(|it| it.network == attachment.network)?;
+        let hardware = HardwareAddress::of(state.cluster(), container, place);
+        Some(Endpoint { address: *found.addresses.get(place)?, hardware })
+    };
+    let endpoints = service.spec.addresses.iter().map(endpoint).collect::<Option<_>>().unwrap_or_default();
+    WantedMember { container, epoch, endpoints }
+}

@@ -1,0 +1,118 @@
+//! Says whether a member of a service may get new connections, and if not, why. The planner acts on the answer, and
+//! `service show` and `container why` print it.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use crate::model::container::{Container, Observed, Order};
+use crate::model::ids::NodeId;
+use crate::model::service::{BUCKETS, FIRST_BUCKET, MemberFinding, Service};
+use crate::state::State;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MemberStanding {
+    Ready,
+    /// It runs, but a check or a probe fails.
+    Unready(Arc<str>),
+    /// An operator has drained it.
+    Drained,
+    Weightless,
+    /// It no longer names the service.
+    Parted,
+    /// It is to be stopped or moved.
+    Stopping,
+    /// Its node is being fenced. It may still run.
+    Fencing,
+    NotRunning,
+}
+
+/// Returns the standing of `container` in `service`, as far as the state tells.
+pub fn standing(state: &State, service: &Service, container: &Container) -> MemberStanding {
+    let status = state.status(container.id).filter(|status| status.epoch == container.epoch);
+    let (Some(assignment), Some(status)) = (container.assignment(), status) else { return MemberStanding::NotRunning };
+    if !matches!(status.observed, Observed::Running | Observed::Stopping) || container.job.is_some() {
+        return MemberStanding::NotRunning;
+    }
+    let Some(part) = container.spec.member_of(&service.name) else { return MemberStanding::Parted };
+    let is_up = state.node(assignment.node).and_then(|node| node.up()) == Some(assignment.incarnation);
+    match assignment.order {
+        _ if !is_up => return MemberStanding::Fencing,
+        Order::Stop { .. } | Order::Handoff { .. } | Order::Blocked { .. } => return MemberStanding::Stopping,
+        _ if status.observed == Observed::Stopping => return MemberStanding::Stopping,
+        _ if part.out => return MemberStanding::Drained,
+        _ if part.weight == 0 => return MemberStanding::Weightless,
+        _ => {}
+    }
+    match (member_finding(service, container), &status.unready) {
+        (None, _) => MemberStanding::Unready("its node has not reported a check yet".into()),
+        (Some(MemberFinding { fault: Some(fault), .. }), _) | (_, Some(fault)) => {
+            MemberStanding::Unready(Arc::clone(fault))
+        }
+        (Some(_), None) => MemberStanding::Ready,
+    }
+}
+
+/// Returns what the node of `container` has reported about its present epoch.
+pub fn member_finding<'s>(service: &'s Service, container: &Container) -> Option<&'s MemberFinding> {
+    let assignment = container.assignment()?;
+    let found = service.findings.get(&assignment.node).filter(|found| found.incarnation == assignment.incarnation)?;
+    found.members.iter().find(|it| (it.container, it.epoch) == (container.id, assignment.epoch))
+}
+
+/// Whether the stop of `container` waits for connections to one of its services.
+pub fn is_draining(state: &State, container: &Container) -> bool {
+    let mut services = container.spec.services.iter().filter_map(|part| state.service(&part.service));
+    services.any(|service| service.table.seat(container.id, container.epoch).is_some_and(|(_, seat)| !seat.released))
+}
+
+/// Returns the nodes that have orders about `service`, or have had some.
+pub fn nodes_of(state: &State, service: &Service) -> BTreeSet<NodeId> {
+    let members = state.service_members(&service.name).filter_map(|it| Some(it.assignment()?.node));
+    let directors = service.addresses.iter().filter_map(|address| Some(address.director?.node));
+    members.chain(directors).chain(service.findings.keys().copied()).collect()
+}
+
+/// Says in a few words what `container` gets of `service`, and why.
+pub fn explain(state: &State, service: &Service, container: &Container) -> String {
+    let standing = standing(state, service, container);
+    let Some((place, seat)) = service.table.seat(container.id, container.epoch) else {
+        return match standing {
+            MemberStanding::Ready => "ready, but other members get the connections".to_owned(),
+            standing => standing.to_string(),
+        };
+    };
+    if let Some(out) = &seat.out {
+        let reason = if standing == MemberStanding::Ready { out.to_string() } else { standing.to_string() };
+        return match seat.leaving.filter(|_| !seat.released) {
+            Some(_) => format!("{reason}; its open connections get up to {} to end", service.spec.drain),
+            None => format!("{reason}; its open connections go on"),
+        };
+    }
+    let is_first = service.table.buckets[FIRST_BUCKET].owner == Some(place);
+    let percent = (service.table.owned(place) * 100 + BUCKETS / 2) / BUCKETS;
+    let gets = match (service.table.owned(place), is_first) {
+        (0, _) => "gets the new connections as the first in rank".to_owned(),
+        (_, false) => format!("gets {percent} % of new connections"),
+        (_, true) => format!("gets {percent} % of new connections, and is the first in rank"),
+    };
+    match standing {
+        MemberStanding::Ready => gets,
+        standing => format!("{gets}, although {standing}"),
+    }
+}
+
+impl fmt::Display for MemberStanding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            MemberStanding::Ready => "it is ready",
+            MemberStanding::Unready(fault) => return write!(f, "it is not ready: {fault}"),
+            MemberStanding::Drained => "it is drained",
+            MemberStanding::Weightless => "its weight is 0",
+            MemberStanding::Parted => "it has left the service",
+            MemberStanding::Stopping => "it is to stop",
+            MemberStanding::Fencing => "its node is being fenced",
+            MemberStanding::NotRunning => "it does not run",
+        })
+    }
+}

@@ -1,0 +1,442 @@
+//! Balanced services as they are stored and sent.
+
+use std::sync::Arc;
+
+use cluster::services::{Endpoint, Routing, ServiceCommand, WantedAddress, WantedMember, WantedService};
+use cluster::{
+    Affinity, BUCKETS, Bucket, BucketTable, Command, ContainerId, Director, DirectorFinding, Epoch, HardwareAddress,
+    HeldBuckets, Incarnation, MemberFinding, MemberOf, Name, NodeId, PortRule, RuleMode, Seat, Service, ServiceAddress,
+    ServiceFinding, ServiceId, ServiceSpec, Span, WallTime,
+};
+use prost::bytes::Bytes;
+
+use super::network::{address, maybe_address, port};
+use super::{ConvertError, NOTHING, Result, choice, each, maybe, name, part, required, same_variants, text};
+use crate::wire::{self, service_command};
+
+/// Stands for no seat in a bucket.
+const NOBODY: u8 = u8::MAX;
+
+same_variants! {
+    RuleMode = wire::RuleMode { Spread, First, Drop }
+    Affinity = wire::Affinity { Connection, Client, Network }
+}
+
+fn all<'a, T: 'a, U: From<&'a T>>(items: &'a [T]) -> Vec<U> {
+    items.iter().map(U::from).collect()
+}
+
+/// Reads a small number. `apply` checks its limits.
+pub(super) fn byte(field: &str, number: u32) -> Result<u8> {
+    u8::try_from(number).map_err(|_| ConvertError::invalid(field, format!("{number} is too high")))
+}
+
+fn hardware(bytes: &Bytes) -> Result<HardwareAddress> {
+    bytes.as_ref().try_into().map(HardwareAddress).map_err(|_| ConvertError::invalid("hardware", "has not six bytes"))
+}
+
+fn bucket_bytes(buckets: &[Bucket]) -> Bytes {
+    buckets.iter().flat_map(|it| [it.owner, it.earlier].map(|seat| seat.unwrap_or(NOBODY))).collect()
+}
+
+/// Reads the buckets of a table with that number of seats.
+fn buckets(bytes: &[u8], seats: usize) -> Result<Arc<[Bucket]>> {
+    if bytes.len() != 2 * (BUCKETS + 1) || bytes.iter().any(|seat| *seat != NOBODY && usize::from(*seat) >= seats) {
+        return Err(ConvertError::invalid("buckets", "do not fit the seats"));
+    }
+    let seat = |byte: u8| (byte != NOBODY).then_some(byte);
+    Ok(bytes.chunks(2).map(|two| Bucket { owner: seat(two[0]), earlier: seat(two[1]) }).collect())
+}
+
+impl From<&MemberOf> for wire::MemberOf {
+    fn from(MemberOf { service, weight, rank, out }: &MemberOf) -> wire::MemberOf {
+        wire::MemberOf { service: service.to_string(), weight: (*weight).into(), rank: (*rank).into(), out: *out }
+    }
+}
+
+impl TryFrom<wire::MemberOf> for MemberOf {
+    type Error = ConvertError;
+
+    fn try_from(said: wire::MemberOf) -> Result<MemberOf> {
+        let (weight, rank) = (byte("weight", said.weight)?, byte("rank", said.rank)?);
+        Ok(MemberOf { service: name("service", &said.service)?, weight, rank, out: said.out })
+    }
+}
+
+impl From<&PortRule> for wire::PortRule {
+    fn from(rule: &PortRule) -> wire::PortRule {
+        let PortRule { protocol, first, last, mode, affinity } = *rule;
+        wire::PortRule {
+            protocol: wire::Protocol::from(protocol).into(),
+            first: first.into(),
+            last: last.into(),
+            mode: wire::RuleMode::from(mode).into(),
+            affinity: wire::Affinity::from(affinity).into(),
+        }
+    }
+}
+
+impl TryFrom<wire::PortRule> for PortRule {
+    type Error = ConvertError;
+
+    fn try_from(said: wire::PortRule) -> Result<PortRule> {
+        Ok(PortRule {
+            protocol: choice::<wire::Protocol, _>("protocol", said.protocol)?,
+            first: port("first", said.first)?,
+            last: port("last", said.last)?,
+            mode: choice::<wire::RuleMode, _>("mode", said.mode)?,
+            affinity: choice::<wire::Affinity, _>("affinity", said.affinity)?,
+        })
+    }
+}
+
+impl From<&ServiceSpec> for wire::ServiceSpec {
+    fn from(ServiceSpec { addresses, rules, drain }: &ServiceSpec) -> wire::ServiceSpec {
+        wire::ServiceSpec { addresses: all(addresses), rules: all(rules), drain_ns: drain.0 }
+    }
+}
+
+impl TryFrom<wire::ServiceSpec> for ServiceSpec {
+    type Error = ConvertError;
+
+    fn try_from(said: wire::ServiceSpec) -> Result<ServiceSpec> {
+        let (addresses, rules) = (each("addresses", said.addresses)?, each("rules", said.rules)?);
+        Ok(ServiceSpec { addresses, rules, drain: Span(said.drain_ns) })
+    }
+}
+
+impl From<&ServiceAddress> for wire::ServiceAddress {
+    fn from(ServiceAddress { address, director, term, claimed }: &ServiceAddress) -> wire::ServiceAddress {
+        let director = director.map(|Director { node, incarnation, since }| wire::Director {
+            node: node.0,
+            incarnation: incarnation.0,
+            since_unix_ms: since.0,
+        });
+        wire::ServiceAddress { address: address.to_string(), director, term: *term, claimed: *claimed }
+    }
+}
+
+impl TryFrom<wire::ServiceAddress> for ServiceAddress {
+    type Error = ConvertError;
+
+    fn try_from(said: wire::ServiceAddress) -> Result<ServiceAddress> {
+        let director = said.director.map(|it| Director {
+            node: NodeId(it.node),
+            incarnation: Incarnation(it.incarnation),
+            since: WallTime(it.since_unix_ms),
+        });
+        let address = address("address", &said.address)?;
+        Ok(ServiceAddress { address, director, term: said.term, claimed: said.claimed })
+    }
+}
+
+impl From<&Seat> for wire::Seat {
+    fn from(Seat { container, epoch, out, leaving, released }: &Seat) -> wire::Seat {
+        wire::Seat {
+            container: container.0,
+            epoch: epoch.0,
+            out: out.as_ref().map(text),
+            leaving_unix_ms: leaving.map(|since| since.0),
+            released: *released,
+        }
+    }
+}
+
+fn seat(said: wire::Seat) -> Seat {
+    Seat {
+        container: ContainerId(said.container),
+        epoch: Epoch(said.epoch),
+        out: said.out.map(Into::into),
+        leaving: said.leaving_unix_ms.map(WallTime),
+        released: said.released,
+    }
+}
+
+impl From<&BucketTable> for wire::BucketTable {
+    fn from(BucketTable { version, made, seats, buckets }: &BucketTable) -> wire::BucketTable {
+        wire::BucketTable { version: *version, made_unix_ms: made.0, seats: all(seats), buckets: bucket_bytes(buckets) }
+    }
+}
+
+impl TryFrom<wire::BucketTable> for BucketTable {
+    type Error = ConvertError;
+
+    fn try_from(said: wire::BucketTable) -> Result<BucketTable> {
+        Ok(BucketTable {
+            version: said.version,
+            made: WallTime(said.made_unix_ms),
+            buckets: buckets(&said.buckets, said.seats.len())?,
+            seats: said.seats.into_iter().map(seat).collect(),
+        })
+    }
+}
+
+impl From<&ServiceFinding> for wire::ServiceFinding {
+    fn from(ServiceFinding { incarnation, directors, members }: &ServiceFinding) -> wire::ServiceFinding {
+        let director = |DirectorFinding { place, term, version, fault }: &DirectorFinding| wire::DirectorFinding {
+            place: (*place).into(),
+            term: *term,
+            version: *version,
+            fault: fault.as_ref().map(text),
+        };
+        let held = |HeldBuckets { version, buckets }: &HeldBuckets| wire::HeldBuckets {
+            version: *version,
+            buckets: buckets.iter().copied().map(u32::from).collect(),
+        };
+        let member = |found: &MemberFinding| {
+            let MemberFinding { container, epoch, version, fault, held: buckets } = found;
+            let (fault, held) = (fault.as_ref().map(text), buckets.as_ref().map(held));
+            wire::MemberFinding { container: container.0, epoch: epoch.0, version: *version, fault, held }
+        };
+        wire::ServiceFinding {
+            incarnation: incarnation.0,
+            directors: directors.iter().map(director).collect(),
+            members: members.iter().map(member).collect(),
+        }
+    }
+}
+
+impl TryFrom<wire::ServiceFinding> for ServiceFinding {
+    type Error = ConvertError;
+
+    fn try_from(said: wire::ServiceFinding) -> Result<ServiceFinding> {
+        let director = |it: wire::DirectorFinding| {
+            let (place, fault) = (byte("directors.place", it.place)?, it.fault.map(Into::into));
+            Ok(DirectorFinding { place, term: it.term, version: it.version, fault })
+        };
+        let held = |it: wire::HeldBuckets| {
+            let buckets = it.buckets.into_iter().map(|bucket| port("members.held.buckets", bucket));
+            Ok(HeldBuckets { version: it.version, buckets: buckets.collect::<Result<_>>()? })
+        };
+        let member = |it: wire::MemberFinding| {
+            Ok(MemberFinding {
+                container: ContainerId(it.container),
+                epoch: Epoch(it.epoch),
+                version: it.version,
+                fault: it.fault.map(Into::into),
+                held: it.held.map(held).transpose()?,
+            })
+        };
+        Ok(ServiceFinding {
+            incarnation: Incarnation(said.incarnation),
+            directors: said.directors.into_iter().map(director).collect::<Result<_>>()?,
+            members: said.members.into_iter().map(member).collect::<Result<_>>()?,
+        })
+    }
+}
+
+fn of_node(node: NodeId, finding: &ServiceFinding) -> wire::NodeServiceFinding {
+    wire::NodeServiceFinding { node: node.0, finding: Some(finding.into()) }
+}
+
+fn node_finding(said: wire::NodeServiceFinding) -> Result<(NodeId, Arc<ServiceFinding>)> {
+    Ok((NodeId(said.node), Arc::new(part("finding", said.finding)?)))
+}
+
+impl From<&Service> for wire::Service {
+    fn from(service: &Service) -> wire::Service {
+        let Service { name, id, spec, addresses, table, staged, findings, changes } = service;
+        wire::Service {
+            name: name.to_string(),
+            id: id.0,
+            spec: Some((&**spec).into()),
+            addresses: all(addresses),
+            table: Some((&**table).into()),
+            staged: staged.as_deref().map(Into::into),
+            findings: findings.iter().map(|(node, finding)| of_node(*node, finding)).collect(),
+            changes: *changes,
+        }
+    }
+}
+
+impl TryFrom<wire::Service> for Service {
+    type Error = ConvertError;
+
+    fn try_from(said: wire::Service) -> Result<Service> {
+        Ok(Service {
+            name: name("name", &said.name)?,
+            id: ServiceId(said.id),
+            spec: Arc::new(part("spec", said.spec)?),
+            addresses: each("addresses", said.addresses)?,
+            table: Arc::new(part("table", said.table)?),
+            staged: maybe("staged", said.staged)?.map(Arc::new),
+            findings: said.findings.into_iter().map(node_finding).collect::<Result<_>>()?,
+            changes: said.changes,
+        })
+    }
+}
+
+pub(super) fn command_message(service: &Name, command: &ServiceCommand) -> wire::ServiceCommand {
+    use service_command::Command as Said;
+    let command = match command {
+        ServiceCommand::Create(spec) => Said::Create((&**spec).into()),
+        ServiceCommand::Apply(spec) => Said::Apply((&**spec).into()),
+        ServiceCommand::Remove => Said::Remove(NOTHING),
+        ServiceCommand::SetMember { container, weight, rank, out, may_join } => {
+            let (container, weight, rank) = (container.0, weight.map(u32::from), rank.map(u32::from));
+            Said::SetMember(service_command::SetMember { container, weight, rank, out: *out, may_join: *may_join })
+        }
+        ServiceCommand::RemoveMember { container } => Said::RemoveMember(container.0),
+        ServiceCommand::EndDrain { container } => Said::EndDrain(container.0),
+        ServiceCommand::Direct { place, after, node, reason } => Said::Direct(service_command::Direct {
+            place: (*place).into(),
+            after: *after,
+            node: node.map(|node| node.0),
+            reason: text(reason),
+        }),
+        ServiceCommand::StageTable { after, seats, buckets } => {
+            let (seats, buckets) = (all(seats), bucket_bytes(buckets));
+            Said::StageTable(service_command::StageTable { after: *after, seats, buckets })
+        }
+        ServiceCommand::ReleaseTable { version } => Said::ReleaseTable(*version),
+        ServiceCommand::Report { node, finding } => Said::Report(of_node(*node, finding)),
+        ServiceCommand::Forget { node } => Said::Forget(node.0),
+    };
+    wire::ServiceCommand { service: service.to_string(), command: Some(command) }
+}
+
+pub(super) fn command(said: wire::ServiceCommand) -> Result<Command> {
+    use service_command::Command as Said;
+    let command = match required("command", said.command)? {
+        Said::Create(spec) => ServiceCommand::Create(Arc::new(part("create", Some(spec))?)),
+        Said::Apply(spec) => ServiceCommand::Apply(Arc::new(part("apply", Some(spec))?)),
+        Said::Remove(_) => ServiceCommand::Remove,
+        Said::SetMember(it) => ServiceCommand::SetMember {
+            container: ContainerId(it.container),
+            weight: it.weight.map(|weight| byte("weight", weight)).transpose()?,
+            rank: it.rank.map(|rank| byte("rank", rank)).transpose()?,
+            out: it.out,
+            may_join: it.may_join,
+        },
+        Said::RemoveMember(container) => ServiceCommand::RemoveMember { container: ContainerId(container) },
+        Said::EndDrain(container) => ServiceCommand::EndDrain { container: ContainerId(container) },
+        Said::Direct(it) => ServiceCommand::Direct {
+            place: byte("place", it.place)?,
+            after: it.after,
+            node: it.node.map(NodeId),
+            reason: it.reason.into(),
+        },
+        Said::StageTable(it) => ServiceCommand::StageTable {
+            after: it.after,
+            buckets: buckets(&it.buckets, it.seats.len())?,
+            seats: it.seats.into_iter().map(seat).collect(),
+        },
+        Said::ReleaseTable(version) => ServiceCommand::ReleaseTable { version },
+        Said::Report(it) => node_finding(it).map(|(node, finding)| ServiceCommand::Report { node, finding })?,
+        Said::Forget(node) => ServiceCommand::Forget { node: NodeId(node) },
+    };
+    Ok(Command::Service { service: name("service", &said.service)?, command })
+}
+
+pub(super) fn serves(incarnation: Incarnation, findings: &[(Name, Arc<ServiceFinding>)]) -> wire::NodeServes {
+    let findings = findings.iter().map(|(service, finding)| (service.to_string(), (&**finding).into()));
+    wire::NodeServes { incarnation: incarnation.0, findings: findings.collect() }
+}
+
+pub(super) fn findings(said: wire::NodeServes) -> Result<Vec<(Name, Arc<ServiceFinding>)>> {
+    let finding =
+        |(service, found): (String, _)| Ok((name("serves", &service)?, Arc::new(part("serves", Some(found))?)));
+    said.findings.into_iter().map(finding).collect()
+}
+
+impl From<&WantedMember> for wire::WantedMember {
+    fn from(WantedMember { container, epoch, endpoints }: &WantedMember) -> wire::WantedMember {
+        let endpoint = |Endpoint { address, hardware }: &Endpoint| wire::Endpoint {
+            address: address.to_string(),
+            hardware: hardware.0.to_vec().into(),
+        };
+        let endpoints = endpoints.iter().map(endpoint).collect();
+        wire::WantedMember { container: container.0, epoch: epoch.0, endpoints }
+    }
+}
+
+impl TryFrom<wire::WantedMember> for WantedMember {
+    type Error = ConvertError;
+
+    fn try_from(said: wire::WantedMember) -> Result<WantedMember> {
+        let endpoint = |it: &wire::Endpoint| {
+            Ok(Endpoint { address: address("endpoints.address", &it.address)?, hardware: hardware(&it.hardware)? })
+        };
+        let endpoints = said.endpoints.iter().map(endpoint).collect::<Result<_>>()?;
+        Ok(WantedMember { container: ContainerId(said.container), epoch: Epoch(said.epoch), endpoints })
+    }
+}
+
+impl From<&Routing> for wire::Routing {
+    fn from(Routing { version, seats, buckets }: &Routing) -> wire::Routing {
+        wire::Routing { version: *version, seats: all(seats), buckets: bucket_bytes(buckets) }
+    }
+}
+
+impl TryFrom<wire::Routing> for Routing {
+    type Error = ConvertError;
+
+    fn try_from(said: wire::Routing) -> Result<Routing> {
+        let buckets = buckets(&said.buckets, said.seats.len())?;
+        Ok(Routing { version: said.version, seats: each("seats", said.seats)?, buckets })
+    }
+}
+
+impl From<&WantedAddress> for wire::WantedAddress {
+    fn from(wanted: &WantedAddress) -> wire::WantedAddress {
+        let WantedAddress { address, prefix, gateway, bridge, hardware, term, claimed } = wanted;
+        wire::WantedAddress {
+            address: address.to_string(),
+            prefix: (*prefix).into(),
+            gateway: gateway.map_or_else(String::new, |gateway| gateway.to_string()),
+            bridge: text(bridge),
+            hardware: hardware.0.to_vec().into(),
+            term: *term,
+            claimed: *claimed,
+        }
+    }
+}
+
+impl TryFrom<wire::WantedAddress> for WantedAddress {
+    type Error = ConvertError;
+
+    fn try_from(said: wire::WantedAddress) -> Result<WantedAddress> {
+        Ok(WantedAddress {
+            address: address("address", &said.address)?,
+            prefix: byte("prefix", said.prefix)?,
+            gateway: maybe_address("gateway", &said.gateway)?,
+            bridge: said.bridge.into(),
+            hardware: hardware(&said.hardware)?,
+            term: said.term,
+            claimed: said.claimed,
+        })
+    }
+}
+
+impl From<&WantedService> for wire::WantedService {
+    fn from(wanted: &WantedService) -> wire::WantedService {
+        let WantedService { id, name, rules, addresses, directing, members, passing, settled } = wanted;
+        wire::WantedService {
+            id: id.0,
+            name: name.to_string(),
+            rules: all(rules),
+            addresses: all(addresses),
+            directing: directing.as_ref().map(Into::into),
+            members: all(members),
+            passing: passing.as_ref().map(Into::into),
+            settled: *settled,
+        }
+    }
+}
+
+impl TryFrom<wire::WantedService> for WantedService {
+    type Error = ConvertError;
+
+    fn try_from(said: wire::WantedService) -> Result<WantedService> {
+        Ok(WantedService {
+            id: ServiceId(said.id),
+            name: name("name", &said.name)?,
+            rules: each("rules", said.rules)?,
+            addresses: each("addresses", said.addresses)?,
+            directing: maybe("directing", said.directing)?,
+            members: each("members", said.members)?,
+            passing: maybe("passing", said.passing)?,
+            settled: said.settled,
+        })
+    }
+}
