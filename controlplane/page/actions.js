@@ -25,25 +25,36 @@ function buttons(offers) {
 const otherNodes = (own) => (live.cluster?.nodes ?? [])
   .filter((node) => node.health === 'NODE_HEALTH_UP' && node.intent === 'NODE_INTENT_SCHEDULABLE' && node.name !== own).map((node) => node.name);
 
+/** Asks for a node other than `own`. @param {string | undefined} own @returns {Field} */
+const target = (own) => (_, onchange) => h('label', {}, 'To',
+  h('select', { onchange }, h('option', { value: '' }, 'the best node'), otherNodes(own).map((name) => h('option', { key: name }, name))));
+
 /** @param {Api.Container} it */
 export function containerActions(it) {
   const container = it.spec?.name ?? '';
   const [isWanted, runs] = [it.desired === 'DESIRED_STATE_RUNNING', it.state === 'CONTAINER_STATE_RUNNING'];
   const isHeld = it.upkeep?.hold || it.state === 'CONTAINER_STATE_HELD';
   /** @type {Field} */
-  const target = (_, onchange) => h('label', {}, 'To', h('select', { onchange }, h('option', { value: '' }, 'the best node'),
-    otherNodes(it.assignment?.node).map((name) => h('option', {}, name))));
-  /** @type {Field} */
   const reason = (value, onchange) => h('label', {}, 'Reason', h('input', { value, onchange, maxlength: 200 }));
   return buttons([
     ['Start', !isWanted, () => act(`Start ${container}`, () => ({ start: { container } }))],
     ['Stop', isWanted, () => act(`Stop ${container}`, () => ({ stop: { container } }))],
     ['Restart', runs, () => act(`Restart ${container}`, () => ({ restart: { container } }))],
-    ['Move', runs, () => act(`Move ${container}`, (node) => ({ move: { container, node } }), '', target)],
+    ['Move', runs, () => act(`Move ${container}`, (node) => ({ move: { container, node } }), '', target(it.assignment?.node))],
     ['Hold', isWanted && !isHeld, () => act(`Hold ${container}`, (text) => ({ hold: { container, reason: text || 'no reason given' } }),
       'It keeps running, but is not started again after a failure until it is released.', reason)],
     ['Release', isHeld, () => act(`Release ${container}`, () => ({ unhold: { container } }), 'Its hold ends, and its failures are forgiven.')],
     ['Failover drill', runs, () => drill(container, it.assignment?.node ?? '', it.spec?.possibleOwners ?? [])],
+  ]);
+}
+
+/** @param {Api.Group} it */
+export function groupActions({ spec, state, node: own }) {
+  const group = spec?.name ?? '';
+  return buttons([
+    ['Start', /STOPPED|PARTLY|HELD/.test(state), () => act(`Start ${group}`, () => ({ startGroup: { group } }))],
+    ['Stop', !/STOPPED|EMPTY/.test(state), () => act(`Stop ${group}`, () => ({ stopGroup: { group } }))],
+    ['Move', own, () => act(`Move ${group}`, (node) => ({ moveGroup: { group, node } }), '', target(own))],
   ]);
 }
 

@@ -89,6 +89,8 @@ function details(it, spec) {
     ['Ports', spec.ports.map((port) => `${port.nodePort} → ${port.containerPort}`).join(', ')],
     ['Template', links('templates', [spec.template, ...spec.applicationTemplates])],
     ['Storage', link('storages', spec.storage)],
+    ['Group', link('groups', spec.group)],
+    ['Services', links('services', spec.services.map((service) => service.name))],
     ['Home', link('nodes', it.home)],
     ['Class', `${word(spec.class)}, priority ${spec.priority}`],
     ['Restarts', it.restarts || ''],

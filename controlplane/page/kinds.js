@@ -1,8 +1,10 @@
 // The kinds of objects, as one table. An entry gives a kind its list, and its page unless it has one of its own.
 
+import { groupActions } from './actions.js';
 import { call } from './api.js';
-import { link, links, memoryBar, table } from './parts.js';
-import { bytes, count, memberState, nodeState, span, word } from './words.js';
+import { h } from './dom.js';
+import { badge, link, links, memoryBar, prose, table } from './parts.js';
+import { bytes, containerState, count, memberState, nodeState, sentence, span, word } from './words.js';
 /** @import { Child } from './dom.js' */
 /** @import { Cluster } from './live.js' */
 /** @import { Tone } from './words.js' */
@@ -17,7 +19,8 @@ import { bytes, count, memberState, nodeState, span, word } from './words.js';
  * @property {Record<string, (it: T) => Child>} columns Shown in the list and on the page.
  * @property {(it: T, cluster: Cluster) => [string, Child][]} [facts] Shown on the page.
  * @property {(it: T) => [string, Child][]} [cards] Further sections of the page, by title.
- * @property {string[]} [events] Kinds of the events that name such an object.
+ * @property {(it: T) => Child} [actions]
+ * @property {string[]} [events] Kinds of the events that name such an object; any if unset.
  * @property {(it: T) => object} [spec] Returns the fields that a manifest gives.
  */
 
@@ -41,6 +44,23 @@ async function pages(ask, items) {
 /** @param {number} nodes @param {string} fault @param {string} well @returns {[string, Tone]} */
 const unlessOn = (nodes, fault, well) => (nodes ? [`${fault} on ${count(nodes, 'node')}`, 'warn'] : [well, 'good']);
 
+/** @type {Record<string, Tone>} Tones of the states of groups and of members of services; the others are busy. */
+const TONES = {
+  running: 'good', ready: 'good', 'partly-running': 'warn', unready: 'warn', held: 'bad', unplaced: 'bad', down: 'bad', empty: 'idle', stopped: 'idle', drained: 'idle',
+};
+/** @param {string} state @returns {[string, Tone]} */
+const toned = (state) => [word(state).replace('-', ' '), TONES[word(state)] ?? 'busy'];
+/** @param {Api.Group | undefined} group */
+const named = (group) => group && { ...group, name: group.spec?.name ?? '' };
+
+/** @param {Api.Service} it @returns {[string, Tone]} */
+function serviceState({ directors, members }) {
+  const ready = members.filter((member) => member.state === 'SERVICE_MEMBER_STATE_READY').length;
+  if (!members.length) return ['no members', 'idle'];
+  if (directors.some((address) => !address.node)) return ['no node receives', 'bad'];
+  return [`${ready} of ${members.length} ready`, ready === members.length ? 'good' : ready ? 'warn' : 'bad'];
+}
+
 /** @type {Record<string, Kind<any>>} */
 export const KINDS = {
   nodes: kind({
@@ -53,6 +73,38 @@ export const KINDS = {
       Memory: (it) => memoryBar(it.memoryAssignedBytes, it.memoryBytes),
       Note: (it) => it.faults.join('; '),
     },
+  }),
+  groups: kind({
+    one: 'group',
+    all: () => pages((page) => call('GET /v1/groups', page), (reply) => reply.groups.flatMap((group) => named(group) ?? [])),
+    get: async (group) => named((await call('GET /v1/groups/{group}', { group })).group),
+    state: (/** @type {Api.Group} */ it) => toned(it.state),
+    columns: { Node: (it) => link('nodes', it.node), Home: (it) => link('nodes', it.home), Containers: (it) => it.members.length },
+    facts: (it) => [['Failback', it.spec?.failback]],
+    cards: ({ why, members }) => [
+      ['Why', why.map((line) => h('p', {}, prose(sentence(line))))],
+      ['Containers', table(['Name', 'State', 'Starts after', 'Note'],
+        members.map((it) => [link('containers', it.container), badge(containerState(it.state, false)), it.after, it.text && prose(it.text)]))],
+    ],
+    actions: groupActions,
+    spec: (it) => ({ ...it.spec }),
+  }),
+  services: kind({
+    one: 'service',
+    all: () => pages((page) => call('GET /v1/services', page), (reply) => reply.services),
+    get: async (service) => (await call('GET /v1/services/{service}', { service })).service,
+    state: serviceState,
+    columns: {
+      Addresses: (it) => it.directors.map(({ address }) => address).join(', '),
+      Ports: (it) => it.rules.map((rule) => `${rule.port}${rule.lastPort ? `-${rule.lastPort}` : ''}/${word(rule.protocol) || 'tcp'}`).join(', '),
+    },
+    cards: ({ directors, members }) => [
+      ['Containers', table(['Name', 'State', 'Node', 'Weight', 'Note'],
+        members.map((it) => [link('containers', it.container), badge(toned(it.state)), link('nodes', it.node), it.weight, it.text && prose(it.text)]))],
+      ['Addresses', table(['Address', 'Network', 'Received by', 'Fault'],
+        directors.map((it) => [it.address, link('networks', it.network), link('nodes', it.node), it.fault]))],
+    ],
+    spec: ({ directors, members, tableVersion, settled, ...given }) => given,
   }),
   members: kind({
     one: 'member',

@@ -35,7 +35,7 @@ export const genericPage = (kind) => (route) => async (picture) => {
   const { name } = route;
   const it = kind.get ? await kind.get(name) : (await kind.all(cluster)).find((one) => one.name === name);
   if (!it) throw new Problem({ reason: 'not-found', detail: `there is no ${kind.one} ${name}` });
-  const head = { state: kind.state(it, cluster), tabs: kind.spec ? ['manifest'] : [] };
+  const head = { state: kind.state(it, cluster), actions: kind.actions?.(it), tabs: kind.spec ? ['manifest'] : [] };
   if (kind.spec && route.tab === 'manifest') return objectPage(route, head, manifest(route, kind.spec(it)));
   const { events } = await call('GET /v1/events', { last: 1000, filter: { kinds: kind.events } });
   const columns = Object.entries(kind.columns).map(([label, cell]) => /** @type {[string, Child]} */ ([label, cell(it)]));
