@@ -4,7 +4,7 @@ use cluster::Command;
 use cluster::level::{FIRST, Level};
 
 pub use cluster::level::{
-    ACCESS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DRAINS, OWN, RECOVERY, SHELTER, SUPPLY, SYSTEM, TEMPLATES,
+    ACCESS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DRAINS, OWN, PRIVILEGES, RECOVERY, SHELTER, SUPPLY, SYSTEM, TEMPLATES,
     made_plain, of_report, plain, reduced,
 };
 

@@ -53,6 +53,7 @@ pub use model::network::*;
 pub use model::node::*;
 pub use model::planned_work::*;
 pub use model::port::*;
+pub use model::privileges::*;
 pub use model::report::*;
 pub use model::resources::Resources;
 pub use model::service::*;

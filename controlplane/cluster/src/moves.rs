@@ -111,7 +111,7 @@ pub fn prefer_receiver(
 fn live_pause(state: &State, container: &Container, target: Option<NodeId>) -> Result<Span, String> {
     let held = container.assignment().filter(|_| container.job.is_none()).ok_or("it does not run")?;
     let source = able(state, held.node)?;
-    if container.spec_in_force().user_namespace {
+    if container.spec_in_force().has_own_users() {
         return Err("it has users of its own, which cannot be saved".into());
     }
     // Its sockets are bound to an address that the next epoch gets only once it runs.

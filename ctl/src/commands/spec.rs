@@ -53,8 +53,14 @@ pub struct Spec {
     /// Map its users to unprivileged users of the node, so that its root is not root there; rules out live migration
     #[arg(long)]
     user_namespace: bool,
-    /// Size of its data on a storage of kind loop, for example 20GiB; it can grow later, not shrink [default: from the
-    /// storage]
+    /// Rights of its root [default: system if it runs the init of its template, else program]
+    #[arg(long, value_enum)]
+    privileges: Option<Privileges>,
+    /// Allow file systems in user space, such as sshfs; needs the privileges of a system
+    #[arg(long)]
+    fuse: bool,
+    /// Size of its data on a storage of kind loop, or of a system on NFS, for example 20GiB; it can grow later, not
+    /// shrink [default: from the storage; 10GiB on NFS]
     #[arg(long, value_name = "SIZE", value_parser = args::bytes)]
     disk: Option<u64>,
     /// Environment variable; may be repeated
@@ -113,7 +119,7 @@ pub struct Spec {
     #[arg(long, value_name = "TIME", value_parser = args::millis)]
     stop_grace: Option<u64>,
     /// File with public SSH keys that may log in as root, for example ~/.ssh/id_ed25519.pub; may be repeated. They are
-    /// written when a container with an init starts for the first time
+    /// written when a system, or any container with an init, starts for the first time
     #[arg(long, value_name = "FILE")]
     ssh_key: Vec<PathBuf>,
     /// Program to run, with its arguments [default: from the template]
@@ -186,6 +192,14 @@ impl Moves {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
+enum Privileges {
+    /// May mount, filter packets, change its network and run Docker; its root is nobody on the node
+    System,
+    /// May do only what ordinary services need
+    Program,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum OnQuorumLoss {
     /// Stop it when the node's lease ends, so that it can start on another node automatically
     Stop,
@@ -231,6 +245,11 @@ impl Spec {
         let group = |strictly| move |group| v1::Apart { group, strictly };
         let apart = self.apart.into_iter().map(group(false)).chain(self.strictly_apart.into_iter().map(group(true)));
         let on_quorum_loss = self.on_quorum_loss.map_or(v1::OnQuorumLoss::Unspecified, OnQuorumLoss::message);
+        let privileges = match self.privileges {
+            None => v1::Privileges::Unspecified,
+            Some(Privileges::System) => v1::Privileges::System,
+            Some(Privileges::Program) => v1::Privileges::Program,
+        };
         Ok(v1::ContainerSpec {
             name: self.name,
             template: self.template.unwrap_or_default(),
@@ -256,6 +275,8 @@ impl Spec {
             ports: self.ports,
             io_weight: self.io_weight.unwrap_or_default(),
             user_namespace: self.user_namespace,
+            privileges: privileges as i32,
+            fuse: self.fuse,
             disk_bytes: self.disk.unwrap_or_default(),
             pids_max: self.pids_max.unwrap_or_default(),
             apart: apart.collect(),
@@ -306,7 +327,7 @@ mod tests {
                      --possible-owner n3 --preferred-owner n1,n2 --preferred-owner n3 --restart on-failure:5/10m \
                      --on-quorum-loss keep --stop-grace 10s --failovers 2 --probe tcp:80 --probe ping --probe-every 2s \
                      --app web --app shop --network lan --network wan=10.0.0.5 --publish 8080:80 --publish 53:53/udp \
-                     --disk 20GiB --io-weight 250 --pids-max 100 --user-namespace --apart db --strictly-apart rack -- serve --port 80";
+                     --disk 20GiB --io-weight 250 --pids-max 100 --user-namespace --privileges system --fuse --apart db --strictly-apart rack -- serve --port 80";
         let spec = parse(flags).expect("parsed").message().expect("a spec");
         assert_eq!((spec.name.as_str(), spec.template.as_str(), spec.storage.as_str()), ("web", "t", "s"));
         assert_eq!(spec.resources, Some(v1::Resources { cpu_millis: 500, memory_bytes: 512 << 20 }));
@@ -325,6 +346,7 @@ mod tests {
         assert_eq!(spec.command, ["serve", "--port", "80"]);
         assert_eq!((spec.application_templates.join(" "), spec.io_weight), ("web shop".to_owned(), 250));
         assert_eq!((spec.user_namespace, spec.pids_max), (true, 100));
+        assert_eq!((spec.privileges(), spec.fuse), (v1::Privileges::System, true));
         let apart: Vec<_> = spec.apart.iter().map(|it| (it.group.as_str(), it.strictly)).collect();
         assert_eq!(apart, [("db", false), ("rack", true)]);
         let networks: Vec<_> = spec.networks.iter().map(|it| (it.network.as_str(), it.address.as_str())).collect();

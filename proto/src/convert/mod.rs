@@ -9,6 +9,7 @@ mod access;
 mod agent;
 mod command;
 mod container;
+mod privileges;
 mod spec;
 mod upkeep;
 mod health;

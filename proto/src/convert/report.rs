@@ -26,6 +26,7 @@ impl From<&NodeReport> for wire::NodeReport {
             forwarding,
             paths,
             feature_level,
+            runs_systems,
             networks_lost,
             live,
         } = report;
@@ -57,6 +58,7 @@ impl From<&NodeReport> for wire::NodeReport {
             forwarding: (*forwarding != Forwarding::default()).then(|| wire::Forwarding { v4: text(v4), v6: text(v6) }),
             paths: paths.iter().map(path).collect(),
             feature_level: *feature_level,
+            runs_systems: *runs_systems,
             networks_lost: networks_lost.iter().map(ToString::to_string).collect(),
             live: (**live != cluster::LiveReport::default()).then(|| (&**live).into()),
         }
@@ -109,6 +111,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
             forwarding,
             paths,
             feature_level,
+            runs_systems,
             networks_lost,
             live,
         } = report;
@@ -143,6 +146,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
             forwarding: Forwarding { v4: v4.into(), v6: v6.into() },
             paths: Arc::new(paths.into_iter().map(path).collect()),
             feature_level,
+            runs_systems,
             networks_lost: Arc::new(networks_lost.into_iter().map(lost).collect::<Result<_>>()?),
             live: super::live::live_report(live),
         })

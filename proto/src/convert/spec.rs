@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use cluster::{
     AntiAffinity, Attachment, Budget, Class, Container, ContainerSpec, HealthPolicy, IO_WEIGHT_MAX, Moves, Name,
-    Names as _, NodeId, OnQuorumLoss, PortForward, Resources, RestartCondition, RestartPolicy, Span, State,
+    Names as _, NodeId, OnQuorumLoss, PortForward, Privileges, Resources, RestartCondition, RestartPolicy, Span, State,
     TemplateKind,
 };
 
@@ -39,6 +39,8 @@ impl From<&ContainerSpec> for wire::ContainerSpec {
             ports,
             io_weight,
             user_namespace,
+            privileges,
+            fuse,
             disk_bytes,
             pids_max,
             apart,
@@ -69,6 +71,8 @@ impl From<&ContainerSpec> for wire::ContainerSpec {
             ports: ports.iter().map(Into::into).collect(),
             io_weight: u32::from(*io_weight),
             user_namespace: *user_namespace,
+            privileges: (*privileges != Privileges::default()).then(|| wire::Privileges::from(*privileges).into()),
+            fuse: *fuse,
             disk_bytes: *disk_bytes,
             pids_max: *pids_max,
             apart: apart.iter().map(Into::into).collect(),
@@ -120,6 +124,12 @@ impl TryFrom<wire::ContainerSpec> for ContainerSpec {
                 .try_into()
                 .map_err(|_| ConvertError::invalid("io_weight", format!("{} is too high", spec.io_weight)))?,
             user_namespace: spec.user_namespace,
+            privileges: unset_or::<wire::Privileges, _>(
+                "privileges",
+                spec.privileges.unwrap_or_default(),
+                Privileges::default(),
+            )?,
+            fuse: spec.fuse,
             disk_bytes: spec.disk_bytes,
             pids_max: spec.pids_max,
             apart: each::<_, AntiAffinity, _>("apart", spec.apart)?,
@@ -175,6 +185,8 @@ pub(super) fn asked(
         ports,
         io_weight,
         user_namespace,
+        privileges,
+        fuse,
         disk_bytes,
         pids_max,
         apart,
@@ -248,6 +260,8 @@ pub(super) fn asked(
         io_weight: u16::try_from(io_weight)
             .map_err(|_| ConvertError::invalid("io_weight", format!("{io_weight} is above {IO_WEIGHT_MAX}")))?,
         user_namespace,
+        privileges: Privileges::default(),
+        fuse,
         disk_bytes,
         pids_max,
         apart: kept_apart(&apart)?,
@@ -256,7 +270,9 @@ pub(super) fn asked(
         ssh_keys: ssh_keys.into_iter().map(String::into_boxed_str).collect(),
         moves: unset_or::<v1::Moves, _>("moves", moves, Moves::Any)?,
     };
-    Ok((spec, annotations))
+    let usual_privileges = usual.privileges.unwrap_or_else(|| super::privileges::of_new(state, &spec));
+    let privileges = unset_or::<v1::Privileges, _>("privileges", privileges, usual_privileges)?;
+    Ok((ContainerSpec { privileges, ..spec }, annotations))
 }
 
 fn kept_apart(apart: &[v1::Apart]) -> Result<Arc<[AntiAffinity]>> {
@@ -293,6 +309,8 @@ pub(super) struct Usual {
     storage: Option<Name>,
     resources: Resources,
     on_quorum_loss: OnQuorumLoss,
+    /// `None` for those that suit the container.
+    privileges: Option<Privileges>,
 }
 
 impl Usual {
@@ -303,13 +321,18 @@ impl Usual {
         let resources =
             Resources { cpu_millis: settings.container_cpu_millis, memory_bytes: settings.container_memory_bytes };
         let on_quorum_loss = if state.membership().voters.len() < 3 { OnQuorumLoss::Keep } else { OnQuorumLoss::Stop };
-        Usual { storage: None, resources, on_quorum_loss }
+        Usual { storage: None, resources, on_quorum_loss, privileges: None }
     }
 
     /// Returns the values of the existing container. Changed defaults apply to new containers only.
     pub fn of(there: &Container) -> Usual {
-        let ContainerSpec { storage, resources, on_quorum_loss, .. } = &*there.spec;
-        Usual { storage: Some(storage.clone()), resources: *resources, on_quorum_loss: *on_quorum_loss }
+        let ContainerSpec { storage, resources, on_quorum_loss, privileges, .. } = &*there.spec;
+        Usual {
+            storage: Some(storage.clone()),
+            resources: *resources,
+            on_quorum_loss: *on_quorum_loss,
+            privileges: Some(*privileges),
+        }
     }
 }
 
@@ -370,6 +393,8 @@ pub fn shown(state: &State, container: &Container, spec: &ContainerSpec) -> v1::
         ports: view::networks::forwards(spec),
         io_weight: u32::from(spec.io_weight),
         user_namespace: spec.user_namespace,
+        privileges: v1::Privileges::from(spec.privileges).into(),
+        fuse: spec.fuse,
         disk_bytes: spec.disk_bytes,
         pids_max: spec.pids_max,
         apart: spec.apart.iter().map(apart).collect(),

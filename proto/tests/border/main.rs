@@ -9,6 +9,7 @@ mod images;
 mod live;
 mod networks;
 mod planned;
+mod privileges;
 mod requests;
 mod services;
 mod wire;

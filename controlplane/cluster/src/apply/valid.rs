@@ -1,6 +1,7 @@
 //! Limits on every field of a command. A refusal names the field and what is allowed. Rules that depend on the rest of
 //! the state are elsewhere, except that owners and application templates must exist.
 
+mod privileges;
 mod settings;
 mod ssh_keys;
 mod live;
@@ -25,7 +26,6 @@ use crate::model::node::NodeFacts;
 use crate::model::port::{FORWARDS_MAX, PortForward, Protocol};
 use crate::model::report::{Forwarding, NodeReport};
 use crate::model::resources::Resources;
-use crate::model::storage::StorageKind;
 use crate::model::template::{PLAIN_HTTP, TemplateDefaults, TemplateKind};
 use crate::model::time::Span;
 use crate::model::upkeep::Budget;
@@ -92,7 +92,7 @@ pub(super) fn spec(state: &State, spec: &ContainerSpec) -> Result<(), Rejected> 
     apart(spec)?;
     ssh_keys::check(&spec.ssh_keys)?;
     owners(state, spec)?;
-    disk(state, spec)?;
+    privileges::check(state, spec)?;
     application_templates(state, spec)
 }
 
@@ -103,20 +103,6 @@ pub(super) fn area(field: &'static str, bytes: u64) -> Result<(), Rejected> {
         AREA_MIN..=AREA_MAX => Ok(()),
         _ => Err(invalid(field, format!("{bytes} is above {AREA_MAX} (8 TiB)"))),
     }
-}
-
-fn disk(state: &State, spec: &ContainerSpec) -> Result<(), Rejected> {
-    const FIELD: &str = "disk_bytes";
-    if spec.disk_bytes == 0 {
-        return Ok(());
-    }
-    let kind = state.storage(&spec.storage).map(|storage| &storage.kind);
-    if let Some(kind) = kind.filter(|kind| !matches!(kind, StorageKind::Loop { .. })) {
-        let problem =
-            format!("storage {} is of kind {}, which gives areas no size; loop does", spec.storage, kind.word());
-        return Err(invalid(FIELD, problem));
-    }
-    area(FIELD, spec.disk_bytes)
 }
 
 pub(super) fn resources(resources: Resources) -> Result<(), Rejected> {
@@ -502,6 +488,7 @@ pub(super) fn report(report: &NodeReport) -> Result<(), Rejected> {
         forwarding: Forwarding { v4, v6 },
         paths,
         feature_level: _,
+        runs_systems: _,
         networks_lost,
         live,
     } = report;

@@ -39,6 +39,9 @@ pub const CAPACITY: u32 = 9;
 /// New containers have defaults for memory and CPU. A container that no node can start is tried ever more rarely.
 pub const DEFAULTS: u32 = 10;
 
+/// Containers have privileges, and nodes report whether they run those of a system.
+pub const PRIVILEGES: u32 = 11;
+
 /// Connections are encrypted, accounts have roles, and machines join by token. Entries name who asked for them.
 /// Containers may reboot and power off from inside.
 pub const ACCESS: u32 = 10;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{CAPACITY, Level, OWN, SHELTER, SYSTEM};
+use super::{CAPACITY, Level, OWN, PRIVILEGES, SHELTER, SYSTEM};
 use crate::command::{Command, IntentOrder, Report, Reported, WorkCommand};
 use crate::model::container::{End, Observed};
 use crate::model::planned_work::DrainOptions;
@@ -35,6 +35,9 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
         return report;
     }
     let mut kept = NodeReport { live: Arc::default(), ..(*report).clone() };
+    if level < PRIVILEGES {
+        kept.runs_systems = false;
+    }
     if level < SHELTER {
         kept.networks_lost = Arc::default();
     }

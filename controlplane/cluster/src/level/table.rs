@@ -9,7 +9,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::{
-    ACCESS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DRAINS, FIRST, GROUPS, Level, MIGRATION, OWN, RECOVERY, SHELTER,
+    ACCESS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DRAINS, FIRST, GROUPS, Level, MIGRATION, OWN, PRIVILEGES, RECOVERY, SHELTER,
     SUPPLY, SYSTEM, TEMPLATES, newest,
 };
 use crate::command::{HealthChange, Registration, Report, Reported};
@@ -100,6 +100,8 @@ since_for_members_and_agents! {
         ports: OWN, OWN;
         io_weight: OWN, OWN;
         user_namespace: OWN, OWN;
+        privileges: PRIVILEGES, PRIVILEGES;
+        fuse: PRIVILEGES, PRIVILEGES;
         disk_bytes: OWN, OWN;
         pids_max: SUPPLY, SUPPLY;
         apart: CAPACITY, FIRST;
@@ -315,6 +317,7 @@ since! {
         forwarding: OWN,
         paths: OWN,
         feature_level: OWN,
+        runs_systems: PRIVILEGES,
         networks_lost: SHELTER,
         live: MIGRATION,
     }
@@ -530,6 +533,7 @@ impl Level for Rejection {
             | Rejection::AgentTooOld
             | Rejection::GaveUpHere
             | Rejection::NetworkMissing { network: _, fault: _ } => SYSTEM,
+            Rejection::RunsNoSystems => PRIVILEGES,
             Rejection::PortTaken { port: _, by: _ } | Rejection::ForwardsNothing { fault: _ } => OWN,
             Rejection::GroupElsewhere { group: _ } => GROUPS,
             Rejection::TooClose { group: _ } | Rejection::WrongArchitecture { template: _, architecture: _ } => {

@@ -16,6 +16,7 @@ use super::job::{Job, Snapshot};
 use super::live::{Live, Moves};
 use super::network::{Address, Attachment};
 use super::port::PortForward;
+use super::privileges::Privileges;
 use super::resources::Resources;
 use super::service::MemberOf;
 use super::time::{Span, WallTime};
@@ -90,6 +91,10 @@ pub struct ContainerSpec {
     pub io_weight: u16,
     /// Its root is an unprivileged user on the node.
     pub user_namespace: bool,
+    /// The rights of its root. `System` includes a user namespace.
+    pub privileges: Privileges,
+    /// It may mount file systems in user space. Only with the privileges of a system.
+    pub fuse: bool,
     /// Size of its private area, on a storage that limits areas; 0 for the storage's default. Grows with the next epoch
     /// and never shrinks.
     pub disk_bytes: u64,
@@ -156,6 +161,8 @@ impl Hash for ContainerSpec {
             ports,
             io_weight,
             user_namespace,
+            privileges,
+            fuse,
             disk_bytes,
             pids_max,
             apart,
@@ -177,6 +184,8 @@ impl Hash for ContainerSpec {
         added(31, health, state);
         added(41, io_weight, state);
         added(42, user_namespace, state);
+        added(130, privileges, state);
+        added(131, fuse, state);
         added(43, disk_bytes, state);
         added(44, pids_max, state);
         added(46, apart, state);
@@ -527,6 +536,8 @@ impl ContainerSpec {
             ports: Arc::default(),
             io_weight: 0,
             user_namespace: false,
+            privileges: Privileges::default(),
+            fuse: false,
             disk_bytes: 0,
             pids_max: 0,
             apart: Arc::default(),

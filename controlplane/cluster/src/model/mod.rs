@@ -10,6 +10,7 @@ pub mod node;
 pub mod member;
 pub mod container;
 pub mod live;
+pub mod privileges;
 pub mod job;
 pub mod upkeep;
 pub mod health;

@@ -28,6 +28,8 @@ pub struct NodeReport {
     pub paths: Arc<BTreeMap<Arc<str>, PathFinding>>,
     /// Feature level of its agent; 0 if the agent did not say, which means [`SYSTEM`](crate::level::SYSTEM) or below.
     pub feature_level: u32,
+    /// It can run containers with the privileges of a system.
+    pub runs_systems: bool,
     /// Networks that have been missing or down for long. Containers that need them are moved. Older agents do not
     /// report this, and older members never store it, because they could not read why a container was moved.
     pub networks_lost: Arc<BTreeSet<Name>>,
@@ -45,6 +47,7 @@ impl Hash for NodeReport {
             forwarding,
             paths,
             feature_level,
+            runs_systems,
             networks_lost,
             live,
         } = self;
@@ -63,6 +66,9 @@ impl Hash for NodeReport {
         }
         if *feature_level != 0 {
             (28_u8, feature_level).hash(state);
+        }
+        if *runs_systems {
+            130_u8.hash(state);
         }
         if !networks_lost.is_empty() {
             (29_u8, networks_lost).hash(state);

@@ -171,6 +171,8 @@ pub enum Rejection {
     GroupElsewhere {
         group: Name,
     },
+    /// The node cannot give a container the privileges of a system.
+    RunsNoSystems,
 }
 
 impl Rejection {
@@ -185,6 +187,7 @@ impl Rejection {
             Rejection::TemplateMissing { .. } => "template-missing",
             Rejection::TemplateDamaged { .. } => "template-damaged",
             Rejection::AgentTooOld => "agent-too-old",
+            Rejection::RunsNoSystems => "runs-no-systems",
             Rejection::GaveUpHere => "gave-up-here",
             Rejection::NoRuntime => "no-runtime",
             Rejection::CpuShort { .. } => "cpu-short",
@@ -219,6 +222,9 @@ impl fmt::Display for Rejection {
             Rejection::TemplateDamaged { template, storage } => {
                 write!(f, "template {template} is damaged on storage {storage}; import it anew under another name")
             }
+            Rejection::RunsNoSystems => f.write_str(
+                "privileges system need an agent that runs as root, crun or runc, and Linux 5.19 with user namespaces",
+            ),
             Rejection::AgentTooOld => f.write_str(
                 "its agent has not said that it knows all that the container asks for: upgrade it, if it is older",
             ),

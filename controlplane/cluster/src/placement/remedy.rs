@@ -33,6 +33,7 @@ impl Rejection {
                 format!("repair {node}; see `quoratectl node show {node}`")
             }
             Rejection::AgentTooOld => format!("upgrade the agent of {node}"),
+            Rejection::RunsNoSystems => format!("see the log of the agent of {node}, which says what it lacks"),
             Rejection::CpuShort { .. } => format!("add a node, or `quoratectl container set {container} --cpu CORES`"),
             Rejection::MemoryShort { .. } => {
                 format!("add a node, or `quoratectl container set {container} --memory SIZE`")

@@ -112,6 +112,15 @@ pub(super) fn shown(container: &v1::Container) -> String {
         ("io weight", if spec.io_weight == 0 { String::new() } else { spec.io_weight.to_string() }),
         ("processes", if spec.pids_max == 0 { String::new() } else { format!("at most {}", spec.pids_max) }),
         (
+            "privileges",
+            match spec.privileges() {
+                v1::Privileges::Unspecified => String::new(),
+                v1::Privileges::Program => "program".to_owned(),
+                v1::Privileges::System if spec.fuse => "system, with FUSE".to_owned(),
+                v1::Privileges::System => "system".to_owned(),
+            },
+        ),
+        (
             "users",
             if spec.user_namespace {
                 "mapped to unprivileged users of the node; rules out live migration".to_owned()

@@ -27,8 +27,13 @@ pub fn export(said: &v1::ExportContainerRequest, state: &State) -> Result<Comman
 
 pub fn import(said: v1::ImportContainerRequest, state: &State) -> Result<Command> {
     let archive = name("archive", &said.archive)?;
-    let asked = spec::asked(required("spec", said.spec)?, state, &Usual::of_new(state));
-    let (spec, annotations) = asked.map_err(|error| error.under("spec"))?;
+    let said = required("spec", said.spec)?;
+    let names_privileges = said.privileges != 0;
+    let asked = spec::asked(said, state, &Usual::of_new(state));
+    let (mut spec, annotations) = asked.map_err(|error| error.under("spec"))?;
+    if !names_privileges {
+        spec.privileges = crate::convert::privileges::of_imported(state, &spec);
+    }
     Ok(Command::ImportContainer { spec: Arc::new(spec), annotations: Arc::new(annotations), archive })
 }
 

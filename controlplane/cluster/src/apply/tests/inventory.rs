@@ -257,6 +257,22 @@ fn nobody_runs_what_its_agent_would_only_half_understand() {
 }
 
 #[test]
+fn systems_go_only_to_nodes_that_can_run_them() {
+    let mut story = story();
+    let system = ContainerSpec { privileges: crate::Privileges::System, ..of("os", "shared") };
+    let web = story.create(system);
+    let mut verdict_after = |feature_level, runs_systems| {
+        let report = Arc::new(NodeReport { feature_level, runs_systems, ..NodeReport::default() });
+        let incarnation = story.incarnation(N1);
+        story.done(Command::ReportNode { node: N1, incarnation, report });
+        verdict(&story, web, N1)
+    };
+    assert_eq!(verdict_after(level::PRIVILEGES - 1, false), Some(Rejection::AgentTooOld));
+    assert_eq!(verdict_after(level::PRIVILEGES, false), Some(Rejection::RunsNoSystems));
+    assert_eq!(verdict_after(level::PRIVILEGES, true), None);
+}
+
+#[test]
 fn programs_go_where_processors_run_them() {
     let mut story = story();
     let digest = || format!("sha256:{}", "d".repeat(64)).into();

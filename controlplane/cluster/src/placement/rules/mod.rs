@@ -7,6 +7,7 @@ mod group;
 mod possible_owners;
 mod architecture;
 mod agent;
+mod systems;
 mod template;
 mod storage;
 mod network;
@@ -122,7 +123,7 @@ pub(super) struct Case<'a> {
 
 type Rule = fn(&Case) -> Result<(), Rejection>;
 
-const TABLE: [Rule; 15] = [
+const TABLE: [Rule; 16] = [
     up::rule,
     group::rule,
     schedulable::rule,
@@ -130,6 +131,7 @@ const TABLE: [Rule; 15] = [
     architecture::rule,
     template::rule,
     agent::rule,
+    systems::rule,
     storage::rule,
     network::rule,
     ports::rule,
