@@ -240,8 +240,16 @@ impl AgentLoop {
             let tasks = tasks.with_balancer(balancer.clone());
             Leader::start(pass, seeds, inputs.clone(), pulse, tasks)
         };
-        let surroundings =
-            Surroundings::start(identity.node, inputs.clone(), inventory, config.state_dir.clone(), ways, threads);
+        let runs_systems = crate::drivers::runtime_check::runs_systems(config.runtime);
+        let surroundings = Surroundings::start(
+            identity.node,
+            inputs.clone(),
+            inventory,
+            config.state_dir.clone(),
+            ways,
+            runs_systems,
+            threads,
+        );
         surroundings.watch_moves(movable).map_err(start_error("start a thread"))?;
         // Never 0, because a version 4 UUID has fixed bits.
         let run = AgentRun(uuid::Uuid::new_v4().as_u64_pair().0);

@@ -9,7 +9,7 @@ mod moves;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -42,7 +42,7 @@ use crate::drivers::starters::{Starters, leaf, leaf_of};
 use crate::drivers::storage::{DirectoryStorage, Storage, make_folder};
 use crate::drivers::{marks, network};
 use crate::guarding::Guarding;
-use crate::identity::Identity;
+use crate::identity::{self, Identity};
 use crate::template_inventory::TemplateInventory;
 use crate::work::{Driver, Key, NotMoved, NotStarted, StartOrder};
 
@@ -60,6 +60,9 @@ pub struct Containers {
     node_name: String,
     boot: BootId,
     choice: RuntimeChoice,
+    state_dir: PathBuf,
+    /// Addresses of members from the configuration.
+    seeds: Vec<String>,
     link: Arc<GuardLink>,
     starters: Arc<Starters>,
     /// All kinds of runtimes, because an earlier agent may have used any of them.
@@ -129,6 +132,8 @@ impl Containers {
             node_name: identity.name.clone(),
             boot: config.boot,
             choice: config.runtime,
+            state_dir: config.state_dir.clone(),
+            seeds: [config.members.clone(), identity.members.clone()].concat(),
             link: guarding.link().clone(),
             starters,
             runtimes,
@@ -318,10 +323,10 @@ impl Containers {
         }
     }
 
-    fn start_spec(&self, order: &StartOrder, area: PathBuf, layers: Vec<PathBuf>) -> StartSpec {
+    fn start_spec(&self, order: &StartOrder, area: PathBuf, image: Option<Image>, layers: Vec<PathBuf>) -> StartSpec {
         let spec = &order.spec.spec;
         let name = spec.name.to_string();
-        let image = image_for(&order.spec, &area);
+        let members = identity::known_members(&self.state_dir).into_iter().chain(self.seeds.iter().cloned());
         let defaults = || order.spec.layers().rev().map(|template| &template.defaults);
         StartSpec {
             workload: workload_of(order),
@@ -339,7 +344,10 @@ impl Containers {
             io_weight: spec.io_weight,
             pids_max: spec.pids_max,
             machine_id: self.cluster.0 ^ u128::from(order.key.0.0),
-            user_namespace: spec.user_namespace,
+            user_namespace: spec.has_own_users(),
+            privileges: spec.privileges,
+            fuse: spec.fuse,
+            members: members.filter_map(|member| Some(member.parse::<SocketAddr>().ok()?.ip())).collect(),
             hostname: name.clone(),
             name,
             interfaces: order.spec.interfaces.clone(),
@@ -425,7 +433,8 @@ impl Containers {
         self.claimed(order)?;
         let room = self.room_of_job(order.key);
         make_folder(&room, 0o700).map_err(|error| failed(format!("make {}: {error}", room.display())))?;
-        let plan = Plan::new(&order.spec.storage.kind, order.key.0, order.key.1, job);
+        let mut plan = Plan::new(&order.spec.storage.kind, order.key.0, order.key.1, job);
+        plan.is_system = order.spec.spec.privileges == cluster::Privileges::System;
         let plan = serde_json::to_string(&plan).map_err(|error| failed(chain(&error)))?;
         let name = order.spec.spec.name.to_string();
         let spec = StartSpec {
@@ -466,9 +475,10 @@ impl Containers {
         let storage = storage_of(&order.spec.storage.kind);
         let layers = self.layers_of(&storage, &order.spec).map_err(failed)?;
         let area = self.claimed(order)?;
+        let image = images::of(&order.spec, &area).map_err(NotStarted::Failed)?;
         let workload = self.note_started(order, runtime);
         self.link_area(&workload, &area);
-        runtime.start(&StartSpec { memory, ..self.start_spec(order, area, layers) }).map_err(failed)
+        runtime.start(&StartSpec { memory, ..self.start_spec(order, area, image, layers) }).map_err(failed)
     }
 }
 
@@ -558,13 +568,6 @@ fn workload_of(order: &StartOrder) -> runtime::Workload {
         incarnation: order.incarnation,
         policy: order.policy,
     }
-}
-
-/// The image that holds the container's data, if the storage keeps each area in a file system of its own.
-fn image_for(spec: &WantedSpec, area: &Path) -> Option<Image> {
-    let StorageKind::Loop { bytes, protected, .. } = &spec.storage.kind else { return None };
-    let bytes = if spec.spec.disk_bytes > 0 { spec.spec.disk_bytes } else { *bytes };
-    Some(Image { file: images::image_of(area), bytes, protected: *protected })
 }
 
 fn storage_of(kind: &StorageKind) -> DirectoryStorage {

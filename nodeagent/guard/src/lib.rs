@@ -8,6 +8,7 @@
 pub mod cgroup;
 mod config;
 pub mod console;
+pub mod fuse;
 mod init;
 pub mod network;
 pub mod record;

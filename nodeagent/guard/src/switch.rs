@@ -28,7 +28,7 @@ use crate::record::{self, Note, Scribe};
 use crate::slot::{ENTRIES, LatchReason, NamespaceState, Slot, Terms, entries, entry, facts};
 use crate::sys::{self, boottime_ns};
 use crate::watchdog::Watchdog;
-use crate::{Policy, network};
+use crate::{Policy, fuse, network};
 use namespaces::adopt_init;
 use rehearsal::Rehearsal;
 pub(crate) use setup::make_private_folder;
@@ -42,6 +42,8 @@ const TICK_NS: u64 = 20 * MILLISECOND;
 const A_KILL_TAKES_NS: u64 = 100 * MILLISECOND;
 /// Pause between two sweeps of an end that is not done.
 const SWEEP_NS: u64 = MILLISECOND;
+/// Time after which a workload that its kill has not ended is taken to wait for FUSE. Far below every K.
+const FUSE_NS: u64 = 20 * MILLISECOND;
 /// Silence of an agent after which the log mentions it. Only the deadline counts.
 const AGENT_SILENCE_NS: u64 = 1_000 * MILLISECOND;
 /// Interval of writes to the hardware watchdog. Watchdogs count in seconds.
@@ -111,6 +113,8 @@ struct Charge {
     interfaces: u32,
     /// The removal of its network interfaces has begun.
     unplugged: bool,
+    /// Value of `awake_ns` at which FUSE connections are aborted next.
+    abort_at_ns: u64,
 }
 
 impl Charge {
@@ -127,6 +131,7 @@ impl Charge {
             awake_ns: 0,
             interfaces: 0,
             unplugged: false,
+            abort_at_ns: FUSE_NS,
         }
     }
 }
@@ -451,6 +456,10 @@ impl Switch {
             }
             return u64::MAX;
         }
+        if charge.awake_ns >= charge.abort_at_ns {
+            charge.abort_at_ns = charge.awake_ns.saturating_mul(2);
+            fuse::abort_apart(&self.config.run_dir, charge.incarnation, watchdog);
+        }
         let kill_ns = u64::from(self.slot.terms_in_force().kill_ms) * MILLISECOND;
         let due = if state.deadline_ns == 0 { charge.latched_at } else { charge.latched_at.min(state.deadline_ns) };
         let may_die_yet = self.config.allow_reboot && charge.awake_ns < A_KILL_TAKES_NS;
@@ -501,7 +510,15 @@ impl Switch {
     /// resort.
     fn end_in_order(&mut self) -> ! {
         let until = boottime_ns() + END_NS;
+        let mut abort_at = boottime_ns() + FUSE_NS;
         while !self.kill_all() {
+            if boottime_ns() > abort_at {
+                abort_at += PET_NS;
+                for charge in self.charges.iter().flatten() {
+                    let watchdog = self.watchdog.as_ref().map(Watchdog::number);
+                    fuse::abort_apart(&self.config.run_dir, charge.incarnation, watchdog);
+                }
+            }
             if boottime_ns() > until {
                 eprintln!(
                     "quorate-guard: ERROR a workload is still alive after its kill; the watchdog will reset this machine"

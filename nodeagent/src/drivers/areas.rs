@@ -18,11 +18,12 @@ use cluster::{ContainerId, End, Epoch, Name, StorageKind};
 use serde::{Deserialize, Serialize};
 
 use super::images::{self, IMAGE, image_of};
+use super::oci::privileges::folders::STORED;
 use super::storage::{DirectoryStorage, LOG, OWN, make_folder};
 
-/// The parts of the agent's folder that belong to the container: its changes to the template, or the image with these and its
+/// The parts of the agent's folder that belong to the container: its changes to the template and the files of its container engines, or the image with these and its
 /// data. A copy leaves out everything else, which is made anew with every start.
-const CONTENT: [&str; 3] = ["upper", "rootfs", IMAGE];
+const CONTENT: [&str; 4] = ["upper", "rootfs", STORED, IMAGE];
 /// Files that stay with an area when its content is replaced. They must stay the same files, because a delayed write of a former
 /// owner goes to the file that it had open.
 const STAYS: [&str; 2] = ["claim", LOG];
@@ -42,6 +43,9 @@ pub struct Plan {
     keep: Vec<u64>,
     /// Whether private areas on this storage are images.
     images: bool,
+    /// The container has the privileges of a system, so its area may be an image on any storage.
+    #[serde(default)]
+    pub is_system: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,7 +80,8 @@ enum AreaError {
     #[error("{} is not a folder", path.display())]
     NoFolder { path: PathBuf },
     #[error(
-        "{} was written on a storage of {from}, and this storage is of {to}; restore it on a storage of the same kind",
+        "{} was written on a storage of {from}, and this storage is of {to}; restore it on a storage of the same kind, or, \
+         if it is that of a system on NFS, with `--privileges system`",
         path.display()
     )]
     OtherKind { path: PathBuf, from: &'static str, to: &'static str },
@@ -99,7 +104,7 @@ impl Plan {
         let keep = job.keep.iter().map(|epoch| epoch.0).collect();
         let images = matches!(storage, StorageKind::Loop { .. });
         let storage = PathBuf::from(storage.path().as_ref());
-        Plan { storage, container: container.0, epoch: epoch.0, deed, keep, images }
+        Plan { storage, container: container.0, epoch: epoch.0, deed, keep, images, is_system: false }
     }
 
     pub fn carry_out(&self) -> Outcome {
@@ -154,7 +159,7 @@ impl Plan {
     fn fits(&self, area: &Path, archive: &Path) -> Result<(), AreaError> {
         let (folder, image) = ("kind directory or local", "kind loop");
         let path = archive.to_owned();
-        if !self.images && image_of(area).exists() {
+        if !self.images && !self.is_system && image_of(area).exists() {
             return Err(AreaError::OtherKind { path, from: image, to: folder });
         }
         let own = area.join(OWN);

@@ -4,13 +4,14 @@
 
 use std::fmt;
 use std::io;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use cluster::agent::Interface;
-use cluster::{ContainerId, Epoch, Incarnation, OnQuorumLoss, PortForward, Resources};
+use cluster::{ContainerId, Epoch, Incarnation, OnQuorumLoss, PortForward, Privileges, Resources};
 use guard::starter::StarterError;
 
 use super::checkpoint::restore::Memory;
@@ -66,6 +67,12 @@ pub struct StartSpec {
     pub machine_id: u128,
     /// The container's root is an unprivileged user on the node. `process` cannot do this.
     pub user_namespace: bool,
+    /// Those of a system need `user_namespace`.
+    pub privileges: Privileges,
+    /// It gets /dev/fuse.
+    pub fuse: bool,
+    /// Addresses of the cluster's members, which a system may not claim.
+    pub members: Vec<IpAddr>,
     pub hostname: String,
     /// Network interfaces, eth0 first. `process` accepts none.
     pub interfaces: Arc<[Interface]>,
@@ -96,11 +103,23 @@ impl StartSpec {
             pids_max: 0,
             machine_id: 0,
             user_namespace: false,
+            privileges: Privileges::Program,
+            fuse: false,
+            members: Vec::new(),
             interfaces: Arc::default(),
             ports: Arc::default(),
             ssh_keys: Vec::new(),
             memory: None,
         }
+    }
+
+    pub fn is_system(&self) -> bool {
+        self.privileges == Privileges::System
+    }
+
+    /// Whether its host name and SSH keys are plain files in its root file system.
+    pub fn has_identity(&self) -> bool {
+        self.command.is_empty() || self.is_system()
     }
 }
 

@@ -16,6 +16,7 @@ use super::oci::OciRuntime;
 use super::process::ProcessRuntime;
 use super::runtime::Runtime;
 use super::starters::Starters;
+use crate::config::RuntimeChoice;
 
 /// Result of trying one runtime.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +51,19 @@ pub fn probe(starters: &Arc<Starters>, path: &str) -> Probed {
     }
     probed.verdicts.push(Verdict { runtime: "process", outcome });
     probed
+}
+
+/// Whether this node can run containers with the privileges of a system. Logs the reason if not.
+pub fn runs_systems(choice: RuntimeChoice) -> bool {
+    let path = std::env::var("PATH").unwrap_or_default();
+    if choice == RuntimeChoice::Process || ["crun", "runc"].iter().all(|name| find_program(name, &path).is_none()) {
+        return false;
+    }
+    if find_program("lxcfs", &path).is_none() {
+        tracing::warn!("lxcfs is not installed, so systems on this node see its memory and load instead of their own");
+    }
+    let possible = super::oci::privileges::possible();
+    possible.inspect_err(|reason| tracing::warn!(reason, "this node runs no containers with privileges system")).is_ok()
 }
 
 /// Finds a program in `path` or in the usual folders for administrators.
@@ -102,7 +116,7 @@ pub fn suits(runtime: &dyn Runtime, spec: &WantedSpec) -> Result<(), String> {
     if runtime.name() == "process" && !spec.interfaces.is_empty() {
         return Err("it has networks, which runtime process does not support; this node needs crun or runc".to_owned());
     }
-    if runtime.name() == "process" && spec.spec.user_namespace {
+    if runtime.name() == "process" && spec.spec.has_own_users() {
         return Err("it needs a user namespace, which runtime process does not support; this node needs crun or runc"
             .to_owned());
     }

@@ -50,10 +50,11 @@ impl Surroundings {
         inventory: TemplateInventory,
         own: PathBuf,
         ways: Ways,
+        runs_systems: bool,
         threads: &Handle,
     ) -> Surroundings {
         let (watch, watched) = watch::channel(Arc::default());
-        let nothing = NodeReport { feature_level: proto::FEATURE_LEVEL, ..NodeReport::default() };
+        let nothing = NodeReport { feature_level: proto::FEATURE_LEVEL, runs_systems, ..NodeReport::default() };
         let findings = Findings { report: Arc::new(Mutex::new(nothing)), inputs };
         let look: storages::Look = Arc::new(move |storage, areas| storage_check::storage(storage, areas, node));
         threads.spawn(storages::attend(watched.clone(), findings.clone(), look, storages::Pace::USUAL));

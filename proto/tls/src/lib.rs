@@ -2,13 +2,15 @@
 //!
 //! `authority` makes the cluster's certificate authority and the certificates of members. `token` is the text that
 //! carries a secret, the key of the authority and addresses. `client` connects, `server` chooses the certificate that a
-//! member shows. Nothing here knows accounts or decides who may do what.
+//! member shows. `ssh` makes host keys for containers.
+//! Nothing here knows accounts or decides who may do what.
 
 mod authority;
 mod client;
 mod connection;
 mod pem;
 mod server;
+mod ssh;
 mod token;
 
 pub use authority::{Authority, AuthorityError, AuthorityId, PublicKey, Signed, is_certifiable};
@@ -16,6 +18,7 @@ pub use client::{Connector, HANDSHAKE, NotConnected, Trust};
 pub use connection::{Caller, Connection, Way};
 pub use pem::{certificate_pem, certificates, private_keys};
 pub use server::{Certificates, certified, of_files, server_config};
+pub use ssh::SshHostKey;
 pub use token::{BadToken, Secret, Token, TokenKind};
 
 /// First byte of every TLS connection: the type of a handshake record (RFC 8446, 5.1). No HTTP request begins with it.

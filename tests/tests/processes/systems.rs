@@ -38,7 +38,8 @@ fn an_init_runs_a_system_and_ends_it_in_good_order() {
     let resources = json!({ "cpuMillis": 100, "memoryBytes": 64 << 20 });
     cluster.create(
         "system",
-        json!({ "template": "busybox", "command": [], "resources": resources, "stopGraceMs": 60_000 }),
+        json!({ "template": "busybox", "command": [], "resources": resources, "stopGraceMs": 60_000,
+            "privileges": "PRIVILEGES_PROGRAM" }),
     );
     until_so("it runs", || cluster.container("system")["state"] == "CONTAINER_STATE_RUNNING");
     let ctl =
@@ -219,7 +220,8 @@ fn a_system_has_users_of_its_own() {
     let imported = import(&cluster, "busybox", &busybox(&cluster), &[]);
     assert_eq!(imported.code, Some(0), "{imported:?}");
     let resources = json!({ "cpuMillis": 100, "memoryBytes": 64 << 20 });
-    let spec = json!({ "template": "busybox", "command": [], "resources": resources, "userNamespace": true });
+    let spec = json!({ "template": "busybox", "command": [], "resources": resources, "userNamespace": true,
+        "privileges": "PRIVILEGES_PROGRAM" });
     let id = cluster.create("system", spec);
     until_so("it runs", || cluster.container("system")["state"] == "CONTAINER_STATE_RUNNING");
     let inside = |words: &[&str]| {

@@ -33,7 +33,8 @@ impl Room {
 
     fn does(&self, epoch: u64, deed: Deed, keep: &[u64]) -> Outcome {
         let storage = self.share.path().to_owned();
-        Plan { storage, container: WEB.0, epoch, deed, keep: keep.to_vec(), images: self.images }.carry_out()
+        Plan { storage, container: WEB.0, epoch, deed, keep: keep.to_vec(), images: self.images, is_system: false }
+            .carry_out()
     }
 
     fn done(&self, epoch: u64, deed: Deed, keep: &[u64]) -> u64 {

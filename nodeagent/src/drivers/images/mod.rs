@@ -20,6 +20,8 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use cluster::agent::WantedSpec;
+use cluster::{Privileges, StorageKind};
 use guard::starter::{Client, Label};
 use rustix::mount::{UnmountFlags, unmount};
 use serde::{Deserialize, Serialize};
@@ -35,6 +37,11 @@ use super::storage::OWN;
 pub const IMAGE: &str = "area.img";
 /// Folders in the image: the container's /data, and the upper and work folders of its overlay.
 const FOLDERS: [&str; 3] = ["data", "upper", "work"];
+/// Size of the image that a system gets without asking for one.
+const USUAL_BYTES: u64 = 10 << 30;
+/// File systems with idmapped mounts and overlays, as statfs(2) numbers them: ext4, XFS, Btrfs, tmpfs, ZFS, F2FS,
+/// bcachefs.
+const SHIFTING: [u32; 7] = [0xef53, 0x5846_5342, 0x9123_683e, 0x0102_1994, 0x2fc1_2fc1, 0xf2f5_2010, 0xca45_1a4e];
 /// The program that creates file systems.
 const MKFS: &str = "mkfs.ext4";
 
@@ -76,6 +83,37 @@ impl Attached {
 /// Returns the path of an area's image, whether it exists or not.
 pub fn image_of(area: &Path) -> PathBuf {
     area.join(OWN).join(IMAGE)
+}
+
+/// Returns the image that holds the container's data, if its area is a file system of its own.
+pub fn of(spec: &WantedSpec, area: &Path) -> Result<Option<Image>, String> {
+    let StorageKind::Loop { bytes, protected, .. } = &spec.storage.kind else {
+        return in_folder(area, spec.spec.privileges, spec.spec.disk_bytes);
+    };
+    let bytes = if spec.spec.disk_bytes > 0 { spec.spec.disk_bytes } else { *bytes };
+    Ok(Some(Image { file: image_of(area), bytes, protected: *protected }))
+}
+
+/// Returns the image of an area on a storage that is a folder. An area keeps the image that it has. A system gets one
+/// where its files could not be shown as those of its own users, as on NFS. `bytes` is 0 for the usual size.
+fn in_folder(area: &Path, privileges: Privileges, bytes: u64) -> Result<Option<Image>, String> {
+    let image = Image { file: image_of(area), bytes: if bytes == 0 { USUAL_BYTES } else { bytes }, protected: false };
+    let unseen = |error: io::Error| format!("look at {}: {error}", area.display());
+    if image.file.try_exists().map_err(unseen)? {
+        return Ok(Some(image));
+    }
+    let kind = || rustix::fs::statfs(area).map(|found| found.f_type as u32).map_err(|error| unseen(error.into()));
+    if privileges == Privileges::Program || SHIFTING.contains(&kind()?) {
+        return Ok(None);
+    }
+    if ["upper", "rootfs"].iter().any(|files| area.join(OWN).join(files).exists()) {
+        return Err("its files lie on a file system that cannot show them as those of a system's own users, such as \
+                    NFS; give it the privileges of a program again, or create a new container"
+            .to_owned());
+    }
+    possible()
+        .map_err(|why| format!("on this storage a system needs an image, which this node cannot mount: {why}"))?;
+    Ok(Some(image))
 }
 
 /// Errs with the reason if this node cannot mount images.

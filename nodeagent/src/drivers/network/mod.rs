@@ -8,11 +8,13 @@
 //! `voice` finds out who uses an address, with frames from `arp` and `ndp`; `rivals` asks that about the node's own;
 //! `pause` takes a container out of its bridges for a live move;
 //! `forwards` leads ports of the node to a container; `firewall` reads the host's own rules; `bounded` waits for the
-//! programs of both; `balance` is the packet path of services; `netlink` speaks to the kernel.
+//! programs of both; `balance` is the packet path of services; `filter` drops what a system forges;
+//! `netlink` speaks to the kernel.
 
 pub mod plug;
 pub mod announce;
 pub mod pause;
+pub mod filter;
 mod voice;
 mod rivals;
 mod arp;
@@ -47,7 +49,7 @@ use super::starters::{Own, leaf_of};
 
 /// Longest time to connect a container. A bridge that learns its neighbours first takes half a minute before it
 /// forwards for a new port, and an old copy of the container that is being ended elsewhere is waited for as long.
-const PLUG_WITHIN: Duration = Duration::from_secs(75);
+pub(super) const PLUG_WITHIN: Duration = Duration::from_secs(75);
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Bytes that the kernel keeps of an interface's alias.
 const ALIAS_MAX: usize = 255;
@@ -74,7 +76,16 @@ pub(super) struct Order<'a> {
 /// Makes the namespace with interfaces eth0, eth1 and so on, and leads the ports there. After an error [`unplug`]
 /// removes what is left of it. After a time-out it is still under way, as a task with this label.
 pub(super) fn plug(client: &mut Client, order: &Order<'_>) -> Result<(), DriverError> {
-    let Order { workload, interfaces, ports, agent, run_dir, netns, log, label, is_paused } = *order;
+    let Order { workload, agent, log, label, .. } = *order;
+    let own = Own { doing: "plug in", workload: *workload, agent, verb: "plug", log, label };
+    own.run(client, &plan(order), PLUG_WITHIN)?;
+    // The container has its addresses now, and nobody else uses them.
+    open_ports(order)
+}
+
+/// Returns what [`plug::run`] has to do for this order.
+pub(super) fn plan(order: &Order<'_>) -> Plan {
+    let Order { workload, interfaces, run_dir, netns, is_paused, .. } = *order;
     let out = if is_paused { pause::OUT } else { "" };
     let group = match workload.policy {
         OnQuorumLoss::Stop => guard::network::group_of(run_dir, workload.incarnation.0),
@@ -90,14 +101,17 @@ pub(super) fn plug(client: &mut Client, order: &Order<'_>) -> Result<(), DriverE
         gateway: interface.gateway.map(|gateway| gateway.0),
         hardware: interface.hardware.0,
     };
-    let plan = Plan {
+    Plan {
         netns: netns.to_owned(),
         ends: interfaces.iter().enumerate().map(end).collect(),
         patience_ms: PATIENCE.as_millis() as u64,
         is_paused,
-    };
-    Own { doing: "plug in", workload: *workload, agent, verb: "plug", log, label }.run(client, &plan, PLUG_WITHIN)?;
-    // The container has its addresses now, and nobody else uses them.
+    }
+}
+
+/// Leads the published ports to the container.
+pub(super) fn open_ports(order: &Order<'_>) -> Result<(), DriverError> {
+    let Order { workload, interfaces, ports, run_dir, .. } = *order;
     let failed = |reason| DriverError::Runtime { operation: "plug in", workload: *workload, reason };
     forwards::open(run_dir, &leaf_of(workload), ports, interfaces).map_err(failed)
 }

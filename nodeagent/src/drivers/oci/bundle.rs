@@ -10,6 +10,7 @@ use oci_spec::runtime::{
     RootBuilder, Spec, SpecBuilder, UserBuilder,
 };
 
+use super::privileges::{self, System, ids};
 use super::system::{self, Init, LIMITED};
 use super::{limits, seccomp, shift};
 use crate::drivers::runtime::StartSpec;
@@ -49,11 +50,25 @@ pub(super) struct Prepared {
     pub mounts: Vec<Mount>,
 }
 
-/// A user namespace made outside.
-pub(super) struct Users {
-    pub path: PathBuf,
-    /// The container's root on the node, for runtimes that do not read it from the namespace.
-    pub first: Option<u32>,
+/// The user namespace of a container. Capabilities beyond [`CAPABILITIES`] can be expressed only here.
+pub(super) enum Users {
+    /// Made outside, for the privileges of a program.
+    Program {
+        path: PathBuf,
+        /// The container's root on the node, for runtimes that do not read it from the namespace.
+        first: Option<u32>,
+    },
+    /// Made by the runtime, and the network namespace within it.
+    System(System),
+}
+
+impl Prepared {
+    pub fn system(&self) -> Option<&System> {
+        match &self.users {
+            Some(Users::System(system)) => Some(system),
+            Some(Users::Program { .. }) | None => None,
+        }
+    }
 }
 
 /// Content of config.json.
@@ -75,11 +90,13 @@ pub(super) struct Bundle<'a> {
 }
 
 impl Bundle<'_> {
-    pub fn spec(self) -> Result<Spec, OciSpecError> {
+    pub fn spec(mut self) -> Result<Spec, OciSpecError> {
         // A system ends by rebooting, which ends only its own pid namespace. The seccomp filter refuses to load
         // another kernel.
         let reboots = self.init.map(|_| Capability::SysBoot);
-        let capabilities: Capabilities = CAPABILITIES.into_iter().chain(reboots).collect();
+        let system = self.prepared.system();
+        let wider = system.into_iter().flat_map(System::capabilities);
+        let capabilities: Capabilities = CAPABILITIES.into_iter().chain(reboots).chain(wider).collect();
         // No ambient capabilities, so that a program run as another user starts without any.
         let capabilities = LinuxCapabilitiesBuilder::default()
             .bounding(capabilities.clone())
@@ -88,7 +105,7 @@ impl Bundle<'_> {
             .inheritable(Capabilities::new())
             .ambient(Capabilities::new())
             .build()?;
-        let process = ProcessBuilder::default()
+        let mut process = ProcessBuilder::default()
             .terminal(self.console)
             .user(UserBuilder::default().uid(0u32).gid(0u32).build()?)
             .args(self.command)
@@ -97,9 +114,15 @@ impl Bundle<'_> {
             .rlimits(limits::of_processes()?)
             .capabilities(capabilities)
             // Systems need `su`, `sudo` and programs with the set-user-id bit.
-            .no_new_privileges(self.init.is_none())
+            .no_new_privileges(self.init.is_none() && system.is_none())
             .build()?;
-        let groups = self.init.is_some() && self.resources.is_some();
+        process.set_apparmor_profile(system.and_then(|system| system.profile).map(str::to_owned));
+        let groups = (self.init.is_some() || system.is_some()) && self.resources.is_some();
+        let read_only = match system {
+            // The files with its limits belong to the node.
+            Some(_) => privileges::READ_ONLY.to_vec(),
+            None => [&READ_ONLY[..], if groups { &LIMITED[..] } else { &[] }].concat(),
+        };
         let mut linux = LinuxBuilder::default()
             .namespaces(namespaces(self.resources.is_some(), &self.prepared)?)
             .masked_paths(words(&[
@@ -115,10 +138,20 @@ impl Bundle<'_> {
                 "/sys/devices/virtual/powercap",
                 "/sys/firmware",
             ]))
-            .readonly_paths(words(&[&READ_ONLY[..], if groups { &LIMITED[..] } else { &[] }].concat()))
-            .seccomp(seccomp::filter()?);
-        if let Some(first) = self.prepared.users.and_then(|users| users.first) {
-            linux = linux.uid_mappings(shifted(first)?).gid_mappings(shifted(first)?);
+            .readonly_paths(words(&read_only))
+            .seccomp(seccomp::filter(system)?);
+        let mapped = match &self.prepared.users {
+            Some(Users::System(system)) => Some(shifted(system.first, ids::USERS)?),
+            Some(Users::Program { first: Some(first), .. }) => Some(shifted(*first, shift::USERS)?),
+            Some(Users::Program { first: None, .. }) | None => None,
+        };
+        if let Some(mapped) = mapped {
+            linux = linux.uid_mappings(mapped.clone()).gid_mappings(mapped);
+        }
+        if let Some(system) = system {
+            self.resources.iter_mut().try_for_each(|resources| system.allow_devices(resources))?;
+            let mounts = system.mounts()?;
+            self.prepared.mounts.extend(mounts);
         }
         if let Some(path) = self.cgroups_path {
             linux = linux.cgroups_path(path);
@@ -145,8 +178,9 @@ pub(super) fn environment(spec: &StartSpec) -> Vec<String> {
     };
     let mut env: Vec<String> = spec.env.iter().map(|(name, value)| format!("{name}={}", seen(name, value))).collect();
     if spec.command.is_empty() {
-        // An init recognises by this that it runs in a container.
-        env.push("container=quorate".to_owned());
+        // An init recognises by this that it runs in a container. OpenRC knows only a few names, and looks for
+        // hardware under any other.
+        env.push(format!("container={}", if spec.is_system() { "lxc" } else { "quorate" }));
         // Logins need the type of the console's terminal.
         if !spec.env.iter().any(|(name, _)| name == "TERM") {
             env.push("TERM=xterm".to_owned());
@@ -162,8 +196,8 @@ fn words(words: &[&str]) -> Vec<String> {
     words.iter().map(|word| (*word).to_owned()).collect()
 }
 
-fn shifted(first: u32) -> Result<Vec<LinuxIdMapping>, OciSpecError> {
-    Ok(vec![LinuxIdMappingBuilder::default().container_id(0u32).host_id(first).size(shift::USERS).build()?])
+fn shifted(first: u32, users: u32) -> Result<Vec<LinuxIdMapping>, OciSpecError> {
+    Ok(vec![LinuxIdMappingBuilder::default().container_id(0u32).host_id(first).size(users).build()?])
 }
 
 fn namespaces(with_cgroup: bool, prepared: &Prepared) -> Result<Vec<LinuxNamespace>, OciSpecError> {
@@ -173,8 +207,10 @@ fn namespaces(with_cgroup: bool, prepared: &Prepared) -> Result<Vec<LinuxNamespa
         Some(path) => network.path(path),
         None => network,
     };
-    let users = prepared.users.as_ref();
-    let users = users.map(|users| LinuxNamespaceBuilder::default().typ(User).path(&users.path).build());
+    let users = prepared.users.as_ref().map(|users| match users {
+        Users::Program { path, .. } => LinuxNamespaceBuilder::default().typ(User).path(path).build(),
+        Users::System(_) => LinuxNamespaceBuilder::default().typ(User).build(),
+    });
     [Pid, Ipc, Uts, Mount]
         .into_iter()
         .chain(with_cgroup.then_some(Cgroup))

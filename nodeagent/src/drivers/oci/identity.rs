@@ -1,5 +1,6 @@
 //! Writes what a system is told before it boots: its machine id, and at its first start its host name and the SSH keys that
-//! may log in. All these files are the system's own afterwards.
+//! may log in. All these files are the system's own afterwards. With the privileges of a system it also gets host keys of
+//! its own, and the configuration of its network.
 //! In: the root file system as mounted, and the spec. Every path is resolved within that root, because the system may have
 //! put links there.
 
@@ -9,10 +10,11 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags, mkdirat, open, openat, openat2, unlinkat};
+use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags, mkdirat, open, openat, openat2, readlinkat, unlinkat};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
+use super::addresses::Addresses;
 use super::names;
 use crate::drivers::runtime::StartSpec;
 use crate::drivers::storage::OWN;
@@ -33,6 +35,8 @@ pub struct Identity {
     layers: Vec<PathBuf>,
     machine_id: u128,
     first_start: Option<FirstStart>,
+    /// Only with the privileges of a system.
+    addresses: Option<Addresses>,
 }
 
 /// Content of files that are written once.
@@ -54,7 +58,14 @@ impl Identity {
             hosts: kept("hosts").unwrap_or_else(|| names::hosts(&spec.hostname)),
             ssh_keys: spec.ssh_keys.clone(),
         });
-        Identity { root: root.to_owned(), layers: spec.layers.clone(), machine_id: spec.machine_id, first_start }
+        let addresses = spec.is_system().then(|| Addresses::of(&spec.interfaces));
+        Identity {
+            root: root.to_owned(),
+            layers: spec.layers.clone(),
+            machine_id: spec.machine_id,
+            first_start,
+            addresses,
+        }
     }
 
     /// Writes everything, or reports what it cannot. A template may have no /etc, or a full file system. The system boots
@@ -65,6 +76,15 @@ impl Identity {
                 eprintln!("quorate-agent: write {what} of the system: {error}");
             }
         };
+        if let Some(addresses) = &self.addresses {
+            // Before the machine id, by which a clone is known.
+            complain("the SSH host keys", self.renew_host_keys());
+            complain("the network configuration", addresses.write(&self.root, &self.layers));
+            if self.first_start.is_some() && has(&self.root, "etc/systemd") {
+                // With this folder the journal outlasts a restart.
+                complain("/var/log/journal", make_folder(&self.root, "var/log/journal"));
+            }
+        }
         complain("the machine id", self.write_machine_id());
         if let Some(FirstStart { hostname, hosts, ssh_keys }) = &self.first_start {
             complain("/etc/hostname", write(&self.root, "etc", "hostname", 0o644, hostname));
@@ -86,6 +106,33 @@ impl Identity {
         write(&self.root, "etc", "machine-id", 0o444, &format!("{:032x}\n", self.machine_id))
     }
 
+    /// Removes the host keys that the system shares with its template, or with the container it was cloned from. Makes a
+    /// new one if none is left, because not every distribution does.
+    fn renew_host_keys(&self) -> io::Result<()> {
+        let is_clone =
+            machine_id(&self.root).is_some_and(|known| known.len() == 32 && !is_good(&known, self.machine_id));
+        if !(self.first_start.is_some() || is_clone) || !has(&self.root, "etc/ssh/sshd_config") {
+            return Ok(());
+        }
+        let mut is_one_left = false;
+        for name in ["dsa", "ecdsa", "ed25519", "rsa"].map(|kind| format!("ssh_host_{kind}_key")) {
+            let key = |root: &Path| read(root, &format!("etc/ssh/{name}"), 64 << 10);
+            let Some(known) = key(&self.root) else { continue };
+            if is_clone || self.layers.iter().any(|layer| key(layer).as_ref() == Some(&known)) {
+                remove(&self.root, "etc/ssh", &name)?;
+                remove(&self.root, "etc/ssh", &format!("{name}.pub"))?;
+            } else {
+                is_one_left = true;
+            }
+        }
+        if is_one_left {
+            return Ok(());
+        }
+        let key = tls::SshHostKey::generate();
+        write(&self.root, "etc/ssh", "ssh_host_ed25519_key", 0o600, &key.private)?;
+        write(&self.root, "etc/ssh", "ssh_host_ed25519_key.pub", 0o644, &key.public)
+    }
+
     /// Adds keys to those that the template brings.
     fn let_in(&self, keys: &[String]) -> io::Result<()> {
         let home = beneath(&self.root, "root", OFlags::PATH | OFlags::DIRECTORY)?;
@@ -104,7 +151,11 @@ impl Identity {
 /// Notes that the files for the first start were written.
 pub(super) fn note_started(private_area: &Path) -> io::Result<()> {
     let note = private_area.join(OWN).join(STARTED);
-    if note.exists() { Ok(()) } else { fs::write(note, []) }
+    if note.exists() {
+        return Ok(());
+    }
+    crate::drivers::storage::make_folder(note.parent().expect("it is in a folder"), 0o755)?;
+    fs::write(note, [])
 }
 
 /// Puts the name in the system's /etc/hostname into the bundle. Systems set their host name themselves at boot, but not
@@ -133,13 +184,43 @@ fn beneath(root: &Path, path: &str, flags: OFlags) -> io::Result<OwnedFd> {
     Ok(openat2(root, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve)?)
 }
 
-/// Replaces a file, so that a link in its place leads nowhere.
-fn write(root: &Path, folder: &str, name: &str, mode: u32, text: &str) -> io::Result<()> {
-    let folder = beneath(root, folder, OFlags::PATH | OFlags::DIRECTORY)?;
-    match unlinkat(&folder, name, AtFlags::empty()) {
-        Ok(()) | Err(Errno::NOENT) => {}
-        Err(error) => return Err(error.into()),
+pub(super) fn has(root: &Path, path: &str) -> bool {
+    beneath(root, path, OFlags::PATH).is_ok()
+}
+
+/// The target of a symbolic link. `None` if this is none.
+pub(super) fn link(root: &Path, folder: &str, name: &str) -> Option<String> {
+    let folder = beneath(root, folder, OFlags::PATH | OFlags::DIRECTORY).ok()?;
+    Some(readlinkat(folder, name, Vec::new()).ok()?.to_string_lossy().into_owned())
+}
+
+/// Makes a folder and its parents, as far as they are missing.
+pub(super) fn make_folder(root: &Path, path: &str) -> io::Result<()> {
+    if has(root, path) {
+        return Ok(());
     }
+    let (parent, name) = path.rsplit_once('/').unwrap_or((".", path));
+    if parent != "." {
+        make_folder(root, parent)?;
+    }
+    mkdirat(beneath(root, parent, OFlags::PATH | OFlags::DIRECTORY)?, name, Mode::from_raw_mode(0o755))?;
+    // The umask of the agent is no matter of the container.
+    fs::File::from(beneath(root, path, OFlags::RDONLY | OFlags::DIRECTORY)?)
+        .set_permissions(fs::Permissions::from_mode(0o755))
+}
+
+/// Removes a file. A missing one is no error.
+pub(super) fn remove(root: &Path, folder: &str, name: &str) -> io::Result<()> {
+    match unlinkat(beneath(root, folder, OFlags::PATH | OFlags::DIRECTORY)?, name, AtFlags::empty()) {
+        Ok(()) | Err(Errno::NOENT) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Replaces a file, so that a link in its place leads nowhere.
+pub(super) fn write(root: &Path, folder: &str, name: &str, mode: u32, text: &str) -> io::Result<()> {
+    remove(root, folder, name)?;
+    let folder = beneath(root, folder, OFlags::PATH | OFlags::DIRECTORY)?;
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
     let mut file = fs::File::from(openat(&folder, name, flags, Mode::from_raw_mode(mode))?);
     // The umask of the agent is no matter of the container.
@@ -148,7 +229,7 @@ fn write(root: &Path, folder: &str, name: &str, mode: u32, text: &str) -> io::Re
 }
 
 /// At most the first `most` bytes of a file. `None` if there is none, or no text.
-fn read(root: &Path, path: &str, most: u64) -> Option<String> {
+pub(super) fn read(root: &Path, path: &str, most: u64) -> Option<String> {
     let file = fs::File::from(beneath(root, path, OFlags::RDONLY | OFlags::NONBLOCK).ok()?);
     let mut text = String::new();
     file.take(most).read_to_string(&mut text).ok()?;
@@ -180,7 +261,7 @@ mod tests {
         let (given, baked) = (format!("{:032x}\n", u128::MAX), format!("{:032x}\n", u128::MAX - 1));
         fs::write(template.join("etc/machine-id"), &baked).expect("written");
         let file = root.join("etc/machine-id");
-        let identity = Identity { root, layers: vec![template], machine_id: own, first_start: None };
+        let identity = Identity { root, layers: vec![template], machine_id: own, first_start: None, addresses: None };
         let after = |known: Option<&str>| {
             let _ = fs::remove_file(&file);
             if let Some(known) = known {

@@ -6,7 +6,7 @@
 //! them in the workload's group there, by which they are killed.
 //! Modules: `state` (files in the run directory), `root` (the root file system), `limits`, `bundle` (config.json)
 //! with `seccomp` and `names`, `system` (needs of an init) with `console` and `identity`, `shift` (user namespaces), `guests`
-//! (programs run inside) with `users`.
+//! (programs run inside) with `users`, `privileges` (those of a system) with `addresses`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -24,6 +24,7 @@ use self::bundle::{Bundle, DATA, PATH, Prepared, Users};
 use self::identity::Identity;
 use self::limits::Limits;
 pub use self::limits::cgroups_path;
+use self::privileges::{birth, cores};
 use self::state::Place;
 use self::system::{INIT, Init, POWER_OFF};
 use super::images::{self, Attached};
@@ -34,12 +35,14 @@ use super::starters::{SIGTERM, Starters, label_of, leaf_of};
 use super::storage::{LOG, OWN, make_folder, output_log};
 use crate::usage::Hierarchies;
 
+mod addresses;
 mod bundle;
 pub(super) mod console;
 mod guests;
 mod identity;
 mod limits;
 mod names;
+pub mod privileges;
 mod resume;
 mod root;
 mod seccomp;
@@ -171,6 +174,8 @@ impl OciRuntime {
         // A container with a user namespace got its identity together with its root file system.
         let lacks_identity = init.is_some() && prepared.users.is_none();
         let (root, identity) = (prepared.root.clone(), lacks_identity.then(|| Identity::of(spec, &prepared.root)));
+        let birth = self.birth(&greeting, place, spec, &prepared, &label)?;
+        let within = if birth.is_some() { BEGIN + network::PLUG_WITHIN } else { BEGIN };
         let bundle = Bundle {
             prepared,
             command: if init.is_some() { vec![INIT.to_owned()] } else { spec.command.clone() },
@@ -193,7 +198,8 @@ impl OciRuntime {
             fs::write(&mark, "").map_err(DriverError::io("make", &mark))?;
         }
         let mut argv = self.argv(&greeting, place);
-        argv.extend(["run", "--detach", "--pid-file"].map(Into::into));
+        let verb: &[&str] = if birth.is_some() { &["create"] } else { &["run", "--detach"] };
+        argv.extend(verb.iter().chain(&["--pid-file"]).map(Into::into));
         argv.push(place.pid_file.clone().into());
         argv.extend(["--bundle".into(), place.bundle.clone().into_os_string()]);
         // Addresses of sockets are short, so the console's socket is named by a path relative to the runtime's
@@ -206,9 +212,9 @@ impl OciRuntime {
             argv.extend(["--console-socket", console::TERMINAL].map(Into::into));
         }
         argv.push(place.id.clone().into());
-        if init.is_some() {
+        if spec.has_identity() {
             let console = console.map(|holder| Ok((holder, output_log(&spec.private_area)?))).transpose()?;
-            let plan = system::Plan { console, identity, root, config: place.config() };
+            let plan = system::Plan { console, identity, root, config: place.config(), birth };
             let around = system::around(&self.agent, &plan, argv);
             argv = around.map_err(|error| DriverError::io("describe", &place.bundle)(error.into()))?;
         }
@@ -224,19 +230,41 @@ impl OciRuntime {
                 false => leaf_of(&workload) + START,
             }),
         };
-        let id = client.start(start, BEGIN).map_err(|error| match (error, place.words()) {
+        let id = client.start(start, within).map_err(|error| match (error, place.words()) {
             (StarterError::Refused { no_lease: false, .. }, Some(reason)) => {
                 DriverError::Runtime { operation: "start", workload, reason }
             }
             (error, _) => failed(error),
         })?;
         self.finish_limits(&greeting, place, spec);
-        if init.is_some()
+        if spec.has_identity()
             && let Err(error) = identity::note_started(&spec.private_area)
         {
             tracing::warn!(%error, "this system gets its host name and SSH keys again at its next start");
         }
         Ok(id)
+    }
+
+    /// Returns what has to be done between `create` and `start` of a system, and leads its ports to it. `None` for a
+    /// container with the privileges of a program.
+    fn birth(
+        &self,
+        greeting: &Greeting,
+        place: &Place,
+        spec: &StartSpec,
+        prepared: &Prepared,
+        label: &Label,
+    ) -> Result<Option<birth::Plan>, DriverError> {
+        let Some(system) = prepared.system() else { return Ok(None) };
+        let (netns, agent, log, run_dir) = (place.netns(), &self.agent, &place.log, self.starters.run_dir());
+        let StartSpec { workload, interfaces, ports, .. } = spec;
+        let order =
+            network::Order { workload, interfaces, ports, agent, run_dir, netns: &netns, log, label, is_paused: false };
+        network::open_ports(&order)?;
+        let filter = network::filter::Plan { members: spec.members.clone() };
+        let network = (!interfaces.is_empty()).then(|| (network::plan(&order), filter));
+        let group = limits::cgroups_path(greeting, &place.id);
+        Ok(Some(birth::Plan::new(system, place, self.argv(greeting, place), group, network)))
     }
 
     /// Sets the limits that the runtime does not. A container runs even if one of them cannot be set.
@@ -246,6 +274,9 @@ impl OciRuntime {
         let hierarchies = Hierarchies::find();
         if let Err(error) = (Limits { cpu_millis, memory_bytes, io_weight }).finish(&hierarchies, &path) {
             tracing::warn!(workload = place.id, %error, "a limit of this container could not be set");
+        }
+        if let Some(group) = hierarchies.group("cpuset", &path).filter(|_| spec.is_system() && cpu_millis > 0) {
+            cores::ask(&place.bundle, group, cpu_millis);
         }
         if io_weight > 0 && !limits::weighs_disks(Path::new("/sys/block"), &hierarchies) {
             self.unweighed.call_once(|| {
@@ -271,12 +302,16 @@ impl OciRuntime {
         let (root, ground, users) = if spec.user_namespace {
             let shifted = shift::prepare(client, (&self.agent, greeting), place, spec, attached, label)?;
             let first = (!self.reads_users()).then_some(shifted.first);
-            (shifted.root, shifted.ground, Some(Users { path: shifted.users, first }))
+            let users = shifted.system.map_or(Users::Program { path: shifted.users, first }, Users::System);
+            (shifted.root, shifted.ground, Some(users))
         } else {
             let root = root::mount_root(client, place, &spec.private_area, attached, &spec.layers, label)?;
             let data = attached.map_or_else(|| spec.private_area.clone(), Attached::data);
             (root, Ground { data, own: spec.private_area.join(OWN) }, None)
         };
+        if spec.is_system() {
+            return Ok((Prepared { root, users, ..Prepared::default() }, ground));
+        }
         let hostname = (!spec.command.is_empty()).then_some(&*spec.hostname);
         let mut mounts = names::mounts(&spec.private_area, &ground.own, hostname, &spec.interfaces)?;
         let tmp = tmp::mount(spec)
@@ -371,7 +406,9 @@ impl Runtime for OciRuntime {
         // The program lives until the stop is over. With its output closed it might end too early.
         let _power_off = (signal == Some(SIGTERM) && !grace.is_zero())
             .then(|| self.run_inside(workload, &Program { command: vec![POWER_OFF.to_owned()], ..Program::default() }));
-        self.starters.end(workload, signal.unwrap_or(SIGTERM), grace)?;
+        let end = || self.starters.end(workload, signal.unwrap_or(SIGTERM), grace);
+        privileges::aborting_fuse(&place.bundle, grace, end)?;
+        cores::give_back(&place.bundle);
         let label = label_of(workload, self.name, "");
         self.clear_away(self.starters.client(workload).ok().as_mut(), &place, &label);
         Ok(())
@@ -393,7 +430,11 @@ impl Runtime for OciRuntime {
         let greeting = self.starters.client(workload).and_then(|mut client| client.greeting());
         let greeting = greeting.map_err(DriverError::starter("change the limits of", *workload))?;
         let Some(path) = limits::cgroups_path(&greeting, &leaf_of(workload)) else { return Ok(()) };
-        let resized = limits::resize(&Hierarchies::find(), &path, resources);
+        let (hierarchies, bundle) = (Hierarchies::find(), self.place(workload).bundle);
+        if let Some(group) = hierarchies.group("cpuset", &path).filter(|_| cores::are_placed(&bundle)) {
+            cores::ask(&bundle, group, resources.cpu_millis);
+        }
+        let resized = limits::resize(&hierarchies, &path, resources);
         resized.map_err(DriverError::io("change the limits in", path))
     }
 

@@ -60,7 +60,7 @@ pub(super) fn hosts(hostname: &str) -> String {
 }
 
 /// The name servers of its networks, in their order, or those of this node if no network has any.
-fn resolver(interfaces: &[Interface]) -> Vec<u8> {
+pub(super) fn resolver(interfaces: &[Interface]) -> Vec<u8> {
     let mut servers: Vec<String> = Vec::new();
     for server in interfaces.iter().flat_map(|it| it.names.servers.iter()).map(|it| format!("nameserver {it}\n")) {
         if servers.len() < NAME_SERVERS_MAX && !servers.contains(&server) {

@@ -9,6 +9,8 @@ use oci_spec::runtime::{
     LinuxSyscallBuilder,
 };
 
+use super::privileges::System;
+
 /// Calls for another kernel, kernel modules, clocks, memory, keys, traces, and files by handle behind every mount.
 const REFUSED: [&str; 33] = [
     "acct",
@@ -57,9 +59,20 @@ const AUDIT: u64 = 9;
 /// version 1 it could then remove its limits, or freeze itself so that nothing ends it.
 const CLONE_NEWCGROUP: u64 = 0x0200_0000;
 
-pub(super) fn filter() -> Result<LinuxSeccomp, OciSpecError> {
+/// Calls for the kernel's keys. A system is told that they do not exist, because runc inside gives up if they are refused.
+const KEYS: [&str; 3] = ["add_key", "keyctl", "request_key"];
+/// Calls that a system may use to read the state of the clock. The kernel refuses changes from its user namespace.
+const CLOCK: [&str; 2] = ["adjtimex", "clock_adjtime"];
+
+pub(super) fn filter(system: Option<&System>) -> Result<LinuxSeccomp, OciSpecError> {
+    let mut names = REFUSED.to_vec();
+    if system.is_some() {
+        names.retain(|name| !KEYS.contains(name) && !CLOCK.contains(name));
+        // Many nodes let every user read the kernel's log.
+        names.push("syslog");
+    }
     let refused = LinuxSyscallBuilder::default()
-        .names(REFUSED.map(str::to_owned).to_vec())
+        .names(names.into_iter().map(str::to_owned).collect::<Vec<_>>())
         .action(LinuxSeccompAction::ScmpActErrno)
         .errno_ret(EPERM)
         .build()?;
@@ -77,8 +90,10 @@ pub(super) fn filter() -> Result<LinuxSeccomp, OciSpecError> {
         .build()?;
     // The flags of clone3 lie in memory that no filter can read. Programs that are told that the call does not exist
     // use the older one.
+    let nests_groups = system.is_some_and(|system| system.nests_groups);
+    let unseen = (!nests_groups).then_some("clone3").into_iter().chain(system.into_iter().flat_map(|_| KEYS));
     let unseen = LinuxSyscallBuilder::default()
-        .names(vec!["clone3".to_owned()])
+        .names(unseen.map(str::to_owned).collect::<Vec<_>>())
         .action(LinuxSeccompAction::ScmpActErrno)
         .errno_ret(ENOSYS)
         .build()?;
@@ -97,7 +112,13 @@ pub(super) fn filter() -> Result<LinuxSeccomp, OciSpecError> {
     LinuxSeccompBuilder::default()
         .default_action(LinuxSeccompAction::ScmpActAllow)
         .architectures(architectures())
-        .syscalls(vec![refused, no_groups, unseen, no_audit])
+        .syscalls(
+            [refused]
+                .into_iter()
+                .chain((!nests_groups).then_some(no_groups))
+                .chain([unseen, no_audit])
+                .collect::<Vec<_>>(),
+        )
         .build()
 }
 

@@ -11,6 +11,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use anyhow::Context;
 use cluster::ContainerId;
@@ -24,6 +25,7 @@ use rustix::thread::{UnshareFlags, unshare_unsafe};
 use serde::{Deserialize, Serialize};
 
 use super::identity::Identity;
+use super::privileges::{System, folders, ids};
 use super::state::Place;
 use super::{CLEAR, Ground, exec, limits, root};
 use crate::drivers::images::Attached;
@@ -34,8 +36,9 @@ use crate::drivers::storage::{OWN, make_folder};
 pub(super) const USERS: u32 = 1 << 16;
 /// First user id of containers on a node, and number of containers with ids of their own; both within the range that
 /// systemd leaves for containers. Two containers that share ids are still separated by everything else.
-const FIRST: u32 = 1 << 30;
+pub(super) const FIRST: u32 = 1 << 30;
 const RANGES: u64 = 12_288;
+const NOBODY: u32 = 65_534;
 
 /// Folder for mount points. Runtimes look for mounts as the container's root, who has no access to other folders of
 /// ours. It holds nothing but mount points, and only a starter sees what is mounted there.
@@ -45,7 +48,9 @@ const ROOT: &str = "root";
 const AREA: &str = "area";
 /// Mount point of our own folder, if the data of the private area lie in an image.
 const OURS: &str = "own";
-const MOUNTPOINTS: [&str; 3] = [ROOT, AREA, OURS];
+const MOUNTPOINTS: [&str; 6] = [ROOT, AREA, OURS, folders::STORED, folders::DEVICES, folders::NUMBERS];
+/// Time to prepare a system, whose templates may have to be copied.
+const COPY_WITHIN: Duration = Duration::from_secs(30 * 60);
 
 /// Mounts and users prepared for one container.
 pub(super) struct Shifted {
@@ -54,6 +59,8 @@ pub(super) struct Shifted {
     /// First user id on this node, and mount point of the user namespace.
     pub first: u32,
     pub users: PathBuf,
+    /// Only with the privileges of a system.
+    pub system: Option<System>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -65,7 +72,7 @@ pub struct Plan {
     netns: Option<PathBuf>,
     /// Folder with the mount points.
     folder: PathBuf,
-    /// Folder that is mounted at [`AREA`], and the path in it for changes of the root file system.
+    /// Folder that is mounted at [`AREA`], and the folder for changes of the root file system, once mounted.
     area: PathBuf,
     changes: PathBuf,
     /// Folder that is mounted at [`OURS`], if its file system can show other owners.
@@ -74,8 +81,10 @@ pub struct Plan {
     layers: Vec<PathBuf>,
     /// Its control group, from the top of each hierarchy.
     group: Option<PathBuf>,
-    /// Only for a container that runs an init.
+    /// Only for a system, or a container that runs an init.
     identity: Option<Identity>,
+    /// Only with the privileges of a system. The runtime makes its namespaces.
+    system: Option<folders::Plan>,
 }
 
 /// Mounts the files of a container for its own users, and makes its user and network namespaces.
@@ -104,28 +113,48 @@ pub(super) fn prepare(
     for part in MOUNTPOINTS.map(|part| folder.join(part)) {
         make_folder(&part, 0o711).map_err(DriverError::io("make folder", &part))?;
     }
+    if attached.is_none() {
+        folders::set_owner(&own, spec.is_system()).map_err(DriverError::io("set the owner of", &own))?;
+    }
     let node_root = || vec![PathBuf::from("/")];
     let area = folder.join(AREA);
-    let root = if is_copied { area.join(OWN).join("rootfs") } else { folder.join(ROOT) };
+    // Our folder is closed in the area of a system, so that folder is mounted by itself.
+    let changes = match attached {
+        Some(_) => area.clone(),
+        None if spec.is_system() => folder.join(OURS),
+        None => area.join(OWN),
+    };
+    let root = if is_copied && !spec.is_system() { changes.join("rootfs") } else { folder.join(ROOT) };
+    let first = match spec.is_system() {
+        true => ids::take(&place.bundle, spec.workload.container).map_err(|error| refused(error.to_string()))?,
+        false => first(spec.workload.container),
+    };
+    if spec.fuse {
+        let (incarnation, policy) = (greeting.incarnation, greeting.policy);
+        let owner = guard::fuse::Owner { incarnation, policy, first, users: ids::USERS };
+        owner.note(&place.bundle).map_err(|error| refused(format!("allow FUSE: {error}")))?;
+    }
+    let kept = attached.map_or(&*own, Attached::folder).to_owned();
     let plan = Plan {
-        first: first(spec.workload.container),
+        first,
+        system: spec.is_system().then_some(folders::Plan { fuse: spec.fuse, kept }),
         users: place.users(),
-        netns: (!spec.interfaces.is_empty()).then(|| place.netns()),
+        netns: (!spec.interfaces.is_empty() && !spec.is_system()).then(|| place.netns()),
         folder: folder.clone(),
         area: attached.map_or(&*spec.private_area, Attached::folder).to_owned(),
-        changes: if attached.is_some() { PathBuf::new() } else { OWN.into() },
-        own: attached.map(|_| own),
+        changes: changes.clone(),
+        own: (attached.is_some() || spec.is_system()).then_some(own),
         layers: match &spec.layers {
             _ if is_copied => Vec::new(),
             none if none.is_empty() => node_root(),
             layers => layers.clone(),
         },
         group: limits::cgroups_path(greeting, &place.id),
-        identity: spec.command.is_empty().then(|| Identity::of(spec, &root)),
+        identity: spec.has_identity().then(|| Identity::of(spec, &root)),
     };
     let text = serde_json::to_string(&plan).map_err(|error| refused(error.to_string()))?;
     let argv = vec![agent.into(), "shift-users".into(), text.into()];
-    match client.run(label.clone(), exec(argv, &place.log), CLEAR) {
+    match client.run(label.clone(), exec(argv, &place.log), if spec.is_system() { COPY_WITHIN } else { CLEAR }) {
         Ok(0) => {}
         Ok(code) => {
             let words = place.words().unwrap_or(format!("ended with code {code} and said nothing"));
@@ -138,9 +167,10 @@ pub(super) fn prepare(
             let data = attached.data();
             Ground { data: area.join(data.file_name().unwrap_or_default()), own: folder.join(OURS) }
         }
-        None => Ground { own: area.join(OWN), data: area },
+        None => Ground { own: changes.clone(), data: area },
     };
-    Ok(Shifted { root, ground, first: plan.first, users: plan.users })
+    let system = spec.is_system().then(|| System::new(first, spec.fuse, folder));
+    Ok(Shifted { root, ground, first, users: plan.users, system })
 }
 
 /// Removes the mounts of a container that is over. Missing ones are no error.
@@ -172,14 +202,17 @@ fn folder(bundle: &Path) -> PathBuf {
 }
 
 /// The same on every node.
-fn first(container: ContainerId) -> u32 {
+pub(super) fn first(container: ContainerId) -> u32 {
     FIRST + (container.0 % RANGES) as u32 * USERS
 }
 
 /// Runs in the starter's mount namespace, on the only thread of its process.
 pub fn run(plan: &Plan) -> anyhow::Result<()> {
-    let namespaces = Namespaces::make(plan.first)?;
-    keep(&namespaces.path("user"), &plan.users)?;
+    let map = format!("0 {} {}\n", plan.first, if plan.system.is_some() { ids::USERS } else { USERS });
+    let namespaces = Namespaces::make(&map)?;
+    if plan.system.is_none() {
+        keep(&namespaces.path("user"), &plan.users)?;
+    }
     if let Some(netns) = &plan.netns {
         keep(&namespaces.path("net"), netns)?;
     }
@@ -189,7 +222,16 @@ pub fn run(plan: &Plan) -> anyhow::Result<()> {
         let target = plan.folder.join(OURS);
         // Names and log are of use to the container even if they belong to nobody there.
         let plainly = || mount_bind(own, &target).with_context(|| format!("mount {}", target.display()));
+        // Here alone the folder has an owner, so that the node's root may enter it.
+        let wider = Namespaces::make(&format!("{map}{} {NOBODY} 1\n", folders::FOREIGN))?;
+        let users = File::open(wider.path("user")).context("open its users")?;
         show(own, &target, &users).or_else(|_| plainly())?;
+    }
+    if let Some(system) = &plan.system {
+        system.carry_out(&plan.folder, &plan.changes, plan.first)?;
+        if plan.layers.is_empty() {
+            mount_bind(plan.changes.join("rootfs"), plan.folder.join(ROOT)).context("mount its root file system")?;
+        }
     }
     if let Some(group) = &plan.group {
         give_group(group, plan.first).context("give it a control group")?;
@@ -206,9 +248,15 @@ pub fn run(plan: &Plan) -> anyhow::Result<()> {
 
 fn lay_all(plan: &Plan, users: &File) -> anyhow::Result<()> {
     let targets: Vec<PathBuf> = (0..plan.layers.len()).map(|place| plan.folder.join(place.to_string())).collect();
+    plan.system.iter().for_each(|system| system.forget_other_copies(&plan.layers));
     let shown = plan.layers.iter().zip(&targets).try_for_each(|(layer, target)| {
         make_folder(target, 0o711).with_context(|| format!("make {}", target.display()))?;
-        show(layer, target, users)
+        match (show(layer, target, users), &plan.system) {
+            (Err(_), Some(system)) => {
+                show(&system.copy_of(layer).with_context(|| format!("copy {}", layer.display()))?, target, users)
+            }
+            (shown, _) => shown,
+        }
     });
     let laid = shown.and_then(|()| lay(plan, &targets));
     // An overlay keeps its layers open itself.
@@ -223,9 +271,9 @@ fn lay_all(plan: &Plan, users: &File) -> anyhow::Result<()> {
 struct Namespaces(Child);
 
 impl Namespaces {
-    /// Makes a user namespace whose users are `first` and the following ones on the node, and a network namespace
+    /// Makes a user namespace whose users are as in these lines of a `uid_map`, and a network namespace
     /// that belongs to it.
-    fn make(first: u32) -> anyhow::Result<Namespaces> {
+    fn make(users: &str) -> anyhow::Result<Namespaces> {
         let mut holder = Command::new("cat");
         holder.stdin(Stdio::piped()).stdout(Stdio::null());
         // SAFETY: between fork and exec it does nothing but this one call.
@@ -238,7 +286,7 @@ impl Namespaces {
         let namespaces = Namespaces(holder.spawn().context("make a user namespace")?);
         for map in ["uid_map", "gid_map"] {
             let path = format!("/proc/{}/{map}", namespaces.0.id());
-            fs::write(&path, format!("0 {first} {USERS}")).with_context(|| format!("write {path}"))?;
+            fs::write(&path, users).with_context(|| format!("write {path}"))?;
         }
         Ok(namespaces)
     }
@@ -255,7 +303,7 @@ impl Drop for Namespaces {
     }
 }
 
-fn keep(namespace: &Path, target: &Path) -> anyhow::Result<()> {
+pub(super) fn keep(namespace: &Path, target: &Path) -> anyhow::Result<()> {
     let mounted = fs::write(target, []).and_then(|()| Ok(mount(namespace, target, "none", MountFlags::BIND, None)?));
     mounted.with_context(|| format!("mount {}", target.display()))
 }
@@ -301,7 +349,7 @@ fn shift(tree: &OwnedFd, users: &File) -> io::Result<()> {
 
 /// Mounts an overlay of `layers`, with the changes in the private area.
 fn lay(plan: &Plan, layers: &[PathBuf]) -> anyhow::Result<()> {
-    let changes = plan.folder.join(AREA).join(&plan.changes);
+    let changes = &plan.changes;
     let options = root::overlay_options(layers, Some((&changes.join("upper"), &changes.join("work"))));
     let options = std::ffi::CString::new(options.map_err(anyhow::Error::msg)?)?;
     // An overlay does its own work as the user who mounted it, and the node's root is nobody there.

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::console;
 use super::identity::{self, Identity};
+use super::privileges::birth;
 
 /// First program of a template if no command is given.
 pub(super) const INIT: &str = "/sbin/init";
@@ -110,6 +111,8 @@ pub struct Plan {
     /// Root file system, and the bundle that is to name the host as the file in there does.
     pub(super) root: PathBuf,
     pub(super) config: PathBuf,
+    /// Only with the privileges of a system. The runtime then creates the container without starting it.
+    pub(super) birth: Option<birth::Plan>,
 }
 
 /// The command that prepares everything in its working directory and then runs the runtime `argv`.
@@ -128,6 +131,9 @@ pub fn begin(plan: &Plan, runtime: &[OsString]) -> Result<Infallible> {
     }
     if let Err(error) = identity::name_host(&plan.root, &plan.config) {
         eprintln!("quorate-agent: read the system's host name: {error}");
+    }
+    if let Some(birth) = &plan.birth {
+        return birth.carry_out(runtime, &plan.config);
     }
     let (program, words) = runtime.split_first().context("no runtime is named")?;
     Err(Command::new(program).args(words).exec()).with_context(|| format!("execute {}", program.display()))
