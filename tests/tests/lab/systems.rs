@@ -82,7 +82,7 @@ fn a_debian_boots_and_goes_on_elsewhere_as_its_people_left_it() {
                 format!("container run {name} --template debian --storage shared --memory 256MiB --cpu 1 {more}");
             lab.ctl(&spec.split_whitespace().collect::<Vec<_>>());
         };
-        run("mail", "--stop-grace 5s --preferred-owner node-1 --network lan");
+        run("mail", "--stop-grace 5s --preferred-owner node-1 --network lan --privileges program");
         let state = || lab.inside("mail", &["systemctl", "is-system-running"]);
         let inside = |command: &[&str]| lab.inside("mail", command).unwrap_or_default();
         until_so("it has booted and its service runs", || {
@@ -133,6 +133,48 @@ fn a_debian_boots_and_goes_on_elsewhere_as_its_people_left_it() {
             let shown = lab.ctl(&["container", "show", "broken"]).to_string();
             shown.contains("boot failed 3 times in a row: its systemd came up in rescue or emergency mode")
         });
+    });
+}
+
+/// The short form of `tests/systems/table`.
+#[test]
+fn a_system_does_what_a_machine_does_and_is_nobody_on_its_node() {
+    let test = "systems::a_system_does_what_a_machine_does_and_is_nobody_on_its_node";
+    let tools = ["/bin/ip", "/bin/mount", "/bin/ping", "/usr/sbin/nft"];
+    let is_there = |path: &&str| Path::new(path).is_file();
+    if !tools.iter().chain(&["/lib/systemd/systemd"]).all(is_there) || !namespaces::tool("dpkg-query") {
+        return not_run(test, "this is no Debian with systemd, ping and nft");
+    }
+    tell(test, |lab| {
+        let tree = lab.dir.join("shared/templates/debian");
+        debian(&tree);
+        loads::plant(&tree, &tools);
+        let sandboxed = "[Service]\nType=oneshot\nDynamicUser=yes\nPrivateDevices=yes\nExecStart=/bin/true\n";
+        std::fs::write(tree.join("etc/systemd/system/sandboxed.service"), sandboxed).expect("written");
+        lab.add_networks();
+        lab.ctl(&["template", "register", "debian", "--path", "templates/debian"]);
+        let run = "container run mail --template debian --memory 256MiB --stop-grace 1s --network lan";
+        lab.ctl(&run.split(' ').collect::<Vec<_>>());
+        let script = |script: &str| lab.inside("mail", &["/bin/bash", "-ec", script]);
+        until_so("it has booted", || script("systemctl is-active beat").is_ok());
+        for (row, says) in [
+            ("read inside outside users </proc/self/uid_map; echo $((outside >= 2 ** 30)) $users", "1 262144\n"),
+            ("ping -c1 -W5 10.78.0.254 >/dev/null", ""),
+            ("nft add table inet t; nft list tables", "table inet t\n"),
+            ("ip tuntap add tun0 mode tun; ip addr add 192.0.2.9/32 dev tun0", ""),
+            ("echo 1 >/proc/sys/net/ipv4/ip_forward", ""),
+            ("mkdir /mnt; mount -t tmpfs t /mnt; mount --bind /etc /mnt; cat /mnt/hostname", "mail\n"),
+            ("systemctl start sandboxed", ""),
+            ("nproc", "1\n"),
+            ("grep Gateway /etc/systemd/network/*eth0.network", "Gateway=10.78.0.254\n"),
+        ] {
+            assert_eq!(script(row).as_deref(), Ok(says), "{row}");
+        }
+        match namespaces::tool("lxcfs") {
+            true => assert_eq!(script("read _ kib _ </proc/meminfo; echo $kib").as_deref(), Ok("262144\n")),
+            false => not_run(test, "without lxcfs a system sees the memory of its node"),
+        }
+        lab.ctl(&["container", "stop", "mail", "--wait"]);
     });
 }
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::{
-    ACCESS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DRAINS, FIRST, GROUPS, Level, MIGRATION, OWN, PRIVILEGES, RECOVERY, SHELTER,
-    SUPPLY, SYSTEM, TEMPLATES, newest,
+    ACCESS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DRAINS, FIRST, GROUPS, Level, MIGRATION, OWN, PRIVILEGES, RECOVERY,
+    SHELTER, SUPPLY, SYSTEM, TEMPLATES, newest,
 };
 use crate::command::{HealthChange, Registration, Report, Reported};
 use crate::model::container::{
