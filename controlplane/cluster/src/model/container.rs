@@ -1,6 +1,7 @@
 //! A system container: what is wanted (spec, desired), which node may run it (placement), and what was reported
 //! (status).
 
+mod exit;
 mod text;
 
 use std::collections::BTreeMap;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::exit::Exit;
 use super::group::GroupMember;
 use super::health::HealthPolicy;
 use super::ids::{ContainerId, Epoch, Incarnation, Name, NodeId, Revision};
@@ -380,38 +382,6 @@ impl StartFailure {
 
     pub fn counts(&self, now: WallTime) -> bool {
         now.0 < self.at.0.saturating_add(StartFailure::COUNTS_FOR.as_millis())
-    }
-}
-
-/// How a container's first task ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Exit {
-    Code(i32),
-    Signal(i32),
-    /// Nobody saw how it ended.
-    Unknown,
-    /// It got SIGKILL after the kernel had killed some of its processes for lack of memory.
-    OutOfMemory,
-    /// The system inside restarted itself.
-    Rebooted,
-    /// The system inside switched itself off.
-    PoweredOff,
-}
-
-impl Exit {
-    /// Returns the exit as all versions know it.
-    pub fn plain(self) -> Exit {
-        match self {
-            Exit::OutOfMemory => Exit::Signal(9),
-            // The signals by which reboot(2) ends the first process of a pid namespace.
-            Exit::Rebooted => Exit::Signal(1),
-            Exit::PoweredOff => Exit::Signal(2),
-            exit @ (Exit::Code(_) | Exit::Signal(_) | Exit::Unknown) => exit,
-        }
-    }
-
-    pub fn is_success(self) -> bool {
-        self == Exit::Code(0)
     }
 }
 
