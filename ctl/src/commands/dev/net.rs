@@ -46,9 +46,9 @@ pub fn enter_own() -> Result<()> {
         None,
         &format!(
             "link set lo up\n\
-             link add name private address 02:00:00:00:00:fe type bridge\n\
+             link add name private address 02:00:00:00:00:fd type bridge\n\
              link set private up\naddr add {PRIVATE}.254/24 dev private\n\
-             link add name public address 02:00:00:00:02:fe type bridge\n\
+             link add name public address 02:00:00:00:02:fd type bridge\n\
              link set public up\naddr add {PUBLIC}.254/24 dev public\n"
         ),
     )
