@@ -267,6 +267,12 @@ impl Netlink {
         // The kernel's own check for duplicates takes a second, and this one has been made already.
         message.header.flags = AddressHeaderFlags::Nodad;
         message.attributes = vec![AddressAttribute::Local(address), AddressAttribute::Address(address)];
+        // The networkd of Debian 12 fails on a link that has its address already, but without the broadcast address.
+        if let IpAddr::V4(own) = address
+            && prefix < 31
+        {
+            message.attributes.push(AddressAttribute::Broadcast((u32::from(own) | (u32::MAX >> prefix)).into()));
+        }
         self.order(RouteNetlinkMessage::NewAddress(message), NLM_F_CREATE | NLM_F_EXCL)
     }
 

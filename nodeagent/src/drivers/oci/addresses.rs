@@ -126,7 +126,8 @@ impl Addresses {
         let mut text = without_own_links(known.strip_prefix(MARK).unwrap_or(&known));
         for Link { name, address, prefix, gateway } in &self.links {
             text += &format!("\nauto {name}\niface {name} inet manual\n    up ip link set {name} up\n");
-            text += &format!("    up ip addr replace {address}/{prefix} dev {name}\n");
+            let broadcast = if address.is_ipv4() { " broadcast +" } else { "" };
+            text += &format!("    up ip addr replace {address}/{prefix}{broadcast} dev {name}\n");
             text.extend(gateway.map(|gateway| format!("    up ip route replace default via {gateway} dev {name}\n")));
         }
         files.keep("etc/network", "interfaces", 0o644, &text)
@@ -229,7 +230,7 @@ mod tests {
         assert!(text("etc/systemd/network/05-quorate-eth1.network").contains("Address=10.0.1.8/24\nKeep"));
         start(&["10.0.0.9"]);
         let wanted = "auto lo\niface lo inet loopback\nsource more/*\n\nauto eth0\niface eth0 inet manual\n    \
-                      up ip link set eth0 up\n    up ip addr replace 10.0.0.9/24 dev eth0\n    \
+                      up ip link set eth0 up\n    up ip addr replace 10.0.0.9/24 broadcast + dev eth0\n    \
                       up ip route replace default via 10.0.0.1 dev eth0\n";
         assert_eq!(text("etc/network/interfaces"), format!("{MARK}{wanted}"));
         assert_eq!(text("etc/systemd/network/05-quorate-eth1.network"), "");
