@@ -160,10 +160,10 @@ impl Bundle<'_> {
         linux.set_resources(self.resources);
         SpecBuilder::default()
             .version("1.0.2")
-            .root(RootBuilder::default().path(self.prepared.root).readonly(false).build()?)
+            .root(RootBuilder::default().path(&self.prepared.root).readonly(false).build()?)
             .hostname(self.hostname)
             .process(process)
-            .mounts(mounts(self.private_area, self.memory_bytes, groups, self.prepared.mounts)?)
+            .mounts(mounts(self.private_area, self.memory_bytes, groups, &self.prepared)?)
             .annotations(system::annotations(self.init))
             .linux(linux)
             .build()
@@ -225,7 +225,7 @@ fn mounts(
     private_area: &Path,
     memory_bytes: u64,
     groups: bool,
-    prepared: Vec<Mount>,
+    prepared: &Prepared,
 ) -> Result<Vec<Mount>, OciSpecError> {
     // The same parts as on a machine with systemd.
     let part = |percent: u64| match memory_bytes {
@@ -249,9 +249,13 @@ fn mounts(
         mount("/sys", "sysfs", Path::new("sysfs"), &["nosuid", "noexec", "nodev", "ro"])?,
         mount("/run", "tmpfs", Path::new("tmpfs"), &["nosuid", "nodev", "mode=755", &part(20)])?,
         mount(DATA, "bind", private_area, &["rbind", "rw", "nosuid", "nodev"])?,
-        // Claim, log and overlay are ours. The container neither sees nor changes them.
-        mount(&format!("{DATA}/{OWN}"), "tmpfs", Path::new("tmpfs"), &["ro", "nosuid", "nodev", "noexec", "size=4k"])?,
     ];
+    // Claim, log and overlay are ours. The container neither sees nor changes them. The owner of that folder closes it to a
+    // system, and to a runtime that works as the system's root.
+    if prepared.system().is_none() {
+        let options = ["ro", "nosuid", "nodev", "noexec", "size=4k"];
+        mounts.push(mount(&format!("{DATA}/{OWN}"), "tmpfs", Path::new("tmpfs"), &options)?);
+    }
     if groups {
         mounts.push(mount(
             "/sys/fs/cgroup",
@@ -261,6 +265,6 @@ fn mounts(
         )?);
         mounts.push(mount("/run/lock", "tmpfs", Path::new("tmpfs"), &["nosuid", "noexec", "nodev", "mode=1777"])?);
     }
-    mounts.extend(prepared);
+    mounts.extend_from_slice(&prepared.mounts);
     Ok(mounts)
 }
