@@ -121,7 +121,7 @@ impl Reports {
 
 impl Word {
     fn is_awaited(&self) -> bool {
-        !matches!(self.what, Reported::Observed(_) | Reported::Unready { .. })
+        !matches!(self.what, Reported::Observed(_) | Reported::Unready { .. } | Reported::Ready)
     }
 
     fn is_closing(&self) -> bool {
