@@ -333,6 +333,7 @@ mod tests {
         assert_eq!(spec.resources, Some(v1::Resources { cpu_millis: 500, memory_bytes: 512 << 20 }));
         assert_eq!(spec.environment["B"], "x=y");
         assert_eq!(spec.annotations["team"], "db");
+        assert_eq!((spec.privileges(), spec.fuse), (v1::Privileges::System, true));
         assert_eq!((spec.class(), spec.priority), (v1::ContainerClass::BestEffort, Some(700)));
         assert_eq!(spec.possible_owners, ["n1", "n2", "n3"]);
         let tiers: Vec<Vec<String>> = spec.preferred_owners.iter().map(|tier| tier.nodes.clone()).collect();
@@ -346,7 +347,6 @@ mod tests {
         assert_eq!(spec.command, ["serve", "--port", "80"]);
         assert_eq!((spec.application_templates.join(" "), spec.io_weight), ("web shop".to_owned(), 250));
         assert_eq!((spec.user_namespace, spec.pids_max), (true, 100));
-        assert_eq!((spec.privileges(), spec.fuse), (v1::Privileges::System, true));
         let apart: Vec<_> = spec.apart.iter().map(|it| (it.group.as_str(), it.strictly)).collect();
         assert_eq!(apart, [("db", false), ("rack", true)]);
         let networks: Vec<_> = spec.networks.iter().map(|it| (it.network.as_str(), it.address.as_str())).collect();
