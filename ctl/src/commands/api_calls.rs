@@ -87,7 +87,7 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("container start c", &["ContainerService.Start"]),
     ("container stop c", &["ContainerService.Stop"]),
     ("container restart c", &["ContainerService.Restart"]),
-    ("container move c", &["ContainerService.Get", "ContainerService.Move", WATCH, "EventService.List"]),
+    ("container move c", &["ContainerService.Get", "ContainerService.Move", WATCH]),
     ("container delete c", &["ContainerService.Delete"]),
     ("container why c", &["ContainerService.Why"]),
     ("container exec c -- true", &[EXEC]),
@@ -241,13 +241,16 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn commands_call_the_methods_in_the_table() {
+        let mut wrong = Vec::new();
         for (line, rpcs) in COMMANDS {
             let expected = rpcs.iter().map(|it| (*it).to_owned()).collect();
             let called = called_by(line, &expected).await;
             // Events may arrive after the command has ended.
             let shown = expected.contains(WATCH).then(|| WATCH.to_owned());
-            assert_eq!(called.into_iter().chain(shown).collect::<BTreeSet<_>>(), expected, "{line}");
+            let called: BTreeSet<String> = called.into_iter().chain(shown).collect();
+            wrong.extend((called != expected).then(|| format!("{line}: {called:?} instead of {expected:?}")));
         }
+        assert!(wrong.is_empty(), "{wrong:#?}");
     }
 
     #[test]
