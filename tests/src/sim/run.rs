@@ -4,8 +4,9 @@
 
 use std::collections::BTreeMap;
 
+use cluster::command::GroupCommand;
 use cluster::planner::Observed;
-use cluster::{Desired, Health, Observed as Seen, Order, Placement, Unplaced};
+use cluster::{Command, Desired, Health, Observed as Seen, Order, Placement, Unplaced};
 
 use crate::history;
 use crate::sim::checks::Violation;
@@ -152,7 +153,9 @@ impl World {
             return Some(open);
         }
         let plan = cluster::planner::plan(state, &Observed::default(), self.wall());
-        if let Some(command) = plan.commands.first() {
+        // The leader may still count a group's home as flapping, which `Observed::default` does not know.
+        let is_due = |command: &&Command| !matches!(command, Command::Group(GroupCommand::NoteHome { .. }));
+        if let Some(command) = plan.commands.iter().find(is_due) {
             return Some(format!("the planner would still do {command:?}"));
         }
         let open = self.open_questions();
