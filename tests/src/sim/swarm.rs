@@ -62,10 +62,7 @@ impl Plan {
         guards(&mut Chance::new(seed, "guards"), &layout, length, &mut schedule);
         live_moves(&mut Chance::new(seed, "live moves"), &layout, length, &mut schedule);
         replacements(&mut Chance::new(seed, "replacements"), &layout, length, &mut schedule);
-        // Services come only in the long runs, which go beyond the seeds of the normal one.
-        if seed > 500 {
-            super::services::services(&mut Chance::new(seed, "services"), &layout, length, &mut schedule);
-        }
+        super::services::services(&mut Chance::new(seed, "services"), &layout, length, &mut schedule);
         schedule.sort_by_key(|timed| timed.at);
         Plan { seed, layout, schedule, faults_until: length }
     }
