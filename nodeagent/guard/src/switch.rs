@@ -115,6 +115,8 @@ struct Charge {
     unplugged: bool,
     /// Value of `awake_ns` at which FUSE connections are aborted next.
     abort_at_ns: u64,
+    /// Earliest time for the next kill of its control groups.
+    kill_at: u64,
 }
 
 impl Charge {
@@ -132,6 +134,7 @@ impl Charge {
             interfaces: 0,
             unplugged: false,
             abort_at_ns: FUSE_NS,
+            kill_at: 0,
         }
     }
 }
@@ -431,8 +434,11 @@ impl Switch {
         }
         // Starters are killed before workloads. Otherwise they could start something in a group that was swept
         // already.
-        if let Some(tree) = &charge.tree {
+        if let Some(tree) = charge.tree.as_ref().filter(|_| now >= charge.kill_at) {
             tree.kill_stop();
+            // Thousands of groups take long, and the guard runs before all others: leave the dying time to die.
+            let killed = boottime_ns();
+            charge.kill_at = killed + (4 * (killed - now)).min(A_KILL_TAKES_NS);
         }
         if !charge.unplugged {
             charge.unplugged = true;
