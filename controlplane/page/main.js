@@ -1,14 +1,10 @@
 // Starts the page: logs in, shows the view that the address names, and draws it again whenever the cluster changes.
 
 import { Problem, call, useToken } from './api.js';
-import { containerPage } from './container.js';
 import { byId, h, patch } from './dom.js';
 import { KINDS } from './kinds.js';
-import { containerList, eventList, objectList } from './lists.js';
 import { follow, live, read } from './live.js';
 import { logIn, logOut } from './login.js';
-import { nodePage } from './node.js';
-import { genericPage } from './object.js';
 import { overview } from './overview.js';
 import { mark, trouble } from './parts.js';
 import { judge } from './verdict.js';
@@ -28,6 +24,15 @@ import { capital, clock, word } from './words.js';
 /** @typedef {(route: Route) => (picture: Promise<Cluster>) => Promise<Child>} View Opens a view, and returns what draws it. */
 
 const SECTIONS = ['', 'containers', 'nodes', 'events', ...Object.keys(KINDS).filter((kind) => kind !== 'nodes')];
+
+/** Views that the overview does not need. They are fetched after it, so that they still open when this member has died. */
+const LATER = {
+  container: () => import('./container.js'),
+  lists: () => import('./lists.js'),
+  node: () => import('./node.js'),
+  object: () => import('./object.js'),
+};
+setTimeout(() => Object.values(LATER).forEach((load) => load().catch(() => {})), 500);
 
 let leaving = new AbortController();
 let { route, view } = open();
@@ -55,10 +60,20 @@ function open() {
 
 /** @param {Route} route @returns {View} */
 function viewOf({ kind, name }) {
-  if (kind === 'containers') return name ? containerPage : containerList;
-  if (kind === 'nodes' && name) return nodePage;
-  if (kind === 'events') return eventList;
-  return Object.hasOwn(KINDS, kind) ? (name ? genericPage : objectList)(KINDS[kind]) : overview;
+  if (kind === 'containers' && name) return loaded(LATER.container().then((it) => it.containerPage));
+  if (kind === 'containers') return loaded(LATER.lists().then((it) => it.containerList));
+  if (kind === 'nodes' && name) return loaded(LATER.node().then((it) => it.nodePage));
+  if (kind === 'events') return loaded(LATER.lists().then((it) => it.eventList));
+  if (!Object.hasOwn(KINDS, kind)) return overview;
+  return loaded(name ? LATER.object().then((it) => it.genericPage(KINDS[kind])) : LATER.lists().then((it) => it.objectList(KINDS[kind])));
+}
+
+/** Returns a view that waits for its code. @param {Promise<View>} loading @returns {View} */
+function loaded(loading) {
+  return (route) => {
+    const opened = loading.then((view) => view(route));
+    return async (picture) => (await opened)(picture);
+  };
 }
 
 /** Draws the view. Unless `waits`, it takes the picture of the cluster that is at hand. */
