@@ -1,7 +1,7 @@
 //! Finds the programs under test, builds them if need be, and runs one to its end.
 
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::thread::JoinHandle;
@@ -54,8 +54,12 @@ pub fn program(name: &str) -> PathBuf {
 /// Builds outdated programs, in the profile and target folder of this test.
 fn build() -> PathBuf {
     let own = std::env::current_exe().expect("this test has a path");
-    // …/target/<profile>/deps/<test>
-    let folder = own.parent().and_then(Path::parent).expect("a test lies in deps").to_owned();
+    let folder = own.parent().expect("a program lies in a folder");
+    // `figures` lies beside the programs that it measures; a test in …/target/<profile>/deps.
+    if !folder.ends_with("deps") {
+        return folder.to_owned();
+    }
+    let folder = folder.parent().expect("deps lies in a folder").to_owned();
     let profile = folder.file_name().and_then(|name| name.to_str()).expect("a profile");
     let mut build = Command::new(env!("CARGO"));
     build.args(["build", "--quiet", "--bins", "-p=controlplane", "-p=nodeagent", "-p=quorate-guard", "-p=quoratectl"]);
