@@ -111,7 +111,7 @@ enum Order {
         /// Longest time that stopping may take
         #[arg(long, default_value_t = 90, value_name = "SECONDS")]
         within: u64,
-        /// What happens to the containers; the unit quorate-leave sets this to drain
+        /// Treatment of the containers; the unit quorate-leave sets this to drain
         #[arg(long, value_enum, env = "QUORATE_ON_OS_SHUTDOWN", default_value = "leave", value_name = "HOW")]
         containers: OnOsShutdown,
         /// Time for which containers that stay wait for this node

@@ -29,7 +29,7 @@ const POINTS_PER_SECOND: usize = 200;
 #[derive(Default)]
 pub struct UsageHistory(Mutex<HashMap<String, VecDeque<v1::UsagePoint>>>);
 
-/// What a container or node has used since its counters began.
+/// The use of a container or node since its counters began.
 struct Totals {
     /// Epoch of a container; 0 for a node.
     epoch: u64,

@@ -1,4 +1,4 @@
-//! What commands about containers do for members of resource groups: who may join, who stops later, who is ready.
+//! Applies the rules of resource groups to commands about containers: who may join, who stops later, who is ready.
 //! Rule: members that could never run together on one node are refused when they are written.
 
 use std::sync::Arc;

@@ -59,7 +59,7 @@ pub enum AtDeadline {
     Pause,
     /// Containers that may only move live are moved by restart.
     Restart,
-    /// What is left is stopped, and starts again as soon as another node can take it.
+    /// The remaining containers are stopped, and start again as soon as another node can take them.
     Stop,
 }
 

@@ -18,7 +18,7 @@ use crate::moves::{self, Method};
 use crate::placement::{Piece, Seat};
 use crate::state::State;
 
-/// What one plan remembers about groups.
+/// The memory of one plan about groups.
 #[derive(Default)]
 pub(super) struct Notes {
     /// Members start at once and wait for no reboot. For rehearsals that ask only whether there is room.

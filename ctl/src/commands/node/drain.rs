@@ -26,7 +26,7 @@ pub struct Drain {
     /// Time until the deadline of the drain, for example 1h [default: no deadline]
     #[arg(long, value_name = "TIME", value_parser = args::millis)]
     within: Option<u64>,
-    /// What happens at the deadline [default: pause]
+    /// Action at the deadline [default: pause]
     #[arg(long, value_enum, requires = "within")]
     at_deadline: Option<AtDeadline>,
     #[command(flatten)]

@@ -68,7 +68,7 @@ pub struct Options {
     pub cgroups: Option<i32>,
     #[prost(uint32, tag = "35")]
     pub ghost_limit: u32,
-    /// Where to look for watched files besides /etc and /var/log. An overlay cannot name the file of a watch.
+    /// Folders to search for watched files besides /etc and /var/log. An overlay cannot name the file of a watch.
     #[prost(string, repeated, tag = "36")]
     pub watched_below: Vec<String>,
     #[prost(string, repeated, tag = "37")]

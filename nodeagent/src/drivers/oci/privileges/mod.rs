@@ -69,7 +69,7 @@ const OWN_BOOT_ID: &str = "/dev/.quorate/boot_id";
 /// Time after SIGKILL until a container that still lives is taken to wait for FUSE.
 const FUSE_PATIENCE: Duration = Duration::from_millis(500);
 
-/// What a container with the privileges of a system gets. Its capabilities cannot be had without its users.
+/// The additions for a container with the privileges of a system. Its capabilities cannot be had without its users.
 pub(super) struct System {
     /// Its root on this node.
     pub first: u32,
