@@ -13,7 +13,7 @@ const LOOK: Duration = Duration::from_millis(250);
 /// Number of looks in a row without a leader after which the node leaves undrained. An election takes less.
 const LEADERLESS_MAX: u32 = 12;
 
-/// What happens to the containers when the operating system shuts the machine down.
+/// Treatment of the containers when the operating system shuts the machine down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum OnOsShutdown {
     /// Move them to other nodes first, and stop what is left
