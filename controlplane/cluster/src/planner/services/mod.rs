@@ -25,6 +25,8 @@ use crate::state::State;
 /// Time for a node to confirm a table. Silent nodes are noticed sooner, so this is for an agent that hangs or restarts.
 const CONFIRMED_WITHIN: Span = Span::seconds(3);
 
+/// Longest wait for connections on a machine that shuts down. All its containers have a minute to leave.
+const DRAIN_AT_SHUTDOWN: Span = Span::seconds(5);
 /// Time for which a node drain waits for a member that has started and is not ready. It may never be.
 const READY_WITHIN: Span = Span::seconds(60);
 
@@ -159,7 +161,9 @@ fn candidates<'a>(draft: &'a Draft, service: &'a Service) -> Vec<Candidate<'a>> 
         let leaves = matches!(standing, MemberStanding::Stopping | MemberStanding::Parted);
         let leaving = leaves.then(|| newest.and_then(|seat| seat.leaving).unwrap_or(state.clock()));
         let released = leaving.is_some_and(|since| {
-            let is_over = service.spec.drain == Span::ZERO || !since.is_within(service.spec.drain, draft.now);
+            let shuts_down = state.node(node).and_then(|it| it.work.drain).is_some_and(|it| it.afterwards.is_some());
+            let wait = if shuts_down { service.spec.drain.min(DRAIN_AT_SHUTDOWN) } else { service.spec.drain };
+            let is_over = wait == Span::ZERO || !since.is_within(wait, draft.now);
             is_over || newest.is_some_and(|seat| seat.released) || lacks(state, container, node)
         });
         let held = member_finding(service, container).and_then(|found| found.held.as_ref());

@@ -239,6 +239,20 @@ fn a_stop_waits_for_connections_until_they_end_or_the_drain_time_is_over() {
 }
 
 #[test]
+fn a_machine_that_shuts_down_waits_five_seconds_for_connections() {
+    let (mut site, [member, ..]) = Site::with_members(RuleMode::Spread);
+    (0..BUCKETS).for_each(|bucket| site.connect(bucket));
+    let node = site.story.on(member).expect("it runs");
+    site.story.done(Command::RestartContainer { container: member });
+    site.story.done(Command::Work(crate::command::WorkCommand::DrainForShutdown { node }));
+    for (seconds, waits) in [(0, true), (4, true), (1, false)] {
+        site.story.pass(Span::seconds(seconds));
+        site.settle();
+        assert_eq!(site.is_draining(member), waits);
+    }
+}
+
+#[test]
 fn a_member_that_has_left_keeps_the_address_until_an_operator_ends_its_drain() {
     let (mut site, [container, ..]) = Site::with_members(RuleMode::Spread);
     (0..BUCKETS).for_each(|bucket| site.connect(bucket));
