@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-const PUBLIC: [&str; 15] = [
+const PUBLIC: [&str; 16] = [
     "common",
     "access",
     "cluster",
@@ -13,13 +13,14 @@ const PUBLIC: [&str; 15] = [
     "storages",
     "networks",
     "services",
+    "disks",
     "events",
     "dashboard",
     "manifests",
     "validation",
     "plans",
 ];
-const WIRE: [&str; 7] = ["model", "services", "log", "snapshot", "agent", "peer", "transfer"];
+const WIRE: [&str; 8] = ["model", "services", "disks", "log", "snapshot", "agent", "peer", "transfer"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=quorate");

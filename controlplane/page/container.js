@@ -91,6 +91,7 @@ function details(it, spec) {
     ['Storage', link('storages', spec.storage)],
     ['Group', link('groups', spec.group)],
     ['Services', links('services', spec.services.map((service) => service.name))],
+    ['Shared disks', links('disks', spec.disks.map((disk) => disk.name))],
     ['Home', link('nodes', it.home)],
     ['Class', `${word(spec.class)}, priority ${spec.priority}`],
     ['Restarts', it.restarts || ''],

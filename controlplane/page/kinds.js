@@ -61,6 +61,9 @@ function serviceState({ directors, members }) {
   return [`${ready} of ${members.length} ready`, ready === members.length ? 'good' : ready ? 'warn' : 'bad'];
 }
 
+/** @type {Record<string, Tone>} */
+const DISK_TONES = { held: 'good', free: 'idle', failed: 'bad', blocked: 'bad' };
+
 /** @type {Record<string, Kind<any>>} */
 export const KINDS = {
   nodes: kind({
@@ -105,6 +108,19 @@ export const KINDS = {
         directors.map((it) => [it.address, link('networks', it.network), link('nodes', it.node), it.fault]))],
     ],
     spec: ({ directors, members, tableVersion, settled, ...given }) => given,
+  }),
+  disks: kind({
+    one: 'disk',
+    all: () => pages((page) => call('GET /v1/disks', page), (reply) => reply.disks),
+    get: async (disk) => (await call('GET /v1/disks/{disk}', { disk })).disk,
+    state: (/** @type {Api.Disk} */ it) => [word(it.state), DISK_TONES[word(it.state)] ?? 'busy'],
+    columns: { Holder: (it) => link('containers', it.holder), Place: (it) => it.device || link('storages', it.storage), Mode: (it) => word(it.mode) },
+    facts: (it) => [['Now', prose(it.text)], ['Snapshots', it.snapshots.map(({ name }) => name).join(', ')]],
+    cards: ({ members }) => [
+      ['Containers', table(['Name', 'Node', 'Rank', 'Note'],
+        members.map((it) => [link('containers', it.container), link('nodes', it.node), it.rank, prose(it.text)]))],
+    ],
+    spec: ({ name, storage, sizeBytes, device, mode, together }) => ({ name, storage, sizeBytes, device, mode, together }),
   }),
   members: kind({
     one: 'member',

@@ -79,6 +79,9 @@ enum Command {
     /// Manages balanced services: one address with many containers behind it
     #[command(subcommand)]
     Service(service::Service),
+    /// Manages shared disks: one file system that several containers may hold, one at a time
+    #[command(subcommand)]
+    Disk(commands::disk::Disk),
     /// Creates, runs, moves and inspects containers
     #[command(subcommand)]
     Container(container::Container),
@@ -165,6 +168,7 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Storage(command) => storage::run(&session, command).await,
         Command::Network(command) => network::run(&session, command).await,
         Command::Service(command) => service::run(&session, command).await,
+        Command::Disk(command) => commands::disk::run(&session, command).await,
         Command::Container(command) => container::run(&session, command).await,
         Command::Group(command) => group::run(&session, command).await,
         Command::Apply(asked) => apply::apply(&session, asked).await,
@@ -223,7 +227,7 @@ mod tests {
 
     #[test]
     fn every_kind_of_object_takes_delete_remove_and_rm() {
-        for kind in ["account", "node", "template", "storage", "network", "service", "container"] {
+        for kind in ["account", "node", "template", "storage", "network", "service", "disk", "container"] {
             for verb in ["delete", "remove", "rm"] {
                 assert!(Cli::try_parse_from(["quoratectl", kind, verb, "it"]).is_ok(), "{kind} {verb}");
             }

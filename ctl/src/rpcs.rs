@@ -117,6 +117,18 @@ rpcs! {
         reads Get(GetNetworkRequest) -> GetNetworkReply;
         reads List(ListNetworksRequest) -> ListNetworksReply;
     }
+    DiskService {
+        does Create(CreateDiskRequest) -> Change;
+        does Apply(ApplyDiskRequest) -> Change;
+        does Remove(RemoveDiskRequest) -> Change;
+        does Move(MoveDiskRequest) -> Change;
+        does Free(FreeDiskRequest) -> Change;
+        does Snapshot(SnapshotDiskRequest) -> Change;
+        does Restore(RestoreDiskRequest) -> Change;
+        does RemoveSnapshot(RemoveDiskSnapshotRequest) -> Change;
+        reads Get(GetDiskRequest) -> GetDiskReply;
+        reads List(ListDisksRequest) -> ListDisksReply;
+    }
     BalanceService {
         does Create(CreateServiceRequest) -> Change;
         does Apply(ApplyServiceRequest) -> Change;
@@ -220,6 +232,7 @@ paged! {
     ListStoragesRequest: storages;
     ListNetworksRequest: networks;
     ListServicesRequest: services;
+    ListDisksRequest: disks;
     ListContainersRequest: containers;
     ListGroupsRequest: groups;
     ListEventsRequest: events;

@@ -20,6 +20,7 @@ use crate::balancer::Balancer;
 use crate::config::{Config, OnShutdown};
 use crate::containers::Containers;
 use crate::control::{ContainerStatus, Control, GuardStatus, Request, Status};
+use crate::disks::Disks;
 use crate::drivers::guard::GuardLink;
 use crate::drivers::network::{self, forwards};
 use crate::guarding::{self, Guarding, GuardingError};
@@ -178,6 +179,7 @@ struct AgentLoop {
     work: Work,
     prober: Prober,
     balancer: Balancer,
+    disks: Disks,
     surroundings: Surroundings,
     threads: Handle,
     session: Option<MemberId>,
@@ -211,6 +213,7 @@ impl AgentLoop {
         let prober = Prober::new(containers.clone(), inputs.clone(), threads.clone());
         let balancer = Balancer::start(config.run_dir.clone(), containers.clone(), inputs.clone())
             .map_err(start_error("start a thread"))?;
+        let disks = Disks::new(containers.clone(), inputs.clone());
         follow_exits(&containers, &work, guarding.link()).map_err(start_error("start a thread"))?;
         let (driven, movable) = (containers.clone(), containers.clone());
         let prove = {
@@ -281,6 +284,7 @@ impl AgentLoop {
             work,
             prober,
             balancer,
+            disks,
             surroundings,
             threads: threads.clone(),
             session: None,
@@ -402,7 +406,11 @@ impl AgentLoop {
             Effect::Start { container, epoch, incarnation, policy, spec } => {
                 self.work.start(StartOrder { key: (container, epoch), incarnation, policy, spec });
             }
-            Effect::Stop { container, epoch, grace } => self.work.stop(container, epoch, grace),
+            Effect::Stop { container, epoch, grace } => {
+                self.disks.forget((container, epoch));
+                self.work.stop(container, epoch, grace);
+            }
+            Effect::Disk { container, epoch, disk, step } => self.disks.take((container, epoch), disk, step),
             Effect::Probe { container, epoch, ask, probe } => self.prober.ask((container, epoch), ask, probe),
             Effect::Prepare { container, epoch, spec } => self.work.prepare(container, epoch, spec),
             Effect::Unprepare { container, epoch } => self.work.unprepare(container, epoch),

@@ -5,6 +5,7 @@
 
 mod usage;
 mod moves;
+mod disks;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -293,6 +294,12 @@ impl Containers {
         found.iter().any(|(_, found)| found.alive && (found.workload.container, found.workload.epoch) == key)
     }
 
+    /// Whether this epoch of the container is known to have ended. While its starter cannot be asked, nothing is known.
+    pub fn has_ended(&self, key: Key) -> bool {
+        let is_it = |found: &runtime::Found| found.alive && (found.workload.container, found.workload.epoch) == key;
+        self.found().is_ok_and(|found| !found.iter().any(|(_, found)| is_it(found)))
+    }
+
     /// Private areas of all running containers, whichever agent started them.
     pub fn areas(&self) -> Vec<PathBuf> {
         let found = self.found().unwrap_or_default().into_iter().filter(|(_, found)| found.alive);
@@ -353,6 +360,7 @@ impl Containers {
             interfaces: order.spec.interfaces.clone(),
             ports: spec.ports.clone(),
             ssh_keys: spec.ssh_keys.iter().map(ToString::to_string).collect(),
+            disks: order.spec.disks.clone(),
             memory: None,
         }
     }
@@ -505,6 +513,7 @@ impl Driver for Containers {
         network::unplug(self.link.run_dir(), &leaf).map_err(|error| chain(&error))?;
         // The same holds for writes to its private area.
         images::let_go(self.link.run_dir(), &leaf)?;
+        self.let_disks_go(key)?;
         let _ = fs::remove_file(self.area_link(&leaf));
         self.started().remove(&key);
         // The result of a job was read by now.
@@ -555,6 +564,7 @@ impl Driver for Containers {
             let swept = network::sweep(self.link.run_dir(), &known);
             swept.map_err(|error| format!("look for interfaces of ended containers: {error}"))?;
             images::sweep(self.link.run_dir(), &known)?;
+            crate::drivers::disks::sweep(self.link.run_dir(), &known)?;
             let _ = self.swept.set(());
         }
         Ok(found.into_iter().map(|(_, found)| workload(found)).collect())

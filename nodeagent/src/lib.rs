@@ -10,6 +10,7 @@ pub mod work;
 pub mod containers;
 mod transfer;
 mod health_probes;
+mod disks;
 pub mod shutdown;
 pub mod balancer;
 pub mod tasks;

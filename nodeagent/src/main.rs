@@ -66,6 +66,9 @@ enum Order {
     /// Mount the private area of a container (used by the agent itself)
     #[command(hide = true)]
     Attach { plan: String },
+    /// Mount, unmount or copy a shared disk (used by the agent itself)
+    #[command(hide = true)]
+    Disk { plan: String },
     /// Connect a container to its networks (used by the agent itself)
     #[command(hide = true)]
     Plug { plan: String },
@@ -178,6 +181,7 @@ fn carry_out(order: Order) -> anyhow::Result<()> {
             Ok(())
         }
         Order::Attach { plan } => attach::run(&serde_json::from_str(&plan)?),
+        Order::Disk { plan } => nodeagent::drivers::disks::program::run(&serde_json::from_str(&plan)?),
         Order::Plug { plan } => plug::run(&serde_json::from_str(&plan)?),
         Order::LookUpUser { pid, user } => {
             println!("{}", serde_json::to_string(&users::look_up(pid, &user)?)?);

@@ -484,6 +484,7 @@ mod tests {
                 interfaces: Arc::default(),
                 job: None,
                 live: None,
+                disks: Arc::default(),
             }),
         }
     }

@@ -56,6 +56,7 @@ fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
         .chain(truth.networks.values().map(|network| Record::Network((&**network).into())))
         .chain(truth.groups.values().map(|group| Record::Group((&**group).into())))
         .chain(truth.services.values().map(|service| Record::Service((&**service).into())))
+        .chain(truth.disks.values().map(|disk| Record::Disk((&**disk).into())))
         .chain(truth.accounts.values().map(|account| Record::Account((&**account).into())))
         .chain(truth.join_tokens.values().map(|token| Record::JoinToken((&**token).into())))
         .chain(authorities.map(|authorities| Record::Authorities(authorities.into())))
@@ -92,6 +93,7 @@ fn header(truth: &Truth) -> wire::SnapshotHeader {
         networks: _,
         groups: _,
         services: _,
+        disks: _,
         accounts: _,
         join_tokens: _,
         authorities: _,
@@ -254,6 +256,10 @@ impl Reader {
                 let service: cluster::Service = part("service", Some(service))?;
                 once(truth.services.insert(service.name.clone(), Arc::new(service)), "service")
             }
+            Record::Disk(disk) => {
+                let disk: cluster::Disk = part("disk", Some(disk))?;
+                once(truth.disks.insert(disk.name.clone(), Arc::new(disk)), "disk")
+            }
             Record::Account(account) => {
                 let account: cluster::Account = part("account", Some(account))?;
                 once(truth.accounts.insert(account.name.clone(), Arc::new(account)), "account")
@@ -313,6 +319,7 @@ impl Reader {
             networks: Default::default(),
             groups: Default::default(),
             services: Default::default(),
+            disks: Default::default(),
             accounts: Default::default(),
             join_tokens: Default::default(),
             authorities: Default::default(),

@@ -46,6 +46,7 @@ before(async () => {
   [browser] = await Promise.all([launch(), cluster.up('--secure')]);
   await cluster.run('db', '--memory', '256MiB', '--env', 'PASSWORD=secret: 1', '--env', 'EMPTY=', '--priority', '900');
   await Promise.all([cluster.run('web', '--memory', '128MiB', '--env', 'KEY=old-secret'), cluster.ctl('container', 'annotate', 'db', `note=${MARKUP}`)]);
+  await cluster.ctl('disk', 'add', 'data', '--storage', 'shared', '--size', '1GiB');
   ({ page, faults } = await visit(browser, cluster.url()));
 });
 
@@ -74,7 +75,7 @@ test('a viewer sees no actions and no secrets, and logging out ends the session'
   await viewer.page.getByText(MARKUP).waitFor();
   assert.equal(await viewer.page.locator('main button, main img, #injected').count(), 0);
   assert.equal(await viewer.page.getByRole('link', { name: /Logs|Console/ }).count(), 0);
-  for (const [path, shows] of [['containers/db/manifest', '(hidden)'], ['', 'If a node fails'], ['containers', 'in trouble first'], ['nodes', '3 nodes'], ['nodes/node-1', 'Fencing'], ['events', 'The latest'], ['members/member-1', 'If it is lost'], ['storages/shared', 'As the nodes find it'], ['networks', '0 networks'], ['groups', '0 groups'], ['services', '0 services'], ['templates', '1 template'], ['containers/none', 'no container none']]) {
+  for (const [path, shows] of [['containers/db/manifest', '(hidden)'], ['', 'If a node fails'], ['containers', 'in trouble first'], ['nodes', '3 nodes'], ['nodes/node-1', 'Fencing'], ['events', 'The latest'], ['members/member-1', 'If it is lost'], ['storages/shared', 'As the nodes find it'], ['networks', '0 networks'], ['groups', '0 groups'], ['services', '0 services'], ['disks', '1 disk'], ['disks/data', 'no members'], ['templates', '1 template'], ['containers/none', 'no container none']]) {
     await go(path, viewer.page);
     await viewer.page.locator('main').getByText(shows).first().waitFor();
     assert.ok(await viewer.page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `#/${path} is wider than a phone`);

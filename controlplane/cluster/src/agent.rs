@@ -5,7 +5,9 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use crate::command::{Registration, Report};
+use crate::disks::{WantedDisk, WatchedDevice, wanted_disks, watched_devices};
 use crate::model::container::{Container, ContainerSpec, OnQuorumLoss, Order, added};
+use crate::model::disk::DiskFinding;
 use crate::model::fence::{FencingClass, Proof};
 use crate::model::health::Probing;
 use crate::model::ids::{BootId, ContainerId, Epoch, Generation, Incarnation, MemberId, Name, NodeId, Revision};
@@ -116,6 +118,11 @@ pub enum ToLeader {
         incarnation: Incarnation,
         findings: Vec<(Name, Arc<ServiceFinding>)>,
     },
+    /// The node's report about each shared disk of each of its containers. Repeated ever more slowly.
+    Disks {
+        incarnation: Incarnation,
+        findings: Vec<(Name, DiskFinding)>,
+    },
 }
 
 /// From the leader to an agent.
@@ -166,6 +173,8 @@ pub struct Watch {
     pub templates: Vec<WatchedTemplate>,
     /// By name, ascending.
     pub networks: Vec<WatchedNetwork>,
+    /// By the name of their disk, ascending.
+    pub devices: Vec<WatchedDevice>,
 }
 
 /// The part of a network that is needed to check it.
@@ -206,6 +215,7 @@ impl Watch {
             storages: state.storages().cloned().collect(),
             templates: templates.map(watched).collect(),
             networks: state.networks().map(network).collect(),
+            devices: watched_devices(state),
         }
     }
 }
@@ -297,6 +307,8 @@ pub struct WantedSpec {
     pub job: Option<Arc<AreaJob>>,
     /// The node's part in a live move.
     pub live: Option<Arc<LiveOrder>>,
+    /// One for each shared disk of the spec, in the same order.
+    pub disks: Arc<[Arc<WantedDisk>]>,
 }
 
 /// A network interface of a container.
@@ -324,7 +336,8 @@ impl Hash for Interface {
 /// A container without applications, probes, networks or a job keeps the digest it always had.
 impl Hash for WantedSpec {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let WantedSpec { container, spec, template, storage, applications, health, interfaces, job, live } = self;
+        let WantedSpec { container, spec, template, storage, applications, health, interfaces, job, live, disks } =
+            self;
         (container, spec, template, storage).hash(state);
         if !applications.is_empty() {
             applications.hash(state);
@@ -339,6 +352,7 @@ impl Hash for WantedSpec {
             ("job", job).hash(state);
         }
         added(140, live, state);
+        added(200, disks, state);
     }
 }
 
@@ -360,6 +374,7 @@ impl WantedSpec {
             interfaces: Interface::all_of(state, container)?,
             job: AreaJob::of(container).map(Arc::new),
             live: live_order(state, container, claim).map(Arc::new),
+            disks: wanted_disks(state, container, claim)?,
         };
         if container.upkeep().hold.is_none() {
             let settings = &state.settings().health;

@@ -271,6 +271,11 @@ pub enum Command {
         service: Name,
         command: crate::services::ServiceCommand,
     },
+    /// Changes a shared disk or its reservations.
+    Disk {
+        disk: Name,
+        command: crate::disks::DiskCommand,
+    },
 
     // Failures and budgets.
     /// Forgives its failures. A container that was held for them is started again.

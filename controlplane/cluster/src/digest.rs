@@ -60,6 +60,7 @@ pub(crate) enum Table {
     Authorities,
     Group,
     Service,
+    Disk,
 }
 
 /// The fields that exist once.

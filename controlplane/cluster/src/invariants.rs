@@ -71,6 +71,7 @@ fn check_all(state: &State, decisions: StateHash) -> Vec<Violation> {
     state.nodes().for_each(|node| sound_node(state, node, &mut found));
     state.containers().for_each(|container| sound_container(state, container, &mut found));
     ports(state, &mut found);
+    state.disks().for_each(|disk| sound_disk(state, disk, &mut found));
     bounds(state, &mut found);
     found.0
 }
@@ -112,6 +113,7 @@ pub fn check_step(before: &State, after: &State) -> Vec<Violation> {
         found.unless(new.id.0 >= before.truth().next_member, "IdsAreNew", || format!("{} is used again", new.id));
     }
     room(before, after, &mut found);
+    after.disks().for_each(|disk| sound_disk(after, disk, &mut found));
     found.0
 }
 
@@ -146,6 +148,7 @@ fn indexes(state: &State, decisions: StateHash, found: &mut Found) {
         ("network uses", kept.network_uses == fresh.network_uses),
         ("addresses", kept.addresses == fresh.addresses),
         ("service members", kept.service_members == fresh.service_members),
+        ("disk members", kept.disk_members == fresh.disk_members),
         ("copies", kept.copied == fresh.copied),
         ("time limits", kept.timed == fresh.timed),
         ("groups", (&kept.group_members, &kept.failing_back) == (&fresh.group_members, &fresh.failing_back)),
@@ -166,6 +169,18 @@ fn indexes(state: &State, decisions: StateHash, found: &mut Found) {
     found.unless(fresh.node_names.len() == state.node_count(), "NamesAreUnique", || "two nodes share a name".into());
     let members: BTreeSet<_> = state.members().map(|member| &member.name).collect();
     found.unless(members.len() == state.members().count(), "NamesAreUnique", || "two members share a name".into());
+}
+
+/// A disk has at most one writer, and all that it knows of a member belongs to that member's current epoch.
+fn sound_disk(state: &State, disk: &crate::Disk, found: &mut Found) {
+    let is_alone = disk.reservations.len() <= 1 || disk.spec.mode == crate::DiskMode::Readers;
+    found.unless(is_alone, "DiskOnce", || format!("disk {} has several writers", disk.name));
+    let holders = disk.reservations.iter().map(|(id, held)| (*id, held.epoch));
+    let seats = disk.seats.iter().map(|(id, seat)| (*id, seat.epoch));
+    for (id, epoch) in holders.chain(seats).chain(disk.job.iter().map(|job| (job.container, job.epoch))) {
+        let current = state.container(id).and_then(|member| member.assignment()).map(|held| held.epoch);
+        found.unless(current == Some(epoch), "DiskOnce", || format!("disk {} still knows {id} {epoch}", disk.name));
+    }
 }
 
 fn ids(state: &State, found: &mut Found) {

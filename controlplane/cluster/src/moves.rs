@@ -118,6 +118,9 @@ fn live_pause(state: &State, container: &Container, target: Option<NodeId>) -> R
     if let Some(part) = container.spec.services.first() {
         return Err(format!("it is a member of service {}, which drains it instead", part.service));
     }
+    if let Some(part) = container.spec_in_force().disks.first() {
+        return Err(format!("it is a member of disk {}, whose open files cannot move", part.disk));
+    }
     if container.begun_as.is_some() {
         return Err("a change of its definition waits for a start".into());
     }

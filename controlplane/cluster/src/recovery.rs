@@ -98,6 +98,7 @@ pub fn recover(state: &State, recovery: &Recovery) -> Result<State, CannotRecove
         networks: truth.networks.clone(),
         groups: truth.groups.clone(),
         services: truth.services.clone(),
+        disks: truth.disks.iter().map(|(name, disk)| (name.clone(), Arc::new(raised(disk, jump)))).collect(),
         accounts: truth.accounts.clone(),
         // An old log may bring back tokens that were used or removed.
         join_tokens: OrdMap::new(),
@@ -141,6 +142,15 @@ fn carried_over(container: &Container, fencing: Option<Incarnation>, jump: u64) 
         }
     }
     container
+}
+
+/// Returns the disk with its numbers above all that the lost part of the log may have given. Its holders keep it until
+/// their receipts come.
+fn raised(disk: &crate::Disk, jump: u64) -> crate::Disk {
+    let mut disk = crate::Disk { number: disk.number + jump, seats: Default::default(), next: None, ..disk.clone() };
+    disk.reservations.values_mut().for_each(|held| held.epoch.0 += jump);
+    disk.job.iter_mut().for_each(|job| job.epoch.0 += jump);
+    disk
 }
 
 #[cfg(test)]

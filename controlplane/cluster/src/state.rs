@@ -11,6 +11,7 @@ use crate::digest::StateHash;
 use crate::model::access::{Account, Authorities, JoinToken};
 use crate::model::container::{Container, ContainerSpec, Status};
 use crate::model::decision::Decision;
+use crate::model::disk::Disk;
 use crate::model::group::Group;
 use crate::model::ids::{ClusterId, ContainerId, Generation, MemberId, Name, NodeId, Revision, SecretHash};
 use crate::model::inventory::TemplateSight;
@@ -58,6 +59,7 @@ pub struct Truth {
     pub networks: OrdMap<Name, Arc<Network>>,
     pub groups: OrdMap<Name, Arc<Group>>,
     pub services: OrdMap<Name, Arc<Service>>,
+    pub disks: OrdMap<Name, Arc<Disk>>,
     pub accounts: OrdMap<Name, Arc<Account>>,
     pub join_tokens: OrdMap<SecretHash, Arc<JoinToken>>,
     pub authorities: Arc<Authorities>,
@@ -110,6 +112,8 @@ pub(crate) struct Derived {
     pub addresses: OrdMap<Address, ContainerId>,
     /// The members of each service.
     pub service_members: OrdSet<(Name, ContainerId)>,
+    /// The members of each shared disk, by their spec or by that of their current epoch.
+    pub disk_members: OrdSet<(Name, ContainerId)>,
     /// Containers whose area or snapshot is being read, each with the new container that begins as a copy.
     pub copied: OrdSet<(ContainerId, ContainerId)>,
     pub hash: StateHash,
@@ -174,6 +178,7 @@ impl State {
             networks: OrdMap::new(),
             groups: OrdMap::new(),
             services: OrdMap::new(),
+            disks: OrdMap::new(),
             accounts: OrdMap::new(),
             join_tokens: OrdMap::new(),
             authorities: Arc::default(),
@@ -415,6 +420,21 @@ impl State {
     pub fn service_members(&self, name: &Name) -> impl Iterator<Item = &Arc<Container>> + use<'_> {
         let all = (name.clone(), ContainerId(0))..=(name.clone(), ContainerId(u64::MAX));
         self.derived.service_members.range(all).filter_map(|(_, id)| self.container(*id))
+    }
+
+    pub fn disk(&self, name: &Name) -> Option<&Arc<Disk>> {
+        self.truth.disks.get(name)
+    }
+
+    /// By name, ascending.
+    pub fn disks(&self) -> impl Iterator<Item = &Arc<Disk>> {
+        self.truth.disks.values()
+    }
+
+    /// Returns the containers that name the shared disk or were started with it, by id.
+    pub fn disk_members(&self, name: &Name) -> impl Iterator<Item = &Arc<Container>> + use<'_> {
+        let all = (name.clone(), ContainerId(0))..=(name.clone(), ContainerId(u64::MAX));
+        self.derived.disk_members.range(all).filter_map(|(_, id)| self.container(*id))
     }
 
     /// Returns the container with this address. It has it from creation to deletion.

@@ -12,6 +12,7 @@ use crate::digest::{Header, StateHash, Table};
 use crate::model::access::{Account, Authorities, JoinToken};
 use crate::model::container::{AntiAffinity, Container, Status, added};
 use crate::model::decision::Decision;
+use crate::model::disk::Disk;
 use crate::model::group::Group;
 use crate::model::ids::{ContainerId, MemberId, Name, NodeId, RequestId, Revision, SecretHash};
 use crate::model::member::{Member, Membership};
@@ -244,6 +245,18 @@ impl State {
         }
     }
 
+    pub(crate) fn put_disk(&mut self, disk: Disk) {
+        self.drop_disk(&disk.name);
+        self.derived.hash.add(Table::Disk, &disk.name, &disk);
+        self.truth.disks.insert(disk.name.clone(), Arc::new(disk));
+    }
+
+    pub(crate) fn drop_disk(&mut self, name: &Name) {
+        if let Some(old) = self.truth.disks.remove(name) {
+            self.derived.hash.remove(Table::Disk, name, &old);
+        }
+    }
+
     /// Keeps the decision of `revision`. The oldest one is removed when there are too many.
     pub(crate) fn put_decision(&mut self, revision: Revision, decision: Decision) {
         let decision = Arc::new(decision);
@@ -298,6 +311,7 @@ impl Derived {
         truth.storages.iter().for_each(|(name, storage)| hash.add(Table::Storage, name, storage));
         truth.networks.iter().for_each(|(name, network)| hash.add(Table::Network, name, network));
         truth.services.iter().for_each(|(name, service)| hash.add(Table::Service, name, service));
+        truth.disks.iter().for_each(|(name, disk)| hash.add(Table::Disk, name, disk));
         truth.sessions.hash_into(hash);
         truth.join_tokens.iter().for_each(|(secret, token)| hash.add(Table::JoinToken, secret, token));
         if *truth.authorities != Authorities::default() {
@@ -353,6 +367,7 @@ impl Derived {
         }
         self.addresses.extend(container.addresses.iter().map(|address| (*address, container.id)));
         self.service_members.extend(container.spec.services.iter().map(|it| (it.service.clone(), container.id)));
+        self.disk_members.extend(disks_used(container).map(|disk| (disk.clone(), container.id)));
         self.hash.add(Table::Spec, &container.id, &container.spec);
         self.hash.add(Table::Annotations, &container.id, &container.annotations);
         self.hash.add(Table::Container, &container.id, &Rest(container));
@@ -372,6 +387,9 @@ impl Derived {
         }
         for part in container.spec.services.iter() {
             self.service_members.remove(&(part.service.clone(), container.id));
+        }
+        for disk in disks_used(container) {
+            self.disk_members.remove(&(disk.clone(), container.id));
         }
         self.hash.remove(Table::Spec, &container.id, &container.spec);
         self.hash.remove(Table::Annotations, &container.id, &container.annotations);
@@ -520,6 +538,11 @@ impl Hash for Rest<'_> {
 /// Returns the templates of its spec and of the spec of the current epoch. A template may come twice.
 fn templates_used(container: &Container) -> impl Iterator<Item = &Name> {
     container.spec.templates().chain(container.begun_as.iter().flat_map(|begun| begun.templates()))
+}
+
+/// Returns the shared disks that a container uses.
+fn disks_used(container: &Container) -> impl Iterator<Item = &Name> {
+    std::iter::once(&container.spec).chain(&container.begun_as).flat_map(|spec| spec.disks.iter()).map(|it| &it.disk)
 }
 
 fn one_less(uses: &mut OrdMap<Name, u64>, name: &Name) {

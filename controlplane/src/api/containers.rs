@@ -337,7 +337,9 @@ fn list(
 fn container_of(done: &Done) -> String {
     match done {
         Done::Container(container) => container.to_string(),
-        Done::Nothing | Done::Member(_) | Done::Node(_) | Done::Registered(_) | Done::Service(_) => String::new(),
+        Done::Nothing | Done::Member(_) | Done::Node(_) | Done::Registered(_) | Done::Service(_) | Done::Disk(_) => {
+            String::new()
+        }
     }
 }
 

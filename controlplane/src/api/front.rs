@@ -15,6 +15,7 @@ use proto::v1::balance_service_server::BalanceServiceServer;
 use proto::v1::cluster_service_server::ClusterServiceServer;
 use proto::v1::container_service_server::ContainerServiceServer;
 use proto::v1::dashboard_service_server::DashboardServiceServer;
+use proto::v1::disk_service_server::DiskServiceServer;
 use proto::v1::event_service_server::EventServiceServer;
 use proto::v1::group_service_server::GroupServiceServer;
 use proto::v1::manifest_service_server::ManifestServiceServer;
@@ -91,6 +92,7 @@ impl Front {
             .add_service(limited!(NetworkServiceServer, Networks(gateway.clone())))
             .add_service(limited!(DashboardServiceServer, Dashboard::new(gateway.clone())))
             .add_service(limited!(BalanceServiceServer, super::services::Services(gateway.clone())))
+            .add_service(limited!(DiskServiceServer, super::disks::Disks(gateway.clone())))
             .add_service(limited!(EventServiceServer, EventApi(gateway.clone())))
             .add_service(limited!(ManifestServiceServer, Manifests(gateway.clone())))
             .add_service(limited!(PlanServiceServer, Plans(gateway.clone())))

@@ -29,11 +29,12 @@ pub struct Manifests(pub Gateway);
 impl ManifestService for Manifests {
     async fn plan(&self, call: Request<v1::PlanManifestRequest>) -> Result<Response<v1::PlanManifestReply>, Status> {
         let count = |it: &v1::Manifest| {
-            let v1::Manifest { storages, templates, networks, services, nodes, groups, containers } = it;
+            let v1::Manifest { storages, templates, networks, services, disks, nodes, groups, containers } = it;
             storages.len()
                 + templates.len()
                 + networks.len()
                 + services.len()
+                + disks.len()
                 + nodes.len()
                 + groups.len()
                 + containers.len()
@@ -60,7 +61,7 @@ impl ManifestService for Manifests {
 }
 
 fn plan(active: &ActiveMember, state: &State, asked: &v1::PlanManifestRequest) -> v1::PlanManifestReply {
-    let v1::Manifest { storages, templates, networks, services, nodes, groups, containers } =
+    let v1::Manifest { storages, templates, networks, services, disks, nodes, groups, containers } =
         asked.manifest.clone().unwrap_or_default();
     let mut scratch = state.clone();
     let mut changes = Vec::new();
@@ -86,6 +87,10 @@ fn plan(active: &ActiveMember, state: &State, asked: &v1::PlanManifestRequest) -
     for (place, spec) in services.into_iter().enumerate() {
         let change = named("services", place, &spec.name);
         changes.push(service(&mut scratch, change, spec, asked.delete));
+    }
+    for (place, spec) in disks.into_iter().enumerate() {
+        let change = named("disks", place, &spec.name);
+        changes.push(disk(&mut scratch, change, spec, asked.delete));
     }
     for (place, spec) in nodes.into_iter().enumerate() {
         let change = named("nodes", place, &spec.name);
@@ -172,16 +177,36 @@ fn service(scratch: &mut State, change: v1::PlannedChange, spec: v1::Service, de
         let v1::Service { addresses, rules, drain_ms, .. } = view::service(state, state.service(name.as_ref()?)?);
         Some(v1::Service { addresses, rules, drain_ms, ..v1::Service::default() })
     };
+    let request = v1::ApplyServiceRequest { service: Some(spec), ..Default::default() };
+    redefined(scratch, change, ("quorate.v1.Service", defined), (!delete).then_some(request))
+}
+
+/// Plans the change of a shared disk.
+fn disk(scratch: &mut State, change: v1::PlannedChange, spec: v1::Disk, delete: bool) -> v1::PlannedChange {
+    let name = Name::new(&spec.name).ok();
+    let defined = |state: &State| {
+        let v1::Disk { size_bytes, mode, together, .. } = view::disk(state, state.disk(name.as_ref()?)?);
+        Some(v1::Disk { size_bytes, mode, together, ..v1::Disk::default() })
+    };
+    let request = v1::ApplyDiskRequest { disk: Some(spec), ..Default::default() };
+    redefined(scratch, change, ("quorate.v1.Disk", defined), (!delete).then_some(request))
+}
+
+/// Plans `request`, or without one the removal. `defined` returns what can change of the object, as a `message`.
+fn redefined<T: prost::Message + Default>(
+    scratch: &mut State,
+    change: v1::PlannedChange,
+    (message, defined): (&str, impl Fn(&State) -> Option<T>),
+    request: Option<impl Mutation>,
+) -> v1::PlannedChange {
     let before = defined(scratch);
-    if delete {
-        return gone(change, before.is_some());
-    }
-    if let Err(problem) = tried(scratch, v1::ApplyServiceRequest { service: Some(spec), ..Default::default() }) {
+    let Some(request) = request else { return gone(change, before.is_some()) };
+    if let Err(problem) = tried(scratch, request) {
         return v1::PlannedChange { problem: Some(beneath(&change.object, problem).into()), ..change };
     }
     let Some(before) = before else { return v1::PlannedChange { kind: v1::ChangeKind::Create.into(), ..change } };
     let field = |Difference { field, before, after }| v1::FieldChange { field, before, after, awaits_start: false };
-    let differs = differences("quorate.v1.Service", &before, &defined(scratch).unwrap_or_default());
+    let differs = differences(message, &before, &defined(scratch).unwrap_or_default());
     let kind = if differs.is_empty() { v1::ChangeKind::None } else { v1::ChangeKind::Update };
     v1::PlannedChange { kind: kind.into(), fields: differs.into_iter().map(field).collect(), ..change }
 }

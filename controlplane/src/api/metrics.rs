@@ -83,6 +83,11 @@ pub async fn text(standing: &Standing, traffic: &Traffic) -> String {
         let traffic = super::services::Traffic::gather(active, state, None).await;
         super::service_metrics::register(&mut registry, state, &traffic);
     }
+    if let Some(view) = standing.active().map(|active| active.handle.view())
+        && let Some(state) = view.state.as_ref().filter(|state| view.leads && state.disks().next().is_some())
+    {
+        super::disks::register(&mut registry, state);
+    }
     let mut text = String::new();
     encode(&mut text, &registry).expect("a string takes any text");
     text

@@ -20,6 +20,7 @@ mod templates;
 mod storages;
 mod networks;
 mod services;
+mod disks;
 mod service_metrics;
 mod manifests;
 mod plans;

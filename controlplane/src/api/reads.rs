@@ -64,6 +64,8 @@ reads! {
     GetNetworkRequest -> GetNetworkReply,
     GetServiceRequest -> GetServiceReply,
     ListServicesRequest -> ListServicesReply,
+    GetDiskRequest -> GetDiskReply,
+    ListDisksRequest -> ListDisksReply,
     ListContainersRequest -> ListContainersReply,
     GetContainerRequest -> GetContainerReply,
     WhyRequest -> WhyReply,

@@ -115,6 +115,7 @@ impl Examination {
         found.push(validation::versions(versions.iter().map(|(name, version)| (*name, version.as_str()))));
         found.extend(validation::templates(state));
         found.extend(validation::services(state));
+        found.extend(validation::disks(state));
         found.extend(nodes.into_iter().flatten());
         // A member that no longer leads has lost its connections to agents, so that half of the answers are missing.
         if !self.active.handle.view().leads {

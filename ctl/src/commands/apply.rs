@@ -141,6 +141,7 @@ async fn make(session: &Session, what: What, desired: i32, restart: bool) -> Res
         What::Service(service) => {
             session.client.ask(v1::ApplyServiceRequest { request_id, service: Some(service) }).await.map(drop)
         }
+        What::Disk(disk) => session.client.ask(v1::ApplyDiskRequest { request_id, disk: Some(disk) }).await.map(drop),
         What::Node(v1::NodeSpec { role: 0, .. }) => Ok(()),
         What::Node(v1::NodeSpec { name: node, role }) => {
             session.client.ask(v1::SetNodeRoleRequest { request_id, node, role }).await.map(drop)
@@ -203,6 +204,7 @@ async fn forget(session: &Session, what: &What) -> Result<(), Failure> {
         What::Network(_) => session.client.ask(v1::RemoveNetworkRequest { request_id, network: name }).await,
         What::Group(_) => session.client.ask(v1::RemoveGroupRequest { request_id, group: name }).await,
         What::Service(_) => session.client.ask(v1::RemoveServiceRequest { request_id, service: name }).await,
+        What::Disk(_) => session.client.ask(v1::RemoveDiskRequest { request_id, disk: name }).await,
         // The plan has refused the manifest if such a node exists.
         What::Node(_) => return Ok(()),
         What::Container(_) => session.client.ask(v1::DeleteContainerRequest { request_id, container: name }).await,
@@ -217,7 +219,7 @@ async fn forget(session: &Session, what: &What) -> Result<(), Failure> {
 fn layer_of(object: &Object) -> u8 {
     match object.what {
         What::Container(_) => 2,
-        What::Service(_) => 1,
+        What::Service(_) | What::Disk(_) => 1,
         _ => 0,
     }
 }
@@ -252,6 +254,12 @@ pub async fn get(session: &Session, asked: &Get) -> Result<()> {
             listed => listed.context("list the services")?.services,
         };
     }
+    if wanted("disk") {
+        manifest.disks = match session.client.ask_all(v1::ListDisksRequest { stale, ..Default::default() }).await {
+            Err(failure) if whole && failure.problem().code == tonic::Code::Unimplemented => Vec::new(),
+            listed => listed.context("list the disks")?.disks,
+        };
+    }
     if wanted("node") {
         let request = v1::ListNodesRequest { stale, ..v1::ListNodesRequest::default() };
         let nodes = session.client.ask_all(request).await.context("list the nodes")?.nodes;
@@ -281,6 +289,7 @@ pub async fn get(session: &Session, asked: &Get) -> Result<()> {
             "template" => manifest.templates.iter().any(|it| it.name == *name),
             "network" => manifest.networks.iter().any(|it| it.name == *name),
             "service" => manifest.services.iter().any(|it| it.name == *name),
+            "disk" => manifest.disks.iter().any(|it| it.name == *name),
             "node" => manifest.nodes.iter().any(|it| it.name == *name),
             "group" => manifest.groups.iter().any(|it| it.name == *name),
             _ => manifest.containers.iter().any(|it| it.name == *name),
@@ -298,6 +307,7 @@ pub async fn get(session: &Session, asked: &Get) -> Result<()> {
     manifest.templates.retain(|it| is_meant("template", &it.name));
     manifest.networks.retain(|it| is_meant("network", &it.name));
     manifest.services.retain(|it| is_meant("service", &it.name));
+    manifest.disks.retain(|it| is_meant("disk", &it.name));
     manifest.nodes.retain(|it| is_meant("node", &it.name));
     manifest.groups.retain(|it| is_meant("group", &it.name));
     manifest.containers.retain(|it| is_meant("container", &it.name));

@@ -15,6 +15,7 @@ pub mod network;
 pub mod node;
 mod plan;
 pub mod service;
+pub mod disk;
 mod spec;
 pub mod storage;
 pub mod template;

@@ -37,6 +37,8 @@ pub struct Spec {
     /// for each network of the service
     #[arg(long = "service", value_name = "NAME[,OPTION…]", value_parser = super::service::part)]
     services: Vec<v1::MemberOf>,
+    #[command(flatten)]
+    disks: super::disk::Uses,
     /// Memory reserved for it and its limit, for example 512MiB or 1.5GiB [default: 512MiB, unless the cluster's
     /// settings say otherwise]
     #[arg(long, value_name = "SIZE", value_parser = args::bytes)]
@@ -284,6 +286,7 @@ impl Spec {
             after: self.after.unwrap_or_default(),
             is_optional: self.optional,
             services: self.services,
+            disks: self.disks.message()?,
             ssh_keys: self.ssh_key.iter().map(|file| keys(file)).collect::<Result<Vec<_>>>()?.concat(),
             moves: self.moves.map_or(v1::Moves::Unspecified, Moves::message) as i32,
         })

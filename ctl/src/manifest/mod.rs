@@ -42,6 +42,7 @@ pub enum What {
     Template(v1::Template),
     Network(v1::Network),
     Service(v1::Service),
+    Disk(v1::Disk),
     Node(v1::NodeSpec),
     Group(v1::GroupSpec),
     Container(v1::ContainerSpec),
@@ -54,6 +55,7 @@ impl What {
             What::Template(_) => "template",
             What::Network(_) => "network",
             What::Service(_) => "service",
+            What::Disk(_) => "disk",
             What::Node(_) => "node",
             What::Group(_) => "group",
             What::Container(_) => "container",
@@ -66,6 +68,7 @@ impl What {
             What::Template(template) => &template.name,
             What::Network(network) => &network.name,
             What::Service(service) => &service.name,
+            What::Disk(disk) => &disk.name,
             What::Node(node) => &node.name,
             What::Group(group) => &group.name,
             What::Container(spec) => &spec.name,
@@ -79,6 +82,7 @@ impl What {
             What::Template(_) => "quorate.v1.Template",
             What::Network(_) => "quorate.v1.Network",
             What::Service(_) => "quorate.v1.Service",
+            What::Disk(_) => "quorate.v1.Disk",
             What::Node(_) => "quorate.v1.NodeSpec",
             What::Group(_) => "quorate.v1.GroupSpec",
             What::Container(_) => "quorate.v1.ContainerSpec",
@@ -95,6 +99,7 @@ pub fn message<'o>(objects: impl IntoIterator<Item = &'o Object>) -> v1::Manifes
             What::Template(template) => manifest.templates.push(template),
             What::Network(network) => manifest.networks.push(network),
             What::Service(service) => manifest.services.push(service),
+            What::Disk(disk) => manifest.disks.push(disk),
             What::Node(node) => manifest.nodes.push(node),
             What::Group(group) => manifest.groups.push(group),
             What::Container(spec) => manifest.containers.push(spec),
@@ -202,7 +207,7 @@ impl Reading {
             if faults.is_empty() {
                 let read: v1::Manifest = proto::rest::from_value(MANIFEST, &read)
                     .map_err(|error| CliError::usage(format!("{file}: {error}")))?;
-                let v1::Manifest { containers, storages, templates, networks, services, nodes, groups } = read;
+                let v1::Manifest { containers, storages, templates, networks, services, disks, nodes, groups } = read;
                 let mut note = |list, all: Vec<What>| {
                     let places = lines(&document, list).map(|line| format!("{file}:{line}"));
                     self.objects.extend(places.zip(all).map(|(place, what)| Object { place, what }));
@@ -211,6 +216,7 @@ impl Reading {
                 note("templates", templates.into_iter().map(What::Template).collect());
                 note("networks", networks.into_iter().map(What::Network).collect());
                 note("services", services.into_iter().map(What::Service).collect());
+                note("disks", disks.into_iter().map(What::Disk).collect());
                 note("nodes", nodes.into_iter().map(What::Node).collect());
                 note("groups", groups.into_iter().map(What::Group).collect());
                 note("containers", containers.into_iter().map(What::Container).collect());
@@ -251,9 +257,10 @@ impl Reading {
             What::Template(_) => 1,
             What::Network(_) => 2,
             What::Service(_) => 3,
-            What::Node(_) => 4,
-            What::Group(_) => 5,
-            What::Container(_) => 6,
+            What::Disk(_) => 4,
+            What::Node(_) => 5,
+            What::Group(_) => 6,
+            What::Container(_) => 7,
         });
         Ok(self.objects)
     }

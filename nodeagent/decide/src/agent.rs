@@ -51,6 +51,7 @@ pub struct Agent {
     pub(crate) health: HealthProbes,
     pub(crate) given: Given,
     pub(crate) services: crate::services::Services,
+    pub(crate) disks: crate::disks::Disks,
     /// The last look at the node that was ordered, and the last one that was answered.
     pub(crate) asked: u64,
     pub(crate) seen: u64,
@@ -90,6 +91,7 @@ impl Agent {
             health: HealthProbes::default(),
             given: Given::default(),
             services: Default::default(),
+            disks: Default::default(),
             asked: 0,
             seen: 0,
             stirred: false,
@@ -106,6 +108,7 @@ impl Agent {
         self.advance_standing(now);
         self.advance_terms(now);
         self.reconcile(now);
+        self.tend_disks(now);
         self.probe(now);
         self.balance(now);
         self.beat(now);
@@ -140,6 +143,7 @@ impl Agent {
             Input::Facts(facts) => self.take_facts(now, *facts),
             Input::Finds(report) => self.take_report(now, report),
             Input::Balanced { service, what } => self.services.found(service, what),
+            Input::Disk { container, epoch, disk, what } => self.disk_happened(now, ((container, epoch), disk), what),
             Input::Leave => self.leave(),
         }
     }
@@ -219,7 +223,7 @@ impl Agent {
             _ => None,
         });
         let lease = self.lease.end().filter(|_| matches!(self.standing, Standing::Serving { .. }));
-        let stops = stops.chain(self.next_muting(now));
+        let stops = stops.chain(self.next_muting(now)).chain(self.next_release(now));
         let due = stops.chain(lease).chain(self.next_probe()).chain(self.next_beat()).chain(self.next_words()).min();
         if let Some(due) = due {
             self.out.push(Effect::Wake { at: due.max(now + Agent::TURN) });

@@ -393,6 +393,7 @@ impl Agent {
         self.desired.clear();
         self.reports.begin_anew(now);
         self.findings.repeat(now);
+        self.disks.repeat(now);
         self.serve(registered);
         self.session.owe_holding();
     }

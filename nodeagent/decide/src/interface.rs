@@ -75,6 +75,13 @@ pub enum Input {
         service: cluster::ServiceId,
         what: crate::Balanced,
     },
+    /// Something happened to a shared disk of one epoch of a container.
+    Disk {
+        container: ContainerId,
+        epoch: Epoch,
+        disk: cluster::DiskId,
+        what: crate::DiskHappened,
+    },
     /// Leave the cluster: stop everything, latch, and report it. There is no way back.
     Leave,
 }
@@ -268,6 +275,14 @@ pub enum Effect {
     Watch(Arc<Watch>),
     /// Direct these addresses and serve these members, and no others. Send `Input::Balanced` about each.
     Balance(Arc<crate::Balancing>),
+    /// Take a step with a shared disk of that epoch, and send `Input::Disk`. None follows the `Stop` of the epoch, which
+    /// ends in `Stopped` only when all its disks are let go.
+    Disk {
+        container: ContainerId,
+        epoch: Epoch,
+        disk: Arc<cluster::disks::WantedDisk>,
+        step: crate::DiskStep,
+    },
     /// The node has left, and the leader knows, or there was nothing to leave. The agent may exit.
     Farewell,
     /// Send `Tick` at this time. Replaces the last `Wake`.

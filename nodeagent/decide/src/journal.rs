@@ -3,9 +3,10 @@
 //! are on disk, and gives the sum to the next agent.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use cluster::{
-    BootId, ContainerId, End, Epoch, Generation, Incarnation, LeaseTerms, OnQuorumLoss, Proof, Revision, Span,
+    BootId, ContainerId, DiskId, End, Epoch, Generation, Incarnation, LeaseTerms, OnQuorumLoss, Proof, Revision, Span,
 };
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +28,9 @@ pub struct Journal {
     pub closed: BTreeMap<ContainerId, Closed>,
     /// Epochs that were begun and are not closed.
     pub begun: BTreeMap<ContainerId, BTreeMap<Epoch, Begun>>,
+    /// The shared disks that begun epochs have used. A closed epoch mounts nothing, so its notes are removed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub disks: BTreeMap<ContainerId, BTreeMap<DiskId, (Epoch, DiskNote)>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -69,6 +73,29 @@ pub struct Begun {
     /// `keep` epochs, because no others outlive the incarnation.
     #[serde(default)]
     pub stopping: bool,
+}
+
+/// The use of one shared disk by one epoch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskNote {
+    /// The newest reservation. It and all before it are never mounted again.
+    pub number: u64,
+    pub mount: MountNote,
+    /// The newest job, which is never begun again, and its result once it is over.
+    pub job: u64,
+    pub job_outcome: Option<Result<(), Arc<str>>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MountNote {
+    /// It is being mounted or released. The next agent releases it.
+    Begun,
+    /// It is mounted, and `up` has ended well.
+    Held,
+    LetGo {
+        fault: Option<Arc<str>>,
+    },
 }
 
 /// One change of the journal.
@@ -119,6 +146,12 @@ pub enum Record {
         epoch: Epoch,
         end: End,
     },
+    Disk {
+        container: ContainerId,
+        epoch: Epoch,
+        disk: DiskId,
+        note: DiskNote,
+    },
     /// Removes the closed epochs of these containers.
     Forgotten {
         containers: Vec<ContainerId>,
@@ -137,6 +170,7 @@ impl Journal {
             revision: Revision(0),
             closed: BTreeMap::new(),
             begun: BTreeMap::new(),
+            disks: BTreeMap::new(),
         }
     }
 
@@ -189,6 +223,9 @@ impl Journal {
                 }
             }
             Record::Closed { container, epoch, end } => self.close(*container, *epoch, end),
+            Record::Disk { container, epoch, disk, note } => {
+                self.disks.entry(*container).or_default().insert(*disk, (*epoch, note.clone()));
+            }
             Record::Forgotten { containers } => {
                 for container in containers {
                     self.closed.remove(container);
@@ -201,6 +238,9 @@ impl Journal {
         let highest = self.closed_epoch(container);
         if highest.is_none_or(|highest| highest < epoch) {
             self.closed.insert(container, Closed { epoch, end: end.clone() });
+        }
+        if self.disks.get(&container).is_some_and(|notes| notes.values().all(|(of, _)| *of <= epoch)) {
+            self.disks.remove(&container);
         }
         if let Some(epochs) = self.begun.get_mut(&container) {
             epochs.remove(&epoch);
@@ -230,6 +270,13 @@ impl Journal {
 
     pub fn begun(&self, container: ContainerId, epoch: Epoch) -> Option<&Begun> {
         self.begun.get(&container)?.get(&epoch)
+    }
+
+    /// Returns the note of that epoch about `disk`, for an agent that has not looked at it yet.
+    pub fn disk(&self, container: ContainerId, epoch: Epoch, disk: DiskId) -> DiskNote {
+        let noted = self.disks.get(&container).and_then(|notes| notes.get(&disk)).filter(|(of, _)| *of == epoch);
+        let unused = DiskNote { number: 0, mount: MountNote::LetGo { fault: None }, job: 0, job_outcome: None };
+        noted.map_or(unused, |(_, note)| note.clone())
     }
 
     fn begun_mut(&mut self, container: ContainerId, epoch: Epoch) -> Option<&mut Begun> {

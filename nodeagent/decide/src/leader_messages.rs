@@ -34,6 +34,7 @@ impl Agent {
         self.class.repeat(now);
         self.findings.repeat(now);
         self.services.repeat(now);
+        self.disks.repeat(now);
         match &mut self.standing {
             Standing::Registering { again, .. } | Standing::Left { again: Some(again) } => *again = now,
             _ => {}
@@ -61,6 +62,7 @@ impl Agent {
                 self.tell_class(now);
                 self.tell_account(now);
                 self.tell_services(now);
+                self.tell_disks(now);
             }
             Standing::Serving { .. } => {}
         }
@@ -117,6 +119,7 @@ impl Agent {
             Standing::Left { again } => again,
             Standing::Serving { registered } if registered <= self.durable => {
                 let words = self.reports.next_due(self.leaving).into_iter().chain(self.next_terms());
+                let words = words.chain(self.next_disk_report());
                 words.chain(self.next_class()).chain(self.next_account()).chain(self.next_services()).min()
             }
             Standing::Ending(_) => self.next_class(),

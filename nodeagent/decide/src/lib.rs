@@ -26,6 +26,7 @@ mod departure;
 mod health;
 mod limits;
 mod services;
+mod disks;
 mod reconcile;
 mod leader_messages;
 mod backoff;
@@ -33,6 +34,7 @@ mod agent;
 
 pub use agent::Agent;
 pub use backoff::Backoff;
+pub use disks::{DiskHappened, DiskStep};
 pub use guard_model::{GuardEffect, GuardInput, Guardian, STUCK_AFTER, Watched};
 pub use interface::{Audience, Config, Effect, GuardSays, Happened, Input, Shape, Workload};
 pub use journal::{Begun, Closed, Journal, Life, OtherGeneration, Record};

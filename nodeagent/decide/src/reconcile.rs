@@ -55,13 +55,15 @@ impl Agent {
         if !std::mem::take(&mut self.stirred) || !matches!(self.standing, Standing::Serving { .. }) {
             return;
         }
+        self.seat_disks();
         if self.leaving {
             return self.stop_gracefully(now, self.actual.keys_where(|_, work| work.is_living()));
         }
         if !self.desired.is_known() {
             return;
         }
-        self.stop_gracefully(now, self.actual.keys_where(|key, work| work.is_living() && !self.is_wanted(key)));
+        let must_stop = |key| !self.is_wanted(key) || self.disks.is_ending(key);
+        self.stop_gracefully(now, self.actual.keys_where(|key, work| work.is_living() && must_stop(key)));
         self.forget_departures();
         for item in self.desired.items().copied().collect::<Vec<_>>() {
             self.move_live(now, &item);
@@ -157,6 +159,9 @@ impl Agent {
     /// stopping them.
     fn stop_gracefully(&mut self, now: Moment, keys: Vec<Key>) {
         for key in keys {
+            if self.releases_first(key) {
+                continue;
+            }
             let Some(work) = self.actual.get(key) else { continue };
             let begun = matches!(work.phase, Phase::Starting | Phase::Running);
             if begun && work.policy == OnQuorumLoss::Keep {

@@ -9,6 +9,7 @@ pub mod runtime;
 pub mod areas;
 pub mod checkpoint;
 pub mod claims;
+pub mod disks;
 pub mod fake;
 pub mod guard;
 pub mod images;

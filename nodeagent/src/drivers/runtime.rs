@@ -80,6 +80,8 @@ pub struct StartSpec {
     pub ports: Arc<[PortForward]>,
     /// Lines for `authorized_keys` of a system's root.
     pub ssh_keys: Vec<String>,
+    /// Its shared disks. `process` accepts none.
+    pub disks: Arc<[Arc<cluster::disks::WantedDisk>]>,
     /// Saved processes, which are resumed in place of `command`. `process` cannot do this.
     pub memory: Option<Memory>,
 }
@@ -109,6 +111,7 @@ impl StartSpec {
             interfaces: Arc::default(),
             ports: Arc::default(),
             ssh_keys: Vec::new(),
+            disks: Arc::default(),
             memory: None,
         }
     }

@@ -126,6 +126,9 @@ pub fn suits(runtime: &dyn Runtime, spec: &WantedSpec) -> Result<(), String> {
                 .to_owned(),
         );
     }
+    if !spec.disks.is_empty() && (runtime.name() == "process" || !rustix::process::geteuid().is_root()) {
+        return Err("it has shared disks, which need crun or runc, and an agent that runs as root".to_owned());
+    }
     if runtime.name() == "process" && !spec.applications.is_empty() {
         return Err(
             "it has application templates, which runtime process does not support; this node needs crun or runc"

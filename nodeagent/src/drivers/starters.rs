@@ -32,7 +32,7 @@ const LOOK: Duration = Duration::from_millis(50);
 /// Asks an ordinary program to end.
 pub const SIGTERM: i32 = 15;
 /// Label of a program beside a workload, in place of a runtime's name, so that no runtime takes it for its own.
-pub(super) const GUEST: &str = "inside";
+pub const GUEST: &str = "inside";
 /// Time from the order to run a program inside to its first instruction.
 const JOIN: Duration = Duration::from_secs(10);
 
@@ -164,6 +164,17 @@ impl Starters {
     /// Kills the programs that run beside one epoch of a container.
     pub fn end_guests_of(&self, (container, epoch): (ContainerId, Epoch)) -> Result<(), StarterError> {
         self.end_guests(|label| (label.container, label.epoch) == (container.0, epoch.0))
+    }
+
+    /// Kills the programs of such names beside one epoch of a container. Returns whether all of them are gone.
+    pub fn end_named_guests(
+        &self,
+        (container, epoch): (ContainerId, Epoch),
+        is_named: impl Fn(&str) -> bool,
+    ) -> Result<bool, StarterError> {
+        let whose = |label: &Label| (label.container, label.epoch) == (container.0, epoch.0) && is_named(&label.name);
+        self.end_guests(whose)?;
+        Ok(self.tasks(|label| label.runtime == GUEST && whose(label))?.is_empty())
     }
 
     /// Kills programs that run beside workloads, and forgets them.
@@ -471,7 +482,7 @@ pub fn leaf(container: ContainerId, epoch: Epoch) -> String {
 }
 
 /// Runs this agent's own program in a starter, for work that needs the starter's mounts or a process of its own.
-pub(super) struct Own<'a> {
+pub struct Own<'a> {
     /// Verb for error messages, such as `plug in`.
     pub doing: &'static str,
     pub workload: Workload,

@@ -4,6 +4,7 @@
 //! Absent: when the report is sent, and what follows from it.
 
 mod areas;
+mod devices;
 mod live;
 mod machine;
 mod networks;
@@ -59,6 +60,7 @@ impl Surroundings {
         let look: storages::Look = Arc::new(move |storage, areas| storage_check::storage(storage, areas, node));
         threads.spawn(storages::attend(watched.clone(), findings.clone(), look, storages::Pace::USUAL));
         threads.spawn(machine::attend(findings.clone(), own));
+        threads.spawn(devices::attend(watched.clone(), findings.clone()));
         threads.spawn(paths::attend(ways, findings.clone()));
         let mut firewall = network::Firewall::default();
         let look = move |networks: &[WatchedNetwork]| {

@@ -96,6 +96,7 @@ impl Shared {
     pub fn want(&self, container: u64, epoch: u64, policy: OnQuorumLoss, script: &[&str], share: &std::path::Path) {
         let name = |text: &str| Name::new(text).expect("good");
         let spec = Arc::new(WantedSpec {
+            disks: Arc::default(),
             container: ContainerId(container),
             spec: Arc::new(ContainerSpec {
                 command: script.iter().map(|word| Box::from(*word)).collect(),
@@ -213,7 +214,7 @@ impl Truth {
                 vec![(&ToAgent::Void { incarnation }).into()]
             }
             ToLeader::TermsInForce { .. } | ToLeader::ClassChanged { .. } | ToLeader::Finds { .. } => Vec::new(),
-            ToLeader::Serves { .. } => Vec::new(),
+            ToLeader::Serves { .. } | ToLeader::Disks { .. } => Vec::new(),
             ToLeader::Holding { .. } => vec![self.desired()],
         }
     }

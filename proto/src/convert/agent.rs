@@ -158,6 +158,9 @@ impl From<&ToLeader> for wire::FromAgent {
             ToLeader::Serves { incarnation, findings } => {
                 from_agent::Message::Serves(super::service::serves(*incarnation, findings))
             }
+            ToLeader::Disks { incarnation, findings } => {
+                from_agent::Message::Disks(super::disk::report(*incarnation, findings))
+            }
             ToLeader::Finds { incarnation, report } => from_agent::Message::Finds(wire::NodeFinds {
                 incarnation: incarnation.0,
                 report: Some((&**report).into()),
@@ -212,6 +215,9 @@ impl TryFrom<wire::FromAgent> for ToLeader {
                 incarnation: Incarnation(said.incarnation),
                 findings: super::service::findings(said)?,
             },
+            from_agent::Message::Disks(said) => {
+                ToLeader::Disks { incarnation: Incarnation(said.incarnation), findings: super::disk::findings(said)? }
+            }
             from_agent::Message::Finds(finds) => ToLeader::Finds {
                 incarnation: Incarnation(finds.incarnation),
                 report: Arc::new(part("finds.report", finds.report)?),
@@ -308,6 +314,7 @@ impl TryFrom<wire::WantedSpec> for Digested {
     fn try_from(wanted: wire::WantedSpec) -> Result<Digested> {
         let applications: Vec<Template> = each("applications", wanted.applications)?;
         let spec = WantedSpec {
+            disks: super::disk::wanted(wanted.disks)?,
             container: ContainerId(wanted.container),
             spec: Arc::new(part("spec", wanted.spec)?),
             template: Arc::new(part("template", wanted.template)?),
@@ -324,8 +331,9 @@ impl TryFrom<wire::WantedSpec> for Digested {
 
 impl From<&Watch> for wire::Watch {
     fn from(watch: &Watch) -> wire::Watch {
-        let Watch { storages, templates, networks } = watch;
+        let Watch { storages, templates, networks, devices } = watch;
         wire::Watch {
+            devices: devices.iter().map(Into::into).collect(),
             storages: storages.iter().map(|storage| (&**storage).into()).collect(),
             templates: templates.iter().map(watched_template).collect(),
             networks: networks.iter().map(Into::into).collect(),
@@ -340,7 +348,8 @@ impl TryFrom<wire::Watch> for Watch {
         let storages: Vec<Storage> = each("storages", watch.storages)?;
         let templates = watch.templates.into_iter().map(template_to_watch).collect::<Result<_>>()?;
         let networks = each("networks", watch.networks)?;
-        Ok(Watch { storages: storages.into_iter().map(Arc::new).collect(), templates, networks })
+        let devices = each("devices", watch.devices)?;
+        Ok(Watch { storages: storages.into_iter().map(Arc::new).collect(), templates, networks, devices })
     }
 }
 
@@ -369,9 +378,10 @@ impl From<&DesiredSet> for wire::DesiredSet {
     fn from(set: &DesiredSet) -> wire::DesiredSet {
         let DesiredSet { generation, incarnation, revision, terms, items, specs, watch, services } = set;
         let spec = |(digest, wanted): &(SpecDigest, Arc<WantedSpec>)| {
-            let WantedSpec { container, spec, template, storage, applications, health, interfaces, job, live } =
+            let WantedSpec { container, spec, template, storage, applications, health, interfaces, job, live, disks } =
                 &**wanted;
             wire::WantedSpec {
+                disks: disks.iter().map(|disk| (&**disk).into()).collect(),
                 digest: wide_bytes(digest.0),
                 container: container.0,
                 spec: Some((&**spec).into()),

@@ -276,6 +276,7 @@ impl From<&Command> for log_entry::Command {
             }),
             Command::RemoveNetwork { name } => Said::RemoveNetwork(name.to_string()),
             Command::Service { service, command } => Said::Service(super::service::command_message(service, command)),
+            Command::Disk { disk, command } => Said::Disk(super::disk::command_message(disk, command)),
 
             Command::ResetBudget { container } => Said::ResetBudget(container.0),
             Command::TryAgain { container } => Said::TryAgain(container.0),
@@ -496,6 +497,7 @@ impl TryFrom<log_entry::Command> for Command {
             }
             Said::RemoveNetwork(said) => Command::RemoveNetwork { name: name("name", &said)? },
             Said::Service(said) => super::service::command(said)?,
+            Said::Disk(said) => super::disk::command(said)?,
 
             Said::ResetBudget(container) => Command::ResetBudget { container: ContainerId(container) },
             Said::TryAgain(container) => Command::TryAgain { container: ContainerId(container) },

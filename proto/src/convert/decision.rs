@@ -79,6 +79,10 @@ impl From<&Rejection> for wire::Rejection {
             Rejection::TemplateDamaged { template, storage } => Shown::TemplateDamaged(template_at(template, storage)),
             Rejection::AgentTooOld => Shown::AgentTooOld(NOTHING),
             Rejection::RunsNoSystems => Shown::RunsNoSystems(NOTHING),
+            Rejection::DiskUnseen { disk, fault } => {
+                Shown::DiskUnseen(wire::DiskUnseen { disk: disk.to_string(), fault: text(fault) })
+            }
+            Rejection::DiskMemberThere { disk } => Shown::DiskMemberThere(disk.to_string()),
             Rejection::GaveUpHere => Shown::GaveUpHere(NOTHING),
             Rejection::NoRuntime => Shown::NoRuntime(NOTHING),
             Rejection::CpuShort { missing_millis } => Shown::CpuShortMillis(*missing_millis),
@@ -132,6 +136,10 @@ impl TryFrom<wire::Rejection> for Rejection {
             },
             Shown::AgentTooOld(_) => Rejection::AgentTooOld,
             Shown::RunsNoSystems(_) => Rejection::RunsNoSystems,
+            Shown::DiskUnseen(it) => {
+                Rejection::DiskUnseen { disk: name("disk_unseen.disk", &it.disk)?, fault: it.fault.into() }
+            }
+            Shown::DiskMemberThere(disk) => Rejection::DiskMemberThere { disk: name("disk_member_there", &disk)? },
             Shown::GaveUpHere(_) => Rejection::GaveUpHere,
             Shown::NoRuntime(_) => Rejection::NoRuntime,
             Shown::CpuShortMillis(missing_millis) => Rejection::CpuShort { missing_millis },

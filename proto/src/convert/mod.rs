@@ -19,6 +19,7 @@ mod decision;
 mod fence;
 mod network;
 mod service;
+mod disk;
 mod node;
 mod object;
 mod outcome;

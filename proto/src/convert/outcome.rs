@@ -10,7 +10,7 @@ use super::{ConvertError, NOTHING, Result, choice, part, required, same_variants
 use crate::wire::{self, done, outcome, rejected};
 
 same_variants! {
-    Kind = wire::Kind { Member, Node, Container, Template, Storage, Network, Address, Snapshot, Group, Service }
+    Kind = wire::Kind { Member, Node, Container, Template, Storage, Network, Address, Snapshot, Group, Service, Disk }
 }
 
 impl From<&Done> for wire::Done {
@@ -22,6 +22,7 @@ impl From<&Done> for wire::Done {
             Done::Registered(incarnation) => done::Done::Registered(incarnation.0),
             Done::Container(id) => done::Done::Container(id.0),
             Done::Service(id) => done::Done::Service(id.0),
+            Done::Disk(id) => done::Done::Disk(id.0),
         };
         wire::Done { done: Some(done) }
     }
@@ -38,6 +39,7 @@ impl TryFrom<wire::Done> for Done {
             done::Done::Registered(incarnation) => Done::Registered(Incarnation(incarnation)),
             done::Done::Container(id) => Done::Container(ContainerId(id)),
             done::Done::Service(id) => Done::Service(cluster::ServiceId(id)),
+            done::Done::Disk(id) => Done::Disk(cluster::DiskId(id)),
         })
     }
 }

@@ -27,6 +27,7 @@ impl From<&NodeReport> for wire::NodeReport {
             paths,
             feature_level,
             runs_systems,
+            devices,
             networks_lost,
             live,
         } = report;
@@ -59,6 +60,7 @@ impl From<&NodeReport> for wire::NodeReport {
             paths: paths.iter().map(path).collect(),
             feature_level: *feature_level,
             runs_systems: *runs_systems,
+            devices: devices.iter().map(|(disk, fault)| (disk.to_string(), text(fault))).collect(),
             networks_lost: networks_lost.iter().map(ToString::to_string).collect(),
             live: (**live != cluster::LiveReport::default()).then(|| (&**live).into()),
         }
@@ -112,6 +114,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
             paths,
             feature_level,
             runs_systems,
+            devices,
             networks_lost,
             live,
         } = report;
@@ -147,6 +150,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
             paths: Arc::new(paths.into_iter().map(path).collect()),
             feature_level,
             runs_systems,
+            devices: super::disk::devices(devices)?,
             networks_lost: Arc::new(networks_lost.into_iter().map(lost).collect::<Result<_>>()?),
             live: super::live::live_report(live),
         })

@@ -7,12 +7,14 @@ mod planned_work;
 mod references;
 pub(super) mod networks;
 pub(super) mod services;
+pub(super) mod disks;
 mod storages;
 mod templates;
 
 use std::sync::Arc;
 
 use cluster::command::{ChangeOfSpec, Command, GroupCommand, IntentOrder};
+use cluster::disks::DiskCommand;
 use cluster::services::ServiceCommand;
 use cluster::{
     Class, Desired, FenceCause, Health, Name, NodeId, OnQuorumLoss, Profile, Proof, Protocol, RequestId, Resources,
@@ -26,6 +28,7 @@ use super::{groups, health};
 use crate::v1::{self, submit_request::Change};
 
 pub use access::{account, role, secret_hash, secret_hash_of};
+pub use disks::disk;
 pub use references::{container, member, network, node, request_id, storage};
 pub use services::service;
 
@@ -355,6 +358,19 @@ mutations! {
         networks::register(network).map_err(|error| error.under("network"))
     };
     RemoveNetworkRequest, said, _state => Ok(Command::RemoveNetwork { name: name("network", &said.network)? });
+
+    CreateDiskRequest [disks::create_path], said, state => {
+        disks::define(state, said.disk, |spec| DiskCommand::Create { spec, format: said.format })
+    };
+    ApplyDiskRequest "disk", said, state => disks::define(state, said.disk, DiskCommand::Apply);
+    RemoveDiskRequest, said, _state => Ok(Command::Disk { disk: name("disk", &said.disk)?, command: DiskCommand::Remove });
+    MoveDiskRequest, said, state => disks::moved(state, &said);
+    FreeDiskRequest, said, state => disks::about(state, &said.disk, DiskCommand::Free { now: said.now });
+    SnapshotDiskRequest, said, state => disks::job(state, &said.disk, cluster::DiskDeed::Snapshot, &said.snapshot);
+    RestoreDiskRequest, said, state => disks::job(state, &said.disk, cluster::DiskDeed::Restore, &said.snapshot);
+    RemoveDiskSnapshotRequest, said, state => {
+        disks::job(state, &said.disk, cluster::DiskDeed::RemoveSnapshot, &said.snapshot)
+    };
 
     CreateServiceRequest "service", said, state => services::define(state, said.service, ServiceCommand::Create);
     ApplyServiceRequest "service", said, state => services::define(state, said.service, ServiceCommand::Apply);

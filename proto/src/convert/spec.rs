@@ -46,6 +46,7 @@ impl From<&ContainerSpec> for wire::ContainerSpec {
             apart,
             group,
             services,
+            disks,
             ssh_keys,
             moves,
         } = spec;
@@ -78,6 +79,7 @@ impl From<&ContainerSpec> for wire::ContainerSpec {
             apart: apart.iter().map(Into::into).collect(),
             group: group.as_deref().map(Into::into),
             services: services.iter().map(Into::into).collect(),
+            disks: disks.iter().map(Into::into).collect(),
             ssh_keys: ssh_keys.iter().map(|key| key.to_string()).collect(),
             moves: if *moves == Moves::Any { 0 } else { wire::Moves::from(*moves).into() },
         }
@@ -135,6 +137,7 @@ impl TryFrom<wire::ContainerSpec> for ContainerSpec {
             apart: each::<_, AntiAffinity, _>("apart", spec.apart)?,
             group: maybe("group", spec.group)?.map(Arc::new),
             services: each("services", spec.services)?,
+            disks: each("disks", spec.disks)?,
             ssh_keys: spec.ssh_keys.into_iter().map(String::into_boxed_str).collect(),
             moves: unset_or::<wire::Moves, _>("moves", spec.moves, Moves::Any)?,
         })
@@ -194,6 +197,7 @@ pub(super) fn asked(
         after,
         is_optional,
         services,
+        disks,
         ssh_keys,
         moves,
     } = spec;
@@ -267,6 +271,7 @@ pub(super) fn asked(
         apart: kept_apart(&apart)?,
         group: super::groups::membership(&group, &after, is_optional)?,
         services: request::services::parts(state, &services)?,
+        disks: request::disks::parts(state, disks)?,
         ssh_keys: ssh_keys.into_iter().map(String::into_boxed_str).collect(),
         moves: unset_or::<v1::Moves, _>("moves", moves, Moves::Any)?,
     };
@@ -402,6 +407,7 @@ pub fn shown(state: &State, container: &Container, spec: &ContainerSpec) -> v1::
         after: spec.group.as_ref().map_or_else(String::new, |it| it.after.to_string()),
         is_optional: spec.group.as_ref().is_some_and(|it| it.optional),
         services: view::services::parts(spec),
+        disks: view::disks::parts(spec),
         ssh_keys: spec.ssh_keys.iter().map(|key| key.to_string()).collect(),
         moves: v1::Moves::from(spec.moves).into(),
     }

@@ -17,11 +17,13 @@ mod jobs;
 mod drain;
 pub(super) mod networks;
 pub(super) mod services;
+pub(super) mod disks;
 pub(super) mod upkeep;
 
 pub use super::settings::{brake, lease_terms, shown as settings};
 use super::spec;
 pub use super::spec::shown as spec;
+pub use disks::disk;
 pub use networks::network;
 use reports::is_bound;
 pub use reports::{containers_bound, node_report, storage, storage_finding, storage_findings};
@@ -387,6 +389,7 @@ pub fn why(state: &State, of: &Container, suspect: impl Fn(NodeId) -> bool) -> v
     lines.extend(state.group_of(of).into_iter().flat_map(|group| super::groups::why(state, group, state.clock())));
     lines.extend(upkeep::why(state, of));
     lines.extend(services::why(state, of));
+    lines.extend(disks::why(state, of));
     if of.displacements > 0 {
         let times = if of.displacements == 1 { "once".to_owned() } else { format!("{} times", of.displacements) };
         lines.push(format!("{times} so far its node was lost, or lost a storage or network that it needs"));

@@ -12,4 +12,5 @@ mod planned;
 mod privileges;
 mod requests;
 mod services;
+mod disks;
 mod wire;

@@ -402,6 +402,7 @@ fn entries_and_snapshots_ask_for_no_higher_level_than_they_need() {
             cluster::Command::NoteTemplateBrought(_) | cluster::Command::TryAgain { .. } => proto::level::SUPPLY,
             cluster::Command::Work(_) | cluster::Command::Group(_) => cluster::level::GROUPS,
             cluster::Command::Service { .. } => proto::level::BALANCE,
+            cluster::Command::Disk { .. } => cluster::level::DISKS,
             cluster::Command::Excuse { .. } => proto::level::BUDGETS,
             cluster::Command::MoveBy { .. } => cluster::level::MIGRATION,
             cluster::Command::RetryStart { .. } => proto::level::DEFAULTS,

@@ -104,6 +104,10 @@ pub const TABLE: &[Bug] = &[
     // Balanced services:
     bug("director-told-first", "director told first", "directors get a table before the members have it"),
     bug("earlier-owner-forgotten", "earlier owner forgotten", "a bucket moves without a way to the connections in it"),
+    // Shared disks:
+    bug("disk-granted-at-suspicion", "disk granted at suspicion", "a silent holder loses its disk without a receipt"),
+    bug("disk-free-before-unmount", "disk free before unmount", "a node reports the release when it begins"),
+    bug("number-mounted-twice", "number mounted twice", "a repeated order mounts a released reservation again"),
 ];
 
 /// Bugs that the simulator finds within a few seeds: those of `--quick`.

@@ -8,6 +8,7 @@ pub mod history;
 pub mod moves;
 pub mod outside;
 pub mod balanced;
+mod disks;
 pub mod power;
 pub mod small;
 pub mod namespaces;

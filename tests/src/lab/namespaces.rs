@@ -42,6 +42,23 @@ pub fn tell_with_disk(test: &str, bytes: u64, story: impl FnOnce(&Lab)) {
     tell_in(test, End::Told, Some(bytes), None, story);
 }
 
+/// Does the same with XFS at [`DISK`], which has reflinks.
+#[track_caller]
+pub fn tell_with_reflinks(test: &str, story: impl FnOnce(&Lab)) {
+    if !tool("mkfs.xfs") {
+        return crate::processes::not_run(test, "xfsprogs is not installed");
+    }
+    tell_of(test, End::Told, &[], |dir, runtime| {
+        // The file has no name once it is mounted, so it goes with the namespace.
+        let script =
+            format!("truncate -s 1G $0 && mkfs.xfs -q $0 && mount -o loop $0 {DISK}; done=$?; rm $0; exit $done");
+        if !Command::new("sh").args(["-c", &script]).arg(dir.join("xfs")).status().expect("sh runs").success() {
+            return crate::processes::not_run(test, "this kernel does not mount XFS");
+        }
+        story(&Lab::up(dir, runtime, NODES, "default", "F1"));
+    });
+}
+
 /// Does the same where time proves no node's end: the members have a power switch, which `story` controls.
 #[track_caller]
 pub fn tell_with_switch(test: &str, story: impl FnOnce(&Lab, &Switch)) {

@@ -207,6 +207,7 @@ impl World {
             },
             ToNode::Rested => self.seek_leader(id),
             ToNode::LoadTables => self.load_tables(id),
+            ToNode::Disk(done) => self.disk_done(id, *done),
             ToNode::Reply(reply) => {
                 if let Answer::Acknowledged(identity) = &reply.answer {
                     self.checks.heard(self.now, reply.member, &reply.echo, identity);
@@ -452,6 +453,7 @@ impl World {
             Effect::Unprepare { container, .. } => self.unprepare(id, container),
             Effect::Resize { .. } => {}
             Effect::Balance(order) => self.order_tables(id, order),
+            Effect::Disk { container, epoch, disk, step } => self.disk_step(id, (container, epoch), &disk, step),
             Effect::Watch(watch) => {
                 process.watch = watch;
                 self.looks_around(id, LOOK);

@@ -387,6 +387,7 @@ impl World {
             Ask::ReleaseBrake => Command::ReleaseBrake,
             Ask::AddNetwork => lan()?,
             Ask::AddService => super::services::add_service()?,
+            Ask::Disk(about) => self.disk_command(about)?,
             Ask::Read | Ask::Look { .. } => return None,
         })
     }
@@ -422,6 +423,7 @@ pub(crate) fn spec(
         stop_grace: Span::seconds(2),
         networks: if name.starts_with("lan-") { [attachment].into() } else { Arc::default() },
         services: super::services::parts_of(name),
+        disks: super::disks::parts_of(name),
         health: if name.starts_with("probed") || matches!(name, "c-1" | "c-2") { probed() } else { Default::default() },
         apart: if name.starts_with("c-") && name.ends_with(['2', '3', '5']) { [pair].into() } else { Arc::default() },
         ..ContainerSpec::new(Name::new(name).ok()?, template, storage, resources)

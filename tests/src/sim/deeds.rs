@@ -306,6 +306,7 @@ pub enum Ask {
     AddNetwork,
     /// Adds `web` in `lan`, whose members are the containers named `lan-web-…`.
     AddService,
+    Disk(crate::sim::disks::AboutDisk),
     Read,
     /// Reads one container through any member; with `stale`, whatever that member knows.
     Look {

@@ -153,6 +153,7 @@ pub enum Wish {
 pub enum ToNode {
     /// The driver carries out the newest order about services.
     LoadTables,
+    Disk(Box<crate::sim::disks::Done>),
     Probed {
         container: ContainerId,
         epoch: Epoch,

@@ -155,6 +155,7 @@ pub struct Node {
     /// Until then it has no network for containers.
     pub network_lost_until: SimTime,
     pub tables: super::services::Tables,
+    pub mounts: super::disks::Mounts,
     pub slow_stops: (SimTime, u64),
     /// Until then no kill works, because tasks wait in the kernel.
     pub hung_until: SimTime,

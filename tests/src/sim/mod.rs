@@ -44,6 +44,7 @@ mod kernel;
 mod jobs;
 pub mod moves;
 mod planned;
+pub mod disks;
 pub mod services;
 mod sessions;
 mod stray_messages;

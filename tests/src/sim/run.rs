@@ -149,7 +149,7 @@ impl World {
         if let Some(open) = crate::sim::planned::waits_in_vain(state) {
             return Some(open);
         }
-        if let Some(open) = self.service_unsettled() {
+        if let Some(open) = self.service_unsettled().or_else(|| self.disk_unsettled()) {
             return Some(open);
         }
         let plan = cluster::planner::plan(state, &Observed::default(), self.wall());

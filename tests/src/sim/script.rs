@@ -11,6 +11,7 @@ use cluster::{OnQuorumLoss, Profile, Role};
 use crate::sim::clock::{MS, SECOND, SimTime};
 use crate::sim::deeds::{Ask, Care, Deed, Layout, Machine, Plan};
 use crate::sim::disk::Speed;
+use crate::sim::disks::AboutDisk;
 use crate::sim::jobs::Chore;
 use crate::sim::moves::Criu;
 use crate::sim::net::{Site, Weather};
@@ -28,6 +29,7 @@ at T VERB …   with VERB one of
   group prefer nK failback WHEN | member NAME MIB [after CONDITION] | start-group, stop-group | move-group [to nK]
   drain nK within T pause|stop | reboot nK within T
   add-network (`lan`: a container called lan-… has an address there) | add-service (`web`: its members are called lan-web-…)
+  add-disk (`data`: its members are called db-…) | move-disk [to NAME] | free-disk, snapshot-disk, restore-disk
   power-off, power-on, freeze, suspend, thaw, isolate, rejoin TARGET | cut, mend TARGET TARGET | slow TARGET TARGET T
   kill-member, pause-member, resume-member mK | kill-agent, pause-agent, resume-agent nK | kill-guard, kill-node nK
   stall-disk mK T | wipe-disk mK | rot-disk mK | slow-stops nK T T | hang-kills nK T | fail-starts nK T | lose-storage, forget-writes, lose-network nK T | exit nK CODE
@@ -327,6 +329,12 @@ fn ask(world: &World, words: &[&str]) -> Result<Ask, String> {
         ["read"] => Ask::Read,
         ["add-network"] => Ask::AddNetwork,
         ["add-service"] => Ask::AddService,
+        ["add-disk"] => Ask::Disk(AboutDisk::Add),
+        ["move-disk"] => Ask::Disk(AboutDisk::Move { to: None, now: false }),
+        ["move-disk", "to", to] => Ask::Disk(AboutDisk::Move { to: Some(name(to)), now: false }),
+        ["free-disk"] => Ask::Disk(AboutDisk::Free),
+        ["snapshot-disk"] => Ask::Disk(AboutDisk::Snapshot),
+        ["restore-disk"] => Ask::Disk(AboutDisk::Restore),
         ["look", container] => Ask::Look { name: name(container), stale: false },
         ["look", container, "stale"] => Ask::Look { name: name(container), stale: true },
         other => return Err(format!("{other:?} is no verb; these are:\n{VERBS}")),

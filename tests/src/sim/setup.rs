@@ -198,6 +198,7 @@ impl Node {
             storage_lost_until: 0,
             network_lost_until: 0,
             tables: Default::default(),
+            mounts: Default::default(),
             slow_stops: (0, 0),
             hung_until: 0,
             lying_until: 0,

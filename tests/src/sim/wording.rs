@@ -183,6 +183,7 @@ impl fmt::Display for Ask {
             Ask::AddNetwork => f.write_str("add a network"),
             Ask::PreferLive => f.write_str("prefer live moves"),
             Ask::AddService => f.write_str("add a service"),
+            Ask::Disk(about) => about.fmt(f),
             Ask::ReleaseBrake => f.write_str("release the brake"),
             Ask::Read => f.write_str("read"),
             Ask::Look { name, stale: false } => write!(f, "look at {name}"),

@@ -6,6 +6,8 @@ mod areas;
 mod templates;
 mod networks;
 mod services;
+mod disks;
+mod clusters;
 mod loads;
 mod moves;
 mod limits;

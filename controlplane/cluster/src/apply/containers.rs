@@ -70,6 +70,7 @@ impl Step<'_> {
     ) -> Result<(), Rejected> {
         valid::spec(self.state, spec)?;
         super::services::memberships(self.state, spec)?;
+        super::disks::uses(self.state, spec)?;
         valid::annotations(annotations)?;
         self.state.template(&spec.template).ok_or_else(|| not_found(Kind::Template, &spec.template))?;
         self.state.storage(&spec.storage).ok_or_else(|| not_found(Kind::Storage, &spec.storage))?;

@@ -9,6 +9,8 @@ mod settings;
 mod objects;
 mod networks;
 mod services;
+mod disks;
+mod reservations;
 mod nodes;
 mod fencing;
 mod containers;
@@ -29,6 +31,7 @@ mod tests;
 pub(crate) use containers::order_for;
 pub(crate) use upkeep::has_failed_on;
 
+pub use reservations::check_disk_finding;
 pub use services::check_finding;
 pub use valid::program;
 pub use words::plain_words;
@@ -64,6 +67,7 @@ pub enum Done {
     Registered(Incarnation),
     Container(ContainerId),
     Service(crate::ServiceId),
+    Disk(crate::DiskId),
 }
 
 /// One applied entry.
@@ -145,6 +149,7 @@ pub enum Kind {
     Snapshot,
     Group,
     Service,
+    Disk,
 }
 
 impl fmt::Display for Kind {
@@ -157,6 +162,7 @@ impl fmt::Display for Kind {
             Kind::Storage => "storage",
             Kind::Network => "network",
             Kind::Service => "service",
+            Kind::Disk => "disk",
             Kind::Address => "address",
             Kind::Snapshot => "snapshot",
             Kind::Group => "group",
@@ -376,6 +382,7 @@ impl<'a> Step<'a> {
             RegisterNetwork { name, plan } => self.register_network(name, plan),
             RemoveNetwork { name } => self.remove_network(name),
             Service { service, command } => self.change_service(service, command),
+            Disk { disk, command } => self.change_disk(disk, command),
 
             ResetBudget { container } => self.reset_budget(*container),
             TryAgain { container } => self.try_again(*container),
@@ -409,6 +416,11 @@ impl<'a> Step<'a> {
     /// Writes a container and notes which nodes it may have left.
     fn put(&mut self, mut container: Container) {
         live::settle_stage(&mut container);
+        let epoch = |it: &Container| it.assignment().map(|held| held.epoch);
+        let leaves = |old: &&Arc<Container>| !old.spec_in_force().disks.is_empty() && epoch(old) != epoch(&container);
+        if let Some(old) = self.state.container(container.id).filter(leaves).cloned() {
+            self.leave_disks(&old);
+        }
         if let Some(old) = self.state.container(container.id).and_then(|old| old.assignment()) {
             self.touched.insert(old.node);
             self.touched.extend(old.target());

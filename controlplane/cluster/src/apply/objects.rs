@@ -83,6 +83,10 @@ impl Step<'_> {
     pub(super) fn remove_storage(&mut self, name: &Name) -> Outcome {
         self.state.storage(name).ok_or_else(|| not_found(Kind::Storage, name))?;
         unused(Kind::Storage, name, self.state.derived.storage_uses.get(name))?;
+        if let Some(disk) = self.state.disks().find(|disk| disk.storage() == Some(name)) {
+            let by = format!("disk {}", disk.name).into();
+            return Err(Rejected::InUse { kind: Kind::Storage, what: name.as_str().into(), by });
+        }
         self.state.drop_storage(name);
         self.events.push(Event::StorageRemoved { name: name.clone() });
         Ok(Done::Nothing)

@@ -491,7 +491,12 @@ pub(super) fn report(report: &NodeReport) -> Result<(), Rejected> {
         runs_systems: _,
         networks_lost,
         live,
+        devices,
     } = report;
+    if devices.len() > crate::DISKS_MAX {
+        return Err(invalid("report.devices", "there are more than there can be disks"));
+    }
+    devices.values().try_for_each(|fault| line("report.devices", fault, LINE_MAX))?;
     live::report(live)?;
     // Lost networks must be among the checked ones, whose number is limited already.
     if let Some(stranger) = networks_lost.iter().find(|network| !networks.contains_key(*network)) {

@@ -149,6 +149,7 @@ impl Tell for Event {
             NetworkRegistered { name } => write!(f, "network {name} registered"),
             NetworkRemoved { name } => write!(f, "network {name} removed"),
             Service { service, what } => write!(f, "service {service} {}", what.told(names)),
+            Disk { disk, what } => crate::disks::OfDisk(disk, what).tell(names, f),
             ContainerBacksOff { name, on, delay, restart, of, .. } => {
                 write!(f, "{name} failed on {}: restart {restart} of {of} in {delay}", names.node_name(*on))
             }

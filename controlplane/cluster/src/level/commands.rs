@@ -73,6 +73,7 @@ impl Level for Command {
             Command::RegisterNetwork { name: _, plan } => plan.level().max(SYSTEM),
             Command::RemoveNetwork { name: _ } => SYSTEM,
             Command::Service { service: _, command: _ } => super::BALANCE,
+            Command::Disk { disk: _, command: _ } => super::DISKS,
 
             Command::ResetBudget { container: _ }
             | Command::Hold { container: _, reason: _ }

@@ -55,8 +55,11 @@ pub const GROUPS: u32 = 11;
 /// Balanced services: addresses that many containers answer at.
 pub const BALANCE: u32 = 11;
 
+/// Shared disks: file systems that several containers may hold, one at a time.
+pub const DISKS: u32 = 12;
+
 /// The highest level that this build reads.
-pub const NEWEST: u32 = 11;
+pub const NEWEST: u32 = 12;
 
 /// A value that is stored or sent.
 pub trait Level {

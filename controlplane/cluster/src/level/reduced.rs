@@ -34,7 +34,10 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
     if of_report(&report) <= level {
         return report;
     }
-    let mut kept = NodeReport { live: Arc::default(), ..(*report).clone() };
+    let mut kept = NodeReport { devices: Arc::default(), ..(*report).clone() };
+    if level < super::MIGRATION {
+        kept.live = Arc::default();
+    }
     if level < PRIVILEGES {
         kept.runs_systems = false;
     }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::{
-    ACCESS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DRAINS, FIRST, GROUPS, Level, MIGRATION, OWN, PRIVILEGES, RECOVERY,
-    SHELTER, SUPPLY, SYSTEM, TEMPLATES, newest,
+    ACCESS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DISKS, DRAINS, FIRST, GROUPS, Level, MIGRATION, OWN, PRIVILEGES,
+    RECOVERY, SHELTER, SUPPLY, SYSTEM, TEMPLATES, newest,
 };
 use crate::command::{HealthChange, Registration, Report, Reported};
 use crate::model::container::{
@@ -106,6 +106,7 @@ since_for_members_and_agents! {
         pids_max: SUPPLY, SUPPLY;
         apart: CAPACITY, FIRST;
         services: BALANCE, BALANCE;
+        disks: DISKS, DISKS;
         ssh_keys: ACCESS, ACCESS;
         moves: MIGRATION, FIRST;
         group: GROUPS, GROUPS;
@@ -319,6 +320,7 @@ since! {
         feature_level: OWN,
         runs_systems: PRIVILEGES,
         networks_lost: SHELTER,
+        devices: DISKS,
         live: MIGRATION,
     }
 
@@ -351,6 +353,7 @@ since! {
         groups: GROUPS,
         accounts: ACCESS,
         services: BALANCE,
+        disks: DISKS,
         join_tokens: ACCESS,
         authorities: ACCESS,
         settings: inside,
@@ -534,6 +537,7 @@ impl Level for Rejection {
             | Rejection::GaveUpHere
             | Rejection::NetworkMissing { network: _, fault: _ } => SYSTEM,
             Rejection::RunsNoSystems => PRIVILEGES,
+            Rejection::DiskUnseen { disk: _, fault: _ } | Rejection::DiskMemberThere { disk: _ } => DISKS,
             Rejection::PortTaken { port: _, by: _ } | Rejection::ForwardsNothing { fault: _ } => OWN,
             Rejection::GroupElsewhere { group: _ } => GROUPS,
             Rejection::TooClose { group: _ } | Rejection::WrongArchitecture { template: _, architecture: _ } => {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use self::exit::Exit;
+use super::disk::DiskUse;
 use super::group::GroupMember;
 use super::health::HealthPolicy;
 use super::ids::{ContainerId, Epoch, Incarnation, Name, NodeId, Revision};
@@ -107,6 +108,8 @@ pub struct ContainerSpec {
     pub apart: Arc<[AntiAffinity]>,
     /// The balanced services that it is a member of; none twice. Changes take effect at once.
     pub services: Arc<[MemberOf]>,
+    /// The shared disks that it is a member of; none twice.
+    pub disks: Arc<[DiskUse]>,
     /// Lines for `authorized_keys` of its root, at most [`SSH_KEYS_MAX`]. Written at its first start only.
     pub ssh_keys: Arc<[Box<str>]>,
     /// The planned moves that it allows. Used by the control plane only.
@@ -169,6 +172,7 @@ impl Hash for ContainerSpec {
             pids_max,
             apart,
             services,
+            disks,
             ssh_keys,
             moves,
             group,
@@ -195,6 +199,7 @@ impl Hash for ContainerSpec {
         added(47, ssh_keys, state);
         added(140, moves, state);
         added(150, group, state);
+        added(200, disks, state);
     }
 }
 
@@ -512,6 +517,7 @@ impl ContainerSpec {
             pids_max: 0,
             apart: Arc::default(),
             services: Arc::default(),
+            disks: Arc::default(),
             ssh_keys: Arc::default(),
             moves: Moves::default(),
             group: None,
@@ -544,6 +550,11 @@ impl ContainerSpec {
     /// Returns its part in `service`, if it is a member.
     pub fn member_of(&self, service: &Name) -> Option<&MemberOf> {
         self.services.iter().find(|part| part.service == *service)
+    }
+
+    /// Returns its part in the shared disk `name`, if it is a member.
+    pub fn disk(&self, name: &Name) -> Option<&DiskUse> {
+        self.disks.iter().find(|part| part.disk == *name)
     }
 
     /// Whether a node would do the same with both specs.

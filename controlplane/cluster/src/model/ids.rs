@@ -34,6 +34,8 @@ numbers! {
     ContainerId "c"
     /// A balanced service. Drawn from the numbers of containers, so that hardware addresses stay unique.
     ServiceId "s"
+    /// A shared disk. Drawn from the numbers of containers, and never used again.
+    DiskId "d"
     /// One registration of a node: the log index of the entry that registered it. 0 = never registered.
     Incarnation "i"
     /// One run of an agent's program: a random number, drawn when it starts. 0 if the agent does not say.

@@ -23,6 +23,7 @@ pub mod storage;
 pub mod network;
 pub mod port;
 pub mod service;
+pub mod disk;
 pub mod inventory;
 pub mod machine;
 pub mod report;

@@ -34,6 +34,8 @@ pub struct NodeReport {
     /// report this, and older members never store it, because they could not read why a container was moved.
     pub networks_lost: Arc<BTreeSet<Name>>,
     pub live: Arc<LiveReport>,
+    /// Why the device of each shared disk cannot be used there; empty where it can.
+    pub devices: Arc<BTreeMap<Name, Arc<str>>>,
 }
 
 /// Later fields are hashed only if they are set, each with its number.
@@ -50,6 +52,7 @@ impl Hash for NodeReport {
             runs_systems,
             networks_lost,
             live,
+            devices,
         } = self;
         (storages, templates).hash(state);
         if **machine != Machine::default() {
@@ -74,6 +77,7 @@ impl Hash for NodeReport {
             (29_u8, networks_lost).hash(state);
         }
         super::container::added(140, live, state);
+        super::container::added(200, devices, state);
     }
 }
 

@@ -173,6 +173,15 @@ pub enum Rejection {
     },
     /// The node cannot give a container the privileges of a system.
     RunsNoSystems,
+    /// The node cannot use a shared disk of the container.
+    DiskUnseen {
+        disk: Name,
+        fault: Arc<str>,
+    },
+    /// Another member of the shared disk is there.
+    DiskMemberThere {
+        disk: Name,
+    },
 }
 
 impl Rejection {
@@ -188,6 +197,8 @@ impl Rejection {
             Rejection::TemplateDamaged { .. } => "template-damaged",
             Rejection::AgentTooOld => "agent-too-old",
             Rejection::RunsNoSystems => "runs-no-systems",
+            Rejection::DiskUnseen { .. } => "disk-unseen",
+            Rejection::DiskMemberThere { .. } => "disk-member-there",
             Rejection::GaveUpHere => "gave-up-here",
             Rejection::NoRuntime => "no-runtime",
             Rejection::CpuShort { .. } => "cpu-short",
@@ -229,6 +240,8 @@ impl fmt::Display for Rejection {
                 "its agent has not said that it knows all that the container asks for: upgrade it, if it is older",
             ),
             Rejection::GroupElsewhere { group } => write!(f, "its group {group} is on another node"),
+            Rejection::DiskUnseen { disk, fault } => write!(f, "disk {disk} cannot be used there: {fault}"),
+            Rejection::DiskMemberThere { disk } => write!(f, "another member of disk {disk} is there"),
             Rejection::GaveUpHere => f.write_str("it failed there again and again within the last hour"),
             Rejection::NoRuntime => f.write_str("no runtime works there"),
             Rejection::CpuShort { missing_millis } => write!(f, "{missing_millis} mCPU short"),

@@ -41,6 +41,12 @@ impl Rejection {
             Rejection::StartFailedHere { .. } | Rejection::GaveUpHere => {
                 format!("`quoratectl container reset-budget {container}`")
             }
+            Rejection::DiskUnseen { disk, .. } => {
+                format!("make it available on {node}; see `quoratectl disk show {disk}`")
+            }
+            Rejection::DiskMemberThere { disk } => {
+                format!("add a node, `quoratectl disk set {disk} --together`, or {stop}")
+            }
             Rejection::AreaElsewhere { .. } => stop,
             Rejection::GroupElsewhere { group } => format!("`quoratectl group move {group}`"),
             Rejection::PortTaken { .. } | Rejection::TooClose { .. } | Rejection::WrongArchitecture { .. } => {

@@ -530,8 +530,8 @@ impl<'a> Room<'a> {
         let together = sum(ran());
         let roomy =
             self.nodes.iter().filter(|(node, left)| together.within(*left) && !lost.iter().any(|it| it.id == node.id));
-        // Two containers with the same port, or of one anti-affinity group, may each fit there, but not together.
-        ran().all(|container| container.spec.ports.is_empty() && container.spec.apart.is_empty())
+        // Two containers with the same port, anti-affinity group or disk may each fit there, but not together.
+        ran().all(|it| it.spec.ports.is_empty() && it.spec.apart.is_empty() && it.spec.disks.is_empty())
             && roomy
                 .take(ASKED)
                 .any(|(node, _)| ran().all(|it| placement::feasible_with_group(self.state, it, node.id)))

@@ -49,7 +49,11 @@ pub(super) fn empty_draining(draft: &mut Draft) {
                 break;
             }
             // Without a limit on handovers nothing waits.
-            if in_all < u32::MAX && super::services::waits_for_member(draft, &container) {
+            let waits = || {
+                super::services::waits_for_member(draft, &container)
+                    || super::disks::waits_for_member(&draft.scratch, &container)
+            };
+            if in_all < u32::MAX && waits() {
                 continue;
             }
             if !has_sibling_on_its_way(&draft.scratch, &container) && send(draft, &container, &from) == Ok(true) {

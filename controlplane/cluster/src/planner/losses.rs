@@ -74,9 +74,11 @@ pub fn loss(state: &State, container: &Container) -> Option<(Trigger, Arc<str>)>
 
 fn loss_on(state: &State, container: &Container, from: NodeId) -> Option<(Trigger, Arc<str>)> {
     let report = &state.node_report(from)?.report;
-    let storage = &container.spec.storage;
-    if let Some(found) = report.storages.get(storage).filter(|found| !found.is_usable()) {
-        return Some((Trigger::StorageLost { from, storage: storage.clone() }, Arc::clone(&found.fault)));
+    let of_disks = container.spec_in_force().disks.iter().filter_map(|part| state.disk(&part.disk)?.storage());
+    for storage in std::iter::once(&container.spec.storage).chain(of_disks) {
+        if let Some(found) = report.storages.get(storage).filter(|found| !found.is_usable()) {
+            return Some((Trigger::StorageLost { from, storage: storage.clone() }, Arc::clone(&found.fault)));
+        }
     }
     container.spec.networks.iter().filter(|at| report.networks_lost.contains(&at.network)).find_map(|at| {
         let fault = report.networks.get(&at.network).filter(|fault| !fault.is_empty())?;

@@ -12,6 +12,7 @@ mod groups;
 mod failback;
 mod template_replication;
 mod services;
+mod disks;
 mod capacity;
 mod whatif;
 #[cfg(test)]
@@ -75,9 +76,9 @@ pub struct Plan {
     pub commands: Vec<Command>,
 }
 
-/// Returns the next steps, in this order: balance services, act on time limits, continue handovers, forgive failures
-/// that a loss explains, place waiting containers, move containers that have lost a storage or network, empty draining
-/// nodes, bring groups home, stop members of groups.
+/// Returns the next steps, in this order: balance services, reserve disks, act on time limits, continue handovers,
+/// forgive failures that a loss explains, place waiting containers, move containers that have lost a storage or
+/// network, empty draining nodes, bring groups home, stop members of groups.
 /// Empty if there is nothing to do; at most [`COMMANDS_MAX`] commands.
 pub fn plan(state: &State, observed: &Observed, now: WallTime) -> Plan {
     if state.awaited_from_before().is_some() {
@@ -85,6 +86,7 @@ pub fn plan(state: &State, observed: &Observed, now: WallTime) -> Plan {
     }
     let mut draft = Draft::over(state, observed, now);
     services::balance(&mut draft);
+    disks::reserve(&mut draft);
     drain::expire(&mut draft);
     handover::carry_on(&mut draft);
     losses::excuse_failures(&mut draft);

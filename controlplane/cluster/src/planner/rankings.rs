@@ -135,8 +135,8 @@ impl Rankings {
         trigger: impl FnOnce(Option<NodeId>) -> Trigger,
         suspects: &BTreeSet<NodeId>,
     ) -> Decision {
-        // Its place changes the scores of every node for the other containers of its groups.
-        if !container.spec.apart.is_empty() || container.spec.group.is_some() {
+        // Its place changes the scores of every node for the other containers of its groups and disks.
+        if !container.spec.apart.is_empty() || container.spec.group.is_some() || !container.spec.disks.is_empty() {
             let ranking = Ranking::of(state, container, &self.seats, suspects);
             let mut decision = ranking.decision(container.id, Trigger::Retry, &self.seats, self.based_on);
             decision.trigger = trigger(decision.chosen);

@@ -5,9 +5,11 @@
 mod clocks;
 mod machine;
 mod services;
+mod disks;
 mod whole;
 
 pub use clocks::{ClockSample, clock_of_new_member, clocks, local_clock};
+pub use disks::disks;
 pub use machine::{
     Link, absent_node, address_conflict, connection, kernel, node_class, port, round_trip, runtimes, storage, sync,
     unmeasured,

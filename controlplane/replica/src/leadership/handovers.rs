@@ -11,6 +11,7 @@ use cluster::{
 };
 use planted::planted;
 
+use super::disks::RELEASE_BUDGET;
 use super::{Draft, Pending};
 use crate::proposals::Origin;
 
@@ -27,7 +28,7 @@ pub struct Overdue {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ending {
+pub enum Ending {
     Soon,
     AwaitsOperator,
 }
@@ -47,7 +48,7 @@ fn is_ending(state: &State, assignment: &Assignment) -> bool {
 
 /// Another node that is being fenced, or about to be. A storage that is lost everywhere must not end the nodes one
 /// beside the other. Where an operator is needed, nobody knows how long that takes.
-fn another_ending(state: &State, pending: &BTreeSet<Pending>, node: NodeId) -> Option<Ending> {
+pub fn another_ending(state: &State, pending: &BTreeSet<Pending>, node: NodeId) -> Option<Ending> {
     let ending = |health: &Health| matches!(health, Health::Fencing { cause: FenceCause::StopOverdue, .. });
     let mut others = state.nodes().filter(|other| other.id != node && ending(&other.health)).peekable();
     let about_to = pending.iter().any(|duty| matches!(duty, Pending::Fencing(other, _) if *other != node));
@@ -56,15 +57,18 @@ fn another_ending(state: &State, pending: &BTreeSet<Pending>, node: NodeId) -> O
     (began || about_to).then_some(if stuck { Ending::AwaitsOperator } else { Ending::Soon })
 }
 
-/// Returns the node that still runs `container` after its storage was lost there, if the end of the node's lease would
+/// Returns the node that still runs `container` after its storage or a disk was lost there, if the end of the node's lease would
 /// end the container.
-fn stricken(state: &State, container: &Container, assignment: &Assignment) -> Option<(NodeId, Incarnation)> {
+pub fn stricken(state: &State, container: &Container, assignment: &Assignment) -> Option<(NodeId, Incarnation)> {
     if assignment.on_quorum_loss == OnQuorumLoss::Keep {
         return None;
     }
     let node = state.node(assignment.node).filter(|node| node.class().lease_proves_end())?;
-    let found = state.node_report(node.id)?.report.storages.get(&container.spec.storage)?;
-    (!found.is_usable() && node.up() == Some(assignment.incarnation)).then_some((node.id, assignment.incarnation))
+    let found = state.node_report(node.id)?.report.storages.get(&container.spec.storage);
+    let mut disks = container.spec_in_force().disks.iter().filter_map(|part| state.disk(&part.disk));
+    let is_lost = found.is_some_and(|found| !found.is_usable())
+        || disks.any(|disk| cluster::disks::loss_on(state, disk, node.id).is_some());
+    (is_lost && node.up() == Some(assignment.incarnation)).then_some((node.id, assignment.incarnation))
 }
 
 impl Overdue {
@@ -84,7 +88,10 @@ impl Overdue {
                     let budget = draft.state.settings().handover_budget;
                     // A live move that fails may go on by restart.
                     let pause = assignment.live.as_ref().map_or(Span::ZERO, |_| draft.state.settings().pause_max);
-                    (Phase::Handoff, since, pause + container.spec.stop_grace + budget + REPORT_BUDGET)
+                    // It lets go of its disks before it gets the stop signal.
+                    let has_disks = !container.spec_in_force().disks.is_empty();
+                    let release = if has_disks { container.spec.stop_grace + RELEASE_BUDGET } else { Span::ZERO };
+                    (Phase::Handoff, since, pause + release + container.spec.stop_grace + budget + REPORT_BUDGET)
                 }
                 _ => continue,
             };

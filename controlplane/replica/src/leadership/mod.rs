@@ -8,6 +8,7 @@ mod fencing;
 mod handovers;
 mod sessions;
 mod services;
+mod disks;
 mod silence;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -80,6 +81,7 @@ pub struct Leadership {
     confirmed: BTreeMap<(NodeId, Incarnation), Proof>,
     brake: BrakeWatch,
     overdue: Overdue,
+    releases: disks::Releases,
     unheard: services::Unheard,
     sessions: Sessions,
     /// Proposals of duties that are under way, so that none is made twice. Removed by the outcome or by the loss of the
@@ -99,6 +101,7 @@ pub enum Pending {
     Barrier(NodeId),
     Brake,
     Handover(cluster::ContainerId),
+    Release(cluster::DiskId),
     Planned,
 }
 
@@ -166,6 +169,7 @@ impl Leadership {
         self.begin_fencing(draft);
         self.finish_fencing(draft);
         self.overdue.watch(draft, &mut self.pending_keys);
+        self.releases.watch(draft, &mut self.pending_keys);
         self.move_for_unheard(draft);
         let joint = draft.tail.membership.is_joint() && !planted!("joint-never-left");
         if joint && !draft.tail.has_unapplied_change() {
@@ -204,6 +208,7 @@ impl Leadership {
             }
         }
         self.planning.wanted |= services::are_concerned(draft.state, events, outcome);
+        self.planning.wanted |= disks::are_concerned(draft.state, outcome);
         self.sessions.applied(draft.state, events, outcome);
     }
 
@@ -289,6 +294,7 @@ impl Leadership {
         self.silence.stalled();
         self.brake.stalled();
         self.overdue.stalled();
+        self.releases = disks::Releases::default();
     }
 
     /// Stops leading. Every session ends, and every duty passes to the next leader.

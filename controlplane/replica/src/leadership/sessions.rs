@@ -8,6 +8,7 @@ use std::sync::Arc;
 use cluster::agent::{DesiredItem, DesiredSet, SpecDigest, ToAgent, ToLeader, Wanted, WantedSpec, Watch};
 use cluster::apply::Done;
 use cluster::command::{Command, Registration, Report, Reported};
+use cluster::disks::DiskEvent;
 use cluster::services::{self, ServiceEvent, WantedService};
 use cluster::{
     Claim, Container, ContainerId, Event, FenceCause, Health, Incarnation, LeaseTerms, LiveStage, Moment, NodeId,
@@ -98,6 +99,12 @@ impl Sessions {
                 }
             }
             match event {
+                Event::Disk { what: DiskEvent::Added | DiskEvent::Changed | DiskEvent::Removed, .. } => {
+                    self.all_dirty()
+                }
+                Event::Disk { disk, .. } => {
+                    super::disks::nodes_of(state, disk).into_iter().for_each(|it| self.mark(it))
+                }
                 // The former target is no longer named anywhere. It learns of it from its next set.
                 Event::HandoverAborted { .. } => self.all_dirty(),
                 // The same holds for the former director of an address.
@@ -342,6 +349,12 @@ impl Leadership {
                 session.speaks_for(incarnation);
                 if is_up(&health, incarnation) {
                     super::services::reported(node, incarnation, &findings, draft);
+                }
+            }
+            ToLeader::Disks { incarnation, findings } => {
+                session.speaks_for(incarnation);
+                if is_up(&health, incarnation) {
+                    super::disks::reported(node, incarnation, findings, draft);
                 }
             }
             ToLeader::Holding { incarnation, revision, missing } => {

@@ -12,11 +12,12 @@ pub(super) struct Selected {
 /// Parses the words of `get`. Behind a kind in the singular, the next word is a name whatever it is; behind one in the
 /// plural, a word that is a kind itself starts a new selection.
 pub(super) fn selected(words: &[String]) -> Result<Vec<Selected>, CliError> {
-    const KINDS: [(&str, &str); 7] = [
+    const KINDS: [(&str, &str); 8] = [
         ("storage", "storages"),
         ("template", "templates"),
         ("network", "networks"),
         ("service", "services"),
+        ("disk", "disks"),
         ("node", "nodes"),
         ("group", "groups"),
         ("container", "containers"),

@@ -135,6 +135,7 @@ pub(super) fn shown(container: &v1::Container) -> String {
         ("group", format!("{}{}", spec.group, if spec.is_optional { ", optional" } else { "" })),
         ("starts after", spec.after.clone()),
         ("services", spec.services.iter().map(crate::commands::service::described).collect::<Vec<_>>().join("\n")),
+        ("shared disks", spec.disks.iter().map(crate::commands::disk::described).collect::<Vec<_>>().join("\n")),
         ("kept apart from", spec.apart.iter().map(group).collect::<Vec<_>>().join("\n")),
         (
             "restart",

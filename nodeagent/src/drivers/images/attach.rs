@@ -47,34 +47,58 @@ pub struct Plan {
 
 pub fn run(plan: &Plan) -> anyhow::Result<()> {
     let Plan { image, target } = plan;
-    let path = &image.file;
-    let named = || format!("image {}", path.display());
-    // An earlier epoch on this node may still be writing.
-    free(&real(path)?, WRITTEN_WITHIN).with_context(named)?;
-    let file = match open(path) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            make(image).with_context(|| format!("make image {}", path.display()))?;
-            open(path).with_context(named)?
-        }
-        Err(error) => return Err(error).with_context(named),
-    };
-    await_stillness(path).with_context(named)?;
-    let blocks = enlarge(&file, image).with_context(named)?;
+    let named = || format!("image {}", image.file.display());
+    let (file, blocks) = ready(image, true).with_context(named)?;
     make_folder(target, 0o700).with_context(|| format!("make {}", target.display()))?;
     let (device, at) = loops::device_of(&file).context("create a loop device")?;
     rustix::mount::mount(&at, target, "ext4", MountFlags::empty(), OPTIONS)
         .map_err(io::Error::from)
         .with_context(named)?;
     drop(device);
-    let limits = Path::new("/sys/block").join(at.file_name().unwrap_or_default()).join("bdi");
-    let _ = fs::write(limits.join("strict_limit"), "1");
-    let _ = fs::write(limits.join("max_bytes"), UNWRITTEN_MAX.to_string());
+    limit_unwritten(&at);
     let prepared = prepare(target, blocks);
     if prepared.is_err() {
         let _ = rustix::mount::unmount(target, rustix::mount::UnmountFlags::empty());
     }
     prepared.with_context(named)
+}
+
+/// Opens the image once nobody else has it, and creates a missing one if it `may_be_new`. Also returns the number of blocks to
+/// grow the file system to once it is mounted.
+pub fn ready(image: &Image, may_be_new: bool) -> anyhow::Result<(File, Option<u64>)> {
+    let path = &image.file;
+    // An earlier epoch on this node may still be writing.
+    free(&real(path)?, WRITTEN_WITHIN)?;
+    let file = match open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && may_be_new => {
+            make(image).context("make it")?;
+            open(path)?
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            bail!("it is missing; put it back, or restore a snapshot")
+        }
+        opened => opened?,
+    };
+    await_stillness(path)?;
+    let blocks = enlarge(&file, image)?;
+    Ok((file, blocks))
+}
+
+pub fn limit_unwritten(device: &Path) {
+    let limits = loops::settings(device).join("bdi");
+    let _ = fs::write(limits.join("strict_limit"), "1");
+    let _ = fs::write(limits.join("max_bytes"), UNWRITTEN_MAX.to_string());
+}
+
+/// Makes a file system with that id on a whole device.
+pub fn format(device: &Path, uuid: u128) -> anyhow::Result<()> {
+    let (block, uuid) = (BLOCK_BYTES.to_string(), uuid::Uuid::from_u128(uuid).to_string());
+    tool(MKFS, &["-q", "-F", "-m", "0", "-b", &block, "-O", FEATURES, "-U", &uuid], device, 0)
+}
+
+/// Repairs what can be repaired without questions.
+pub fn repair(path: &Path) -> anyhow::Result<()> {
+    tool("e2fsck", &["-f", "-p"], path, MENDED)
 }
 
 /// Enlarges the file, and repairs the file system if necessary. Returns the number of blocks to grow the file system to once it
@@ -90,7 +114,7 @@ fn enlarge(file: &File, image: &Image) -> anyhow::Result<Option<u64>> {
     let mounted = capabilities(None).is_ok_and(|own| own.effective.contains(CapabilitySet::SYS_RESOURCE));
     let apart = blocks.is_some() && !mounted;
     if found.faulty || apart {
-        let mended = tool("e2fsck", &["-f", "-p"], &image.file, MENDED);
+        let mended = repair(&image.file);
         let free =
             || format!("if no other node has it mounted, run `tune2fs -f -E clear_mmp {}`", image.file.display());
         if image.protected { mended.with_context(free)? } else { mended? }
@@ -117,7 +141,7 @@ fn open(path: &Path) -> io::Result<File> {
 }
 
 /// Waits until nobody writes to the image. The kernel of the last node may still write after its containers were killed.
-pub(super) fn await_stillness(path: &Path) -> anyhow::Result<()> {
+pub fn await_stillness(path: &Path) -> anyhow::Result<()> {
     let (began, mut stillness) = (Instant::now(), Stillness::default());
     while !stillness.is_reached(began.elapsed(), Seen::look(path)?) {
         if began.elapsed() > WRITTEN_WITHIN {

@@ -30,6 +30,7 @@ pub struct Superblock {
     pub faulty: bool,
     pub block_bytes: u64,
     pub blocks: u64,
+    pub uuid: u128,
 }
 
 impl Superblock {
@@ -54,6 +55,7 @@ impl Superblock {
             block_bytes: 1024_u64.checked_shl(wide(0x18)?)?,
             // The upper half is zero in file systems without the feature `64bit`.
             blocks: u64::from(wide(0x150)?) << 32 | u64::from(wide(0x4)?),
+            uuid: u128::from_be_bytes(bytes[0x68..0x78].try_into().ok()?),
         })
     }
 }
@@ -131,7 +133,7 @@ mod tests {
         bytes[0x38..0x3A].copy_from_slice(&MAGIC.to_le_bytes());
         bytes[0x4..0x8].copy_from_slice(&65_536_u32.to_le_bytes());
         bytes[0x18] = 2;
-        let mut found = Superblock { closed: true, faulty: false, block_bytes: 4096, blocks: 65_536 };
+        let mut found = Superblock { closed: true, faulty: false, block_bytes: 4096, blocks: 65_536, uuid: 0 };
         assert_eq!(Superblock::parse(&bytes), Some(found));
         (bytes[0x60], bytes[0x3A]) = (0x46, 3);
         (found.closed, found.faulty) = (false, true);

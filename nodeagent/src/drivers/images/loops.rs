@@ -71,23 +71,35 @@ pub fn device_of(file: &File) -> io::Result<(File, PathBuf)> {
 /// Returns the device of this machine that uses `file`. The path must have no symbolic links.
 pub fn holder_of(file: &Path) -> io::Result<Option<PathBuf>> {
     for device in fs::read_dir("/sys/block")? {
-        let device = device?.file_name();
-        if !device.as_bytes().starts_with(b"loop") {
-            continue;
-        }
-        let backing = Path::new("/sys/block").join(&device).join("loop/backing_file");
-        let has = match fs::read(backing) {
-            Ok(has) => has,
-            // Most devices have no file, and others may lose theirs at any time.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            Err(error) if error.raw_os_error() == Some(Errno::NXIO.raw_os_error()) => continue,
-            Err(error) => return Err(error),
-        };
-        let has = has.strip_suffix(b"\n").unwrap_or(&has);
-        // After the mounts of a starter are gone, the kernel shows the path of the file from the root of the storage only.
-        if !has.is_empty() && file.as_os_str().as_bytes().ends_with(has) {
-            return Ok(Some(Path::new("/dev").join(device)));
+        let name = device?.file_name();
+        let device = Path::new("/dev").join(&name);
+        if name.as_bytes().starts_with(b"loop") && has(&device, file)? {
+            return Ok(Some(device));
         }
     }
     Ok(None)
+}
+
+/// Whether `device` uses `file`. The path must have no symbolic links.
+pub fn has(device: &Path, file: &Path) -> io::Result<bool> {
+    let has = match fs::read(settings(device).join("loop/backing_file")) {
+        Ok(has) => has,
+        // Most devices have no file, and others may lose theirs at any time.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NXIO | Errno::NODEV)) => return Ok(false),
+        Err(error) => return Err(error),
+    };
+    let has = has.strip_suffix(b"\n").unwrap_or(&has);
+    // After the mounts of a starter are gone, the kernel shows the path of the file from the root of the storage only.
+    Ok(!has.is_empty() && file.as_os_str().as_bytes().ends_with(has))
+}
+
+/// Returns a number that changes whenever `device` gets or loses a file; `None` before Linux 5.15.
+pub fn sequence(device: &Path) -> Option<u64> {
+    fs::read_to_string(settings(device).join("diskseq")).ok()?.trim().parse().ok()
+}
+
+/// Returns the folder of `device` in /sys.
+pub fn settings(device: &Path) -> PathBuf {
+    Path::new("/sys/block").join(device.file_name().unwrap_or_default())
 }

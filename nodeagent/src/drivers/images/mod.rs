@@ -10,8 +10,8 @@
 //! `attach` is the program that mounts, `ext4` reads file systems, `loops` makes loop devices.
 
 pub mod attach;
-mod ext4;
-mod loops;
+pub(super) mod ext4;
+pub(super) mod loops;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -232,7 +232,7 @@ pub(super) fn at_rest(area: &Path) -> anyhow::Result<Option<Seen>> {
 /// Returns the path as the kernel shows it, without symbolic links. The folder must exist.
 fn real(image: &Path) -> io::Result<PathBuf> {
     let folder = image.parent().expect("it is in a private area").canonicalize()?;
-    Ok(folder.join(IMAGE))
+    Ok(folder.join(image.file_name().unwrap_or_default()))
 }
 
 /// Waits until no loop device uses `image`. The path must have no symbolic links.

@@ -38,6 +38,7 @@ use crate::usage::Hierarchies;
 mod addresses;
 mod bundle;
 pub(super) mod console;
+mod disks;
 mod guests;
 mod identity;
 mod limits;
@@ -193,6 +194,7 @@ impl OciRuntime {
             return self.resume(client, (&greeting, place), spec, bundle, resume::Saved { memory, console });
         }
         place.write(bundle)?;
+        disks::add(self.starters.run_dir(), place, spec)?;
         if init == Some(Init::Systemd) {
             let mark = place.booting();
             fs::write(&mark, "").map_err(DriverError::io("make", &mark))?;

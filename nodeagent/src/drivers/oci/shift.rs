@@ -337,7 +337,7 @@ fn show(source: &Path, target: &Path, users: &File) -> anyhow::Result<()> {
         .with_context(|| format!("mount {}", target.display()))
 }
 
-fn shift(tree: &OwnedFd, users: &File) -> io::Result<()> {
+pub(crate) fn shift(tree: &OwnedFd, users: &File) -> io::Result<()> {
     let attributes = MountAttributes { set: IDMAP, users: users.as_raw_fd() as u64, ..MountAttributes::default() };
     let (tree, size) = (tree.as_raw_fd(), size_of::<MountAttributes>());
     // SAFETY: descriptors, path and attributes live across the call, which writes to none of them.

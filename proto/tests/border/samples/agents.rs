@@ -39,6 +39,7 @@ pub fn to_leader() -> Vec<ToLeader> {
         ToLeader::ClassChanged { incarnation, class: FencingClass::F0, reason: "an end overran".into() },
         ToLeader::Finds { incarnation, report: Arc::new(report()) },
         ToLeader::Serves { incarnation, findings: vec![(name("web"), super::services::finding())] },
+        ToLeader::Disks { incarnation, findings: super::disks::findings().map(|it| (name("pg"), it)).into() },
         ToLeader::Holding { incarnation, revision: Revision(60), missing: vec![ContainerId(1), ContainerId(2)] },
     ];
     all.extend(proofs().into_iter().map(|proof| ToLeader::Ended { incarnation, proof }));
@@ -55,6 +56,7 @@ pub fn to_agent() -> Vec<ToAgent> {
         spec: SpecDigest(u128::MAX - place as u128),
     };
     let wanted = WantedSpec {
+        disks: Arc::default(),
         container: ContainerId(1),
         spec: Arc::new(spec()),
         template: state.templates().next().expect("a template").clone(),

@@ -5,6 +5,7 @@ mod agents;
 mod objects;
 pub mod planned;
 pub mod services;
+pub mod disks;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -384,6 +385,7 @@ pub fn commands() -> Vec<(String, Command)> {
         ),
         ("remove_network", vec![Command::RemoveNetwork { name: name("lan") }]),
         ("service", services::commands()),
+        ("disk", disks::commands()),
         (
             "note_template_brought",
             [None, Some("no room".into())]

@@ -182,6 +182,7 @@ pub fn state() -> State {
         networks: Default::default(),
         groups: Default::default(),
         services: Default::default(),
+        disks: Default::default(),
         accounts: Default::default(),
         join_tokens: Default::default(),
         authorities: Default::default(),

@@ -13,3 +13,4 @@ mod networks;
 mod random;
 mod jobs;
 mod live;
+mod disks;

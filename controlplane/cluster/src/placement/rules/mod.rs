@@ -10,6 +10,7 @@ mod agent;
 mod systems;
 mod template;
 mod storage;
+mod disks;
 mod network;
 mod ports;
 pub(super) mod anti_affinity;
@@ -123,7 +124,7 @@ pub(super) struct Case<'a> {
 
 type Rule = fn(&Case) -> Result<(), Rejection>;
 
-const TABLE: [Rule; 16] = [
+const TABLE: [Rule; 17] = [
     up::rule,
     group::rule,
     schedulable::rule,
@@ -133,6 +134,7 @@ const TABLE: [Rule; 16] = [
     agent::rule,
     systems::rule,
     storage::rule,
+    disks::rule,
     network::rule,
     ports::rule,
     anti_affinity::rule,

@@ -1,0 +1,204 @@
+//! Tells whether a member could have a disk now, and why not. `apply`, the planner and the API all ask here.
+
+use std::fmt;
+use std::sync::Arc;
+
+use crate::model::container::{Container, Order};
+use crate::model::disk::{Backing, Disk, DiskFinding, DiskMode, MountState, ReservationStage};
+use crate::model::ids::{ContainerId, Incarnation, NodeId};
+use crate::model::node::Intent;
+use crate::names::Names as _;
+use crate::state::State;
+
+/// The standing of a member, apart from any reservation that it has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DiskStanding {
+    /// It can have the disk, and wants it.
+    Ready,
+    /// It can have the disk, and has not asked for it.
+    Unasked,
+    /// Its mount or `up` has failed.
+    Failed(Arc<str>),
+    Booting,
+    /// Its node does not see the disk.
+    Unseen(Arc<str>),
+    /// It is to stop or move.
+    Stopping,
+    /// It runs with a spec that does not name the disk.
+    AwaitsStart,
+    /// It does not run, or its node is being fenced.
+    Down,
+}
+
+impl DiskStanding {
+    /// Whether it gets the disk if an operator says so.
+    pub fn is_able(&self) -> bool {
+        matches!(self, DiskStanding::Ready | DiskStanding::Unasked | DiskStanding::Failed(_))
+    }
+}
+
+impl fmt::Display for DiskStanding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            DiskStanding::Ready => f.write_str("is ready to take the disk over"),
+            DiskStanding::Unasked => f.write_str("has not asked for the disk"),
+            DiskStanding::Failed(fault) => write!(f, "has failed with the disk: {fault}"),
+            DiskStanding::Booting => f.write_str("has not booted yet"),
+            DiskStanding::Unseen(fault) => write!(f, "runs on a node that does not see the disk: {fault}"),
+            DiskStanding::Stopping => f.write_str("is being stopped or moved"),
+            DiskStanding::AwaitsStart => f.write_str("gets the disk only after its next start"),
+            DiskStanding::Down => f.write_str("does not run"),
+        }
+    }
+}
+
+pub fn standing(state: &State, disk: &Disk, member: &Container) -> DiskStanding {
+    let is_up = |node, incarnation| state.node(node).and_then(|node| node.up()) == Some(incarnation);
+    let Some(held) = member.assignment().filter(|held| is_up(held.node, held.incarnation)) else {
+        return DiskStanding::Down;
+    };
+    match held.order {
+        Order::Run => {}
+        Order::Job | Order::AwaitingReceipt { .. } => return DiskStanding::Down,
+        Order::Stop { .. } | Order::Prepare { .. } | Order::Handoff { .. } | Order::Blocked { .. } => {
+            return DiskStanding::Stopping;
+        }
+    }
+    if member.spec_in_force().disk(&disk.name).is_none() {
+        return DiskStanding::AwaitsStart;
+    }
+    if let Some(fault) = fault_on(state, disk, held.node) {
+        return DiskStanding::Unseen(fault);
+    }
+    match disk.seats.get(&member.id).filter(|seat| seat.is_ready) {
+        None => DiskStanding::Booting,
+        Some(seat) if let Some(fault) = &seat.fault => DiskStanding::Failed(Arc::clone(fault)),
+        Some(seat) if seat.wants => DiskStanding::Ready,
+        Some(_) => DiskStanding::Unasked,
+    }
+}
+
+/// Returns why `node` cannot use the disk. A storage that it has not checked yet counts as there, a device does not.
+pub fn fault_on(state: &State, disk: &Disk, node: NodeId) -> Option<Arc<str>> {
+    let is_reported = state.node_report(node).is_some_and(|kept| kept.report.devices.contains_key(&disk.name));
+    match &disk.spec.backing {
+        Backing::Device { path } if !is_reported => Some(format!("it has not looked for {path} yet").into()),
+        _ => loss_on(state, disk, node),
+    }
+}
+
+/// Returns the fault that `node` has reported for the disk. Only that takes a disk away: an agent that has just started
+/// has not looked yet.
+pub fn loss_on(state: &State, disk: &Disk, node: NodeId) -> Option<Arc<str>> {
+    let report = &state.node_report(node)?.report;
+    match &disk.spec.backing {
+        Backing::Image { storage, .. } => {
+            let found = report.storages.get(storage).filter(|found| !found.is_usable())?;
+            Some(format!("storage {storage} is lost: {}", found.fault).into())
+        }
+        Backing::Device { .. } => report.devices.get(&disk.name).filter(|fault| !fault.is_empty()).cloned(),
+    }
+}
+
+/// Whether the node of `member` is being drained.
+pub fn drains(state: &State, member: &Container) -> bool {
+    let node = member.assignment().and_then(|held| state.node(held.node));
+    node.is_some_and(|node| matches!(node.intent, Intent::Draining { .. }))
+}
+
+/// Returns the best of the members that `fits`: those on draining nodes last, then by rank, then the oldest.
+pub fn best_member<'s>(
+    state: &'s State,
+    disk: &Disk,
+    fits: impl Fn(&Container, &DiskStanding) -> bool,
+) -> Option<&'s Arc<Container>> {
+    let order = |member: &&Arc<Container>| {
+        (drains(state, member), member.spec_in_force().disk(&disk.name).map(|part| part.rank), member.id)
+    };
+    state.disk_members(&disk.name).filter(|member| fits(member, &standing(state, disk, member))).min_by_key(order)
+}
+
+/// Returns the member that the disk is kept for and the reason, as long as that member can take it.
+pub fn next_member<'d>(state: &State, disk: &'d Disk) -> Option<&'d (ContainerId, Arc<str>)> {
+    let is_ready = |id| state.container(id).is_some_and(|member| standing(state, disk, member) == DiskStanding::Ready);
+    disk.next.as_ref().filter(|(id, _)| is_ready(*id))
+}
+
+/// Returns what `member` has of the disk and why. The text continues its name.
+pub fn explain(state: &State, disk: &Disk, member: &Container) -> String {
+    let standing = standing(state, disk, member);
+    let Some(held) = disk.reservations.get(&member.id) else {
+        return match standing {
+            DiskStanding::Booting if disk.spec.mode == DiskMode::PassThrough => "has the device".to_owned(),
+            standing => standing.to_string(),
+        };
+    };
+    let (number, reason) = (held.number, &held.reason);
+    match (&held.release, held.stage) {
+        _ if standing == DiskStanding::Down => {
+            format!("keeps reservation {number} until it is proven that it has ended on its node")
+        }
+        (Some(release), _) if release.is_blocked => format!("does not let go of reservation {number}"),
+        (Some(release), _) => format!("is letting go of reservation {number}: {}", release.reason),
+        (None, ReservationStage::Granted) => format!("is mounting the disk, reservation {number}: {reason}"),
+        (None, ReservationStage::Mounted) => format!("is starting its programs, reservation {number}: {reason}"),
+        (None, ReservationStage::Held) => format!("holds the disk, reservation {number}: {reason}"),
+    }
+}
+
+/// Returns who has the disk, or why nobody has.
+pub fn summary(state: &State, disk: &Disk) -> String {
+    let name = &disk.name;
+    let standings = || state.disk_members(name).map(|member| standing(state, disk, member));
+    if let Some(member) = disk.writer().and_then(|(holder, _)| state.container(holder)) {
+        return format!("{} {}", member.spec.name, explain(state, disk, member));
+    }
+    if !disk.reservations.is_empty() {
+        let readers: Vec<String> = disk.reservations.keys().map(|reader| state.container_name(*reader)).collect();
+        return format!("read by {}", readers.join(", "));
+    }
+    match disk.spec.mode {
+        _ if standings().next().is_none() => {
+            format!("no members; `quoratectl container run … --shared-disk {name}=PATH` adds one")
+        }
+        DiskMode::PassThrough => "every member has the device".to_owned(),
+        _ if let Some(job) = &disk.job => format!("{} {}", job.deed.doing(), job.snapshot),
+        _ if disk.is_kept_free => format!("kept free until `quoratectl disk move {name}`"),
+        DiskMode::Readers if disk.is_blank => {
+            "free: nothing was written to it yet; that needs mode one-writer".to_owned()
+        }
+        _ if standings().any(|it| it == DiskStanding::Ready) => "free, and about to go to a member".to_owned(),
+        _ if standings().any(|it| matches!(it, DiskStanding::Failed(_))) => {
+            format!("free: every member has failed with it; `quoratectl disk move {name}` tries again")
+        }
+        _ => "free: no member is ready and wants it".to_owned(),
+    }
+}
+
+/// Whether the report of that incarnation would change the disk. Agents repeat their reports.
+pub fn is_news(state: &State, disk: &Disk, (node, incarnation): (NodeId, Incarnation), found: &DiskFinding) -> bool {
+    let is_current = state.container(found.container).is_some_and(|member| {
+        let held = member.assignment().map(|held| (held.node, held.incarnation, held.epoch));
+        held == Some((node, incarnation, found.epoch)) && member.spec_in_force().disk(&disk.name).is_some()
+    });
+    let Some(seat) = disk.seats.get(&found.container).filter(|_| is_current) else { return is_current };
+    let held = disk.reservations.get(&found.container);
+    let is_further = held.zip(found.mount.as_ref()).is_some_and(|(held, (number, mount))| {
+        held.number == *number && mount.stage().is_none_or(|stage| stage > held.stage)
+    });
+    seat.is_ready != found.is_ready
+        || found.ask.is_some_and(|(serial, _)| serial > seat.asked)
+        || is_further
+        || disk.job.as_ref().zip(found.job.as_ref()).is_some_and(|(job, (number, _))| job.number == *number)
+}
+
+impl MountState {
+    /// `None` once the disk is let go.
+    pub(crate) fn stage(&self) -> Option<ReservationStage> {
+        match self {
+            MountState::Mounted => Some(ReservationStage::Mounted),
+            MountState::Held => Some(ReservationStage::Held),
+            MountState::LetGo { .. } => None,
+        }
+    }
+}

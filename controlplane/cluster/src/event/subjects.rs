@@ -1,0 +1,178 @@
+//! The kind of each event, and the node and container that it is about.
+
+use super::Event;
+use crate::model::ids::{ContainerId, NodeId};
+
+impl Event {
+    /// Returns the stable word for programs, in kebab case.
+    pub fn kind(&self) -> &'static str {
+        use Event::*;
+        match self {
+            MemberAdded { .. } => "member-added",
+            MemberRemoved { .. } => "member-removed",
+            MembershipChanged { .. } => "membership-changed",
+            SettingsChanged { .. } => "settings-changed",
+            AccountChanged { .. } => "account-changed",
+            AccountRemoved { .. } => "account-removed",
+            TokenAdded { .. } => "token-added",
+            TokenRemoved { .. } => "token-removed",
+            JoinTokenAdded { .. } => "join-token-added",
+            JoinTokenRemoved { .. } => "join-token-removed",
+            EncryptionChanged { .. } => "encryption-changed",
+            NodeSecretRenewed { .. } => "node-secret-renewed",
+            BrakeTripped { .. } => "brake-tripped",
+            BrakeReleased => "brake-released",
+            Planned(event) => event.kind(),
+            NodeJoined { .. } => "node-joined",
+            NodeRegistered { .. } => "node-registered",
+            NodeRoleChanged { .. } => "node-role-changed",
+            NodeIntentChanged { .. } => "node-intent-changed",
+            NodeDrained { .. } => "node-drained",
+            NodeClassChanged { .. } => "node-class-changed",
+            FencingBegun { .. } => "fencing-begun",
+            FencingAwaitsOperator { .. } => "fencing-awaits-operator",
+            NodeFenced { .. } => "node-fenced",
+            NodeRemoved { .. } => "node-removed",
+            StorageLost { .. } => "storage-lost",
+            StorageBack { .. } => "storage-back",
+            StorageMarked { .. } => "storage-marked",
+            ContainerCreated { .. } => "container-created",
+            ContainerDesired { .. } => "container-desired",
+            ContainerAnnotated { .. } => "container-annotated",
+            ContainerChanged { .. } => "container-changed",
+            ContainerPolicyChanged { .. } => "container-policy-changed",
+            ContainerAssigned { .. } => "container-assigned",
+            ContainerUnplaceable { .. } => "container-unplaceable",
+            ContainerDisplaced { .. } => "container-displaced",
+            ContainerAwaitsReceipt { .. } => "container-awaits-receipt",
+            ContainerStarting { .. } => "container-starting",
+            ContainerRunning { .. } => "container-running",
+            ContainerStopping { .. } => "container-stopping",
+            ContainerClosed { .. } => "container-closed",
+            ContainerHeld { .. } => "container-held",
+            ContainerDeleted { .. } => "container-deleted",
+            HandoverBegun { .. } => "handover-begun",
+            HandoverReady { .. } => "handover-ready",
+            HandoffBegun { .. } => "handoff-begun",
+            HandoverAborted { .. } => "handover-aborted",
+            HandoverBlocked { .. } => "handover-blocked",
+            LiveMoveBegun { .. } => "live-move-begun",
+            MovesByRestart { .. } => "moves-by-restart",
+            MemoryResumed { .. } => "memory-resumed",
+            MemoryLost { .. } => "memory-lost",
+            TemplateRegistered { .. } => "template-registered",
+            TemplateRemoved { .. } => "template-removed",
+            StorageRegistered { .. } => "storage-registered",
+            StorageRemoved { .. } => "storage-removed",
+            NetworkRegistered { .. } => "network-registered",
+            NetworkRemoved { .. } => "network-removed",
+            Service { what, .. } => what.kind(),
+            Disk { what, .. } => what.kind(),
+            ContainerBacksOff { .. } => "container-backs-off",
+            ContainerGivenUp { .. } => "container-given-up",
+            ContainerBudgetReset { .. } => "container-budget-reset",
+            ContainerExcused { .. } => "container-excused",
+            ContainerUnready { .. } => "container-unready",
+            ContainerReady { .. } => "container-ready",
+            ContainerOnHold { .. } => "container-on-hold",
+            ContainerUnheld { .. } => "container-unheld",
+            ContainerHealthChanged { .. } => "container-health-changed",
+            JobBegun { .. } => "job-begun",
+            JobDone { .. } => "job-done",
+            JobFailed { .. } => "job-failed",
+            PathLost { .. } => "path-lost",
+            PathBack { .. } => "path-back",
+            NetworkLost { .. } => "network-lost",
+            NetworkBack { .. } => "network-back",
+            TemplateBrought { .. } => "template-brought",
+            TemplateNotBrought { .. } => "template-not-brought",
+        }
+    }
+
+    pub fn node(&self) -> Option<NodeId> {
+        use Event::*;
+        match self {
+            NodeJoined { node, .. }
+            | NodeRegistered { node, .. }
+            | NodeRoleChanged { node, .. }
+            | NodeIntentChanged { node, .. }
+            | NodeDrained { node, .. }
+            | NodeClassChanged { node, .. }
+            | FencingBegun { node, .. }
+            | FencingAwaitsOperator { node, .. }
+            | NodeFenced { node, .. }
+            | NodeRemoved { node, .. }
+            | StorageLost { node, .. }
+            | StorageBack { node, .. }
+            | StorageMarked { node, .. }
+            | PathLost { node, .. }
+            | PathBack { node, .. }
+            | NetworkLost { node, .. }
+            | NetworkBack { node, .. }
+            | TemplateBrought { node, .. }
+            | TemplateNotBrought { node, .. }
+            | ContainerAssigned { node, .. }
+            | ContainerStarting { node, .. }
+            | ContainerRunning { node, .. }
+            | ContainerStopping { node, .. }
+            | ContainerClosed { node, .. } => Some(*node),
+            ContainerDisplaced { from, .. } | HandoverBegun { from, .. } | HandoffBegun { from, .. } => Some(*from),
+            ContainerAwaitsReceipt { on, .. }
+            | HandoverBlocked { on, .. }
+            | ContainerBacksOff { on, .. }
+            | ContainerGivenUp { on, .. } => Some(*on),
+            HandoverReady { to, .. } | LiveMoveBegun { to, .. } => Some(*to),
+            MemoryResumed { node, .. } => Some(*node),
+            Planned(event) => event.node(),
+            Service { what, .. } => what.node(),
+            Disk { what, .. } => what.node(),
+            _ => None,
+        }
+    }
+
+    pub fn container(&self) -> Option<ContainerId> {
+        use Event::*;
+        match self {
+            Service { what, .. } => what.container(),
+            Disk { what, .. } => what.container(),
+            ContainerCreated { container, .. }
+            | ContainerDesired { container, .. }
+            | ContainerAnnotated { container, .. }
+            | ContainerChanged { container, .. }
+            | ContainerPolicyChanged { container, .. }
+            | ContainerAssigned { container, .. }
+            | ContainerUnplaceable { container, .. }
+            | ContainerDisplaced { container, .. }
+            | ContainerAwaitsReceipt { container, .. }
+            | ContainerStarting { container, .. }
+            | ContainerRunning { container, .. }
+            | ContainerStopping { container, .. }
+            | ContainerClosed { container, .. }
+            | ContainerHeld { container, .. }
+            | ContainerDeleted { container, .. }
+            | HandoverBegun { container, .. }
+            | HandoverReady { container, .. }
+            | HandoffBegun { container, .. }
+            | HandoverAborted { container, .. }
+            | HandoverBlocked { container, .. }
+            | LiveMoveBegun { container, .. }
+            | MovesByRestart { container, .. }
+            | MemoryResumed { container, .. }
+            | MemoryLost { container, .. }
+            | ContainerBacksOff { container, .. }
+            | ContainerGivenUp { container, .. }
+            | ContainerBudgetReset { container, .. }
+            | ContainerExcused { container, .. }
+            | ContainerUnready { container, .. }
+            | ContainerReady { container, .. }
+            | ContainerOnHold { container, .. }
+            | ContainerUnheld { container, .. }
+            | ContainerHealthChanged { container, .. }
+            | JobBegun { container, .. }
+            | JobDone { container, .. }
+            | JobFailed { container, .. } => Some(*container),
+            Planned(event) => event.container(),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Chooses the holders of shared disks. A free disk goes to the ready member of lowest rank. It leaves its holder only
+//! if that one's node is drained or has lost the disk, and never goes back by itself.
+
+use std::sync::Arc;
+
+use planted::planted;
+
+use super::Draft;
+use crate::command::Command;
+use crate::disks::{DiskCommand, DiskStanding, best_member, drains, loss_on, next_member, standing};
+use crate::model::container::Container;
+use crate::model::decision::Trigger;
+use crate::model::disk::{Disk, DiskClaim, DiskMode, ReservationStage};
+use crate::names::Names as _;
+use crate::state::State;
+
+pub(super) fn reserve(draft: &mut Draft) {
+    for disk in draft.scratch.disks().cloned().collect::<Vec<_>>() {
+        let commands = match disk.spec.mode {
+            _ if disk.is_kept_free || disk.job.is_some() => Vec::new(),
+            DiskMode::OneWriter if disk.writer().is_none() || is_given_up_early(draft, &disk) => {
+                Vec::from_iter(for_writer(draft, &disk))
+            }
+            DiskMode::OneWriter => Vec::from_iter(away_from_holder(draft, &disk)),
+            DiskMode::Readers => for_readers(draft, &disk),
+            DiskMode::PassThrough => Vec::new(),
+        };
+        for command in commands {
+            draft.propose(Command::Disk { disk: disk.name.clone(), command }, None);
+        }
+    }
+}
+
+fn is_given_up_early(draft: &Draft, disk: &Disk) -> bool {
+    planted!("disk-granted-at-suspicion")
+        && disk.writer().and_then(|(holder, _)| draft.scratch.container(holder)).is_some_and(|it| !is_heard(draft, it))
+}
+
+fn is_heard(draft: &Draft, member: &Container) -> bool {
+    member.assignment().is_some_and(|held| !draft.observed.suspects.contains(&held.node))
+}
+
+fn for_writer(draft: &Draft, disk: &Disk) -> Option<DiskCommand> {
+    let next = next_member(&draft.scratch, disk);
+    let is_next = |member: &Container| next.is_none_or(|next| next.0 == member.id);
+    let fits = |it: &Container, is: &DiskStanding| *is == DiskStanding::Ready && is_heard(draft, it) && is_next(it);
+    let member = best_member(&draft.scratch, disk, fits)?;
+    let part = member.spec_in_force().disk(&disk.name)?;
+    let reason = match next {
+        Some((_, reason)) => Arc::clone(reason),
+        None if part.claim == DiskClaim::Asked => "the disk was free, and it has asked for it".into(),
+        None => format!("the disk was free, and no ready member has a lower rank than {}", part.rank).into(),
+    };
+    Some(DiskCommand::Grant { after: disk.number, container: member.id, epoch: member.epoch, reason })
+}
+
+fn for_readers(draft: &Draft, disk: &Disk) -> Vec<DiskCommand> {
+    let state = &draft.scratch;
+    let waits = |member: &&Arc<Container>| {
+        !disk.reservations.contains_key(&member.id) && standing(state, disk, member) == DiskStanding::Ready
+    };
+    let grant = |(after, member): (u64, &Arc<Container>)| {
+        let reason = "every member reads it".into();
+        DiskCommand::Grant { after, container: member.id, epoch: member.epoch, reason }
+    };
+    (disk.number..).zip(state.disk_members(&disk.name).filter(waits)).map(grant).collect()
+}
+
+/// Returns the handover to a better member, if the holder's node is a reason for one. Members that ask for their disk
+/// decide that themselves.
+fn away_from_holder(draft: &Draft, disk: &Disk) -> Option<DiskCommand> {
+    let state = &draft.scratch;
+    let (id, held) = disk.writer().filter(|(_, held)| held.release.is_none())?;
+    let holder = state.container(id)?;
+    let node = holder.assignment()?.node;
+    holder.spec_in_force().disk(&disk.name).filter(|part| part.claim == DiskClaim::Auto)?;
+    let is_lost = loss_on(state, disk, node).is_some();
+    let why = if is_lost { "has lost the disk" } else { drains(state, holder).then_some("is being drained")? };
+    let fits = |it: &Container, is: &DiskStanding| {
+        *is == DiskStanding::Ready && it.id != id && is_heard(draft, it) && (is_lost || !drains(state, it))
+    };
+    let to = best_member(state, disk, fits)?.id;
+    let reason = format!("{} {why}", state.node_name(node)).into();
+    Some(DiskCommand::HandOver { number: held.number, to, reason })
+}
+
+/// Whether a drain must wait before it restarts `member`: one of its disks is on its way to another member, or the
+/// drain has taken another member down.
+pub(super) fn waits_for_member(state: &State, member: &Container) -> bool {
+    let is_on_its_way = |disk: &Disk, other: &Container| {
+        let decision = other.decision.and_then(|revision| state.decision(revision));
+        let is_back = match standing(state, disk, other) {
+            DiskStanding::Stopping => false,
+            DiskStanding::Booting => disk.spec.mode == DiskMode::PassThrough,
+            _ => true,
+        };
+        !is_back && decision.is_some_and(|it| matches!(it.trigger, Trigger::Drain { .. }))
+    };
+    member.spec_in_force().disks.iter().filter_map(|part| state.disk(&part.disk)).any(|disk| {
+        let is_moving = disk.writer().is_some_and(|(holder, held)| match &held.release {
+            Some(release) => !release.is_blocked,
+            None => holder != member.id && held.stage < ReservationStage::Held,
+        });
+        is_moving || state.disk_members(&disk.name).any(|other| other.id != member.id && is_on_its_way(disk, other))
+    })
+}

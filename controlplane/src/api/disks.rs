@@ -1,0 +1,109 @@
+//! Shared disks, and their metrics.
+
+use cluster::State;
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use proto::convert::{request, view};
+use proto::v1;
+use proto::v1::disk_service_server::DiskService;
+use tonic::{Request, Response, Status};
+
+use super::change;
+use super::gateway::Gateway;
+use super::page::Page;
+
+type Answer<T> = Result<Response<T>, Status>;
+
+#[derive(Clone)]
+pub struct Disks(pub Gateway);
+
+#[tonic::async_trait]
+impl DiskService for Disks {
+    async fn create(&self, call: Request<v1::CreateDiskRequest>) -> Answer<v1::Change> {
+        self.0.mutate(call, "/quorate.v1.DiskService/Create", change).await
+    }
+
+    async fn apply(&self, call: Request<v1::ApplyDiskRequest>) -> Answer<v1::Change> {
+        self.0.mutate(call, "/quorate.v1.DiskService/Apply", change).await
+    }
+
+    async fn remove(&self, call: Request<v1::RemoveDiskRequest>) -> Answer<v1::Change> {
+        self.0.mutate(call, "/quorate.v1.DiskService/Remove", change).await
+    }
+
+    async fn r#move(&self, call: Request<v1::MoveDiskRequest>) -> Answer<v1::Change> {
+        self.0.mutate(call, "/quorate.v1.DiskService/Move", change).await
+    }
+
+    async fn free(&self, call: Request<v1::FreeDiskRequest>) -> Answer<v1::Change> {
+        self.0.mutate(call, "/quorate.v1.DiskService/Free", change).await
+    }
+
+    async fn snapshot(&self, call: Request<v1::SnapshotDiskRequest>) -> Answer<v1::Change> {
+        self.0.mutate(call, "/quorate.v1.DiskService/Snapshot", change).await
+    }
+
+    async fn restore(&self, call: Request<v1::RestoreDiskRequest>) -> Answer<v1::Change> {
+        self.0.mutate(call, "/quorate.v1.DiskService/Restore", change).await
+    }
+
+    async fn remove_snapshot(&self, call: Request<v1::RemoveDiskSnapshotRequest>) -> Answer<v1::Change> {
+        self.0.mutate(call, "/quorate.v1.DiskService/RemoveSnapshot", change).await
+    }
+
+    async fn get(&self, call: Request<v1::GetDiskRequest>) -> Answer<v1::GetDiskReply> {
+        self.0
+            .look(call, "/quorate.v1.DiskService/Get", |_, state, asked| {
+                let disk = Some(view::disk(state, request::disk(state, "disk", &asked.disk)?));
+                Ok(v1::GetDiskReply { disk, revision: state.revision().0, no_majority: None })
+            })
+            .await
+    }
+
+    async fn list(&self, call: Request<v1::ListDisksRequest>) -> Answer<v1::ListDisksReply> {
+        self.0
+            .look(call, "/quorate.v1.DiskService/List", |_, state, asked| {
+                let page = Page::of(asked.page.as_ref(), "disks")?;
+                let after = |name: &str| page.after.as_deref().is_none_or(|after| name > after);
+                let found = state.disks().filter(|disk| after(disk.name.as_str()));
+                let mut disks: Vec<_> = found.take(page.size + 1).map(|it| view::disk(state, it)).collect();
+                let page = Some(page.cut(&mut disks, |disk| disk.name.clone()));
+                Ok(v1::ListDisksReply { disks, page, revision: state.revision().0, no_majority: None })
+            })
+            .await
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct OfDisk {
+    disk: String,
+}
+
+/// Name, help and value of a metric.
+type Metric = (&'static str, &'static str, fn(&v1::Disk) -> usize);
+
+const METRICS: [Metric; 4] = [
+    ("disk_held", "1 while a shared disk is in use", |it| (it.state() == v1::DiskState::Held).into()),
+    (
+        "disk_needs_operator",
+        "1 while every member has failed with a shared disk, or its holder does not let go",
+        |it| matches!(it.state(), v1::DiskState::Failed | v1::DiskState::Blocked).into(),
+    ),
+    ("disk_standbys", "members that could take a shared disk over", |it| {
+        it.members.iter().filter(|it| it.standby).count()
+    }),
+    ("disk_snapshots", "snapshots of a shared disk", |it| it.snapshots.len()),
+];
+
+pub(super) fn register(registry: &mut Registry, state: &State) {
+    let disks: Vec<v1::Disk> = state.disks().map(|disk| view::disk(state, disk)).collect();
+    for (name, help, value) in METRICS {
+        let family = Family::<OfDisk, Gauge>::default();
+        for disk in &disks {
+            family.get_or_create(&OfDisk { disk: disk.name.clone() }).set(value(disk) as i64);
+        }
+        registry.register(name, help, family);
+    }
+}

@@ -1,0 +1,389 @@
+//! `disk`: manages shared disks, and parses the options by which containers name them.
+
+use anyhow::{Context, Result};
+use clap::{Subcommand, ValueEnum};
+use proto::v1;
+
+use crate::args;
+use crate::errors::CliError;
+use crate::output::{dash, facts, memory, table, utc, word};
+use crate::session::{Awaited, Look, PATIENCE, Session, Wait};
+
+#[derive(Subcommand)]
+pub enum Disk {
+    /// Creates a shared disk: an image on a shared storage, or a whole device
+    #[command(after_help = "Example: quoratectl disk add pg --storage shared --size 20GiB")]
+    Add {
+        /// Name of the disk
+        name: String,
+        /// Shared storage for its image
+        #[arg(long, value_name = "NAME", required_unless_present = "device", requires = "size")]
+        storage: Option<String>,
+        /// Size of its image, for example 20GiB; it takes up space as it is filled
+        #[arg(long, value_name = "SIZE", requires = "storage", value_parser = args::bytes)]
+        size: Option<u64>,
+        /// Whole device that every node sees at this path in /dev/disk/by-id
+        #[arg(long, value_name = "PATH", conflicts_with_all = ["storage", "size"])]
+        device: Option<String>,
+        /// Make a file system on the device, which destroys what is there
+        #[arg(long, conflicts_with = "storage")]
+        format: bool,
+        /// Sharing mode
+        #[arg(long, value_enum, default_value = "one-writer")]
+        mode: Mode,
+        /// Allow members on the same node, which protects against failures of containers only
+        #[arg(long)]
+        together: bool,
+    },
+    /// Changes size, mode or the placement of members. Omitted options keep their values
+    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
+    Set {
+        /// Name of the disk
+        name: String,
+        /// Larger size of its image; takes effect with the next mount
+        #[arg(long, value_name = "SIZE", group = "change", value_parser = args::bytes)]
+        size: Option<u64>,
+        /// Sharing mode; the disk must be free
+        #[arg(long, value_enum, group = "change")]
+        mode: Option<Mode>,
+        /// Allow members on the same node
+        #[arg(long, group = "change")]
+        together: bool,
+        /// Place members on different nodes from now on
+        #[arg(long, group = "change", conflicts_with = "together")]
+        apart: bool,
+    },
+    /// Shows a disk: its holder and why, its other members, and its snapshots
+    Show {
+        /// Name of the disk
+        name: String,
+        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        #[arg(long)]
+        stale: bool,
+    },
+    /// Lists the shared disks
+    #[command(visible_alias = "ls")]
+    List {
+        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        #[arg(long)]
+        stale: bool,
+    },
+    /// Gives the disk to another member, and waits until that holds it. Also ends `disk free`, and gives members that
+    /// have failed with it a new try
+    Move {
+        /// Name of the disk
+        name: String,
+        /// Member that is to get it [default: the ready one of lowest rank]
+        #[arg(long, value_name = "CONTAINER")]
+        to: Option<String>,
+        /// Skip the holder's program `down`, and kill what uses the disk at once
+        #[arg(long)]
+        now: bool,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Makes its holders let go, and keeps the disk free until `disk move`
+    Free {
+        /// Name of the disk
+        name: String,
+        /// Skip the holder's program `down`, and kill what uses the disk at once
+        #[arg(long)]
+        now: bool,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Copies the image. The copy of a disk in use is as after a power cut, and needs a storage with reflinks
+    Snapshot(Snapshot),
+    /// Replaces the content of a free disk by a snapshot
+    Restore(Snapshot),
+    /// Removes a snapshot
+    RemoveSnapshot(Snapshot),
+    /// Removes a disk that has no members. Its data are left where they are
+    #[command(visible_aliases = ["delete", "rm"])]
+    Remove {
+        /// Name of the disk
+        name: String,
+    },
+}
+
+#[derive(clap::Args)]
+pub struct Snapshot {
+    /// Name of the disk
+    disk: String,
+    /// Name of the snapshot
+    snapshot: String,
+    #[command(flatten)]
+    wait: Wait,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+pub enum Mode {
+    /// One member at a time has it mounted
+    OneWriter,
+    /// All members have it mounted, and none can write
+    Readers,
+    /// All members get the device itself, and reserve it themselves
+    PassThrough,
+}
+
+impl Mode {
+    fn message(self) -> i32 {
+        match self {
+            Mode::OneWriter => v1::DiskMode::OneWriter,
+            Mode::Readers => v1::DiskMode::Readers,
+            Mode::PassThrough => v1::DiskMode::PassThrough,
+        }
+        .into()
+    }
+}
+
+/// The options of a container for its shared disks.
+#[derive(clap::Args, Debug)]
+pub struct Uses {
+    /// Shared disk to be a member of, for example pg=/var/lib/postgresql; up to 4 times. Options: rank=1 to 100 (a free
+    /// disk goes to the lowest; default 50), claim=asked (only on request from inside)
+    #[arg(long, value_name = "NAME=PATH[,OPTION…]", value_parser = part)]
+    shared_disk: Vec<v1::DiskUse>,
+    /// Program to run inside after that disk is mounted, for example pg=/usr/local/sbin/pg-up; split at spaces, no shell
+    #[arg(long, value_name = "NAME=COMMAND", value_parser = args::pair)]
+    disk_up: Vec<(String, String)>,
+    /// Program to run inside before that disk is unmounted, for example 'pg=systemctl stop postgresql'
+    #[arg(long, value_name = "NAME=COMMAND", value_parser = args::pair)]
+    disk_down: Vec<(String, String)>,
+}
+
+impl Uses {
+    pub fn message(self) -> Result<Vec<v1::DiskUse>, CliError> {
+        let (mut ups, mut downs) =
+            (args::pairs("--disk-up", self.disk_up)?, args::pairs("--disk-down", self.disk_down)?);
+        let words =
+            |command: Option<String>| command.iter().flat_map(|it| it.split_whitespace()).map(str::to_owned).collect();
+        let mut parts = self.shared_disk;
+        for part in &mut parts {
+            (part.up, part.down) = (words(ups.remove(&part.name)), words(downs.remove(&part.name)));
+        }
+        match ups.keys().chain(downs.keys()).next() {
+            Some(disk) => Err(CliError::usage(format!("a program for disk {disk} needs --shared-disk {disk}=PATH"))),
+            None => Ok(parts),
+        }
+    }
+}
+
+/// Parses a container's part in a disk: `pg=/var/lib/postgresql`, `pg=/srv,rank=1,claim=asked`.
+fn part(text: &str) -> Result<v1::DiskUse, String> {
+    let mut parts = text.split(',');
+    let (name, path) =
+        parts.next().and_then(|first| first.split_once('=')).ok_or("is not NAME=PATH, such as pg=/srv")?;
+    let mut part = v1::DiskUse { name: name.to_owned(), path: path.to_owned(), ..v1::DiskUse::default() };
+    for option in parts {
+        match option.split_once('=') {
+            Some(("rank", rank)) if let Ok(rank) = rank.parse() => part.rank = Some(rank),
+            Some(("claim", "auto")) => part.set_claim(v1::DiskClaim::Auto),
+            Some(("claim", "asked")) => part.set_claim(v1::DiskClaim::Asked),
+            _ => {
+                return Err(format!(
+                    "{option:?} is not rank=NUMBER or claim=asked; repeat --shared-disk for further disks"
+                ));
+            }
+        }
+    }
+    Ok(part)
+}
+
+/// Returns a container's part in a disk, for `container show`.
+pub fn described(part: &v1::DiskUse) -> String {
+    let mut text = format!("{} at {}, rank {}", part.name, part.path, part.rank.unwrap_or_default());
+    if part.claim() == v1::DiskClaim::Asked {
+        text += ", on request";
+    }
+    for (name, command) in [("up", &part.up), ("down", &part.down)].into_iter().filter(|(_, it)| !it.is_empty()) {
+        text += &format!(", {name}: {}", command.join(" "));
+    }
+    text
+}
+
+pub async fn run(session: &Session, command: Disk) -> Result<()> {
+    let request_id = String::new();
+    match command {
+        Disk::Add { name, storage, size, device, format, mode, together } => {
+            let (storage, size_bytes) = (storage.unwrap_or_default(), size.unwrap_or_default());
+            let (device, mode) = (device.unwrap_or_default(), mode.message());
+            let disk =
+                v1::Disk { name: name.clone(), storage, size_bytes, device, mode, together, ..Default::default() };
+            let request = v1::CreateDiskRequest { request_id, disk: Some(disk), format };
+            session.order(request, &format!("add disk {name}")).await?;
+            let disk = get(session, &name).await?;
+            session.print("Disk", &disk, || shown(&disk));
+            Ok(())
+        }
+        Disk::Set { name, size, mode, together, apart } => {
+            let before = get(session, &name).await?;
+            let (size_bytes, mode) = (size.unwrap_or(before.size_bytes), mode.map_or(before.mode, Mode::message));
+            let (storage, device, together) = (before.storage, before.device, together || before.together && !apart);
+            let disk =
+                v1::Disk { name: name.clone(), storage, size_bytes, device, mode, together, ..Default::default() };
+            let request = v1::ApplyDiskRequest { request_id, disk: Some(disk) };
+            session.change(request, &format!("change disk {name}"), &format!("disk {name} is changed")).await
+        }
+        Disk::Show { name, stale } => {
+            let request = v1::GetDiskRequest { disk: name.clone(), stale, ..Default::default() };
+            let reply = session.client.ask(request).await.with_context(|| format!("show disk {name}"))?;
+            session.print("GetDiskReply", &reply, || shown(&reply.disk.clone().unwrap_or_default()));
+            Ok(())
+        }
+        Disk::List { stale } => {
+            let request = v1::ListDisksRequest { page: None, stale, ..Default::default() };
+            let reply = session.client.ask_all(request).await.context("list the disks")?;
+            let row = |it: &v1::Disk| {
+                vec![it.name.clone(), place(it), mode(it), state(it), dash(&it.holder), it.members.len().to_string()]
+            };
+            let headings = ["name", "place", "mode", "state", "holder", "members"];
+            session.print("ListDisksReply", &reply, || table(&headings, reply.disks.iter().map(row)));
+            Ok(())
+        }
+        Disk::Move { name, to, now, wait } => {
+            let request =
+                v1::MoveDiskRequest { request_id, disk: name.clone(), to: to.clone().unwrap_or_default(), now };
+            let before = get(session, &name).await?.holder;
+            let change = session.order(request, &format!("move disk {name}")).await?;
+            let outcome = |disk: &v1::Disk| match disk.state() {
+                v1::DiskState::Held => match to.as_ref().filter(|to| **to != disk.holder) {
+                    Some(to) => Some(Err(format!("{to} did not get it; {}", disk.text))),
+                    None if to.is_none() && !before.is_empty() && before == disk.holder => {
+                        Some(Err(format!("the other member failed with it; {}", disk.text)))
+                    }
+                    None => Some(Ok(disk.text.clone())),
+                },
+                v1::DiskState::Failed | v1::DiskState::Blocked => Some(Err(disk.text.clone())),
+                _ => None,
+            };
+            settled(session, (&name, "moving"), change, wait, outcome).await
+        }
+        Disk::Free { name, now, wait } => {
+            let request = v1::FreeDiskRequest { request_id, disk: name.clone(), now };
+            let change = session.order(request, &format!("free disk {name}")).await?;
+            let is_free = |disk: &v1::Disk| disk.members.iter().all(|member| member.reservation == 0);
+            settled(session, (&name, "freeing"), change, wait, |it| is_free(it).then(|| Ok(it.text.clone()))).await
+        }
+        Disk::Snapshot(Snapshot { disk, snapshot, wait }) => {
+            let (doing, done) = (format!("take a snapshot of {disk}"), format!("snapshot {snapshot} is taken"));
+            let change =
+                session.order(v1::SnapshotDiskRequest { request_id, disk: disk.clone(), snapshot }, &doing).await?;
+            settled(session, (&disk, "copying"), change, wait, |it| job_outcome(it, &done)).await
+        }
+        Disk::Restore(Snapshot { disk, snapshot, wait }) => {
+            let doing = format!("restore disk {disk}");
+            let done = format!("snapshot {snapshot} is restored; `quoratectl disk move {disk}` gives it to a member");
+            let change =
+                session.order(v1::RestoreDiskRequest { request_id, disk: disk.clone(), snapshot }, &doing).await?;
+            settled(session, (&disk, "restoring"), change, wait, |it| job_outcome(it, &done)).await
+        }
+        Disk::RemoveSnapshot(Snapshot { disk, snapshot, wait }) => {
+            let (doing, done) = (format!("remove a snapshot of {disk}"), format!("snapshot {snapshot} is removed"));
+            let request = v1::RemoveDiskSnapshotRequest { request_id, disk: disk.clone(), snapshot };
+            let change = session.order(request, &doing).await?;
+            settled(session, (&disk, "tidying"), change, wait, |it| job_outcome(it, &done)).await
+        }
+        Disk::Remove { name } => {
+            let disk = get(session, &name).await?;
+            let left =
+                if disk.device.is_empty() { format!("in {}", disk.folder) } else { format!("on {}", disk.device) };
+            let request = v1::RemoveDiskRequest { request_id, disk: name.clone() };
+            let done = format!("disk {name} is removed; its data are left {left}");
+            session.change(request, &format!("remove disk {name}"), &done).await
+        }
+    }
+}
+
+async fn get(session: &Session, name: &str) -> Result<v1::Disk> {
+    let request = v1::GetDiskRequest { disk: name.to_owned(), ..Default::default() };
+    let reply = session.client.ask(request).await.with_context(|| format!("show disk {name}"))?;
+    Ok(reply.disk.unwrap_or_default())
+}
+
+fn job_outcome(disk: &v1::Disk, done: &str) -> Option<Result<String, String>> {
+    let outcome = if disk.job_fault.is_empty() { Ok(done.to_owned()) } else { Err(disk.job_fault.clone()) };
+    disk.job.is_empty().then_some(outcome)
+}
+
+/// Prints the result of `change`; unless told not to wait, once `outcome` has one.
+async fn settled(
+    session: &Session,
+    (name, doing): (&str, &str),
+    change: v1::Change,
+    wait: Wait,
+    outcome: impl Fn(&v1::Disk) -> Option<Result<String, String>>,
+) -> Result<()> {
+    let (what, next) = (format!("{doing} disk {name}"), format!("`quoratectl disk show {name}` shows its members"));
+    if !wait.or(true) {
+        session.print("Change", &change, || format!("{what} (revision {})", change.revision));
+        return Ok(());
+    }
+    let kinds = ["granted", "held", "releasing", "released", "failed", "job-done", "job-failed"];
+    let about = v1::EventFilter { kinds: kinds.map(|kind| format!("disk-{kind}")).into(), ..Default::default() };
+    let awaited = Awaited { what: what.clone(), next: next.clone(), patience: PATIENCE, from: change.revision, about };
+    let look = async || {
+        let disk = get(session, name).await?;
+        Ok(outcome(&disk)
+            .map_or_else(|| Look::NotYet(if disk.job.is_empty() { disk.text } else { disk.job }), Look::Reached))
+    };
+    let done =
+        session.until(awaited, look).await?.map_err(|fault| CliError::refused(format!("{what}: {fault}"), next))?;
+    session.print("Change", &change, || format!("disk {name}: {done}"));
+    Ok(())
+}
+
+fn place(disk: &v1::Disk) -> String {
+    if disk.device.is_empty() {
+        format!("{} on {}", memory(disk.size_bytes), disk.storage)
+    } else {
+        disk.device.clone()
+    }
+}
+
+fn mode(disk: &v1::Disk) -> String {
+    word(disk.mode().as_str_name(), "DISK_MODE_")
+}
+
+fn state(disk: &v1::Disk) -> String {
+    word(disk.state().as_str_name(), "DISK_STATE_")
+}
+
+fn shown(disk: &v1::Disk) -> String {
+    let together = "members may share a node, which protects against failures of containers only";
+    let taken = |it: &v1::DiskSnapshot| format!("{}, {}", it.name, utc(it.taken_ms.try_into().unwrap_or(i64::MAX)));
+    let head = facts(&[
+        ("name", disk.name.clone()),
+        ("place", place(disk)),
+        ("folder", disk.folder.clone()),
+        ("mode", mode(disk)),
+        ("warning", if disk.together { together.to_owned() } else { String::new() }),
+        ("state", format!("{}: {}", state(disk), disk.text.trim_start_matches("free: "))),
+        ("snapshots", disk.snapshots.iter().map(taken).collect::<Vec<_>>().join("\n")),
+        ("under way", disk.job.clone()),
+        ("last job failed", disk.job_fault.clone()),
+    ]);
+    let row = |it: &v1::DiskMember| vec![it.container.clone(), dash(&it.node), it.rank.to_string(), it.text.clone()];
+    match disk.members.is_empty() {
+        true => head,
+        false => format!("{head}\n{}", table(&["member", "node", "rank", "detail"], disk.members.iter().map(row))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn uses(disk: &str, up: &str) -> Result<Vec<v1::DiskUse>, CliError> {
+        let (shared_disk, disk_up) = (vec![part(disk).expect("a part")], vec![args::pair(up).expect("a pair")]);
+        Uses { shared_disk, disk_up, disk_down: Vec::new() }.message()
+    }
+
+    #[test]
+    fn programs_belong_to_the_disk_that_they_name() {
+        let parts = uses("pg=/srv/my data,claim=asked,rank=1", "pg=run  a=b").expect("they fit");
+        assert_eq!(described(&parts[0]), "pg at /srv/my data, rank 1, on request, up: run a=b");
+        assert!(uses("pg=/srv", "db=run").is_err_and(|error| error.to_string().contains("--shared-disk db=PATH")));
+        assert!(part("pg").is_err() && part("pg=/a,db=/b").is_err_and(|error| error.contains("repeat")));
+    }
+}

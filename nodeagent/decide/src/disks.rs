@@ -1,0 +1,349 @@
+//! Mounts and releases the shared disks of running containers, as their reservations say, and reports on them.
+//! A number is mounted at most once: the journal has it before the mount, and has its end before that is reported.
+//! A holder that does not let go in time is killed, and the end of its epoch frees the disk.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cluster::agent::ToLeader;
+use cluster::disks::{MountOrder, WantedDisk};
+use cluster::{DiskAsk, DiskClaim, DiskFinding, DiskId, End, Moment, MountState, Name, OnQuorumLoss, Span, Urgency};
+use planted::planted;
+
+use crate::actual::{Key, Phase};
+use crate::agent::Agent;
+use crate::interface::Effect;
+use crate::journal::{DiskNote, MountNote, Record};
+use crate::reports::Repeat;
+
+/// Time beyond the stop grace in which the driver kills the users of a disk and the kernel writes what they left.
+const UNMOUNT_WITHIN: Span = Span::seconds(15);
+
+/// An order about one shared disk of one container. The driver carries them out in order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DiskStep {
+    /// Write this line to the file `state` inside. From the first of these on, send `Booted` and `Asked`.
+    Show(String),
+    /// Mount the disk and run `up`. Sends `Mounted`, then `Up`, or else `Failed`.
+    Mount(MountOrder),
+    /// End `up`, run `down` if there is a grace, and unmount; after `grace` kill what uses the disk. Ends in `LetGo`.
+    /// Another order may come with a shorter grace, which then counts.
+    Release { grace: Span },
+    /// Do the job that the disk names. Ends in `JobOver`.
+    Job,
+    /// Wait until the job of an earlier agent has ended. Ends in `JobOver` with a fault.
+    EndJob,
+}
+
+/// The result of a [`DiskStep`], or an event without one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DiskHappened {
+    Booted,
+    Asked(DiskAsk),
+    Mounted,
+    Up,
+    /// The mount or `up` has failed. The disk may be mounted.
+    Failed {
+        fault: Arc<str>,
+    },
+    /// Nothing of this container uses the disk any more, and all is written.
+    LetGo,
+    JobOver {
+        fault: Option<Arc<str>>,
+    },
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Disks {
+    seats: BTreeMap<(Key, DiskId), Seat>,
+    report: Vec<(Name, DiskFinding)>,
+    owed: Option<Repeat>,
+}
+
+/// One disk of one running epoch.
+#[derive(Debug)]
+struct Seat {
+    /// The newest order.
+    wanted: Arc<WantedDisk>,
+    /// A copy of the journal's note, and the record that wrote it.
+    note: DiskNote,
+    record: u64,
+    step: Step,
+    /// The driver was told to do the job of the note.
+    is_working: bool,
+    /// The number of a job that an earlier agent may have begun, or 0.
+    earlier_job: u64,
+    has_booted: bool,
+    /// The container is to stop once it has let go.
+    is_ending: bool,
+    ask: Option<(u64, DiskAsk)>,
+    shown: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Step {
+    /// Nothing is mounted.
+    Idle,
+    /// The number is being written. Nothing else has happened.
+    Noting,
+    Mounting,
+    /// `up` runs.
+    Mounted,
+    Held,
+    /// It must be released, because `up` has failed, or because an earlier agent ended midway.
+    Unsound {
+        fault: Option<Arc<str>>,
+    },
+    Releasing {
+        until: Moment,
+        urgency: Urgency,
+        fault: Option<Arc<str>>,
+    },
+}
+
+impl Seat {
+    fn new(wanted: Arc<WantedDisk>, note: DiskNote) -> Seat {
+        let step = match note.mount {
+            MountNote::Begun => Step::Unsound { fault: None },
+            MountNote::Held => Step::Held,
+            MountNote::LetGo { .. } => Step::Idle,
+        };
+        let has_booted = wanted.part.claim == DiskClaim::Asked;
+        let (record, is_working, is_ending, ask, shown) = Default::default();
+        Seat { earlier_job: note.job, wanted, note, record, step, is_working, has_booted, is_ending, ask, shown }
+    }
+
+    /// Returns the line for the file `state`.
+    fn line(&self) -> String {
+        let number = self.note.number;
+        match (&self.step, &self.wanted.holder) {
+            (Step::Noting | Step::Mounting | Step::Mounted, _) => format!("starting {number}"),
+            (Step::Held, _) => format!("held {number}"),
+            (Step::Unsound { .. } | Step::Releasing { .. }, _) => format!("stopping {number}"),
+            (Step::Idle, Some((holder, number))) => format!("{holder} {number}"),
+            (Step::Idle, None) => "free".to_owned(),
+        }
+    }
+
+    /// Returns its report. Ends are left out until they are on disk.
+    fn finding(&self, (container, epoch): Key, durable: u64) -> DiskFinding {
+        let is_durable = self.record <= durable;
+        let mount = match (&self.step, &self.note.mount) {
+            (_, MountNote::LetGo { fault }) if is_durable => Some(MountState::LetGo { fault: fault.clone() }),
+            (Step::Mounted, _) => Some(MountState::Mounted),
+            (Step::Held, _) => Some(MountState::Held),
+            _ => None,
+        };
+        let job = self.note.job_outcome.clone().filter(|_| is_durable).map(|outcome| (self.note.job, outcome.err()));
+        let mount = mount.filter(|_| self.note.number > 0).map(|mount| (self.note.number, mount));
+        DiskFinding { container, epoch, is_ready: self.has_booted && !self.is_ending, ask: self.ask, mount, job }
+    }
+}
+
+impl Disks {
+    /// Whether the container has begun to let go of its disks in order to stop. There is no way back.
+    pub fn is_ending(&self, key: Key) -> bool {
+        self.seats.range((key, DiskId(0))..=(key, DiskId(u64::MAX))).any(|(_, seat)| seat.is_ending)
+    }
+
+    /// Repeats the report, because the leader has changed.
+    pub fn repeat(&mut self, now: Moment) {
+        self.owed = self.owed.map(|_| Repeat::at_once(now));
+    }
+}
+
+impl Agent {
+    /// Takes over the newest orders for the disks of running containers.
+    pub(crate) fn seat_disks(&mut self) {
+        for item in self.desired.items() {
+            let key = (item.container, item.epoch);
+            let Some(spec) = self.desired.spec(item.spec).filter(|spec| !spec.disks.is_empty()) else { continue };
+            if !self.actual.get(key).is_some_and(|work| work.phase == Phase::Running) {
+                continue;
+            }
+            for wanted in spec.disks.iter().filter(|wanted| wanted.mode != cluster::DiskMode::PassThrough) {
+                let fresh = || Seat::new(wanted.clone(), self.journal.disk(key.0, key.1, wanted.id));
+                self.disks.seats.entry((key, wanted.id)).or_insert_with(fresh).wanted = wanted.clone();
+            }
+        }
+    }
+
+    /// Makes a container that is to stop let go of its disks. Returns whether it still has any.
+    pub(crate) fn releases_first(&mut self, key: Key) -> bool {
+        let seats = self.disks.seats.range_mut((key, DiskId(0))..=(key, DiskId(u64::MAX)));
+        seats.fold(false, |has_any, (_, seat)| {
+            seat.is_ending = true;
+            has_any || seat.step != Step::Idle
+        })
+    }
+
+    pub(crate) fn disk_happened(&mut self, now: Moment, at: (Key, DiskId), what: DiskHappened) {
+        let Some(mut seat) = self.disks.seats.remove(&at) else { return };
+        match (what, seat.step.clone()) {
+            (DiskHappened::Booted, _) => seat.has_booted = true,
+            // The clock of this boot serves as serial number, because it outlives the agent.
+            (DiskHappened::Asked(ask), _) => seat.ask = Some((now.0.max(seat.ask.map_or(0, |it| it.0) + 1), ask)),
+            (DiskHappened::Mounted, Step::Mounting) => seat.step = Step::Mounted,
+            (DiskHappened::Up, Step::Mounted) => {
+                seat.step = Step::Held;
+                self.note_disk(at, &mut seat, |note| note.mount = MountNote::Held);
+            }
+            (DiskHappened::Failed { fault }, Step::Mounting | Step::Mounted) => {
+                seat.step = Step::Unsound { fault: Some(fault) };
+            }
+            (DiskHappened::LetGo, Step::Releasing { fault, .. }) => {
+                let number = seat.note.number;
+                self.let_go(at, &mut seat, number, fault);
+            }
+            (DiskHappened::JobOver { fault }, _) if seat.is_working => {
+                seat.is_working = false;
+                self.note_disk(at, &mut seat, |note| note.job_outcome = Some(fault.map_or(Ok(()), Err)));
+            }
+            _ => {}
+        }
+        self.disks.seats.insert(at, seat);
+    }
+
+    /// Takes the next step for every disk, and makes the report.
+    pub(crate) fn tend_disks(&mut self, now: Moment) {
+        let mut seats = std::mem::take(&mut self.disks.seats);
+        // The closing of an epoch says all about its disks. A report before that may hand one on sooner.
+        seats.retain(|(key, _), _| self.actual.get(*key).is_some());
+        for (at, seat) in &mut seats {
+            if self.actual.get(at.0).is_some_and(|work| work.phase == Phase::Running) {
+                let steps = [self.tend_mount(now, *at, seat), self.tend_job(now, *at, seat)];
+                let line = seat.line();
+                let show = (std::mem::replace(&mut seat.shown, line.clone()) != line).then_some(DiskStep::Show(line));
+                let is_running = self.actual.get(at.0).is_some_and(|work| work.phase == Phase::Running);
+                for step in show.into_iter().chain(steps.into_iter().flatten()).filter(|_| is_running) {
+                    self.out.push(Effect::Disk { container: at.0.0, epoch: at.0.1, disk: seat.wanted.clone(), step });
+                }
+            } else {
+                seat.is_ending = true;
+            }
+        }
+        let found =
+            |(at, seat): (&(Key, DiskId), &Seat)| (seat.wanted.part.disk.clone(), seat.finding(at.0, self.durable));
+        let report: Vec<_> = seats.iter().map(found).collect();
+        if report != self.disks.report {
+            self.disks.owed = (!report.is_empty()).then(|| Repeat::at_once(now));
+            self.disks.report = report;
+        }
+        self.disks.seats = seats;
+    }
+
+    fn tend_mount(&mut self, now: Moment, at: (Key, DiskId), seat: &mut Seat) -> Option<DiskStep> {
+        let order = seat.wanted.mount.clone();
+        let own = order.as_ref().filter(|order| order.number == seat.note.number);
+        // The reason to let go of the number in the note.
+        let release = match own.map(|order| order.release.clone()) {
+            Some(None) if !seat.is_ending => None,
+            Some(Some(release)) => Some(release),
+            _ => Some((Urgency::Gentle, "".into())),
+        };
+        match (seat.step.clone(), release) {
+            (Step::Idle, _) => {
+                let is_new = |order: &MountOrder| {
+                    order.number > seat.note.number || planted!("number-mounted-twice") && seat.record <= self.durable
+                };
+                let order = order.filter(is_new)?;
+                if order.release.is_some() || seat.is_ending {
+                    self.let_go(at, seat, order.number, None);
+                } else if self.may_start(now) && self.desired.is_known() {
+                    seat.step = Step::Noting;
+                    self.note_disk(at, seat, |note| (note.number, note.mount) = (order.number, MountNote::Begun));
+                }
+                None
+            }
+            (Step::Noting, Some(_)) => {
+                self.let_go(at, seat, seat.note.number, None);
+                None
+            }
+            (Step::Noting, None) if seat.record <= self.durable && self.may_start(now) && self.desired.is_known() => {
+                seat.step = Step::Mounting;
+                order.map(DiskStep::Mount)
+            }
+            (Step::Noting | Step::Mounting | Step::Mounted | Step::Held, None) => None,
+            (_, Some((Urgency::End, reason))) => self.end_holder(now, at.0, reason),
+            (Step::Releasing { until, .. }, _) if until <= now => {
+                self.end_holder(now, at.0, format!("it did not let go of disk {}", seat.wanted.part.disk).into())
+            }
+            (Step::Releasing { urgency: Urgency::Gentle, fault, .. }, Some((Urgency::Now, _))) => {
+                self.release(now, at, seat, Urgency::Now, fault)
+            }
+            (Step::Releasing { .. }, _) => None,
+            (Step::Unsound { fault }, _) => self.release(now, at, seat, Urgency::Gentle, fault),
+            (Step::Mounting | Step::Mounted | Step::Held, Some((urgency, _))) => {
+                self.release(now, at, seat, urgency, None)
+            }
+        }
+    }
+
+    fn release(
+        &mut self,
+        now: Moment,
+        at: (Key, DiskId),
+        seat: &mut Seat,
+        urgency: Urgency,
+        fault: Option<Arc<str>>,
+    ) -> Option<DiskStep> {
+        let grace = if urgency == Urgency::Gentle { self.actual.get(at.0)?.stop_grace } else { Span::ZERO };
+        seat.step = Step::Releasing { until: now + grace + UNMOUNT_WITHIN, urgency, fault };
+        let mount =
+            if planted!("disk-free-before-unmount") { MountNote::LetGo { fault: None } } else { MountNote::Begun };
+        self.note_disk(at, seat, |note| note.mount = mount);
+        Some(DiskStep::Release { grace })
+    }
+
+    fn let_go(&mut self, at: (Key, DiskId), seat: &mut Seat, number: u64, fault: Option<Arc<str>>) {
+        seat.step = Step::Idle;
+        self.note_disk(at, seat, |note| (note.number, note.mount) = (number, MountNote::LetGo { fault }));
+    }
+
+    fn end_holder(&mut self, now: Moment, key: Key, reason: Arc<str>) -> Option<DiskStep> {
+        self.say(format!("{} {} is killed: {reason}", key.0, key.1));
+        if self.actual.get(key)?.policy == OnQuorumLoss::Keep {
+            self.write(Record::Stopping { container: key.0, epoch: key.1 });
+        }
+        self.stop(now, key, End::Unhealthy { reason }, Span::ZERO);
+        None
+    }
+
+    /// A job is begun once, too: a late restore would replace what a later holder has written.
+    fn tend_job(&mut self, now: Moment, at: (Key, DiskId), seat: &mut Seat) -> Option<DiskStep> {
+        let number = seat.wanted.job.as_ref()?.number;
+        if number > seat.note.job {
+            self.note_disk(at, seat, |note| (note.job, note.job_outcome) = (number, None));
+        }
+        let is_open = number == seat.note.job && seat.note.job_outcome.is_none() && !seat.is_working;
+        seat.is_working |= is_open && seat.record <= self.durable && self.may_start(now) && self.desired.is_known();
+        (is_open && seat.is_working).then_some(if number == seat.earlier_job {
+            DiskStep::EndJob
+        } else {
+            DiskStep::Job
+        })
+    }
+
+    fn note_disk(&mut self, at: (Key, DiskId), seat: &mut Seat, change: impl FnOnce(&mut DiskNote)) {
+        change(&mut seat.note);
+        let ((container, epoch), disk) = at;
+        seat.record = self.write(Record::Disk { container, epoch, disk, note: seat.note.clone() });
+    }
+
+    pub(crate) fn tell_disks(&mut self, now: Moment) {
+        let Some(owed) = self.disks.owed.as_mut().filter(|owed| owed.due <= now) else { return };
+        owed.said(now);
+        let (incarnation, findings) = (self.journal.incarnation, self.disks.report.clone());
+        self.out.push(Effect::ToLeader(ToLeader::Disks { incarnation, findings }));
+    }
+
+    pub(crate) fn next_disk_report(&self) -> Option<Moment> {
+        self.disks.owed.map(|owed| owed.due)
+    }
+
+    /// Returns the earliest time at which a holder is killed.
+    pub(crate) fn next_release(&self, now: Moment) -> Option<Moment> {
+        let until = |seat: &Seat| if let Step::Releasing { until, .. } = seat.step { Some(until) } else { None };
+        self.disks.seats.values().filter_map(until).filter(|until| *until > now).min()
+    }
+}

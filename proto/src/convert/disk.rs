@@ -1,0 +1,380 @@
+//! Shared disks as they are stored and sent.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cluster::disks::{DiskCommand, JobOrder, MountOrder, Source, WantedDisk, WatchedDevice};
+use cluster::{
+    Backing, Command, ContainerId, Disk, DiskAsk, DiskClaim, DiskDeed, DiskFinding, DiskId, DiskJob, DiskMode,
+    DiskSeat, DiskSnapshot, DiskSpec, DiskUse, Epoch, Incarnation, MountState, Name, NodeId, Release, Reservation,
+    ReservationStage, Urgency, WallTime,
+};
+
+use super::service::byte;
+use super::{ConvertError, NOTHING, Result, choice, each, maybe, name, part, required, same_variants, text};
+use crate::wire::{self, disk_command, disk_finding, node_disks, wanted_disk};
+
+same_variants! {
+    DiskMode = wire::DiskMode { OneWriter, Readers, PassThrough }
+    ReservationStage = wire::ReservationStage { Granted, Mounted, Held }
+    Urgency = wire::Urgency { Gentle, Now, End }
+    DiskDeed = wire::DiskDeed { Snapshot, Restore, RemoveSnapshot }
+    DiskAsk = wire::DiskAsk { Hold, Free, Take }
+}
+
+pub(super) fn words(command: &[Box<str>]) -> Vec<String> {
+    command.iter().map(ToString::to_string).collect()
+}
+
+pub(super) fn argv(words: Vec<String>) -> Arc<[Box<str>]> {
+    words.into_iter().map(String::into_boxed_str).collect()
+}
+
+impl From<&DiskUse> for wire::DiskUse {
+    fn from(DiskUse { disk, path, rank, claim, up, down }: &DiskUse) -> wire::DiskUse {
+        let (disk, path, rank, is_asked) = (disk.to_string(), text(path), (*rank).into(), *claim == DiskClaim::Asked);
+        wire::DiskUse { disk, path, rank, is_asked, up: words(up), down: words(down) }
+    }
+}
+
+impl TryFrom<wire::DiskUse> for DiskUse {
+    type Error = ConvertError;
+
+    fn try_from(said: wire::DiskUse) -> Result<DiskUse> {
+        Ok(DiskUse {
+            disk: name("disk", &said.disk)?,
+            path: said.path.into(),
+            rank: byte("rank", said.rank)?,
+            claim: if said.is_asked { DiskClaim::Asked } else { DiskClaim::Auto },
+            up: argv(said.up),
+            down: argv(said.down),
+        })
+    }
+}
+
+impl From<&DiskSpec> for wire::DiskSpec {
+    fn from(DiskSpec { backing, mode, together }: &DiskSpec) -> wire::DiskSpec {
+        let (storage, bytes, device) = match backing {
+            Backing::Image { storage, bytes } => (storage.to_string(), *bytes, String::new()),
+            Backing::Device { path } => (String::new(), 0, text(path)),
+        };
+        wire::DiskSpec { storage, bytes, device, mode: wire::DiskMode::from(*mode).into(), together: *together }
+    }
+}
+
+impl TryFrom<wire::DiskSpec> for DiskSpec {
+    type Error = ConvertError;
+
+    fn try_from(said: wire::DiskSpec) -> Result<DiskSpec> {
+        let backing = match said.device.is_empty() {
+            true => Backing::Image { storage: name("storage", &said.storage)?, bytes: said.bytes },
+            false => Backing::Device { path: said.device.into() },
+        };
+        Ok(DiskSpec { backing, mode: choice::<wire::DiskMode, _>("mode", said.mode)?, together: said.together })
+    }
+}
+
+impl From<&Release> for wire::DiskRelease {
+    fn from(Release { urgency, reason, is_blocked }: &Release) -> wire::DiskRelease {
+        wire::DiskRelease {
+            urgency: wire::Urgency::from(*urgency).into(),
+            reason: text(reason),
+            is_blocked: *is_blocked,
+        }
+    }
+}
+
+impl TryFrom<wire::DiskRelease> for Release {
+    type Error = ConvertError;
+
+    fn try_from(said: wire::DiskRelease) -> Result<Release> {
+        let urgency = choice::<wire::Urgency, _>("urgency", said.urgency)?;
+        Ok(Release { urgency, reason: said.reason.into(), is_blocked: said.is_blocked })
+    }
+}
+
+impl From<&Disk> for wire::Disk {
+    fn from(disk: &Disk) -> wire::Disk {
+        let Disk {
+            name,
+            id,
+            spec,
+            number,
+            confirmed,
+            is_blank,
+            reservations,
+            seats,
+            next,
+            is_kept_free,
+            snapshots,
+            job,
+            job_fault,
+        } = disk;
+        let reservation = |Reservation { number, epoch, stage, reason, release }: &Reservation| wire::Reservation {
+            number: *number,
+            epoch: epoch.0,
+            stage: wire::ReservationStage::from(*stage).into(),
+            reason: text(reason),
+            release: release.as_ref().map(Into::into),
+        };
+        let seat = |DiskSeat { epoch, is_ready, wants, asked, fault }: &DiskSeat| wire::DiskSeat {
+            epoch: epoch.0,
+            is_ready: *is_ready,
+            wants: *wants,
+            asked: *asked,
+            fault: fault.as_ref().map(text),
+        };
+        let snapshot = |DiskSnapshot { name, number, taken }: &DiskSnapshot| wire::DiskSnapshot {
+            name: name.to_string(),
+            number: *number,
+            taken_ms: taken.0,
+        };
+        let job = job.as_ref().map(|DiskJob { number, container, epoch, deed, snapshot }| wire::DiskJob {
+            number: *number,
+            container: container.0,
+            epoch: epoch.0,
+            deed: wire::DiskDeed::from(*deed).into(),
+            snapshot: snapshot.to_string(),
+        });
+        wire::Disk {
+            name: name.to_string(),
+            id: id.0,
+            spec: Some((&**spec).into()),
+            number: *number,
+            confirmed: *confirmed,
+            is_blank: *is_blank,
+            reservations: reservations.iter().map(|(id, it)| (id.0, reservation(it))).collect(),
+            seats: seats.iter().map(|(id, it)| (id.0, seat(it))).collect(),
+            next: next.as_ref().map(|(id, _)| id.0),
+            next_reason: next.as_ref().map_or_else(String::new, |(_, reason)| text(reason)),
+            is_kept_free: *is_kept_free,
+            snapshots: snapshots.iter().map(snapshot).collect(),
+            job,
+            job_fault: job_fault.as_ref().map(text),
+        }
+    }
+}
+
+impl TryFrom<wire::Disk> for Disk {
+    type Error = ConvertError;
+
+    fn try_from(said: wire::Disk) -> Result<Disk> {
+        let reservation = |(id, it): (u64, wire::Reservation)| {
+            let stage = choice::<wire::ReservationStage, _>("reservations.stage", it.stage)?;
+            let (epoch, release) = (Epoch(it.epoch), maybe("reservations.release", it.release)?);
+            Ok((ContainerId(id), Reservation { number: it.number, epoch, stage, reason: it.reason.into(), release }))
+        };
+        let seat = |(id, wire::DiskSeat { epoch, is_ready, wants, asked, fault })| {
+            (ContainerId(id), DiskSeat { epoch: Epoch(epoch), is_ready, wants, asked, fault: fault.map(Into::into) })
+        };
+        let snapshot = |it: wire::DiskSnapshot| {
+            Ok(DiskSnapshot {
+                name: name("snapshots.name", &it.name)?,
+                number: it.number,
+                taken: WallTime(it.taken_ms),
+            })
+        };
+        let job = |it: wire::DiskJob| {
+            let (container, epoch) = (ContainerId(it.container), Epoch(it.epoch));
+            let (deed, snapshot) =
+                (choice::<wire::DiskDeed, _>("job.deed", it.deed)?, name("job.snapshot", &it.snapshot)?);
+            Ok(DiskJob { number: it.number, container, epoch, deed, snapshot })
+        };
+        Ok(Disk {
+            name: name("name", &said.name)?,
+            id: DiskId(said.id),
+            spec: Arc::new(part("spec", said.spec)?),
+            number: said.number,
+            confirmed: said.confirmed,
+            is_blank: said.is_blank,
+            reservations: said.reservations.into_iter().map(reservation).collect::<Result<_>>()?,
+            seats: said.seats.into_iter().map(seat).collect(),
+            next: said.next.map(|id| (ContainerId(id), said.next_reason.into())),
+            is_kept_free: said.is_kept_free,
+            snapshots: said.snapshots.into_iter().map(snapshot).collect::<Result<_>>()?,
+            job: said.job.map(job).transpose()?,
+            job_fault: said.job_fault.map(Into::into),
+        })
+    }
+}
+
+impl From<&DiskFinding> for wire::DiskFinding {
+    fn from(DiskFinding { container, epoch, is_ready, ask, mount, job }: &DiskFinding) -> wire::DiskFinding {
+        let over =
+            |number: u64, fault: &Option<Arc<str>>| disk_finding::Over { number, fault: fault.as_ref().map(text) };
+        let mount = mount.as_ref().map(|(number, state)| match state {
+            MountState::Mounted => disk_finding::Mount::Mounted(*number),
+            MountState::Held => disk_finding::Mount::Held(*number),
+            MountState::LetGo { fault } => disk_finding::Mount::LetGo(over(*number, fault)),
+        });
+        let ask = ask.map(|(serial, ask)| disk_finding::Ask { serial, ask: wire::DiskAsk::from(ask).into() });
+        let job = job.as_ref().map(|(number, fault)| over(*number, fault));
+        wire::DiskFinding { container: container.0, epoch: epoch.0, is_ready: *is_ready, ask, mount, job }
+    }
+}
+
+impl TryFrom<wire::DiskFinding> for DiskFinding {
+    type Error = ConvertError;
+
+    fn try_from(said: wire::DiskFinding) -> Result<DiskFinding> {
+        let ask = |it: disk_finding::Ask| Ok((it.serial, choice::<wire::DiskAsk, _>("ask", it.ask)?));
+        let mount = said.mount.map(|mount| match mount {
+            disk_finding::Mount::Mounted(number) => (number, MountState::Mounted),
+            disk_finding::Mount::Held(number) => (number, MountState::Held),
+            disk_finding::Mount::LetGo(it) => (it.number, MountState::LetGo { fault: it.fault.map(Into::into) }),
+        });
+        Ok(DiskFinding {
+            container: ContainerId(said.container),
+            epoch: Epoch(said.epoch),
+            is_ready: said.is_ready,
+            ask: said.ask.map(ask).transpose()?,
+            mount,
+            job: said.job.map(|it| (it.number, it.fault.map(Into::into))),
+        })
+    }
+}
+
+pub(super) fn command_message(disk: &Name, command: &DiskCommand) -> wire::DiskCommand {
+    use disk_command::Command as Said;
+    let command = match command {
+        DiskCommand::Create { spec, format } => {
+            Said::Create(disk_command::Create { spec: Some((&**spec).into()), format: *format })
+        }
+        DiskCommand::Apply(spec) => Said::Apply((&**spec).into()),
+        DiskCommand::Remove => Said::Remove(NOTHING),
+        DiskCommand::Move { to, now } => Said::MoveTo(disk_command::Move { to: to.map(|to| to.0), now: *now }),
+        DiskCommand::Free { now } => Said::Free(*now),
+        DiskCommand::BeginJob { deed, snapshot } => {
+            let (deed, snapshot) = (wire::DiskDeed::from(*deed).into(), snapshot.to_string());
+            Said::BeginJob(disk_command::BeginJob { deed, snapshot })
+        }
+        DiskCommand::Grant { after, container, epoch, reason } => Said::Grant(disk_command::Grant {
+            after: *after,
+            container: container.0,
+            epoch: epoch.0,
+            reason: text(reason),
+        }),
+        DiskCommand::HandOver { number, to, reason } => {
+            Said::HandOver(disk_command::HandOver { number: *number, to: to.0, reason: text(reason) })
+        }
+        DiskCommand::Block { number } => Said::Block(*number),
+        DiskCommand::Report { node, incarnation, finding } => {
+            let finding = Some((&**finding).into());
+            Said::Report(disk_command::Report { node: node.0, incarnation: incarnation.0, finding })
+        }
+    };
+    wire::DiskCommand { disk: disk.to_string(), command: Some(command) }
+}
+
+pub(super) fn command(said: wire::DiskCommand) -> Result<Command> {
+    use disk_command::Command as Said;
+    let command = match required("command", said.command)? {
+        Said::Create(it) => DiskCommand::Create { spec: Arc::new(part("create.spec", it.spec)?), format: it.format },
+        Said::Apply(spec) => DiskCommand::Apply(Arc::new(part("apply", Some(spec))?)),
+        Said::Remove(_) => DiskCommand::Remove,
+        Said::MoveTo(it) => DiskCommand::Move { to: it.to.map(ContainerId), now: it.now },
+        Said::Free(now) => DiskCommand::Free { now },
+        Said::BeginJob(it) => DiskCommand::BeginJob {
+            deed: choice::<wire::DiskDeed, _>("begin_job.deed", it.deed)?,
+            snapshot: name("begin_job.snapshot", &it.snapshot)?,
+        },
+        Said::Grant(disk_command::Grant { after, container, epoch, reason }) => {
+            DiskCommand::Grant { after, container: ContainerId(container), epoch: Epoch(epoch), reason: reason.into() }
+        }
+        Said::HandOver(it) => {
+            DiskCommand::HandOver { number: it.number, to: ContainerId(it.to), reason: it.reason.into() }
+        }
+        Said::Block(number) => DiskCommand::Block { number },
+        Said::Report(it) => DiskCommand::Report {
+            node: NodeId(it.node),
+            incarnation: Incarnation(it.incarnation),
+            finding: Box::new(part("report.finding", it.finding)?),
+        },
+    };
+    Ok(Command::Disk { disk: name("disk", &said.disk)?, command })
+}
+
+pub(super) fn report(incarnation: Incarnation, findings: &[(Name, DiskFinding)]) -> wire::NodeDisks {
+    let named =
+        |(disk, it): &(Name, DiskFinding)| node_disks::Finding { disk: disk.to_string(), finding: Some(it.into()) };
+    wire::NodeDisks { incarnation: incarnation.0, findings: findings.iter().map(named).collect() }
+}
+
+pub(super) fn findings(said: wire::NodeDisks) -> Result<Vec<(Name, DiskFinding)>> {
+    let named = |it: node_disks::Finding| Ok((name("disks.disk", &it.disk)?, part("disks.finding", it.finding)?));
+    said.findings.into_iter().map(named).collect()
+}
+
+impl From<&WantedDisk> for wire::WantedDisk {
+    fn from(WantedDisk { id, part, source, mode, mount, holder, job }: &WantedDisk) -> wire::WantedDisk {
+        let (storage, bytes, device) = match source {
+            Source::Image { storage, bytes } => (Some((&**storage).into()), *bytes, String::new()),
+            Source::Device { path } => (None, 0, text(path)),
+        };
+        let mount = mount.clone().map(|MountOrder { number, confirmed, is_blank, release }| {
+            let release = release.map(|(urgency, reason)| (&Release { urgency, reason, is_blocked: false }).into());
+            wanted_disk::Mount { number, confirmed, is_blank, release }
+        });
+        let job = job.clone().map(|JobOrder { number, deed, snapshot, is_held, keep }| wanted_disk::Job {
+            number,
+            deed: wire::DiskDeed::from(deed).into(),
+            snapshot,
+            is_held,
+            keep,
+        });
+        let holder = holder.as_ref().map(|(name, number)| wanted_disk::Holder { name: text(name), number: *number });
+        let (part, mode) = (Some(part.into()), wire::DiskMode::from(*mode).into());
+        wire::WantedDisk { id: id.0, part, storage, bytes, device, mode, mount, holder, job }
+    }
+}
+
+impl TryFrom<wire::WantedDisk> for WantedDisk {
+    type Error = ConvertError;
+
+    fn try_from(said: wire::WantedDisk) -> Result<WantedDisk> {
+        let source = match said.device.is_empty() {
+            true => Source::Image { storage: Arc::new(part("storage", said.storage)?), bytes: said.bytes },
+            false => Source::Device { path: said.device.into() },
+        };
+        let mount = |wanted_disk::Mount { number, confirmed, is_blank, release }| {
+            let release = maybe::<_, Release>("mount.release", release)?.map(|it| (it.urgency, it.reason));
+            Ok(MountOrder { number, confirmed, is_blank, release })
+        };
+        let job = |wanted_disk::Job { number, deed, snapshot, is_held, keep }| {
+            Ok(JobOrder { number, deed: choice::<wire::DiskDeed, _>("job.deed", deed)?, snapshot, is_held, keep })
+        };
+        Ok(WantedDisk {
+            id: DiskId(said.id),
+            part: part("part", said.part)?,
+            source,
+            mode: choice::<wire::DiskMode, _>("mode", said.mode)?,
+            mount: said.mount.map(mount).transpose()?,
+            holder: said.holder.map(|it| (it.name.into(), it.number)),
+            job: said.job.map(job).transpose()?,
+        })
+    }
+}
+
+pub(super) fn wanted(said: Vec<wire::WantedDisk>) -> Result<Arc<[Arc<WantedDisk>]>> {
+    Ok(each::<_, WantedDisk, Vec<_>>("disks", said)?.into_iter().map(Arc::new).collect())
+}
+
+impl From<&WatchedDevice> for wire::WatchedDevice {
+    fn from(WatchedDevice { disk, path, reserves }: &WatchedDevice) -> wire::WatchedDevice {
+        wire::WatchedDevice { disk: disk.to_string(), path: text(path), reserves: *reserves }
+    }
+}
+
+impl TryFrom<wire::WatchedDevice> for WatchedDevice {
+    type Error = ConvertError;
+
+    fn try_from(said: wire::WatchedDevice) -> Result<WatchedDevice> {
+        Ok(WatchedDevice { disk: name("disk", &said.disk)?, path: said.path.into(), reserves: said.reserves })
+    }
+}
+
+/// Reads the faults of devices in a node's report.
+pub(super) fn devices(said: BTreeMap<String, String>) -> Result<Arc<BTreeMap<Name, Arc<str>>>> {
+    let named = |(disk, fault): (String, String)| Ok((name("devices", &disk)?, fault.into()));
+    said.into_iter().map(named).collect::<Result<_>>().map(Arc::new)
+}
