@@ -47,6 +47,7 @@ pub fn membership(index: u64, voters: &[u64]) -> Arc<MembershipIdentity> {
 pub fn spec(container: u64) -> Arc<WantedSpec> {
     let name = |text: &str| Name::new(text).expect("a constant name is well formed");
     Arc::new(WantedSpec {
+        disks: Arc::default(),
         container: ContainerId(container),
         spec: Arc::new(ContainerSpec {
             stop_grace: Span::seconds(10),
@@ -431,6 +432,7 @@ pub fn line(effect: &Effect) -> String {
             format!("watch{}", names.collect::<String>())
         }
         Effect::Balance(_) => "balance".to_owned(),
+        Effect::Disk { container, epoch, step, .. } => format!("disk {container} {epoch} {step:?}"),
         Effect::Farewell => "farewell".to_owned(),
         Effect::Wake { .. } => "wake".to_owned(),
         Effect::Say(text) => format!("say {text}"),
@@ -450,6 +452,7 @@ fn journal(record: &Record) -> String {
         Record::Ran { container, epoch } => format!("ran {container} {epoch}"),
         Record::Stopping { container, epoch } => format!("stopping {container} {epoch}"),
         Record::Closed { container, epoch, end } => format!("closed {container} {epoch}: {end}"),
+        Record::Disk { container, epoch, note, .. } => format!("disk {container} {epoch} {note:?}"),
         Record::Forgotten { containers } => {
             let containers: Vec<String> = containers.iter().map(|container| format!(" {container}")).collect();
             format!("forgotten{}", containers.concat())
@@ -478,6 +481,7 @@ fn to_leader(word: &ToLeader) -> String {
             format!("finds {incarnation}{}", report.storages.iter().map(finding).collect::<String>())
         }
         ToLeader::Serves { findings, .. } => format!("serves {}", findings.len()),
+        ToLeader::Disks { findings, .. } => format!("disks {}", findings.len()),
         ToLeader::Holding { revision, missing, .. } => {
             let missing: Vec<String> = missing.iter().map(|container| format!(" {container}")).collect();
             format!("holding {revision}{}", missing.concat())

@@ -1,8 +1,6 @@
 //! Lease terms change so that the members never count on less than the guard enforces *(a3)*.
 
-mod bench;
-
-use bench::*;
+use crate::bench::*;
 use cluster::agent::*;
 use cluster::*;
 use decide::*;

@@ -1,8 +1,6 @@
 //! A node that leaves ends everything first, reports it once, and sends nothing afterwards.
 
-mod bench;
-
-use bench::*;
+use crate::bench::*;
 use cluster::agent::*;
 use cluster::*;
 use decide::*;

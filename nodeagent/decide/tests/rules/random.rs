@@ -2,11 +2,9 @@
 //! repeated and late, disks and drivers are slow, time jumps. Every order is checked against what must never happen. When the
 //! faults stop, the node must reach what is wanted of it. A panic names the seed, which repeats the run exactly.
 
-mod bench;
-
 use std::collections::{BTreeMap, BTreeSet};
 
-use bench::*;
+use crate::bench::*;
 use cluster::agent::*;
 use cluster::command::{Registration, Reported};
 use cluster::*;

@@ -1,11 +1,9 @@
 //! A node's findings reach the leader: at once, but not too often, and in full after a change of leader or incarnation.
 
-mod bench;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bench::*;
+use crate::bench::*;
 use cluster::agent::*;
 use cluster::*;
 use decide::*;

@@ -1,8 +1,6 @@
 //! The guard's rules: a deadline that has passed stays passed, and everything ends within K.
 
-mod bench;
-
-use bench::ms;
+use crate::bench::ms;
 use cluster::*;
 use decide::*;
 

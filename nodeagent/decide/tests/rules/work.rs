@@ -1,11 +1,9 @@
 //! The containers that a node runs: which orders count, which epochs may start, how handovers go, and what is reported. The marks name rules in
 //! `docs/design/leases.md`.
 
-mod bench;
-
 use std::sync::Arc;
 
-use bench::*;
+use crate::bench::*;
 use cluster::agent::*;
 use cluster::*;
 use decide::*;

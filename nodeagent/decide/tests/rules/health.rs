@@ -1,11 +1,9 @@
 //! Health probes: when they run, which failures count, and that a container is ended for its health only once and only under a
 //! lease.
 
-mod bench;
-
 use std::sync::Arc;
 
-use bench::*;
+use crate::bench::*;
 use cluster::agent::*;
 use cluster::*;
 use decide::*;

@@ -1,8 +1,6 @@
 //! The normal paths of the protocol. Faults are tested by the simulator and in `adversary`.
 
-mod harness;
-
-use harness::*;
+use crate::harness::*;
 
 #[test]
 fn three_members_agree_and_read_their_writes() {

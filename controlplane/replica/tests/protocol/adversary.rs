@@ -1,8 +1,6 @@
 //! Sequences of events that once broke a promise or blocked the cluster, each kept as a test.
 
-mod harness;
-
-use harness::*;
+use crate::harness::*;
 
 const ONE: MemberId = MemberId(1);
 

@@ -1,9 +1,7 @@
 //! A node that is told to serve a later generation of its cluster *(8)* ends everything that the earlier one gave it, `keep` or
 //! not, and ignores the members of the earlier one.
 
-mod bench;
-
-use bench::*;
+use crate::bench::*;
 use cluster::agent::*;
 use cluster::*;
 use decide::*;

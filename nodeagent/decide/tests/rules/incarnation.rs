@@ -1,9 +1,7 @@
 //! Which incarnation a node is and when it is over: registration, latch, guard, restart. The marks name rules in
 //! `docs/design/leases.md`. An execution has shown for each that it matters.
 
-mod bench;
-
-use bench::*;
+use crate::bench::*;
 use cluster::agent::*;
 use cluster::command::Registration;
 use cluster::*;

@@ -1,0 +1,5 @@
+//! Members that talk to each other in one process, without I/O.
+
+mod adversary;
+mod harness;
+mod members;

@@ -1,0 +1,12 @@
+//! The rules of the agent and the guard, tested without I/O.
+
+mod bench;
+mod findings;
+mod generations;
+mod guard_model;
+mod health;
+mod incarnation;
+mod leaving;
+mod random;
+mod terms;
+mod work;
