@@ -21,6 +21,7 @@ const PUBLIC: [&str; 16] = [
     "plans",
 ];
 const WIRE: [&str; 8] = ["model", "services", "disks", "log", "snapshot", "agent", "peer", "transfer"];
+const TONICS_UNARY: &str = "let res = grpc.unary(method, req).await;";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=quorate");
@@ -45,7 +46,26 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".quorate.wire.v1")
         .codec_path("crate::codec::ThriftyCodec")
         .compile_fds(all.file_descriptor_set())?;
+    if services {
+        for file in ["quorate.v1.rs", "quorate.wire.v1.rs"].map(|name| out.join(name)) {
+            std::fs::write(&file, with_shared_unary(&std::fs::read_to_string(&file)?)?)?;
+        }
+    }
     Ok(())
+}
+
+/// Lets the generated servers call `src/unary.rs` for methods without streams.
+fn with_shared_unary(code: &str) -> Result<String, &'static str> {
+    const CHANGED: &str = "tonic generates servers in a new way; adapt `with_shared_unary` in proto/build.rs";
+    const SHARED: &str =
+        "let res = crate::unary::serve(method, req, (max_decoding_message_size, max_encoding_message_size)).await;";
+    let (methods, rest) = code.rsplit_once(TONICS_UNARY).ok_or(CHANGED)?;
+    let mut shared = String::with_capacity(code.len());
+    for method in methods.split(TONICS_UNARY) {
+        shared += method.rsplit_once("let codec = ").ok_or(CHANGED)?.0;
+        shared += SHARED;
+    }
+    Ok(shared + rest)
 }
 
 /// A method without a role would be open to everybody, or to nobody.

@@ -51,7 +51,11 @@ mod needs;
 mod problem;
 #[cfg(feature = "services")]
 pub mod rest;
+#[cfg(feature = "services")]
+mod unary;
 
+#[cfg(feature = "services")]
+pub use codec::Verbatim;
 #[cfg(feature = "services")]
 pub use needs::{Needs, all_needs, needs};
 #[cfg(feature = "services")]

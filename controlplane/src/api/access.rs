@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::{Account, AccountRole, AccountToken, Authorities, Command, JoinToken, State, WallTime, token_id, ways};
+use prost::Message as _;
 use proto::convert::request::{account, node, role, said_as, secret_hash};
 use proto::v1::access_service_server::AccessService;
 use proto::{Problem, v1};
@@ -61,7 +62,8 @@ impl AccessService for AccessApi {
         if let Some(shown) = acting::actor().and_then(|actor| actor.token) {
             // The leader does not see the token of a call that was passed on. Nobody else may choose another one.
             asked.token_id = token_id(shown);
-            context.add(&v1::ReplaceTokenRequest { token_id: asked.token_id.clone(), ..Default::default() });
+            let only_token = v1::ReplaceTokenRequest { token_id: asked.token_id.clone(), ..Default::default() };
+            context.add(&only_token.encode_to_vec());
         }
         let replaced = move |active: Arc<ActiveMember>, asked: v1::ReplaceTokenRequest| async move {
             let state = active.handle.read().await?;

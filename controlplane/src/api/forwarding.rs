@@ -10,15 +10,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use http_body::{Frame, SizeHint};
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, encode_key, encode_varint, skip_field};
+use proto::Verbatim;
 use tokio::time::Instant;
 use tokio_stream::Stream;
 use tonic::body::Body;
 use tonic::client::Grpc;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codec::Codec;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
@@ -48,17 +49,20 @@ pub struct CallContext {
 
 impl CallContext {
     pub fn of<Q>(call: &Request<Q>) -> CallContext {
-        let metadata = call.metadata();
+        CallContext::of_parts(call.metadata(), call.extensions())
+    }
+
+    fn of_parts(metadata: &MetadataMap, extensions: &http::Extensions) -> CallContext {
         let patience = given_time(metadata).map_or(PATIENCE, |given| given.saturating_sub(MARGIN));
-        let encoded = call.extensions().get::<Encoded>().cloned().unwrap_or_default();
-        let on_behalf = call.extensions().get::<OnBehalf>().cloned();
+        let encoded = extensions.get::<Encoded>().cloned().unwrap_or_default();
+        let on_behalf = extensions.get::<OnBehalf>().cloned();
         CallContext { deadline: Instant::now() + patience, passed_on: metadata.contains_key(HOP), encoded, on_behalf }
     }
 
-    /// Appends `addition`, a message of the same type, to the only message of the call: the fields are merged.
-    pub fn add(&self, addition: &impl Message) {
+    /// Appends `addition`, an encoded message of the same type, to the only message of the call: the fields are merged.
+    pub fn add(&self, addition: &[u8]) {
         if let Some(message) = self.encoded.messages().whole.front_mut() {
-            *message = [&message[..], &addition.encode_to_vec()].concat().into();
+            *message = [&message[..], addition].concat().into();
         }
     }
 
@@ -226,43 +230,6 @@ impl<R: Message + Default + Send + 'static> Codec for AsItCame<R> {
 
     fn decoder(&mut self) -> Self::Decoder {
         ProstCodec::<R, R>::default().decoder()
-    }
-}
-
-/// A codec that neither encodes nor decodes.
-struct Verbatim;
-
-impl Codec for Verbatim {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = Verbatim;
-    type Decoder = Verbatim;
-
-    fn encoder(&mut self) -> Verbatim {
-        Verbatim
-    }
-
-    fn decoder(&mut self) -> Verbatim {
-        Verbatim
-    }
-}
-
-impl Decoder for Verbatim {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
-    }
-}
-
-impl Encoder for Verbatim {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put(message);
-        Ok(())
     }
 }
 

@@ -11,17 +11,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cluster::apply::Done;
-use cluster::{Applied, Command, Member, NodeId, RequestId, Revision, SessionId, State, WallTime};
+use cluster::{Applied, Command, Member, NodeId, RequestId, SessionId, State, WallTime};
 use prost::Message;
 use proto::convert::request::{Identified, Mutation, request_id};
 use proto::convert::view::Sight;
 use proto::{Problem, v1, was_never_sent};
 use replica::ProposeError;
 use tokio::sync::{mpsc, watch};
-use tonic::metadata::MetadataValue;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Response, Status};
 use uuid::Uuid;
 
 use super::error::{self, status};
@@ -167,54 +166,6 @@ impl Gateway {
         answer.await.map_err(|_| ending())?
     }
 
-    /// Carries out a request that becomes one log command.
-    pub async fn mutate<Q, R>(
-        &self,
-        call: Request<Q>,
-        path: &'static str,
-        answer: fn(&View, Done, Revision) -> R,
-    ) -> Result<Response<R>, Status>
-    where
-        Q: Mutation + Message + Default + Clone + 'static,
-        R: Message + Default + Send + 'static,
-    {
-        self.mutate_if(call, path, answer, |_, _| std::future::ready(Ok(()))).await
-    }
-
-    /// As `mutate`, after `weigh` on the leader finds no objection. A repeated request is not checked again.
-    pub async fn mutate_if<Q, R, F>(
-        &self,
-        call: Request<Q>,
-        path: &'static str,
-        answer: fn(&View, Done, Revision) -> R,
-        weigh: impl Fn(Arc<ActiveMember>, Q) -> F + Sync,
-    ) -> Result<Response<R>, Status>
-    where
-        Q: Mutation + Message + Default + Clone + 'static,
-        R: Message + Default + Send + 'static,
-        F: Future<Output = Result<(), Problem>> + Send,
-    {
-        let context = CallContext::of(&call);
-        let mut request = call.into_inner();
-        let identity = Identity::of(&mut request, &context, self)?;
-        let (id, paths) = (identity.id, request.paths());
-        let made = self.led(context, path, Repeat::Harmless, request, |active, request: Q| {
-            let is_done = active.handle.view().state.as_ref().is_some_and(|state| recall(state, id).is_some());
-            let weighed = (!is_done).then(|| weigh(Arc::clone(&active), request.clone()));
-            async move {
-                if let Some(weighed) = weighed {
-                    weighed.await?;
-                }
-                let applied = change(&active.handle, id, request).await?;
-                match applied.outcome {
-                    Ok(done) => Ok(answer(&active.handle.view(), done, applied.revision)),
-                    Err(refusal) => Err(Failure::Final(error::refused(&refusal, paths, &active.handle.view()))),
-                }
-            }
-        });
-        identity.said(made.await)
-    }
-
     /// As [`Gateway::ask_leader`], with a gRPC status for errors.
     pub async fn led<Q, R, F>(
         &self,
@@ -252,15 +203,12 @@ impl Gateway {
             Box::pin(async move { Ok(Box::new(made.await?) as _) })
         };
         let encoded = || context.message(&request);
-        match self.reach_leader(&context, path, repeat, &here, &encoded).await? {
-            Reached::Here(reply) => Ok(Response::new(*reply.downcast().expect("`here` has put it into the box"))),
-            Reached::There(response) => decoded(response).map_err(|error| Problem::from(&error)),
-        }
+        self.reach_leader(&context, path, repeat, &here, &encoded).await?.response()
     }
 
     /// Does the work of [`Gateway::ask_leader`]. It knows no types of messages, so that it is compiled once instead of
     /// once for each method.
-    async fn reach_leader<'a>(
+    pub(super) async fn reach_leader<'a>(
         &self,
         context: &CallContext,
         path: &'static str,
@@ -377,12 +325,21 @@ impl Gateway {
 }
 
 /// One attempt to carry out a call on this member.
-type Attempt<'a> = Pin<Box<dyn Future<Output = Result<Box<dyn Any + Send>, Failure>> + Send + 'a>>;
+pub(super) type Attempt<'a> = Pin<Box<dyn Future<Output = Result<Box<dyn Any + Send>, Failure>> + Send + 'a>>;
 
 /// The answer of the leader: a message if this member leads, else its bytes.
-enum Reached {
+pub(super) enum Reached {
     Here(Box<dyn Any + Send>),
     There(Response<Bytes>),
+}
+
+impl Reached {
+    pub(super) fn response<R: Message + Default + 'static>(self) -> Result<Response<R>, Problem> {
+        match self {
+            Reached::Here(reply) => Ok(Response::new(*reply.downcast().expect("the attempt has put it into the box"))),
+            Reached::There(response) => decoded(response).map_err(|error| Problem::from(&error)),
+        }
+    }
 }
 
 type Reply<T> = tokio::sync::oneshot::Sender<Result<T, Problem>>;
@@ -434,28 +391,37 @@ impl Identity {
     where
         Q: Identified + Message + Default,
     {
-        let drawn = identify(request, gateway.active().ok().and_then(|active| forgotten(&active.handle)));
-        if drawn.is_some() {
-            context.add(&only_id(request));
+        let identity = Identity::given_or_drawn(request, gateway)?;
+        if identity.drawn.is_some() {
+            context.add(&only_id(request).encode_to_vec());
         }
+        Ok(identity)
+    }
+
+    fn given_or_drawn(request: &mut dyn Identified, gateway: &Gateway) -> Result<Identity, Status> {
+        let drawn = identify(request, gateway.active().ok().and_then(|active| forgotten(&active.handle)));
         let id = request_id(request.request_id()).map_err(|error| status(error.into()))?;
         Ok(Identity { id, drawn })
     }
 
     /// Adds the drawn id to the answer.
     pub fn said<R>(self, mut outcome: Result<Response<R>, Status>) -> Result<Response<R>, Status> {
-        if let Some(id) = self.drawn.and_then(|id| MetadataValue::try_from(id).ok()) {
-            match &mut outcome {
-                Ok(response) => response.metadata_mut().insert(REQUEST_ID, id),
-                Err(refusal) => refusal.metadata_mut().insert(REQUEST_ID, id),
-            };
-        }
+        self.add_to(match &mut outcome {
+            Ok(response) => response.metadata_mut(),
+            Err(refusal) => refusal.metadata_mut(),
+        });
         outcome
+    }
+
+    fn add_to(self, metadata: &mut MetadataMap) {
+        if let Some(id) = self.drawn.and_then(|id| MetadataValue::try_from(id).ok()) {
+            metadata.insert(REQUEST_ID, id);
+        }
     }
 }
 
 /// Draws an id for a request without one: a new session that begins now.
-pub fn identify(request: &mut impl Identified, forgotten: Option<SessionId>) -> Option<String> {
+pub fn identify(request: &mut dyn Identified, forgotten: Option<SessionId>) -> Option<String> {
     let drawn = request.request_id().is_empty().then(|| behind(forgotten, Uuid::now_v7()).to_string())?;
     request.identify(drawn.clone());
     Some(drawn)
@@ -495,7 +461,7 @@ pub async fn change<Q: Mutation + Clone + Sync>(
 }
 
 /// Does the work of [`change`] for any type of request.
-async fn propose(
+pub(super) async fn propose(
     handle: &Handle,
     id: RequestId,
     command_in: &(dyn Fn(&State) -> Result<Command, Problem> + Sync),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cluster::{Account, AccountToken, Command, Name, SecretHash, State, WallTime, token_id};
 use http::{HeaderMap, header};
+use prost::Message as _;
 use proto::convert::request::{said_as, secret_hash};
 use proto::{Problem, v1};
 use tonic::metadata::MetadataValue;
@@ -57,7 +58,7 @@ pub async fn log_in(gateway: &Gateway, call: Request<v1::LogInRequest>) -> Resul
     };
     let secret = Secret::draw();
     let asked = v1::LogInRequest { secret_hash: format!("{:032x}", secret.hash().0), token_id: token_id(shown) };
-    context.add(&asked);
+    context.add(&asked.encode_to_vec());
     let opened = gateway.led(context, PATH, Repeat::Harmful, asked, open).await?.into_inner();
     // The next call of the browser comes to this member, which must know the session by then.
     let mut views = gateway.active().map_err(status)?.handle.views();
@@ -87,7 +88,7 @@ pub async fn log_out(gateway: &Gateway, call: Request<v1::LogOutRequest>) -> Res
     let mut asked = call.into_inner();
     if let Some(shown) = acting::actor().and_then(|actor| actor.token) {
         asked.token_id = token_id(shown);
-        context.add(&asked);
+        context.add(&asked.encode_to_vec());
     }
     let closed = gateway.led(context, "/quorate.v1.DashboardService/LogOut", Repeat::Harmless, asked, close).await?;
     Ok(with_cookie(closed.into_inner(), "", Duration::ZERO))

@@ -10,6 +10,7 @@ pub mod forwarding;
 mod reads;
 pub mod limits;
 mod page;
+mod mutations;
 mod cluster;
 mod quorum;
 mod nodes;

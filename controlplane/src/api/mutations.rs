@@ -1,0 +1,135 @@
+//! Carries out requests that become one log command. The part that knows the types of the messages is kept small,
+//! because it is compiled for each of many methods.
+
+use std::any::Any;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cluster::apply::Done;
+use cluster::{Command, RequestId, Revision, State};
+use prost::Message;
+use proto::Problem;
+use proto::convert::request::{Mutation, Paths};
+use tonic::{Request, Response, Status};
+
+use super::error::{self, status};
+use super::forwarding::CallContext;
+use super::gateway::{Attempt, Failure, Gateway, Identity, Reached, Repeat, propose, recall};
+use crate::runtime::View;
+use crate::standing::ActiveMember;
+
+/// The leader's check of a request, before it proposes the command.
+type Weighing<'a> = Pin<Box<dyn Future<Output = Result<(), Problem>> + Send + 'a>>;
+type Weigh<'a, Q> = &'a (dyn Fn(Arc<ActiveMember>, &Q) -> Weighing<'a> + Sync);
+
+impl Gateway {
+    /// Carries out a request that becomes one log command.
+    pub fn mutate<Q, R>(
+        &self,
+        call: Request<Q>,
+        path: &'static str,
+        answer: fn(&View, Done, Revision) -> R,
+    ) -> impl Future<Output = Result<Response<R>, Status>>
+    where
+        Q: Mutation + Message + Default + Clone + 'static,
+        R: Message + Default + Send + 'static,
+    {
+        self.mutate_typed(call, path, answer, None)
+    }
+
+    /// As `mutate`, after `weigh` on the leader finds no objection. A repeated request is not checked again.
+    pub async fn mutate_if<Q, R, F>(
+        &self,
+        call: Request<Q>,
+        path: &'static str,
+        answer: fn(&View, Done, Revision) -> R,
+        weigh: impl Fn(Arc<ActiveMember>, Q) -> F + Sync,
+    ) -> Result<Response<R>, Status>
+    where
+        Q: Mutation + Message + Default + Clone + 'static,
+        R: Message + Default + Send + 'static,
+        F: Future<Output = Result<(), Problem>> + Send,
+    {
+        self.mutate_typed(call, path, answer, Some(&|active, request| Box::pin(weigh(active, request.clone())))).await
+    }
+
+    async fn mutate_typed<Q, R>(
+        &self,
+        call: Request<Q>,
+        path: &'static str,
+        answer: fn(&View, Done, Revision) -> R,
+        weigh: Option<Weigh<'_, Q>>,
+    ) -> Result<Response<R>, Status>
+    where
+        Q: Mutation + Message + Default + Clone + 'static,
+        R: Message + Default + Send + 'static,
+    {
+        let context = CallContext::of(&call);
+        let mut request = call.into_inner();
+        let identity = Identity::of(&mut request, &context, self)?;
+        let made = self.carry_out(&context, path, identity.id, &Typed { request, answer, weigh }).await;
+        identity.said(made.and_then(Reached::response).map_err(status))
+    }
+
+    async fn carry_out(
+        &self,
+        context: &CallContext,
+        path: &'static str,
+        id: RequestId,
+        asked: &dyn Asked,
+    ) -> Result<Reached, Problem> {
+        let here = |active: Arc<ActiveMember>| -> Attempt<'_> {
+            Box::pin(async move {
+                let is_done = active.handle.view().state.as_ref().is_some_and(|state| recall(state, id).is_some());
+                if !is_done && let Some(weighing) = asked.weigh(Arc::clone(&active)) {
+                    weighing.await?;
+                }
+                let applied = propose(&active.handle, id, &|state| asked.command(state)).await?;
+                let view = active.handle.view();
+                match applied.outcome {
+                    Ok(done) => Ok(asked.answer(&view, done, applied.revision)),
+                    Err(refusal) => Err(Failure::Final(error::refused(&refusal, asked.paths(), &view))),
+                }
+            })
+        };
+        self.reach_leader(context, path, Repeat::Harmless, &here, &|| asked.encoded(context)).await
+    }
+}
+
+/// A request of any type.
+trait Asked: Sync {
+    fn weigh(&self, active: Arc<ActiveMember>) -> Option<Weighing<'_>>;
+    fn command(&self, state: &State) -> Result<Command, Problem>;
+    fn answer(&self, view: &View, done: Done, revision: Revision) -> Box<dyn Any + Send>;
+    fn paths(&self) -> Paths;
+    fn encoded(&self, context: &CallContext) -> Bytes;
+}
+
+struct Typed<'a, Q, R> {
+    request: Q,
+    answer: fn(&View, Done, Revision) -> R,
+    weigh: Option<Weigh<'a, Q>>,
+}
+
+impl<Q: Mutation + Message + Clone, R: Send + 'static> Asked for Typed<'_, Q, R> {
+    fn weigh(&self, active: Arc<ActiveMember>) -> Option<Weighing<'_>> {
+        Some(self.weigh?(active, &self.request))
+    }
+
+    fn command(&self, state: &State) -> Result<Command, Problem> {
+        Ok(self.request.clone().command(state)?)
+    }
+
+    fn answer(&self, view: &View, done: Done, revision: Revision) -> Box<dyn Any + Send> {
+        Box::new((self.answer)(view, done, revision))
+    }
+
+    fn paths(&self) -> Paths {
+        self.request.paths()
+    }
+
+    fn encoded(&self, context: &CallContext) -> Bytes {
+        context.message(&self.request)
+    }
+}
