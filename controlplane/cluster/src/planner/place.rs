@@ -135,8 +135,9 @@ fn may_try_again(container: &Container, decision: &Decision, now: WallTime) -> b
     container.job.is_none() && !lately && decision.rejections.iter().any(could_not_start)
 }
 
-/// Returns only the reasons. Amounts and counts change all the time, and so do suspicions.
-fn reasons(rejections: &[RejectionCount]) -> BTreeSet<&'static str> {
-    let lasting = rejections.iter().filter(|count| count.reason != Rejection::Suspect);
-    lasting.map(|count| count.reason.code()).collect()
+/// Returns only the reasons. Amounts and counts change all the time, and so do suspicions. The fault of a disk counts,
+/// because its first one says only that the node has not looked yet.
+fn reasons(rejections: &[RejectionCount]) -> BTreeSet<(&'static str, &str)> {
+    let lasting = rejections.iter().map(|count| &count.reason).filter(|reason| **reason != Rejection::Suspect);
+    lasting.map(|it| (it.code(), if let Rejection::DiskUnseen { fault, .. } = it { &**fault } else { "" })).collect()
 }

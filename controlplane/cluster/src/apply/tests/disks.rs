@@ -185,6 +185,20 @@ fn members_run_only_where_the_device_is_seen_and_no_other_member_is() {
 }
 
 #[test]
+fn a_member_without_a_node_is_told_what_the_nodes_have_found() {
+    let mut story = with_disk(Backing::Device { path: LUN.into() });
+    let a = story.create(member("a", "/srv", 50));
+    story.plan();
+    (1..=4).for_each(|node| finds(&mut story, NodeId(node), Some("it is offline")));
+    story.plan();
+    let decision = story.state.decision(story.container(a).decision.unwrap()).unwrap();
+    assert_eq!(
+        decision.rejections[0].reason,
+        Rejection::DiskUnseen { disk: name("pg"), fault: "it is offline".into() }
+    );
+}
+
+#[test]
 fn a_recovery_leaves_the_disk_with_its_holder_and_skips_numbers() {
     let (mut story, [_, b]) = pair();
     let (generation, survivor) = (Generation { number: 2, id: 1 }, Arc::new(crate::story::member(2)));
