@@ -272,10 +272,12 @@ fn the_playground_can_be_encrypted_too() {
     let known: Value = serde_json::from_str(&known).expect("JSON");
     let token = [("HOME", "/nonexistent"), ("QUORATE_TOKEN", known["token"].as_str().expect("a token"))];
     let nodes = good(&run("quoratectl", &["node", "list", "-o", "json"], &token));
+    let named = token[1].1.parse::<tls::Token>().map(|token| token.addresses);
     let stranger = run("quoratectl", &["--server", servers[0], "node", "list"], &[("HOME", "/nonexistent")]);
     good(&run("quoratectl", &["dev", "down", "--dir", &dir, "-o", "json"], &[]));
     assert_eq!(nodes["nodes"].as_array().map(Vec::len), Some(3));
     refused(&stranger, 5, "encrypted connections only");
+    assert_eq!(named.expect("a token"), servers, "it works whichever member is off");
 }
 
 /// Members, nodes and clients move one by one. No lease is lost, nothing restarts, and every write is kept.

@@ -378,7 +378,10 @@ impl Playground {
         if self.token.is_some() {
             let role = v1::AccountRole::Admin.into();
             let request = v1::SetAccountRequest { request_id: client.request_id(), account: "admin".into(), role };
-            self.token = Some(client.ask(request).await.context("make an account")?.token);
+            let token = client.ask(request).await.context("make an account")?.token;
+            // The cluster has one member so far, and the token must work when that one is off.
+            let token: tls::Token = token.parse().context("read the token of the account")?;
+            self.token = Some(tls::Token { addresses: self.apis(), ..token }.to_string());
             self.save()?;
         }
         Ok(())
