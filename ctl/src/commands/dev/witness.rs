@@ -3,6 +3,7 @@
 //! ran twice. The cluster is not asked.
 
 use std::collections::BTreeMap;
+use std::ffi::c_int;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -20,9 +21,10 @@ pub fn now_ns() -> u64 {
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
-/// `quoratectl dev witness`: runs until it is killed. The interval `every` must be shorter than any overlap that is to
+/// `quoratectl dev witness`: runs until it is stopped or killed. The interval `every` must be shorter than any overlap that is to
 /// be found.
 pub fn run(port: Option<u16>, every: Duration) -> Result<()> {
+    end_on_sigterm();
     let word = |name: &str| std::env::var(name).with_context(|| format!("{name} is not set: not in a container"));
     let area = PathBuf::from(word("QUORATE_PRIVATE_AREA")?);
     let (epoch, node) = (word("QUORATE_EPOCH")?, word("QUORATE_NODE")?);
@@ -47,6 +49,19 @@ pub fn run(port: Option<u16>, every: Duration) -> Result<()> {
         std::thread::sleep(every);
     }
     Ok(())
+}
+
+/// The kernel drops SIGTERM for the first process of a container unless that process has asked for it.
+fn end_on_sigterm() {
+    unsafe extern "C" {
+        fn signal(number: c_int, action: extern "C" fn(c_int)) -> usize;
+        safe fn _exit(code: c_int) -> !;
+    }
+    extern "C" fn end(_: c_int) {
+        _exit(0)
+    }
+    // Safety: `_exit` is async-signal-safe.
+    unsafe { signal(rustix::process::Signal::TERM.as_raw(), end) };
 }
 
 /// Answers every HTTP request with the same text.
