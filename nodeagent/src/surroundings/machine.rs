@@ -83,7 +83,8 @@ fn cgroups(mounts: &str) -> CgroupMode {
     }
 }
 
-/// Names the hypervisor. The firmware names most of them; the processor only tells that there is one.
+/// Names the hypervisor. The firmware names most of them; an x86 processor only tells that there is one,
+/// and one of ARM tells nothing.
 fn hypervisor(kind: &str, vendor: &str, product: &str, processors: &str) -> String {
     const VENDORS: [(&str, &str); 9] = [
         ("QEMU", "KVM"),
@@ -96,21 +97,20 @@ fn hypervisor(kind: &str, vendor: &str, product: &str, processors: &str) -> Stri
         ("Parallels", "Parallels"),
         ("DigitalOcean", "DigitalOcean"),
     ];
-    let flagged = || {
-        let flags = processors.lines().find(|line| line.starts_with("flags"));
-        flags.is_some_and(|flags| flags.split_whitespace().any(|flag| flag == "hypervisor"))
-    };
+    let flags = processors.lines().find(|line| line.starts_with("flags"));
+    let flagged = flags.map(|flags| flags.split_whitespace().any(|flag| flag == "hypervisor"));
     if !kind.is_empty() {
         return kind.to_owned();
     }
     // This vendor has physical and virtual machines.
-    let physical = product.contains(".metal") || !flagged();
+    let physical = product.contains(".metal") || flagged == Some(false);
     if physical {
         return String::new();
     }
     let named = VENDORS.iter().find(|(mark, _)| vendor.starts_with(mark) || product.starts_with(mark));
     let hyper_v = vendor.starts_with("Microsoft") && product.starts_with("Virtual Machine");
-    named.map_or(if hyper_v { "Hyper-V" } else { "an unnamed hypervisor" }, |(_, name)| name).to_owned()
+    let unnamed = if flagged.is_some() { "an unnamed hypervisor" } else { "" };
+    named.map_or(if hyper_v { "Hyper-V" } else { unnamed }, |(_, name)| name).to_owned()
 }
 
 #[cfg(test)]
@@ -151,5 +151,8 @@ mod tests {
         assert_eq!(hypervisor("", "", "", virt), "an unnamed hypervisor");
         assert_eq!(hypervisor("", "Amazon EC2", "m7i.metal-24xl", virt), "");
         assert_eq!(hypervisor("", "Dell Inc.", "PowerEdge", bare), "");
+        let arm = "processor: 0\nFeatures\t: fp asimd\n";
+        assert_eq!(hypervisor("", "Amazon EC2", "m7g.large", arm), "Amazon EC2");
+        assert_eq!(hypervisor("", "Ampere", "Mt. Jade", arm), "");
     }
 }
