@@ -241,6 +241,14 @@ fn a_system_has_users_of_its_own() {
     let owner = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(area.join("file")).expect("a file"));
     assert_eq!(owner, 0, "on the storage it belongs to whom it belongs to in the container");
 
+    // A mount point can be renamed from a mount namespace that does not have it.
+    let script =
+        "exec 3</data; busybox unshare -Urm sh -ec 'busybox mount -t tmpfs t /tmp; cd /tmp; busybox mkdir old proc
+        busybox cp /bin/busybox .; busybox mount --rbind /proc proc; busybox pivot_root . old; /busybox umount -l /old
+        for name in file .quorate; do /busybox mv /proc/self/fd/3/$name /proc/self/fd/3/$name-moved; echo $name; done'";
+    let renamed = inside(&["--", "sh", "-c", script]);
+    assert_eq!(renamed.out, "file\n", "the agent's folder stays: {renamed:?}");
+
     cluster.members[0].order("POST", "/v1/containers/system:stop", json!({}));
     until_so("it has stopped", || cluster.container("system")["state"] == "CONTAINER_STATE_STOPPED");
 }

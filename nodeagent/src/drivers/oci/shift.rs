@@ -46,7 +46,7 @@ const OPEN: &str = "/run/quorate-containers";
 /// Names of mount points in the container's folder.
 const ROOT: &str = "root";
 const AREA: &str = "area";
-/// Mount point of our own folder, if the data of the private area lie in an image.
+/// Mount point of our own folder in the private area.
 const OURS: &str = "own";
 const MOUNTPOINTS: [&str; 6] = [ROOT, AREA, OURS, folders::STORED, folders::DEVICES, folders::NUMBERS];
 /// Time to prepare a system, whose templates may have to be copied.
@@ -75,7 +75,7 @@ pub struct Plan {
     /// Folder that is mounted at [`AREA`], and the folder for changes of the root file system, once mounted.
     area: PathBuf,
     changes: PathBuf,
-    /// Folder that is mounted at [`OURS`], if its file system can show other owners.
+    /// Folder that is mounted at [`OURS`]; with other owners if its file system can show them.
     own: Option<PathBuf>,
     /// Lowest layer first. Empty if the root file system lies in the private area.
     layers: Vec<PathBuf>,
@@ -118,12 +118,8 @@ pub(super) fn prepare(
     }
     let node_root = || vec![PathBuf::from("/")];
     let area = folder.join(AREA);
-    // Our folder is closed in the area of a system, so that folder is mounted by itself.
-    let changes = match attached {
-        Some(_) => area.clone(),
-        None if spec.is_system() => folder.join(OURS),
-        None => area.join(OWN),
-    };
+    // Our folder has no owner in the area, which closes it even to the node's root, so that folder is mounted by itself.
+    let changes = if attached.is_some() { area.clone() } else { folder.join(OURS) };
     let root = if is_copied && !spec.is_system() { changes.join("rootfs") } else { folder.join(ROOT) };
     let first = match spec.is_system() {
         true => ids::take(&place.bundle, spec.workload.container).map_err(|error| refused(error.to_string()))?,
@@ -143,7 +139,7 @@ pub(super) fn prepare(
         folder: folder.clone(),
         area: attached.map_or(&*spec.private_area, Attached::folder).to_owned(),
         changes: changes.clone(),
-        own: (attached.is_some() || spec.is_system()).then_some(own),
+        own: Some(own),
         layers: match &spec.layers {
             _ if is_copied => Vec::new(),
             none if none.is_empty() => node_root(),

@@ -4,7 +4,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
+use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -25,7 +25,7 @@ pub const DEVICES: &str = "devices";
 /// File beside the devices with an id for this boot.
 pub const BOOT_ID: &str = "boot_id";
 pub const NUMBERS: &str = "numbers";
-/// A user and group that no system has. No capability lets it enter, rename or remove a folder of these.
+/// A user and group that no container with users of its own has. No capability lets it enter, rename or remove a folder of these.
 pub const FOREIGN: u32 = 1 << 20;
 
 /// A character device beyond those that every container has.
@@ -107,18 +107,13 @@ impl Plan {
     }
 }
 
-/// Closes the agent's folder `own` to a system, or opens it again for a program with a user namespace. The agent trusts the
-/// files in there. A cover would not do: with some runtimes the container's root can unmount even one that is older than its
-/// namespaces.
+/// Gives the agent's folder `own` to a user that the container lacks. The agent trusts the files in there. A cover would
+/// not do: the container's root can rename the folder from a mount namespace without the cover, and with some runtimes that
+/// of a system can even unmount it. The runtime of a program has to pass through the folder, in the group of its root.
 pub fn set_owner(own: &Path, is_system: bool) -> io::Result<()> {
-    if is_system {
-        fs::set_permissions(own, fs::Permissions::from_mode(0o700))?;
-        chown(own, Some(FOREIGN), Some(FOREIGN))
-    } else if own.metadata()?.uid() == FOREIGN {
-        chown(own, Some(0), Some(0))
-    } else {
-        Ok(())
-    }
+    let (mode, group) = if is_system { (0o700, FOREIGN) } else { (0o710, 0) };
+    fs::set_permissions(own, fs::Permissions::from_mode(mode))?;
+    chown(own, Some(FOREIGN), Some(group))
 }
 
 fn name_of(layer: &Path) -> String {
