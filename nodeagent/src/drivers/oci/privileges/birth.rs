@@ -15,7 +15,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use rustix::mount::{MountFlags, mount, mount_bind};
+use rustix::fs::{FsWord, statfs};
+use rustix::mount::{MountFlags, mount, mount_bind, mount_remount};
 use rustix::process::{Resource, Rlimit, setrlimit};
 use rustix::thread::move_into_link_name_space;
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,8 @@ use crate::drivers::oci::state::Place;
 const GROUP_LIMITS: [(&str, &str); 2] = [("cgroup.max.descendants", "4096"), ("cgroup.max.depth", "32")];
 /// Files of its group that a system may write. All others, with its limits, stay the node's.
 const DELEGATED: [&str; 4] = ["cgroup.procs", "cgroup.threads", "cgroup.subtree_control", "memory.oom.group"];
+/// SYSFS_MAGIC of linux/magic.h.
+const SYSFS: FsWord = 0x6265_6572;
 
 #[derive(Serialize, Deserialize)]
 pub struct Plan {
@@ -126,8 +129,12 @@ fn mount_uncovered(pid: &str) -> io::Result<()> {
     unsafe {
         child.pre_exec(move || {
             others.iter().try_for_each(enter)?;
+            let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+            // Some runtimes make sysfs itself read-only, not only its mount. The kernel then refuses `mount -t sysfs`.
+            if statfs("/sys").is_ok_and(|found| found.f_type == SYSFS) && mount_remount("/sys", flags, "").is_ok() {
+                mount_remount("/sys", flags | MountFlags::BIND | MountFlags::RDONLY, "")?;
+            }
             for (kind, target) in UNCOVERED {
-                let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
                 mount(kind, target, kind, if kind == "sysfs" { flags | MountFlags::RDONLY } else { flags }, None)?;
             }
             mount_bind(OWN_BOOT_ID, "/proc/sys/kernel/random/boot_id")?;
