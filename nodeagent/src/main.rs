@@ -16,7 +16,8 @@ use nodeagent::drivers::areas::Plan;
 use nodeagent::drivers::checkpoint::{dump, proof, restore};
 use nodeagent::drivers::images::attach;
 use nodeagent::drivers::network::{announce, plug};
-use nodeagent::drivers::oci::{shift, system, users};
+use nodeagent::drivers::oci::privileges::numbers;
+use nodeagent::drivers::oci::{shift, system, tmpfs, users};
 use nodeagent::identity::Identity;
 use nodeagent::shutdown::OnOsShutdown;
 use tracing_subscriber::EnvFilter;
@@ -81,6 +82,12 @@ enum Order {
     /// Mount the files of a container with a user namespace (used by the agent itself)
     #[command(hide = true)]
     ShiftUsers { plan: String },
+    /// Keep the lxcfs of a system running (used by the agent itself)
+    #[command(hide = true)]
+    ServeNumbers { plan: String },
+    /// Change the sizes of a container's file systems in memory (used by the agent itself)
+    #[command(hide = true)]
+    ResizeTmpfs { plan: String },
     /// Prepare the files that an init needs, then run the container runtime (used by the agent itself)
     #[command(hide = true)]
     BeginSystem {
@@ -188,6 +195,8 @@ fn carry_out(order: Order) -> anyhow::Result<()> {
             Ok(())
         }
         Order::ShiftUsers { plan } => shift::run(&serde_json::from_str(&plan)?),
+        Order::ServeNumbers { plan } => numbers::serve(&serde_json::from_str(&plan)?),
+        Order::ResizeTmpfs { plan } => tmpfs::resize(&serde_json::from_str(&plan)?),
         Order::BeginSystem { plan, runtime } => match system::begin(&serde_json::from_str(&plan)?, &runtime)? {},
         Order::Freeze { plan } => dump::run(&serde_json::from_str(&plan)?),
         Order::Resume { plan } => restore::run(&serde_json::from_str(&plan)?),

@@ -69,6 +69,7 @@ fn an_init_runs_a_system_and_ends_it_in_good_order() {
     let limit = format!("cat {first} 2>/dev/null || cat {second}");
     until_so("it has its new limit", || inside(&limit).out.trim() == (96 << 20).to_string());
     assert_eq!(cluster.container("system")["assignment"]["epoch"], "1");
+    until_so("/dev/shm has grown", || inside("grep ' /dev/shm ' /proc/mounts").out.contains("size=49152k"));
 
     let asked = Instant::now();
     cluster.members[0].order("POST", "/v1/containers/system:stop", json!({}));

@@ -12,6 +12,7 @@ use oci_spec::runtime::{
 
 use super::privileges::{self, System, ids};
 use super::system::{self, Init, LIMITED};
+use super::tmpfs::{self, RUN, SHM};
 use super::{limits, seccomp, shift};
 use crate::drivers::runtime::StartSpec;
 use crate::drivers::storage::OWN;
@@ -227,11 +228,7 @@ fn mounts(
     groups: bool,
     prepared: &Prepared,
 ) -> Result<Vec<Mount>, OciSpecError> {
-    // The same parts as on a machine with systemd.
-    let part = |percent: u64| match memory_bytes {
-        0 => format!("size={percent}%"),
-        bytes => format!("size={}k", (bytes >> 10) * percent / 100),
-    };
+    let part = |percent: u64| format!("size={}", tmpfs::size(percent, memory_bytes));
     let mount = |target: &str, kind: &str, source: &Path, options: &[&str]| {
         MountBuilder::default().destination(target).typ(kind).source(source).options(words(options)).build()
     };
@@ -244,10 +241,10 @@ fn mounts(
             Path::new("devpts"),
             &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620"],
         )?,
-        mount("/dev/shm", "tmpfs", Path::new("shm"), &["nosuid", "noexec", "nodev", "mode=1777", &part(50)])?,
+        mount(SHM.0, "tmpfs", Path::new("shm"), &["nosuid", "noexec", "nodev", "mode=1777", &part(SHM.1)])?,
         mount("/dev/mqueue", "mqueue", Path::new("mqueue"), &["nosuid", "noexec", "nodev"])?,
         mount("/sys", "sysfs", Path::new("sysfs"), &["nosuid", "noexec", "nodev", "ro"])?,
-        mount("/run", "tmpfs", Path::new("tmpfs"), &["nosuid", "nodev", "mode=755", &part(20)])?,
+        mount(RUN.0, "tmpfs", Path::new("tmpfs"), &["nosuid", "nodev", "mode=755", &part(RUN.1)])?,
         mount(DATA, "bind", private_area, &["rbind", "rw", "nosuid", "nodev"])?,
     ];
     // Claim, log and overlay are ours. The container neither sees nor changes them. The owner of that folder closes it to a

@@ -4,7 +4,7 @@
 //! container. The private area itself is mounted at /data.
 //! Older runtimes refuse hosts with both versions of control groups. The starter hides version 2 from them and starts
 //! them in the workload's group there, by which they are killed.
-//! Modules: `state` (files in the run directory), `root` (the root file system), `limits`, `bundle` (config.json)
+//! Modules: `state` (files in the run directory), `root` (the root file system), `limits`, `tmpfs`, `bundle` (config.json)
 //! with `seccomp` and `names`, `system` (needs of an init) with `console` and `identity`, `shift` (user namespaces), `guests`
 //! (programs run inside) with `users`, `privileges` (those of a system) with `addresses`.
 
@@ -31,7 +31,7 @@ use super::images::{self, Attached};
 use super::inside::{Console, Inside, Program, Size};
 use super::network;
 use super::runtime::{DriverError, Exited, Found, Runtime, StartSpec, Workload};
-use super::starters::{SIGTERM, Starters, label_of, leaf_of};
+use super::starters::{GUEST, Own, SIGTERM, Starters, label_of, leaf_of};
 use super::storage::{LOG, OWN, make_folder, output_log};
 use crate::usage::Hierarchies;
 
@@ -51,6 +51,7 @@ pub mod shift;
 mod state;
 pub mod system;
 mod tmp;
+pub mod tmpfs;
 pub mod users;
 
 /// Time to begin a container. A slower runtime is killed. runc needs 160 ms on an idle machine.
@@ -340,6 +341,16 @@ impl OciRuntime {
         Ok((Prepared { root, netns: Some(netns), users, mounts }, ground))
     }
 
+    fn resize_tmpfs(&self, workload: &Workload, memory_bytes: u64) -> Result<(), DriverError> {
+        let (doing, workload) = ("resize the file systems of", *workload);
+        let failed = |source| DriverError::starter(doing, workload)(source);
+        let Some(task) = self.starters.task_of(&workload).map_err(failed)? else { return Ok(()) };
+        let (log, label) = (self.place(&workload).bundle.join("resize.log"), label_of(&workload, GUEST, ""));
+        let own = Own { doing, workload, agent: &self.agent, verb: "resize-tmpfs", log: &log, label: &label };
+        let plan = tmpfs::Plan { pid: task.pid, memory_bytes };
+        own.run(&mut self.starters.client(&workload).map_err(failed)?, &plan, CLEAR)
+    }
+
     /// Removes every trace of a workload that is over. Missing files are no error, and the next start meets what
     /// stays.
     fn clear_away(&self, client: Option<&mut Client>, place: &Place, label: &Label) {
@@ -437,7 +448,11 @@ impl Runtime for OciRuntime {
             cores::ask(&bundle, group, resources.cpu_millis);
         }
         let resized = limits::resize(&hierarchies, &path, resources);
-        resized.map_err(DriverError::io("change the limits in", path))
+        resized.map_err(DriverError::io("change the limits in", path))?;
+        if let Err(error) = self.resize_tmpfs(workload, resources.memory_bytes) {
+            tracing::warn!(error = %crate::chain(&error), "a file system in memory keeps its size until the next start");
+        }
+        Ok(())
     }
 
     fn runs_init(&self, workload: &Workload) -> bool {

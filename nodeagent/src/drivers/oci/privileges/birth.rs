@@ -77,7 +77,10 @@ impl Plan {
     /// Runs `create` for the bundle `config`, prepares the container, and replaces this process by the runtime that
     /// starts it. Returns only the reason of a failure. The starter then kills what was created.
     pub fn carry_out(&self, create: &[OsString], config: &Path) -> Result<Infallible> {
-        if let Err(error) = numbers::serve(&self.numbers, config) {
+        if let Some(group) = &self.group {
+            enable_controllers(group);
+        }
+        if let Err(error) = numbers::provide(&self.numbers, &self.pid_file, config) {
             eprintln!("quorate-agent: this system sees the memory and load of its node: {error:#}");
         }
         // The kernel copies these limits into the user namespace, where they hold for all its users together.
@@ -145,6 +148,18 @@ fn mount_uncovered(pid: &str) -> io::Result<()> {
     let mounted = child.status();
     enter(&own)?;
     mounted.map(drop)
+}
+
+/// Enables the controllers for `group` and its siblings. The runtime does that too, but lxcfs starts before it, and uses
+/// only those that the starter's own group has then.
+fn enable_controllers(group: &Path) {
+    let above: Vec<&Path> = group.ancestors().skip(1).collect();
+    for switch in above.iter().rev().map(|folder| folder.join("cgroup.subtree_control")).filter(|it| it.exists()) {
+        for controller in ["+cpu", "+cpuset", "+io", "+memory"] {
+            // The runtime reports one that is needed and missing.
+            let _ = fs::write(&switch, controller);
+        }
+    }
 }
 
 /// Gives the group to the container's root, but not its limits. Runtimes differ in what they give.

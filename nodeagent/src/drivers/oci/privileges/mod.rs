@@ -10,7 +10,7 @@ pub mod birth;
 pub(super) mod cores;
 pub(crate) mod folders;
 pub(super) mod ids;
-mod numbers;
+pub mod numbers;
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
