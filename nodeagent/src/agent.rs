@@ -233,17 +233,17 @@ impl AgentLoop {
         let (pulse, ways) = (Pulse::default(), Ways::default());
         let pass = Pass::new(&identity, config.identity.clone());
         let members = Members::new(pass.clone(), &seeds, inputs.clone(), pulse.clone(), ways.clone());
+        let runs_systems = crate::drivers::runtime_check::runs_systems(config.runtime);
         let leader = {
             let _within = threads.enter();
             let tasks = Tasks::start(identity.node, (identity.cluster, identity.generation), inventory.clone())
                 .map_err(start_error("start a thread"))?;
             let tasks = tasks.with_inside(Inside::start(pass.clone(), driven, threads.clone()));
-            let check = MachineCheck::new(&pass, config.state_dir.clone(), threads.clone());
+            let check = MachineCheck::new(&pass, config.state_dir.clone(), runs_systems, threads.clone());
             let tasks = tasks.with_machine_check(check).with_reboot(config.guard.allow_reboot);
             let tasks = tasks.with_balancer(balancer.clone());
             Leader::start(pass, seeds, inputs.clone(), pulse, tasks)
         };
-        let runs_systems = crate::drivers::runtime_check::runs_systems(config.runtime);
         let surroundings = Surroundings::start(
             identity.node,
             inputs.clone(),

@@ -1,5 +1,5 @@
-//! Checks this machine for `quoratectl validate`: the disk with the agent's files, the connections to the members, and
-//! whether another machine uses an address of this one. The leader judges what is found.
+//! Checks this machine for `quoratectl validate`: the disk with the agent's files, the connections to the members,
+//! lxcfs, and whether another machine uses an address of this one. The leader judges what is found.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -19,6 +19,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::drivers::network;
+use crate::drivers::oci::privileges::numbers;
 use crate::link::{LinkError, Pass, connect, endpoint};
 
 /// Number of syncs that are timed, unless that takes longer than `SYNCS_WITHIN`.
@@ -37,16 +38,18 @@ pub struct MachineCheck {
     connector: Connector,
     /// Folder of the agent's files.
     folder: PathBuf,
+    runs_systems: bool,
     threads: tokio::runtime::Handle,
     is_busy: Arc<AtomicBool>,
 }
 
 impl MachineCheck {
-    pub fn new(pass: &Pass, folder: PathBuf, threads: tokio::runtime::Handle) -> MachineCheck {
+    pub fn new(pass: &Pass, folder: PathBuf, runs_systems: bool, threads: tokio::runtime::Handle) -> MachineCheck {
         MachineCheck {
             hello: pass.hello.clone(),
             connector: pass.connector.apart(),
             folder,
+            runs_systems,
             threads,
             is_busy: Arc::default(),
         }
@@ -75,6 +78,7 @@ impl MachineCheck {
         let (disk, conflicts, connections) = tokio::join!(disk, conflicts, connections);
         let mut found =
             wire::MachineChecked { connections, conflicts: conflicts.unwrap_or_default(), ..Default::default() };
+        found.has_lxcfs = self.runs_systems.then(|| numbers::program().is_some());
         match disk.unwrap_or_else(|| Err(io::Error::other("there is no thread for it"))) {
             Ok(times) => {
                 found.sync_ns = validation::p99(&times).unwrap_or_default().0;

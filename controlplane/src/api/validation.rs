@@ -319,5 +319,6 @@ fn judged(name: &str, ways: &[(&str, &str)], found: wire::MachineChecked) -> Vec
     }
     let conflicts: Vec<_> = found.conflicts.into_iter().map(|it| (it.address, it.hardware)).collect();
     checks.push(validation::address_conflict(name, &conflicts));
+    checks.extend(found.has_lxcfs.map(|is_installed| validation::lxcfs(name, is_installed)));
     checks
 }

@@ -87,6 +87,16 @@ pub fn runtimes(subject: &str, work: &[impl AsRef<str>], refused: &[impl AsRef<s
     }
 }
 
+/// Judges whether the systems of a node see their own memory and load.
+pub fn lxcfs(subject: &str, is_installed: bool) -> Check {
+    let check = Check::new("lxcfs", subject, "installed");
+    let remedy = "install lxcfs (on Debian `apt-get install lxcfs`), then restart the system containers of this node";
+    match is_installed {
+        true => check.good("installed"),
+        false => check.bad(Verdict::Warn, "missing: systems see the memory and load of the node", remedy),
+    }
+}
+
 /// Judges the kernel of a machine that will be a node. `release` is that of `uname`.
 pub fn kernel(subject: &str, release: &str, has_cgroup2: bool) -> Check {
     let check = Check::new("kernel", subject, "Linux 5.14 with control groups version 2");
@@ -182,6 +192,7 @@ mod tests {
             runtimes("n1", &["process"], &["crun: there is no program crun"]),
             kernel("n1", "5.10.0-8-amd64", true),
             kernel("n1", "6.12.9", false),
+            lxcfs("n1", false),
             connection("n1 to m1", "a:1", &Link::Closed("connection refused".into())),
             connection("n1 to m1", "a:1", &Link::LargeLost),
             connection("n1 to m1", "a:1", &Link::TooOld),
@@ -213,6 +224,7 @@ mod tests {
             runtimes("n1", &["crun", "process"], &["runc: none"]),
             connection("n1 to m1", "a:1", &Link::Works(Span::millis(1))),
             port("here", 7440, None),
+            lxcfs("n1", true),
             address_conflict("n1", &[]),
         ];
         assert!(all.iter().all(|check| check.verdict == Verdict::Ok && check.remedy.is_empty()), "{all:?}");

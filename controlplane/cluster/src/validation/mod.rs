@@ -11,8 +11,8 @@ mod whole;
 pub use clocks::{ClockSample, clock_of_new_member, clocks, local_clock};
 pub use disks::disks;
 pub use machine::{
-    Link, absent_node, address_conflict, connection, kernel, node_class, port, round_trip, runtimes, storage, sync,
-    unmeasured,
+    Link, absent_node, address_conflict, connection, kernel, lxcfs, node_class, port, round_trip, runtimes, storage,
+    sync, unmeasured,
 };
 pub use services::services;
 pub use whole::{spare_room, templates, versions, voters};
