@@ -565,6 +565,7 @@ impl Driver for Containers {
             swept.map_err(|error| format!("look for interfaces of ended containers: {error}"))?;
             images::sweep(self.link.run_dir(), &known)?;
             crate::drivers::disks::sweep(self.link.run_dir(), &known)?;
+            self.starters.sweep_bundles(self.link.slot());
             let _ = self.swept.set(());
         }
         Ok(found.into_iter().map(|(_, found)| workload(found)).collect())

@@ -388,7 +388,9 @@ fn contract_under_guard(name: &str) {
     assert!(late.is_err(), "a latched incarnation starts nothing");
 
     // The rests of it are removed from every hierarchy. Running workloads stay.
-    Starters::new(node.folder.join("run")).sweep(&node.slot);
+    let starters = Starters::new(node.folder.join("run"));
+    starters.sweep(&node.slot);
+    starters.sweep_bundles(&node.slot);
     assert_eq!(node.traces_of(1), Vec::<PathBuf>::new());
 
     // In a new incarnation guard and agent are killed together, and the kernel ends the workloads.

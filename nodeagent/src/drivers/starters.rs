@@ -16,8 +16,8 @@ use guard::starter::{self, Action, Client, Label, Mode, Start, StarterError, Tas
 use serde::Serialize;
 use tokio::sync::oneshot;
 
+use super::images;
 use super::inside::{self, Guest, Room};
-use super::oci::shift;
 use super::runtime::{DriverError, Exited, Found, Workload, guard_policy};
 
 const POLICIES: [OnQuorumLoss; 2] = [OnQuorumLoss::Stop, OnQuorumLoss::Keep];
@@ -286,40 +286,42 @@ impl Starters {
         }
     }
 
-    /// Removes sockets, bundles and empty control groups that dead incarnations left. Runtimes remove theirs only
-    /// when they are asked to, and the guard does not ask. Never fails; what stays is met again. Called when an agent
-    /// starts and after an incarnation has ended.
+    /// Removes the empty control groups and the sockets of incarnations that have ended. Runtimes remove their groups
+    /// only when they are asked to, and the guard does not ask. Never fails; what stays is met again.
     pub fn sweep(&self, slot: &Slot) {
-        let groups = self.group_roots();
         let dead = |incarnation: u64| slot.incarnation(incarnation).is_none_or(|state| state.ended);
-        for root in &groups {
-            for folder in fs::read_dir(root).into_iter().flatten().flatten() {
-                let name = folder.file_name();
-                let number = name.to_str().and_then(|name| name.strip_prefix('i')?.parse::<u64>().ok());
-                // 0 is the namespace for proofs. A `keep` starter that answers still needs its groups.
-                let gone = |number: &u64| {
-                    *number != 0
-                        && dead(*number)
-                        && POLICIES.iter().all(|policy| matches!(self.connect((*policy, *number)), Ok(None)))
-                };
-                if number.is_some_and(|number| gone(&number)) {
-                    guard::cgroup::remove_empty(&folder.path());
-                }
+        let is_gone = |place: Place| dead(place.1) && matches!(self.connect(place), Ok(None));
+        for folder in self.group_roots().iter().flat_map(fs::read_dir).flatten().flatten() {
+            let name = folder.file_name();
+            let number = name.to_str().and_then(|name| name.strip_prefix('i')?.parse::<u64>().ok());
+            // 0 is the namespace for proofs.
+            let Some(number) = number.filter(|number| *number != 0) else { continue };
+            if is_gone((OnQuorumLoss::Stop, number)) {
+                // A `keep` starter that answers still needs its groups.
+                let is_kept = !is_gone((OnQuorumLoss::Keep, number));
+                let path = folder.path();
+                guard::cgroup::remove_empty(&if is_kept { path.join(guard::Policy::Stop.word()) } else { path });
             }
         }
-        for place in self.places().unwrap_or_default() {
-            if dead(place.1) && matches!(self.connect(place), Ok(None)) {
-                let socket = starter::socket_path(&self.run_dir, guard_policy(place.0), place.1);
-                let _ = fs::remove_file(socket.with_extension("log"));
-                let _ = fs::remove_file(socket);
-            }
+        for place in self.places().unwrap_or_default().into_iter().filter(|place| is_gone(*place)) {
+            let socket = starter::socket_path(&self.run_dir, guard_policy(place.0), place.1);
+            let _ = fs::remove_file(socket.with_extension("log"));
+            let _ = fs::remove_file(socket);
         }
+    }
+
+    /// Removes the bundles of containers that ended while there was no agent. Must not be called while anything is being
+    /// started.
+    pub fn sweep_bundles(&self, slot: &Slot) {
         let Ok(tasks) = self.tasks(|_| true) else { return };
-        let known: Vec<String> =
-            tasks.into_iter().map(|(_, task)| format!("c{}-{}", task.label.container, task.label.epoch)).collect();
+        let leaves = tasks.iter().map(|(place, task)| leaf_of(&workload_of(*place, &task.label)));
+        let known: BTreeSet<String> = leaves.collect();
         for bundle in fs::read_dir(self.run_dir.join("bundles")).into_iter().flatten().flatten() {
-            if !known.iter().any(|name| bundle.file_name() == name.as_str()) {
-                shift::remove_mountpoints(&bundle.path());
+            let is_left = bundle.file_name().to_str().is_some_and(|it| it.starts_with('c') && !known.contains(it));
+            // The guard needs this note for as long as it is ending the container.
+            let owner = guard::fuse::Owner::of(&bundle.path());
+            let is_dying = owner.and_then(|it| slot.incarnation(it.incarnation)).is_some_and(|state| !state.ended);
+            if is_left && !is_dying && images::bare(&bundle.path()).is_ok() {
                 let _ = fs::remove_dir_all(bundle.path());
             }
         }
