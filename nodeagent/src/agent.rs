@@ -176,6 +176,7 @@ struct AgentLoop {
     journal: Writer,
     members: Members,
     leader: Leader,
+    containers: Arc<Containers>,
     work: Work,
     prober: Prober,
     balancer: Balancer,
@@ -215,7 +216,7 @@ impl AgentLoop {
             .map_err(start_error("start a thread"))?;
         let disks = Disks::new(containers.clone(), inputs.clone());
         follow_exits(&containers, &work, guarding.link()).map_err(start_error("start a thread"))?;
-        let (driven, movable) = (containers.clone(), containers.clone());
+        let (driven, kept) = (containers.clone(), containers.clone());
         let prove = {
             let (inputs, mut facts) = (inputs.clone(), facts.clone());
             move || {
@@ -226,7 +227,7 @@ impl AgentLoop {
             }
         };
         threads.spawn_blocking(prove);
-        threads.spawn(mend_networks(config.run_dir.clone()));
+        threads.spawn(mend(config.run_dir.clone(), kept.clone()));
 
         let seeds: Vec<String> =
             [identity::known_members(&config.state_dir), config.members.clone(), identity.members.clone()].concat();
@@ -253,7 +254,7 @@ impl AgentLoop {
             runs_systems,
             threads,
         );
-        surroundings.watch_moves(movable).map_err(start_error("start a thread"))?;
+        surroundings.watch_moves(kept.clone()).map_err(start_error("start a thread"))?;
         // Never 0, because a version 4 UUID has fixed bits.
         let run = AgentRun(uuid::Uuid::new_v4().as_u64_pair().0);
         let settings = decide::Config {
@@ -281,6 +282,7 @@ impl AgentLoop {
             journal,
             members,
             leader,
+            containers: kept,
             work,
             prober,
             balancer,
@@ -419,7 +421,10 @@ impl AgentLoop {
             }
             Effect::Resume { container, epoch } => self.work.resume((container, epoch)),
             Effect::Resize { container, epoch, resources } => self.work.resize(container, epoch, resources),
-            Effect::Watch(watch) => self.surroundings.watch(watch),
+            Effect::Watch(watch) => {
+                self.containers.note_nodes(&watch.nodes);
+                self.surroundings.watch(watch);
+            }
             Effect::Balance(order) => self.balancer.order(order),
             Effect::Farewell => self.farewell = true,
             Effect::Wake { at } => self.wake = Instant::now() + clock::until(at),
@@ -529,13 +534,14 @@ fn with_class(facts: NodeFacts, guarding: &Guarding) -> NodeFacts {
 }
 
 /// Restores what others on this machine take away from containers: their bridges and the firewall rules for their
-/// ports.
-async fn mend_networks(run_dir: PathBuf) {
+/// ports. Also does the upkeep of containers.
+async fn mend(run_dir: PathBuf, containers: Arc<Containers>) {
     loop {
         sleep(MEND_EVERY).await;
-        let run_dir = run_dir.clone();
+        let (run_dir, containers) = (run_dir.clone(), containers.clone());
         let mend = move || {
             forwards::mend(&run_dir);
+            containers.keep_up();
             network::mend(&run_dir)
         };
         if let Ok(Err(error)) = tokio::task::spawn_blocking(mend).await {

@@ -131,6 +131,7 @@ impl Shared {
     fn assign(self: Arc<Shared>, orders: &Receiver<Arc<Balancing>>) {
         let mut workers: BTreeMap<Role, Worker> = BTreeMap::new();
         let mut has_swept_members = false;
+        let mut allowed = None;
         for (number, order) in orders.iter().enumerate() {
             let roles = roles(&order);
             if number == 0 {
@@ -138,6 +139,15 @@ impl Shared {
             }
             if order.services.is_some() && !std::mem::replace(&mut has_swept_members, true) {
                 self.sweep_members(&roles);
+            }
+            // Before the members are told, so that none is reported as ready while its answers are dropped.
+            if let Some(services) = &order.services {
+                let members = roles.keys().copied().filter(|role| matches!(role, Role::Member { .. }));
+                let members = Some(members.collect::<Vec<_>>());
+                if allowed != members {
+                    self.containers.allow_services(services);
+                    allowed = members;
+                }
             }
             workers.retain(|_, worker| !worker.thread.is_finished());
             for (role, worker) in &mut workers {

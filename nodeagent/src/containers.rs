@@ -3,6 +3,7 @@
 //! whichever runtime and whichever agent started them.
 //! Absent: the order of work on different containers, which `work` keeps.
 
+mod upkeep;
 mod usage;
 mod moves;
 mod disks;
@@ -10,7 +11,7 @@ mod disks;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -43,7 +44,7 @@ use crate::drivers::starters::{Starters, leaf, leaf_of};
 use crate::drivers::storage::{DirectoryStorage, Storage, make_folder};
 use crate::drivers::{marks, network};
 use crate::guarding::Guarding;
-use crate::identity::{self, Identity};
+use crate::identity::Identity;
 use crate::template_inventory::TemplateInventory;
 use crate::work::{Driver, Key, NotMoved, NotStarted, StartOrder};
 
@@ -78,6 +79,7 @@ pub struct Containers {
     inventory: TemplateInventory,
     /// Set once interfaces that an earlier agent left half plugged in were removed, before anything is started.
     swept: OnceLock<()>,
+    filters: network::filter::Upkeep,
     moves: moves::Moves,
 }
 
@@ -144,6 +146,7 @@ impl Containers {
             started: Mutex::default(),
             inventory,
             swept: OnceLock::new(),
+            filters: network::filter::Upkeep::default(),
             moves: moves::Moves::new(config, identity),
         }
     }
@@ -333,7 +336,6 @@ impl Containers {
     fn start_spec(&self, order: &StartOrder, area: PathBuf, image: Option<Image>, layers: Vec<PathBuf>) -> StartSpec {
         let spec = &order.spec.spec;
         let name = spec.name.to_string();
-        let members = identity::known_members(&self.state_dir).into_iter().chain(self.seeds.iter().cloned());
         let defaults = || order.spec.layers().rev().map(|template| &template.defaults);
         StartSpec {
             workload: workload_of(order),
@@ -354,7 +356,7 @@ impl Containers {
             user_namespace: spec.has_own_users(),
             privileges: spec.privileges,
             fuse: spec.fuse,
-            members: members.filter_map(|member| Some(member.parse::<SocketAddr>().ok()?.ip())).collect(),
+            guarded: self.filters.guarded(self.members()),
             hostname: name.clone(),
             name,
             interfaces: order.spec.interfaces.clone(),

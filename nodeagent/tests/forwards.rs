@@ -103,6 +103,7 @@ fn interface(address: &str, prefix: u8, gateway: &str) -> Interface {
         gateway: Some(read(gateway)),
         hardware: HardwareAddress([2, 0, 0, 0, 0, 9]),
         names: NameService::default(),
+        strict: false,
     }
 }
 

@@ -175,6 +175,8 @@ pub struct Watch {
     pub networks: Vec<WatchedNetwork>,
     /// By the name of their disk, ascending.
     pub devices: Vec<WatchedDevice>,
+    /// Addresses of nodes, which systems may not claim. Empty for a node that runs no system with a network.
+    pub nodes: Arc<[Address]>,
 }
 
 /// The part of a network that is needed to check it.
@@ -216,7 +218,16 @@ impl Watch {
             templates: templates.map(watched).collect(),
             networks: state.networks().map(network).collect(),
             devices: watched_devices(state),
+            nodes: Arc::default(),
         }
+    }
+
+    /// Returns the addresses for [`Watch::nodes`], those of the oldest nodes first.
+    pub fn node_addresses(state: &State) -> Arc<[Address]> {
+        /// The filter of an interface has room for little more.
+        const MAX: usize = 512;
+        let reports = state.nodes().filter_map(|node| state.node_report(node.id));
+        reports.flat_map(|kept| kept.report.addresses.iter().copied()).take(MAX).collect()
     }
 }
 
@@ -322,14 +333,17 @@ pub struct Interface {
     pub gateway: Option<Address>,
     pub hardware: HardwareAddress,
     pub names: NameService,
+    /// Its network is [strict](crate::Access::strict).
+    pub strict: bool,
 }
 
 /// An interface of a network without name servers keeps the digest it always had.
 impl Hash for Interface {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Interface { network, bridge, address, prefix, gateway, hardware, names } = self;
+        let Interface { network, bridge, address, prefix, gateway, hardware, names, strict } = self;
         (network, bridge, address, prefix, gateway, hardware).hash(state);
         added(8, names, state);
+        added(230, strict, state);
     }
 }
 
@@ -434,6 +448,7 @@ impl Interface {
                 gateway: access.gateway,
                 hardware: HardwareAddress::of(state.cluster(), container.id, place),
                 names: access.names.clone(),
+                strict: access.strict,
             })
         };
         attachments.map(interface).collect()

@@ -1,6 +1,6 @@
 //! `network`: manages the networks of containers, and those for the cluster's own traffic.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use proto::v1;
 
@@ -48,7 +48,7 @@ pub struct Plan {
     #[arg(long, value_name = "ADDRESS/BITS")]
     subnet: String,
     /// Use the network for heartbeats and data transfers instead of containers; each node needs an interface in it
-    #[arg(long, conflicts_with_all = ["bridge", "pool", "gateway", "name_servers", "search_domain"])]
+    #[arg(long, conflicts_with_all = ["bridge", "pool", "gateway", "name_servers", "search_domain", "strict"])]
     private: bool,
     /// Bridge that containers are attached to; create it with this name on every node that is to have the network
     #[arg(long, value_name = "INTERFACE", required_unless_present = "private")]
@@ -66,6 +66,9 @@ pub struct Plan {
     /// DNS search domain of the containers [default: that of the node]
     #[arg(long, value_name = "DOMAIN")]
     search_domain: Option<String>,
+    /// Let system containers use only the addresses that are assigned to them and to their services
+    #[arg(long)]
+    strict: bool,
     /// MTU of the network, in bytes; nodes whose bridge has another one are not used [default: any]
     #[arg(long, value_name = "BYTES")]
     mtu: Option<u32>,
@@ -84,6 +87,7 @@ impl Plan {
             mtu: self.mtu.unwrap_or_default(),
             name_servers: self.name_servers,
             search_domain: self.search_domain.unwrap_or_default(),
+            strict: self.strict,
             ..v1::Network::default()
         }
     }
@@ -114,6 +118,7 @@ pub async fn run(session: &Session, command: Network) -> Result<()> {
 
 /// A node without the bridge is no error: it takes no containers of this network until the bridge exists.
 async fn add(session: &Session, name: &str, plan: Plan) -> Result<()> {
+    let is_strict = plan.strict;
     let request = v1::RegisterNetworkRequest { request_id: String::new(), network: Some(plan.network(name)) };
     let change = session.order(request, &format!("register network {name}")).await?;
     let awaited = Awaited {
@@ -135,6 +140,11 @@ async fn add(session: &Session, name: &str, plan: Plan) -> Result<()> {
         Ok(if missing.is_empty() { Look::Reached(network) } else { Look::NotYet(missing.join(", ")) })
     });
     let looked = looked.await?;
+    ensure!(
+        looked.strict == is_strict,
+        "network {name} is registered, but not strict: the members are too old for --strict; remove it, upgrade them, \
+         and add it again"
+    );
     session.print("Network", &looked, || shown(&looked));
     Ok(())
 }
@@ -186,6 +196,7 @@ fn shown(network: &v1::Network) -> String {
         ("pool", dash(&network.pool)),
         ("name servers", network.name_servers.join(", ")),
         ("search domain", network.search_domain.clone()),
+        ("strict", if network.strict { "systems use only assigned addresses".to_owned() } else { String::new() }),
         ("MTU", if network.mtu == 0 { "that of each node's bridge".to_owned() } else { network.mtu.to_string() }),
         ("addresses", format!("{} used by containers", network.addresses)),
         ("heartbeats", heartbeats(network)),

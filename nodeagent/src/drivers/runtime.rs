@@ -71,8 +71,8 @@ pub struct StartSpec {
     pub privileges: Privileges,
     /// It gets /dev/fuse.
     pub fuse: bool,
-    /// Addresses of the cluster's members, which a system may not claim.
-    pub members: Vec<IpAddr>,
+    /// Addresses of the cluster's members and nodes, which a system may not claim.
+    pub guarded: Vec<IpAddr>,
     pub hostname: String,
     /// Network interfaces, eth0 first. `process` accepts none.
     pub interfaces: Arc<[Interface]>,
@@ -107,7 +107,7 @@ impl StartSpec {
             user_namespace: false,
             privileges: Privileges::Program,
             fuse: false,
-            members: Vec::new(),
+            guarded: Vec::new(),
             interfaces: Arc::default(),
             ports: Arc::default(),
             ssh_keys: Vec::new(),

@@ -67,7 +67,8 @@ impl Surroundings {
             if networks.iter().any(|network| network.bridge.is_some()) {
                 firewall.refresh();
             }
-            (network::faults(networks, &firewall), network::forwards::found(networks, &firewall))
+            let addresses = network::own_addresses(networks).unwrap_or_default();
+            (network::faults(networks, &firewall), network::forwards::found(networks, &firewall), addresses)
         };
         threads.spawn(networks::attend(watched.clone(), findings.clone(), look, NETWORKS_PACE, networks::LOST_AFTER));
         let seen = inventory.clone();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::agent::{Watch, WatchedNetwork};
-use cluster::{Forwarding, Name};
+use cluster::{Address, Forwarding, Name};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -16,8 +16,8 @@ use super::storages::Pace;
 use super::{Doubt, Findings};
 use crate::drivers::network::Fault;
 
-/// Faults of each network, and of published ports.
-type Looked = (BTreeMap<Name, Fault>, Forwarding);
+/// Faults of each network and of published ports, and the addresses of this node.
+type Looked = (BTreeMap<Name, Fault>, Forwarding, Arc<[Address]>);
 
 /// Time for which a bridge may be missing before containers are moved. Restarting the host's networking takes
 /// seconds.
@@ -46,7 +46,7 @@ pub async fn attend(
             () = sleep_until(due) => {}
         }
         let watched = watch.borrow_and_update().clone();
-        let (looked, forwarding) = look(&watched.networks);
+        let (looked, forwarding, addresses) = look(&watched.networks);
         due = Instant::now() + pace.every;
         suspicions.retain(|network, _| looked.contains_key(network));
         let (mut networks, mut lost) = (BTreeMap::new(), BTreeSet::new());
@@ -72,6 +72,7 @@ pub async fn attend(
             report.networks = Arc::new(networks);
             report.networks_lost = Arc::new(lost);
             report.forwarding = forwarding;
+            report.addresses = addresses;
         });
     }
 }
@@ -100,6 +101,7 @@ mod tests {
             (
                 BTreeMap::from([(name.clone(), Fault { why: why.into(), is_loss: !why.is_empty() })]),
                 Forwarding::default(),
+                Arc::default(),
             )
         };
         let (inputs, mut heard) = mpsc::unbounded_channel();

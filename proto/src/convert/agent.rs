@@ -331,12 +331,13 @@ impl TryFrom<wire::WantedSpec> for Digested {
 
 impl From<&Watch> for wire::Watch {
     fn from(watch: &Watch) -> wire::Watch {
-        let Watch { storages, templates, networks, devices } = watch;
+        let Watch { storages, templates, networks, devices, nodes } = watch;
         wire::Watch {
             devices: devices.iter().map(Into::into).collect(),
             storages: storages.iter().map(|storage| (&**storage).into()).collect(),
             templates: templates.iter().map(watched_template).collect(),
             networks: networks.iter().map(Into::into).collect(),
+            nodes: nodes.iter().map(ToString::to_string).collect(),
         }
     }
 }
@@ -348,8 +349,9 @@ impl TryFrom<wire::Watch> for Watch {
         let storages: Vec<Storage> = each("storages", watch.storages)?;
         let templates = watch.templates.into_iter().map(template_to_watch).collect::<Result<_>>()?;
         let networks = each("networks", watch.networks)?;
+        let nodes = super::network::addresses("nodes", &watch.nodes)?;
         let devices = each("devices", watch.devices)?;
-        Ok(Watch { storages: storages.into_iter().map(Arc::new).collect(), templates, networks, devices })
+        Ok(Watch { storages: storages.into_iter().map(Arc::new).collect(), templates, networks, devices, nodes })
     }
 }
 

@@ -116,10 +116,10 @@ impl TryFrom<wire::NetworkPlan> for NetworkPlan {
 
 impl From<&Access> for wire::NetworkAccess {
     fn from(access: &Access) -> wire::NetworkAccess {
-        let Access { bridge, gateway, pool: Pool { first, last }, names } = access;
+        let Access { bridge, gateway, pool: Pool { first, last }, names, strict } = access;
         let (pool_first, pool_last) = (first.to_string(), last.to_string());
         let (bridge, gateway) = (text(bridge), shown(*gateway));
-        wire::NetworkAccess { bridge, gateway, pool_first, pool_last, names: name_service(names) }
+        wire::NetworkAccess { bridge, gateway, pool_first, pool_last, names: name_service(names), strict: *strict }
     }
 }
 
@@ -130,7 +130,7 @@ impl TryFrom<wire::NetworkAccess> for Access {
         let (first, last) = (address("pool_first", &said.pool_first)?, address("pool_last", &said.pool_last)?);
         let gateway = maybe_address("gateway", &said.gateway)?;
         let names = maybe("names", said.names)?.unwrap_or_default();
-        Ok(Access { bridge: said.bridge.into(), gateway, pool: Pool { first, last }, names })
+        Ok(Access { bridge: said.bridge.into(), gateway, pool: Pool { first, last }, names, strict: said.strict })
     }
 }
 
@@ -142,8 +142,8 @@ fn name_service(names: &NameService) -> Option<wire::NameService> {
     (*names != NameService::default()).then(said)
 }
 
-/// Reads name servers.
-pub(super) fn name_servers(field: &str, said: &[String]) -> Result<Arc<[Address]>> {
+/// Reads a list of addresses.
+pub(super) fn addresses(field: &str, said: &[String]) -> Result<Arc<[Address]>> {
     said.iter().enumerate().map(|(place, text)| address(&format!("{field}[{place}]"), text)).collect()
 }
 
@@ -151,7 +151,7 @@ impl TryFrom<wire::NameService> for NameService {
     type Error = ConvertError;
 
     fn try_from(said: wire::NameService) -> Result<NameService> {
-        Ok(NameService { servers: name_servers("servers", &said.servers)?, search: said.search.into() })
+        Ok(NameService { servers: addresses("servers", &said.servers)?, search: said.search.into() })
     }
 }
 
@@ -207,7 +207,7 @@ impl TryFrom<wire::WatchedNetwork> for WatchedNetwork {
 
 impl From<&Interface> for wire::Interface {
     fn from(interface: &Interface) -> wire::Interface {
-        let Interface { network, bridge, address, prefix, gateway, hardware, names } = interface;
+        let Interface { network, bridge, address, prefix, gateway, hardware, names, strict } = interface;
         wire::Interface {
             network: network.to_string(),
             bridge: text(bridge),
@@ -216,6 +216,7 @@ impl From<&Interface> for wire::Interface {
             gateway: shown(*gateway),
             hardware: hardware.0.to_vec().into(),
             names: name_service(names),
+            strict: *strict,
         }
     }
 }
@@ -234,6 +235,7 @@ impl TryFrom<wire::Interface> for Interface {
             gateway: maybe_address("gateway", &said.gateway)?,
             hardware: HardwareAddress(hardware),
             names: maybe("names", said.names)?.unwrap_or_default(),
+            strict: said.strict,
         })
     }
 }

@@ -28,6 +28,7 @@ impl From<&NodeReport> for wire::NodeReport {
             feature_level,
             runs_systems,
             devices,
+            addresses,
             networks_lost,
             live,
         } = report;
@@ -61,6 +62,7 @@ impl From<&NodeReport> for wire::NodeReport {
             feature_level: *feature_level,
             runs_systems: *runs_systems,
             devices: devices.iter().map(|(disk, fault)| (disk.to_string(), text(fault))).collect(),
+            addresses: addresses.iter().map(ToString::to_string).collect(),
             networks_lost: networks_lost.iter().map(ToString::to_string).collect(),
             live: (**live != cluster::LiveReport::default()).then(|| (&**live).into()),
         }
@@ -115,6 +117,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
             feature_level,
             runs_systems,
             devices,
+            addresses,
             networks_lost,
             live,
         } = report;
@@ -151,6 +154,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
             feature_level,
             runs_systems,
             devices: super::disk::devices(devices)?,
+            addresses: super::network::addresses("addresses", &addresses)?,
             networks_lost: Arc::new(networks_lost.into_iter().map(lost).collect::<Result<_>>()?),
             live: super::live::live_report(live),
         })

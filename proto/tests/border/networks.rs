@@ -172,6 +172,7 @@ fn a_node_is_told_of_interfaces_and_bridges() {
         gateway: None,
         hardware: HardwareAddress([2, 0, 0, 0, 0, 1]),
         names: NameService { servers: [pool.last].into(), search: "example.org".into() },
+        strict: true,
     };
     let order = samples::to_agent().into_iter().find_map(|said| match said {
         ToAgent::Desired(set) => Some(set),
@@ -182,7 +183,7 @@ fn a_node_is_told_of_interfaces_and_bridges() {
     let plan = samples::network().plan;
     let watched = |bridge, mtu| WatchedNetwork { name: samples::name("lan"), subnet: plan.subnet, mtu, bridge };
     let networks = vec![watched(Some("br0".into()), Some(1_500)), watched(None, None)];
-    set.watch = Arc::new(Watch { networks, ..Watch::default() });
+    set.watch = Arc::new(Watch { networks, nodes: [pool.last].into(), ..Watch::default() });
     let order = ToAgent::Desired(Arc::new(set));
     assert_eq!(ToAgent::try_from(wire::ToAgent::from(&order)).expect("reads"), order);
 }

@@ -59,3 +59,27 @@ fn older_members_get_a_report_without_systems() {
     let older = level::reduced(report, level::PRIVILEGES - 1);
     assert!(!older.runs_systems && !older.networks_lost.is_empty(), "{older:?}");
 }
+
+#[test]
+fn older_members_get_a_report_without_addresses() {
+    let addresses = [cluster::Address([10, 0, 0, 2].into())].into();
+    let report = Arc::new(NodeReport { runs_systems: true, addresses, ..NodeReport::default() });
+    assert_eq!(NodeReport::try_from(wire::NodeReport::from(&*report)).expect("reads"), *report);
+    assert_eq!(level::reduced(report.clone(), cluster::level::FILTERS), report);
+    let older = level::reduced(report.clone(), cluster::level::FILTERS - 1);
+    assert_eq!(*older, NodeReport { addresses: Arc::default(), ..(*report).clone() });
+}
+
+#[test]
+fn strict_network_is_stored_for_newer_members_only() {
+    use cluster::level::Level as _;
+    let register = |network| {
+        proposal(v1::RegisterNetworkRequest { request_id: ID.into(), network: Some(network) }, &samples::state())
+    };
+    let bare = v1::Network { name: "lan".into(), subnet: "10.0.0.0/24".into(), strict: true, ..Default::default() };
+    let public = v1::Network { bridge: "br0".into(), pool: "10.0.0.2-10.0.0.9".into(), ..bare.clone() };
+    let Ok((_, Command::RegisterNetwork { plan, .. })) = register(public) else { panic!("a good request") };
+    assert_eq!(plan.level(), cluster::level::FILTERS);
+    assert_eq!(cluster::NetworkPlan::try_from(wire::NetworkPlan::from(&*plan)).expect("reads"), *plan);
+    assert!(register(v1::Network { role: v1::NetworkRole::Private.into(), ..bare }).is_err());
+}

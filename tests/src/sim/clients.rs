@@ -402,7 +402,7 @@ fn probed() -> HealthPolicy {
 fn lan() -> Option<Command> {
     let address = |text: &str| text.parse().ok().map(Address);
     let pool = Pool { first: address("10.0.0.10")?, last: address("10.0.0.99")? };
-    let access = Access { bridge: "br0".into(), gateway: None, pool, names: Default::default() };
+    let access = Access { bridge: "br0".into(), gateway: None, pool, names: Default::default(), strict: false };
     let plan = NetworkPlan { subnet: "10.0.0.0/24".parse().ok()?, mtu: None, role: NetworkRole::Public(access) };
     Some(Command::RegisterNetwork { name: Name::new("lan").ok()?, plan: Arc::new(plan) })
 }

@@ -149,7 +149,7 @@ fn sound(plan: &NetworkPlan) -> Result<(), Rejected> {
     if let Some(mtu) = plan.mtu.filter(|mtu| !MTU.contains(mtu)) {
         return Err(invalid("mtu", format!("{mtu} is not within {} and {}", MTU.start(), MTU.end())));
     }
-    let Some(Access { bridge, gateway, pool, names }) = plan.access() else { return Ok(()) };
+    let Some(Access { bridge, gateway, pool, names, strict: _ }) = plan.access() else { return Ok(()) };
     name_service(names)?;
     if let Some(gateway) = gateway.filter(|gateway| !hosts.contains(*gateway)) {
         return Err(invalid("gateway", format!("{gateway} is no address of {subnet}")));

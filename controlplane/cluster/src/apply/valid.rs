@@ -489,6 +489,7 @@ pub(super) fn report(report: &NodeReport) -> Result<(), Rejected> {
         paths,
         feature_level: _,
         runs_systems: _,
+        addresses,
         networks_lost,
         live,
         devices,
@@ -498,6 +499,9 @@ pub(super) fn report(report: &NodeReport) -> Result<(), Rejected> {
     }
     devices.values().try_for_each(|fault| line("report.devices", fault, LINE_MAX))?;
     live::report(live)?;
+    if addresses.len() > NodeReport::ADDRESSES_MAX {
+        return Err(invalid("report.addresses", format!("at most {} are allowed", NodeReport::ADDRESSES_MAX)));
+    }
     // Lost networks must be among the checked ones, whose number is limited already.
     if let Some(stranger) = networks_lost.iter().find(|network| !networks.contains_key(*network)) {
         return Err(invalid("report.networks_lost", format!("nothing is said of {stranger}")));

@@ -12,6 +12,7 @@ pub use reduced::{made_plain, of_report, plain, reduced};
 
 use crate::model::container::ContainerSpec;
 use crate::model::network::{Attachment, NameService, NetworkRole};
+use crate::model::privileges::Privileges;
 use crate::model::storage::StorageKind;
 use crate::state::State;
 
@@ -57,6 +58,8 @@ pub const BALANCE: u32 = 11;
 
 /// Shared disks: file systems that several containers may hold, one at a time.
 pub const DISKS: u32 = 12;
+/// Networks may be strict. Nodes report their addresses, which systems may not claim.
+pub const FILTERS: u32 = 12;
 
 /// The highest level that this build reads.
 pub const NEWEST: u32 = 12;
@@ -80,6 +83,10 @@ pub(crate) fn of_agent(state: &State, spec: &ContainerSpec) -> u32 {
         let role = state.network(&network.network).map(|network| &network.plan.role);
         matches!(role, Some(NetworkRole::Public(access)) if access.names != NameService::default())
     };
-    let own = newest([(OWN, image() || spec.networks.iter().any(named))]);
+    let strict = |network: &Attachment| {
+        state.network(&network.network).and_then(|network| network.plan.access()).is_some_and(|access| access.strict)
+    };
+    let is_filtered = spec.privileges == Privileges::System && spec.networks.iter().any(strict);
+    let own = newest([(OWN, image() || spec.networks.iter().any(named)), (FILTERS, is_filtered)]);
     spec.agent_level().max(own)
 }

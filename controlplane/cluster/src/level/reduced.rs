@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{CAPACITY, Level, OWN, PRIVILEGES, SHELTER, SYSTEM};
+use super::{CAPACITY, DISKS, FILTERS, Level, MIGRATION, OWN, PRIVILEGES, SHELTER, SYSTEM};
 use crate::command::{Command, IntentOrder, Report, Reported, WorkCommand};
 use crate::model::container::{End, Observed};
 use crate::model::planned_work::DrainOptions;
@@ -34,8 +34,14 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
     if of_report(&report) <= level {
         return report;
     }
-    let mut kept = NodeReport { devices: Arc::default(), ..(*report).clone() };
-    if level < super::MIGRATION {
+    let mut kept = (*report).clone();
+    if level < DISKS {
+        kept.devices = Arc::default();
+    }
+    if level < FILTERS {
+        kept.addresses = Arc::default();
+    }
+    if level < MIGRATION {
         kept.live = Arc::default();
     }
     if level < PRIVILEGES {

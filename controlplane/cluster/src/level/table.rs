@@ -9,8 +9,8 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::{
-    ACCESS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DISKS, DRAINS, FIRST, GROUPS, Level, MIGRATION, OWN, PRIVILEGES,
-    RECOVERY, SHELTER, SUPPLY, SYSTEM, TEMPLATES, newest,
+    ACCESS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DISKS, DRAINS, FILTERS, FIRST, GROUPS, Level, MIGRATION, OWN,
+    PRIVILEGES, RECOVERY, SHELTER, SUPPLY, SYSTEM, TEMPLATES, newest,
 };
 use crate::command::{HealthChange, Registration, Report, Reported};
 use crate::model::container::{
@@ -259,6 +259,7 @@ since! {
         gateway: FIRST,
         pool: FIRST,
         names: OWN,
+        strict: FILTERS,
     }
 
     Member {
@@ -319,6 +320,7 @@ since! {
         paths: OWN,
         feature_level: OWN,
         runs_systems: PRIVILEGES,
+        addresses: FILTERS,
         networks_lost: SHELTER,
         devices: DISKS,
         live: MIGRATION,

@@ -55,14 +55,18 @@ pub struct Access {
     /// Addresses for containers that ask for no particular one.
     pub pool: Pool,
     pub names: NameService,
+    /// Systems may use only the addresses that are assigned to them and to their services.
+    #[serde(default)]
+    pub strict: bool,
 }
 
 /// A later field is hashed only if it is set, so older state hashes stay valid.
 impl Hash for Access {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Access { bridge, gateway, pool, names } = self;
+        let Access { bridge, gateway, pool, names, strict } = self;
         (bridge, gateway, pool).hash(state);
         added(8, names, state);
+        added(230, strict, state);
     }
 }
 

@@ -30,12 +30,21 @@ pub struct NodeReport {
     pub feature_level: u32,
     /// It can run containers with the privileges of a system.
     pub runs_systems: bool,
+    /// Its addresses in the networks of the cluster and on their bridges; ascending, at most
+    /// [`NodeReport::ADDRESSES_MAX`].
+    #[serde(default)]
+    pub addresses: Arc<[Address]>,
     /// Networks that have been missing or down for long. Containers that need them are moved. Older agents do not
     /// report this, and older members never store it, because they could not read why a container was moved.
     pub networks_lost: Arc<BTreeSet<Name>>,
     pub live: Arc<LiveReport>,
     /// Why the device of each shared disk cannot be used there; empty where it can.
     pub devices: Arc<BTreeMap<Name, Arc<str>>>,
+}
+
+impl NodeReport {
+    /// Enough for both families on several bridges.
+    pub const ADDRESSES_MAX: usize = 16;
 }
 
 /// Later fields are hashed only if they are set, each with its number.
@@ -50,6 +59,7 @@ impl Hash for NodeReport {
             paths,
             feature_level,
             runs_systems,
+            addresses,
             networks_lost,
             live,
             devices,
@@ -78,6 +88,7 @@ impl Hash for NodeReport {
         }
         super::container::added(140, live, state);
         super::container::added(200, devices, state);
+        super::container::added(230, addresses, state);
     }
 }
 

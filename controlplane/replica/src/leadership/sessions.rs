@@ -11,8 +11,8 @@ use cluster::command::{Command, Registration, Report, Reported};
 use cluster::disks::DiskEvent;
 use cluster::services::{self, ServiceEvent, WantedService};
 use cluster::{
-    Claim, Container, ContainerId, Event, FenceCause, Health, Incarnation, LeaseTerms, LiveStage, Moment, NodeId,
-    NodeReport, Observed, Order, Outcome, Proof, ReceiptScope, Rejected, Revision, Span, State,
+    Address, Claim, Container, ContainerId, Event, FenceCause, Health, Incarnation, LeaseTerms, LiveStage, Moment,
+    NodeId, NodeReport, Observed, Order, Outcome, Privileges, Proof, ReceiptScope, Rejected, Revision, Span, State,
 };
 use planted::planted;
 
@@ -26,6 +26,8 @@ const REPEAT_AFTER: Span = Span::seconds(2);
 /// Minimum time between two reports of one node that become entries. Agents wait longer; one that does not must not
 /// fill the log. It repeats what was not taken.
 const FINDINGS_APART: Span = Span::seconds(2);
+/// Interval at which the addresses of nodes are collected. Their reports have no events.
+const ADDRESSES_EVERY: Span = Span::seconds(2);
 
 #[derive(Default)]
 pub struct Sessions {
@@ -35,6 +37,9 @@ pub struct Sessions {
     dirty: BTreeSet<Link>,
     /// Sets under way, oldest first, with the moment at which each is sent again unless it is acknowledged.
     under_way: VecDeque<(Moment, Link, Revision)>,
+    /// For [`Watch::nodes`], and the moment at which they were collected.
+    addresses: Arc<[Address]>,
+    addresses_at: Option<Moment>,
 }
 
 struct Session {
@@ -162,6 +167,13 @@ impl Sessions {
 
     /// Sends changes to the agents that have acknowledged their last set.
     pub fn push(&mut self, draft: &mut Draft<'_>) {
+        if self.addresses_at.is_none_or(|at| at + ADDRESSES_EVERY <= draft.now) {
+            self.addresses_at = Some(draft.now);
+            let before = std::mem::replace(&mut self.addresses, Watch::node_addresses(draft.state));
+            if before != self.addresses {
+                self.all_dirty();
+            }
+        }
         for link in std::mem::take(&mut self.dirty) {
             let Some(session) = self.open.get_mut(&link) else { continue };
             if session.in_flight.is_some() || session.incarnation.is_none() {
@@ -170,7 +182,7 @@ impl Sessions {
                 continue;
             }
             session.behind = false;
-            if let Some(revision) = session.push(link, draft) {
+            if let Some(revision) = session.push(link, &self.addresses, draft) {
                 self.under_way.push_back((draft.now + REPEAT_AFTER, link, revision));
             }
         }
@@ -179,7 +191,7 @@ impl Sessions {
 
 impl Session {
     /// Returns the revision of the set that is under way now, if one is needed.
-    fn push(&mut self, link: Link, draft: &mut Draft<'_>) -> Option<Revision> {
+    fn push(&mut self, link: Link, addresses: &Arc<[Address]>, draft: &mut Draft<'_>) -> Option<Revision> {
         let (incarnation, node) = (self.incarnation?, draft.state.node(self.node)?);
         // Once applied, an incarnation is over for good, and the sooner the node ends it, the sooner there is a
         // receipt. An older incarnation is over as well: a later registration, perhaps by a clone, has ended it, and
@@ -198,8 +210,11 @@ impl Session {
         }
         let (items, wanted) = desired(draft.state, self.node, incarnation);
         let services = services::wanted_services(draft.state, self.node, incarnation).into();
-        let told =
-            Told { terms: draft.state.settings().terms, items, watch: Arc::new(Watch::of(draft.state)), services };
+        let mut watch = Watch::of(draft.state);
+        if wanted.iter().any(|(_, it)| it.spec.privileges == Privileges::System && !it.interfaces.is_empty()) {
+            watch.nodes = Arc::clone(addresses);
+        }
+        let told = Told { terms: draft.state.settings().terms, items, watch: Arc::new(watch), services };
         if self.told.as_ref() == Some(&told) {
             return None;
         }

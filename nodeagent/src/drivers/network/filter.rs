@@ -1,26 +1,37 @@
 //! Filters what a container with the privileges of a system sends: its root can forge any frame.
-//! In: its interfaces, and the addresses of members. Out: a program (classic BPF) at the node's end of each interface.
-//! It goes with the interface, and no firewall that is loaded removes it.
+//! In: its interfaces, and the addresses of members, nodes and its services. Out: a program (classic BPF) at the node's end
+//! of each interface. It goes with the interface, and no firewall that is loaded removes it.
 //! Dropped: frames from another hardware address, with a VLAN tag or for a switch itself; claims to an address of the
-//! gateway, of this node or of a member; announcements of IPv6 routers.
+//! gateway, a node or a member, and in a strict network to any that is not assigned; announcements of IPv6 routers.
+//! Module: `upkeep` replaces the programs when those addresses change.
 
+mod upkeep;
+
+use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::OwnedFd;
 
 use anyhow::Context;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
 use serde::{Deserialize, Serialize};
 
+pub use self::upkeep::{Upkeep, note};
 use super::netlink::Netlink;
 use super::plug::End;
 
-/// Maximum number of guarded addresses. With that many of IPv6 a program has nearly the kernel's 4,096 instructions.
-const GUARDED_MAX: usize = 200;
+/// The kernel's limit for a program. It leaves room for over 600 guarded addresses of IPv4, or 200 of IPv6.
+const STEPS_MAX: usize = 4_096;
 
+/// During an upgrade, an older agent may give its plan to this program.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Plan {
-    pub members: Vec<IpAddr>,
+    /// Addresses of members and nodes, the most important first.
+    #[serde(alias = "members")]
+    pub guarded: Vec<IpAddr>,
+    /// Addresses of the services that the container is a member of.
+    pub served: Vec<IpAddr>,
 }
 
 /// Sockets in the node's network namespace.
@@ -35,39 +46,60 @@ impl Filters {
         Ok(Filters { netlink: Netlink::open()?, socket })
     }
 
-    /// Gives the node's end of each interface its filter.
+    /// Gives the node's end of each new interface its filter.
     pub fn attach(&mut self, ends: &[End], plan: &Plan) -> anyhow::Result<()> {
         let of_node = self.netlink.addresses().context("list the node's addresses")?;
         for end in ends {
-            let bridge = self.netlink.index(&end.bridge).context("find the bridge")?;
-            let is_near = |(index, address): &&(u32, IpAddr)| match address {
-                IpAddr::V6(address) if address.is_unicast_link_local() => *index == bridge,
-                address => !address.is_loopback(),
-            };
-            let of_node = of_node.iter().filter(is_near).map(|(_, address)| *address);
-            let all = end.gateway.into_iter().chain(plan.members.iter().copied()).chain(of_node);
-            let is_foreign = |address: &IpAddr| ends.iter().all(|own| own.address != *address);
-            let guarded: Vec<IpAddr> = all.filter(is_foreign).take(GUARDED_MAX).collect();
-            let program = program(end.hardware, &guarded, end.gateway == Some(end.address));
+            let program = self.program_for(end, ends, plan, &of_node).context("find the bridge")?;
             let index = self.netlink.index(&end.host).context("find the node's end")?;
-            self.load(index, &program).context("filter its frames, which needs the modules sch_ingress and cls_bpf")?;
+            let loaded = self.make_hook(index).and_then(|()| self.load(index, &program));
+            loaded.context("filter its frames, which needs the modules sch_ingress and cls_bpf")?;
         }
         Ok(())
     }
 
-    /// The numbers are those of linux/rtnetlink.h, linux/pkt_sched.h and linux/pkt_cls.h.
-    fn load(&self, index: u32, program: &[Step]) -> io::Result<()> {
+    /// `ends` are all interfaces of the container, `of_node` the addresses of this node with their interfaces.
+    fn program_for(
+        &mut self,
+        end: &End,
+        ends: &[End],
+        plan: &Plan,
+        of_node: &[(u32, IpAddr)],
+    ) -> io::Result<Vec<Step>> {
+        let bridge = self.netlink.index(&end.bridge)?;
+        let is_near = |(index, address): &&(u32, IpAddr)| match address {
+            IpAddr::V6(address) if address.is_unicast_link_local() => *index == bridge,
+            address => !address.is_loopback(),
+        };
+        let of_node = of_node.iter().filter(is_near).map(|(_, address)| *address);
+        let own: Vec<IpAddr> = ends.iter().map(|own| own.address).collect();
+        let mut seen: BTreeSet<IpAddr> = own.iter().copied().collect();
+        let all = end.gateway.into_iter().chain(of_node).chain(plan.guarded.iter().copied());
+        let guarded: Vec<IpAddr> = all.filter(|address| seen.insert(*address)).collect();
+        // A gateway passes on the packets of others. A second interface on the bridge must be no way around the rule.
+        let is_gateway = end.gateway == Some(end.address);
+        let is_strict = !is_gateway && ends.iter().any(|other| other.strict && other.bridge == end.bridge);
+        let first = if is_strict { only_assigned(end.hardware, &own, &plan.served) } else { Vec::new() };
+        Ok(fitting(first, end.hardware, &guarded, is_gateway))
+    }
+
+    /// The numbers here and in `load` are those of linux/rtnetlink.h, linux/pkt_sched.h and linux/pkt_cls.h.
+    fn make_hook(&self, index: u32) -> io::Result<()> {
         const NEW_QDISC: u16 = 36;
-        const NEW_FILTER: u16 = 44;
         const CLSACT: u32 = 0xffff_fff1;
+        self.order(NEW_QDISC, [index, 0xffff_0000, CLSACT, 0], &attribute(KIND, b"clsact\0"))
+    }
+
+    /// Replaces the program that the interface has, in one step.
+    fn load(&self, index: u32, program: &[Step]) -> io::Result<()> {
+        const NEW_FILTER: u16 = 44;
+        const HANDLE: u32 = 1;
         const INGRESS: u32 = 0xffff_fff2;
-        const KIND: u16 = 1;
         const OPTIONS: u16 = 2;
         const OPS_LEN: u16 = 4;
         const OPS: u16 = 5;
         const FLAGS: u16 = 8;
         const DIRECT_ACTION: u32 = 1;
-        self.order(NEW_QDISC, [index, 0xffff_0000, CLSACT, 0], &attribute(KIND, b"clsact\0"))?;
         let steps: Vec<u8> = program.iter().flat_map(Step::bytes).collect();
         let options = [
             attribute(OPS_LEN, &(program.len() as u16).to_ne_bytes()),
@@ -77,7 +109,7 @@ impl Filters {
         // Priority 1, for every protocol (ETH_P_ALL).
         let info = 1 << 16 | u32::from(3_u16.to_be());
         let attributes = [attribute(KIND, b"bpf\0"), attribute(OPTIONS, &options.concat())];
-        self.order(NEW_FILTER, [index, 0, INGRESS, info], &attributes.concat())
+        self.order(NEW_FILTER, [index, HANDLE, INGRESS, info], &attributes.concat())
     }
 
     /// Sends `struct nlmsghdr`, `struct tcmsg` with these fields, and the attributes.
@@ -96,6 +128,9 @@ impl Filters {
     }
 }
 
+/// The attribute that names the kind of a queue or a filter.
+const KIND: u16 = 1;
+
 fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     let mut bytes = [&(4 + value.len() as u16).to_ne_bytes()[..], &kind.to_ne_bytes(), value].concat();
     bytes.resize(bytes.len().next_multiple_of(4), 0);
@@ -103,7 +138,7 @@ fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
 }
 
 /// `struct sock_filter`: operation, steps to skip if true and if false, operand.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Step(u16, u8, u8, u32);
 
 impl Step {
@@ -130,6 +165,43 @@ const WAS_TAGGED: u32 = 0xffff_f030;
 const TCP: u32 = 6;
 const SYN: u32 = 2;
 
+/// Returns the steps `first`, and then a program with as many of the `guarded` addresses as the kernel has room for.
+fn fitting(first: Vec<Step>, hardware: [u8; 6], guarded: &[IpAddr], is_gateway: bool) -> Vec<Step> {
+    let mut steps = first.len() + program(hardware, &[], is_gateway).len();
+    let fits = |address: &&IpAddr| {
+        // Each is looked for in two places.
+        steps += 2 * when_address(0, **address, &[DROP]).len();
+        steps <= STEPS_MAX
+    };
+    let count = guarded.iter().take_while(fits).count();
+    [first, program(hardware, &guarded[..count], is_gateway)].concat()
+}
+
+/// Steps that drop every claim to an address that is not the container's `own`. A member of a service also answers from
+/// its addresses, the `served` ones, and passes packets for them on to other members, with the client's address.
+fn only_assigned(hardware: [u8; 6], own: &[IpAddr], served: &[IpAddr]) -> Vec<Step> {
+    let [a, b, c, d, e, f] = hardware;
+    let link_local = Ipv6Addr::from([0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f]);
+    // Probes for an address come from none.
+    let implied: [IpAddr; 3] = [link_local.into(), Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
+    let own = [own, &implied].concat();
+    let unless_any = |at: u32, is_v4: bool, addresses: &[IpAddr], then: Vec<Step>| {
+        addresses.iter().filter(|it| it.is_ipv4() == is_v4).fold(then, |then, address| {
+            [when_address(at, *address, &[Step(JUMP, 0, 0, then.len() as u32)]), then].concat()
+        })
+    };
+    let sources = |from: u32, to: u32, is_v4: bool| {
+        unless_any(from, is_v4, &[&own, served].concat(), unless_any(to, is_v4, served, vec![DROP]))
+    };
+    let advertisement = when(BYTE, 20, 58, &when(BYTE, 54, 136, &unless_any(62, false, &own, vec![DROP])));
+    [
+        when(HALF, 12, 0x0806, &unless_any(28, true, &own, vec![DROP])),
+        when(HALF, 12, 0x0800, &sources(26, 30, true)),
+        when(HALF, 12, 0x86dd, &[sources(22, 38, false), advertisement].concat()),
+    ]
+    .concat()
+}
+
 /// A balanced service passes TCP segments of open connections from member to member, with the client's address, which may
 /// be a guarded one. So TCP without SYN may have any source.
 fn program(hardware: [u8; 6], guarded: &[IpAddr], is_gateway: bool) -> Vec<Step> {
@@ -137,7 +209,7 @@ fn program(hardware: [u8; 6], guarded: &[IpAddr], is_gateway: bool) -> Vec<Step>
     let (high, low) = (u32::from_be_bytes([a, b, c, d]), u32::from_be_bytes([0, 0, e, f]));
     let own_hardware = |at: u32| [unless(WORD, at, high, &[DROP]), unless(HALF, at + 4, low, &[DROP])].concat();
     let claims = |at: u32, is_v4: bool| -> Vec<Step> {
-        guarded.iter().filter(|it| it.is_ipv4() == is_v4).flat_map(|address| drop_address(at, *address)).collect()
+        guarded.iter().filter(|it| it.is_ipv4() == is_v4).flat_map(|it| when_address(at, *it, &[DROP])).collect()
     };
     let arp = [own_hardware(22), claims(28, true)].concat();
     let whole_tcp =
@@ -174,12 +246,13 @@ fn unless(load: u16, at: u32, value: u32, then: &[Step]) -> Vec<Step> {
     [&[Step(load, 0, 0, at), Step(EQUALS, then.len() as u8, 0, value)], then].concat()
 }
 
-fn drop_address(at: u32, address: IpAddr) -> Vec<Step> {
+/// Like [`when`], for an address. `then` must be short.
+fn when_address(at: u32, address: IpAddr, then: &[Step]) -> Vec<Step> {
     let bytes = match address {
         IpAddr::V4(address) => address.octets().to_vec(),
         IpAddr::V6(address) => address.octets().to_vec(),
     };
-    bytes.chunks(4).enumerate().rev().fold(vec![DROP], |then, (place, word)| {
+    bytes.chunks(4).enumerate().rev().fold(then.to_vec(), |then, (place, word)| {
         let word = u32::from_be_bytes(word.try_into().expect("addresses are whole words"));
         [&[Step(WORD, 0, 0, at + 4 * place as u32), Step(EQUALS, 0, then.len() as u8, word)], &then[..]].concat()
     })
@@ -187,8 +260,6 @@ fn drop_address(at: u32, address: IpAddr) -> Vec<Step> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{Ipv4Addr, Ipv6Addr};
-
     use super::super::{arp, ndp};
     use super::*;
 
@@ -196,9 +267,12 @@ mod tests {
     const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
     const SIX: Ipv6Addr = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 1);
 
-    /// Runs the program as the kernel does, on a frame without a VLAN tag.
     fn passes(frame: &[u8]) -> bool {
-        let program = program(OWN, &[GATEWAY.into(), SIX.into()], false);
+        runs(&program(OWN, &[GATEWAY.into(), SIX.into()], false), frame)
+    }
+
+    /// Runs the program as the kernel does, on a frame without a VLAN tag. True if the frame passes.
+    fn runs(program: &[Step], frame: &[u8]) -> bool {
         let read =
             |at: u32, bytes: usize| frame[at as usize..][..bytes].iter().fold(0, |sum, it| sum << 8 | u32::from(*it));
         let (mut next, mut value, mut header) = (0, 0, 0);
@@ -248,7 +322,37 @@ mod tests {
     }
 
     #[test]
+    fn a_strict_network_allows_only_assigned_addresses() {
+        let (four, six) = (|last| Ipv4Addr::new(10, 0, 0, last), |last| Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, last));
+        let first = only_assigned(OWN, &[four(9).into(), six(9).into()], &[four(50).into(), six(50).into()]);
+        let program = fitting(first, OWN, &[GATEWAY.into()], false);
+        let claims = |last: u8| {
+            let (v4, v6) = (arp::announcement(OWN, four(last)), ndp::announcement(OWN, six(last.into())));
+            [runs(&program, &v4), runs(&program, &v6)]
+        };
+        assert_eq!([9, 50, 80].map(claims), [[true; 2], [false; 2], [false; 2]], "only a director announces a service");
+        assert!(runs(&program, &arp::probe(OWN, four(80))) && runs(&program, &ndp::probe(OWN, six(80))));
+        let sends = |(from, to): (u8, u8)| {
+            let (mut v4, mut v6) = ([0; 80], [0; 80]);
+            v4[6..14].copy_from_slice(&[&OWN[..], &[0x08, 0x00]].concat());
+            v4[26..34].copy_from_slice(&[four(from).octets(), four(to).octets()].concat());
+            v6[6..14].copy_from_slice(&[&OWN[..], &[0x86, 0xdd]].concat());
+            v6[22..54].copy_from_slice(&[six(from.into()).octets(), six(to.into()).octets()].concat());
+            (v4[14], v4[23], v6[20]) = (0x45, 6, 6);
+            [runs(&program, &v4), runs(&program, &v6)]
+        };
+        assert_eq!([(9, 7), (50, 7), (80, 50), (80, 7)].map(sends), [[true; 2], [true; 2], [true; 2], [false; 2]]);
+        let mut for_another = ndp::announcement(OWN, six(9)).to_vec();
+        for_another[62..78].copy_from_slice(&six(80).octets());
+        assert!(!runs(&program, &for_another));
+        assert!(runs(&program, &ndp::announcement(OWN, "fe80::ff:fe00:9".parse().expect("an address"))));
+    }
+
+    #[test]
     fn the_longest_program_fits_into_the_kernel() {
-        assert!(program(OWN, &[SIX.into(); GUARDED_MAX], false).len() <= 4_096);
+        let many: Vec<IpAddr> = (0..1_000).map(|number| Ipv4Addr::from(0x0a00_0001 + number).into()).collect();
+        let program = fitting(Vec::new(), OWN, &many, false);
+        assert!(program.len() <= STEPS_MAX && !runs(&program, &arp::announcement(OWN, Ipv4Addr::new(10, 0, 2, 99))));
+        assert!(fitting(Vec::new(), OWN, &[SIX.into(); 1_000], false).len() <= STEPS_MAX);
     }
 }

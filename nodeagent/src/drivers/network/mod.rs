@@ -36,7 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::agent::{Interface, WatchedNetwork};
-use cluster::{ATTACHMENTS_MAX, Address, Name, OnQuorumLoss, PortForward};
+use cluster::{ATTACHMENTS_MAX, Address, Name, NodeReport, OnQuorumLoss, PortForward};
 use guard::starter::{Client, Label};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
@@ -100,6 +100,7 @@ pub(super) fn plan(order: &Order<'_>) -> Plan {
         prefix: interface.prefix,
         gateway: interface.gateway.map(|gateway| gateway.0),
         hardware: interface.hardware.0,
+        strict: interface.strict,
     };
     Plan {
         netns: netns.to_owned(),
@@ -230,6 +231,22 @@ pub fn faults(networks: &[WatchedNetwork], firewall: &Firewall) -> BTreeMap<Name
         (network.name.clone(), fault.unwrap_or_default())
     };
     networks.iter().map(fault).collect()
+}
+
+/// Returns the addresses of this node that a system elsewhere could take from it: those in one of the networks, and those
+/// on their bridges.
+pub fn own_addresses(networks: &[WatchedNetwork]) -> io::Result<Arc<[Address]>> {
+    if networks.is_empty() {
+        return Ok(Arc::default());
+    }
+    let mut netlink = Netlink::open()?;
+    let bridges: Vec<u32> = networks.iter().filter_map(|it| netlink.index(it.bridge.as_deref()?).ok()).collect();
+    let is_exposed = |(index, address): &(u32, IpAddr)| {
+        let is_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
+        !is_local && (bridges.contains(index) || networks.iter().any(|it| it.subnet.contains(Address(*address))))
+    };
+    let all: BTreeSet<Address> = netlink.addresses()?.into_iter().filter(is_exposed).map(|it| Address(it.1)).collect();
+    Ok(all.into_iter().take(NodeReport::ADDRESSES_MAX).collect())
 }
 
 /// Fails with the reason, and whether connected containers have lost the network.

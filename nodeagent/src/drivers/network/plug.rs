@@ -59,6 +59,9 @@ pub struct End {
     pub gateway: Option<IpAddr>,
     /// Hardware address of the container's end.
     pub hardware: [u8; 6],
+    /// A system may use only assigned addresses in its network.
+    #[serde(default)]
+    pub strict: bool,
 }
 
 /// Must run on the only thread of its process.

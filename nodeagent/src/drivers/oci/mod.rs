@@ -264,7 +264,7 @@ impl OciRuntime {
         let order =
             network::Order { workload, interfaces, ports, agent, run_dir, netns: &netns, log, label, is_paused: false };
         network::open_ports(&order)?;
-        let filter = network::filter::Plan { members: spec.members.clone() };
+        let filter = network::filter::Plan { guarded: spec.guarded.clone(), served: Vec::new() };
         let network = (!interfaces.is_empty()).then(|| (network::plan(&order), filter));
         let group = limits::cgroups_path(greeting, &place.id);
         Ok(Some(birth::Plan::new(system, place, self.argv(greeting, place), group, network)))

@@ -143,6 +143,7 @@ mod tests {
             prefix: 24,
             gateway: None,
             hardware: HardwareAddress([2, 0, 0, 0, 0, 9]),
+            strict: false,
             names: NameService {
                 servers: servers.iter().map(|text| Address(text.parse().expect("an address"))).collect(),
                 search: search.into(),

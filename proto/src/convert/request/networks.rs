@@ -7,7 +7,7 @@ use cluster::{
 };
 
 use super::{network, unset_or};
-use crate::convert::network::{address, maybe_address, mtu, name_servers, port, subnet};
+use crate::convert::network::{address, addresses, maybe_address, mtu, port, subnet};
 use crate::convert::{ConvertError, Result, name};
 use crate::v1;
 
@@ -22,7 +22,8 @@ pub(super) fn register(network: v1::Network) -> Result<Command> {
                 ("search_domain", &network.search_domain),
             ];
             let servers = network.name_servers.first().map(|server| ("name_servers", server));
-            if let Some((field, _)) = ours.into_iter().chain(servers).find(|(_, said)| !said.is_empty()) {
+            let given = ours.into_iter().chain(servers).find(|(_, said)| !said.is_empty()).map(|(field, _)| field);
+            if let Some(field) = given.or(network.strict.then_some("strict")) {
                 return Err(ConvertError::invalid(field, "is for containers, and they keep out of a private network"));
             }
             NetworkRole::Private
@@ -40,8 +41,14 @@ fn access(network: &v1::Network) -> Result<Access> {
         return Err(ConvertError::invalid("pool", format!("{pool:?} is no range of addresses")).hint(hint));
     };
     let pool = Pool { first: address("pool", first)?, last: address("pool", last)? };
-    let names = NameService { servers: name_servers("name_servers", servers)?, search: search_domain.as_str().into() };
-    Ok(Access { bridge: bridge.as_str().into(), gateway: maybe_address("gateway", gateway)?, pool, names })
+    let names = NameService { servers: addresses("name_servers", servers)?, search: search_domain.as_str().into() };
+    Ok(Access {
+        bridge: bridge.as_str().into(),
+        gateway: maybe_address("gateway", gateway)?,
+        pool,
+        names,
+        strict: network.strict,
+    })
 }
 
 pub(in crate::convert) fn attachments(state: &State, said: &[v1::NetworkAttachment]) -> Result<Arc<[Attachment]>> {

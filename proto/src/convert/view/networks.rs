@@ -27,6 +27,7 @@ pub fn network(state: &State, network: &Network) -> v1::Network {
         mtu: plan.mtu.unwrap_or_default(),
         name_servers: access.iter().flat_map(|it| it.names.servers.iter()).map(ToString::to_string).collect(),
         search_domain: access.map_or_else(String::new, |access| access.names.search.to_string()),
+        strict: access.is_some_and(|access| access.strict),
         registered_revision: network.registered.0,
         addresses: state.network_uses(&network.name),
         findings,

@@ -553,7 +553,8 @@ fn private_plan() -> NetworkPlan {
 pub fn network() -> Network {
     let address = |last| Address(std::net::Ipv4Addr::new(10, 78, 0, last).into());
     let pool = Pool { first: address(100), last: address(199) };
-    let access = Access { bridge: "br0".into(), gateway: Some(address(1)), pool, names: NameService::default() };
+    let access =
+        Access { bridge: "br0".into(), gateway: Some(address(1)), pool, names: NameService::default(), strict: false };
     let subnet = Subnet::new(address(0), 24).expect("a subnet");
     let plan = NetworkPlan { subnet, mtu: Some(9_000), role: NetworkRole::Public(access) };
     Network { name: name("lan"), plan: Arc::new(plan), registered: Revision(30), newest: Some(address(101)) }

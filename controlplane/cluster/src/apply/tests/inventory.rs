@@ -273,6 +273,29 @@ fn systems_go_only_to_nodes_that_can_run_them() {
 }
 
 #[test]
+fn systems_in_a_strict_network_go_only_to_agents_that_enforce_it() {
+    let mut story = story();
+    story.lose(N1);
+    let facts = crate::NodeFacts { runtimes: Arc::new(["crun".into()]), ..facts(8) };
+    story.register(N1, 77, false, facts).expect("it is a new incarnation");
+    let subnet: crate::Subnet = "10.0.0.0/24".parse().expect("a subnet");
+    let (pool, names) = (subnet.hosts().expect("room"), Default::default());
+    let access = crate::Access { bridge: "br0".into(), gateway: None, pool, names, strict: true };
+    let plan = Arc::new(crate::NetworkPlan { subnet, mtu: None, role: crate::NetworkRole::Public(access) });
+    story.done(Command::RegisterNetwork { name: name("lan"), plan });
+    let networks = [crate::Attachment { network: name("lan"), address: None }].into();
+    let web = story.create(ContainerSpec { privileges: crate::Privileges::System, networks, ..of("os", "shared") });
+    let mut verdict_at = |feature_level| {
+        let networks = Arc::new([(name("lan"), "".into())].into());
+        let report = Arc::new(NodeReport { feature_level, runs_systems: true, networks, ..NodeReport::default() });
+        let incarnation = story.incarnation(N1);
+        story.done(Command::ReportNode { node: N1, incarnation, report });
+        verdict(&story, web, N1)
+    };
+    assert_eq!([level::FILTERS - 1, level::FILTERS].map(&mut verdict_at), [Some(Rejection::AgentTooOld), None]);
+}
+
+#[test]
 fn programs_go_where_processors_run_them() {
     let mut story = story();
     let digest = || format!("sha256:{}", "d".repeat(64)).into();

@@ -30,6 +30,7 @@ pub(super) fn network(called: &str, subnet: &str, pool: (&str, &str)) -> Command
         gateway: Some(address("10.0.0.1")).filter(|_| subnet.starts_with("10.0.0.")),
         pool: Pool { first: address(pool.0), last: address(pool.1) },
         names: NameService::default(),
+        strict: false,
     };
     of_role(called, subnet, None, NetworkRole::Public(access))
 }
@@ -158,7 +159,7 @@ fn containers_are_told_whom_to_ask_for_names() {
     let asking = |servers: &[&str], search: &str| {
         let names = NameService { servers: servers.iter().map(|it| address(it)).collect(), search: search.into() };
         let pool = Pool { first: address("10.1.0.1"), last: address("10.1.0.9") };
-        let access = Access { bridge: "br1".into(), gateway: None, pool, names };
+        let access = Access { bridge: "br1".into(), gateway: None, pool, names, strict: false };
         of_role("dns", "10.1.0.0/24", None, NetworkRole::Public(access))
     };
     for (servers, search, says) in [

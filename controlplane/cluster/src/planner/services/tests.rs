@@ -52,6 +52,7 @@ impl Site {
             gateway: None,
             pool: subnet.hosts().expect("room"),
             names: NameService::default(),
+            strict: false,
         };
         let plan = Arc::new(NetworkPlan { subnet, mtu: None, role: NetworkRole::Public(access) });
         story.done(Command::RegisterNetwork { name: name("lan"), plan });

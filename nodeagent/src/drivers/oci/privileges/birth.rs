@@ -110,7 +110,9 @@ impl Plan {
         // Opened first, because plugging in moves this process into the container's network.
         let mut filters = Filters::open().context("open netlink")?;
         plug::run(interfaces).context("plug in")?;
-        filters.attach(&interfaces.ends, rules)
+        filters.attach(&interfaces.ends, rules)?;
+        let bundle = self.pid_file.parent().expect("it is in the bundle");
+        filter::note(bundle, &interfaces.ends).context("note its interfaces")
     }
 }
 
