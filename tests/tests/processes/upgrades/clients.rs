@@ -75,7 +75,7 @@ pub fn answers_hold(released: &Programs, member: &Member) {
 }
 
 #[track_caller]
-fn told(programs: &Programs, member: &Member, line: &str) -> String {
+pub fn told(programs: &Programs, member: &Member, line: &str) -> String {
     let words = ["--server", &member.api, "--timeout", "50s", "-o", "json"];
     let words: Vec<&str> = words.into_iter().chain(line.split(' ')).collect();
     let ended = programs.run("quoratectl", &words, &[]);

@@ -9,6 +9,7 @@ mod clients;
 mod compare;
 mod data;
 mod rolling;
+mod systems;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

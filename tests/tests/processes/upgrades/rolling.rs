@@ -9,7 +9,7 @@ use tests::nemesis::clients::{Clients, SHARED, held, keys, object};
 use tests::processes::{Cluster, Machine, Programs, not_run, number, run, until, until_so};
 
 use super::clients::{Interface, answers_hold, changes_are_taken};
-use super::{Release, each};
+use super::{Release, each, systems};
 use crate::epoch;
 
 const TEST: &str = "upgrades::rolling::cluster_is_replaced_program_by_program";
@@ -29,6 +29,7 @@ fn cluster_is_replaced_program_by_program() {
         changes_are_taken(&Programs::default(), &cluster.members[0], "-new-at-old");
         let interface = Interface::of(&cluster.members[cluster.leader()]);
 
+        systems::create_old(&release.programs, &cluster);
         let running = Running::of(&cluster);
         let addresses = cluster.members.iter().map(|member| member.api.parse().expect("an address"));
         let mut clients = Clients::new(addresses.collect());
@@ -37,7 +38,11 @@ fn cluster_is_replaced_program_by_program() {
         for machine in (0..3).filter(|at| *at != leader).chain([leader]) {
             assert!(level(&cluster) <= before, "nothing new is written while {} is there", release.name);
             clients.start(machine as u64, HISTORY);
-            replace(&mut cluster, machine);
+            replace_member(&mut cluster, machine);
+            if machine == leader {
+                systems::new_ones_avoid_the_old_agent(&cluster, machine);
+            }
+            replace_agent(&mut cluster, machine);
             running.go_on(&cluster);
             clients.stop();
             answers_hold(&release.programs, &cluster.members[machine]);
@@ -46,6 +51,7 @@ fn cluster_is_replaced_program_by_program() {
         nothing_is_missing(&clients, &cluster);
 
         changes_are_taken(&release.programs, &cluster.members[0], "-old-at-new");
+        systems::old_one_keeps_its_privileges(&release.programs, &cluster);
         running.go_on(&cluster);
         interface.is_kept_by(&Interface::of(&cluster.members[cluster.leader()]));
         guard_is_replaced_with_a_restart_of_its_machine(&mut cluster);
@@ -76,8 +82,8 @@ fn released_cluster(release: &Release) -> Option<Cluster> {
     Some(cluster)
 }
 
-/// One machine: its member first, then its agent. What runs on it goes on.
-fn replace(cluster: &mut Cluster, at: usize) {
+/// On each machine the member comes first, then the agent. What runs on it goes on.
+fn replace_member(cluster: &mut Cluster, at: usize) {
     let member = &mut cluster.members[at];
     assert_eq!(member.stop(), Some(0), "{}", member.log());
     member.programs = Programs::default();
@@ -87,6 +93,9 @@ fn replace(cluster: &mut Cluster, at: usize) {
         let told = run("quoratectl", &["--server", &cluster.members[at].api, "-o", "json", "cluster", "quorum"], &[]);
         serde_json::from_str::<Value>(&told.out).is_ok_and(|told| told["survives"] == 1)
     });
+}
+
+fn replace_agent(cluster: &mut Cluster, at: usize) {
     let machine = &mut cluster.machines[at];
     machine.stop_agent();
     machine.programs = Programs::default();
