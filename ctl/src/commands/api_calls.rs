@@ -80,7 +80,7 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("disk set d --together", &["DiskService.Get", "DiskService.Apply"]),
     ("disk show d", &["DiskService.Get"]),
     ("disk list", &["DiskService.List"]),
-    ("disk move d --no-wait", &["DiskService.Move"]),
+    ("disk move d --no-wait", &["DiskService.Get", "DiskService.Move"]),
     ("disk free d --no-wait", &["DiskService.Free"]),
     ("disk snapshot d s --no-wait", &["DiskService.Snapshot"]),
     ("disk restore d s --no-wait", &["DiskService.Restore"]),
