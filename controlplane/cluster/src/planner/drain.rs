@@ -205,7 +205,8 @@ fn drains(node: &Node) -> bool {
     matches!(node.intent, Intent::Draining { .. }) && node.up().is_some()
 }
 
-/// Returns the containers that simply run on `node`: guaranteed ones first, then highest priority first.
+/// Returns the containers that simply run on `node`: those that can move live first, so that a deadline restarts as
+/// little as possible; among equals guaranteed ones first, then highest priority first.
 pub(super) fn movable(state: &State, node: NodeId) -> Vec<Arc<Container>> {
     let runs =
         |it: &Container| it.desired == Desired::Running && it.assignment().is_some_and(|held| held.order == Order::Run);
@@ -214,9 +215,10 @@ pub(super) fn movable(state: &State, node: NodeId) -> Vec<Arc<Container>> {
         .filter(|(container, claim)| *claim == Claim::Owner && runs(container))
         .map(|(container, _)| Arc::clone(container))
         .collect();
-    // The same order as when they are placed after a loss.
-    movable.sort_by_key(|container| {
-        (container.spec.class != Class::Guaranteed, Reverse(container.spec.priority), container.id)
+    // After the method, the same order as when they are placed after a loss.
+    movable.sort_by_cached_key(|container| {
+        let is_live = state.shared_group_of(container).is_none() && moves::method(state, container, None).is_live();
+        (!is_live, container.spec.class != Class::Guaranteed, Reverse(container.spec.priority), container.id)
     });
     movable
 }
