@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{Draft, Observed, capacity, groups};
 use crate::command::{Command, GroupCommand};
-use crate::groups::{Members, is_ready};
+use crate::groups::{Members, is_optional, is_ready};
 use crate::model::container::Container;
 use crate::model::decision::{Decision, Trigger};
 use crate::model::failback::Failback;
@@ -101,7 +101,9 @@ fn obstacle_in_time(state: &State, group: &Group, now: WallTime) -> Option<Strin
 fn is_at_rest(state: &State, members: &Members) -> bool {
     let is_still =
         |it: &&Arc<Container>| is_ready(state, it) && it.assignment().is_some_and(|held| !held.is_handover());
-    members.elsewhere().next().is_none() && members.wanted.iter().all(is_still)
+    // An optional member that cannot run must not keep the others away from their home.
+    let is_left_out = |it: &Container| is_optional(it) && it.assignment().is_none();
+    members.elsewhere().next().is_none() && members.wanted.iter().all(|it| is_still(it) || is_left_out(it))
 }
 
 /// Whether a failback of `group` has begun, and its members have yet to run.

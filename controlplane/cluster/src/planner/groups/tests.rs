@@ -222,6 +222,26 @@ fn failback_waits_for_a_steady_home_and_for_its_window_or_idleness() {
 }
 
 #[test]
+fn failback_does_not_wait_for_an_optional_member_without_a_place() {
+    let spec = GroupSpec {
+        failback: "immediate".parse().expect("a policy"),
+        failback_by_restart: true,
+        ..GroupSpec::default()
+    };
+    let (mut story, _, web) = running(spec);
+    let group = Some(Arc::new(GroupMember { group: name("shop"), after: Default::default(), optional: true }));
+    let (spec, desired) = (Arc::new(ContainerSpec { group, ..sized("large", 3) }), crate::Desired::Running);
+    story.done(Command::CreateContainer { spec, annotations: Arc::default(), desired });
+    story.lose(N1);
+    assert_eq!(settle(&mut story), ["+db n2", "+web n2"]);
+    comes_back(&mut story, N1);
+    story.pass(FAILBACK_AFTER);
+    assert_eq!(settle(&mut story), ["-web", "-db", "+db n1", "+web n1"]);
+    let why = story.container(web).decision.and_then(|at| story.state.decision(at)).expect("a decision");
+    assert!(why.candidates.iter().all(|(_, score)| !score.astray), "{why:?}");
+}
+
+#[test]
 fn drain_takes_a_group_whole_and_obeys_its_deadline() {
     for at_deadline in [AtDeadline::Pause, AtDeadline::Restart, AtDeadline::Stop] {
         let (mut story, ..) = running(GroupSpec::default());
@@ -327,5 +347,5 @@ fn drain_that_moves_only_live_is_foreseen_with_its_methods_and_blockers() {
         moves.chain(plan.blockers.iter().map(|it| format!("{} stays", it.container))).collect::<Vec<_>>()
     };
     assert_eq!(foreseen(false), ["live Live", "cold Restart", "fixed stays"]);
-    assert_eq!(foreseen(true), ["live Live", "cold stays", "fixed stays"]);
+    assert_eq!(foreseen(true), ["live Live", "fixed stays", "cold stays"]);
 }
