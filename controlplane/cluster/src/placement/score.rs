@@ -118,7 +118,7 @@ impl fmt::Display for Score {
         write!(
             f,
             "{}{}{}, tier {}, {}memory headroom {}.{} %, cpu headroom {}.{} %",
-            if self.astray { "astray, " } else { "" },
+            if self.astray { "ranked lower because of where it last ran, " } else { "" },
             self.role,
             if self.flapping { ", flapping" } else { "" },
             self.preferred_tier,

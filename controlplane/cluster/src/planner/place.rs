@@ -42,7 +42,14 @@ pub(super) fn place_waiting(draft: &mut Draft) {
             continue;
         }
         let decision = Box::new(match groups::turn_of(draft, &container) {
-            Turn::Now => draft.decide(&container, |scratch, chosen| trigger(scratch, &container, chosen)),
+            Turn::Now => {
+                let mut decision = draft.decide(&container, |scratch, chosen| trigger(scratch, &container, chosen));
+                // Its group has chosen the node, so its own last run is no reason for anything.
+                if draft.scratch.shared_group_of(&container).is_some() {
+                    Arc::make_mut(&mut decision.candidates).iter_mut().for_each(|(_, score)| score.astray = false);
+                }
+                decision
+            }
             Turn::Later => continue,
             Turn::Nowhere(decision) => decision,
         });
