@@ -424,8 +424,8 @@ fn live_order(state: &State, container: &Container, claim: Claim) -> Option<Live
     match (assignment.stage(), claim, &assignment.order) {
         (LiveStage::Leaving { attempt, .. }, Claim::Target, _) => Some(LiveOrder::Receive { attempt: *attempt }),
         (LiveStage::Leaving { attempt, receiver, .. }, Claim::Owner, Order::Handoff { .. }) => {
-            let (receiver, pause_max) = (receiver.clone()?, state.settings().pause_max);
-            Some(LiveOrder::Send { attempt: *attempt, receiver, pause_max })
+            let (receiver, pause_max) = (receiver.clone()?, crate::moves::pause_max(state, container));
+            Some(LiveOrder::Send { attempt: *attempt, receiver, pause_max, rehearses: assignment.rehearses() })
         }
         (LiveStage::Arriving { attempt, .. }, Claim::Owner, _) => Some(LiveOrder::Resume { attempt: *attempt }),
         _ => None,

@@ -433,4 +433,9 @@ pub enum Reported {
         reason: Arc<str>,
         refused: bool,
     },
+    /// From the source of a rehearsal: the target had the memory after `took`, and the container runs on.
+    Rehearsed {
+        attempt: Revision,
+        took: Span,
+    },
 }

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
+use planted::planted;
+
 use crate::model::container::Container;
 use crate::model::decision::Decision;
 use crate::model::ids::NodeId;
@@ -107,11 +109,17 @@ pub fn prefer_receiver(
     decision
 }
 
+/// Returns the longest pause that a live move of `container` may take.
+pub fn pause_max(state: &State, container: &Container) -> Span {
+    Some(container.spec.pause_max).filter(|own| *own != Span::ZERO).unwrap_or(state.settings().pause_max)
+}
+
 /// Returns the expected pause, or the reason why a live move is impossible.
 fn live_pause(state: &State, container: &Container, target: Option<NodeId>) -> Result<Span, String> {
     let held = container.assignment().filter(|_| container.job.is_none()).ok_or("it does not run")?;
     let source = able(state, held.node)?;
-    if container.spec_in_force().has_own_users() {
+    let has_own_users = container.spec_in_force().has_own_users();
+    if has_own_users && !source.live.own_users {
         return Err("it has users of its own, which cannot be saved".into());
     }
     // Its sockets are bound to an address that the next epoch gets only once it runs.
@@ -121,7 +129,7 @@ fn live_pause(state: &State, container: &Container, target: Option<NodeId>) -> R
     if let Some(part) = container.spec_in_force().disks.first() {
         return Err(format!("it is a member of disk {}, whose open files cannot move", part.disk));
     }
-    if container.begun_as.is_some() {
+    if container.begun_as.is_some() && !planted!("live-epoch-takes-the-new-spec") {
         return Err("a change of its definition waits for a start".into());
     }
     if loss(state, container).is_some() {
@@ -134,14 +142,17 @@ fn live_pause(state: &State, container: &Container, target: Option<NodeId>) -> R
     let used = finding.map_or(0, |finding| finding.memory_bytes).max(LiveReport::SMALL_BYTES);
     let bytes = used.min(container.spec.resources.memory_bytes);
     let pause = PAUSE_BASE + Span::millis((bytes.saturating_mul(10) / BYTES_PER_SECOND) * 100);
-    let pause_max = state.settings().pause_max;
-    if pause > pause_max {
-        return Err(format!(
-            "it would pause for about {pause}, and `quoratectl cluster settings --pause-max` allows {pause_max}"
-        ));
+    let allowed = pause_max(state, container);
+    if pause > allowed {
+        let limit = match container.spec.pause_max {
+            Span::ZERO => "`quoratectl cluster settings --pause-max`",
+            _ => "its own `--pause-max`",
+        };
+        return Err(format!("it would pause for about {pause}, and {limit} allows {allowed}"));
     }
     if let Some(target) = target {
-        fits(source, able(state, target)?).map_err(|lack| format!("{} {lack}", state.node_name(target)))?;
+        fits(source, able(state, target)?, has_own_users)
+            .map_err(|lack| format!("{} {lack}", state.node_name(target)))?;
     }
     Ok(pause)
 }
@@ -160,7 +171,10 @@ fn able(state: &State, node: NodeId) -> Result<&NodeReport, String> {
 }
 
 /// Errs with what `target` lacks to run the programs that were started on `source`.
-fn fits(source: &NodeReport, target: &NodeReport) -> Result<(), String> {
+fn fits(source: &NodeReport, target: &NodeReport, has_own_users: bool) -> Result<(), String> {
+    if has_own_users && !target.live.own_users {
+        return Err("has an agent that is too old to resume containers with users of their own".into());
+    }
     if source.machine.cgroups != target.machine.cgroups {
         return Err("has another version of control groups".into());
     }

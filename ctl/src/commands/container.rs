@@ -78,6 +78,9 @@ pub enum Container {
         /// Stop it and start it on the other node, even if it could move live
         #[arg(long)]
         restart: bool,
+        /// Freeze it and send its memory as in a live move, then let it run on where it is; costs one pause
+        #[arg(long, conflicts_with_all = ["restart", "plan", "as_planned"])]
+        rehearse: bool,
     },
     /// Moves a container like `move --restart`, but keeps its home, the node that it was first placed on
     Failover {
@@ -282,8 +285,9 @@ pub async fn run(session: &Session, command: Container) -> Result<()> {
         Container::Start(target) => start(session, target).await,
         Container::Stop(target) => stop(session, target).await,
         Container::Restart(target) => restart(session, target).await,
-        Container::Move { target, to, live, restart } => {
+        Container::Move { target, to, live, restart, rehearse } => {
             let method = match (live, restart) {
+                _ if rehearse => v1::MoveMethod::Rehearsal,
                 (true, _) => v1::MoveMethod::Live,
                 (_, true) => v1::MoveMethod::Restart,
                 _ => v1::MoveMethod::Unspecified,

@@ -52,7 +52,7 @@ pub struct Spec {
     /// Maximum number of processes and threads, from 64 to 4194304 [default: 4096]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(64..=4_194_304))]
     pids_max: Option<u32>,
-    /// Map its users to unprivileged users of the node, so that its root is not root there; rules out live migration
+    /// Map its users to unprivileged users of the node, so that its root is not root there
     #[arg(long)]
     user_namespace: bool,
     /// Rights of its root [default: system if it runs the init of its template, else program]
@@ -117,6 +117,9 @@ pub struct Spec {
     /// Planned moves that it allows, such as those of a drain [default: any]
     #[arg(long, value_enum)]
     moves: Option<Moves>,
+    /// Longest pause of a live move [default: that of `cluster settings --pause-max`]
+    #[arg(long, value_name = "TIME", value_parser = args::millis)]
+    pause_max: Option<u64>,
     /// Time between the stop signal and the kill [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = args::millis)]
     stop_grace: Option<u64>,
@@ -289,6 +292,7 @@ impl Spec {
             disks: self.disks.message()?,
             ssh_keys: self.ssh_key.iter().map(|file| keys(file)).collect::<Result<Vec<_>>>()?.concat(),
             moves: self.moves.map_or(v1::Moves::Unspecified, Moves::message) as i32,
+            pause_max_ms: self.pause_max.unwrap_or(0),
         })
     }
 }

@@ -32,9 +32,10 @@ struct Departure {
 enum Step {
     /// Waits until this record is on disk, and with it the revision of the order.
     Noting(u64),
-    Sending,
+    /// Since this moment.
+    Sending(Moment),
     /// The container runs on, and that is being reported.
-    Failed,
+    RunsOn,
 }
 
 impl Departures {
@@ -44,7 +45,7 @@ impl Departures {
 
     /// Whether the container may be frozen now.
     pub fn is_paused(&self, key: Key) -> bool {
-        self.all.get(&key).is_some_and(|departure| departure.step == Step::Sending)
+        self.all.get(&key).is_some_and(|departure| matches!(departure.step, Step::Sending(_)))
     }
 }
 
@@ -53,7 +54,7 @@ impl Agent {
     pub(crate) fn move_live(&mut self, now: Moment, item: &DesiredItem) {
         let key @ (container, epoch) = (item.container, item.epoch);
         let order = self.desired.spec(item.spec).and_then(|spec| spec.live.as_deref());
-        let Some(LiveOrder::Send { attempt, receiver, pause_max }) = order.cloned() else { return };
+        let Some(LiveOrder::Send { attempt, receiver, pause_max, .. }) = order.cloned() else { return };
         if !self.actual.get(key).is_some_and(|work| work.phase == Phase::Running) {
             return;
         }
@@ -65,7 +66,7 @@ impl Agent {
             return self.stay(now, key, attempt, "the agent of its node was restarted".into(), false);
         }
         if self.durable >= record && self.may_start(now) {
-            self.departures.all.insert(key, Departure { attempt, step: Step::Sending });
+            self.departures.all.insert(key, Departure { attempt, step: Step::Sending(now) });
             self.out.push(Effect::Depart { container, epoch, attempt, receiver, pause_max });
         }
     }
@@ -73,7 +74,8 @@ impl Agent {
     /// The container is frozen, and the target has confirmed its memory.
     pub(crate) fn sent(&mut self, now: Moment, key @ (container, epoch): Key, attempt: Revision) {
         let runs = self.actual.get(key).is_some_and(|work| work.phase == Phase::Running);
-        if runs && self.is_ordered(key, attempt) && self.may_start(now) {
+        let rehearses = self.rehearses(key, attempt).filter(|_| runs);
+        if rehearses == Some(false) && self.may_start(now) {
             if planted!("runs-on-after-it-was-sent") {
                 self.out.push(Effect::Resume { container, epoch });
             }
@@ -81,23 +83,33 @@ impl Agent {
             return self.stop(now, key, End::HandedOver { attempt }, Span::ZERO);
         }
         self.out.push(Effect::Resume { container, epoch });
-        self.stay(now, key, attempt, "its node had no lease when the memory was sent".into(), false);
+        match self.departures.all.get(&key).map(|departure| departure.step) {
+            Some(Step::Sending(since)) if rehearses == Some(true) => {
+                let took = Span::millis(now.since(since).as_millis());
+                self.run_on(now, key, attempt, Reported::Rehearsed { attempt, took });
+            }
+            _ => self.stay(now, key, attempt, "its node had no lease when the memory was sent".into(), false),
+        }
     }
 
     /// Reports that the attempt has failed and the container runs on.
     pub(crate) fn stay(&mut self, now: Moment, key: Key, attempt: Revision, reason: Arc<str>, refused: bool) {
         self.say(format!("{} {} does not move live: {reason}", key.0, key.1));
-        self.departures.all.insert(key, Departure { attempt, step: Step::Failed });
+        self.run_on(now, key, attempt, Reported::NotLive { attempt, reason, refused });
+    }
+
+    fn run_on(&mut self, now: Moment, key: Key, attempt: Revision, report: Reported) {
+        self.departures.all.insert(key, Departure { attempt, step: Step::RunsOn });
         if let Some(work) = self.actual.get(key).filter(|work| work.phase == Phase::Running) {
-            self.reports.say_aside(now, key, work.policy, Reported::NotLive { attempt, reason, refused });
+            self.reports.say_aside(now, key, work.policy, report);
         }
     }
 
     /// Forgets attempts that are no longer ordered. One that is being sent stays until the driver has answered.
     pub(crate) fn forget_departures(&mut self) {
         let is_over = |key: Key, it: &Departure| match it.step {
-            Step::Sending => self.actual.get(key).is_none(),
-            Step::Noting(_) | Step::Failed => !self.is_ordered(key, it.attempt),
+            Step::Sending(_) => self.actual.get(key).is_none(),
+            Step::Noting(_) | Step::RunsOn => self.rehearses(key, it.attempt).is_none(),
         };
         let all = self.departures.all.iter();
         let over: Vec<Key> = all.filter(|(key, it)| is_over(**key, it)).map(|(key, _)| *key).collect();
@@ -107,10 +119,13 @@ impl Agent {
         }
     }
 
-    fn is_ordered(&self, (container, epoch): Key, attempt: Revision) -> bool {
+    /// Returns whether the attempt is only a rehearsal; `None` if it is no longer ordered.
+    fn rehearses(&self, (container, epoch): Key, attempt: Revision) -> Option<bool> {
         let item = self.desired.item(container).filter(|item| item.epoch == epoch && item.wanted == Wanted::Run);
-        let order = item.and_then(|item| self.desired.spec(item.spec)?.live.as_deref());
-        matches!(order, Some(LiveOrder::Send { attempt: ordered, .. }) if *ordered == attempt)
+        match self.desired.spec(item?.spec)?.live.as_deref()? {
+            LiveOrder::Send { attempt: ordered, rehearses, .. } if *ordered == attempt => Some(*rehearses),
+            _ => None,
+        }
     }
 
     pub(crate) fn is_departing(&self, key: Key) -> bool {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use cluster::agent::{DesiredItem, Wanted};
 use cluster::command::Reported;
 use cluster::{LiveOrder, Moment};
+use planted::planted;
 
 use crate::actual::Key;
 use crate::agent::Agent;
@@ -23,7 +24,9 @@ impl Agent {
     pub(crate) fn prepare(&mut self, now: Moment, item: &DesiredItem) {
         let key = (item.container, item.epoch);
         let Some(spec) = self.desired.spec(item.spec).cloned() else { return };
-        if self.preparations.ordered.get(&key).is_some_and(|live| *live != spec.live) {
+        if self.preparations.ordered.get(&key).is_some_and(|live| *live != spec.live)
+            && !planted!("memory-of-a-failed-attempt-used")
+        {
             self.drop_preparation(key, false);
         }
         if self.preparations.ordered.contains_key(&key) || !self.may_start(now) {

@@ -15,8 +15,8 @@ use crate::wire::{self, live, live_order, live_report};
 same_variants! {
     Moves = wire::Moves { Any, LiveOnly, Never }
     Moves = v1::Moves { Any, LiveOnly, Never }
-    MoveMethod = wire::MoveMethod { Live, Restart }
-    MoveMethod = v1::MoveMethod { Live, Restart }
+    MoveMethod = wire::MoveMethod { Live, Restart, Rehearsal }
+    MoveMethod = v1::MoveMethod { Live, Restart, Rehearsal }
 }
 
 impl From<&Method> for v1::MoveOutlook {
@@ -44,7 +44,7 @@ impl TryFrom<wire::Receiver> for Receiver {
 }
 
 impl From<&Live> for wire::Live {
-    fn from(Live { stage, setback }: &Live) -> wire::Live {
+    fn from(Live { stage, setback, rehearses }: &Live) -> wire::Live {
         let stage = match stage {
             LiveStage::Idle => None,
             LiveStage::Leaving { attempt, or_restart, receiver } => Some(live::Stage::Leaving(live::Leaving {
@@ -63,14 +63,14 @@ impl From<&Live> for wire::Live {
             reason: text(reason),
             count: *count,
         });
-        wire::Live { stage, setback }
+        wire::Live { stage, setback, rehearses: *rehearses }
     }
 }
 
 impl TryFrom<wire::Live> for Live {
     type Error = ConvertError;
 
-    fn try_from(wire::Live { stage, setback }: wire::Live) -> Result<Live> {
+    fn try_from(wire::Live { stage, setback, rehearses }: wire::Live) -> Result<Live> {
         let stage = match stage {
             None => LiveStage::Idle,
             Some(live::Stage::Leaving(live::Leaving { attempt, or_restart, receiver })) => {
@@ -87,7 +87,7 @@ impl TryFrom<wire::Live> for Live {
             reason: reason.into(),
             count,
         });
-        Ok(Live { stage, setback })
+        Ok(Live { stage, setback, rehearses })
     }
 }
 
@@ -95,8 +95,12 @@ impl From<&LiveOrder> for wire::LiveOrder {
     fn from(order: &LiveOrder) -> wire::LiveOrder {
         let (attempt, part) = match order {
             LiveOrder::Receive { attempt } => (attempt, live_order::Part::Receive(NOTHING)),
-            LiveOrder::Send { attempt, receiver, pause_max } => {
-                let send = live_order::Send { receiver: Some(receiver.into()), pause_max_ns: pause_max.0 };
+            LiveOrder::Send { attempt, receiver, pause_max, rehearses } => {
+                let send = live_order::Send {
+                    receiver: Some(receiver.into()),
+                    pause_max_ns: pause_max.0,
+                    rehearses: *rehearses,
+                };
                 (attempt, live_order::Part::Send(send))
             }
             LiveOrder::Resume { attempt } => (attempt, live_order::Part::Resume(NOTHING)),
@@ -112,29 +116,42 @@ impl TryFrom<wire::LiveOrder> for LiveOrder {
         let attempt = Revision(order.attempt);
         Ok(match required("part", order.part)? {
             live_order::Part::Receive(_) => LiveOrder::Receive { attempt },
-            live_order::Part::Send(live_order::Send { receiver, pause_max_ns }) => {
-                LiveOrder::Send { attempt, receiver: part("send.receiver", receiver)?, pause_max: Span(pause_max_ns) }
-            }
+            live_order::Part::Send(live_order::Send { receiver, pause_max_ns, rehearses }) => LiveOrder::Send {
+                attempt,
+                receiver: part("send.receiver", receiver)?,
+                pause_max: Span(pause_max_ns),
+                rehearses,
+            },
             live_order::Part::Resume(_) => LiveOrder::Resume { attempt },
         })
     }
 }
 
 impl From<&LiveReport> for wire::LiveReport {
-    fn from(LiveReport { works, cpu_flags, findings }: &LiveReport) -> wire::LiveReport {
+    fn from(LiveReport { works, cpu_flags, findings, own_users }: &LiveReport) -> wire::LiveReport {
         let finding = |(container, finding): (&ContainerId, &LiveFinding)| {
             let LiveFinding { epoch, memory_bytes, obstacle } = finding;
             let (container, epoch) = (container.0, epoch.0);
             live_report::Finding { container, epoch, memory_bytes: *memory_bytes, obstacle: text(obstacle) }
         };
-        wire::LiveReport { works: *works, cpu_flags: text(cpu_flags), findings: findings.iter().map(finding).collect() }
+        wire::LiveReport {
+            works: *works,
+            cpu_flags: text(cpu_flags),
+            findings: findings.iter().map(finding).collect(),
+            own_users: *own_users,
+        }
     }
 }
 
 pub(super) fn live_report(report: Option<wire::LiveReport>) -> Arc<LiveReport> {
-    let wire::LiveReport { works, cpu_flags, findings } = report.unwrap_or_default();
+    let wire::LiveReport { works, cpu_flags, findings, own_users } = report.unwrap_or_default();
     let finding = |live_report::Finding { container, epoch, memory_bytes, obstacle }| {
         (ContainerId(container), LiveFinding { epoch: Epoch(epoch), memory_bytes, obstacle: obstacle.into() })
     };
-    Arc::new(LiveReport { works, cpu_flags: cpu_flags.into(), findings: findings.into_iter().map(finding).collect() })
+    Arc::new(LiveReport {
+        works,
+        cpu_flags: cpu_flags.into(),
+        findings: findings.into_iter().map(finding).collect(),
+        own_users,
+    })
 }

@@ -25,6 +25,9 @@ impl From<&Report> for wire::Report {
             Reported::NotLive { attempt, reason, refused } => {
                 report::What::NotLive(wire::NotLive { attempt: attempt.0, reason: text(reason), refused: *refused })
             }
+            Reported::Rehearsed { attempt, took } => {
+                report::What::Rehearsed(wire::Rehearsed { attempt: attempt.0, took_ns: took.0 })
+            }
         };
         wire::Report { container: container.0, epoch: epoch.0, what: Some(what), unready, ready_for_ns }
     }
@@ -47,6 +50,9 @@ impl TryFrom<wire::Report> for Report {
             }
             report::What::NotLive(wire::NotLive { attempt, reason, refused }) => {
                 Reported::NotLive { attempt: Revision(attempt), reason: reason.into(), refused }
+            }
+            report::What::Rehearsed(wire::Rehearsed { attempt, took_ns }) => {
+                Reported::Rehearsed { attempt: Revision(attempt), took: Span(took_ns) }
             }
         };
         Ok(Report { container: ContainerId(report.container), epoch: Epoch(report.epoch), what })

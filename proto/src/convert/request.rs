@@ -79,6 +79,7 @@ pub fn said_as(field: &str) -> String {
         "kind.local.path" => "local.path",
         "kind.loop.path" => "loop.path",
         "kind.loop.size_bytes" => "loop.size_bytes",
+        "pause_max" => "pause_max_ms",
         "peer_address" => "address.peer",
         "restart.period" => "restart.period_ms",
         "stop_grace" => "stop_grace_ms",

@@ -49,6 +49,7 @@ impl From<&ContainerSpec> for wire::ContainerSpec {
             disks,
             ssh_keys,
             moves,
+            pause_max,
         } = spec;
         let nodes = |nodes: &[NodeId]| nodes.iter().map(|id| id.0).collect();
         wire::ContainerSpec {
@@ -82,6 +83,7 @@ impl From<&ContainerSpec> for wire::ContainerSpec {
             disks: disks.iter().map(Into::into).collect(),
             ssh_keys: ssh_keys.iter().map(|key| key.to_string()).collect(),
             moves: if *moves == Moves::Any { 0 } else { wire::Moves::from(*moves).into() },
+            pause_max_ns: pause_max.0,
         }
     }
 }
@@ -140,6 +142,7 @@ impl TryFrom<wire::ContainerSpec> for ContainerSpec {
             disks: each("disks", spec.disks)?,
             ssh_keys: spec.ssh_keys.into_iter().map(String::into_boxed_str).collect(),
             moves: unset_or::<wire::Moves, _>("moves", spec.moves, Moves::Any)?,
+            pause_max: Span(spec.pause_max_ns),
         })
     }
 }
@@ -200,6 +203,7 @@ pub(super) fn asked(
         disks,
         ssh_keys,
         moves,
+        pause_max_ms,
     } = spec;
     let v1::Resources { cpu_millis, memory_bytes } = resources.unwrap_or_default();
     let resources = Resources {
@@ -274,6 +278,7 @@ pub(super) fn asked(
         disks: request::disks::parts(state, disks)?,
         ssh_keys: ssh_keys.into_iter().map(String::into_boxed_str).collect(),
         moves: unset_or::<v1::Moves, _>("moves", moves, Moves::Any)?,
+        pause_max: millis("pause_max_ms", pause_max_ms)?,
     };
     let usual_privileges = usual.privileges.unwrap_or_else(|| super::privileges::of_new(state, &spec));
     let privileges = unset_or::<v1::Privileges, _>("privileges", privileges, usual_privileges)?;
@@ -410,6 +415,7 @@ pub fn shown(state: &State, container: &Container, spec: &ContainerSpec) -> v1::
         disks: view::disks::parts(spec),
         ssh_keys: spec.ssh_keys.iter().map(|key| key.to_string()).collect(),
         moves: v1::Moves::from(spec.moves).into(),
+        pause_max_ms: spec.pause_max.as_millis(),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cluster::agent::ToAgent;
-use cluster::level::{Level, MIGRATION};
+use cluster::level::{Level, MIGRATION, REHEARSALS};
 use cluster::{
     ContainerId, End, Epoch, Incarnation, Live, LiveFinding, LiveOrder, LiveReport, LiveStage, NodeId, NodeReport,
     Observed, Receiver, Report, Reported, Revision, Setback, Span, WallTime,
@@ -28,7 +28,11 @@ fn every_stage_of_a_live_move_comes_back() {
         LiveStage::Arriving { attempt: ATTEMPT, way_back: None },
     ];
     for stage in stages {
-        let live = Live { stage, setback: Some(Setback { at: WallTime(5), reason: "refused".into(), count: 2 }) };
+        let live = Live {
+            stage,
+            setback: Some(Setback { at: WallTime(5), reason: "refused".into(), count: 2 }),
+            rehearses: false,
+        };
         assert_eq!(Live::try_from(wire::Live::from(&live)).expect("reads"), live);
     }
 }
@@ -51,7 +55,7 @@ fn orders_and_reports_of_a_live_move_come_back() {
         _ => None,
     });
     let mut set = set.expect("there is a desired set");
-    let send = LiveOrder::Send { attempt: ATTEMPT, receiver: receiver(), pause_max: Span::seconds(3) };
+    let send = LiveOrder::Send { attempt: ATTEMPT, receiver: receiver(), pause_max: Span::seconds(3), rehearses: true };
     for order in [LiveOrder::Receive { attempt: ATTEMPT }, send, LiveOrder::Resume { attempt: ATTEMPT }] {
         Arc::make_mut(&mut Arc::make_mut(&mut set).specs[0].1).live = Some(Arc::new(order));
         let said = ToAgent::Desired(set.clone());
@@ -62,8 +66,30 @@ fn orders_and_reports_of_a_live_move_come_back() {
 #[test]
 fn older_members_learn_of_no_node_that_moves_live() {
     let finding = LiveFinding { epoch: Epoch(2), memory_bytes: 1 << 30, obstacle: "it uses io_uring".into() };
-    let live = LiveReport { works: true, cpu_flags: "avx sse2".into(), findings: [(ContainerId(3), finding)].into() };
+    let live = LiveReport {
+        works: true,
+        cpu_flags: "avx sse2".into(),
+        findings: [(ContainerId(3), finding)].into(),
+        own_users: false,
+    };
     let report = Arc::new(NodeReport { live: Arc::new(live), ..samples::report() });
     assert_eq!(NodeReport::try_from(wire::NodeReport::from(&*report)).expect("reads"), *report);
+    let live = Arc::new(LiveReport { own_users: true, ..(*report.live).clone() });
+    let newer = Arc::new(NodeReport { live, ..samples::report() });
+    assert_eq!(NodeReport::try_from(wire::NodeReport::from(&*newer)).expect("reads"), *newer);
+    assert_eq!(cluster::level::reduced(newer, MIGRATION), report);
     assert_eq!(*cluster::level::reduced(report, MIGRATION - 1), samples::report());
+}
+
+#[test]
+fn rehearsals_cross_the_border_at_their_level() {
+    let stage = LiveStage::Leaving { attempt: ATTEMPT, or_restart: false, receiver: None };
+    let live = Live { stage, setback: None, rehearses: true };
+    assert_eq!((Live::try_from(wire::Live::from(&live)).expect("reads"), live.level()), (live, REHEARSALS));
+    let what = Reported::Rehearsed { attempt: ATTEMPT, took: Span::millis(300) };
+    let report = Report { container: ContainerId(3), epoch: Epoch(2), what };
+    assert_eq!((Report::try_from(wire::Report::from(&report)).expect("reads"), report.level()), (report, REHEARSALS));
+    let rehearse =
+        cluster::Command::MoveBy { container: ContainerId(3), target: None, method: cluster::MoveMethod::Rehearsal };
+    assert_eq!(rehearse.level(), REHEARSALS);
 }

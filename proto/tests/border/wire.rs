@@ -318,13 +318,14 @@ fn what_a_container_is_given_of_its_node_comes_back_and_asks_for_its_level() {
     let cluster::Command::CreateContainer { spec, .. } = &mut entry.command else { panic!("{entry:?}") };
     let plain = std::sync::Arc::clone(spec);
     type Change = fn(&mut cluster::ContainerSpec);
-    let changes: [(Change, u32); 6] = [
+    let changes: [(Change, u32); 7] = [
         (|spec| spec.io_weight = cluster::IO_WEIGHT_MAX, proto::level::OWN),
         (|spec| spec.user_namespace = true, proto::level::OWN),
         (|spec| spec.privileges = cluster::Privileges::System, proto::level::PRIVILEGES),
         (|spec| spec.fuse = true, proto::level::PRIVILEGES),
         (|spec| spec.pids_max = cluster::PIDS_MAX_HIGHEST, proto::level::SUPPLY),
         (|spec| spec.ssh_keys = ["ssh-ed25519 AAAA me".into()].into(), proto::level::ACCESS),
+        (|spec| spec.pause_max = cluster::Span::seconds(2), cluster::level::REHEARSALS),
     ];
     for (change, level) in changes {
         let mut changed = cluster::ContainerSpec::clone(&plain);

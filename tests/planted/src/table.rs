@@ -33,8 +33,13 @@ pub const TABLE: &[Bug] = &[
     bug("empty-without-a-look", "(b10)", "the same boot calls itself empty while kept containers run"),
     bug("removed-with-its-containers", "a node is forgotten with what may run there", "only its incarnation is asked for, not its containers"),
     // Live moves:
-    bug("runs-on-after-it-was-sent", "memory used after the source ran on", "the source thaws the container before it kills it"),
-    bug("late-failure-goes-back", "memory used twice", "a restore that failed when the processes ran is tried again on the source"),
+    bug("memory-of-a-failed-attempt-used", "memory used after the source ran on", "a move that goes on by restart resumes what its live attempt had sent"),
+    bug("memory-used-twice", "memory used twice", "the source resumes its memory when the container ends on the target"),
+    bug("failure-of-an-old-attempt-believed", "reports name their attempt", "the end of an earlier attempt ends the current one"),
+    bug("live-epoch-takes-the-new-spec", "memory keeps its spec", "a container with a waiting change moves live, and counts as changed"),
+    bug("drain-done-at-handoff", "a drained node runs nothing", "a node counts as empty while its last containers are being handed off"),
+    bug("runs-on-after-it-was-sent", "the dump ends before the kill", "the source thaws the container before it kills it"),
+    bug("late-failure-goes-back", "memory used after a late error", "a restore that failed when the processes ran is tried again on the source"),
     bug("memory-outlives-a-fence", "memory used after a fence", "the source resumes its memory when the target is fenced"),
     // Orders that the node carries out:
     bug("desired-set-out-of-order", "(9); desired set applied out of order", "an older desired set is believed"),

@@ -209,7 +209,7 @@ impl Step<'_> {
         }
         let mut decision = self.decide_move(&container, from, target, trigger)?;
         let tries_live = || moves::method(self.state, &container, None).is_live();
-        if target.is_none() && method.map_or_else(tries_live, |method| method == MoveMethod::Live) {
+        if target.is_none() && method.map_or_else(tries_live, |method| method != MoveMethod::Restart) {
             decision = moves::prefer_receiver(self.state, &container, decision, &BTreeSet::new());
         }
         let node = decision.chosen.expect("a move is decided only with a target");

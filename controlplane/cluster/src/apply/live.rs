@@ -4,8 +4,11 @@
 
 use std::sync::Arc;
 
+use planted::planted;
+
 use super::{Outcome, Rejected, Step, valid, wrong_state};
-use crate::event::Event;
+use crate::event::{Event, PlannedEvent};
+use crate::level::REHEARSALS;
 use crate::model::container::{Assignment, Container, Order, Placement, Unplaced};
 use crate::model::decision::Trigger;
 use crate::model::ids::{ContainerId, Incarnation, NodeId, Revision};
@@ -22,6 +25,7 @@ pub(super) enum Course {
         pause: Span,
         or_restart: bool,
     },
+    Rehearsal,
     /// With the reason, if a user may have expected a live move.
     Restart(Option<Arc<str>>),
 }
@@ -43,7 +47,8 @@ impl Step<'_> {
         let name = &container.spec.name;
         let Some(held) = container.assignment() else {
             let problem = || wrong_state(format!("{name} cannot move live: it does not run"));
-            return if asked == Some(MoveMethod::Live) { Err(problem()) } else { Ok(Course::Restart(None)) };
+            let is_live = asked.is_some_and(|method| method != MoveMethod::Restart);
+            return if is_live { Err(problem()) } else { Ok(Course::Restart(None)) };
         };
         if held.stage().is_arriving() {
             return Err(wrong_state(format!("{name} is being resumed after a move; try again afterwards")));
@@ -51,6 +56,9 @@ impl Step<'_> {
         // A failover on request is to prove that the container starts there.
         if asked == Some(MoveMethod::Restart) || *trigger == Trigger::FailoverAsked {
             return Ok(Course::Restart(None));
+        }
+        if asked == Some(MoveMethod::Rehearsal) {
+            return self.rehearsal(container, held.node, target);
         }
         let by_request = *trigger == Trigger::Moved { by_request: true };
         let insists = asked.is_some() || by_request && container.spec.moves == Moves::LiveOnly;
@@ -68,6 +76,19 @@ impl Step<'_> {
         }
     }
 
+    fn rehearsal(&self, container: &Container, source: NodeId, target: NodeId) -> Result<Course, Rejected> {
+        let name = &container.spec.name;
+        if let Method::Restart { reason } = moves::method_on_request(self.state, container, Some(target)) {
+            return Err(wrong_state(format!("{name} cannot move live: {reason}")));
+        }
+        // An older agent would really move it.
+        if self.state.node_report(source).is_none_or(|kept| kept.report.feature_level < REHEARSALS) {
+            let source = self.state.node_name(source);
+            return Err(wrong_state(format!("the agent of {source} is too old for a rehearsal; upgrade it")));
+        }
+        Ok(Course::Rehearsal)
+    }
+
     /// Notes the method in a handover that has just begun.
     pub(super) fn set_course(&mut self, container: &mut Container, to: NodeId, course: Course) {
         let (id, name, epoch) = (container.id, container.spec.name.clone(), container.epoch);
@@ -76,6 +97,11 @@ impl Step<'_> {
                 let stage = LiveStage::Leaving { attempt: self.index, or_restart, receiver: None };
                 change_live(container, |live| live.stage = stage);
                 self.events.push(Event::LiveMoveBegun { container: id, name, epoch, to, pause });
+            }
+            Course::Rehearsal => {
+                let stage = LiveStage::Leaving { attempt: self.index, or_restart: false, receiver: None };
+                change_live(container, |live| (live.stage, live.rehearses) = (stage, true));
+                self.events.push(Event::Planned(PlannedEvent::RehearsalBegun { container: id, name, to }));
             }
             Course::Restart(Some(reason)) => {
                 self.events.push(Event::MovesByRestart { container: id, name, epoch, reason });
@@ -105,18 +131,31 @@ impl Step<'_> {
         else {
             return;
         };
-        if *current != attempt {
+        if *current != attempt && !planted!("failure-of-an-old-attempt-believed") {
             return;
         }
         let (restarts, reason) = (refused && *or_restart, valid::tidied(reason));
         let setback = self.setback(&container, &reason, refused);
-        change_live(&mut container, |live| *live = Live { stage: LiveStage::Idle, setback: Some(setback) });
+        change_live(&mut container, |live| (live.stage, live.setback) = (LiveStage::Idle, Some(setback)));
         if restarts {
             let (id, name, epoch) = (container.id, container.spec.name.clone(), container.epoch);
             self.events.push(Event::MovesByRestart { container: id, name, epoch, reason });
             return self.put(container);
         }
         self.back_to_run(container, format!("the live move failed, and it runs on: {reason}").into());
+    }
+
+    /// The target has had the memory, and the container runs on its source. Earlier failures no longer count.
+    pub(super) fn rehearsed(&mut self, mut container: Container, attempt: Revision, took: Span) {
+        let Placement::Assigned(held) = &mut container.placement else { return };
+        let Order::Handoff { target, .. } = held.order else { return };
+        if held.leaving() != Some(attempt) && !planted!("failure-of-an-old-attempt-believed") {
+            return;
+        }
+        (held.order, held.live) = (Order::Run, None);
+        let (id, name) = (container.id, container.spec.name.clone());
+        self.events.push(Event::Planned(PlannedEvent::Rehearsed { container: id, name, to: target, took }));
+        self.put(container);
     }
 
     /// Returns the record of one more failure.
@@ -141,7 +180,7 @@ impl Step<'_> {
         }
         self.hand_over(container, held.node, target, target_incarnation);
         let setback = held.live.and_then(|live| live.setback.clone());
-        self.give_memory(id, Live { stage: LiveStage::Arriving { attempt, way_back: Some(source) }, setback });
+        self.give_memory(id, LiveStage::Arriving { attempt, way_back: Some(source) }, setback);
     }
 
     /// The epoch that was to resume the memory is closed, and nothing has run. The source may try once.
@@ -184,13 +223,13 @@ impl Step<'_> {
             container.home = Some(source);
         }
         self.hand_to(container, source, incarnation, Trigger::Retry);
-        self.give_memory(id, Live { stage: LiveStage::Arriving { attempt, way_back: None }, setback });
+        self.give_memory(id, LiveStage::Arriving { attempt, way_back: None }, setback);
         true
     }
 
-    fn give_memory(&mut self, id: ContainerId, given: Live) {
+    fn give_memory(&mut self, id: ContainerId, stage: LiveStage, setback: Option<Setback>) {
         let Ok(mut container) = self.container(id) else { return };
-        change_live(&mut container, |live| *live = given);
+        change_live(&mut container, |live| (live.stage, live.setback) = (stage, setback));
         self.put(container);
     }
 
@@ -201,6 +240,9 @@ impl Step<'_> {
         let LiveStage::Arriving { way_back, .. } = *held.stage() else { return };
         let (name, node, epoch) = (container.spec.name.clone(), held.node, held.epoch);
         self.events.push(Event::MemoryResumed { container: id, name, node, epoch });
+        if planted!("memory-used-twice") {
+            return;
+        }
         change_live(&mut container, |live| {
             live.stage = LiveStage::Idle;
             live.setback = live.setback.take().filter(|_| way_back.is_none());
@@ -231,5 +273,6 @@ pub(super) fn change_live(container: &mut Container, change: impl FnOnce(&mut Li
     let Placement::Assigned(assignment) = &mut container.placement else { return };
     let mut live = assignment.live.as_deref().cloned().unwrap_or_default();
     change(&mut live);
+    live.rehearses &= matches!(live.stage, LiveStage::Leaving { .. });
     assignment.live = (live != Live::default()).then(|| Arc::new(live));
 }

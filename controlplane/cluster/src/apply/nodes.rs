@@ -160,6 +160,14 @@ impl Step<'_> {
             (IntentOrder::Drain, intent @ Intent::Draining { .. }) => intent,
             (IntentOrder::Drain, _) => Intent::Draining { since },
             (IntentOrder::Maintenance, intent @ Intent::Maintenance { .. }) => intent,
+            (IntentOrder::Maintenance, _)
+                if planted!("drain-done-at-handoff")
+                    && self.state.claims(id).all(|(it, _)| {
+                        it.assignment().is_some_and(|held| matches!(held.order, crate::Order::Handoff { .. }))
+                    }) =>
+            {
+                Intent::Maintenance { since }
+            }
             (IntentOrder::Maintenance, _) if self.state.claim_count(id) > 0 => {
                 let problem =
                     format!("{} still has {} containers; drain it first", node.name, self.state.claim_count(id));

@@ -46,6 +46,9 @@ impl Step<'_> {
                 {
                     self.not_live(container, *attempt, reason, *refused);
                 }
+                Reported::Rehearsed { attempt, took } if owns(&container, node, incarnation, *epoch) => {
+                    self.rehearsed(container, *attempt, *took);
+                }
                 Reported::CannotPrepare { reason } if is_target(&container, node, incarnation, *epoch) => {
                     let container = self.penalised(container, node, reason);
                     self.back_to_run(container, Arc::clone(reason));
@@ -159,6 +162,17 @@ impl Step<'_> {
             }
             End::NotResumed { reason } if order == Some(Order::Run) => {
                 return self.not_resumed(container, from, reason);
+            }
+            End::Exited(_) if planted!("memory-used-twice") && order == Some(Order::Run) => {
+                return self.not_resumed(container, from, &"it has ended".into());
+            }
+            End::Stopped
+                if planted!("memory-of-a-failed-attempt-used")
+                    && container.assignment().is_some_and(|held| held.live.is_some())
+                    && matches!(order, Some(Order::Handoff { .. })) =>
+            {
+                let attempt = container.decision.unwrap_or_default();
+                return self.hand_over_live(container, attempt);
             }
             // It was resumed, and has ended before that was reported.
             End::Exited(_) | End::Unhealthy { .. } if leaving.is_none() => {}

@@ -91,6 +91,7 @@ pub(super) fn spec(state: &State, spec: &ContainerSpec) -> Result<(), Rejected> 
     ports(state, spec)?;
     apart(spec)?;
     ssh_keys::check(&spec.ssh_keys)?;
+    live::pause_max(spec.pause_max)?;
     owners(state, spec)?;
     privileges::check(state, spec)?;
     application_templates(state, spec)

@@ -1,4 +1,4 @@
-//! Events of drains, reboots and resource groups.
+//! Events of drains, reboots, rehearsals of live moves, and resource groups.
 
 use std::fmt;
 use std::sync::Arc;
@@ -53,6 +53,17 @@ pub enum PlannedEvent {
         name: Name,
         node: NodeId,
     },
+    RehearsalBegun {
+        container: ContainerId,
+        name: Name,
+        to: NodeId,
+    },
+    Rehearsed {
+        container: ContainerId,
+        name: Name,
+        to: NodeId,
+        took: Span,
+    },
 }
 
 use PlannedEvent::*;
@@ -69,6 +80,8 @@ impl PlannedEvent {
             GroupRemoved { .. } => "group-removed",
             GroupPlaced { .. } => "group-placed",
             MemberReady { .. } => "group-member-ready",
+            RehearsalBegun { .. } => "rehearsal-begun",
+            Rehearsed { .. } => "rehearsal-passed",
         }
     }
 
@@ -80,6 +93,7 @@ impl PlannedEvent {
             | RebootOverdue { node }
             | StopOrdered { node, .. }
             | MemberReady { node, .. } => Some(*node),
+            RehearsalBegun { to, .. } | Rehearsed { to, .. } => Some(*to),
             GroupPlaced { node, .. } => *node,
             GroupChanged { .. } | GroupRemoved { .. } => None,
         }
@@ -87,7 +101,10 @@ impl PlannedEvent {
 
     pub(super) fn container(&self) -> Option<ContainerId> {
         match self {
-            StopOrdered { container, .. } | MemberReady { container, .. } => Some(*container),
+            StopOrdered { container, .. }
+            | MemberReady { container, .. }
+            | RehearsalBegun { container, .. }
+            | Rehearsed { container, .. } => Some(*container),
             _ => None,
         }
     }
@@ -117,6 +134,10 @@ impl Tell for PlannedEvent {
             }
             GroupPlaced { group, trigger, .. } => write!(f, "group {group} goes to {on}: {}", trigger.told(names)),
             MemberReady { name, .. } => write!(f, "{name} is ready on {on}"),
+            RehearsalBegun { name, .. } => write!(f, "{name} rehearses a live move to {on}"),
+            Rehearsed { name, took, .. } => {
+                write!(f, "{name} has passed its rehearsal: {on} had its memory after {took}; it runs on where it was")
+            }
         }
     }
 }

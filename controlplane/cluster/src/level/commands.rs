@@ -1,8 +1,7 @@
 //! The feature level of every command of the log. Each names all its fields, so that a new one does not compile without a level.
 
 use super::{
-    ACCESS, BUDGETS, CAPACITY, DEFAULTS, FIRST, Level, MIGRATION, SUPPLY, SYSTEM, TEMPLATES, newest,
-    table::of_addresses,
+    ACCESS, BUDGETS, CAPACITY, DEFAULTS, FIRST, Level, SUPPLY, SYSTEM, TEMPLATES, newest, table::of_addresses,
 };
 use crate::command::Command;
 use crate::model::template::TemplateDefaults;
@@ -88,7 +87,7 @@ impl Level for Command {
             Command::TryAgain { container: _ } => SUPPLY,
             Command::RetryStart { container: _ } => DEFAULTS,
             Command::Excuse { container: _, node: _ } => BUDGETS,
-            Command::MoveBy { container: _, target: _, method: _ } => MIGRATION,
+            Command::MoveBy { container: _, target: _, method } => method.level(),
         }
     }
 }

@@ -7,6 +7,7 @@
 mod table;
 mod commands;
 mod reduced;
+mod live;
 
 pub use reduced::{made_plain, of_report, plain, reduced};
 
@@ -60,6 +61,8 @@ pub const BALANCE: u32 = 11;
 pub const DISKS: u32 = 12;
 /// Networks may be strict. Nodes report their addresses, which systems may not claim.
 pub const FILTERS: u32 = 12;
+/// Containers with users of their own move live. Live moves can be rehearsed, and a container can limit its pause.
+pub const REHEARSALS: u32 = 12;
 
 /// The highest level that this build reads.
 pub const NEWEST: u32 = 12;

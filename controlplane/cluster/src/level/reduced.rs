@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use super::{CAPACITY, DISKS, FILTERS, Level, MIGRATION, OWN, PRIVILEGES, SHELTER, SYSTEM};
+use super::{CAPACITY, DISKS, FILTERS, Level, MIGRATION, OWN, PRIVILEGES, REHEARSALS, SHELTER, SYSTEM};
 use crate::command::{Command, IntentOrder, Report, Reported, WorkCommand};
 use crate::model::container::{End, Observed};
+use crate::model::live::LiveReport;
 use crate::model::planned_work::DrainOptions;
 use crate::model::report::{Forwarding, NodeReport};
 use crate::model::upkeep::Limit;
@@ -40,6 +41,9 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
     }
     if level < FILTERS {
         kept.addresses = Arc::default();
+    }
+    if level < REHEARSALS {
+        kept.live = Arc::new(LiveReport { own_users: false, ..(*kept.live).clone() });
     }
     if level < MIGRATION {
         kept.live = Arc::default();

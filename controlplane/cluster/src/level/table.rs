@@ -10,7 +10,7 @@ use imbl::OrdMap;
 
 use super::{
     ACCESS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DISKS, DRAINS, FILTERS, FIRST, GROUPS, Level, MIGRATION, OWN,
-    PRIVILEGES, RECOVERY, SHELTER, SUPPLY, SYSTEM, TEMPLATES, newest,
+    PRIVILEGES, RECOVERY, REHEARSALS, SHELTER, SUPPLY, SYSTEM, TEMPLATES, newest,
 };
 use crate::command::{HealthChange, Registration, Report, Reported};
 use crate::model::container::{
@@ -109,6 +109,7 @@ since_for_members_and_agents! {
         disks: DISKS, DISKS;
         ssh_keys: ACCESS, ACCESS;
         moves: MIGRATION, FIRST;
+        pause_max: REHEARSALS, FIRST;
         group: GROUPS, GROUPS;
     }
 }
@@ -174,7 +175,7 @@ since! {
         on_quorum_loss: FIRST,
         order: inside,
         since: FIRST,
-        live: MIGRATION,
+        live: MIGRATION inside,
     }
 
     Status {
@@ -323,7 +324,7 @@ since! {
         addresses: FILTERS,
         networks_lost: SHELTER,
         devices: DISKS,
-        live: MIGRATION,
+        live: MIGRATION inside,
     }
 
     StorageFinding {
@@ -405,6 +406,7 @@ impl Level for Reported {
             Reported::Prepared | Reported::CannotPrepare { reason: _ } => FIRST,
             Reported::Receiving { attempt: _, receiver: _ } => MIGRATION,
             Reported::NotLive { attempt: _, reason: _, refused: _ } => MIGRATION,
+            Reported::Rehearsed { attempt: _, took: _ } => REHEARSALS,
         }
     }
 }

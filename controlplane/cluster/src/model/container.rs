@@ -114,6 +114,8 @@ pub struct ContainerSpec {
     pub ssh_keys: Arc<[Box<str>]>,
     /// The planned moves that it allows. Used by the control plane only.
     pub moves: Moves,
+    /// Longest pause of a live move; zero takes that of the cluster. Used by the control plane only.
+    pub pause_max: Span,
     /// Its resource group. Changes take effect at once.
     pub group: Option<Arc<GroupMember>>,
 }
@@ -175,6 +177,7 @@ impl Hash for ContainerSpec {
             disks,
             ssh_keys,
             moves,
+            pause_max,
             group,
         } = self;
         (name, template, storage, command, environment, resources).hash(state);
@@ -198,6 +201,7 @@ impl Hash for ContainerSpec {
         added(170, services, state);
         added(47, ssh_keys, state);
         added(140, moves, state);
+        added(220, pause_max, state);
         added(150, group, state);
         added(200, disks, state);
     }
@@ -520,6 +524,7 @@ impl ContainerSpec {
             disks: Arc::default(),
             ssh_keys: Arc::default(),
             moves: Moves::default(),
+            pause_max: Span::ZERO,
             group: None,
         }
     }
@@ -537,6 +542,7 @@ impl ContainerSpec {
             health: other.health.clone(),
             apart: Arc::clone(&other.apart),
             moves: other.moves,
+            pause_max: other.pause_max,
             group: other.group.clone(),
             services: Arc::clone(&other.services),
             // Of no use after the first start, so a change asks for no restart.

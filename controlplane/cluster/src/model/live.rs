@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::container::{Assignment, End, Order};
+use super::container::{Assignment, End, Order, added};
 use super::ids::{ContainerId, Epoch, Incarnation, NodeId, Revision};
 use super::time::{Span, WallTime};
 
@@ -30,14 +31,26 @@ pub enum Moves {
 pub enum MoveMethod {
     Live,
     Restart,
+    /// A live move up to the kill. The container then runs on at its source.
+    Rehearsal,
 }
 
 /// The part of an assignment that concerns live moves.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Live {
     pub stage: LiveStage,
     /// The last live move that failed since the container was started or last arrived.
     pub setback: Option<Setback>,
+    /// The stage is `Leaving`, and the container is to run on once the target has its memory.
+    pub rehearses: bool,
+}
+
+impl Hash for Live {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let Live { stage, setback, rehearses } = self;
+        (stage, setback).hash(state);
+        added(220, rehearses, state);
+    }
 }
 
 /// An `attempt` is the revision at which the move was ordered. All attempts of one epoch look alike otherwise, and
@@ -80,6 +93,11 @@ impl Assignment {
             LiveStage::Leaving { attempt, .. } => Some(*attempt),
             LiveStage::Idle | LiveStage::Arriving { .. } => None,
         }
+    }
+
+    /// Whether it is leaving its node only as a rehearsal.
+    pub fn rehearses(&self) -> bool {
+        self.live.as_ref().is_some_and(|live| live.rehearses)
     }
 
     /// Whether the stage is one that the order allows.
@@ -145,14 +163,15 @@ impl Setback {
 pub enum LiveOrder {
     /// Get ready to take the memory.
     Receive { attempt: Revision },
-    /// Freeze the container and send its memory. Let it run on if that takes longer than `pause_max`.
-    Send { attempt: Revision, receiver: Receiver, pause_max: Span },
+    /// Freeze the container and send its memory. Let it run on if that takes longer than `pause_max`, and in any case
+    /// if it only `rehearses`.
+    Send { attempt: Revision, receiver: Receiver, pause_max: Span, rehearses: bool },
     /// Begin the epoch with the memory of that attempt.
     Resume { attempt: Revision },
 }
 
 /// A node's ability to move containers live. The default is that of a node that cannot.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LiveReport {
     /// A throw-away container was saved and resumed there.
     pub works: bool,
@@ -160,6 +179,16 @@ pub struct LiveReport {
     pub cpu_flags: Arc<str>,
     /// Containers that cannot be saved or use much memory; at most [`LiveReport::FINDINGS_MAX`].
     pub findings: BTreeMap<ContainerId, LiveFinding>,
+    /// Its agent also moves containers that have users of their own.
+    pub own_users: bool,
+}
+
+impl Hash for LiveReport {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let LiveReport { works, cpu_flags, findings, own_users } = self;
+        (works, cpu_flags, findings).hash(state);
+        added(220, own_users, state);
+    }
 }
 
 impl LiveReport {

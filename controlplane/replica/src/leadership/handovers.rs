@@ -87,7 +87,10 @@ impl Overdue {
                 Order::Handoff { since, .. } => {
                     let budget = draft.state.settings().handover_budget;
                     // A live move that fails may go on by restart.
-                    let pause = assignment.live.as_ref().map_or(Span::ZERO, |_| draft.state.settings().pause_max);
+                    let pause = assignment
+                        .live
+                        .as_ref()
+                        .map_or(Span::ZERO, |_| cluster::moves::pause_max(draft.state, container));
                     // It lets go of its disks before it gets the stop signal.
                     let has_disks = !container.spec_in_force().disks.is_empty();
                     let release = if has_disks { container.spec.stop_grace + RELEASE_BUDGET } else { Span::ZERO };

@@ -487,7 +487,9 @@ fn is_news(state: &State, node: NodeId, report: &Report) -> bool {
                 matches!(assignment.stage(), LiveStage::Leaving { receiver: Some(it), .. } if it == receiver);
             assignment.leaving() == Some(*attempt) && matches!(assignment.order, Order::Prepare { .. }) && !is_known
         }
-        Reported::NotLive { attempt, .. } => assignment.leaving() == Some(*attempt),
+        Reported::NotLive { attempt, .. } | Reported::Rehearsed { attempt, .. } => {
+            assignment.leaving() == Some(*attempt) || planted!("failure-of-an-old-attempt-believed")
+        }
         Reported::Observed(observed) => {
             let status = state.status(report.container).filter(|status| status.epoch == report.epoch);
             let is_ready_again = |status: &cluster::Status| *observed == Observed::Running && status.unready.is_some();

@@ -122,11 +122,7 @@ pub(super) fn shown(container: &v1::Container) -> String {
         ),
         (
             "users",
-            if spec.user_namespace {
-                "mapped to unprivileged users of the node; rules out live migration".to_owned()
-            } else {
-                String::new()
-            },
+            if spec.user_namespace { "mapped to unprivileged users of the node".to_owned() } else { String::new() },
         ),
         ("class", word(spec.class().as_str_name(), "CONTAINER_CLASS_")),
         ("priority", spec.priority.map_or(String::new(), |it| it.to_string())),

@@ -3,10 +3,10 @@
 use anyhow::{Result, bail};
 use proto::v1;
 
-use super::display::{node_of, runs};
-use super::{Target, get, moved, ordered};
+use super::display::{node_of, runs, state};
+use super::{Target, awaited, get, moved, ordered};
 use crate::output::time;
-use crate::session::Session;
+use crate::session::{Look, Session};
 
 pub(super) async fn run(session: &Session, target: Target, to: String, method: v1::MoveMethod) -> Result<()> {
     let Target { container, wait, planning } = target;
@@ -14,6 +14,12 @@ pub(super) async fn run(session: &Session, target: Target, to: String, method: v
     let (request_id, name) = (String::new(), container.clone());
     let request = v1::MoveContainerRequest { request_id, container: name, node: to, method: method.into() };
     let Some(change) = planning.order(session, request, &format!("move {container}")).await? else { return Ok(()) };
+    if method == v1::MoveMethod::Rehearsal {
+        return match wait.or(true) {
+            true => rehearsed(session, &container, change.revision).await,
+            false => ordered(session, &change, &format!("{container} is rehearsing a live move")),
+        };
+    }
     if !wait.or(true) {
         return ordered(session, &change, &format!("{container} is being moved"));
     }
@@ -36,6 +42,26 @@ pub(super) async fn run(session: &Session, target: Target, to: String, method: v
     Ok(())
 }
 
+/// Waits for the end of the rehearsal that was ordered at revision `from`, and prints its result.
+async fn rehearsed(session: &Session, container: &str, from: u64) -> Result<()> {
+    const ENDS: [&str; 5] =
+        ["rehearsal-passed", "handover-aborted", "memory-lost", "container-closed", "container-displaced"];
+    let ended = session.until(awaited("rehearsing a move of", container, container, from), async || {
+        let now = get(session, container).await?;
+        let events = events_since(session, container, from).await;
+        Ok(match events.into_iter().find(|event| ENDS.contains(&&*event.kind)) {
+            Some(end) => Look::Reached(end),
+            None => Look::NotYet(state(&now)),
+        })
+    });
+    let end = ended.await?;
+    if end.kind != ENDS[0] {
+        bail!("the rehearsal has failed: {}", end.text);
+    }
+    session.print("Event", &end, || end.text.clone());
+    Ok(())
+}
+
 /// Returns the events of a container from that revision on; none if they cannot be read, for the move is done anyway.
 async fn events_since(session: &Session, container: &str, from_revision: u64) -> Vec<v1::Event> {
     let filter = Some(v1::EventFilter { container: container.to_owned(), ..v1::EventFilter::default() });
@@ -54,5 +80,7 @@ pub(super) fn outlook(container: &v1::Container) -> String {
         v1::MoveMethod::Live => format!("can move live, with a pause of about {}", time(outlook.pause_ms)),
         _ => format!("would not move live: {}", outlook.reason),
     });
-    allowed.into_iter().chain(now).collect::<Vec<_>>().join("; ")
+    let pause_max = container.spec.as_ref().map(|spec| spec.pause_max_ms).filter(|millis| *millis > 0);
+    let pause_max = pause_max.map(|millis| format!("may pause for {}", time(millis)));
+    allowed.into_iter().chain(pause_max).chain(now).collect::<Vec<_>>().join("; ")
 }

@@ -498,6 +498,7 @@ fn report(report: &Report) -> String {
         Reported::Prepared => "prepared".to_owned(),
         Reported::CannotPrepare { reason } => format!("cannot prepare, {reason}"),
         Reported::Receiving { attempt, .. } => format!("receiving {}", attempt.0),
+        Reported::Rehearsed { attempt, .. } => format!("rehearsed {}", attempt.0),
         Reported::NotLive { attempt, reason, .. } => format!("not live {}, {reason}", attempt.0),
         Reported::Ready => "ready".to_owned(),
     };

@@ -12,7 +12,7 @@ const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
 
 fn reports(story: &mut Story, node: NodeId, live: LiveReport) {
-    let report = Arc::new(NodeReport { live: Arc::new(live), ..NodeReport::default() });
+    let report = Arc::new(NodeReport { live: Arc::new(live), feature_level: level::NEWEST, ..NodeReport::default() });
     story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
 }
 
@@ -112,6 +112,56 @@ fn each_obstacle_is_named_beforehand() {
     let settings = SettingsChange { pause_max: Some(Span::seconds(2)), ..SettingsChange::default() };
     story.done(Command::UpdateSettings { settings: settings.into() });
     assert!(reason(&story, web, N3).starts_with("it would pause for about 4.5"), "{}", reason(&story, web, N3));
+}
+
+#[test]
+fn own_users_need_new_agents_on_both_nodes() {
+    let (mut story, _) = running(Moves::Any);
+    let mapped = story.run(ContainerSpec { user_namespace: true, possible_owners: [N1, N2].into(), ..spec("mapped") });
+    let source = story.on(mapped).expect("it runs");
+    let target = if source == N1 { N2 } else { N1 };
+    assert_eq!(reason(&story, mapped, target), "it has users of its own, which cannot be saved");
+    reports(&mut story, source, LiveReport { own_users: true, ..able("avx sse2") });
+    assert!(reason(&story, mapped, target).contains("has an agent that is too old"));
+    reports(&mut story, target, LiveReport { own_users: true, ..able("avx sse2") });
+    assert_eq!(reason(&story, mapped, target), "live");
+}
+
+#[test]
+fn a_drain_takes_live_moves_first_and_a_container_limits_its_own_pause() {
+    let (mut story, web) = running(Moves::Any);
+    let here = |called| ContainerSpec { preferred_owners: [[N1].into()].into(), priority: 900, ..spec(called) };
+    let hasty = story.run(ContainerSpec { pause_max: Span::millis(100), ..here("hasty") });
+    let patient = story.run(ContainerSpec { pause_max: Span::seconds(30), ..here("patient") });
+    assert!(reason(&story, hasty, N2).ends_with("its own `--pause-max` allows 100 ms"));
+    story.done(Command::SetNodeIntent { node: N1, intent: command::IntentOrder::Drain });
+    story.plan();
+    assert!(story.order(hasty) == Order::Run && story.order(web) != Order::Run);
+    hand_off(&mut story, patient);
+    let order = order_to(&story, patient, Claim::Owner);
+    assert!(matches!(order, Some(LiveOrder::Send { pause_max, .. }) if pause_max == Span::seconds(30)));
+}
+
+#[test]
+fn a_rehearsal_ends_at_the_source_and_clears_earlier_failures() {
+    let (mut story, web) = running(Moves::Any);
+    let rehearse = |story: &mut Story| {
+        story.done(Command::MoveBy { container: web, target: Some(N2), method: MoveMethod::Rehearsal });
+        hand_off(story, web)
+    };
+    let first = rehearse(&mut story);
+    assert!(matches!(order_to(&story, web, Claim::Owner), Some(LiveOrder::Send { rehearses: true, .. })));
+    source_fails(&mut story, web, first, true);
+    assert!(story.order(web) == Order::Run && reason(&story, web, N2).contains("its last live move failed"));
+    let second = rehearse(&mut story);
+    for (attempt, is_over) in [(first, false), (second, true)] {
+        let passed = Reported::Rehearsed { attempt, took: Span::millis(300) };
+        story.report(N1, story.incarnation(N1), web, Epoch(1), passed).expect("taken");
+        assert_eq!(story.order(web) == Order::Run, is_over);
+    }
+    assert_eq!((story.on(web), reason(&story, web, N2)), (Some(N1), "live".to_owned()));
+    frozen(&mut story, web);
+    assert!(matches!(order_to(&story, web, Claim::Owner), Some(LiveOrder::Send { rehearses: false, .. })));
 }
 
 #[test]
