@@ -13,7 +13,7 @@ use nodeagent::agent::{self, Ended};
 use nodeagent::config::{self, LogFormat, Options};
 use nodeagent::control::{self, Status};
 use nodeagent::drivers::areas::Plan;
-use nodeagent::drivers::checkpoint::{dump, proof, restore};
+use nodeagent::drivers::checkpoint::{afterwards, dump, proof, restore};
 use nodeagent::drivers::images::attach;
 use nodeagent::drivers::network::{announce, plug};
 use nodeagent::drivers::oci::privileges::numbers;
@@ -100,7 +100,19 @@ enum Order {
     Freeze { plan: String },
     /// Start a container from saved memory (used by the agent itself)
     #[command(hide = true)]
-    Resume { plan: String },
+    Resume {
+        plan: String,
+        /// Words that were meant for the runtime's `start`
+        _start: Vec<String>,
+    },
+    /// Run a program with the clocks of a resumed container (used by the agent itself)
+    #[command(hide = true)]
+    JoinClocks {
+        pid: i32,
+        state: PathBuf,
+        #[arg(last = true)]
+        command: Vec<std::ffi::OsString>,
+    },
     /// Save and resume a test process (used by the agent itself)
     #[command(hide = true)]
     ProveCriu { part: proof::Part },
@@ -199,7 +211,8 @@ fn carry_out(order: Order) -> anyhow::Result<()> {
         Order::ResizeTmpfs { plan } => tmpfs::resize(&serde_json::from_str(&plan)?),
         Order::BeginSystem { plan, runtime } => match system::begin(&serde_json::from_str(&plan)?, &runtime)? {},
         Order::Freeze { plan } => dump::run(&serde_json::from_str(&plan)?),
-        Order::Resume { plan } => restore::run(&serde_json::from_str(&plan)?),
+        Order::Resume { plan, .. } => restore::run(&serde_json::from_str(&plan)?),
+        Order::JoinClocks { pid, state, command } => match afterwards::join_clocks(pid, &state, &command)? {},
         Order::ProveCriu { part } => proof::run(part),
         Order::WorkOnArea { plan } => {
             let plan: Plan = serde_json::from_str(&plan)?;

@@ -36,6 +36,8 @@ const PAGES_LOOK: Duration = Duration::from_millis(5);
 /// Interval of looks at all open files of a container. A young one is looked at more often, because it is still opening
 /// them.
 const OBSTACLES_EVERY: Duration = Duration::from_secs(300);
+/// Refusals of CRIU that mean that one process had just written to another, such as the journal.
+const OF_THE_MOMENT: [&str; 2] = ["Control messages in queue", "closed in-flight socket"];
 
 pub(super) struct Moves {
     images: Images,
@@ -220,6 +222,11 @@ impl Containers {
         if let Some(obstacle) = obstacle(&sighted, pid, &leaf, &pause::bridges(&run_dir).unwrap_or_default()) {
             return Err(NotMoved::Refused(obstacle));
         }
+        // The target finds the interfaces by their names.
+        let netns = std::fs::File::open(format!("/proc/{pid}/ns/net")).map_err(|_| gone())?;
+        if let Ok(Some(name)) = pause::missing_end(&run_dir, &leaf, &netns) {
+            return Err(NotMoved::Refused(format!("it has renamed its interface {name}, or given it away")));
+        }
         let images = &self.moves.images;
         let folder = images.0.display();
         let image =
@@ -284,7 +291,8 @@ impl Containers {
             dump::end_if_orphaned(&sighted.bundle, &sighted.group);
             let finding = LiveFinding { epoch: key.1, ..LiveFinding::default() };
             let mut look = before.remove(&key).unwrap_or(Look { first: now, next: now, finding });
-            if look.next <= now {
+            // A user who has removed an obstacle is waiting for this look.
+            if look.next <= now || !look.finding.obstacle.is_empty() {
                 let pid = self.first_process(&workload, &sighted);
                 let found = pid.and_then(|pid| obstacle(&sighted, pid, &leaf_of(&workload), &bridges));
                 look.finding.obstacle = found.unwrap_or_default().into();
@@ -326,6 +334,11 @@ fn stream(frozen: &Frozen, mut sender: Sender, pause_max: Duration) -> Result<u6
     loop {
         match frozen.outcome(PAGES_LOOK) {
             Some(Outcome::Saved) => break,
+            Some(Outcome::Refused(reason)) if OF_THE_MOMENT.iter().any(|words| reason.contains(words)) => {
+                return Err(NotMoved::Failed(
+                    "a message between two of its processes was unread; try again".to_owned(),
+                ));
+            }
             Some(Outcome::Refused(reason)) => return Err(NotMoved::Refused(reason)),
             None if Instant::now() >= until => return Err(late()),
             None => sender.send(image, image::is_pages, until).map_err(not_sent)?,

@@ -37,7 +37,12 @@ pub fn attend(findings: &Findings, containers: &Containers) {
             (Some(criu), None) => Proven::renewed(&mut proven, criu),
         };
         let live = match verdict {
-            Ok(_) => LiveReport { works: true, cpu_flags: cpu_flags.clone(), findings: containers.live_findings() },
+            Ok(_) => LiveReport {
+                works: true,
+                cpu_flags: cpu_flags.clone(),
+                findings: containers.live_findings(),
+                own_users: true,
+            },
             Err(_) => LiveReport::default(),
         };
         findings.note(|report| {

@@ -15,9 +15,7 @@ const NOT_STARTED: &str = "exec.fifo";
 
 /// `state` is the runtime's folder for the container, whose first process was `before` and is `now`.
 pub(super) fn adopt(state: &Path, before: i32, now: i32) -> anyhow::Result<()> {
-    let Some((name, pid, start)) = FORMATS.into_iter().find(|(name, ..)| state.join(name).exists()) else {
-        bail!("{} holds no state of crun or runc", state.display());
-    };
+    let (name, pid, start) = format(state)?;
     let mut known: Value = serde_json::from_slice(&fs::read(state.join(name))?)?;
     if known[pid] != before || !known[start].is_u64() {
         bail!("this version of the runtime keeps its state in an unknown form");
@@ -33,6 +31,25 @@ pub(super) fn adopt(state: &Path, before: i32, now: i32) -> anyhow::Result<()> {
     }
     fs::write(state.join(name), known.to_string())?;
     Ok(fs::remove_file(state.join(NOT_STARTED))?)
+}
+
+/// Notes the start time of the first process `pid` as this process sees it. That depends on the time namespace, and a
+/// runtime that sees another one takes the container for ended.
+pub(super) fn follow_clock(state: &Path, pid: i32) -> anyhow::Result<()> {
+    let ((name, _, start), seen) = (format(state)?, start_time(pid)?);
+    let mut known: Value = serde_json::from_slice(&fs::read(state.join(name))?)?;
+    if known[start] != seen {
+        known[start] = seen.into();
+        // The runtime may be reading it for another program.
+        let fresh = state.join(format!("{name}.{}", std::process::id()));
+        fs::write(&fresh, known.to_string()).and_then(|()| fs::rename(&fresh, state.join(name)))?;
+    }
+    Ok(())
+}
+
+fn format(state: &Path) -> anyhow::Result<(&'static str, &'static str, &'static str)> {
+    let found = FORMATS.into_iter().find(|(name, ..)| state.join(name).exists());
+    found.with_context(|| format!("{} holds no state of crun or runc", state.display()))
 }
 
 /// Returns field 22 of the process's `stat`. The name in field 2 may hold anything.

@@ -151,12 +151,25 @@ impl Options {
             orphan_pts_master: true,
             log_file: LOG.to_owned(),
             ghost_limit: DELETED_BYTES_MAX,
-            watched_below: vec!["/usr/share/dbus-1".to_owned()],
+            watched_below: ["/usr/share/dbus-1", "/usr/share/zoneinfo"].map(str::to_owned).into(),
             network_lock: NO_NETWORK_LOCK,
             cgroups: Some(cgroups),
             ..Options::default()
         }
     }
+}
+
+/// Returns the top group of the workload `leaf` in each hierarchy, from the lines of a process such as `4:memory:/a/b`. The
+/// group of cgroup2 stands for all controllers that name no other.
+pub fn cgroup_roots(groups: &str, leaf: &str) -> Vec<Pair> {
+    let top = |path: &str| match path.split_once(&format!("/{leaf}/")) {
+        Some((above, _)) => format!("{above}/{leaf}"),
+        None => path.to_owned(),
+    };
+    let all = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+    let all: Vec<Pair> = all.map(|(controller, path)| Pair { key: controller.to_owned(), value: top(path) }).collect();
+    let usual = all.iter().find(|root| root.key.is_empty()).map(|root| root.value.clone());
+    all.into_iter().filter(|root| root.key.is_empty() || Some(&root.value) != usual.as_ref()).collect()
 }
 
 pub struct Criu {
@@ -291,10 +304,16 @@ fn first_error(folder: &Path) -> String {
     cause(&String::from_utf8_lossy(&log)).unwrap_or("its log names no reason").to_owned()
 }
 
-/// Returns the first error of a log, which is the cause of the others. A limit that CRIU cannot raise does not stop it.
+/// Returns the first error of a log, which is the cause of the others. CRIU goes on after a limit that it cannot
+/// raise, and after looking for an iptables that is not there.
 fn cause(log: &str) -> Option<&str> {
     let errors = log.lines().filter_map(|line| line.split_once("Error (")?.1.split_once("): "));
-    errors.map(|(_, text)| text.trim()).find(|text| !text.starts_with("rlimit:"))
+    let is_harmless = |text: &str| {
+        text.starts_with("rlimit:")
+            || text.starts_with("execvp(\"ip") && text.contains("tables")
+            || text.ends_with(" -V failed")
+    };
+    errors.map(|(_, text)| text.trim()).find(|text| !is_harmless(text))
 }
 
 #[cfg(test)]
@@ -302,8 +321,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_controllers_with_a_group_of_their_own_are_named() {
+        let roots =
+            cgroup_roots("5:rdma:/\n4:cpu,cpuacct:/q/c1-2\n1:name=systemd:/q/c1-2/init.scope\n0::/q/c1-2\n", "c1-2");
+        let roots: Vec<_> = roots.iter().map(|root| (root.key.as_str(), root.value.as_str())).collect();
+        assert_eq!(roots, [("rdma", "/"), ("", "/q/c1-2")]);
+    }
+
+    #[test]
     fn the_cause_of_a_refusal_is_its_first_real_error() {
         let log = "(00.01) Error (criu/util.c:1533): rlimit: Can't setup RLIMIT_NOFILE for self: Operation not permitted\n\
+                   Error (criu/util.c:641): execvp(\"iptables-save\", ...) failed: No such file or directory\n\
+                   (00.02) Error (criu/util.c:1722): iptables-save -V failed\n\
                    (00.02) Warn  (criu/net.c:1): no matter\n\
                    (00.03)      1: Error (criu/namespaces.c:4): Can't dump nested pid namespace for 7\n\
                    (00.04) Error (criu/cr-dump.c:2111): Dumping FAILED.\n";

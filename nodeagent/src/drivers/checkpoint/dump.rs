@@ -11,14 +11,16 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use rustix::fs::{AtFlags, CWD, StatxFlags};
 use rustix::process::{Resource, Rlimit, Signal};
 use serde::{Deserialize, Serialize};
 
 use super::criu::{self, Criu, Failure, Options, Pair};
-use super::image::{Externals, Image, NETWORK};
+use super::image::{BOOT_ID, Externals, Image, NETWORK};
+use super::own_users::{self, OwnUsers};
 use crate::drivers::network::pause;
+use crate::drivers::network::pause::backlog::{self, Backlog};
 
 /// Time for all processes to freeze. One that takes longer waits for a storage.
 const FREEZES_WITHIN: Duration = Duration::from_secs(1);
@@ -97,7 +99,8 @@ impl Frozen {
     pub fn abandon(mut self) {
         kill(&self.plan.group);
         let _ = self.process.kill();
-        let _ = self.process.wait();
+        // Its end waits for the kernel to close a packet socket, and the target waits for this stop.
+        std::thread::spawn(move || self.process.wait());
     }
 }
 
@@ -116,7 +119,7 @@ fn kill(group: &Path) {
 
 /// The program itself. It fails only if the container cannot run on, and has killed it then.
 pub fn run(plan: &Plan) -> anyhow::Result<()> {
-    let (mut mark, criu) = match prepare(plan) {
+    let Prepared { mut mark, criu, netns, users } = match prepare(plan) {
         Ok(prepared) => prepared,
         Err(error) => {
             say(&Outcome::Refused(format!("{error:#}")));
@@ -135,16 +138,26 @@ pub fn run(plan: &Plan) -> anyhow::Result<()> {
             }
         }
     });
+    let backlog = Backlog::open(&plan.run_dir, &plan.leaf);
     // Frozen first: a segment that is sent after the unplugging would be repeated only after a second.
     let frozen = mark.write_all(b"1").map_err(Into::into).and_then(|()| freeze(&plan.group));
+    // A file of lxcfs that was opened since the last look would make CRIU hang.
+    let obstacle = || users.as_ref().and_then(|_| super::obstacles::find(&plan.group, plan.pid));
+    let frozen = frozen.and_then(|()| obstacle().map_or(Ok(()), |obstacle| Err(anyhow!(obstacle))));
+    // Without it clients only wait longer.
+    let backlog = backlog.and_then(|backlog| backlog.begin().map(|()| backlog)).ok();
+    let arrived = || backlog.as_ref().map(Backlog::take).unwrap_or_default();
     let unplugged = frozen.and_then(|()| pause::unplug(&plan.run_dir, &plan.leaf).context("unplug"));
-    let saved = match unplugged {
-        Ok(()) => criu.dump(&plan.image.0),
-        Err(error) => Err(Failure::Refused(format!("{error:#}"))),
+    let saved = match (unplugged, users) {
+        (Ok(()), Some(users)) => users.while_saved(&netns, || criu.dump(&plan.image.0)),
+        (Ok(()), None) => criu.dump(&plan.image.0),
+        (Err(error), _) => Err(Failure::Refused(format!("{error:#}"))),
     };
-    drop(done);
+    drop((done, netns));
+    let frames = arrived();
     match saved {
         Ok(()) => {
+            let _ = plan.image.write_backlog(&frames);
             say(&Outcome::Saved);
             let _ = until_released.join();
         }
@@ -154,7 +167,10 @@ pub fn run(plan: &Plan) -> anyhow::Result<()> {
             bail!("{} is killed, because it may be damaged: {reason}", plan.leaf);
         }
     }
-    if let Err(error) = pause::plug_in(&plan.run_dir, &plan.leaf) {
+    let plugged = pause::plug_in(&plan.run_dir, &plan.leaf);
+    if let Err(error) =
+        plugged.and_then(|()| backlog::deliver(&plan.run_dir, &plan.leaf, &[frames, arrived()].concat()))
+    {
         eprintln!("quorate-agent: connect {} again: {error}", plan.leaf);
     }
     fs::write(plan.group.join("cgroup.freeze"), "0").inspect_err(|_| kill(&plan.group)).context("thaw")?;
@@ -166,8 +182,15 @@ fn say(outcome: &Outcome) {
     let _ = writeln!(io::stdout(), "{}", serde_json::to_string(outcome).unwrap_or_default());
 }
 
+struct Prepared {
+    mark: File,
+    criu: Criu,
+    netns: File,
+    users: Option<OwnUsers>,
+}
+
 /// Does everything that can be done while the container runs.
-fn prepare(plan: &Plan) -> anyhow::Result<(File, Criu)> {
+fn prepare(plan: &Plan) -> anyhow::Result<Prepared> {
     let mark = File::options().create(true).append(true).open(plan.bundle.join(MARK)).context("open its bundle")?;
     mark.lock().context("wait for an earlier dump")?;
     if mark.metadata()?.len() > 0 {
@@ -178,15 +201,25 @@ fn prepare(plan: &Plan) -> anyhow::Result<(File, Criu)> {
     fs::create_dir_all(&own)
         .and_then(|()| fs::write(own.join("cgroup.procs"), "0"))
         .context("join the guard's tree")?;
+    let groups = fs::read_to_string(format!("/proc/{}/cgroup", plan.pid)).context("read its control groups")?;
     let mut options = Options {
+        // CRIU would otherwise save only groups with processes, and lose the owners and limits of those above them.
+        cgroup_roots: criu::cgroup_roots(&groups, &plan.leaf),
         pid: Some(plan.pid),
         leave_running: true,
         freeze_cgroup: plan.group.to_string_lossy().into_owned(),
         ..Options::usual(criu::CGROUPS_SOFT)
     };
-    let externals = externals(plan, &mut options).context("look at its mounts")?;
+    let netns = File::open(format!("/proc/{}/ns/net", plan.pid)).context("open its network namespace")?;
+    let users = OwnUsers::of(plan.pid, &netns, &plan.group).context("read its settings")?;
+    let externals = Externals { users, ..externals(plan, &mut options).context("look at its mounts")? };
+    if externals.users.is_some() {
+        own_users::detach_from_node(plan.pid).context("make its mounts private")?;
+    } else {
+        options.external.push(format!("net[{}]:{NETWORK}", netns.metadata()?.ino()));
+    }
     plan.image.write_externals(&externals).context("write its image")?;
-    Ok((mark, Criu::start(&plan.criu, options)?))
+    Ok(Prepared { mark, criu: Criu::start(&plan.criu, options)?, netns, users: externals.users })
 }
 
 fn freeze(group: &Path) -> anyhow::Result<()> {
@@ -207,11 +240,13 @@ fn externals(plan: &Plan, options: &mut Options) -> anyhow::Result<Externals> {
     let starter = super::status(plan.pid, "PPid:").context("it has ended")?;
     let seen_by = |pid: &str, path: &Path| PathBuf::from(format!("/proc/{}/root{}", pid.trim(), path.display()));
     let identity = |found: &fs::Metadata| (found.dev(), found.ino());
-    let mut sources = Vec::new();
+    let (mut externals, mut sources) = (Externals::default(), Vec::new());
     for (destination, source) in super::binds(&plan.bundle.join("config.json"))? {
+        if destination == Path::new(BOOT_ID) {
+            externals.boot_id = fs::read_to_string(seen_by(&starter, &source)).ok();
+        }
         sources.extend(fs::metadata(seen_by(&starter, &source)).map(|found| (identity(&found), destination)));
     }
-    let mut externals = Externals::default();
     let table = fs::read_to_string(format!("/proc/{}/mountinfo", plan.pid))?;
     for point in table.lines().filter_map(|line| line.split(' ').nth(4)).map(|point| point.replace("\\040", " ")) {
         let Ok(found) = fs::symlink_metadata(seen_by(&plan.pid.to_string(), Path::new(&point))) else { continue };
@@ -225,9 +260,16 @@ fn externals(plan: &Plan, options: &mut Options) -> anyhow::Result<Externals> {
     }
     let wanted = StatxFlags::MNT_ID | StatxFlags::INO;
     if let Ok(output) = rustix::fs::statx(CWD, seen_by(&starter, &plan.output), AtFlags::empty(), wanted) {
-        externals.output = Some(format!("file[{:x}:{:x}]", output.stx_mnt_id, output.stx_ino));
+        let table = fs::read_to_string(format!("/proc/{}/mountinfo", starter.trim()))?;
+        // The runtime's cover for our folder may have been propagated to these mounts.
+        let id_at = |point: &Path| {
+            let mut uncovered = table.lines().filter(|line| !line.contains(" - tmpfs tmpfs "));
+            uncovered.find(|line| line.split(' ').nth(4) == point.to_str())?.split(' ').next()?.parse().ok()
+        };
+        let shifted = super::shifted_outputs(&plan.bundle.join("config.json"))?;
+        let mount: u64 = shifted.iter().find_map(|(_, point)| id_at(point)).unwrap_or(output.stx_mnt_id);
+        externals.output = Some(format!("file[{mount:x}:{:x}]", output.stx_ino));
     }
-    let network = fs::metadata(format!("/proc/{}/ns/net", plan.pid))?.ino();
-    options.external = externals.output.iter().cloned().chain([format!("net[{network}]:{NETWORK}")]).collect();
+    options.external.extend(externals.output.clone());
     Ok(externals)
 }

@@ -4,6 +4,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,10 +12,13 @@ use cluster::{ContainerId, Revision};
 use serde::{Deserialize, Serialize};
 
 use super::criu;
+use super::own_users::OwnUsers;
 use crate::drivers::storage::make_folder;
 
 const SEAL: &str = ".sealed";
 const EXTERNALS: &str = "externals.json";
+/// Segments that have arrived for the container during the dump.
+const BACKLOG: &str = "backlog";
 /// Log of the last dump or restore that failed, beside the images.
 const LAST_FAILURE: &str = "last-failure.log";
 
@@ -32,9 +36,17 @@ pub(super) struct Externals {
     pub mounts: Vec<(String, Option<PathBuf>)>,
     /// The file that takes the container's output.
     pub output: Option<String>,
+    #[serde(default)]
+    pub users: Option<OwnUsers>,
+    /// Content of [`BOOT_ID`]. A move is no new boot for the journal of a system.
+    #[serde(default)]
+    pub boot_id: Option<String>,
 }
 
-/// Name of the network namespace, which is never part of an image.
+/// Destination of the mount with the boot id of a system.
+pub(super) const BOOT_ID: &str = "/dev/.quorate/boot_id";
+
+/// Name of the network namespace, if that is not part of the image.
 pub(super) const NETWORK: &str = "network";
 
 impl Images {
@@ -102,6 +114,23 @@ impl Image {
         names.retain(|name| name != criu::LOG && is_file_name(name));
         names.sort();
         Ok(names)
+    }
+
+    /// Lets every user read it who is given the open folder: CRIU reads as the container's root. The folder above
+    /// stays closed.
+    pub(super) fn open_to_all(&self) -> io::Result<()> {
+        let allow = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
+        self.files()?.iter().try_for_each(|name| allow(&self.0.join(name), 0o644))?;
+        allow(&self.0, 0o755)
+    }
+
+    pub(super) fn write_backlog(&self, frames: &[u8]) -> io::Result<()> {
+        fs::write(self.0.join(BACKLOG), frames)
+    }
+
+    /// Empty if the source has kept none.
+    pub(super) fn backlog(&self) -> Vec<u8> {
+        fs::read(self.0.join(BACKLOG)).unwrap_or_default()
     }
 
     pub(super) fn write_externals(&self, externals: &Externals) -> io::Result<()> {

@@ -1,11 +1,13 @@
 //! `quorate-agent resume`: starts a container from saved memory. Runs in the starter, in place of the runtime.
 //! The runtime first creates the container as for any start, which gives it its control groups, limits and network
 //! namespace. CRIU then restores the processes there, and the runtime is told that they are its container.
+//! A system is created as for any start too, by `birth`, which then executes this program in place of the runtime's `start`.
 //! The point of no return is CRIU's step `post-restore`: every process exists, and none has run.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -14,10 +16,12 @@ use rustix::event::{PollFd, PollFlags};
 use rustix::process::{Pid, PidfdFlags, Signal};
 use serde::{Deserialize, Serialize};
 
-use super::adoption;
+use super::afterwards::{self, RESUMED};
 use super::criu::{self, Criu, Inherited, Options, Pair};
-use super::image::{Image, NETWORK};
-use crate::drivers::network::pause;
+use super::image::{BOOT_ID, Image, NETWORK};
+use super::own_users::{self, OwnUsers};
+use super::{adoption, programs, routes, shifted_outputs, terminal};
+use crate::drivers::network::{pause, plug};
 use crate::drivers::oci::console;
 
 /// Saved memory, and the program that resumes it.
@@ -45,40 +49,114 @@ pub struct Plan {
     /// Run folder of the agent and name of the workload, which together name its interfaces.
     pub run_dir: PathBuf,
     pub leaf: String,
+    /// Folder of its control group in cgroup2.
+    pub group: PathBuf,
+    /// Its interfaces, and the mount point of its network namespace.
+    pub network: plug::Plan,
+    /// The runtime has created the container already, and named its first process in `pid_file`.
+    pub is_created: bool,
 }
 
 pub fn run(plan: &Plan) -> anyhow::Result<()> {
-    let Memory { criu, image } = &plan.memory;
-    let placeholder = create(plan)?;
-    let network = File::open(format!("/proc/{placeholder}/ns/net")).context("open the network namespace")?;
+    let (Memory { criu, image }, config) = (&plan.memory, plan.bundle.join("config.json"));
+    let externals = image.externals().context("read the image")?;
+    programs::mend(image).and_then(|()| routes::mend(image)).context("mend the image")?;
+    let append = |path: &Path, is_made: bool| File::options().append(true).create(is_made).open(path);
+    let output = append(&plan.output, true).context("open the log")?;
+    let output = shifted_outputs(&config)?.iter().find_map(|(path, _)| append(path, false).ok()).unwrap_or(output);
+    let placeholder = if plan.is_created { created(plan)? } else { create(plan)? };
+    let open_network = |pid: i32| File::open(format!("/proc/{pid}/ns/net")).context("open the network namespace");
+    let mut network = open_network(placeholder)?;
     let groups = fs::read_to_string(format!("/proc/{placeholder}/cgroup")).context("read the control groups")?;
+    let users = externals.users.as_ref();
+    users.map_or(Ok(()), |users| users.fit(placeholder))?;
     end(placeholder).context("end the runtime's first process")?;
 
-    let externals = image.externals().context("read the image")?;
-    let output = File::options().append(true).create(true).open(&plan.output).context("open the log")?;
-    let files = externals.output.map(|key| (key, &output)).into_iter().chain([(NETWORK.to_owned(), &network)]);
-    let options = Options {
+    let files = externals.output.clone().map(|key| (key, &output)).into_iter();
+    let files = files.chain(users.is_none().then(|| (NETWORK.to_owned(), &network)));
+    let mut options = Options {
         root: plan.root.to_string_lossy().into_owned(),
-        external_mounts: sources(&externals.mounts, &plan.bundle.join("config.json"))?,
+        external_mounts: sources(&externals.mounts, &config)?,
         inherited: files.map(|(key, file)| Inherited { key, fd: file.as_raw_fd() }).collect(),
-        cgroup_roots: cgroup_roots(&groups),
+        cgroup_roots: criu::cgroup_roots(&groups, &plan.leaf),
         ..Options::usual(criu::CGROUPS_SOFT)
     };
-    let restored = Criu::start(criu, options)?.restore(&image.0, |notice, file| match notice.step.as_str() {
-        "orphan-pts-master" => hold_console(plan, file),
-        "post-restore" => {
+    if users.is_some() {
+        image.open_to_all().context("open the image to its users")?;
+        let ends = pause::take_ends(&network, &plan.network).context("take its interfaces")?;
+        options.external = ends.iter().map(|(inside, here)| format!("netdev[{inside}]:{here}")).collect();
+    }
+    if let Some(id) = &externals.boot_id
+        && let Some((_, file)) =
+            super::binds(&config)?.iter().find(|(destination, _)| destination == Path::new(BOOT_ID))
+    {
+        fs::write(file, id).context("keep its boot id")?;
+    }
+    let (mut first, mut master) = (0, None);
+    let restored = Criu::start(criu, options)?.restore(&image.0, |notice, file| match (notice.step.as_str(), users) {
+        ("setup-namespaces", _) => {
+            first = notice.pid;
+            Ok(())
+        }
+        ("post-setup-namespaces", Some(users)) => {
+            network = open_network(first)?;
+            users.complete(&network, &plan.network.netns, &plan.group)
+        }
+        ("orphan-pts-master", _) => hold_console(plan, master.insert(file.context("criu sent no terminal")?)),
+        ("post-restore", _) => {
             adoption::adopt(&plan.state, placeholder, notice.pid).context("hand the container to its runtime")?;
-            fs::write(&plan.pid_file, notice.pid.to_string()).context("write the pid file")?;
-            ensure!(image.unseal(), "its memory is no longer valid");
-            // Not earlier: without the sockets the kernel would answer every segment by a reset.
-            if let Err(error) = pause::plug_in(&plan.run_dir, &plan.leaf).and_then(|()| pause::announce(&network)) {
-                eprintln!("quorate-agent: connect {}: {error}", plan.leaf);
+            if terminal::is_stale(notice.pid) {
+                complain(
+                    "give it its console",
+                    renew_console(plan, notice.pid, master.take()).map_err(io::Error::other),
+                );
+            }
+            users.map_or(Ok(()), |_| own_users::give_groups(&plan.group)).context("give it its control groups")?;
+            let_run(plan, notice.pid, &network, users)
+        }
+        ("post-resume", _) => {
+            afterwards::mend_pressure_watches(first);
+            if users.is_some() && !plan.network.ends.is_empty() {
+                complain("announce its addresses again", pause::announce_again(&network, &plan.network));
             }
             Ok(())
         }
         _ => Ok(()),
     });
     Ok(restored?)
+}
+
+/// Does the last steps before the processes run. An error means that they must not.
+fn let_run(plan: &Plan, pid: i32, network: &File, users: Option<&OwnUsers>) -> anyhow::Result<()> {
+    let (image, Plan { run_dir, leaf, bundle, .. }) = (&plan.memory.image, plan);
+    fs::write(&plan.pid_file, pid.to_string()).context("write the pid file")?;
+    std::os::unix::fs::symlink(&plan.state, bundle.join(RESUMED)).context("write to the bundle")?;
+    let root = users.map_or(0, |users| users.first);
+    complain("write /run/quorate/env", afterwards::write_variables(pid, root, &bundle.join("config.json")));
+    ensure!(image.unseal(), "its memory is no longer valid");
+    // Not earlier: without the sockets the kernel would answer every segment by a reset.
+    complain("connect it", pause::plug_in(run_dir, leaf).and_then(|()| pause::announce(network)));
+    complain("deliver the segments of its pause", pause::backlog::deliver(run_dir, leaf, &image.backlog()));
+    Ok(())
+}
+
+/// Logs a failure that is no reason to lose the container's memory.
+fn complain(doing: &str, outcome: io::Result<()>) {
+    if let Err(error) = outcome {
+        eprintln!("quorate-agent: {doing}: {error}");
+    }
+}
+
+/// Returns the process that waits in a container that was created before this program began.
+fn created(plan: &Plan) -> anyhow::Result<i32> {
+    // Plugging it in has left this process in its network.
+    let starter = rustix::process::getppid().context("the starter has ended")?;
+    let of_node = File::open(format!("/proc/{}/ns/net", starter.as_raw_nonzero()))?;
+    rustix::thread::move_into_link_name_space(of_node.as_fd(), None).context("enter the node's network")?;
+    let pid = fs::read_to_string(&plan.pid_file)?.trim().parse().context("read the runtime's pid file")?;
+    // The holder of the console ends with the process that this file names.
+    fs::remove_file(&plan.pid_file)?;
+    Ok(pid)
 }
 
 /// Has the runtime create the container, and returns the process that waits there for a start that never comes.
@@ -122,28 +200,20 @@ fn sources(mounts: &[(String, Option<PathBuf>)], config: &Path) -> anyhow::Resul
     mounts.iter().map(source).collect()
 }
 
-/// Converts lines such as `4:memory:/a/b`. The group of cgroup2 stands for all controllers that name no other.
-fn cgroup_roots(groups: &str) -> Vec<Pair> {
-    let all: Vec<(&str, &str)> = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':')).collect();
-    let usual = all.iter().find(|(controller, _)| controller.is_empty()).map(|(_, path)| *path);
-    let named = all.iter().filter(|(controller, path)| controller.is_empty() || Some(*path) != usual);
-    named.map(|(controller, path)| Pair { key: (*controller).to_owned(), value: (*path).to_owned() }).collect()
-}
-
-fn hold_console(plan: &Plan, terminal: Option<OwnedFd>) -> anyhow::Result<()> {
+fn hold_console(plan: &Plan, master: &OwnedFd) -> anyhow::Result<()> {
     let holder = plan.console.as_ref().context("it has a console, and this node has no `quorate-console`")?;
     console::open(holder, &plan.output)?;
-    console::hand_over(&terminal.context("criu sent no terminal")?).context("hand over the console")
+    console::hand_over(master).context("hand over the console")
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_controllers_with_a_group_of_their_own_are_named() {
-        let roots = cgroup_roots("5:rdma:/\n4:cpu,cpuacct:/q/c1-2\n0::/q/c1-2\n");
-        let roots: Vec<_> = roots.iter().map(|root| (root.key.as_str(), root.value.as_str())).collect();
-        assert_eq!(roots, [("rdma", "/"), ("", "/q/c1-2")]);
-    }
+/// `master` is the terminal that CRIU has made, if any.
+fn renew_console(plan: &Plan, pid: i32, master: Option<OwnedFd>) -> anyhow::Result<()> {
+    let master = match master {
+        Some(master) => master,
+        None => {
+            let master = terminal::make(pid)?;
+            hold_console(plan, &master).map(|()| master)?
+        }
+    };
+    Ok(terminal::mount(&master, pid)?)
 }

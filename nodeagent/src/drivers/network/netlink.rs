@@ -3,6 +3,7 @@
 //! opened, even if its process moves to another one.
 
 mod sources;
+mod namespaces;
 
 use std::io;
 use std::net::IpAddr;

@@ -1,6 +1,9 @@
 //! Takes a container out of its bridges for the pause of a live move, and puts it in again. Its interfaces stay up:
 //! they would lose their routes otherwise, and CRIU cannot restore a connection without a route.
 //! The alias of an interface says that it is out on purpose, so that `mend` leaves it alone.
+//! Module: `backlog` (segments that arrive meanwhile).
+
+pub mod backlog;
 
 use std::fs::{self, File};
 use std::io;
@@ -10,6 +13,7 @@ use std::path::Path;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::netlink::Netlink;
+use super::plug::Plan;
 use super::voice::Voice;
 use super::{alias, noted};
 
@@ -38,8 +42,7 @@ pub fn plug_in(run_dir: &Path, leaf: &str) -> io::Result<()> {
 
 /// Tells switches and neighbours that the addresses of this network namespace are here now.
 pub fn announce(netns: &File) -> io::Result<()> {
-    let within = || {
-        move_into_link_name_space(netns.as_fd(), Some(LinkNameSpaceType::Network))?;
+    let voices = within(netns, || {
         let mut netlink = Netlink::open()?;
         let (cards, mut voices) = (netlink.cards()?, Vec::new());
         for (index, address) in netlink.addresses()? {
@@ -48,13 +51,44 @@ pub fn announce(netns: &File) -> io::Result<()> {
             }
         }
         voices.iter().try_for_each(Voice::announce).map(|()| voices)
-    };
-    // A thread that has changed its namespace cannot be used for anything else.
-    let voices = std::thread::scope(|scope| scope.spawn(within).join());
-    let voices = voices.map_err(|_| io::Error::other("the announcement has failed"))??;
+    })?;
     // Closing such a socket waits for the kernel, and the container is still paused.
     std::thread::spawn(move || drop(voices));
     Ok(())
+}
+
+/// Starts the program that repeats the announcements, in a network namespace that CRIU has made.
+pub fn announce_again(netns: &File, plan: &Plan) -> io::Result<()> {
+    within(netns, || super::announce::spawn(plan))
+}
+
+/// Moves the container's ends of the interfaces from `netns` to the namespace of this thread, where CRIU can take them.
+/// Returns for each the name that it had and the name that it has now.
+pub fn take_ends(netns: &File, plan: &Plan) -> io::Result<Vec<(String, String)>> {
+    let (mut inside, here) = (within(netns, Netlink::open)?, File::open("/proc/thread-self/ns/net")?);
+    let take = |(place, end): (usize, &super::plug::End)| {
+        let (before, now) = (format!("eth{place}"), end.host.replacen('q', "r", 1));
+        let index = inside.index(&before)?;
+        inside.move_to(index, here.as_fd(), &now).map(|()| (before, now))
+    };
+    plan.ends.iter().enumerate().map(take).collect()
+}
+
+/// Returns the first interface that a workload was given and no longer has in `netns` under its name.
+pub fn missing_end(run_dir: &Path, leaf: &str, netns: &File) -> io::Result<Option<String>> {
+    let (given, mut inside) = (ends(&mut Netlink::open()?, run_dir, leaf)?.len(), within(netns, Netlink::open)?);
+    Ok((0..given).map(|place| format!("eth{place}")).find(|name| inside.index(name).is_err()))
+}
+
+/// Calls `work` in a network namespace.
+pub fn within<T: Send>(netns: &File, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    let enter = || {
+        move_into_link_name_space(netns.as_fd(), Some(LinkNameSpaceType::Network))?;
+        work()
+    };
+    // A thread that has changed its namespace cannot be used for anything else.
+    let done = std::thread::scope(|scope| scope.spawn(enter).join());
+    done.map_err(|_| io::Error::other("the work in its network namespace has failed"))?
 }
 
 /// Returns why a container on these bridges cannot pause: a port that is put in again would forward nothing for half a

@@ -15,6 +15,7 @@ use oci_spec::runtime::{BoxBuilder, Process, Spec, UserBuilder};
 
 use super::bundle::PATH;
 use super::{OciRuntime, Place, exec, users};
+use crate::drivers::checkpoint::afterwards;
 use crate::drivers::inside::{Inside, Program, Room, Size, Streams, User};
 use crate::drivers::runtime::{DriverError, Workload};
 use crate::drivers::starters::{GUEST, label_of, leaf_of};
@@ -61,7 +62,7 @@ pub(super) fn run(runtime: &OciRuntime, workload: &Workload, program: &Program) 
     let pipes = if console.is_none() { Some(room.pipes()?) } else { None };
     let nowhere = || [(); 3].map(|()| PathBuf::from("/dev/null"));
     let action = Action::Join {
-        argv,
+        argv: afterwards::with_its_clocks(&runtime.agent, &place.bundle, task.pid, argv),
         env: vec![("PATH".into(), PATH.into())],
         cwd: room.path.clone(),
         streams: pipes.as_ref().map_or_else(nowhere, |pipes| pipes.paths.clone()),

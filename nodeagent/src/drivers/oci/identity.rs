@@ -26,6 +26,13 @@ const KEPT_MAX: usize = 32 << 10;
 /// Longest name that the kernel accepts.
 const HOST_NAME_MAX: usize = 64;
 
+/// Settings for services that systems run by default, without which CRIU would refuse them. `systemd-.service` stands for
+/// all of systemd's own. Each has the name of its file, because of two files with one name systemd reads only one.
+const MOVABLE: [(&str, &str, &str); 2] = [
+    ("systemd-.service", "live-moves.conf", "ProtectHostname=no"),
+    ("systemd-resolved.service", "live-moves-tmp.conf", "PrivateTmp=yes"),
+];
+
 /// What one system is told. Without a machine id it takes its first boot for that of a new installation, and asks questions
 /// at its console.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -80,6 +87,7 @@ impl Identity {
             // Before the machine id, by which a clone is known.
             complain("the SSH host keys", self.renew_host_keys());
             complain("the network configuration", addresses.write(&self.root, &self.layers));
+            complain("the settings for live moves", self.allow_live_moves());
             if self.first_start.is_some() && has(&self.root, "etc/systemd") {
                 // With this folder the journal outlasts a restart.
                 complain("/var/log/journal", make_folder(&self.root, "var/log/journal"));
@@ -93,6 +101,19 @@ impl Identity {
                 complain("the SSH keys", self.let_in(ssh_keys));
             }
         }
+    }
+
+    /// Writes [`MOVABLE`]. A file that exists stays as it is, so that the system can empty it.
+    fn allow_live_moves(&self) -> io::Result<()> {
+        for (unit, name, setting) in MOVABLE.iter().filter(|_| has(&self.root, "etc/systemd")) {
+            let folder = format!("etc/systemd/system/{unit}.d");
+            if !has(&self.root, &format!("{folder}/{name}")) {
+                let text =
+                    format!("# Written by Quorate if it is missing. Live moves need this.\n[Service]\n{setting}\n");
+                make_folder(&self.root, &folder).and_then(|()| write(&self.root, &folder, name, 0o644, &text))?;
+            }
+        }
+        Ok(())
     }
 
     /// Writes the id if the system has none yet, or one that it shares with its template or with the container it was

@@ -4,12 +4,14 @@
 use std::time::Duration;
 
 use cluster::Resources;
-use guard::cgroup::START;
+use guard::cgroup::{Hierarchy, START};
 use guard::starter::{Client, Greeting, Mode, Start, StarterError};
 
 use super::bundle::Bundle;
-use super::{BEGIN, OciRuntime, Place, exec_in, limits};
+use super::privileges::birth;
+use super::{BEGIN, OciRuntime, Place, exec_in, limits, system};
 use crate::drivers::checkpoint::restore::{Memory, Plan};
+use crate::drivers::network::{self, filter};
 use crate::drivers::runtime::{DriverError, Runtime, StartSpec};
 use crate::drivers::starters::{label_of, last_words};
 use crate::drivers::storage::output_log;
@@ -34,6 +36,21 @@ impl OciRuntime {
         Saved { memory, console }: Saved<'_>,
     ) -> Result<u64, DriverError> {
         let StartSpec { workload, cpu_millis, memory_bytes, .. } = *spec;
+        let (label, netns, run_dir) =
+            (label_of(&workload, self.name, &spec.name), place.netns(), self.starters.run_dir());
+        let network = network::plan(&network::Order {
+            workload: &workload,
+            interfaces: &spec.interfaces,
+            ports: &spec.ports,
+            agent: &self.agent,
+            run_dir,
+            netns: &netns,
+            log: &place.log,
+            label: &label,
+            is_paused: true,
+        });
+        let group = limits::cgroups_path(greeting, &place.id);
+        let below = group.as_ref().and_then(|name| name.strip_prefix("/").ok());
         let plan = Plan {
             memory: memory.clone(),
             runtime: self.argv(greeting, place),
@@ -43,17 +60,31 @@ impl OciRuntime {
             pid_file: place.pid_file.clone(),
             output: output_log(&spec.private_area)?,
             console,
-            run_dir: self.starters.run_dir().to_owned(),
+            run_dir: run_dir.to_owned(),
             leaf: place.id.clone(),
+            group: Hierarchy::find().zip(below).map(|(found, below)| found.mount.join(below)).unwrap_or_default(),
+            network: network.clone(),
+            is_created: spec.is_system(),
         };
+        let described = |error: serde_json::Error| DriverError::io("describe", &place.bundle)(error.into());
+        let plan = serde_json::to_string(&plan).map_err(described)?;
+        let mut argv = vec![self.agent.clone().into(), "resume".into(), plan.into()];
+        if let Some(system) = bundle.prepared.system() {
+            let filter = filter::Plan { guarded: spec.guarded.clone(), served: Vec::new() };
+            let network = (!spec.interfaces.is_empty()).then_some((network, filter));
+            let birth = Some(birth::Plan::new(system, place, argv, group, network));
+            let (root, config) = (bundle.prepared.root.clone(), place.config());
+            let mut create = self.argv(greeting, place);
+            create.extend(["create".into(), "--pid-file".into(), place.pid_file.clone().into()]);
+            create.extend(["--bundle".into(), place.bundle.clone().into(), place.id.clone().into()]);
+            let plan = system::Plan { console: None, identity: None, root, config, birth };
+            argv = system::around(&self.agent, &plan, create).map_err(described)?;
+        }
         // The processes read their own memory, so a limit on CPU would lengthen the pause. The console is in the image.
         let resources = limits::resources(greeting, 0, memory_bytes, spec.pids_max);
         place.write(Bundle { resources, console: false, ..bundle })?;
-        let plan =
-            serde_json::to_string(&plan).map_err(|error| DriverError::io("describe", &place.bundle)(error.into()))?;
-        let argv = vec![self.agent.clone().into(), "resume".into(), plan.into()];
         let start = Start {
-            label: label_of(&workload, self.name, &spec.name),
+            label,
             mode: Mode::Through { pid_file: place.pid_file.clone() },
             action: exec_in(place.bundle.clone(), argv, &place.log),
             // As for any start.
