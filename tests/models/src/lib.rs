@@ -1,4 +1,4 @@
-//! Models the two protocols that everything rests on, the quorum lease and the handover, as transition systems that are
+//! Models the two protocols that everything rests on, the quorum lease and the handover with its live steps, as transition systems that are
 //! searched to the last state. A search returns the shortest run that breaks an invariant.
 //!
 //! Each rule of the design is a switch, because a model that finds nothing when a rule is missing would prove nothing
@@ -6,6 +6,7 @@
 
 pub mod handover;
 pub mod lease;
+pub mod live;
 
 use std::fmt::Debug;
 use std::marker::PhantomData;

@@ -1,4 +1,4 @@
-//! Searches both models to the last state. With every rule nothing breaks; without any one of them something does.
+//! Searches all models to the last state. With every rule nothing breaks; without any one of them something does.
 //! Prints the number of states, and with `--nocapture` the shortest run that each missing rule allows.
 
 use std::fmt::Debug;
@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use models::handover::{self, Handover};
 use models::lease::{self, Change, Lease};
+use models::live::{self, Live};
 use models::{Alike, RuleSet, Rules, exhaust, refute};
 use stateright::Model;
 
@@ -263,5 +264,37 @@ fn each_rule_of_the_handover_is_needed() {
         without(&[StartsUnderLease], Handover { incarnations: 3, ..two }, "SingleRunner"),
         without(&[LostTargetGoesBack], ends, "NoWedge"),
         without(&[KeptIsAdopted], Handover { keep: true, ..ends }, "NoWedge"),
+    ]);
+}
+
+// ---- The live move ----
+
+const LIVE: Live = Live { rules: RuleSet::all(), attempts: 2, faults: 2, epochs: 4 };
+
+#[test]
+fn saved_memory_is_resumed_once_and_lost_only_by_a_fault() {
+    holds("live move, two faults", LIVE, None);
+}
+
+#[test]
+#[ignore = "takes long"]
+fn further_bounds_of_the_live_move() {
+    holds("live move, three faults", Live { attempts: 3, faults: 3, epochs: 5, ..LIVE }, None);
+}
+
+#[test]
+fn each_rule_of_the_live_move_is_needed() {
+    use live::Rule::*;
+    let without = |rule: live::Rule, breaks| {
+        (vec![rule], bites("live move", &[rule], Live { rules: LIVE.rules.without(rule), ..LIVE }, breaks))
+    };
+    every_rule_bites(vec![
+        without(KilledAfterConfirmation, "MemoryKept"),
+        without(KilledWhileFrozen, "MemoryOnce"),
+        without(ClosedAfterUnmount, "SingleMount"),
+        without(ReportNamesAttempt, "MemoryKept"),
+        without(OnlyTheKillGivesMemory, "MemoryOnce"),
+        without(FenceVoidsMemory, "MemoryOnce"),
+        without(LateErrorVoidsMemory, "MemoryOnce"),
     ]);
 }

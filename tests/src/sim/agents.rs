@@ -412,9 +412,7 @@ impl World {
                     (container, epoch),
                     Work { incarnation, policy, phase: WorkPhase::Starting, job: spec.job.clone() },
                 );
-                if let Some(&LiveOrder::Resume { attempt }) = spec.live.as_deref() {
-                    self.will_resume(id, (container, epoch), attempt);
-                }
+                self.will_start(id, (container, epoch), &spec);
                 let took = self.runtime_jitter(CLAIM);
                 self.after(took, hands(Act::Claim { container, epoch }));
             }

@@ -1,11 +1,17 @@
 //! Simulates live moves: a CRIU that can fail at every step, and the transfer between two agents.
 //! The oracle MemoryOnce: each container counts in its private area how often it has gone on running, and its saved memory
-//! holds the count of the moment at which it was frozen. Whenever memory is resumed, both must agree.
+//! holds the count of the moment at which it was frozen. Whenever memory is resumed, both must agree. Further oracles: MemoryKeepsSpec,
+//! AttemptEnds and DrainedIsEmpty.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster::{BootId, ContainerId, Epoch, Exit, LiveReport, NodeId, Receiver, Revision, Span};
+use cluster::agent::WantedSpec;
+use cluster::event::PlannedEvent;
+use cluster::{
+    BootId, ContainerId, Epoch, Event, Exit, Intent, LiveOrder, LiveReport, MemberId, NodeId, OnQuorumLoss, Receiver,
+    Resources, Revision, Span,
+};
 use decide::Happened;
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +21,7 @@ use crate::sim::further::passes;
 use crate::sim::happenings::{Act, Happening, ToNode};
 use crate::sim::host::WorkPhase;
 use crate::sim::net::Site;
+use crate::sim::planned::Planned;
 use crate::sim::random::Chance;
 use crate::sim::world::World;
 
@@ -23,17 +30,23 @@ const DUMP: u64 = 400 * MS;
 /// Time until a source gives up on a target that does not answer.
 const UNREACHABLE: u64 = SECOND;
 
+const NO_ROOM: &str = "its target has no room for the memory";
+
 type Key = (ContainerId, Epoch);
 
 /// The behaviour of CRIU on a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Criu {
     Works,
+    /// The node cannot wait for memory.
+    CannotReceive,
     Refuses,
     /// Ends in the middle of a dump, which costs the container.
     Crashes,
     /// Needs longer than the longest pause.
     Slow,
+    /// The target gets everything, and its confirmation comes too late.
+    Unconfirmed,
     /// Fails before any process has run.
     CannotRestore,
     /// Fails when the processes run already.
@@ -41,11 +54,13 @@ pub enum Criu {
 }
 
 impl Criu {
-    pub const NAMES: [(&str, Criu); 6] = [
+    pub const NAMES: [(&str, Criu); 8] = [
         ("works", Criu::Works),
+        ("cannot-receive", Criu::CannotReceive),
         ("refuses", Criu::Refuses),
         ("crashes", Criu::Crashes),
         ("is-slow", Criu::Slow),
+        ("is-unconfirmed", Criu::Unconfirmed),
         ("cannot-restore", Criu::CannotRestore),
         ("fails-late", Criu::FailsLate),
     ];
@@ -67,6 +82,10 @@ pub(crate) struct Moves {
     images: BTreeMap<(NodeId, ContainerId), Image>,
     /// Starts that are to resume the memory of an attempt.
     resuming: BTreeMap<(NodeId, ContainerId), (Epoch, Revision)>,
+    /// The size with which each epoch was started.
+    sizes: BTreeMap<Key, Resources>,
+    /// Containers whose current handover has reached its handoff.
+    handed_off: BTreeSet<ContainerId>,
 }
 
 #[derive(Clone, Copy)]
@@ -100,16 +119,42 @@ pub(crate) fn live_moves(chance: &mut Chance, layout: &Layout, length: u64, sche
     let mut add = |at: SimTime, deed: Deed| schedule.push(Timed { at, deed });
     nodes.iter().for_each(|node| add(MS, Deed::Criu(*node, Criu::Works)));
     add(2 * SECOND, Deed::Ask { client: 0, ask: Ask::PreferLive });
+    let mover: Arc<str> = "mover".into();
+    let create = Ask::Create { name: mover.clone(), memory_mib: 64, policy: OnQuorumLoss::Stop, preferred: None };
+    add(2 * SECOND, Deed::Ask { client: 0, ask: create });
     let mut at = 3 * SECOND;
     while passes(chance, &mut at, 4 * SECOND, length) {
         let client = chance.below(u64::from(layout.clients)) as u32;
-        let name: Arc<str> = format!("c-{}", chance.within(1..=6)).into();
-        add(at, Deed::Ask { client, ask: Ask::Move { name, to: None } });
+        // The histories of the others do not expect a change of their spec.
+        let fault = chance.below(11);
+        let name =
+            if fault == 6 || chance.one_in(2) { mover.clone() } else { format!("c-{}", chance.within(1..=6)).into() };
         let (node, during) = (*chance.pick(&nodes), at + chance.below(2 * DUMP));
-        match chance.below(6) {
-            0 | 1 => {
-                add(at, Deed::Criu(node, chance.pick(&Criu::NAMES).1));
-                add(at + 5 * SECOND, Deed::Criu(node, Criu::Works));
+        let (asks, rehearse) = (|ask| Deed::Ask { client, ask }, Ask::Planned(Planned::Rehearse(name.clone())));
+        let rehearses = fault == 4 || chance.one_in(8);
+        add(at, asks(if rehearses { rehearse.clone() } else { Ask::Move { name: name.clone(), to: None } }));
+        match fault {
+            0 | 1 | 8 => {
+                let criu = chance.pick(&Criu::NAMES).1;
+                add(at, Deed::Criu(node, criu));
+                add(at + if criu == Criu::Slow { 12 } else { 3 } * SECOND, Deed::Criu(node, Criu::Works));
+            }
+            // The source repeats the end of one attempt, because it hears late that the next has begun.
+            4 => {
+                add(at, Deed::Criu(node, Criu::Refuses));
+                add(at + 2 * DUMP, asks(rehearse));
+                add(at + SECOND, Deed::Criu(node, Criu::Works));
+                for (member, to) in layout.members().into_iter().flat_map(|it| nodes.iter().map(move |to| (it, *to))) {
+                    add(at + DUMP / 2, Deed::Slow(member, to, 1_200 * MS));
+                    add(at + 2 * SECOND, Deed::Slow(member, to, 0));
+                }
+            }
+            5 => add(at + SECOND, Deed::Exit { at: node, code: 1 }),
+            6 => add(at - 100 * MS, asks(Ask::Apply { name, memory_mib: 64 + chance.below(8), restart: false })),
+            7 => {
+                add(at, asks(Ask::Drain(node)));
+                add(during, asks(Ask::Maintain(node)));
+                add(at + 2 * SECOND, asks(Ask::Return(node)));
             }
             2 => add(during, Deed::KillAgent { at: node, down: chance.within(10 * MS..=SECOND) }),
             3 if chance.one_in(2) => {
@@ -150,6 +195,14 @@ impl World {
 
     /// The target gets ready for an attempt. The ticket names the node.
     pub(crate) fn receive(&mut self, id: NodeId, key: Key, attempt: Revision, takes: u64) {
+        if self.criu(id) == Criu::CannotReceive {
+            return self.tell_agent(
+                id,
+                takes,
+                key,
+                Happened::NotLive { attempt, reason: NO_ROOM.into(), refused: false },
+            );
+        }
         self.moves.receivers.insert((id, key.0), (attempt, self.nodes[&id].life));
         let receiver = Receiver { address: format!("{id}:7442").into(), key: [0; 64].into(), ticket: id.0.into() };
         self.tell_agent(id, takes, key, Happened::Receiving { attempt, receiver });
@@ -200,14 +253,18 @@ impl World {
             }
             _ if !is_alive => ("its processes were not found".to_owned(), false),
             _ if !self.reaches(id, container, departure) => ("the transfer broke off".to_owned(), false),
+            _ if self.nodes[&id].storage_lost_until > self.now => ("its processes did not freeze".to_owned(), true),
             Criu::Refuses => ("criu refuses".to_owned(), true),
             Criu::Slow => (format!("it took longer than {}", departure.pause_max), true),
-            Criu::Works | Criu::CannotRestore | Criu::FailsLate => {
+            criu @ (Criu::Works | Criu::CannotReceive | Criu::Unconfirmed | Criu::CannotRestore | Criu::FailsLate) => {
                 let count = self.moves.areas.get(&container).map_or(0, |(_, count)| *count);
                 for node in [id, departure.target] {
                     self.moves.images.insert((node, container), Image { attempt, count, boot: self.boot_of(node) });
                 }
-                return self.tell_agent(id, MS, key, Happened::Sent { attempt });
+                if criu != Criu::Unconfirmed {
+                    return self.tell_agent(id, MS, key, Happened::Sent { attempt });
+                }
+                ("the target has not confirmed its memory in time".to_owned(), true)
             }
         };
         self.thaw_container(id, key);
@@ -240,8 +297,65 @@ impl World {
         }
     }
 
-    pub(crate) fn will_resume(&mut self, id: NodeId, (container, epoch): Key, attempt: Revision) {
+    /// Checks MemoryKeepsSpec: processes that are resumed still have the spec with which they were started.
+    pub(crate) fn will_start(&mut self, id: NodeId, key @ (container, epoch): Key, wanted: &WantedSpec) {
+        let size = wanted.spec.resources;
+        self.moves.sizes.insert(key, size);
+        let Some(&LiveOrder::Resume { attempt }) = wanted.live.as_deref() else { return };
         self.moves.resuming.insert((id, container), (epoch, attempt));
+        if let Some(before) = self.moves.sizes.get(&(container, Epoch(epoch.0 - 1))).filter(|before| **before != size) {
+            let what = format!("{container} {epoch} has {size}, and resumes memory that was started with {before}");
+            self.checks.violate(self.now, "MemoryKeepsSpec", what);
+        }
+    }
+
+    /// Judges the entry behind these events. AttemptEnds: a source can end only an attempt that it was told to make.
+    /// DrainedIsEmpty: a node that may be switched off runs nothing that the cluster counts on.
+    pub(crate) fn judge_moves(&mut self, member: MemberId, events: &[Event]) {
+        for event in events {
+            let ended = match event {
+                Event::HandoverBegun { container, .. } => {
+                    self.moves.handed_off.remove(container);
+                    None
+                }
+                Event::HandoffBegun { container, .. } => {
+                    self.moves.handed_off.insert(*container);
+                    None
+                }
+                Event::HandoverAborted { container, reason, .. } => {
+                    Some(container).filter(|_| reason.starts_with("the live move failed") && !reason.ends_with(NO_ROOM))
+                }
+                Event::Planned(PlannedEvent::Rehearsed { container, .. }) => Some(container),
+                Event::NodeIntentChanged { node, .. } => {
+                    self.judge_maintenance(member, *node);
+                    None
+                }
+                _ => None,
+            };
+            if let Some(container) = ended.filter(|container| !self.moves.handed_off.contains(container)) {
+                let what = format!("the source of {container} has ended an attempt before its handoff");
+                self.checks.violate(self.now, "AttemptEnds", what);
+            }
+        }
+    }
+
+    fn judge_maintenance(&mut self, member: MemberId, id: NodeId) {
+        let Some(state) = self.process(member).and_then(|process| process.replica.state()) else { return };
+        let (Some(node), Some(host)) = (state.node(id), self.nodes.get(&id)) else { return };
+        let counts = |(container, epoch): &&Key| {
+            state
+                .container(*container)
+                .and_then(|it| it.assignment())
+                .is_some_and(|it| (it.node, it.epoch) == (id, *epoch))
+        };
+        let left = host.works.keys().find(counts).filter(|_| matches!(node.intent, Intent::Maintenance { .. }));
+        if let Some(&(container, epoch)) = left {
+            self.checks.violate(
+                self.now,
+                "DrainedIsEmpty",
+                format!("{id} is in maintenance, and has {container} {epoch}"),
+            );
+        }
     }
 
     /// The processes of an epoch are about to run.
@@ -255,6 +369,9 @@ impl World {
         let Some(image) = image.filter(|image| image.attempt == attempt && image.boot == self.boot_of(id)) else {
             return Begins::Not(Happened::NotResumed { reason: "its memory is not on this node".into() });
         };
+        if self.nodes[&id].storage_lost_until > self.now {
+            return Begins::Not(Happened::NotResumed { reason: "its storage does not answer".into() });
+        }
         if self.criu(id) == Criu::CannotRestore {
             return Begins::Not(Happened::NotResumed { reason: "criu cannot restore it".into() });
         }

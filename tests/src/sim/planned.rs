@@ -7,7 +7,8 @@ use std::sync::Arc;
 use cluster::command::{GroupCommand, WorkCommand};
 use cluster::groups::{Members, is_ready};
 use cluster::{
-    AtDeadline, Command, ContainerSpec, Desired, DrainOptions, GroupMember, GroupSpec, Name, OnQuorumLoss, Span, State,
+    AtDeadline, Command, ContainerSpec, Desired, DrainOptions, GroupMember, GroupSpec, MoveMethod, Name, OnQuorumLoss,
+    Span, State,
 };
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +33,7 @@ pub enum Planned {
     MoveGroup(Option<Site>),
     Drain { at: Site, within: SimTime, stops: bool },
     Reboot { at: Site, within: SimTime },
+    Rehearse(Arc<str>),
 }
 
 impl World {
@@ -64,6 +66,10 @@ impl World {
             }
             Planned::Reboot { at, within } => {
                 Command::Work(WorkCommand::ExpectReboot { node: node(at)?, within: span(within) })
+            }
+            Planned::Rehearse(name) => {
+                let container = self.newest.container_named(&Name::new(name).ok()?)?.id;
+                Command::MoveBy { container, target: None, method: MoveMethod::Rehearsal }
             }
         })
     }
@@ -123,6 +129,7 @@ impl fmt::Display for Planned {
         match self {
             Planned::AddGroup { failback, .. } => write!(f, "add group {SHOP} with failback {failback}"),
             Planned::AddMember { name, .. } => write!(f, "create {name} in group {SHOP}"),
+            Planned::Rehearse(name) => write!(f, "rehearse a move of {name}"),
             Planned::StartGroup => write!(f, "start group {SHOP}"),
             Planned::StopGroup => write!(f, "stop group {SHOP}"),
             Planned::MoveGroup(_) => write!(f, "move group {SHOP}"),

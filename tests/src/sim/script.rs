@@ -33,7 +33,7 @@ at T VERB …   with VERB one of
   power-off, power-on, freeze, suspend, thaw, isolate, rejoin TARGET | cut, mend TARGET TARGET | slow TARGET TARGET T
   kill-member, pause-member, resume-member mK | kill-agent, pause-agent, resume-agent nK | kill-guard, kill-node nK
   stall-disk mK T | wipe-disk mK | rot-disk mK | slow-stops nK T T | hang-kills nK T | fail-starts nK T | lose-storage, forget-writes, lose-network nK T | exit nK CODE
-  prefer-live | criu nK works|refuses|crashes|is-slow|cannot-restore|fails-late
+  prefer-live | rehearse NAME | criu nK works|cannot-receive|refuses|crashes|is-slow|is-unconfirmed|cannot-restore|fails-late
   transfer-leader [mK] | add-member machine K | remove-member mK | leave, remove-node, join-node, confirm-down nK | replay nK | heal
   expect NAME runs on nK | expect NAME runs nowhere | expect NAME has no place | expect leader mK | expect well
 until T
@@ -316,6 +316,7 @@ fn ask(world: &World, words: &[&str]) -> Result<Ask, String> {
             let after = name(&after.get(1..).unwrap_or_default().join(" "));
             Ask::Planned(Planned::AddMember { name: name(member), after, memory_mib: number(mib)? })
         }
+        ["rehearse", container] => Ask::Planned(Planned::Rehearse(name(container))),
         ["start-group"] => Ask::Planned(Planned::StartGroup),
         ["stop-group"] => Ask::Planned(Planned::StopGroup),
         ["move-group"] => Ask::Planned(Planned::MoveGroup(None)),

@@ -184,6 +184,7 @@ impl World {
                 // Decisions of an earlier generation are judged only by their effects.
                 if first == First::Yes && generation == self.generation() {
                     self.judge(id, entry.map(|(term, ..)| term), &events);
+                    self.judge_moves(id, &events);
                     self.first_applied(revision, &events);
                 }
             }

@@ -52,6 +52,11 @@ fn a_connection_counts_on_through_moves_and_their_failures() {
         assert!(lab.inside("web", &[&own, "--version"]).expect("programs run inside").contains("quoratectl"));
         assert_eq!(lab.say(&["container", "logs", "web"]).expect("its log"), "counting\n");
 
+        let said = lab.say(&["container", "move", "web", "--rehearse"]).expect("rehearsed");
+        assert!(said.contains("has passed its rehearsal"), "{said}");
+        assert_eq!(place(lab, "web"), ("node-1".to_owned(), 3));
+        connection.counts_on();
+
         // The target cannot resume it: it comes back with its memory.
         before_next("restore", "exit 1");
         assert!(lab.say(&["container", "move", "web"]).expect_err("it fails").contains("stays on node-1"));
@@ -96,6 +101,67 @@ fn a_drain_moves_live_from_an_image_storage() {
         assert_eq!(place(lab, "web"), ("node-2".to_owned(), 2));
         connection.counts_on();
         connection.close().expect("no reset and no wrong byte");
+    });
+}
+
+#[test]
+fn programs_with_users_of_their_own_move_live() {
+    tell("moves::programs_with_users_of_their_own_move_live", |lab| {
+        for (name, rights) in [("mapped", "--user-namespace"), ("mighty", "--privileges system")] {
+            let connection = Connection::open(lab, lab.run_counter(name, 4, rights), LOAD);
+            back_and_forth(lab, name, &connection, 2);
+            before_next("restore", "exit 1");
+            assert!(lab.say(&["container", "move", name]).expect_err("it fails").contains("stays on node-1"));
+            connection.counts_on();
+            connection.close().expect("no reset and no wrong byte");
+            assert_eq!(lab.say(&["container", "logs", name]).expect("its log"), "counting\n");
+        }
+    });
+}
+
+#[test]
+fn a_debian_moves_live_with_its_services_and_its_network() {
+    let test = "moves::a_debian_moves_live_with_its_services_and_its_network";
+    if !Path::new("/lib/systemd/systemd").is_file() || !namespaces::tool("dpkg-query") || !namespaces::tool("nft") {
+        return not_run(test, "this is no Debian with a systemd and nft");
+    }
+    tell(test, |lab| {
+        let (tree, counter) = (lab.dir.join("debian"), program("quoratectl").canonicalize().expect("a program"));
+        let counter = counter.display().to_string();
+        systems::debian(&tree);
+        loads::plant(&tree, &[&counter, "/usr/sbin/nft", "/usr/sbin/ip"]);
+        // A sandbox gives it a mount namespace of its own, and the name lets it do without a host name of its own.
+        let unit = format!(
+            "[Service]\nEnvironment=QUORATE_PRIVATE_AREA=/data\nPrivateTmp=yes\nProtectHostname=yes\nExecStart={counter} dev counter\n"
+        );
+        std::fs::write(tree.join("etc/systemd/system/systemd-counter.service"), unit).expect("written");
+        lab.ctl(&["template", "import", "debian", "--storage", "shared", "--from", &tree.display().to_string()]);
+        let run = "container run mail --template debian --network lan --memory 256MiB --preferred-owner node-1";
+        lab.ctl(&run.split(' ').collect::<Vec<_>>());
+        let script = |script: &str| lab.inside("mail", &["/bin/bash", "-ec", script]);
+        until_so("its console asks who is there", || systems::console(lab, "mail").contains("mail login:"));
+        let changes = "systemctl start systemd-counter; nft add table inet mine; ip route add 192.0.2.0/24 dev eth0
+            ip link add idle up type bridge; ip address add 198.51.100.1/24 dev idle
+            echo 77 >/proc/sys/net/core/somaxconn; echo kept >/run/note";
+        script(changes).expect("a system may do that");
+        let look = "systemctl show -P MainPID systemd-counter beat console-getty; nft list ruleset; ip -4 route | sed s/linkdown.//
+            cat /proc/sys/net/core/somaxconn /proc/sys/net/ipv4/ping_group_range /run/note /proc/sys/kernel/random/boot_id";
+        let before = script(look).expect("it is shown");
+        let connection = Connection::open(lab, lab.addresses_of("mail")[0], LOAD);
+
+        println!("pause of a live move of a system: {}", figures(back_and_forth(lab, "mail", &connection, 3)));
+        connection.close().expect("no reset and no wrong byte");
+        assert_eq!(script(look).expect("it is shown"), before);
+        let place =
+            script(". /run/quorate/env; echo $QUORATE_NODE $QUORATE_EPOCH; [ /proc/1/ns/time -ef /proc/self/ns/time ]");
+        assert_eq!(place.expect("it has the clocks of the system"), "node-2 4\n");
+        script("systemctl restart beat; systemctl is-active beat; echo still here >/dev/console").expect("it goes on");
+        until_so("its console works", || systems::console(lab, "mail").contains("still here"));
+        lab.ctl(&["container", "stop", "mail", "--wait"]);
+        assert!(
+            lab.say(&["container", "logs", "mail"]).expect("its log").contains("Stopped"),
+            "it has shut down in order"
+        );
     });
 }
 

@@ -27,7 +27,7 @@ const PACKAGES: [&str; 15] = [
 const BEAT: &str = "[Service]\nExecStart=/bin/bash -c 'while sleep 1; do date +%%s%%N >>/data/beats; done'\n";
 
 /// Copies the files of these packages, with the libraries that their programs need.
-fn debian(tree: &Path) {
+pub(super) fn debian(tree: &Path) {
     for folder in ["usr/bin", "usr/sbin", "usr/lib", "usr/lib64", "etc/systemd/system/multi-user.target.wants", "tmp"] {
         std::fs::create_dir_all(tree.join(folder)).expect("a folder");
     }
@@ -184,7 +184,7 @@ fn beats(inside: &impl Fn(&[&str]) -> String) -> usize {
 }
 
 /// Returns what a console shows first after attaching.
-fn console(lab: &Lab, container: &str) -> String {
+pub(super) fn console(lab: &Lab, container: &str) -> String {
     let mut client = lab.client(&["container", "console", container]);
     let mut client = client.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("nsenter runs");
     let mut piece = [0; 8 << 10];

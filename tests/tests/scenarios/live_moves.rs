@@ -1,5 +1,7 @@
 //! The table of failures in docs/moves.md: each failure in each phase of a live move, and what becomes of the container.
 
+use std::sync::LazyLock;
+
 use tests::sim::script::Story;
 
 /// `web` moves from n4 to n5. Neither machine has a member.
@@ -48,14 +50,19 @@ fn fate(transcript: &str) -> Fate {
     }
 }
 
+/// Returns the millisecond at which the undisturbed move reaches `phase`.
+fn begin_of(phase: &str) -> u64 {
+    static CALM: LazyLock<String> = LazyLock::new(|| transcript("until 6s"));
+    assert_eq!(fate(&CALM), Moves, "{}", *CALM);
+    let line = CALM.lines().find(|line| line.contains(phase)).unwrap_or_else(|| panic!("no {phase}:\n{}", *CALM));
+    line.split_whitespace().next().and_then(|at| at.replace('.', "").parse().ok()).expect("a time")
+}
+
 /// Carries out `steps` in each phase, and compares the fates.
 #[track_caller]
 fn check(steps: &[&str], expected: [Fate; 4]) {
-    let calm = transcript("until 6s");
-    assert_eq!(fate(&calm), Moves, "{calm}");
     let told = PHASES.map(|phase| {
-        let line = calm.lines().find(|line| line.contains(phase)).unwrap_or_else(|| panic!("no {phase}:\n{calm}"));
-        let at: u64 = line.split_whitespace().next().and_then(|at| at.replace('.', "").parse().ok()).expect("a time");
+        let at = begin_of(phase);
         let steps: String = steps.iter().map(|step| format!("at {}ms {step}\n", at + 2)).collect();
         transcript(&format!("{steps}until 13s"))
     });
@@ -118,6 +125,55 @@ fn criu_cannot_restore_anywhere() {
 #[test]
 fn criu_fails_when_the_processes_run() {
     check(&["criu n5 fails-late"], [Restarts; 4]);
+}
+
+#[test]
+fn the_target_cannot_receive() {
+    assert_eq!(fate(&transcript("at 4s criu n5 cannot-receive\nuntil 6s")), Stays);
+}
+
+#[test]
+fn the_target_is_known_to_be_down_when_the_source_closes() {
+    let killed = begin_of(PHASES[2]);
+    let told = transcript(&format!("at 4s hang-kills n4 6s\nat {killed}ms power-off n5\nuntil 14s"));
+    assert_eq!(fate(&told), Returns, "{told}");
+}
+
+#[test]
+fn the_unmount_hangs_with_the_storage_of_the_source() {
+    let killed = begin_of(PHASES[2]);
+    let told = transcript(&format!("at 4s hang-kills n4 200s\nat {killed}ms lose-storage n4 200s\nuntil 70s"));
+    assert!(told.contains("fencing n4") && fate(&told) == Restarts, "{told}");
+}
+
+#[test]
+fn the_confirmation_comes_too_late() {
+    check(&["criu n4 is-unconfirmed"], [Restarts, Restarts, Moves, Moves]);
+}
+
+#[test]
+fn the_source_loses_its_storage() {
+    check(&["lose-storage n4 20s"], [Restarts, Restarts, Moves, Moves]);
+}
+
+#[test]
+fn the_target_loses_its_storage() {
+    check(&["lose-storage n5 20s"], [Returns; 4]);
+}
+
+#[test]
+fn a_user_deletes_it() {
+    for phase in PHASES {
+        let told = transcript(&format!("at {}ms delete web\nuntil 7s", begin_of(phase) + 2));
+        assert!(told.contains("web (c1) deleted") && !told.contains("web runs e"), "{told}");
+    }
+}
+
+#[test]
+fn a_rehearsal_leaves_it_where_it_is() {
+    let told = transcript("at 6s rehearse web\nuntil 8s");
+    assert!(told.contains("web e2 is thawed on n5") && told.contains("web has passed its rehearsal"), "{told}");
+    assert!(told.contains("web runs e2 on n5"), "{told}");
 }
 
 #[test]
