@@ -258,8 +258,7 @@ fn externals(plan: &Plan, options: &mut Options) -> anyhow::Result<Externals> {
             externals.mounts.push((name, bound.map(|(_, destination)| destination.clone())));
         }
     }
-    let wanted = StatxFlags::MNT_ID | StatxFlags::INO;
-    if let Ok(output) = rustix::fs::statx(CWD, seen_by(&starter, &plan.output), AtFlags::empty(), wanted) {
+    if let Ok(output) = fs::metadata(&plan.output) {
         let table = fs::read_to_string(format!("/proc/{}/mountinfo", starter.trim()))?;
         // The runtime's cover for our folder may have been propagated to these mounts.
         let id_at = |point: &Path| {
@@ -267,8 +266,9 @@ fn externals(plan: &Plan, options: &mut Options) -> anyhow::Result<Externals> {
             uncovered.find(|line| line.split(' ').nth(4) == point.to_str())?.split(' ').next()?.parse().ok()
         };
         let shifted = super::shifted_outputs(&plan.bundle.join("config.json"))?;
-        let mount: u64 = shifted.iter().find_map(|(_, point)| id_at(point)).unwrap_or(output.stx_mnt_id);
-        externals.output = Some(format!("file[{mount:x}:{:x}]", output.stx_ino));
+        let plain = || rustix::fs::statx(CWD, seen_by(&starter, &plan.output), AtFlags::empty(), StatxFlags::MNT_ID);
+        let mount = shifted.iter().find_map(|(_, point)| id_at(point)).or_else(|| Some(plain().ok()?.stx_mnt_id));
+        externals.output = mount.map(|mount: u64| format!("file[{mount:x}:{:x}]", output.ino()));
     }
     options.external.extend(externals.output.clone());
     Ok(externals)
