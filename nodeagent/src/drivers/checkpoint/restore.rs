@@ -24,6 +24,9 @@ use super::{adoption, programs, routes, shifted_outputs, terminal};
 use crate::drivers::network::{pause, plug};
 use crate::drivers::oci::console;
 
+/// TMPFS_MAGIC of linux/magic.h.
+const TMPFS: rustix::fs::FsWord = 0x0102_1994;
+
 /// Saved memory, and the program that resumes it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Memory {
@@ -82,6 +85,12 @@ pub fn run(plan: &Plan) -> anyhow::Result<()> {
         ..Options::usual(criu::CGROUPS_SOFT)
     };
     if users.is_some() {
+        // The runtime's cover for our folder has been propagated to this namespace, and hides sources of mounts.
+        for folder in shifted_outputs(&config)?.iter().filter_map(|(log, _)| log.parent()) {
+            if rustix::fs::statfs(folder).is_ok_and(|found| found.f_type == TMPFS) {
+                let _ = rustix::mount::unmount(folder, rustix::mount::UnmountFlags::DETACH);
+            }
+        }
         image.open_to_all().context("open the image to its users")?;
         let ends = pause::take_ends(&network, &plan.network).context("take its interfaces")?;
         options.external = ends.iter().map(|(inside, here)| format!("netdev[{inside}]:{here}")).collect();
