@@ -115,9 +115,11 @@ fn a_system_reboots_and_powers_off_by_itself() {
     cluster.create("system", json!({ "template": "busybox", "command": [], "resources": resources, "sshKeys": keys }));
     let ctl =
         |words: &[&str]| -> Ended { run("quoratectl", &[&["--server", &cluster.members[0].api], words].concat(), &[]) };
-    let epoch = || number(&cluster.container("system")["assignment"]["epoch"]);
-    let runs = || cluster.container("system")["state"] == "CONTAINER_STATE_RUNNING";
-    until_so("it runs", runs);
+    let runs_in = |epoch: u64| {
+        let found = cluster.container("system");
+        found["state"] == "CONTAINER_STATE_RUNNING" && number(&found["assignment"]["epoch"]) == epoch
+    };
+    until_so("it runs", || runs_in(1));
     let (node, began) = (cluster.container("system")["assignment"]["node"].clone(), Instant::now());
     until_so("an earlier reboot would count as a failure", || began.elapsed() > Duration::from_secs(11));
 
@@ -129,7 +131,7 @@ fn a_system_reboots_and_powers_off_by_itself() {
 
     let asked = Instant::now();
     ctl(&["container", "exec", "system", "--", "reboot"]);
-    until_so("it runs again", || runs() && epoch() == 2);
+    until_so("it runs again", || runs_in(2));
     println!("a reboot from inside takes {} ms", asked.elapsed().as_millis());
     assert_eq!(cluster.container("system")["assignment"]["node"], node);
     assert_eq!(cluster.container("system")["restarts"].as_u64().unwrap_or_default(), 0, "it has not failed");
@@ -141,7 +143,7 @@ fn a_system_reboots_and_powers_off_by_itself() {
     let says = "powered off from inside; `quoratectl container start system` starts it again";
     assert!(events.contains("rebooted from inside") && events.contains(says), "{events}");
     assert_eq!(ctl(&["container", "start", "system"]).code, Some(0));
-    until_so("it runs again", || runs() && epoch() == 3);
+    until_so("it runs again", || runs_in(3));
 }
 
 /// Consoles show and accept everything, as a machine with a screen does, for several people at once and across restarts

@@ -334,11 +334,13 @@ fn a_program_that_waits_at_the_door_of_a_workload_holds_up_no_restarted_agent() 
     // No process opens its streams, as if the agent had died before it did.
     until("it is inside", || std::fs::read_to_string(&pid_file).is_ok_and(|pid| !pid.is_empty()));
     client.settle(PATIENCE).expect("settle");
-    until("it has ended", || {
-        let tasks = client.list().expect("list");
-        tasks.iter().any(|task| task.id != running && matches!(task.state, TaskState::Exited { code: 137, .. }))
+    // The process that wrote the pid may be killed before it has exited. The start is then refused.
+    let has_begun = asker.join().expect("join");
+    until("it has ended, and is listed if it began", || {
+        let others: Vec<_> = client.list().expect("list").into_iter().filter(|task| task.id != running).collect();
+        others.len() == usize::from(has_begun)
+            && others.iter().all(|task| matches!(task.state, TaskState::Exited { code: 137, .. }))
     });
-    assert!(asker.join().expect("join"), "that it began and that it ended are both told");
     assert_eq!(client.list().expect("list")[0].state, TaskState::Running, "the workload goes on");
 }
 

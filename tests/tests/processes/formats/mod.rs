@@ -102,6 +102,15 @@ fn walk(format: Format) {
             }
             continue;
         }
+        if let Says::Rejected(code, reason) = row.says {
+            let ended = fixture.run(&words);
+            assert_eq!((ended.code, &*ended.out), (Some(code), ""), "{}: {ended:?}", row.line);
+            match format.is_for_programs() {
+                true => assert_eq!(format.read(row.line, &ended.err)["reason"], reason),
+                false => assert!(ended.err.starts_with("quoratectl: "), "{ended:?}"),
+            }
+            continue;
+        }
         let ended = match row.says {
             Says::Stream(_) | Says::Spoken(_) => fixture.listen(&words),
             _ => fixture.run(&words),
@@ -178,7 +187,7 @@ fn is_good(fixture: &Fixture, reader: &Reader, row: &Row, ended: &Ended) {
                 assert!(said.len() == 1 && said.keys().all(|key| keys.contains(&key.as_str())), "{what}: {document}");
             }
         }
-        (false, Says::Own(_)) | (_, Says::Refused(_)) => {}
+        (false, Says::Own(_)) | (_, Says::Refused(_) | Says::Rejected(..)) => {}
         (false, Says::Message(_) | Says::Report(_) | Says::Stream(_) | Says::Spoken(_)) => {
             is_for_people(fixture, &what, row, &ended.out);
         }

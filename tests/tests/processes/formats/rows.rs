@@ -15,11 +15,13 @@ pub enum Says {
     Always(&'static str),
     /// An error with this reason: the command is refused in this cluster.
     Refused(&'static str),
+    /// An error of the cluster's state with this exit code and reason. It has no hint apart from its text.
+    Rejected(i32, &'static str),
     /// An object with these keys, made without a cluster.
     Own(&'static [&'static str]),
 }
 
-use Says::{Always, Message, Own, Refused, Report, Spoken, Stream};
+use Says::{Always, Message, Own, Refused, Rejected, Report, Spoken, Stream};
 
 pub struct Row {
     pub line: &'static str,
@@ -95,9 +97,9 @@ pub const ROWS: &[Row] = &[
     row("disk set d --size 1GiB", CHANGE),
     row("disk free d", CHANGE),
     row("disk move d --no-wait", CHANGE),
-    row("disk snapshot d s", Refused("wrong-state")),
-    row("disk restore d s", Refused("not-found")),
-    row("disk remove-snapshot d s", Refused("not-found")),
+    row("disk snapshot d s", Rejected(5, "wrong-state")),
+    row("disk restore d s", Rejected(4, "not-found")),
+    row("disk remove-snapshot d s", Rejected(4, "not-found")),
     row("disk show d", Message("GetDiskReply")),
     row("disk list", Message("ListDisksReply")),
     row("disk remove d", CHANGE),
