@@ -137,6 +137,11 @@ impl Image {
         fs::write(self.0.join(EXTERNALS), serde_json::to_vec(externals)?)
     }
 
+    /// Returns the node's id of the saved container's root, if it has users of its own.
+    pub fn first_user(&self) -> Option<u32> {
+        Some(self.externals().ok()?.users?.first)
+    }
+
     pub(super) fn externals(&self) -> io::Result<Externals> {
         Ok(serde_json::from_slice(&fs::read(self.0.join(EXTERNALS))?)?)
     }

@@ -34,6 +34,7 @@ pub struct Memory {
     pub image: Image,
 }
 
+/// An older agent that still runs may call this program, so newer fields have defaults.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Plan {
     pub memory: Memory,
@@ -53,10 +54,13 @@ pub struct Plan {
     pub run_dir: PathBuf,
     pub leaf: String,
     /// Folder of its control group in cgroup2.
+    #[serde(default)]
     pub group: PathBuf,
     /// Its interfaces, and the mount point of its network namespace.
+    #[serde(default)]
     pub network: plug::Plan,
     /// The runtime has created the container already, and named its first process in `pid_file`.
+    #[serde(default)]
     pub is_created: bool,
 }
 

@@ -31,7 +31,7 @@ const PROBE_EVERY: Duration = Duration::from_millis(35);
 /// Time for which another machine that uses the address is asked again. It may be about to leave.
 const LEAVING: Duration = Duration::from_secs(5);
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Plan {
     /// Mount point of the namespace; made if it is missing.
     pub netns: PathBuf,

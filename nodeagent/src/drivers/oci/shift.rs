@@ -121,8 +121,11 @@ pub(super) fn prepare(
     // Our folder has no owner in the area, which closes it even to the node's root, so that folder is mounted by itself.
     let changes = if attached.is_some() { area.clone() } else { folder.join(OURS) };
     let root = if is_copied && !spec.is_system() { changes.join("rootfs") } else { folder.join(ROOT) };
+    // Saved memory needs the users that it had, which were not its first choice if another container had those.
+    let had = spec.memory.as_ref().and_then(|memory| memory.image.first_user());
     let first = match spec.is_system() {
-        true => ids::take(&place.bundle, spec.workload.container).map_err(|error| refused(error.to_string()))?,
+        true => ids::take(&place.bundle, had.map_or(spec.workload.container, ids::choosing))
+            .map_err(|error| refused(error.to_string()))?,
         false => first(spec.workload.container),
     };
     if spec.fuse {

@@ -43,6 +43,11 @@ fn of_other(bundle: &Path, own: ContainerId) -> Option<Range<u32>> {
     }
 }
 
+/// Returns a container whose first choice in [`take`] are the users from `first` on.
+pub fn choosing(first: u32) -> ContainerId {
+    ContainerId(u64::from(first.saturating_sub(shift::FIRST) / USERS))
+}
+
 fn choose(container: ContainerId, taken: &[Range<u32>]) -> Option<u32> {
     let wanted = (container.0 % u64::from(SLOTS)) as u32;
     let mut firsts = (0..SLOTS).map(|step| shift::FIRST + (wanted + step) % SLOTS * USERS);
@@ -52,6 +57,12 @@ fn choose(container: ContainerId, taken: &[Range<u32>]) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn saved_memory_gets_the_users_that_it_had() {
+        let had = shift::FIRST + 3 * USERS;
+        assert_eq!(choose(choosing(had), &[]), Some(had));
+    }
 
     #[test]
     fn systems_on_one_node_share_no_user() {
