@@ -15,6 +15,7 @@ pub mod plug;
 pub mod announce;
 pub mod pause;
 pub mod filter;
+mod link_layer;
 mod voice;
 mod rivals;
 mod arp;

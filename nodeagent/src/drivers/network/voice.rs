@@ -10,9 +10,9 @@ use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::net::addr::{SocketAddrArg, SocketAddrLen, SocketAddrOpaque};
 use rustix::net::{AddressFamily, Protocol, RecvFlags, SendFlags, SocketFlags, SocketType};
 
+use super::link_layer::LinkLayer;
 use super::{arp, ndp};
 
 /// Bytes of a frame that are needed to recognise a rival.
@@ -31,25 +31,6 @@ pub struct Voice {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rival(pub [u8; 6]);
 
-/// `struct sockaddr_ll` of the kernel.
-#[repr(C)]
-struct LinkLayer {
-    family: u16,
-    protocol: u16,
-    index: i32,
-    kind: u16,
-    packet_kind: u8,
-    length: u8,
-    address: [u8; 8],
-}
-
-// SAFETY: the pointer is to a whole sockaddr_ll that lives as long as the call.
-unsafe impl SocketAddrArg for LinkLayer {
-    unsafe fn with_sockaddr<R>(&self, f: impl FnOnce(*const SocketAddrOpaque, SocketAddrLen) -> R) -> R {
-        f(std::ptr::from_ref(self).cast(), size_of::<LinkLayer>() as SocketAddrLen)
-    }
-}
-
 impl Voice {
     /// Opens a socket on the interface `index`, for `address`, with our address `hardware`.
     pub fn open(index: u32, hardware: [u8; 6], address: IpAddr) -> io::Result<Voice> {
@@ -60,7 +41,7 @@ impl Voice {
         let place = LinkLayer {
             family: AddressFamily::PACKET.as_raw(),
             protocol: ethertype.to_be(),
-            index: index as i32,
+            index,
             kind: 0,
             packet_kind: 0,
             length: 0,

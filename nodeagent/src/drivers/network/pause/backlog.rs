@@ -7,9 +7,9 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 
-use rustix::net::addr::{SocketAddrArg, SocketAddrLen, SocketAddrOpaque};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketAddrAny, SocketFlags, SocketType};
 
+use super::super::link_layer::LinkLayer;
 use super::super::netlink::Netlink;
 use super::ends;
 
@@ -39,26 +39,6 @@ struct End {
     hardware: [u8; 5],
     bridge: u32,
     ports: Vec<u32>,
-}
-
-/// `struct sockaddr_ll` of the kernel.
-#[repr(C)]
-#[derive(Clone, Copy, Default)]
-struct LinkLayer {
-    family: u16,
-    protocol: u16,
-    index: u32,
-    kind: u16,
-    packet_kind: u8,
-    length: u8,
-    address: [u8; 8],
-}
-
-// SAFETY: the pointer is to a whole sockaddr_ll that lives as long as the call.
-unsafe impl SocketAddrArg for LinkLayer {
-    unsafe fn with_sockaddr<R>(&self, f: impl FnOnce(*const SocketAddrOpaque, SocketAddrLen) -> R) -> R {
-        f(std::ptr::from_ref(self).cast(), size_of::<LinkLayer>() as SocketAddrLen)
-    }
 }
 
 /// `struct sock_filter`: operation, steps to skip if true and if false, operand.
