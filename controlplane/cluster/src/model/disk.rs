@@ -133,7 +133,7 @@ pub enum Urgency {
     End,
 }
 
-/// What is known of one epoch of a member.
+/// The reported state of one epoch of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct DiskSeat {
     pub epoch: Epoch,

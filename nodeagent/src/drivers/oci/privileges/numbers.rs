@@ -136,7 +136,7 @@ fn replace_in(process: &Path, folder: &Path) -> io::Result<()> {
     unsafe {
         child.pre_exec(move || {
             move_into_link_name_space(mounts.as_fd(), None)?;
-            // Whatever else the container has mounted there stays.
+            // Other mounts of the container at these paths stay.
             for (file, target) in files.iter().filter(|(_, target)| statfs(target).err() == Some(Errno::NOTCONN)) {
                 let _ = unmount(target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW);
                 move_mount(file, "", CWD, target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
