@@ -156,6 +156,13 @@ impl Step<'_> {
             return self.unplace(container, Unplaced::Stopped);
         }
         let leaving = container.assignment().and_then(|assignment| assignment.leaving());
+        // Nobody has asked for it to stop or to change its node.
+        if container.assignment().is_some_and(|held| held.rehearses()) {
+            if *end == End::Stopped {
+                self.memory_lost(&container, format!("on {}: {end}", self.state.node_name(from)).into());
+            }
+            return self.close_unasked(container, from, end);
+        }
         match end {
             End::HandedOver { attempt } if leaving == Some(*attempt) => {
                 return self.hand_over_live(container, *attempt);
@@ -191,7 +198,8 @@ impl Step<'_> {
 
     /// It ended without a request.
     fn close_unasked(&mut self, mut container: Container, on: NodeId, end: &End) {
-        if let Some(Order::Prepare { .. }) = container.assignment().map(|assignment| &assignment.order) {
+        let order = container.assignment().map(|assignment| &assignment.order);
+        if let Some(Order::Prepare { .. } | Order::Handoff { .. }) = order {
             let (name, epoch) = (container.spec.name.clone(), container.epoch);
             let reason = "it ended on the source".into();
             self.events.push(Event::HandoverAborted { container: container.id, name, epoch, reason });

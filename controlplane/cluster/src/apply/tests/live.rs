@@ -165,6 +165,18 @@ fn a_rehearsal_ends_at_the_source_and_clears_earlier_failures() {
 }
 
 #[test]
+fn what_ends_during_its_rehearsal_keeps_its_home() {
+    for (end, loses_memory) in [(End::Exited(Exit::Code(1)), false), (End::Stopped, true)] {
+        let (mut story, web) = running(Moves::Any);
+        story.done(Command::MoveBy { container: web, target: Some(N2), method: MoveMethod::Rehearsal });
+        hand_off(&mut story, web);
+        story.close(web, end);
+        assert_eq!((story.on(web), story.container(web).home), (None, Some(N1)));
+        assert_eq!(story.life(web).contains(&"memory-lost"), loses_memory);
+    }
+}
+
+#[test]
 fn an_upgraded_cluster_restarts_unless_somebody_asks() {
     let (mut story, web) = running(Moves::Any);
     prefer_live(&mut story, false);
