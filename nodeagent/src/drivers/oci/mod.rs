@@ -447,9 +447,13 @@ impl Runtime for OciRuntime {
         if let Some(group) = hierarchies.group("cpuset", &path).filter(|_| cores::are_placed(&bundle)) {
             cores::ask(&bundle, group, resources.cpu_millis);
         }
+        let before = limits::memory_limit(&hierarchies, &path);
         let resized = limits::resize(&hierarchies, &path, resources);
-        resized.map_err(DriverError::io("change the limits in", path))?;
-        if let Err(error) = self.resize_tmpfs(workload, resources.memory_bytes) {
+        resized.map_err(DriverError::io("change the limits in", &path))?;
+        // A system may have chosen other sizes. They hold as long as its memory does.
+        if limits::memory_limit(&hierarchies, &path) != before
+            && let Err(error) = self.resize_tmpfs(workload, resources.memory_bytes)
+        {
             tracing::warn!(error = %crate::chain(&error), "a file system in memory keeps its size until the next start");
         }
         Ok(())
