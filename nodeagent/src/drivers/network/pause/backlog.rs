@@ -1,6 +1,7 @@
 //! Keeps the TCP segments that arrive for a container while it is out of its bridges, and delivers them when it is back.
 //! A client would repeat a lost segment only after 0.2, 0.4, 0.8 s and so on, which can nearly double the pause that it sees.
-//! The segments bypass the firewall of the bridge, so those that open a connection are left out.
+//! The segments bypass the firewall of the bridge, so those that open a connection are left out. So are those of containers
+//! on this node, because they are seen here before the filter of their addresses.
 
 use std::ffi::{c_int, c_void};
 use std::io;
@@ -9,8 +10,9 @@ use std::path::Path;
 
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketAddrAny, SocketFlags, SocketType};
 
+use super::super::ALIAS;
 use super::super::link_layer::LinkLayer;
-use super::super::netlink::Netlink;
+use super::super::netlink::{Link, Netlink};
 use super::ends;
 
 /// Bytes that the kernel keeps. Clients repeat what does not fit.
@@ -61,8 +63,7 @@ impl Backlog {
         let end = |(index, _): (u32, String)| {
             let bridge = links.iter().find(|link| link.index == index)?.controller;
             let (_, [_, hardware @ ..]) = cards.iter().find(|(card, _)| *card == index)?;
-            let ports = links.iter().filter(|link| bridge != 0 && link.controller == bridge).map(|link| link.index);
-            Some(End { hardware: *hardware, bridge, ports: ports.collect() })
+            Some(End { hardware: *hardware, bridge, ports: outer_ports(&links, bridge) })
         };
         let ends: Vec<End> = ends(&mut netlink, run_dir, leaf)?.into_iter().filter_map(end).collect();
         let (socket, steps) = (socket()?, filter(&ends));
@@ -98,6 +99,12 @@ impl Backlog {
         };
         self.ends.iter().any(|end| is_for(frame, &end.hardware) && enters(end)) && continues_tcp(&frame[OFFLOADS..])
     }
+}
+
+/// Returns the ports of a bridge that lead to no container.
+fn outer_ports(links: &[Link], bridge: u32) -> Vec<u32> {
+    let is_outer = |link: &&Link| bridge != 0 && link.controller == bridge && !link.alias.starts_with(ALIAS);
+    links.iter().filter(is_outer).map(|link| link.index).collect()
 }
 
 /// Sends frames from [`Backlog::take`] into the interfaces of a workload.
@@ -185,6 +192,20 @@ fn continues_tcp(frame: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn segments_of_containers_on_this_node_are_not_kept() {
+        let link = |(index, controller, alias): (u32, u32, &str)| Link {
+            index,
+            controller,
+            alias: alias.to_owned(),
+            name: String::new(),
+            mtu: 1500,
+            is_up: true,
+        };
+        let links = [(2, 9, "uplink"), (3, 9, "quorate c1-1 br0 /run"), (4, 8, ""), (5, 0, "")].map(link);
+        assert_eq!((outer_ports(&links, 9), outer_ports(&links, 0)), (vec![2], vec![]));
+    }
 
     #[test]
     fn only_segments_of_open_connections_are_kept() {
