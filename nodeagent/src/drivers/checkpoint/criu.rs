@@ -21,6 +21,8 @@ use rustix::net::{
 use rustix::process::Signal;
 use rustix::thread::UnshareFlags;
 
+use super::mount_flags::Remount;
+
 /// CRIU's log, in the folder of the image.
 pub const LOG: &str = "criu.log";
 /// Values of `criu_req_type`.
@@ -186,6 +188,11 @@ const SIG_IGN: usize = 1;
 impl Criu {
     /// Starts CRIU with the files that `options` name. It does nothing before [`Criu::dump`] or [`Criu::restore`].
     pub fn start(program: &Path, options: Options) -> anyhow::Result<Criu> {
+        Criu::start_with(program, options, Vec::new())
+    }
+
+    /// Like [`Criu::start`], for a restore that has a root. The `remounts` count for CRIU alone.
+    pub fn start_with(program: &Path, options: Options, remounts: Vec<Remount>) -> anyhow::Result<Criu> {
         let (socket, theirs) =
             rustix::net::socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         let passed: Vec<RawFd> = options.inherited.iter().map(|it| it.fd).chain([theirs.as_raw_fd()]).collect();
@@ -204,6 +211,7 @@ impl Criu {
                 unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNS) }?;
                 rustix::mount::mount_change(c"/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
                 rustix::mount::mount_bind(root.as_c_str(), root.as_c_str())?;
+                remounts.iter().try_for_each(Remount::apply)?;
             }
             Ok(())
         };

@@ -17,6 +17,7 @@ use rustix::process::{Resource, Rlimit, Signal};
 use serde::{Deserialize, Serialize};
 
 use super::criu::{self, Criu, Failure, Options, Pair};
+use super::group_tree::Tree;
 use super::image::{BOOT_ID, Externals, Image, NETWORK};
 use super::own_users::{self, OwnUsers};
 use crate::drivers::network::pause;
@@ -144,6 +145,8 @@ pub fn run(plan: &Plan) -> anyhow::Result<()> {
     // A file of lxcfs that was opened since the last look would make CRIU hang.
     let obstacle = || users.as_ref().and_then(|_| super::obstacles::find(&plan.group, plan.pid));
     let frozen = frozen.and_then(|()| obstacle().map_or(Ok(()), |obstacle| Err(anyhow!(obstacle))));
+    let groups = || Tree::of(&plan.group).and_then(|tree| plan.image.write_groups(&tree));
+    let frozen = frozen.and_then(|()| groups().context("save its control groups"));
     // Without it clients only wait longer.
     let backlog = backlog.and_then(|backlog| backlog.begin().map(|()| backlog)).ok();
     let arrived = || backlog.as_ref().map(Backlog::take).unwrap_or_default();
@@ -211,7 +214,7 @@ fn prepare(plan: &Plan) -> anyhow::Result<Prepared> {
         ..Options::usual(criu::CGROUPS_SOFT)
     };
     let netns = File::open(format!("/proc/{}/ns/net", plan.pid)).context("open its network namespace")?;
-    let users = OwnUsers::of(plan.pid, &netns, &plan.group).context("read its settings")?;
+    let users = OwnUsers::of(plan.pid, &netns).context("read its settings")?;
     let externals = Externals { users, ..externals(plan, &mut options).context("look at its mounts")? };
     if externals.users.is_some() {
         own_users::detach_from_node(plan.pid).context("make its mounts private")?;
@@ -248,13 +251,16 @@ fn externals(plan: &Plan, options: &mut Options) -> anyhow::Result<Externals> {
         sources.extend(fs::metadata(seen_by(&starter, &source)).map(|found| (identity(&found), destination)));
     }
     let table = fs::read_to_string(format!("/proc/{}/mountinfo", plan.pid))?;
-    for point in table.lines().filter_map(|line| line.split(' ').nth(4)).map(|point| point.replace("\\040", " ")) {
+    for line in table.lines() {
+        let [_, _, _, _, point, mounted_with, ..] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
+        let point = point.replace("\\040", " ");
         let Ok(found) = fs::symlink_metadata(seen_by(&plan.pid.to_string(), Path::new(&point))) else { continue };
         let bound = sources.iter().find(|(source, _)| *source == identity(&found));
         let is_masked = found.file_type().is_char_device() && found.rdev() == rustix::fs::makedev(1, 3);
         if bound.is_some() || is_masked {
             let name = format!("mount-{}", externals.mounts.len());
             options.external_mounts.push(Pair { key: point, value: name.clone() });
+            externals.mount_options.insert(name.clone(), mounted_with.to_owned());
             externals.mounts.push((name, bound.map(|(_, destination)| destination.clone())));
         }
     }

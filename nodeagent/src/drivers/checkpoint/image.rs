@@ -2,8 +2,10 @@
 //! image outlives the boot of its node.
 //! An image is resumed at most once. Its seal is a file, and only the one who removes that may let processes run.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,11 +14,13 @@ use cluster::{ContainerId, Revision};
 use serde::{Deserialize, Serialize};
 
 use super::criu;
+use super::group_tree::Tree;
 use super::own_users::OwnUsers;
 use crate::drivers::storage::make_folder;
 
 const SEAL: &str = ".sealed";
 const EXTERNALS: &str = "externals.json";
+const GROUPS: &str = "groups.json";
 /// Segments that have arrived for the container during the dump.
 const BACKLOG: &str = "backlog";
 /// Log of the last dump or restore that failed, beside the images.
@@ -34,6 +38,9 @@ pub struct Image(pub PathBuf);
 pub(super) struct Externals {
     /// Each mount with its destination in the bundle; `None` for a file that is masked by /dev/null.
     pub mounts: Vec<(String, Option<PathBuf>)>,
+    /// The options of each of these mounts, such as `rw,nosuid`, by its name.
+    #[serde(default)]
+    pub mount_options: BTreeMap<String, String>,
     /// The file that takes the container's output.
     pub output: Option<String>,
     #[serde(default)]
@@ -48,6 +55,9 @@ pub(super) const BOOT_ID: &str = "/dev/.quorate/boot_id";
 
 /// Name of the network namespace, if that is not part of the image.
 pub(super) const NETWORK: &str = "network";
+
+/// Bytes of the two magic numbers before the first entry in a file of CRIU.
+pub(super) const HEADER: usize = 8;
 
 impl Images {
     pub fn of(&self, container: ContainerId, attempt: Revision) -> Image {
@@ -133,6 +143,18 @@ impl Image {
         fs::read(self.0.join(BACKLOG)).unwrap_or_default()
     }
 
+    pub(super) fn write_groups(&self, groups: &Tree) -> io::Result<()> {
+        fs::write(self.0.join(GROUPS), serde_json::to_vec(groups)?)
+    }
+
+    /// Empty if an older agent has saved the container.
+    pub(super) fn groups(&self) -> io::Result<Tree> {
+        match fs::read(self.0.join(GROUPS)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Tree::default()),
+            read => Ok(serde_json::from_slice(&read?)?),
+        }
+    }
+
     pub(super) fn write_externals(&self, externals: &Externals) -> io::Result<()> {
         fs::write(self.0.join(EXTERNALS), serde_json::to_vec(externals)?)
     }
@@ -156,6 +178,17 @@ pub fn is_file_name(name: &str) -> bool {
 /// Whether CRIU only ever appends to this file, so that it can be sent while it is written.
 pub fn is_pages(name: &str) -> bool {
     name.starts_with("pages-") && Path::new(name).extension().is_some_and(|it| it == "img")
+}
+
+/// Returns the places of the messages in a file of CRIU. Each stands behind its length.
+pub(super) fn entries(bytes: &[u8]) -> Vec<Range<usize>> {
+    let (mut found, mut at) = (Vec::new(), HEADER);
+    while let Some(length) = bytes.get(at..).and_then(<[u8]>::first_chunk) {
+        let entry = at + 4..at + 4 + u32::from_ne_bytes(*length) as usize;
+        at = entry.end;
+        found.extend(Some(entry).filter(|entry| entry.end <= bytes.len()));
+    }
+    found
 }
 
 #[cfg(test)]

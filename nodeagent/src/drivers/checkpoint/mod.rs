@@ -3,7 +3,8 @@
 //! container stays frozen after its dump until the agent has decided. Each call runs in a process of its own, a hidden
 //! command of this program.
 //! Modules: `criu` (its protocol), `image` (the folder of one attempt), `dump` and `restore` with `adoption`,
-//! `own_users`, `terminal`, `programs`, `routes` and `afterwards`, `obstacles` (what CRIU would refuse), `proof` (whether it works on this machine).
+//! `own_users`, `mount_flags`, `group_mounts`, `group_tree`, `terminal`, `programs`, `routes` and `afterwards`,
+//! `obstacles` (what CRIU would refuse), `proof` (whether it works on this machine).
 
 mod criu;
 pub mod image;
@@ -11,6 +12,9 @@ pub mod dump;
 pub mod restore;
 mod adoption;
 mod own_users;
+mod mount_flags;
+mod group_mounts;
+mod group_tree;
 mod terminal;
 mod programs;
 mod routes;

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, chown};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
@@ -21,7 +21,6 @@ const SETTINGS_BELOW: [&str; 3] = ["core", "ipv4", "ipv6"];
 /// switched off for the dump.
 const PING: &str = "ipv4/ping_group_range";
 const PING_OFF: &str = "1 0";
-const CONTROLLERS: &str = "cgroup.subtree_control";
 
 /// The part of an image that CRIU does not know about.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -30,8 +29,6 @@ pub(super) struct OwnUsers {
     pub first: u32,
     /// Files below [`SETTINGS`] with their content.
     settings: Vec<(String, String)>,
-    /// Controllers of cgroup2 that it has switched on for the groups below its own.
-    controllers: String,
 }
 
 /// Returns the node's id of the root of a process, if that is not the node's own root.
@@ -42,7 +39,7 @@ pub(super) fn first_user(pid: i32) -> Option<u32> {
 
 impl OwnUsers {
     /// Looks at a running container. `None` if it has the users of the node.
-    pub fn of(pid: i32, netns: &File, group: &Path) -> io::Result<Option<OwnUsers>> {
+    pub fn of(pid: i32, netns: &File) -> io::Result<Option<OwnUsers>> {
         let Some(first) = first_user(pid) else { return Ok(None) };
         let setting = |folder: &str, file: fs::DirEntry| {
             file.metadata().ok().filter(|found| found.is_file() && found.mode() & 0o600 == 0o600)?;
@@ -53,7 +50,7 @@ impl OwnUsers {
             files.filter_map(move |file| setting(folder, file))
         };
         let settings = pause::within(netns, || Ok(SETTINGS_BELOW.into_iter().flat_map(below).collect()))?;
-        Ok(Some(OwnUsers { first, settings, controllers: fs::read_to_string(group.join(CONTROLLERS))? }))
+        Ok(Some(OwnUsers { first, settings }))
     }
 
     /// Calls `dump` with the one setting changed that CRIU could not restore. The container must be frozen.
@@ -72,9 +69,9 @@ impl OwnUsers {
         Ok(())
     }
 
-    /// Completes the namespaces that CRIU has made, before it restores sockets and limits. The network namespace takes the
-    /// place of the one that is mounted at `kept`.
-    pub fn complete(&self, netns: &File, kept: &Path, group: &Path) -> anyhow::Result<()> {
+    /// Completes the network namespace that CRIU has made, before it restores sockets. It takes the place of the one
+    /// that is mounted at `kept`.
+    pub fn complete(&self, netns: &File, kept: &Path) -> anyhow::Result<()> {
         pause::within(netns, || {
             for (name, value) in self.settings.iter().filter(|(name, _)| is_setting(name)) {
                 let path = Path::new(SETTINGS).join(name);
@@ -88,13 +85,7 @@ impl OwnUsers {
             }
             Ok(())
         })
-        .context("complete its network namespace")?;
-        for name in self.controllers.split_whitespace() {
-            fs::write(group.join(CONTROLLERS), format!("+{name}"))
-                .with_context(|| format!("give it the controller {name}"))?;
-        }
-        // Its processes are about to open some of these files again.
-        give_groups(group).context("give it its control groups")
+        .context("complete its network namespace")
     }
 }
 
@@ -131,28 +122,4 @@ pub(super) fn detach_from_node(first: i32) -> io::Result<()> {
 
 fn is_setting(name: &str) -> bool {
     name.split_once('/').is_some_and(|(folder, file)| SETTINGS_BELOW.contains(&folder) && !file.contains('/'))
-}
-
-/// Gives the files of all control groups below `group` to the owners of these groups. CRIU has made them as the node's
-/// root, and knows the owners of only some.
-pub(super) fn give_groups(group: &Path) -> io::Result<()> {
-    // Beside groups of version 1 the starter hides cgroup2, and the container has no groups of its own there.
-    if !group.join(CONTROLLERS).exists() {
-        return Ok(());
-    }
-    for below in fs::read_dir(group)? {
-        let below = below?;
-        let owner = below.metadata()?;
-        if !owner.is_dir() {
-            continue;
-        }
-        for file in fs::read_dir(below.path())? {
-            let file = file?;
-            if file.metadata()?.uid() == 0 {
-                chown(file.path(), Some(owner.uid()), Some(owner.gid()))?;
-            }
-        }
-        give_groups(&below.path())?;
-    }
-    Ok(())
 }

@@ -5,15 +5,12 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::ops::Range;
 
 use prost::Message;
 
-use super::image::Image;
+use super::image::{Image, entries};
 
 const FILES: &str = "files.img";
-/// Bytes of the two magic numbers before the first entry.
-const HEADER: usize = 8;
 const O_PATH: u32 = rustix::fs::OFlags::PATH.bits();
 
 /// The parts of CRIU's `mm_entry`, `file_entry` and `reg_file_entry` that are needed here.
@@ -65,19 +62,9 @@ fn open_for_reading(bytes: &mut [u8], ids: &BTreeSet<u32>) -> bool {
     is_changed
 }
 
-/// Returns the places of the messages in a file of CRIU. Each stands behind its length.
-fn entries(bytes: &[u8]) -> Vec<Range<usize>> {
-    let (mut found, mut at) = (Vec::new(), HEADER);
-    while let Some(length) = bytes.get(at..).and_then(<[u8]>::first_chunk) {
-        let entry = at + 4..at + 4 + u32::from_ne_bytes(*length) as usize;
-        at = entry.end;
-        found.extend(Some(entry).filter(|entry| entry.end <= bytes.len()));
-    }
-    found
-}
-
 #[cfg(test)]
 mod tests {
+    use super::super::image::HEADER;
     use super::*;
 
     #[test]

@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 use super::afterwards::{self, RESUMED};
 use super::criu::{self, Criu, Inherited, Options, Pair};
 use super::image::{BOOT_ID, Image, NETWORK};
-use super::own_users::{self, OwnUsers};
-use super::{adoption, programs, routes, shifted_outputs, terminal};
+use super::own_users::OwnUsers;
+use super::{adoption, group_mounts, mount_flags, programs, routes, shifted_outputs, terminal};
 use crate::drivers::network::{pause, plug};
 use crate::drivers::oci::console;
 
@@ -67,7 +67,11 @@ pub struct Plan {
 pub fn run(plan: &Plan) -> anyhow::Result<()> {
     let (Memory { criu, image }, config) = (&plan.memory, plan.bundle.join("config.json"));
     let externals = image.externals().context("read the image")?;
-    programs::mend(image).and_then(|()| routes::mend(image)).context("mend the image")?;
+    let tree = image.groups().context("read the image")?;
+    [programs::mend, routes::mend, group_mounts::mend]
+        .iter()
+        .try_for_each(|mend| mend(image))
+        .context("mend the image")?;
     let append = |path: &Path, is_made: bool| File::options().append(true).create(is_made).open(path);
     let output = append(&plan.output, true).context("open the log")?;
     let output = shifted_outputs(&config)?.iter().find_map(|(path, _)| append(path, false).ok()).unwrap_or(output);
@@ -88,6 +92,7 @@ pub fn run(plan: &Plan) -> anyhow::Result<()> {
         cgroup_roots: criu::cgroup_roots(&groups, &plan.leaf),
         ..Options::usual(criu::CGROUPS_SOFT)
     };
+    let mut remounts = Vec::new();
     if users.is_some() {
         // The runtime's cover for our folder has been propagated to this namespace, and hides sources of mounts.
         for folder in shifted_outputs(&config)?.iter().filter_map(|(log, _)| log.parent()) {
@@ -95,6 +100,7 @@ pub fn run(plan: &Plan) -> anyhow::Result<()> {
                 let _ = rustix::mount::unmount(folder, rustix::mount::UnmountFlags::DETACH);
             }
         }
+        remounts = mount_flags::remounts(&options.external_mounts, &externals.mount_options)?;
         image.open_to_all().context("open the image to its users")?;
         let ends = pause::take_ends(&network, &plan.network).context("take its interfaces")?;
         options.external = ends.iter().map(|(inside, here)| format!("netdev[{inside}]:{here}")).collect();
@@ -106,17 +112,21 @@ pub fn run(plan: &Plan) -> anyhow::Result<()> {
         fs::write(file, id).context("keep its boot id")?;
     }
     let (mut first, mut master) = (0, None);
-    let restored = Criu::start(criu, options)?.restore(&image.0, |notice, file| match (notice.step.as_str(), users) {
-        ("setup-namespaces", _) => {
+    let criu = Criu::start_with(criu, options, remounts)?;
+    let restored = criu.restore(&image.0, |notice, file| match notice.step.as_str() {
+        "setup-namespaces" => {
             first = notice.pid;
             Ok(())
         }
-        ("post-setup-namespaces", Some(users)) => {
-            network = open_network(first)?;
-            users.complete(&network, &plan.network.netns, &plan.group)
+        "post-setup-namespaces" => {
+            if let Some(users) = users {
+                network = open_network(first)?;
+                users.complete(&network, &plan.network.netns)?;
+            }
+            tree.open(&plan.group)
         }
-        ("orphan-pts-master", _) => hold_console(plan, master.insert(file.context("criu sent no terminal")?)),
-        ("post-restore", _) => {
+        "orphan-pts-master" => hold_console(plan, master.insert(file.context("criu sent no terminal")?)),
+        "post-restore" => {
             adoption::adopt(&plan.state, placeholder, notice.pid).context("hand the container to its runtime")?;
             if terminal::is_stale(notice.pid) {
                 complain(
@@ -124,10 +134,10 @@ pub fn run(plan: &Plan) -> anyhow::Result<()> {
                     renew_console(plan, notice.pid, master.take()).map_err(io::Error::other),
                 );
             }
-            users.map_or(Ok(()), |_| own_users::give_groups(&plan.group)).context("give it its control groups")?;
+            tree.limit(&plan.group)?;
             let_run(plan, notice.pid, &network, users)
         }
-        ("post-resume", _) => {
+        "post-resume" => {
             afterwards::mend_pressure_watches(first);
             if users.is_some() && !plan.network.ends.is_empty() {
                 complain("announce its addresses again", pause::announce_again(&network, &plan.network));

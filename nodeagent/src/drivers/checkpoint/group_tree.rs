@@ -1,0 +1,163 @@
+//! Takes along the control groups that a container has made for its services, in cgroup2. CRIU 4.1 makes their folders, but
+//! switches their controllers on only after processes have opened their files. It saves neither their limits nor the owners
+//! of their files.
+
+use std::ffi::OsString;
+use std::fs;
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{MetadataExt as _, chown};
+use std::path::{Component, Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use rustix::fs::XattrFlags;
+use serde::{Deserialize, Serialize};
+
+const CONTROLLERS: &str = "cgroup.subtree_control";
+/// Endings of the names of limits. `io.max` is left out: it names devices of the node.
+const LIMITS: [&str; 9] = [".max", ".high", ".low", ".min", ".weight", ".idle", ".oom.group", ".cpus", ".mems"];
+/// XATTR_LIST_MAX and XATTR_SIZE_MAX of linux/limits.h.
+const ATTRIBUTE_BYTES: usize = 1 << 16;
+
+/// The container's own group and all below it, each after its parent.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Tree(Vec<Group>);
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Group {
+    /// Below the container's own group, and empty for that.
+    path: OsString,
+    /// Those that it passes on to the groups below.
+    controllers: String,
+    /// Files with their user and group, unless these are the node's root.
+    owners: Vec<(String, u32, u32)>,
+    limits: Vec<(String, String)>,
+    /// Extended attributes, in which systemd notes for example that a group is delegated.
+    attributes: Vec<(OsString, Vec<u8>)>,
+}
+
+impl Tree {
+    /// Reads the groups of a frozen container.
+    pub fn of(top: &Path) -> io::Result<Tree> {
+        let (mut groups, mut waiting, mut room) = (Vec::new(), vec![PathBuf::new()], vec![0; ATTRIBUTE_BYTES]);
+        while let Some(path) = waiting.pop() {
+            let folder = top.join(&path);
+            let mut group = Group { controllers: fs::read_to_string(folder.join(CONTROLLERS))?, ..Group::default() };
+            for entry in fs::read_dir(&folder)? {
+                let entry = entry?;
+                if entry.file_type()?.is_dir() {
+                    waiting.push(path.join(entry.file_name()));
+                } else if folder != top {
+                    group.note(&entry)?;
+                }
+            }
+            groups.push(Group { path: path.into(), attributes: attributes(&folder, &mut room), ..group });
+        }
+        Ok(Tree(groups))
+    }
+
+    /// Switches the controllers on and gives the files to their owners, once CRIU has made the folders.
+    pub fn open(&self, top: &Path) -> anyhow::Result<()> {
+        for (folder, group) in self.below(top)? {
+            for name in group.controllers.split_whitespace() {
+                let switched = fs::write(folder.join(CONTROLLERS), format!("+{name}"));
+                switched.with_context(|| format!("give it the controller {name}"))?;
+            }
+            // This kernel may lack a file, or the room for an attribute.
+            for (name, user, team) in &group.owners {
+                let _ = chown(folder.join(name), Some(*user), Some(*team));
+            }
+            for (name, value) in &group.attributes {
+                let _ = rustix::fs::setxattr(&folder, name, value, XattrFlags::empty());
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets the limits. They would slow down or fail the restore, so they come last.
+    pub fn limit(&self, top: &Path) -> anyhow::Result<()> {
+        for (folder, group) in self.below(top)? {
+            for (file, value) in group.limits.iter().map(|(name, value)| (folder.join(name), value)) {
+                // This node may lack a core that the limit names.
+                if fs::read_to_string(&file).is_ok_and(|now| now != *value) {
+                    let _ = fs::write(file, value);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns each group with its folder. The limits of `top` itself are the node's to set, so an image may not name them.
+    fn below(&self, top: &Path) -> anyhow::Result<Vec<(PathBuf, &Group)>> {
+        // Beside groups of version 1 the starter hides cgroup2, and the container has no groups of its own there.
+        if !top.join(CONTROLLERS).exists() {
+            return Ok(Vec::new());
+        }
+        for Group { path, owners, limits, .. } in &self.0 {
+            let mut files = owners.iter().map(|(name, ..)| name).chain(limits.iter().map(|(name, _)| name));
+            let is_inside = Path::new(path).components().all(|part| matches!(part, Component::Normal(_)));
+            let is_own = |name: &String| !path.is_empty() && !name.contains('/') && !name.starts_with('.');
+            ensure!(is_inside && files.all(is_own), "its image names a file outside its control groups");
+        }
+        Ok(self.0.iter().map(|group| (top.join(&group.path), group)).collect())
+    }
+}
+
+impl Group {
+    fn note(&mut self, file: &fs::DirEntry) -> io::Result<()> {
+        let (name, found) = (file.file_name().to_string_lossy().into_owned(), file.metadata()?);
+        if name != "io.max" && LIMITS.iter().any(|ending| name.ends_with(ending)) {
+            self.limits.push((name.clone(), fs::read_to_string(file.path())?));
+        }
+        if (found.uid(), found.gid()) != (0, 0) {
+            self.owners.push((name, found.uid(), found.gid()));
+        }
+        Ok(())
+    }
+}
+
+fn attributes(folder: &Path, room: &mut [u8]) -> Vec<(OsString, Vec<u8>)> {
+    let length = rustix::fs::listxattr(folder, &mut *room).unwrap_or(0);
+    let names = room[..length].split(|byte| *byte == 0).filter(|name| name.starts_with(b"user."));
+    let names: Vec<OsString> = names.map(|name| std::ffi::OsStr::from_bytes(name).into()).collect();
+    let with_value = |name: OsString| {
+        let length = rustix::fs::getxattr(folder, &name, &mut *room).ok()?;
+        Some((name, room[..length].to_vec()))
+    };
+    names.into_iter().filter_map(with_value).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Files stand in for those of the kernel.
+    fn groups(controllers: &str, limit: &str) -> tempfile::TempDir {
+        let top = tempfile::tempdir().expect("temporary folder");
+        for folder in ["", "a", "a/b"].map(|below| top.path().join(below)) {
+            fs::create_dir_all(&folder).expect("folder");
+            let files = [(CONTROLLERS, controllers), ("pids.max", limit), ("io.max", limit), ("cgroup.procs", limit)];
+            files.iter().for_each(|(name, value)| fs::write(folder.join(name), value).expect("file"));
+        }
+        top
+    }
+
+    #[test]
+    fn groups_below_the_top_get_their_limits_back() {
+        let (source, target) = (groups("pids\n", "7\n"), groups("", "max\n"));
+        let tree = Tree::of(source.path()).expect("read");
+        tree.open(target.path()).and_then(|()| tree.limit(target.path())).expect("written");
+        let text = |file: &str| fs::read_to_string(target.path().join(file)).expect("read");
+        assert_eq!([CONTROLLERS, "a/b/cgroup.subtree_control", "a/b/pids.max"].map(text), ["+pids", "+pids", "7\n"]);
+        assert_eq!(["pids.max", "a/io.max", "a/cgroup.procs"].map(text), ["max\n"; 3]);
+    }
+
+    #[test]
+    fn an_image_reaches_nothing_else() {
+        let target = groups("", "max\n");
+        for (path, file) in [("", "pids.max"), (".", "pids.max"), ("a/..", "pids.max"), ("a", "../pids.max")] {
+            let group = Group { path: path.into(), limits: vec![(file.into(), "1".into())], ..Group::default() };
+            assert!(Tree(vec![group]).limit(target.path()).is_err(), "{path} {file}");
+        }
+    }
+}
