@@ -43,6 +43,20 @@ pub struct ActiveMember {
     pub pending_changes: PendingChanges,
 }
 
+cluster::shareable!(ActiveMember {
+    handle,
+    admission,
+    credentials,
+    arrivals,
+    meter,
+    secrets,
+    sessions,
+    usage,
+    imports,
+    stays_learner,
+    pending_changes
+});
+
 /// Changes of membership between the member list and the Raft configuration. A member that is being removed is not
 /// added again, and a removal sees a member that is just being added.
 #[derive(Clone, Default)]

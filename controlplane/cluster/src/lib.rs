@@ -14,6 +14,7 @@ pub mod digest;
 pub mod level;
 mod results;
 pub mod sessions;
+pub mod shareable;
 pub mod state;
 pub mod names;
 pub mod groups;

@@ -36,6 +36,8 @@ pub struct State {
     pub(crate) derived: Derived,
 }
 
+crate::shareable!(State { truth, derived });
+
 /// The content of a snapshot: everything that cannot be derived.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Truth {

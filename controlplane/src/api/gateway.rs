@@ -58,6 +58,8 @@ struct Inner {
     channels: Mutex<HashMap<Arc<str>, Channel>>,
 }
 
+cluster::shareable!(Inner { standing, address, orders, streams, paces, plain_clients, channels });
+
 /// Effect of carrying out a call twice.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Repeat {

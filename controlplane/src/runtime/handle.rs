@@ -136,6 +136,22 @@ pub struct Handle {
     began: Instant,
 }
 
+cluster::shareable!(Handle {
+    id,
+    events,
+    messages,
+    waiting,
+    view,
+    status,
+    links,
+    reach,
+    levels,
+    addresses,
+    beats,
+    admission_check,
+    began
+});
+
 /// Time within which running members send their hello to one that has just started.
 const HEARD_WITHIN: Duration = Duration::from_secs(10);
 
