@@ -1,6 +1,6 @@
-//! Takes along the control groups that a container has made for its services, in cgroup2. CRIU 4.1 makes their folders, but
-//! switches their controllers on only after processes have opened their files. It saves neither their limits nor the owners
-//! of their files.
+//! Takes along the control groups that a container has made for its services, in cgroup2. CRIU 4.1 would switch their
+//! controllers on only after processes have opened their files, and saves neither their limits nor the owners of their
+//! files. It leaves groups alone that exist already.
 
 use std::ffi::OsString;
 use std::fs;
@@ -14,8 +14,11 @@ use rustix::fs::XattrFlags;
 use serde::{Deserialize, Serialize};
 
 const CONTROLLERS: &str = "cgroup.subtree_control";
-/// Endings of the names of limits. `io.max` is left out: it names devices of the node.
-const LIMITS: [&str; 9] = [".max", ".high", ".low", ".min", ".weight", ".idle", ".oom.group", ".cpus", ".mems"];
+const KIND: &str = "cgroup.type";
+const THREADED: &str = "threaded";
+/// Last words in the names of limits. `io.max` is left out: it names devices of the node.
+const LIMITS: [&str; 12] =
+    ["max", "high", "low", "min", "weight", "idle", "group", "cpus", "mems", "depth", "descendants", "freeze"];
 /// XATTR_LIST_MAX and XATTR_SIZE_MAX of linux/limits.h.
 const ATTRIBUTE_BYTES: usize = 1 << 16;
 
@@ -29,6 +32,7 @@ struct Group {
     path: OsString,
     /// Those that it passes on to the groups below.
     controllers: String,
+    is_threaded: bool,
     /// Files with their user and group, unless these are the node's root.
     owners: Vec<(String, u32, u32)>,
     limits: Vec<(String, String)>,
@@ -56,9 +60,18 @@ impl Tree {
         Ok(Tree(groups))
     }
 
-    /// Switches the controllers on and gives the files to their owners, once CRIU has made the folders.
+    /// Makes the folders below `top`. CRIU gives them to their owners.
+    pub fn make(&self, top: &Path) -> anyhow::Result<()> {
+        Ok(self.below(top)?.iter().try_for_each(|(folder, _)| fs::create_dir_all(folder))?)
+    }
+
+    /// Switches the controllers on and gives the files to their owners. Afterwards no process can enter `top` itself, which
+    /// CRIU's first one must do to make the namespace.
     pub fn open(&self, top: &Path) -> anyhow::Result<()> {
         for (folder, group) in self.below(top)? {
+            if group.is_threaded {
+                fs::write(folder.join(KIND), THREADED)?;
+            }
             for name in group.controllers.split_whitespace() {
                 let switched = fs::write(folder.join(CONTROLLERS), format!("+{name}"));
                 switched.with_context(|| format!("give it the controller {name}"))?;
@@ -74,7 +87,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Sets the limits. They would slow down or fail the restore, so they come last.
+    /// Sets the limits. They would slow down or stop the restore, so they come after it.
     pub fn limit(&self, top: &Path) -> anyhow::Result<()> {
         for (folder, group) in self.below(top)? {
             for (file, value) in group.limits.iter().map(|(name, value)| (folder.join(name), value)) {
@@ -106,9 +119,10 @@ impl Tree {
 impl Group {
     fn note(&mut self, file: &fs::DirEntry) -> io::Result<()> {
         let (name, found) = (file.file_name().to_string_lossy().into_owned(), file.metadata()?);
-        if name != "io.max" && LIMITS.iter().any(|ending| name.ends_with(ending)) {
+        if name != "io.max" && name.rsplit_once('.').is_some_and(|(_, word)| LIMITS.contains(&word)) {
             self.limits.push((name.clone(), fs::read_to_string(file.path())?));
         }
+        self.is_threaded |= name == KIND && fs::read_to_string(file.path())?.trim() == THREADED;
         if (found.uid(), found.gid()) != (0, 0) {
             self.owners.push((name, found.uid(), found.gid()));
         }

@@ -82,6 +82,7 @@ pub fn run(plan: &Plan) -> anyhow::Result<()> {
     let users = externals.users.as_ref();
     users.map_or(Ok(()), |users| users.fit(placeholder))?;
     end(placeholder).context("end the runtime's first process")?;
+    tree.make(&plan.group).context("make its control groups")?;
 
     let files = externals.output.clone().map(|key| (key, &output)).into_iter();
     let files = files.chain(users.is_none().then(|| (NETWORK.to_owned(), &network)));
@@ -134,10 +135,10 @@ pub fn run(plan: &Plan) -> anyhow::Result<()> {
                     renew_console(plan, notice.pid, master.take()).map_err(io::Error::other),
                 );
             }
-            tree.limit(&plan.group)?;
             let_run(plan, notice.pid, &network, users)
         }
         "post-resume" => {
+            complain("limit its control groups", tree.limit(&plan.group).map_err(io::Error::other));
             afterwards::mend_pressure_watches(first);
             if users.is_some() && !plan.network.ends.is_empty() {
                 complain("announce its addresses again", pause::announce_again(&network, &plan.network));
