@@ -5,8 +5,9 @@ use std::sync::Arc;
 use cluster::agent::ToAgent;
 use cluster::level::{Level, MIGRATION, REHEARSALS};
 use cluster::{
-    ContainerId, End, Epoch, Incarnation, Live, LiveFinding, LiveOrder, LiveReport, LiveStage, NodeId, NodeReport,
-    Observed, Receiver, Report, Reported, Revision, Setback, Span, WallTime,
+    Command, ContainerId, ContainerSpec, Desired, End, Entry, Epoch, Incarnation, Live, LiveFinding, LiveOrder,
+    LiveReport, LiveStage, MoveMethod, Moves, NodeId, NodeReport, Observed, Receiver, Report, Reported, Revision,
+    Setback, Span, WallTime,
 };
 use proto::wire;
 
@@ -63,6 +64,33 @@ fn orders_and_reports_of_a_live_move_come_back() {
     }
 }
 
+/// Logs of released versions hold these bytes. Never change them.
+#[test]
+fn entries_of_live_moves_have_the_bytes_they_always_had() {
+    let (container, closed) = (ContainerId(1), |end| Reported::Observed(Observed::Closed { end }));
+    let report = |what| {
+        let reports = vec![Report { container, epoch: Epoch(2), what }];
+        Command::ReportStatus { node: NodeId(3), incarnation: Incarnation(4), reports }
+    };
+    let spec = ContainerSpec { moves: Moves::LiveOnly, pause_max: Span::millis(700), ..samples::bare_spec() };
+    let commands = [
+        report(Reported::Receiving { attempt: ATTEMPT, receiver: receiver() }),
+        report(Reported::NotLive { attempt: ATTEMPT, reason: "refused".into(), refused: true }),
+        report(Reported::Rehearsed { attempt: ATTEMPT, took: Span::millis(300) }),
+        report(closed(End::HandedOver { attempt: ATTEMPT })),
+        report(closed(End::NotResumed { reason: "no file".into() })),
+        Command::MoveBy { container, target: None, method: MoveMethod::Rehearsal },
+        Command::CreateContainer { spec: spec.into(), annotations: Arc::default(), desired: Desired::Running },
+    ];
+    let line = |command| {
+        let entry = Entry { at: WallTime(5), request: None, actor: None, command };
+        let bytes = proto::log::encode(&entry);
+        assert_eq!(proto::log::decode(&bytes).expect("reads"), entry);
+        crate::wire::hex(&bytes) + "\n"
+    };
+    assert_eq!(commands.map(line).concat(), include_str!("frozen/live.txt"));
+}
+
 #[test]
 fn older_members_learn_of_no_node_that_moves_live() {
     let finding = LiveFinding { epoch: Epoch(2), memory_bytes: 1 << 30, obstacle: "it uses io_uring".into() };
@@ -89,7 +117,6 @@ fn rehearsals_cross_the_border_at_their_level() {
     let what = Reported::Rehearsed { attempt: ATTEMPT, took: Span::millis(300) };
     let report = Report { container: ContainerId(3), epoch: Epoch(2), what };
     assert_eq!((Report::try_from(wire::Report::from(&report)).expect("reads"), report.level()), (report, REHEARSALS));
-    let rehearse =
-        cluster::Command::MoveBy { container: ContainerId(3), target: None, method: cluster::MoveMethod::Rehearsal };
+    let rehearse = Command::MoveBy { container: ContainerId(3), target: None, method: MoveMethod::Rehearsal };
     assert_eq!(rehearse.level(), REHEARSALS);
 }

@@ -11,7 +11,7 @@ use prost::Message;
 use proto::convert::{ConvertError, Fault, request};
 use proto::{log, snapshot, wire};
 
-fn hex(bytes: &[u8]) -> String {
+pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

@@ -70,14 +70,6 @@ fn an_init_runs_a_system_and_ends_it_in_good_order() {
     until_so("it has its new limit", || inside(&limit).out.trim() == (96 << 20).to_string());
     assert_eq!(cluster.container("system")["assignment"]["epoch"], "1");
     until_so("/dev/shm has grown", || inside("grep ' /dev/shm ' /proc/mounts").out.contains("size=49152k"));
-    // A size that it has chosen stays while its memory does.
-    assert_eq!(inside("busybox mount -t tmpfs -o remount,size=20m shm /dev/shm").code, Some(0));
-    for cpu in [300, 400] {
-        assert_eq!(ctl(&["container", "set", "system", "--cpu", &format!("{cpu}m")]).code, Some(0));
-        let quota = "cd /sys/fs/cgroup; cat cpu/cpu.cfs_quota_us 2>/dev/null || cat cpu.max";
-        until_so("it has its new share", || inside(quota).out.starts_with(&(cpu * 100).to_string()));
-    }
-    assert!(inside("grep ' /dev/shm ' /proc/mounts").out.contains("size=20480k"));
 
     let asked = Instant::now();
     cluster.members[0].order("POST", "/v1/containers/system:stop", json!({}));

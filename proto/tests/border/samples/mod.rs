@@ -70,7 +70,7 @@ pub fn spec() -> ContainerSpec {
 }
 
 /// All fields at their default or empty, because fields that the encoding leaves out must come back as well.
-fn bare_spec() -> ContainerSpec {
+pub fn bare_spec() -> ContainerSpec {
     ContainerSpec {
         command: [].into(),
         environment: Arc::default(),
