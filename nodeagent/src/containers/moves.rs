@@ -36,8 +36,8 @@ const PAGES_LOOK: Duration = Duration::from_millis(5);
 /// Interval of looks at all open files of a container. A young one is looked at more often, because it is still opening
 /// them.
 const OBSTACLES_EVERY: Duration = Duration::from_secs(300);
-/// Refusals of CRIU that mean that one process had just written to another, such as the journal.
-const OF_THE_MOMENT: [&str; 2] = ["Control messages in queue", "closed in-flight socket"];
+/// Refusals of CRIU that mean that a process, such as the journal, had just been written to by another or by the kernel.
+const OF_THE_MOMENT: [&str; 3] = ["Control messages in queue", "closed in-flight socket", "has data to read"];
 
 pub(super) struct Moves {
     images: Images,
@@ -335,9 +335,7 @@ fn stream(frozen: &Frozen, mut sender: Sender, pause_max: Duration) -> Result<u6
         match frozen.outcome(PAGES_LOOK) {
             Some(Outcome::Saved) => break,
             Some(Outcome::Refused(reason)) if OF_THE_MOMENT.iter().any(|words| reason.contains(words)) => {
-                return Err(NotMoved::Failed(
-                    "a message between two of its processes was unread; try again".to_owned(),
-                ));
+                return Err(NotMoved::Failed("a message to one of its processes was unread; try again".to_owned()));
             }
             Some(Outcome::Refused(reason)) => return Err(NotMoved::Refused(reason)),
             None if Instant::now() >= until => return Err(late()),
