@@ -9,7 +9,11 @@
 #[cfg(feature = "live")]
 pub mod figures;
 pub mod history;
+// The build with planted bugs is for the simulator alone.
+#[cfg(not(quorate_mutants))]
 pub mod lab;
+#[cfg(not(quorate_mutants))]
 pub mod nemesis;
+#[cfg(not(quorate_mutants))]
 pub mod processes;
 pub mod sim;

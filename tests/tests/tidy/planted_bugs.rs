@@ -17,7 +17,8 @@ fn planted_elsewhere(tree: &Tree) -> Vec<String> {
         let own = file.starts_with("tests/planted/src/") || file == "tests/src/sim/mutants.rs" || simulates;
         for (at, line) in text.lines().enumerate().filter(|(_, line)| line.contains(SWITCH)) {
             let declared = file == "Cargo.toml" && line.contains("check-cfg");
-            if !own && !declared {
+            let leaves_out = matches!(file, "tests/Cargo.toml" | "tests/src/lib.rs") && line.contains("cfg(not(");
+            if !own && !declared && !leaves_out {
                 found.push(format!("{file}:{}: {}", at + 1, line.trim()));
             }
         }
