@@ -145,8 +145,7 @@ pub fn run(plan: &Plan) -> anyhow::Result<()> {
     // A file of lxcfs that was opened since the last look would make CRIU hang.
     let obstacle = || users.as_ref().and_then(|_| super::obstacles::find(&plan.group, plan.pid));
     let frozen = frozen.and_then(|()| obstacle().map_or(Ok(()), |obstacle| Err(anyhow!(obstacle))));
-    let groups = || Tree::of(&plan.group).and_then(|tree| plan.image.write_groups(&tree));
-    let frozen = frozen.and_then(|()| groups().context("save its control groups"));
+    let frozen = frozen.and_then(|()| Ok(plan.image.write_groups(&Tree::of(&plan.group)?)?));
     // Without it clients only wait longer.
     let backlog = backlog.and_then(|backlog| backlog.begin().map(|()| backlog)).ok();
     let arrived = || backlog.as_ref().map(Backlog::take).unwrap_or_default();
@@ -252,15 +251,20 @@ fn externals(plan: &Plan, options: &mut Options) -> anyhow::Result<Externals> {
     }
     let table = fs::read_to_string(format!("/proc/{}/mountinfo", plan.pid))?;
     for line in table.lines() {
-        let [_, _, _, _, point, mounted_with, ..] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
+        let [id, _, _, _, point, mounted_with, ..] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
         let point = point.replace("\\040", " ");
-        let Ok(found) = fs::symlink_metadata(seen_by(&plan.pid.to_string(), Path::new(&point))) else { continue };
+        let inside = seen_by(&plan.pid.to_string(), Path::new(&point));
+        let Ok(found) = fs::symlink_metadata(&inside) else { continue };
         let bound = sources.iter().find(|(source, _)| *source == identity(&found));
         let is_masked = found.file_type().is_char_device() && found.rdev() == rustix::fs::makedev(1, 3);
         if bound.is_some() || is_masked {
             let name = format!("mount-{}", externals.mounts.len());
             options.external_mounts.push(Pair { key: point, value: name.clone() });
-            externals.mount_options.insert(name.clone(), mounted_with.to_owned());
+            // The options of a covered mount say nothing about the source of the one above.
+            let above = rustix::fs::statx(CWD, &inside, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::MNT_ID);
+            if above.is_ok_and(|above| id.parse() == Ok(above.stx_mnt_id)) {
+                externals.mount_options.insert(name.clone(), mounted_with.to_owned());
+            }
             externals.mounts.push((name, bound.map(|(_, destination)| destination.clone())));
         }
     }

@@ -17,10 +17,12 @@ const CONTROLLERS: &str = "cgroup.subtree_control";
 const KIND: &str = "cgroup.type";
 const THREADED: &str = "threaded";
 /// Last words in the names of limits. `io.max` is left out: it names devices of the node.
-const LIMITS: [&str; 12] =
-    ["max", "high", "low", "min", "weight", "idle", "group", "cpus", "mems", "depth", "descendants", "freeze"];
+const LIMITS: [&str; 11] =
+    ["max", "high", "low", "min", "weight", "idle", "group", "cpus", "mems", "depth", "descendants"];
 /// XATTR_LIST_MAX and XATTR_SIZE_MAX of linux/limits.h.
 const ATTRIBUTE_BYTES: usize = 1 << 16;
+/// For the attributes of all groups. The container chooses their size, and the node holds them outside its limit.
+const ATTRIBUTES_MIB_MAX: usize = 1;
 
 /// The container's own group and all below it, each after its parent.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -41,11 +43,16 @@ struct Group {
 }
 
 impl Tree {
-    /// Reads the groups of a frozen container.
-    pub fn of(top: &Path) -> io::Result<Tree> {
+    /// Reads the groups of a frozen container. Errs if they keep it from being saved.
+    pub fn of(top: &Path) -> anyhow::Result<Tree> {
+        let mut noted = 0;
         let (mut groups, mut waiting, mut room) = (Vec::new(), vec![PathBuf::new()], vec![0; ATTRIBUTE_BYTES]);
         while let Some(path) = waiting.pop() {
             let folder = top.join(&path);
+            // CRIU would wait for its processes for ever.
+            let is_frozen =
+                folder != top && fs::read(folder.join("cgroup.freeze")).is_ok_and(|it| it.starts_with(b"1"));
+            ensure!(!is_frozen, "it has frozen its control group {path:?}; thaw that first");
             let mut group = Group { controllers: fs::read_to_string(folder.join(CONTROLLERS))?, ..Group::default() };
             for entry in fs::read_dir(&folder)? {
                 let entry = entry?;
@@ -55,7 +62,13 @@ impl Tree {
                     group.note(&entry)?;
                 }
             }
-            groups.push(Group { path: path.into(), attributes: attributes(&folder, &mut room), ..group });
+            let attributes = attributes(&folder, &mut room);
+            noted += attributes.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
+            ensure!(
+                noted <= ATTRIBUTES_MIB_MAX << 20,
+                "its control groups have more than {ATTRIBUTES_MIB_MAX} MiB of extended attributes"
+            );
+            groups.push(Group { path: path.into(), attributes, ..group });
         }
         Ok(Tree(groups))
     }
@@ -87,7 +100,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Sets the limits. They would slow down or stop the restore, so they come after it.
+    /// Sets the limits. They would slow down or fail the restore, so they come after it.
     pub fn limit(&self, top: &Path) -> anyhow::Result<()> {
         for (folder, group) in self.below(top)? {
             for (file, value) in group.limits.iter().map(|(name, value)| (folder.join(name), value)) {
@@ -164,6 +177,15 @@ mod tests {
         let text = |file: &str| fs::read_to_string(target.path().join(file)).expect("read");
         assert_eq!([CONTROLLERS, "a/b/cgroup.subtree_control", "a/b/pids.max"].map(text), ["+pids", "+pids", "7\n"]);
         assert_eq!(["pids.max", "a/io.max", "a/cgroup.procs"].map(text), ["max\n"; 3]);
+    }
+
+    #[test]
+    fn a_frozen_service_is_refused() {
+        let source = groups("", "max\n");
+        fs::write(source.path().join("cgroup.freeze"), "1\n").expect("file");
+        Tree::of(source.path()).expect("the move itself freezes the top");
+        fs::write(source.path().join("a/b/cgroup.freeze"), "1\n").expect("file");
+        assert!(Tree::of(source.path()).is_err_and(|error| error.to_string().contains("group \"a/b\"")));
     }
 
     #[test]

@@ -17,8 +17,6 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use crate::usage::Hierarchies;
 
 const CPU_PERIOD_US: u64 = 100_000;
-/// The file of the limit on memory in groups of version 2 and 1.
-const MEMORY_LIMIT: [&str; 2] = ["memory.max", "memory.limit_in_bytes"];
 /// The kernel's default for a group, which stands for one core here, and the least that it accepts.
 const SHARES_PER_CORE: u64 = 1024;
 const SHARES_MIN: u64 = 2;
@@ -74,14 +72,8 @@ pub(super) fn resize(hierarchies: &Hierarchies, path: &Path, resources: Resource
     // In version 1 memory alone may never exceed the sum with swap, so a higher limit begins with the sum.
     let sum = [("memory.memsw.limit_in_bytes", memory_bytes.to_string())];
     let _ = set("memory", &sum);
-    set("memory", &MEMORY_LIMIT.map(|file| (file, memory_bytes.to_string())))?;
+    set("memory", &["memory.max", "memory.limit_in_bytes"].map(|file| (file, memory_bytes.to_string())))?;
     set("memory", &sum)
-}
-
-/// Returns the limit on memory as the kernel shows it, rounded to pages.
-pub(super) fn memory_limit(hierarchies: &Hierarchies, path: &Path) -> Option<String> {
-    let group = hierarchies.group("memory", path)?;
-    MEMORY_LIMIT.iter().find_map(|file| fs::read_to_string(group.join(file)).ok())
 }
 
 fn set(hierarchies: &Hierarchies, path: &Path, controller: &str, settings: &[(&str, String)]) -> io::Result<()> {

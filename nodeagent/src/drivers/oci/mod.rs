@@ -274,6 +274,8 @@ impl OciRuntime {
     fn finish_limits(&self, greeting: &Greeting, place: &Place, spec: &StartSpec) {
         let Some(path) = limits::cgroups_path(greeting, &place.id) else { return };
         let StartSpec { cpu_millis, memory_bytes, io_weight, .. } = *spec;
+        // Without this note, its file systems in memory are only sized once more.
+        let _ = fs::write(place.sized_for(), memory_bytes.to_string());
         let hierarchies = Hierarchies::find();
         if let Err(error) = (Limits { cpu_millis, memory_bytes, io_weight }).finish(&hierarchies, &path) {
             tracing::warn!(workload = place.id, %error, "a limit of this container could not be set");
@@ -341,14 +343,22 @@ impl OciRuntime {
         Ok((Prepared { root, netns: Some(netns), users, mounts }, ground))
     }
 
+    /// A system may have chosen other sizes. They hold as long as its memory does.
     fn resize_tmpfs(&self, workload: &Workload, memory_bytes: u64) -> Result<(), DriverError> {
+        let (note, bytes) = (self.place(workload).sized_for(), memory_bytes.to_string());
+        if fs::read_to_string(&note).is_ok_and(|noted| noted == bytes) {
+            return Ok(());
+        }
         let (doing, workload) = ("resize the file systems of", *workload);
         let failed = |source| DriverError::starter(doing, workload)(source);
         let Some(task) = self.starters.task_of(&workload).map_err(failed)? else { return Ok(()) };
         let (log, label) = (self.place(&workload).bundle.join("resize.log"), label_of(&workload, GUEST, ""));
         let own = Own { doing, workload, agent: &self.agent, verb: "resize-tmpfs", log: &log, label: &label };
         let plan = tmpfs::Plan { pid: task.pid, memory_bytes };
-        own.run(&mut self.starters.client(&workload).map_err(failed)?, &plan, CLEAR)
+        // A failure may leave one of them resized.
+        let _ = fs::remove_file(&note);
+        own.run(&mut self.starters.client(&workload).map_err(failed)?, &plan, CLEAR)?;
+        fs::write(&note, bytes).map_err(DriverError::io("write", &note))
     }
 
     /// Removes every trace of a workload that is over. Missing files are no error, and the next start meets what
@@ -447,13 +457,9 @@ impl Runtime for OciRuntime {
         if let Some(group) = hierarchies.group("cpuset", &path).filter(|_| cores::are_placed(&bundle)) {
             cores::ask(&bundle, group, resources.cpu_millis);
         }
-        let before = limits::memory_limit(&hierarchies, &path);
         let resized = limits::resize(&hierarchies, &path, resources);
-        resized.map_err(DriverError::io("change the limits in", &path))?;
-        // A system may have chosen other sizes. They hold as long as its memory does.
-        if limits::memory_limit(&hierarchies, &path) != before
-            && let Err(error) = self.resize_tmpfs(workload, resources.memory_bytes)
-        {
+        resized.map_err(DriverError::io("change the limits in", path))?;
+        if let Err(error) = self.resize_tmpfs(workload, resources.memory_bytes) {
             tracing::warn!(error = %crate::chain(&error), "a file system in memory keeps its size until the next start");
         }
         Ok(())

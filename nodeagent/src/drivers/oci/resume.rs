@@ -97,10 +97,10 @@ impl OciRuntime {
             }
             (error, _) => DriverError::starter("resume", workload)(error),
         })?;
+        self.finish_limits(greeting, place, spec);
         if let Err(error) = self.resize(&workload, Resources { cpu_millis, memory_bytes }) {
             tracing::warn!(workload = place.id, %error, "the limit on CPU of this container could not be set");
         }
-        self.finish_limits(greeting, place, spec);
         Ok(id)
     }
 }

@@ -56,6 +56,11 @@ impl Place {
         self.bundle.join("booting")
     }
 
+    /// File with the bytes of memory for which its file systems in memory were last sized.
+    pub fn sized_for(&self) -> PathBuf {
+        self.bundle.join("sized-for")
+    }
+
     pub fn config(&self) -> PathBuf {
         self.bundle.join("config.json")
     }
