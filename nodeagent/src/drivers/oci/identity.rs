@@ -33,6 +33,12 @@ const MOVABLE: [(&str, &str, &str); 2] = [
     ("systemd-resolved.service", "live-moves-tmp.conf", "PrivateTmp=yes"),
 ];
 
+/// The Podman of Debian 12 would ask for 1,048,576 open files for each container of root, and fail.
+const PODMAN: &str = "# Written by Quorate if it is missing. Podman may not raise the limits of this system.
+[containers]
+default_ulimits = []
+";
+
 /// What one system is told. Without a machine id it takes its first boot for that of a new installation, and asks questions
 /// at its console.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -88,6 +94,7 @@ impl Identity {
             complain("the SSH host keys", self.renew_host_keys());
             complain("the network configuration", addresses.write(&self.root, &self.layers));
             complain("the settings for live moves", self.allow_live_moves());
+            complain("the settings of Podman", self.allow_podman());
             if self.first_start.is_some() && has(&self.root, "etc/systemd") {
                 // With this folder the journal outlasts a restart.
                 complain("/var/log/journal", make_folder(&self.root, "var/log/journal"));
@@ -114,6 +121,15 @@ impl Identity {
             }
         }
         Ok(())
+    }
+
+    /// Writes [`PODMAN`] in Debian and its relatives, unless they have the file. Podman may be installed later.
+    fn allow_podman(&self) -> io::Result<()> {
+        let (folder, name) = ("etc/containers", "containers.conf");
+        if !has(&self.root, "etc/debian_version") || has(&self.root, &format!("{folder}/{name}")) {
+            return Ok(());
+        }
+        make_folder(&self.root, folder).and_then(|()| write(&self.root, folder, name, 0o644, PODMAN))
     }
 
     /// Writes the id if the system has none yet, or one that it shares with its template or with the container it was
@@ -297,6 +313,20 @@ mod tests {
             assert_eq!(after(Some(known)), written, "{known:?}");
         }
         assert_eq!((after(Some(&given)), after(Some(&written))), (given.clone(), written.clone()));
+    }
+
+    #[test]
+    fn settings_of_podman_are_written_for_debian_and_never_replaced() {
+        let room = tempfile::tempdir().expect("temporary folder");
+        let (root, file) = (room.path().to_owned(), room.path().join("etc/containers/containers.conf"));
+        let identity = Identity { root, layers: Vec::new(), machine_id: 1, first_start: None, addresses: None };
+        let after = || identity.allow_podman().ok().and_then(|()| fs::read_to_string(&file).ok());
+        assert_eq!(after(), None);
+        fs::create_dir(room.path().join("etc")).expect("folder");
+        fs::write(room.path().join("etc/debian_version"), "12\n").expect("written");
+        assert_eq!(after().as_deref(), Some(PODMAN));
+        fs::write(&file, "").expect("written");
+        assert_eq!(after().as_deref(), Some(""));
     }
 
     #[test]
