@@ -208,13 +208,14 @@ pub struct Sender {
 }
 
 impl Sender {
-    /// Connects to the target and has the ticket checked.
-    pub fn connect(threads: &Handle, receiver: &Receiver) -> Result<Sender, String> {
+    /// Connects to the target and has the ticket checked. A move that may pause for long also waits longer for a busy target.
+    pub fn connect(threads: &Handle, receiver: &Receiver, pause_max: Duration) -> Result<Sender, String> {
         let (address, ticket) = (receiver.address.clone(), Bytes::copy_from_slice(&receiver.ticket.to_be_bytes()));
         let checked = async {
             let key = PublicKey(receiver.key[..].try_into().map_err(|_| "its key is malformed".to_owned())?);
             let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| chain(&error))?;
-            let endpoint = endpoint.http2_keep_alive_interval(PING_EVERY).keep_alive_timeout(PING_WITHIN);
+            let endpoint =
+                endpoint.http2_keep_alive_interval(PING_EVERY).keep_alive_timeout(PING_WITHIN.max(pause_max / 4));
             let channel = endpoint.connect_with_connector(Connector::new(Trust::of(vec![key]))).await;
             let mut client = TransferServiceClient::new(channel.map_err(|error| deepest(&error))?);
             client.check(TransferTicket { ticket: ticket.clone() }).await.map_err(|status| words(&status))?;
@@ -311,7 +312,8 @@ mod tests {
         let (sent, arrived, threads) = (begin("source"), begin("target"), threads.handle());
         let receivers = Receivers::new(0);
         let expect = || receivers.expect(threads, Ipv4Addr::LOCALHOST.into(), ContainerId(1), arrived.clone());
-        let refusal = |receiver: &Receiver| Sender::connect(threads, receiver).err().unwrap_or_default();
+        let refusal =
+            |receiver: &Receiver| Sender::connect(threads, receiver, Duration::ZERO).err().unwrap_or_default();
         let until = Instant::now() + Duration::from_secs(60);
 
         let receiver = expect().expect("it listens");
@@ -319,7 +321,7 @@ mod tests {
         assert!(!refusal(&Receiver { key: Receivers::new(0).key.0.into(), ..receiver.clone() }).is_empty());
 
         let pages: Vec<u8> = (0..3 * PIECE_BYTES).map(|at| (at % 251) as u8).collect();
-        let mut sender = Sender::connect(threads, &receiver).expect("connected");
+        let mut sender = Sender::connect(threads, &receiver, Duration::ZERO).expect("connected");
         fs::write(sent.0.join("pages-1.img"), &pages[..5]).expect("written");
         sender.send(&sent, image::is_pages, until).expect("sent");
         assert!(!arrived.is_sealed());

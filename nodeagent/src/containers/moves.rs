@@ -188,7 +188,7 @@ impl Containers {
     ) -> Result<(), NotMoved> {
         let plan = self.plan_dump(key, attempt)?;
         let image = plan.image.clone();
-        let begun = Sender::connect(self.moves.transfers().0, receiver).and_then(|sender| {
+        let begun = Sender::connect(self.moves.transfers().0, receiver, pause_max).and_then(|sender| {
             // Their streams lead out of the container.
             self.starters.end_guests_of(key).map_err(|error| chain(&error))?;
             Ok((sender, Frozen::begin(plan).map_err(|error| format!("start the dump: {error}"))?))
