@@ -1,6 +1,5 @@
 //! Saves build time. The compiler proves anew for each `async` method that everything it holds may go to another thread,
-//! through every type that this contains. For the state, which contains most types, that took a third of the time to
-//! compile the API.
+//! through every type that this contains. The state contains most types, and the API has over a hundred methods.
 
 /// Compiles only for a type that threads may share.
 pub fn is_shareable<T: Send + Sync>(_: &T) {}
