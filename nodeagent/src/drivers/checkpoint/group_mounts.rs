@@ -53,7 +53,7 @@ fn with_roots(bytes: &[u8]) -> Option<Vec<u8>> {
     };
     let (mut mended, mut is_changed) = (bytes.get(..HEADER)?.to_vec(), false);
     for entry in all {
-        // Of two values of a field the last one counts.
+        // Protobuf takes the last value of a field that appears twice.
         let added = of_groups(entry).and_then(root).map(|root| Mount { root, ..Mount::default() }.encode_to_vec());
         is_changed |= added.is_some();
         let entry = [entry, &added.unwrap_or_default()].concat();

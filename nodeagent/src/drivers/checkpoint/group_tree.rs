@@ -21,7 +21,7 @@ const LIMITS: [&str; 11] =
     ["max", "high", "low", "min", "weight", "idle", "group", "cpus", "mems", "depth", "descendants"];
 /// XATTR_LIST_MAX and XATTR_SIZE_MAX of linux/limits.h.
 const ATTRIBUTE_BYTES: usize = 1 << 16;
-/// For the attributes of all groups. The container chooses their size, and the node holds them outside its limit.
+/// Limit for the attributes of all groups. The container chooses their size, and the node holds them outside its limit.
 const ATTRIBUTES_MIB_MAX: usize = 1;
 
 /// The container's own group and all below it, each after its parent.
@@ -30,9 +30,9 @@ pub(super) struct Tree(Vec<Group>);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Group {
-    /// Below the container's own group, and empty for that.
+    /// Path below the container's own group; empty for that group.
     path: OsString,
-    /// Those that it passes on to the groups below.
+    /// Controllers that it passes on to the groups below.
     controllers: String,
     is_threaded: bool,
     /// Files with their user and group, unless these are the node's root.
@@ -115,7 +115,7 @@ impl Tree {
 
     /// Returns each group with its folder. The limits of `top` itself are the node's to set, so an image may not name them.
     fn below(&self, top: &Path) -> anyhow::Result<Vec<(PathBuf, &Group)>> {
-        // Beside groups of version 1 the starter hides cgroup2, and the container has no groups of its own there.
+        // The starter hides cgroup2 beside groups of version 1, and the container has no groups of its own there.
         if !top.join(CONTROLLERS).exists() {
             return Ok(Vec::new());
         }

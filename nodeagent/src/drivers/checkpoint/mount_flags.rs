@@ -58,7 +58,7 @@ fn needed(has: StatVfsMountFlags, uses: &[&str]) -> Option<MountFlags> {
     let (bans, times) = (of(&BANS, &|name, has| has && all_have(name)), of(&TIMES, &|name, _| all_have(name)));
     let differs = bans != of(&BANS, &|_, has| has) || times != of(&TIMES, &|_, has| has);
     let read_only = if has.contains(StatVfsMountFlags::RDONLY) { MountFlags::RDONLY } else { MountFlags::empty() };
-    // Without any word on access times the kernel would keep those of the source.
+    // The kernel keeps the source's handling of access times unless a flag names another.
     let times = if times.intersects(MountFlags::NOATIME | MountFlags::RELATIME) {
         times
     } else {

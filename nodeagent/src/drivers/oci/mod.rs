@@ -274,7 +274,7 @@ impl OciRuntime {
     fn finish_limits(&self, greeting: &Greeting, place: &Place, spec: &StartSpec) {
         let Some(path) = limits::cgroups_path(greeting, &place.id) else { return };
         let StartSpec { cpu_millis, memory_bytes, io_weight, .. } = *spec;
-        // Without this note, its file systems in memory are only sized once more.
+        // A failure here only makes the next resize repeat the sizes.
         let _ = fs::write(place.sized_for(), memory_bytes.to_string());
         let hierarchies = Hierarchies::find();
         if let Err(error) = (Limits { cpu_millis, memory_bytes, io_weight }).finish(&hierarchies, &path) {
