@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-const PUBLIC: [&str; 16] = [
+const PUBLIC: [&str; 18] = [
     "common",
     "access",
     "cluster",
@@ -20,8 +20,11 @@ const PUBLIC: [&str; 16] = [
     "manifests",
     "validation",
     "plans",
+    "backup_targets",
+    "backups",
 ];
-const WIRE: [&str; 8] = ["model", "services", "disks", "log", "snapshot", "agent", "peer", "transfer"];
+const WIRE: [&str; 10] =
+    ["model", "services", "disks", "backups", "volumes", "log", "snapshot", "agent", "peer", "transfer"];
 const ERRORS: [&str; 2] = ["google/rpc/status.proto", "google/rpc/error_details.proto"];
 /// The server ignores the `request_id` of these requests, so it does not make a repetition harmless.
 const ID_UNUSED: [&str; 1] = ["RebootRequest"];

@@ -241,6 +241,9 @@ fn level_of(what: &errand::What) -> u32 {
             proto::level::TEMPLATES
         }
         errand::What::AttachConsole(_) => proto::level::TEMPLATE_REPLICATION,
+        errand::What::Backup(_) | errand::What::WriteDefinitions(_) | errand::What::FindOrphans(_) => {
+            proto::level::BACKUPS
+        }
         errand::What::Reboot(_) => proto::level::DRAINS,
         errand::What::CountServices(_) => proto::level::BALANCE,
         errand::What::SurveyAreas(_) | errand::What::DiscardAreas(_) => proto::level::CAPACITY,

@@ -18,6 +18,7 @@ mod private_file;
 pub mod identity_file;
 pub mod agent_sessions;
 pub mod usage_history;
+mod run_progress;
 pub mod member;
 mod ca_sync;
 pub mod rpc;

@@ -10,6 +10,7 @@ use tonic::Code;
 
 use crate::agent_sessions::Sessions;
 use crate::identity_file::Admission;
+use crate::run_progress::RunProgress;
 use crate::runtime::{Arrivals, Credentials, Handle, StoreMeter};
 use crate::secret::Secrets;
 use crate::usage_history::UsageHistory;
@@ -37,6 +38,7 @@ pub struct ActiveMember {
     pub secrets: Secrets,
     pub sessions: Sessions,
     pub usage: UsageHistory,
+    pub runs: RunProgress,
     /// Imports hold a read lock while they run, so that no template is discarded that is about to be registered.
     pub imports: Arc<tokio::sync::RwLock<()>>,
     /// Members that said in their hello that they do not want to vote.
@@ -54,6 +56,7 @@ cluster::shareable!(ActiveMember {
     secrets,
     sessions,
     usage,
+    runs,
     imports,
     stays_learner,
     pending_changes

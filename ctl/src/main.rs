@@ -89,6 +89,9 @@ enum Command {
     /// Manages resource groups: containers that run on one node, start in order and move as one
     #[command(subcommand)]
     Group(group::Group),
+    /// Makes, lists, verifies and restores backups
+    #[command(subcommand)]
+    Backup(commands::backup::Backup),
     /// Applies a manifest: shows how the cluster differs from it, then changes that
     Apply(apply::Apply),
     /// Deletes the objects of a manifest; objects that do not exist are skipped
@@ -172,6 +175,7 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Disk(command) => commands::disk::run(&session, command).await,
         Command::Container(command) => container::run(&session, command).await,
         Command::Group(command) => group::run(&session, command).await,
+        Command::Backup(command) => commands::backup::run(&session, command).await,
         Command::Apply(asked) => apply::apply(&session, asked).await,
         Command::Delete(asked) => apply::delete(&session, asked).await,
         Command::Get(asked) => apply::get(&session, &asked).await,

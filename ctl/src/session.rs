@@ -19,6 +19,8 @@ use crate::progress::Progress;
 const WITHIN: Duration = Duration::from_secs(15);
 /// Default time limit for a container or member to reach the state that was asked for.
 pub const PATIENCE: Duration = Duration::from_secs(300);
+/// Default time limit for work that takes as long as its files need.
+pub const UNLIMITED: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 /// Interval at which a state is looked at again without an event. Values that are not replicated change without one.
 const LOOK: Duration = Duration::from_millis(500);
 /// Time limit of a call that nobody asked for.
@@ -166,6 +168,11 @@ impl Session {
         if let Some(note) = self.client.take_stale_note() {
             eprintln!("{note}");
         }
+    }
+
+    /// Returns the time limit that the user gave for waiting.
+    pub fn patience(&self) -> Option<Duration> {
+        self.global.timeout
     }
 
     pub fn is_wide(&self) -> bool {

@@ -36,6 +36,7 @@ use crate::session::Leader;
 use crate::storage::Storages;
 use crate::storage::templates::inventory::TemplateInventory;
 use crate::tasks::Tasks;
+use crate::tasks::backups::Backups;
 use crate::tasks::machine_check::MachineCheck;
 use crate::tasks::streams::Inside;
 use crate::work::{StartOrder, Work};
@@ -228,6 +229,7 @@ impl AgentLoop {
             .map_err(start_error("start a thread"))?;
         let disks = Disks::new(containers.clone(), inputs.clone());
         exits::follow(&containers, &work, guarding.link()).map_err(start_error("start a thread"))?;
+        containers.keep_mirrors(config.mirror_address, inputs.clone()).map_err(start_error("start a thread"))?;
         let (driven, kept) = (containers.clone(), containers.clone());
         let prove = {
             let (inputs, mut facts) = (inputs.clone(), facts.clone());
@@ -251,6 +253,7 @@ impl AgentLoop {
             let _within = threads.enter();
             let tasks =
                 Tasks::start(identity.node, storages, inventory.clone()).map_err(start_error("start a thread"))?;
+            let tasks = tasks.with_backups(Backups::new(driven.clone()));
             let tasks = tasks.with_inside(Inside::start(credentials.clone(), driven, threads.clone()));
             let check = MachineCheck::new(&credentials, config.state_dir.clone(), runs_systems, threads.clone());
             let tasks = tasks.with_machine_check(check).with_reboot(config.guard.allow_reboot);
@@ -441,6 +444,7 @@ impl AgentLoop {
             Effect::Resize { container, epoch, resources } => self.work.resize(container, epoch, resources),
             Effect::Watch(watch) => {
                 self.containers.note_nodes(&watch.nodes);
+                self.containers.storages().follow(&watch);
                 self.host_checks.watch(watch);
             }
             Effect::Balance(order) => self.balancer.order(order),

@@ -53,6 +53,9 @@ pub struct Options {
     /// Port at which other nodes send the memory of containers in live moves [default: 7442]
     #[arg(long, env = "QUORATE_AGENT_MOVES_PORT", value_name = "PORT")]
     pub moves_port: Option<u16>,
+    /// Address for the traffic of mirrors, which is not encrypted [default: the one that reaches the members]
+    #[arg(long, env = "QUORATE_AGENT_MIRROR_ADDRESS", value_name = "IP")]
+    pub mirror_address: Option<std::net::IpAddr>,
     /// CPU for containers, in thousandths of a core [default: all cores minus the reserve]
     #[arg(long, env = "QUORATE_AGENT_CPU_MILLIS", value_name = "N")]
     pub cpu_millis: Option<u64>,
@@ -144,6 +147,7 @@ pub struct Config {
     pub workers: usize,
     pub moves_dir: PathBuf,
     pub moves_port: u16,
+    pub mirror_address: Option<std::net::IpAddr>,
     pub capacity: Resources,
     pub guard: GuardConfig,
     pub boot: BootId,
@@ -210,6 +214,7 @@ impl Options {
             workers: self.workers.or(beneath.workers),
             moves_dir: self.moves_dir.or(beneath.moves_dir),
             moves_port: self.moves_port.or(beneath.moves_port),
+            mirror_address: self.mirror_address.or(beneath.mirror_address),
             cpu_millis: self.cpu_millis.or(beneath.cpu_millis),
             memory_bytes: self.memory_bytes.or(beneath.memory_bytes),
             reserve_cpu_millis: self.reserve_cpu_millis.or(beneath.reserve_cpu_millis),
@@ -269,6 +274,7 @@ impl Options {
             workers,
             moves_dir: absolute("moves-dir", said.moves_dir.unwrap_or_else(|| state_dir.join("moves")))?,
             moves_port: said.moves_port.unwrap_or(crate::migration::transfer::PORT),
+            mirror_address: said.mirror_address,
             capacity,
             guard: GuardConfig {
                 start: said.guard.unwrap_or_default(),

@@ -339,8 +339,6 @@ fn watched(places: &Places) -> Result<Option<GuardLink>, SlotError> {
             Ok(watched.then_some(link))
         }
         Err(SlotError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
-        // The guard has just created the file and not sized it yet.
-        Err(SlotError::Layout { version: 0, .. }) => Ok(None),
         Err(error) => Err(error),
     }
 }

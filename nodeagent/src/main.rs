@@ -119,6 +119,21 @@ enum Order {
     /// Copy or replace a private area (used by the agent itself)
     #[command(hide = true)]
     WorkOnArea { plan: String },
+    /// Make, list or restore a backup (used by the agent itself)
+    #[command(hide = true)]
+    Backup { socket: PathBuf },
+    /// Connect rsync to another node (used by the agent itself)
+    #[command(hide = true)]
+    Pipe {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        words: Vec<String>,
+    },
+    /// Serve a backup repository to restic (used by the agent itself)
+    #[command(hide = true)]
+    Relay { folder: PathBuf },
+    /// Pause a container for a backup (used by the agent itself)
+    #[command(hide = true)]
+    Pause { plan: String },
     /// Write a manual page for each command
     #[command(hide = true)]
     Manual {
@@ -219,6 +234,10 @@ fn carry_out(order: Order) -> anyhow::Result<()> {
             println!("{}", plan.carry_out().line());
             Ok(())
         }
+        Order::Backup { socket } => Ok(nodeagent::storage::backup::run(&socket)?),
+        Order::Pipe { words } => Ok(nodeagent::storage::backup::transfer::connect(&words)?),
+        Order::Relay { folder } => Ok(nodeagent::storage::backup::relay::run(&folder)?),
+        Order::Pause { plan } => Ok(nodeagent::containers::pause::run(&serde_json::from_str(&plan)?)?),
         Order::Announce { plan } => Ok(announce::run(&serde_json::from_str(&plan)?)?),
         Order::Manual { folder } => {
             clap_mangen::generate_to(Arguments::command(), folder).context("write the manual pages")

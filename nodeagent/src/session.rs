@@ -184,7 +184,7 @@ async fn hold(
         tokio::select! {
             message = session.incoming.message() => match hear(&session.address, message) {
                 Ok(Heard::Core(input)) => drop(inputs.send(*input)),
-                Ok(Heard::Errand(errand)) => tasks.take(errand),
+                Ok(Heard::Errand(errand)) => tasks.take(*errand),
                 Ok(Heard::Cancel(errand)) => tasks.cancel(errand),
                 Ok(Heard::Authorities(authorities)) => seeker.credentials.follow(&authorities),
                 Err(error) => break error,
@@ -227,7 +227,7 @@ fn level_of(word: &wire::FromAgent) -> u32 {
 /// The receiver of a message.
 enum Heard {
     Core(Box<Input>),
-    Errand(wire::Errand),
+    Errand(Box<wire::Errand>),
     Cancel(u64),
     Authorities(wire::Authorities),
 }
@@ -239,7 +239,7 @@ fn hear(address: &str, message: Result<Option<wire::ToAgent>, tonic::Status>) ->
         .ok_or_else(|| LinkError::Closed { address: address() })?;
     match said.message {
         Some(to_agent::Message::PleaseLeave(_)) => Ok(Heard::Core(Box::new(Input::Leave))),
-        Some(to_agent::Message::Errand(errand)) => Ok(Heard::Errand(errand)),
+        Some(to_agent::Message::Errand(errand)) => Ok(Heard::Errand(Box::new(errand))),
         Some(to_agent::Message::CancelErrand(errand)) => Ok(Heard::Cancel(errand)),
         Some(to_agent::Message::Authorities(authorities)) => Ok(Heard::Authorities(authorities)),
         Some(to_agent::Message::Refused(refused)) => {

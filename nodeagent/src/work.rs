@@ -53,6 +53,8 @@ pub enum WorkError {
     #[error(transparent)]
     Storage(#[from] StorageError),
     #[error(transparent)]
+    Backup(#[from] crate::storage::backup::BackupError),
+    #[error(transparent)]
     Unsuited(#[from] Unsuited),
     #[error(transparent)]
     Slot(#[from] SlotError),
@@ -72,6 +74,8 @@ pub enum WorkError {
     NotHere(Key),
     #[error("the container has ended")]
     Ended,
+    #[error("it is a plain process without a root file system; restore it under another name instead")]
+    NoOwnRoot,
     #[error("it was killed")]
     Killed,
     #[error("tasks of its last epoch on this node still wait for a storage")]

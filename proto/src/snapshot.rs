@@ -16,7 +16,7 @@ use planted::planted;
 use prost::Message;
 use prost::bytes::{Buf, Bytes, BytesMut};
 
-use crate::convert::{ConvertError, generation, generation_id, outcome, part, wide, wide_bytes};
+use crate::convert::{ConvertError, generation, generation_id, name, outcome, part, wide, wide_bytes};
 use crate::level;
 use crate::log::DecodeError;
 use crate::wire::{self, brake, snapshot_record::Record};
@@ -57,6 +57,8 @@ fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
         .chain(persistent.groups.values().map(|group| Record::Group((&**group).into())))
         .chain(persistent.services.values().map(|service| Record::Service((&**service).into())))
         .chain(persistent.disks.values().map(|disk| Record::Disk((&**disk).into())))
+        .chain(backup_records(&persistent.backups))
+        .chain(persistent.mirrors.values().map(|mirror| Record::Mirror((&**mirror).into())))
         .chain(persistent.accounts.values().map(|account| Record::Account((&**account).into())))
         .chain(persistent.join_tokens.values().map(|token| Record::JoinToken((&**token).into())))
         .chain(authorities.map(|authorities| Record::Authorities(authorities.into())))
@@ -72,6 +74,19 @@ fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
         written += 1;
         record.unwrap_or_else(|| Record::End(wire::SnapshotEnd { records: written, state_hash: wide_bytes(hash.0) }))
     })
+}
+
+fn backup_records(backups: &cluster::Backups) -> impl Iterator<Item = Record> + '_ {
+    let cluster::Backups { targets, coverage, runs, history, last_run } = backups;
+    let coverage = coverage.iter().map(|((target, subject), coverage)| {
+        let (subject, coverage) = (Some(subject.into()), Some((&**coverage).into()));
+        Record::Coverage(wire::CoverageRecord { target: target.to_string(), subject, coverage })
+    });
+    (targets.values().map(|target| Record::BackupTarget((&**target).into())))
+        .chain(coverage)
+        .chain(runs.values().map(|run| Record::Run((&**run).into())))
+        .chain(history.values().map(|run| Record::EndedRun((&**run).into())))
+        .chain((*last_run != 0).then_some(Record::LastRun(*last_run)))
 }
 
 fn header(persistent: &PersistentState) -> wire::SnapshotHeader {
@@ -96,6 +111,8 @@ fn header(persistent: &PersistentState) -> wire::SnapshotHeader {
         groups: _,
         services: _,
         disks: _,
+        backups: _,
+        mirrors: _,
         accounts: _,
         join_tokens: _,
         authorities: _,
@@ -268,6 +285,29 @@ impl Reader {
                 let disk: cluster::Disk = part("disk", Some(disk))?;
                 once(persistent.disks.insert(disk.name.clone(), Arc::new(disk)), "disk")
             }
+            Record::Mirror(mirror) => {
+                let mirror: cluster::Mirror = part("mirror", Some(mirror))?;
+                once(persistent.mirrors.insert((mirror.volume, mirror.storage.clone()), Arc::new(mirror)), "mirror")
+            }
+            Record::BackupTarget(target) => {
+                let target: cluster::BackupTarget = part("backup_target", Some(target))?;
+                once(persistent.backups.targets.insert(target.name.clone(), Arc::new(target)), "backup_target")
+            }
+            Record::Coverage(of) => {
+                let key = (name("coverage.target", &of.target)?, part("coverage.subject", of.subject)?);
+                once(persistent.backups.coverage.insert(key, Arc::new(part("coverage", of.coverage)?)), "coverage")
+            }
+            Record::Run(run) => {
+                once(persistent.backups.runs.insert(run.number, Arc::new(part("run", Some(run))?)), "run")
+            }
+            Record::EndedRun(run) => once(
+                persistent.backups.history.insert(run.number, Arc::new(part("ended_run", Some(run))?)),
+                "ended_run",
+            ),
+            Record::LastRun(number) => {
+                persistent.backups.last_run = number;
+                Ok(())
+            }
             Record::Account(account) => {
                 let account: cluster::Account = part("account", Some(account))?;
                 once(persistent.accounts.insert(account.name.clone(), Arc::new(account)), "account")
@@ -329,6 +369,8 @@ impl Reader {
             groups: Default::default(),
             services: Default::default(),
             disks: Default::default(),
+            backups: Default::default(),
+            mirrors: Default::default(),
             accounts: Default::default(),
             join_tokens: Default::default(),
             authorities: Default::default(),

@@ -142,6 +142,9 @@ impl ContainerService for Mirror {
     async fn restart(&self, call: Call<v1::RestartContainerRequest>) -> Result<Reply<v1::Change>, Status> {
         change(call.into_inner())
     }
+    async fn move_to_storage(&self, call: Call<v1::MoveToStorageRequest>) -> Result<Reply<v1::Change>, Status> {
+        change(call.into_inner())
+    }
     async fn r#move(&self, call: Call<v1::MoveContainerRequest>) -> Result<Reply<v1::Change>, Status> {
         change(call.into_inner())
     }
@@ -418,6 +421,8 @@ fn every_mutating_request_has_a_request_id_and_every_service_a_comment() {
         let batch = input.get_field_by_name("items").is_some();
         // This read is too long for a query.
         let asks = ["/quorate.v1.ManifestService/Plan", "/quorate.v1.PlanService/Foresee"].contains(&&*route.grpc_path);
+        // No cache may keep a password, and a search for orphans has the same effect however often it is made.
+        let asks = asks || ["/GetPassword", "/FindOrphans"].iter().any(|name| route.grpc_path.ends_with(name));
         // Sessions and terminals of browsers are opened anew instead of repeated.
         let of_browsers = route.grpc_path.starts_with("/quorate.v1.DashboardService/");
         assert!(asks || of_browsers || batch || input.get_field_by_name("request_id").is_some(), "{}", route.grpc_path);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::command::{Registration, Report};
 use crate::digest::{StableHash, Stream};
 use crate::disks::{WantedDisk, WatchedDevice, wanted_disks, watched_devices};
+use crate::model::backup::Repository;
 use crate::model::container::{Container, ContainerSpec, OnQuorumLoss, Order, added};
 use crate::model::disk::DiskFinding;
 use crate::model::fence::{FencingClass, Proof};
@@ -22,6 +23,7 @@ use crate::model::template::Template;
 use crate::model::time::{Moment, Span};
 use crate::services::WantedService;
 use crate::state::{Claim, State};
+use crate::volumes::{self, Loan, Owner, WatchedVolume};
 
 /// Sent to every voter each `terms.heartbeat`. Never enters the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, StableHash)]
@@ -123,6 +125,11 @@ pub enum ToLeader {
         incarnation: Incarnation,
         findings: Vec<(Name, DiskFinding)>,
     },
+    /// The node's reports about mirrors, as far as its orders do not show them yet.
+    Mirrors {
+        incarnation: Incarnation,
+        findings: Vec<crate::MirrorFinding>,
+    },
 }
 
 /// From the leader to an agent.
@@ -179,6 +186,8 @@ pub struct Watch {
     pub nodes: Arc<[Address]>,
     /// See [`Watch::takeovers_fence`].
     pub takeovers_fence: bool,
+    /// The volumes of this node.
+    pub volumes: Vec<WatchedVolume>,
 }
 
 /// The part of a network that is needed to check it.
@@ -222,6 +231,7 @@ impl Watch {
             devices: watched_devices(state),
             nodes: Arc::default(),
             takeovers_fence: false,
+            volumes: Vec::new(),
         }
     }
 
@@ -267,11 +277,22 @@ pub enum Wanted {
 }
 
 /// Work on a private area, as the node needs to know it.
-#[derive(Clone, Debug, PartialEq, Eq, StableHash)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AreaJob {
     pub operation: AreaOperation,
     /// The epochs of all snapshots to keep. Other snapshots of this container are leftovers and are removed.
     pub keep: Arc<[Epoch]>,
+    /// The volume of the container that is cloned, on a storage of block devices.
+    pub source: Option<Loan>,
+}
+
+/// A job without a source keeps the digest it always had.
+impl StableHash for AreaJob {
+    fn feed(&self, stream: &mut Stream) {
+        let AreaJob { operation, keep, source } = self;
+        (operation, keep).feed(stream);
+        added(3, source, stream);
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash)]
@@ -286,6 +307,10 @@ pub enum AreaOperation {
     Pack { archive: Name },
     /// Replace the area by the content of an archive on its storage.
     Unpack { archive: Name },
+    /// Replace the area by the files of a backup, which has `bytes`.
+    Retrieve { repository: Arc<Repository>, backup: Arc<str>, bytes: u64 },
+    /// Replace the area by that of a container of another cluster.
+    Adopt { from: ContainerId },
 }
 
 impl Wanted {
@@ -297,7 +322,7 @@ impl Wanted {
 
 impl AreaJob {
     /// Returns the work to do for `container`; `None` where there is none.
-    pub fn of(container: &Container) -> Option<AreaJob> {
+    pub fn of(state: &State, container: &Container) -> Option<AreaJob> {
         let job = container.job.as_deref()?;
         let operation = match job {
             Job::TakeSnapshot { .. } => AreaOperation::Take,
@@ -308,8 +333,20 @@ impl AreaJob {
             Job::Clone { source, snapshot } => AreaOperation::Fill { from: *source, snapshot: *snapshot },
             Job::Export { archive } => AreaOperation::Pack { archive: archive.clone() },
             Job::Import { archive } => AreaOperation::Unpack { archive: archive.clone() },
+            Job::Retrieve { target, backup, bytes, .. } => {
+                // The target of a verification may be removed while its copy is still being stopped.
+                let repository = state.backups().targets.get(target).map(|it| Arc::clone(&it.repository));
+                AreaOperation::Retrieve {
+                    repository: repository.unwrap_or_default(),
+                    backup: Arc::clone(backup),
+                    bytes: *bytes,
+                }
+            }
+            Job::Adopt { from } => AreaOperation::Adopt { from: *from },
         };
-        Some(AreaJob { operation, keep: container.snapshots.iter().map(|snapshot| snapshot.epoch).collect() })
+        let source = container.copies().and_then(|(source, _)| state.container(source));
+        let source = source.and_then(|source| volumes::loan(state, Owner::Container(source)));
+        Some(AreaJob { operation, keep: container.snapshots.iter().map(|snapshot| snapshot.epoch).collect(), source })
     }
 }
 
@@ -398,7 +435,7 @@ impl WantedSpec {
             applications,
             health: None,
             interfaces: Interface::all_of(state, container)?,
-            job: AreaJob::of(container).map(Arc::new),
+            job: AreaJob::of(state, container).map(Arc::new),
             live: live_order(state, container, claim).map(Arc::new),
             disks: wanted_disks(state, container, claim)?,
         };

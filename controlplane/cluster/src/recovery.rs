@@ -12,6 +12,7 @@ use crate::model::container::{Container, Placement};
 use crate::model::fence::{FenceCause, LogsRead};
 use crate::model::ids::{BootId, ContainerId, Epoch, Generation, Incarnation, NodeId, Revision};
 use crate::model::member::{Member, Membership};
+use crate::model::mirror::{Mirror, MirrorCopy};
 use crate::model::node::{Health, Node};
 use crate::state::{Brake, PersistentState, State};
 
@@ -100,6 +101,16 @@ pub fn recover(state: &State, recovery: &Recovery) -> Result<State, CannotRecove
         groups: persistent.groups.clone(),
         services: persistent.services.clone(),
         disks: persistent.disks.iter().map(|(name, disk)| (name.clone(), Arc::new(raised(disk, jump)))).collect(),
+        // Snapshots are named by the numbers of runs.
+        backups: match persistent.backups.last_run {
+            0 => persistent.backups.clone(),
+            last => crate::Backups { last_run: last + jump, ..persistent.backups.clone() },
+        },
+        mirrors: persistent
+            .mirrors
+            .iter()
+            .map(|(key, it)| (key.clone(), Arc::new(in_doubt(it, *logs, revision))))
+            .collect(),
         accounts: persistent.accounts.clone(),
         // An old log may bring back tokens that were used or removed.
         join_tokens: OrdMap::new(),
@@ -143,6 +154,25 @@ fn carried_over(container: &Container, fencing: Option<Incarnation>, jump: u64) 
         }
     }
     container
+}
+
+/// The lost part of the log may have changed which copy is current. So none is trusted or discarded until DRBD has compared them.
+fn in_doubt(mirror: &Mirror, logs: LogsRead, revision: Revision) -> Mirror {
+    if logs == LogsRead::Majority {
+        return mirror.clone();
+    }
+    let doubted = |copy: &MirrorCopy| MirrorCopy { is_current: true, is_blank: false, ..copy.clone() };
+    let (copies, version) = (mirror.copies.iter().map(doubted).collect(), revision.0);
+    Mirror {
+        version,
+        term: version,
+        is_open: true,
+        copies,
+        is_new: false,
+        swap: None,
+        dropped: Vec::new(),
+        ..mirror.clone()
+    }
 }
 
 /// Returns the disk with its numbers above all that the lost part of the log may have given. Its holders keep it until

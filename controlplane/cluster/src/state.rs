@@ -10,15 +10,17 @@ use planted::planted;
 use crate::digest::StableHash;
 use crate::digest::StateHash;
 use crate::model::access::{Account, Authorities, JoinToken};
+use crate::model::backup::{Backups, Coverage, Subject};
 use crate::model::container::{Container, ContainerSpec, Order, Status};
 use crate::model::decision::Decision;
 use crate::model::disk::Disk;
 use crate::model::group::Group;
 use crate::model::ids::{
-    ClusterId, ContainerId, Generation, Incarnation, MemberId, Name, NodeId, Revision, SecretHash,
+    ClusterId, ContainerId, Generation, Incarnation, MemberId, Name, NodeId, Revision, SecretHash, VolumeId,
 };
 use crate::model::inventory::TemplateSight;
 use crate::model::member::{Member, Membership};
+use crate::model::mirror::Mirror;
 use crate::model::network::{Address, Network};
 use crate::model::node::Node;
 use crate::model::report::KeptReport;
@@ -67,6 +69,9 @@ pub struct PersistentState {
     pub groups: OrdMap<Name, Arc<Group>>,
     pub services: OrdMap<Name, Arc<Service>>,
     pub disks: OrdMap<Name, Arc<Disk>>,
+    pub backups: Backups,
+    /// By volume and storage.
+    pub mirrors: OrdMap<(VolumeId, Name), Arc<Mirror>>,
     pub accounts: OrdMap<Name, Arc<Account>>,
     pub join_tokens: OrdMap<SecretHash, Arc<JoinToken>>,
     pub authorities: Arc<Authorities>,
@@ -191,6 +196,8 @@ impl State {
             groups: OrdMap::new(),
             services: OrdMap::new(),
             disks: OrdMap::new(),
+            backups: Backups::default(),
+            mirrors: OrdMap::new(),
             accounts: OrdMap::new(),
             join_tokens: OrdMap::new(),
             authorities: Arc::default(),
@@ -322,7 +329,9 @@ impl State {
 
     /// Whether the planner may find something to do as time passes, without any further entry.
     pub fn has_timers(&self) -> bool {
-        !self.derived.timed.is_empty() || !self.derived.failing_back.is_empty()
+        !self.derived.timed.is_empty()
+            || !self.derived.failing_back.is_empty()
+            || self.mirrors().any(|it| !it.is_whole())
     }
 
     /// After a recovery without the logs of a majority: returns the first node that may still serve an earlier
@@ -488,6 +497,14 @@ impl State {
     pub fn disk_members(&self, name: &Name) -> impl Iterator<Item = &Arc<Container>> + use<'_> {
         let all = (name.clone(), ContainerId(0))..=(name.clone(), ContainerId(u64::MAX));
         self.derived.disk_members.range(all).filter_map(|(_, id)| self.container(*id))
+    }
+
+    pub fn backups(&self) -> &Backups {
+        &self.persistent.backups
+    }
+
+    pub fn coverage(&self, target: &Name, subject: Subject) -> Option<&Coverage> {
+        self.persistent.backups.coverage.get(&(target.clone(), subject)).map(|coverage| &**coverage)
     }
 
     /// Returns the container with this address. It has it from creation to deletion.

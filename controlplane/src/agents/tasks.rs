@@ -164,6 +164,8 @@ pub fn off_topic(node: &Name) -> Problem {
 pub fn failed_there(node: &Name, failed: wire::ErrandFailed) -> Problem {
     let code = match failed.reason.as_str() {
         "called-off" => Code::Aborted,
+        "no-such-backup" => Code::NotFound,
+        "backup-failed" | "interrupted" => Code::FailedPrecondition,
         "busy" => Code::ResourceExhausted,
         "storage-failed" | "registry-failed" | "no-room" | "not-running" | "no-console" => Code::FailedPrecondition,
         _ => Code::InvalidArgument,

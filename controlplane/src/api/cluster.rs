@@ -299,6 +299,8 @@ fn alarms(state: &State, status: &replica::Status) -> Vec<String> {
     }
     alarms.extend(waiting_for_you(state));
     alarms.extend(view::storage_outages(state));
+    alarms.extend(cluster::volumes::alarms(state));
+    alarms.extend(cluster::backups::alarms(state, crate::clock::wall()));
     let blocked = |container: &&Arc<cluster::Container>| {
         container.assignment().is_some_and(|held| matches!(held.order, cluster::Order::Blocked { .. }))
     };

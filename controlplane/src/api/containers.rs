@@ -167,6 +167,10 @@ impl ContainerService for Containers {
         self.0.mutate(call, methods::container::UNHOLD, change).await
     }
 
+    async fn move_to_storage(&self, call: Request<v1::MoveToStorageRequest>) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, methods::container::MOVE_TO_STORAGE, change).await
+    }
+
     async fn fail_over(&self, call: Request<v1::FailOverContainerRequest>) -> Result<Response<v1::Change>, Status> {
         self.0.mutate(call, methods::container::FAIL_OVER, change).await
     }
@@ -282,7 +286,7 @@ fn waits_for_node(status: &replica::Status, state: &cluster::State, container: &
     }
 }
 
-fn created(view: &View, done: Done, revision: Revision) -> v1::CreateContainerReply {
+pub(super) fn created(view: &View, done: Done, revision: Revision) -> v1::CreateContainerReply {
     let container = match done {
         Done::Container(id) => view.state.as_ref().and_then(|state| Some((state, state.container(id)?))),
         _ => None,
@@ -329,9 +333,13 @@ fn list(
 fn container_of(done: &Done) -> String {
     match done {
         Done::Container(container) => container.to_string(),
-        Done::Nothing | Done::Member(_) | Done::Node(_) | Done::Registered(_) | Done::Service(_) | Done::Disk(_) => {
-            String::new()
-        }
+        Done::Nothing
+        | Done::Member(_)
+        | Done::Node(_)
+        | Done::Registered(_)
+        | Done::Service(_)
+        | Done::Disk(_)
+        | Done::Volume(_) => String::new(),
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cluster::volumes::{self, Owner};
 use cluster::{Container, Epoch, Name, Node, Order, Placement, State};
 use proto::Problem;
 use proto::convert::{exec, request};
@@ -248,15 +249,20 @@ async fn read_log(
     let container = request::container(&state, "container", &asked.container).map_err(Problem::from)?;
     let storage = state.storage(&container.spec.storage).ok_or_else(error::no_state)?;
     let runs = running(&state, container).ok();
+    let loan = volumes::loan(&state, Owner::Container(container));
     let order = wire::ReadLog {
         container: container.id.0,
-        storage_path: storage.kind.folder().unwrap_or_default().to_owned(),
+        storage_path: storage.kind.folder().to_owned(),
+        loan: loan.as_ref().map(Into::into),
         storage: Some((&**storage).into()),
         tail: asked.tail,
         follow_epoch: runs.as_ref().filter(|_| asked.follow).map_or(0, |(_, epoch)| epoch.0),
     };
     // Ask the node that runs the container, else a node that can read its files.
-    let only = runs.map(|(node, _)| node).or_else(|| {
+    let reader = loan.map(|_| volumes::reader(&state, Owner::Container(container)).and_then(|it| state.node(it)));
+    let unread = || Problem::new(Code::FailedPrecondition, "no-node", "no node is up that can read its files");
+    let reader = reader.map(|node| node.cloned().ok_or_else(unread)).transpose()?;
+    let only = runs.map(|(node, _)| node).or(reader).or_else(|| {
         let home = container.home.filter(|_| storage.kind.is_local())?;
         state.node(home).cloned()
     });

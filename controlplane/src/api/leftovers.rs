@@ -62,20 +62,21 @@ pub async fn discard(
 }
 
 /// A storage, and the nodes that can read it.
-struct Place {
+pub(super) struct Place {
     state: State,
-    storage: Arc<Storage>,
+    pub storage: Arc<Storage>,
     /// Nodes that are asked in turn until one answers.
     nodes: Vec<Arc<Node>>,
 }
 
 impl Place {
-    async fn of(active: &ActiveMember, storage: &str, node: &str) -> Result<Place, Failure> {
+    pub async fn of(active: &ActiveMember, storage: &str, node: &str) -> Result<Place, Failure> {
         let state = active.handle.read().await?;
         let storage = Arc::clone(request::storage(&state, "storage", storage).map_err(Problem::from)?);
         let nodes = match node {
-            "" if storage.kind.is_local() => {
-                let text = format!("is required: storage {} is local to each node", storage.name);
+            "" if storage.kind.is_local() || storage.kind.is_mirror() => {
+                let how = if storage.kind.is_local() { "is local to" } else { "has copies on" };
+                let text = format!("is required: storage {} {how} each node", storage.name);
                 return Err(Problem::invalid("node", text).into());
             }
             "" => {
@@ -93,20 +94,27 @@ impl Place {
         what: fn(wire::AreaPlaces) -> What,
         containers: Vec<u64>,
     ) -> Result<(Arc<Node>, Vec<AreaFound>), Failure> {
-        let places = wire::AreaPlaces { storage: Some((&*self.storage).into()), containers };
+        let places = wire::AreaPlaces { storage: Some((&*self.storage).into()), containers, failed_move: 0 };
+        match self.send(active, what(places)).await? {
+            (node, Word::Areas(found)) => Ok((node, found.areas)),
+            (node, _) => Err(tasks::off_topic(&node.name).into()),
+        }
+    }
+
+    /// Gives a task to the first node that takes it. Returns that node and its answer, unless that is a failure.
+    pub async fn send(&self, active: &ActiveMember, what: What) -> Result<(Arc<Node>, Word), Failure> {
         let mut asked = Err(Problem::new(Code::FailedPrecondition, "no-node", "no running node can use this storage")
             .hint("`quoratectl storage show` lists the reasons"));
         for node in &self.nodes {
-            asked = tasks::ask_one(active, node, what(places.clone())).await.map(|awaited| (Arc::clone(node), awaited));
+            asked = tasks::ask_one(active, node, what.clone()).await.map(|awaited| (Arc::clone(node), awaited));
             if asked.is_ok() {
                 break;
             }
         }
         let (node, mut awaited) = asked?;
         let problem = match awaited.next().await {
-            Some(Word::Areas(found)) => return Ok((node, found.areas)),
             Some(Word::Failed(failed)) => tasks::failed_there(&node.name, failed),
-            Some(_) => tasks::off_topic(&node.name),
+            Some(word) => return Ok((node, word)),
             None => tasks::session_over(&node.name),
         };
         Err(problem.into())
@@ -120,9 +128,9 @@ fn may_see(state: &State, node: &Node, storage: &Storage) -> bool {
 }
 
 /// Whether a container with this id existed and is deleted. Files with an id that was never given out belong to
-/// somebody else.
+/// somebody else, and a block device may be that of a shared disk.
 fn is_gone(state: &State, container: ContainerId) -> bool {
-    state.container(container).is_none() && container.0 < state.persistent().next_container
+    state.owner_of(container.into()).is_none() && container.0 < state.persistent().next_container
 }
 
 /// Reads the ids of deleted containers. Errs if one still exists, or while it is unknown what still runs.
@@ -144,6 +152,9 @@ fn named(state: &State, containers: &[String]) -> Result<Vec<u64>, Problem> {
         match state.container(ContainerId(id)) {
             Some(container) => Err(refused(format!("{text} belongs to container {}", container.spec.name)).at(field)),
             None if is_gone(state, ContainerId(id)) => Ok(id),
+            None if let Some(disk) = state.disk_with_id(cluster::DiskId(id)) => {
+                Err(refused(format!("{text} belongs to disk {}", disk.name)).at(field))
+            }
             None => Err(Problem::invalid(field, format!("there has never been a container {text}"))),
         }
     });

@@ -32,7 +32,17 @@ pub struct Manifests(pub Gateway);
 impl ManifestService for Manifests {
     async fn plan(&self, call: Request<v1::PlanManifestRequest>) -> Result<Response<v1::PlanManifestReply>, Status> {
         let count = |it: &v1::Manifest| {
-            let v1::Manifest { storages, templates, networks, services, disks, nodes, groups, containers } = it;
+            let v1::Manifest {
+                storages,
+                templates,
+                networks,
+                services,
+                disks,
+                nodes,
+                groups,
+                backup_targets,
+                containers,
+            } = it;
             storages.len()
                 + templates.len()
                 + networks.len()
@@ -40,6 +50,7 @@ impl ManifestService for Manifests {
                 + disks.len()
                 + nodes.len()
                 + groups.len()
+                + backup_targets.len()
                 + containers.len()
         };
         let objects = call.get_ref().manifest.as_ref().map_or(0, count);
@@ -68,7 +79,7 @@ impl ManifestService for Manifests {
 }
 
 fn plan(active: &ActiveMember, state: &State, asked: &v1::PlanManifestRequest) -> v1::PlanManifestReply {
-    let v1::Manifest { storages, templates, networks, services, disks, nodes, groups, containers } =
+    let v1::Manifest { storages, templates, networks, services, disks, nodes, groups, backup_targets, containers } =
         asked.manifest.clone().unwrap_or_default();
     let mut scratch = state.clone();
     let mut changes = Vec::new();
@@ -106,6 +117,10 @@ fn plan(active: &ActiveMember, state: &State, asked: &v1::PlanManifestRequest) -
     for (place, spec) in groups.into_iter().enumerate() {
         let change = named("groups", place, &spec.name);
         changes.push(group(&mut scratch, change, spec, asked.delete));
+    }
+    for (place, target) in backup_targets.into_iter().enumerate() {
+        let change = named("backup_targets", place, &target.name);
+        changes.push(backup_target(&mut scratch, change, target, asked.delete));
     }
     let (used, mut weighed) = (scratch.clone(), Vec::new());
     let mut policies = BTreeMap::new();
@@ -168,6 +183,7 @@ fn check_role(actor: &Actor, change: &mut v1::PlannedChange) {
         Some("disks") => (methods::disk::APPLY, methods::disk::REMOVE),
         Some("nodes") => (methods::node::SET_ROLE, methods::node::REMOVE),
         Some("groups") => (methods::group::APPLY, methods::group::REMOVE),
+        Some("backup_targets") => (methods::backup_target::APPLY, methods::backup_target::REMOVE),
         _ => (methods::container::APPLY, methods::container::DELETE),
     };
     let method = match change.kind() {
@@ -242,6 +258,31 @@ fn disk(scratch: &mut State, change: v1::PlannedChange, spec: v1::Disk, delete: 
     };
     let request = v1::ApplyDiskRequest { disk: Some(spec), ..Default::default() };
     redefined(scratch, change, ("quorate.v1.Disk", defined), (!delete).then_some(request))
+}
+
+/// Plans the change of a backup target. A plan says that secrets change, and not how.
+fn backup_target(
+    scratch: &mut State,
+    change: v1::PlannedChange,
+    target: v1::BackupTarget,
+    delete: bool,
+) -> v1::PlannedChange {
+    let name = Name::new(&target.name).ok();
+    let there = |state: &State| state.backups().targets.get(name.as_ref()?).cloned();
+    let (before, defined) = (there(scratch), |state: &State| there(state).map(|it| view::backups::target_spec(&it)));
+    let request = v1::ApplyBackupTargetRequest { target: Some(target), ..Default::default() };
+    let mut change = redefined(scratch, change, ("quorate.v1.BackupTarget", defined), (!delete).then_some(request));
+    if before.zip(there(scratch)).is_some_and(|(before, after)| before.repository != after.repository) {
+        let hidden = format!("{:?}", proto::convert::hidden::HIDDEN);
+        change.fields.push(v1::FieldChange {
+            field: "secrets".into(),
+            before: hidden.clone(),
+            after: hidden,
+            awaits_start: false,
+        });
+        change.set_kind(v1::ChangeKind::Update);
+    }
+    change
 }
 
 /// Plans `request`, or without one the removal. `defined` returns what can change of the object, as a `message`.

@@ -12,6 +12,8 @@ pub(crate) mod storages;
 pub(crate) mod networks;
 pub(crate) mod services;
 pub(crate) mod disks;
+pub(crate) mod backup_targets;
+pub(crate) mod backups;
 pub(crate) mod manifests;
 pub(crate) mod plans;
 pub(crate) mod events;

@@ -41,13 +41,19 @@ impl StorageService for Storages {
         self.0.mutate(call, methods::storage::REMOVE, change).await
     }
 
+    async fn promote(&self, call: Request<v1::PromoteCopyRequest>) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, methods::storage::PROMOTE, change).await
+    }
+
     async fn get(&self, call: Request<v1::GetStorageRequest>) -> Result<Response<v1::GetStorageReply>, Status> {
         self.0
             .look(call, methods::storage::GET, |_, state, asked| {
                 let storage = request::storage(state, "storage", &asked.storage)?;
                 let findings = view::storage_findings(state, &storage.name);
                 let checks = checks(validation::shared_storage(state, storage));
-                let storage = v1::Storage { findings, checks, ..view::storage(state, storage) };
+                let mirrors = state.mirrors().filter(|mirror| mirror.storage == storage.name);
+                let mirrors = mirrors.map(|mirror| view::mirror(state, mirror)).collect();
+                let storage = v1::Storage { findings, checks, mirrors, ..view::storage(state, storage) };
                 Ok(v1::GetStorageReply { storage: Some(storage), revision: state.revision().0, no_majority: None })
             })
             .await
@@ -105,7 +111,7 @@ async fn probed(active: Arc<ActiveMember>, request: v1::RegisterStorageRequest) 
     if faults.is_empty() {
         Ok(())
     } else {
-        Err(unusable(storage.kind.folder().unwrap_or(storage.name.as_str()), &faults))
+        Err(unusable(if storage.kind.has_devices() { storage.name.as_str() } else { storage.kind.folder() }, &faults))
     }
 }
 

@@ -84,9 +84,14 @@ pub async fn text(role: &MemberRole, traffic: &Traffic) -> String {
         super::service_metrics::register(&mut registry, state, &traffic);
     }
     if let Some(view) = role.active().map(|active| active.handle.view())
-        && let Some(state) = view.state.as_ref().filter(|state| view.leads && state.disks().next().is_some())
+        && let Some(state) = view.state.as_ref().filter(|_| view.leads)
     {
-        crate::api::disks::register(&mut registry, state);
+        if state.disks().next().is_some() {
+            crate::api::disks::register(&mut registry, state);
+        }
+        if !state.backups().targets.is_empty() {
+            crate::api::backup_targets::register(&mut registry, state);
+        }
     }
     let mut text = String::new();
     encode(&mut text, &registry).expect("a string takes any text");

@@ -7,3 +7,6 @@ pub(crate) mod template_imports;
 pub(crate) mod template_copies;
 pub(crate) mod template_sync;
 pub(crate) mod template_replication;
+pub(crate) mod backups;
+pub(crate) mod definitions;
+pub(crate) mod files;

@@ -38,16 +38,15 @@ pub type Place = (Name, wire::TemplatePlace);
 pub fn places(state: &State, only: Option<&Name>, path: &str, digest: &str) -> Vec<Place> {
     let storages = state.storages().filter(|storage| only.is_none_or(|only| storage.name == *only));
     let place = |storage: &Arc<cluster::Storage>| {
-        let folder = storage.kind.folder()?;
         let place = wire::TemplatePlace {
-            storage_path: folder.to_string(),
+            storage_path: storage.kind.folder().to_owned(),
             path: path.to_owned(),
             digest: digest.to_owned(),
             claim: String::new(),
         };
-        Some((storage.name.clone(), place))
+        (storage.name.clone(), place)
     };
-    storages.filter_map(place).collect()
+    storages.map(place).collect()
 }
 
 pub fn orders(places: &[Place]) -> wire::TemplatePlaces {

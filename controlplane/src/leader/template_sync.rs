@@ -17,6 +17,7 @@ use tokio::sync::{OwnedRwLockReadGuard, OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
 
+use super::files;
 use super::template_copies::{self, Place};
 use crate::acting;
 use crate::agents::tasks::{self, QUEUE};
@@ -47,6 +48,7 @@ pub async fn sync(gateway: &Gateway, call: Request<v1::SyncTemplatesRequest>) ->
 /// A synchronization in progress.
 struct Syncing {
     active: Arc<ActiveMember>,
+    state: State,
     templates: Vec<Arc<Template>>,
     nodes: Vec<Arc<Node>>,
     storage: Name,
@@ -157,7 +159,17 @@ impl Syncing {
         let templates = templates(&state, &asked)?;
         let nodes = nodes(&state, &asked.nodes)?;
         let places = templates.iter().map(|it| template_copies::places(&state, None, &it.path, &it.digest)).collect();
-        Ok(Syncing { active, templates, nodes, storage, places, asked, claim, _discards_nothing: lock })
+        Ok(Syncing {
+            active,
+            state: State::clone(&state),
+            templates,
+            nodes,
+            storage,
+            places,
+            asked,
+            claim,
+            _discards_nothing: lock,
+        })
     }
 
     /// Runs until everything is done or the caller is gone, which cancels the copies.
@@ -255,6 +267,18 @@ impl OfTemplate<'_> {
         for source in self.sources(&found) {
             match self.replicate(node, &source).await {
                 Ok(was_there) => return self.result(node, Some(source.from), was_there, None),
+                Err(problem) => why = problem,
+            }
+        }
+        let (state, target) =
+            (&self.syncing.state, self.places.iter().find(|(storage, _)| *storage == self.syncing.storage));
+        let holder = files::holder_of(state, self.template, node.id).filter(|_| self.syncing.asked.source.is_empty());
+        if let Some((holder, (_, place))) = holder.zip(target) {
+            let from = format!("node {}", holder.0.name);
+            let import =
+                async |order| self.replicate(node, &Source { from: String::new(), order, plain_http: false }).await;
+            match files::with_template(&self.syncing.active, state, (holder, node), &place.storage_path, import).await {
+                Ok(was_there) => return self.result(node, Some(from), was_there, None),
                 Err(problem) => why = problem,
             }
         }

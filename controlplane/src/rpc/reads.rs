@@ -66,6 +66,8 @@ reads! {
     ListServicesRequest -> ListServicesReply,
     GetDiskRequest -> GetDiskReply,
     ListDisksRequest -> ListDisksReply,
+    ListBackupTargetsRequest -> ListBackupTargetsReply,
+    BackupStatusRequest -> BackupStatusReply,
     ListContainersRequest -> ListContainersReply,
     GetContainerRequest -> GetContainerReply,
     WhyRequest -> WhyReply,

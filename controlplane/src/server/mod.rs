@@ -398,6 +398,7 @@ impl Server {
             secrets: Default::default(),
             sessions: Default::default(),
             usage: Default::default(),
+            runs: Default::default(),
             imports: Arc::default(),
             stays_learner: Mutex::new(BTreeSet::new()),
             pending_changes: PendingChanges::default(),
@@ -406,6 +407,8 @@ impl Server {
             self.streams.spawn(voter_promotion::run(Arc::clone(&active))),
             self.streams.spawn(template_replication::run(Arc::clone(&active))),
             self.streams.spawn(crate::leader::idle_groups::run(Arc::clone(&active))),
+            self.streams.spawn(crate::leader::backups::run(Arc::clone(&active))),
+            self.streams.spawn(crate::leader::definitions::run(Arc::clone(&active))),
             tokio::spawn(crate::ca_sync::run(Arc::clone(&active))),
             tokio::spawn(keep_papers(Arc::clone(&active), self.config.data_dir.clone())),
         ];

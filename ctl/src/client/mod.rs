@@ -35,6 +35,8 @@ const ATTEMPT: Duration = Duration::from_millis(1_500);
 /// Longest time limit of an attempt at one of several members. The limit doubles with each round, for slow disks and
 /// networks.
 const ATTEMPT_MAX: Duration = Duration::from_secs(6);
+/// Time limit of an attempt for which a node has to open a backup repository.
+const ATTEMPT_SLOW: Duration = Duration::from_secs(120);
 /// Time for a member to accept a connection.
 const REACH: Duration = Duration::from_secs(1);
 /// Interval and time limit of keepalive pings, so that a frozen or unreachable member is noticed within twice this
@@ -111,6 +113,8 @@ impl Failure {
 enum Repeat {
     /// The call only reads, or its request id makes it take effect once.
     Safe(Option<String>),
+    /// The same, but an attempt may take minutes.
+    Slow(Option<String>),
     Never,
 }
 
@@ -177,7 +181,16 @@ impl Client {
     }
 
     /// Sends `request` and returns the reply. A change without a request id gets one.
-    pub async fn ask<A: Ask>(&self, mut request: A) -> Result<A::Reply, Failure> {
+    pub async fn ask<A: Ask>(&self, request: A) -> Result<A::Reply, Failure> {
+        self.ask_as(Repeat::Safe, request).await
+    }
+
+    /// As [`Client::ask`], for a request that waits for a node's work on a repository or storage.
+    pub async fn ask_slowly<A: Ask>(&self, request: A) -> Result<A::Reply, Failure> {
+        self.ask_as(Repeat::Slow, request).await
+    }
+
+    async fn ask_as<A: Ask>(&self, repeat: fn(Option<String>) -> Repeat, mut request: A) -> Result<A::Reply, Failure> {
         let id = request.request_id().map(|id| {
             if id.is_empty() {
                 *id = self.request_id();
@@ -188,7 +201,7 @@ impl Client {
             request.insist_on_majority();
         }
         let encoded = Bytes::from(request.encode_to_vec());
-        let reply = self.unary(id, A::PATH, encoded).await?;
+        let reply = self.unary(repeat(id), A::PATH, encoded).await?;
         A::Reply::decode(reply).map_err(|error| {
             Problem::new(Code::Internal, "unreadable-reply", format!("the reply of {} is damaged: {error}", A::PATH))
                 .into()
@@ -305,8 +318,9 @@ impl Client {
         }
     }
 
-    async fn unary(&self, id: Option<String>, path: &'static str, request: Bytes) -> Result<Bytes, Failure> {
-        self.call(id, |channel, left| unary::unary(channel, path, request.clone(), left)).await
+    async fn unary(&self, repeat: Repeat, path: &'static str, request: Bytes) -> Result<Bytes, Failure> {
+        let call = |channel, left| unary::unary(channel, path, request.clone(), left);
+        with_spinner(|| self.asking(), self.calls(repeat, call)).await
     }
 
     async fn call<R, Made>(&self, id: Option<String>, call: impl Fn(Line, Duration) -> Made) -> Result<R, Failure>
@@ -353,6 +367,12 @@ impl Client {
                 if left.is_zero() {
                     break;
                 }
+                // Keepalive pings still reveal a frozen member. A time limit that the user gave holds.
+                let left = match repeat {
+                    Repeat::Slow(_) if self.waits_for_majority => self.within.saturating_sub(began.elapsed()),
+                    Repeat::Slow(_) => ATTEMPT_SLOW,
+                    _ => left,
+                };
                 let made = call(self.channel(&server)?, left);
                 let answer = tokio::time::timeout(left, made).await;
                 let status = match answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))) {
@@ -408,7 +428,7 @@ impl Client {
                 }
                 let servers = self.servers().join(", ");
                 let uncertain = match repeat {
-                    Repeat::Safe(id) => id.filter(|_| uncertain),
+                    Repeat::Safe(id) | Repeat::Slow(id) => id.filter(|_| uncertain),
                     Repeat::Never => None,
                 };
                 return Err(Failure::Unreachable { servers, within: self.within, last, uncertain });

@@ -44,4 +44,6 @@ paged! {
     ListContainersRequest: containers;
     ListGroupsRequest: groups;
     ListEventsRequest: events;
+    BackupStatusRequest: coverage;
+    ListRunsRequest: runs;
 }

@@ -56,6 +56,8 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("storage show s", &["StorageService.Get"]),
     ("storage list", &["StorageService.List"]),
     ("storage remove s", &["StorageService.Remove"]),
+    ("storage adopt s --plan", &["BackupService.FindOrphans"]),
+    ("storage promote --container c --node n --accept-data-loss", &["StorageService.Promote"]),
     ("storage leftovers s", &["StorageService.Leftovers"]),
     ("storage discard s c1", &["StorageService.Discard"]),
     (
@@ -97,6 +99,7 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("container start c", &["ContainerService.Start"]),
     ("container stop c", &["ContainerService.Stop"]),
     ("container restart c", &["ContainerService.Restart"]),
+    ("container move c --storage s --no-wait", &["ContainerService.MoveToStorage"]),
     ("container move c", &["ContainerService.Get", "ContainerService.Move", WATCH]),
     ("container delete c", &["ContainerService.Delete"]),
     ("container why c", &["ContainerService.Why"]),
@@ -132,11 +135,35 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("group stop g", &["GroupService.Stop"]),
     ("group move g --no-wait", &["GroupService.Move"]),
     ("group remove g", &["GroupService.Remove"]),
+    (
+        "backup target add t /srv",
+        &["BackupTargetService.List", "BackupTargetService.Apply", "BackupTargetService.Check"],
+    ),
+    ("backup target set t", &["BackupTargetService.List"]),
+    ("backup target list", &["BackupTargetService.List"]),
+    ("backup target check t", &["BackupTargetService.Check"]),
+    ("backup target password t", &["BackupTargetService.GetPassword"]),
+    ("backup target remove t", &["BackupTargetService.Remove"]),
+    ("backup schedule --every 1d", &["BackupTargetService.List"]),
+    ("backup set c --off", &["ContainerService.Get", "ContainerService.Apply"]),
+    ("backup now --no-wait", &["BackupService.Start"]),
+    ("backup verify --no-wait", &["BackupService.Verify"]),
+    ("backup status", &["BackupService.Status"]),
+    ("backup list", &["BackupService.List"]),
+    ("backup show 0", &["BackupService.Get"]),
+    ("backup forget 0 --no-wait", &["BackupService.Forget"]),
+    ("backup runs", &["BackupService.ListRuns"]),
+    ("backup cancel 1", &["BackupService.CancelRun"]),
+    ("backup restore c --no-wait", &["BackupService.Get", "ContainerService.Get", "BackupService.Restore"]),
+    ("backup restore c --path /a --no-wait", &["BackupService.Get", "BackupService.RestoreFiles"]),
+    ("backup restore-disk d --no-wait", &["BackupService.Get", "DiskService.Get", "BackupService.FillDisk"]),
+    ("backup restore-cluster --plan", &["BackupService.Get", "BackupService.List"]),
     ("apply -f MANIFEST", &["ManifestService.Plan", "ContainerService.Apply"]),
     ("delete -f MANIFEST --no-wait", &["ManifestService.Plan", "ContainerService.Delete"]),
     (
         "get",
         &[
+            "BackupTargetService.List",
             "BalanceService.List",
             "ContainerService.List",
             "DiskService.List",
@@ -158,13 +185,13 @@ const SYNC: &str = "TemplateService.Sync";
 const EXEC: &str = "ContainerService.Exec";
 const LOGS: &str = "ContainerService.Logs";
 
-/// Methods of commands that speak to the cluster of a token alone, which the recorder of the test is not.
-const BY_TOKEN: [&str; 1] = ["AccessService.ReplaceToken"];
+/// Methods that the recorder of the test never sees: one is for the cluster of a token alone, and the other follows only
+/// an answer that is not empty.
+const UNRECORDED: [&str; 2] = ["AccessService.ReplaceToken", "BackupService.Adopt"];
 
 /// Returns all methods that commands call, as `NodeService.Drain`, sorted.
 pub fn methods() -> Vec<&'static str> {
-    let by_token = BY_TOKEN.iter().copied();
-    let mut called: Vec<&str> = COMMANDS.iter().flat_map(|(_, rpcs)| rpcs.iter().copied()).chain(by_token).collect();
+    let mut called: Vec<&str> = COMMANDS.iter().flat_map(|(_, rpcs)| rpcs.iter().copied()).chain(UNRECORDED).collect();
     called.sort_unstable();
     called.dedup();
     called

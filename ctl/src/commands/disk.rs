@@ -356,6 +356,7 @@ fn shown(disk: &v1::Disk) -> String {
         ("name", disk.name.clone()),
         ("place", place(disk)),
         ("folder", disk.folder.clone()),
+        ("copies", super::storage::copies(disk.mirror.as_ref())),
         ("mode", mode(disk)),
         ("warning", if disk.together { together.to_owned() } else { String::new() }),
         ("state", format!("{}: {}", state(disk), disk.text.trim_start_matches("free: "))),

@@ -3,6 +3,7 @@
 pub mod account;
 pub mod api_calls;
 pub mod apply;
+pub mod backup;
 pub mod cluster;
 pub mod container;
 pub mod dev;

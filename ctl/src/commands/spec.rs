@@ -39,6 +39,8 @@ pub struct Spec {
     services: Vec<v1::MemberOf>,
     #[command(flatten)]
     disks: super::disk::Uses,
+    #[command(flatten)]
+    backup: super::backup::Wishes,
     /// Memory reserved for it and its limit, for example 512MiB or 1.5GiB [default: 512MiB, unless the cluster's
     /// settings say otherwise]
     #[arg(long, value_name = "SIZE", value_parser = args::bytes)]
@@ -290,6 +292,7 @@ impl Spec {
             is_optional: self.optional,
             services: self.services,
             disks: self.disks.message()?,
+            backup: self.backup.message(),
             ssh_keys: self.ssh_key.iter().map(|file| keys(file)).collect::<Result<Vec<_>>>()?.concat(),
             moves: self.moves.map_or(v1::Moves::Unspecified, Moves::message) as i32,
             pause_max_ms: self.pause_max.unwrap_or(0),

@@ -12,7 +12,7 @@ use crate::session::{Awaited, Look, PATIENCE, Session};
 
 /// A storage with less than this part (1/20) free is shown as nearly full.
 const NEARLY_FULL: u64 = 20;
-/// Default size of a container's data in `--loop`; the file takes room only for what is written.
+/// Default size of a container's data where it has a size; it takes room only for what is written.
 const AREA_BYTES: u64 = 10 << 30;
 
 #[derive(Subcommand)]
@@ -25,7 +25,8 @@ pub enum Storage {
         place: Place,
     },
     /// Registers a storage, and waits until every node that is up has checked it
-    #[command(after_help = "Example: quoratectl storage add shared --loop /mnt/nfs")]
+    #[command(after_help = "Examples:\n  quoratectl storage add mirrored --mirror /var/lib/quorate/mirror\n  \
+                            quoratectl storage add ceph --rbd containers\n  quoratectl storage add shared --loop /mnt/nfs")]
     Add {
         /// Name of the storage
         name: String,
@@ -53,11 +54,29 @@ pub enum Storage {
         /// Name of the storage
         name: String,
     },
+    /// Makes a copy of a mirrored volume the only current one, although it may lack writes
+    #[command(group = clap::ArgGroup::new("volume").required(true))]
+    Promote {
+        /// The container whose copy it is
+        #[arg(long, value_name = "NAME", group = "volume")]
+        container: Option<String>,
+        /// The shared disk whose copy it is
+        #[arg(long, value_name = "NAME", group = "volume")]
+        disk: Option<String>,
+        /// The node that has the copy
+        #[arg(long)]
+        node: String,
+        /// Every write that this copy lacks is lost for good, even if it was acknowledged
+        #[arg(long, required = true)]
+        accept_data_loss: bool,
+    },
+    /// Takes over the containers that another cluster has left on a storage, and starts those that ran
+    Adopt(super::backup::Adopt),
     /// Lists the data and snapshots that deleted containers have left on a storage
     Leftovers {
         /// Name of the storage
         name: String,
-        /// Node that looks [default: any that can use the storage; required for a local storage]
+        /// Node that looks [default: any that can use the storage; required for the kinds local and mirror]
         #[arg(long, default_value = "", hide_default_value = true)]
         node: String,
     },
@@ -71,7 +90,7 @@ pub enum Storage {
         /// All that `quoratectl storage leftovers` lists
         #[arg(long, conflicts_with = "containers")]
         all: bool,
-        /// Node that deletes them [default: any that can use the storage; required for a local storage]
+        /// Node that deletes them [default: any that can use the storage; required for the kinds local and mirror]
         #[arg(long, default_value = "", hide_default_value = true)]
         node: String,
     },
@@ -81,13 +100,26 @@ pub enum Storage {
 pub struct Place {
     #[command(flatten)]
     folder: Folder,
-    /// With --loop: default size of a container's data [default: 10GiB]
+    /// With --loop, --mirror or --rbd: default size of a container's data [default: 10GiB]
     #[arg(long, value_name = "SIZE", value_parser = args::bytes, conflicts_with_all = ["directory", "local"])]
     size: Option<u64>,
     /// With --loop: turn on ext4's multi-mount protection as well; failover from a node that died takes about 45 s
     /// longer
-    #[arg(long, conflicts_with_all = ["directory", "local"])]
+    #[arg(long, conflicts_with_all = ["directory", "local", "mirror", "rbd"])]
     multi_mount_protection: bool,
+    /// With --mirror: each volume gets a TCP port from here on [default: 20000]
+    #[arg(long, value_name = "PORT", conflicts_with_all = ["directory", "local", "images", "rbd"])]
+    first_port: Option<u16>,
+    /// With --mirror: time after which a copy whose node is away, or whose disk has failed, is made anew on another
+    /// node [default: 30m]
+    #[arg(long, value_name = "TIME", value_parser = args::positive_millis, conflicts_with_all = ["directory", "local", "images", "rbd"])]
+    replace_after: Option<u64>,
+    /// With --rbd: the user of Ceph whose key every node has [default: quorate]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["directory", "local", "images", "mirror"])]
+    ceph_user: Option<String>,
+    /// With --rbd: Ceph's configuration on every node [default: /etc/ceph/ceph.conf]
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["directory", "local", "images", "mirror"])]
+    ceph_config: Option<String>,
 }
 
 #[derive(Args)]
@@ -103,17 +135,30 @@ struct Folder {
     /// there. For NFS, and to limit the size of each container's data
     #[arg(long = "loop", id = "images", value_name = "PATH")]
     images: Option<String>,
+    /// Folder on the disks of each node, at this absolute path; each container has two copies on two nodes. Needs
+    /// drbd-utils
+    #[arg(long, value_name = "PATH")]
+    mirror: Option<String>,
+    /// Pool of Ceph; each container is an image there. Needs ceph-common
+    #[arg(long, value_name = "POOL")]
+    rbd: Option<String>,
 }
 
 impl Place {
     fn storage(self, name: &str) -> v1::Storage {
-        let Place { folder: Folder { directory, local, images }, size, multi_mount_protection } = self;
-        let images = images.map(|path| {
-            let size_bytes = size.unwrap_or(AREA_BYTES);
-            Kind::Loop(v1::LoopStorage { path, size_bytes, multi_mount_protection })
+        let Place { folder: Folder { directory, local, images, mirror, rbd }, size, multi_mount_protection, .. } = self;
+        let size_bytes = size.unwrap_or(AREA_BYTES);
+        let mirror = mirror.map(|path| {
+            let (first_port, replace_after_ms) = (self.first_port.unwrap_or(0).into(), self.replace_after.unwrap_or(0));
+            Kind::Mirror(v1::MirrorStorage { path, size_bytes, first_port, replace_after_ms })
         });
+        let rbd = rbd.map(|pool| {
+            let (user, config) = (self.ceph_user.unwrap_or_default(), self.ceph_config.unwrap_or_default());
+            Kind::Rbd(v1::RbdStorage { pool, size_bytes, user, config, path: String::new() })
+        });
+        let images = images.map(|path| Kind::Loop(v1::LoopStorage { path, size_bytes, multi_mount_protection }));
         let directory = directory.map(|path| Kind::Directory(v1::DirectoryStorage { path }));
-        let kind = directory.or(local.map(|path| Kind::Local(v1::LocalStorage { path }))).or(images);
+        let kind = directory.or(local.map(|path| Kind::Local(v1::LocalStorage { path }))).or(images).or(mirror).or(rbd);
         v1::Storage { name: name.to_owned(), kind, ..v1::Storage::default() }
     }
 }
@@ -126,6 +171,12 @@ pub async fn run(session: &Session, command: Storage) -> Result<()> {
             session.change(request, &format!("register storage {name}"), &format!("storage {name} is registered")).await
         }
         Storage::Add { name, place } => add(session, &name, place).await,
+        Storage::Promote { container, disk, node, accept_data_loss } => {
+            let (container, disk) = (container.unwrap_or_default(), disk.unwrap_or_default());
+            let copy = format!("the copy of {container}{disk} on {node}");
+            let request = v1::PromoteCopyRequest { request_id: String::new(), container, disk, node, accept_data_loss };
+            session.change(request, &format!("promote {copy}"), &format!("{copy} is the only current one")).await
+        }
         Storage::Show { name, stale } => {
             let request = v1::GetStorageRequest { storage: name.clone(), stale, ..Default::default() };
             let reply = session.client.ask(request).await.with_context(|| format!("show storage {name}"))?;
@@ -143,6 +194,7 @@ pub async fn run(session: &Session, command: Storage) -> Result<()> {
             let request = v1::RemoveStorageRequest { request_id: String::new(), storage: name.clone() };
             session.change(request, &format!("remove storage {name}"), &format!("storage {name} is removed")).await
         }
+        Storage::Adopt(asked) => super::backup::adopt(session, asked).await,
         Storage::Leftovers { name, node } => {
             let reply = leftovers(session, &name, node).await?;
             session.print("LeftoversReply", &reply, || left(&reply.leftovers, reply.more));
@@ -277,13 +329,21 @@ async fn add(session: &Session, name: &str, place: Place) -> Result<()> {
     Ok(())
 }
 
-fn place(storage: &v1::Storage) -> (&str, &str) {
+pub fn place(storage: &v1::Storage) -> (&str, &str) {
     match &storage.kind {
         Some(Kind::Directory(directory)) => ("directory", &directory.path),
         Some(Kind::Local(local)) => ("local", &local.path),
         Some(Kind::Loop(images)) => ("loop", &images.path),
+        Some(Kind::Mirror(mirror)) => ("mirror", &mirror.path),
+        Some(Kind::Rbd(rbd)) => ("rbd", &rbd.pool),
         None => ("-", "-"),
     }
+}
+
+/// Describes the copies of a mirror, a line each.
+pub fn copies(mirror: Option<&v1::Mirror>) -> String {
+    let copies = mirror.iter().flat_map(|mirror| &mirror.copies);
+    copies.map(|copy| format!("{}: {}", copy.node, copy.text)).collect::<Vec<_>>().join("\n")
 }
 
 fn listed(storages: &[v1::Storage]) -> String {
@@ -314,10 +374,23 @@ fn shown(storage: &v1::Storage) -> String {
         _ => String::new(),
     };
     let size = match &storage.kind {
-        Some(Kind::Loop(images)) => {
-            format!("{} for each container that names no other size", memory(images.size_bytes))
-        }
+        Some(
+            Kind::Loop(v1::LoopStorage { size_bytes, .. })
+            | Kind::Mirror(v1::MirrorStorage { size_bytes, .. })
+            | Kind::Rbd(v1::RbdStorage { size_bytes, .. }),
+        ) => format!("{} for each container that names no other size", memory(*size_bytes)),
         _ => String::new(),
+    };
+    let settings = match &storage.kind {
+        Some(Kind::Mirror(it)) => {
+            format!("ports from {}; a lost copy is replaced after {}", it.first_port, time(it.replace_after_ms))
+        }
+        Some(Kind::Rbd(it)) => format!("client.{} with {}; templates in {}", it.user, it.config, it.path),
+        _ => String::new(),
+    };
+    let mirror = |it: &v1::Mirror| {
+        let name = if it.disk.is_empty() { it.container.clone() } else { format!("disk {}", it.disk) };
+        format!("{name} (port {}): {}", it.port, copies(Some(it)).replace('\n', "; "))
     };
     let advice = |check: &v1::Check| match check.remedy.as_str() {
         "" => check.measured.clone(),
@@ -328,10 +401,12 @@ fn shown(storage: &v1::Storage) -> String {
         ("kind", kind.to_owned()),
         ("place", place.to_owned()),
         ("areas", size),
+        ("settings", settings),
         ("containers", storage.containers.to_string()),
         ("failover", failover),
         ("safety", storage.checks.iter().map(advice).collect::<Vec<_>>().join("\n")),
         ("nodes", if nodes.is_empty() { "none has reported yet".to_owned() } else { nodes.join("\n") }),
+        ("copies", storage.mirrors.iter().map(mirror).collect::<Vec<_>>().join("\n")),
         ("since revision", storage.registered_revision.to_string()),
     ])
 }
@@ -351,6 +426,7 @@ mod tests {
             name: "disks".into(),
             kind: Some(Kind::Local(v1::LocalStorage { path: "/srv/disks".into() })),
             registered_revision: 7,
+            mirrors: Vec::new(),
             containers: 3,
             nodes_usable: 1,
             nodes_lost: 1,

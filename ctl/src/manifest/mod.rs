@@ -45,6 +45,7 @@ pub enum What {
     Disk(v1::Disk),
     Node(v1::NodeSpec),
     Group(v1::GroupSpec),
+    BackupTarget(v1::BackupTarget),
     Container(v1::ContainerSpec),
 }
 
@@ -58,6 +59,7 @@ impl What {
             What::Disk(_) => "disk",
             What::Node(_) => "node",
             What::Group(_) => "group",
+            What::BackupTarget(_) => "backup target",
             What::Container(_) => "container",
         }
     }
@@ -71,6 +73,7 @@ impl What {
             What::Disk(disk) => &disk.name,
             What::Node(node) => &node.name,
             What::Group(group) => &group.name,
+            What::BackupTarget(target) => &target.name,
             What::Container(spec) => &spec.name,
         }
     }
@@ -85,6 +88,7 @@ impl What {
             What::Disk(_) => "quorate.v1.Disk",
             What::Node(_) => "quorate.v1.NodeSpec",
             What::Group(_) => "quorate.v1.GroupSpec",
+            What::BackupTarget(_) => "quorate.v1.BackupTarget",
             What::Container(_) => "quorate.v1.ContainerSpec",
         }
     }
@@ -102,6 +106,7 @@ pub fn message<'o>(objects: impl IntoIterator<Item = &'o Object>) -> v1::Manifes
             What::Disk(disk) => manifest.disks.push(disk),
             What::Node(node) => manifest.nodes.push(node),
             What::Group(group) => manifest.groups.push(group),
+            What::BackupTarget(target) => manifest.backup_targets.push(target),
             What::Container(spec) => manifest.containers.push(spec),
         }
     }
@@ -207,7 +212,17 @@ impl Reading {
             if faults.is_empty() {
                 let read: v1::Manifest = proto::rest::from_value(MANIFEST, &read)
                     .map_err(|error| CliError::usage(format!("{file}: {error}")))?;
-                let v1::Manifest { containers, storages, templates, networks, services, disks, nodes, groups } = read;
+                let v1::Manifest {
+                    containers,
+                    storages,
+                    templates,
+                    networks,
+                    services,
+                    disks,
+                    nodes,
+                    groups,
+                    backup_targets,
+                } = read;
                 let mut note = |list, all: Vec<What>| {
                     let places = lines(&document, list).map(|line| format!("{file}:{line}"));
                     self.objects.extend(places.zip(all).map(|(place, what)| Object { place, what }));
@@ -219,6 +234,7 @@ impl Reading {
                 note("disks", disks.into_iter().map(What::Disk).collect());
                 note("nodes", nodes.into_iter().map(What::Node).collect());
                 note("groups", groups.into_iter().map(What::Group).collect());
+                note("backupTargets", backup_targets.into_iter().map(What::BackupTarget).collect());
                 note("containers", containers.into_iter().map(What::Container).collect());
             }
             for fault in faults {
@@ -261,7 +277,8 @@ impl Reading {
             What::Disk(_) => 4,
             What::Node(_) => 5,
             What::Group(_) => 6,
-            What::Container(_) => 7,
+            What::BackupTarget(_) => 7,
+            What::Container(_) => 8,
         });
         Ok(self.objects)
     }

@@ -152,6 +152,7 @@ impl Agent {
             Input::Stalled(storages) => self.outages.stalled = storages,
             Input::Balanced { service, what } => self.services.found(service, what),
             Input::Disk { container, epoch, disk, what } => self.disk_happened(now, ((container, epoch), disk), what),
+            Input::Mirrors { findings, frozen } => (self.findings.mirrors, self.outages.frozen) = (findings, frozen),
             Input::Leave => self.leave(),
         }
     }

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use cluster::agent::{ToLeader, Watch};
-use cluster::{Moment, NodeReport, Span};
+use cluster::{MirrorCopy, MirrorFinding, Moment, NodeReport, Span};
 
 use crate::agent::Agent;
 use crate::interface::Effect;
@@ -18,6 +18,8 @@ const PACE: Span = Span::seconds(3);
 pub(crate) struct Findings {
     /// The watch that was last ordered from the driver.
     watch: Option<Arc<Watch>>,
+    /// Reports about mirrors that are yet to be sent.
+    pub mirrors: Vec<MirrorFinding>,
     /// `None` until the first finding.
     report: Option<Arc<NodeReport>>,
     owed: Option<Repeat>,
@@ -65,6 +67,23 @@ impl Agent {
         findings.rest = now + PACE;
         let (incarnation, report) = (self.journal.incarnation, report.clone());
         self.out.push(Effect::ToLeader(ToLeader::Finds { incarnation, report }));
+    }
+
+    /// Sends the reports about mirrors that the newest orders do not show yet.
+    pub(crate) fn tell_mirrors(&mut self) {
+        let (incarnation, mut findings) = (self.journal.incarnation, std::mem::take(&mut self.findings.mirrors));
+        let volumes = self.findings.watch.as_ref().map_or(&[][..], |watch| &watch.volumes);
+        findings.retain(|found| {
+            let place = volumes.binary_search_by(|it| (it.volume, &it.storage).cmp(&(found.volume, &found.storage)));
+            let own = place.ok().and_then(|place| volumes[place].mirror.as_ref()?.own.as_ref());
+            let is_new = |own: &MirrorCopy| {
+                (own.reported, &own.state, &own.address) != (incarnation, &found.state, &found.address)
+            };
+            found.ask.is_some() || found.has_removed || own.is_some_and(is_new)
+        });
+        if !findings.is_empty() {
+            self.out.push(Effect::ToLeader(ToLeader::Mirrors { incarnation, findings }));
+        }
     }
 
     pub(crate) fn next_account(&self) -> Option<Moment> {

@@ -184,7 +184,9 @@ impl Agent {
             else {
                 continue;
             };
-            let is_member = self.desired.spec(item.spec).is_some_and(|spec| spec.spec.group.is_some());
+            // The verification of a backup waits for its copy as a group does for its members.
+            let is_member =
+                self.desired.spec(item.spec).is_some_and(|it| it.spec.group.is_some() || it.spec.backup.is_drill);
             let known = before.remove(&key);
             let watched = match known {
                 Some(watched) if watched.health == health && watched.is_member == is_member => watched,

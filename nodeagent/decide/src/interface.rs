@@ -73,6 +73,12 @@ pub enum Input {
     Finds(Arc<NodeReport>),
     /// The storages that have not answered for a moment. Sent whenever they change.
     Stalled(BTreeSet<Name>),
+    /// The state of every mirror on this node, and the storages on which writes have been frozen for long. It comes again
+    /// every second, and with every change.
+    Mirrors {
+        findings: Vec<cluster::MirrorFinding>,
+        frozen: BTreeSet<Name>,
+    },
     /// The state of a director or a member that `Effect::Balance` has ordered.
     Balanced {
         service: cluster::ServiceId,

@@ -63,6 +63,7 @@ impl Agent {
                 self.tell_account(now);
                 self.tell_services(now);
                 self.tell_disks(now);
+                self.tell_mirrors();
             }
             AgentPhase::Serving { .. } => {}
         }

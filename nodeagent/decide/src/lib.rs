@@ -10,6 +10,8 @@
 pub mod interface;
 pub mod journal;
 pub mod claims;
+pub mod mirror;
+pub mod holders;
 pub mod fence;
 pub mod lease;
 pub mod guard_model;

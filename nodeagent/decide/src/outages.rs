@@ -22,6 +22,8 @@ pub(crate) struct Outages {
     pub stalled: BTreeSet<Name>,
     /// The storages that are lost here and refuse late writes.
     lost: BTreeSet<Name>,
+    /// The storages with a mirror whose writes wait for the log. Only a new incarnation may be able to ask it.
+    pub frozen: BTreeSet<Name>,
     /// As in the newest `Watch`.
     pub takeovers_fence: bool,
     /// Time of the next orders, while anything is to be abandoned.
@@ -37,7 +39,9 @@ impl Outages {
     /// Whether the container or one of its disks is on a storage that stalls.
     pub fn stalls(&self, spec: &WantedSpec) -> bool {
         let of_disks = spec.disks.iter().filter_map(|disk| storage_of(disk));
-        of_disks.chain([&spec.storage.name]).any(|storage| self.stalled.contains(storage))
+        of_disks
+            .chain([&spec.storage.name])
+            .any(|storage| self.stalled.contains(storage) || self.frozen.contains(storage))
     }
 
     /// Whether the storage of the container is lost here, and refuses late writes.
@@ -65,12 +69,12 @@ fn storage_of(disk: &WantedDisk) -> Option<&Name> {
 impl Agent {
     /// Offers every container that is being stopped to the driver, which knows what each has mounted.
     pub(crate) fn abandon(&mut self, now: Moment) {
-        if self.outages.lost.is_empty() || !self.outages.takeovers_fence {
+        if self.outages.lost.is_empty() && self.outages.frozen.is_empty() || !self.outages.takeovers_fence {
             self.outages.due = None;
         } else if self.outages.due.is_none_or(|due| due <= now) {
             let stopping = self.actual.keys_where(|_, work| matches!(work.phase, Phase::Stopping { .. }));
             self.outages.due = (!stopping.is_empty()).then_some(now + ABANDON_EVERY);
-            let lost = Arc::new(self.outages.lost.clone());
+            let lost = Arc::new(&self.outages.lost | &self.outages.frozen);
             let order = |(container, epoch)| Effect::Abandon { container, epoch, lost: Arc::clone(&lost) };
             self.out.extend(stopping.into_iter().map(order));
         }

@@ -155,6 +155,8 @@ pub fn is_leaf_name(name: &str) -> bool {
 
 /// Suffix of the group that a runtime is born in when it makes the group of its container, `NAME`, itself.
 pub const START: &str = ".start";
+/// Group of the programs that save a container's memory. It lies beside those of the containers, and stays when they end.
+pub const SAVING: &str = "saving";
 
 /// Names the groups in which a task of that group may have processes, in the order in which to kill them: a process
 /// in the first one may move others into the second.

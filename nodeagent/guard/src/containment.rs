@@ -105,9 +105,11 @@ fn is_contained(run_dir: &Path, incarnation: u64, branch: &Path) -> bool {
     notes.retain(|(_, note)| (note.incarnation, note.policy) == (incarnation, Policy::Stop));
     let is_harmless = |group: String| {
         let leaf = group.strip_suffix(cgroup::START).unwrap_or(&group);
+        let is_empty = || cgroup::Branch::open(&branch.join(&group)).is_ok_and(|group| group.is_empty());
         match notes.iter().find(|(noted, _)| noted == leaf).map(|(_, note)| note.writes) {
             Some(Writes::Fenced) => true,
-            Some(Writes::Local) => cgroup::Branch::open(&branch.join(&group)).is_ok_and(|group| group.is_empty()),
+            Some(Writes::Local) => is_empty(),
+            None if group == cgroup::SAVING => is_empty(),
             Some(Writes::Unfenced) | None => false,
         }
     };
@@ -150,6 +152,10 @@ mod tests {
         group("c2-1", 1);
         assert!(!judged(), "it could meet its own next epoch");
         group("c2-1", 0);
+        group(cgroup::SAVING, 1);
+        assert!(!judged(), "a dump may still hold a container");
+        group(cgroup::SAVING, 0);
+        assert!(judged(), "an earlier live move has left it");
         note("c3-1", 7, Writes::Unfenced);
         assert!(!judged(), "a helper may be writing for it");
     }

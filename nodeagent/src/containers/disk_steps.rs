@@ -252,9 +252,7 @@ impl Attachment {
             env: env.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
             ..Program::default()
         };
-        let Inside { streams, guest } = self.containers.run_inside(self.key, &program)?;
-        let Streams::Pipes { output, errors, .. } = streams else { unreachable!("nobody asked for a terminal") };
-        Ok(Running { guest, outputs: vec![output, errors], tail: Vec::new(), has_ended: false })
+        self.containers.run_inside(self.key, &program).map(Running::of)
     }
 
     /// Reports a failure, unless the container has ended: then that is the cause, and the core hears of it.
@@ -276,7 +274,7 @@ impl Attachment {
 }
 
 /// A program in the container.
-struct Running {
+pub(super) struct Running {
     guest: Guest,
     outputs: Vec<OwnedFd>,
     /// The end of what it wrote.
@@ -285,8 +283,14 @@ struct Running {
 }
 
 impl Running {
+    /// Takes a program without a terminal.
+    pub fn of(Inside { streams, guest }: Inside) -> Running {
+        let Streams::Pipes { output, errors, .. } = streams else { unreachable!("nobody asked for a terminal") };
+        Running { guest, outputs: vec![output, errors], tail: Vec::new(), has_ended: false }
+    }
+
     /// Returns its result once it has ended; for a failure the exit code and its last line.
-    fn outcome(&mut self) -> Option<Result<(), String>> {
+    pub fn outcome(&mut self) -> Option<Result<(), String>> {
         let code = self.guest.code.try_recv();
         self.outputs.retain(|output| read(output, &mut self.tail));
         let text = String::from_utf8_lossy(&self.tail);
@@ -300,7 +304,7 @@ impl Running {
     }
 
     /// Ends it if it still runs, and returns its outputs.
-    fn kill(self) -> Vec<OwnedFd> {
+    pub fn kill(self) -> Vec<OwnedFd> {
         if !self.has_ended {
             (self.guest.end)();
         }

@@ -41,7 +41,8 @@ impl Containers {
             Source::Image { storage, bytes } => {
                 self.note_writes(key, Writes::Fenced, Some(&storage.name))?;
                 let claim = self.claim_on_disk(key, disk, (!is_read_only).then_some(order.number))?;
-                let (source, writes) = self.storages.driver(storage).take_disk(disk.id, *bytes, claim.as_ref())?;
+                let (source, writes) =
+                    self.storages.driver(storage).take_disk(&leaf(key.0, key.1), disk.id, *bytes, claim.as_ref())?;
                 self.note_writes(key, writes, None)?;
                 source
             }
@@ -61,8 +62,10 @@ impl Containers {
 
     /// Tries for a moment. With `kills`, the processes that use the disk are killed.
     pub fn unmount_disk(&self, key: Key, disk: &WantedDisk, kills: bool) -> Result<(), WorkError> {
+        self.cancel_backups(key);
         self.end_earlier_work(key, disk)?;
-        self.run_for_disk(key, disk, Operation::Unmount { kills })
+        self.run_for_disk(key, disk, Operation::Unmount { kills })?;
+        Ok(self.storages.release_disk(&leaf(key.0, key.1), disk.id)?)
     }
 
     pub fn work_on_disk(&self, key: Key, disk: &WantedDisk) -> Result<(), WorkError> {
@@ -71,7 +74,10 @@ impl Containers {
         };
         self.note_writes(key, Writes::Fenced, Some(&storage.name))?;
         let claim = self.claim_on_disk(key, disk, (job.operation == DiskOperation::Restore).then_some(job.number))?;
-        self.run_for_disk(key, disk, self.storages.driver(storage).take_disk_for_job(disk.id, job, claim.as_ref())?)
+        let user = format!("{}+job", leaf(key.0, key.1));
+        let operation = self.storages.driver(storage).take_disk_for_job(&user, disk.id, job, claim.as_ref());
+        let done = operation.map_err(WorkError::from).and_then(|operation| self.run_for_disk(key, disk, operation));
+        done.and(self.storages.release_disk(&user, disk.id).map_err(WorkError::from))
     }
 
     /// Returns the claim of a writer, which has the `number` of its reservation in place of an epoch.

@@ -78,7 +78,7 @@ impl Prober {
     pub fn ask(&self, key: Key, ask: u64, probe: PacedProbe) {
         let prober = self.clone();
         self.runtime.spawn(async move {
-            let within = clock::duration(probe.timeout);
+            let (within, began) = (clock::duration(probe.timeout), std::time::Instant::now());
             let outcome = match &probe.what {
                 ProbeKind::Exec { command } => prober.run(key, command, within).await.and_then(Answer::well),
                 ProbeKind::Boot => prober.boots(key, within).await,
@@ -95,6 +95,8 @@ impl Prober {
             let (container, epoch) = key;
             let fault = match outcome {
                 Ok(()) => None,
+                // A container that a backup has paused answers no probe. The core hears nothing and asks again.
+                Err(_) if prober.containers.was_paused(key, began) => return,
                 Err(Fault::Its(fault)) => Some(fault.into()),
                 // The core hears nothing and asks again.
                 Err(Fault::Ours(why)) => return tracing::warn!(%container, probe = %probe.what, why, "could not ask"),

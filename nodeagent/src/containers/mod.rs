@@ -10,6 +10,9 @@ mod reconcile;
 mod usage;
 mod moves;
 mod disks;
+pub mod pause;
+pub(crate) mod backups;
+pub(crate) mod files;
 pub(crate) mod exits;
 pub mod balancer;
 pub(crate) mod disk_steps;
@@ -87,6 +90,7 @@ pub struct Containers {
     moves: moves::Moves,
     storages: Storages,
     clearing: outages::Clearing,
+    backups: backups::Backups,
 }
 
 /// A workload that this agent has started.
@@ -154,6 +158,7 @@ impl Containers {
             moves: moves::Moves::new(config, identity),
             storages,
             clearing: Mutex::default(),
+            backups: backups::Backups::default(),
         }
     }
 
@@ -272,7 +277,10 @@ impl Containers {
         open: impl FnOnce(IpAddr) -> io::Result<OwnedFd> + Send,
     ) -> Result<(OwnedFd, IpAddr), WorkError> {
         let (runtime, workload) = self.known(key)?;
-        let netns = match runtime.netns(&workload) {
+        // A container without networks has a loopback of its own, which is not the node's.
+        let own = || Ok::<_, WorkError>(PathBuf::from(format!("/proc/{}/ns/net", self.pid_of(key)?)));
+        let own = || (runtime.name() != self.programs.name()).then(own).transpose();
+        let netns = match runtime.netns(&workload).map_or_else(own, |netns| Ok(Some(netns)))? {
             Some(netns) => Some(
                 self.link
                     .in_namespace(workload.incarnation, workload.policy, &netns)
@@ -334,6 +342,7 @@ impl Driver for Containers {
     }
 
     fn stop(&self, key: Key, grace: Duration) -> Result<(), WorkError> {
+        self.end_backups(key);
         self.before_stop(key, grace);
         let began = self.started().get(&key).cloned();
         match &began {
@@ -405,6 +414,7 @@ impl Driver for Containers {
             let swept = network::sweep(self.link.run_dir(), &known);
             swept.step("look for interfaces of ended containers")?;
             progress::sweep(self.link.run_dir());
+            let _ = fs::remove_dir_all(crate::storage::backup::Tools::folder(&self.state_dir).join("files"));
             self.abandon_remains(&known).step("note what is left of ended containers")?;
             known.extend(self.abandoned());
             self.storages.sweep(&known)?;

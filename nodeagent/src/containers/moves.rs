@@ -79,7 +79,7 @@ impl Moves {
         }
     }
 
-    fn transfers(&self) -> (&Handle, &Receivers) {
+    pub fn transfers(&self) -> (&Handle, &Receivers) {
         let (threads, receivers) = self.transfers.get_or_init(|| {
             let threads = Builder::new_multi_thread().worker_threads(2).thread_name("transfer").enable_all().build();
             (threads.expect("an agent that cannot start threads cannot go on"), Receivers::new(self.port))
@@ -92,7 +92,7 @@ impl Moves {
     }
 
     /// Returns the address from which this node reaches the members; that of the loopback only if there is no other.
-    fn own_address(&self) -> Option<IpAddr> {
+    pub fn own_address(&self) -> Option<IpAddr> {
         let towards = |member: String| {
             let member = member.to_socket_addrs().ok()?.next()?;
             // Connecting such a socket sends nothing.
@@ -186,6 +186,7 @@ impl Containers {
         pause_max: Duration,
     ) -> Result<(), NotMoved> {
         let plan = self.plan_dump(key, attempt)?;
+        self.end_backups(key);
         let image = plan.image.clone();
         let begun = Sender::connect(self.moves.transfers().0, receiver, pause_max)
             .map_err(|error| error.to_string())

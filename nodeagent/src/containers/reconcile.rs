@@ -2,19 +2,53 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Weak};
 
 use cluster::Address;
 use cluster::services::WantedService;
+use decide::Input;
+use tokio::sync::mpsc::UnboundedSender;
 
 use super::Containers;
+use crate::host::starters::key_of;
 use crate::host::starters::leaf;
 use crate::identity;
+use crate::storage::MirrorHost;
+
+struct ForMirrors {
+    containers: Weak<Containers>,
+    address: Option<IpAddr>,
+}
+
+impl MirrorHost for ForMirrors {
+    fn address(&self) -> Option<IpAddr> {
+        self.address.or_else(|| self.containers.upgrade()?.moves.own_address())
+    }
+
+    fn kill(&self, leaf: &str) -> std::io::Result<()> {
+        let containers = self.containers.upgrade().ok_or(std::io::ErrorKind::Interrupted)?;
+        key_of(leaf).map_or(Ok(()), |key| containers.starters.kill(key).map(drop).map_err(std::io::Error::other))
+    }
+}
 
 impl Containers {
     /// Does one round. Needed every few seconds.
     pub fn keep_up(&self) {
         self.refilter();
         self.starters.sweep(self.link.slot());
+        self.sweep_backups();
+    }
+
+    /// Starts the thread that keeps the copies of mirrors. Without `address` they use the one of live moves.
+    pub fn keep_mirrors(
+        self: &Arc<Self>,
+        address: Option<IpAddr>,
+        inputs: UnboundedSender<Input>,
+    ) -> std::io::Result<()> {
+        let (storages, containers) = (self.storages.clone(), Arc::downgrade(self));
+        let host: Arc<dyn MirrorHost> = Arc::new(ForMirrors { containers, address });
+        let keep = move || storages.keep_mirrors(&host, |input| inputs.send(input).is_ok());
+        std::thread::Builder::new().name("mirrors".to_owned()).spawn(keep).map(drop)
     }
 
     /// Notes the addresses of the cluster's nodes for the next start and the next round. Does not block.

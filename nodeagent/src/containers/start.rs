@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use cluster::{ContainerSpec, DiskMode, Privileges};
+use cluster::agent::AreaOperation;
+use cluster::{ContainerSpec, DiskMode, Privileges, Repository};
 use guard::containment::Writes;
 
 use super::{Containers, Known, Started, workload_of};
@@ -85,10 +86,12 @@ impl Containers {
         let room = self.room_of_job(order.key);
         make_folder(&room, 0o700).step(format_args!("make {}", room.display()))?;
         let plan = serde_json::to_string(&plan).step("describe its job")?;
+        let secrets = repository(order).map(serde_json::to_string).transpose().step("describe its job")?;
+        let secrets = secrets.map(|json| (jobs::REPOSITORY.to_owned(), json));
         let name = order.spec.spec.name.to_string();
         let spec = StartSpec {
             command: vec![self.program.to_string_lossy().into_owned(), "work-on-area".to_owned(), plan],
-            env: vec![("PATH".to_owned(), PATH.to_owned())],
+            env: [("PATH".to_owned(), PATH.to_owned())].into_iter().chain(secrets).collect(),
             volume: Volume::of_folder(room),
             ..StartSpec::new(self.note_started(order, &self.programs), name)
         };
@@ -117,6 +120,9 @@ impl Containers {
             bytes: spec.spec.disk_bytes,
             is_system: spec.spec.privileges == Privileges::System,
             is_unmounted: runtime.name() == self.programs.name(),
+            restore: repository(order)
+                .map(|_| self.tools().map(|tools| (tools, self.templates_of(spec))))
+                .transpose()?,
         };
         if let Some(job) = &spec.job {
             return self.start_job(order, storage.take_for_job(&claim, &wanted, job)?);
@@ -130,5 +136,13 @@ impl Containers {
         self.note_started(order, runtime);
         self.storages.note_volume(&leaf(order.key.0, order.key.1), &volume);
         Ok(runtime.start(&StartSpec { memory, ..self.start_spec(order, volume, layers) })?)
+    }
+}
+
+/// Returns the repository from which the job restores a backup.
+fn repository(order: &StartOrder) -> Option<&Repository> {
+    match &order.spec.job.as_ref()?.operation {
+        AreaOperation::Retrieve { repository, .. } => Some(repository),
+        _ => None,
     }
 }

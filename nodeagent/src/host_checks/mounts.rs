@@ -1,5 +1,5 @@
 //! Watches the mounts of containers: tells the core of a file system that has failed, reports starts that wait or have
-//! repaired something, and has abandoned containers cleared away.
+//! repaired something, has abandoned containers cleared away, and volumes grown.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -28,6 +28,7 @@ pub fn attend(findings: &Findings, containers: &Arc<Containers>) {
     let mut checks: BTreeMap<PathBuf, JoinHandle<()>> = BTreeMap::new();
     for round in (0..).take_while(|_| !findings.inputs.is_closed()) {
         containers.clear_abandoned();
+        containers.storages().keep_up();
         let starts = progress::findings(containers.run_dir());
         findings.note(|report| report.starts = Arc::new(starts));
         checks.retain(|_, check| !check.is_finished());

@@ -31,7 +31,7 @@ pub struct Seen {
 
 /// Looks for templates on `storage`. Reads their manifests, not their files.
 pub fn look(storage: &Storage, templates: &[WatchedTemplate], inventory: &TemplateInventory) -> Option<Seen> {
-    let folder = template_folder(storage)?;
+    let folder = template_folder(storage);
     let mut seen = Seen::default();
     for template in templates {
         let place = TemplatePlace {
@@ -99,9 +99,9 @@ pub async fn attend(
         }
         let found = || all.iter().filter_map(|(name, watched)| Some((name, watched, watched.templates.as_ref()?)));
         let whole = |(name, watched, templates): (&Name, &Watched, &StorageTemplates)| {
-            Some((name.clone(), (template_folder(&watched.storage)?.to_owned(), templates.present.clone())))
+            (name.clone(), (template_folder(&watched.storage).to_owned(), templates.present.clone()))
         };
-        inventory.put(found().filter_map(whole).collect::<BTreeMap<Name, (PathBuf, Arc<[Name]>)>>());
+        inventory.put(found().map(whole).collect::<BTreeMap<Name, (PathBuf, Arc<[Name]>)>>());
         let told = found().map(|(name, _, templates)| (name.clone(), templates.clone())).collect();
         findings.note(|report| report.templates = Inventory { by_storage: Arc::new(told) });
     }

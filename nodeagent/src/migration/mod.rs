@@ -3,3 +3,4 @@
 
 pub mod checkpoint;
 pub mod transfer;
+pub mod pipes;

@@ -9,8 +9,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use super::pipes::Pipe;
 use cluster::{ContainerId, Receiver};
 use prost::bytes::Bytes;
+use proto::wire::PipePiece;
 use proto::wire::transfer_service_client::TransferServiceClient;
 use proto::wire::transfer_service_server::{TransferService, TransferServiceServer};
 use proto::wire::{TransferDone, TransferPiece, TransferTicket};
@@ -20,7 +22,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Endpoint, Server};
+use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::checkpoint::image::{self, Image};
@@ -36,7 +38,9 @@ const CONNECTS_WITHIN: Duration = Duration::from_secs(5);
 /// A peer that does not answer a ping in this time is gone, and the container runs on.
 const PING_EVERY: Duration = Duration::from_secs(1);
 const PING_WITHIN: Duration = Duration::from_secs(4);
-/// Longer than any preparation and pause. Limits what a stranger can hold.
+/// Time for a sender of files to list them, and to connect.
+const FILES_BEGIN_WITHIN: Duration = Duration::from_secs(60 * 60);
+/// Longer than any preparation and pause. Limits what a stranger can hold. A call that is under way goes on.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(15 * 60);
 const HANDSHAKES_MAX: usize = 64;
 
@@ -49,6 +53,8 @@ pub struct Receivers {
     /// The port of each address at which this node listens.
     listening: Arc<Mutex<BTreeMap<IpAddr, u16>>>,
     expected: Arc<Mutex<BTreeMap<ContainerId, Expected>>>,
+    /// The files that are expected, by ticket, each with the time of its order.
+    pipes: Arc<Mutex<BTreeMap<u128, (Pipe, Instant)>>>,
 }
 
 struct Expected {
@@ -61,7 +67,22 @@ impl Receivers {
     pub fn new(port: u16) -> Receivers {
         let (authority, certificates) = (Authority::create(), Certificates::default());
         certificates.replace([(authority.key().id().server_name(), authority.sign_internal())], None);
-        Receivers { key: authority.key(), certificates, port, listening: Arc::default(), expected: Arc::default() }
+        let (listening, expected, pipes) = Default::default();
+        Receivers { key: authority.key(), certificates, port, listening, expected, pipes }
+    }
+
+    /// Waits at `address` for files.
+    pub fn expect_files(&self, threads: &Handle, address: IpAddr, pipe: Pipe) -> io::Result<Receiver> {
+        let address = SocketAddr::new(address, self.listen(threads, address)?).to_string().into();
+        let ticket = uuid::Uuid::new_v4().as_u128();
+        self.pipes().insert(ticket, (pipe, Instant::now()));
+        Ok(Receiver { address, key: self.key.0.into(), ticket })
+    }
+
+    fn pipes(&self) -> MutexGuard<'_, BTreeMap<u128, (Pipe, Instant)>> {
+        let mut pipes = self.pipes.lock().unwrap_or_else(PoisonError::into_inner);
+        pipes.retain(|_, (_, since)| since.elapsed() < FILES_BEGIN_WITHIN);
+        pipes
     }
 
     /// Waits at `address` for the memory of `container`, in place of any earlier attempt.
@@ -129,7 +150,11 @@ impl Receivers {
                 tokio::time::sleep(PING_EVERY).await;
                 continue;
             };
-            let turn = handshakes.clone().try_acquire_owned().ok().filter(|_| !self.expected().is_empty());
+            let turn = handshakes
+                .clone()
+                .try_acquire_owned()
+                .ok()
+                .filter(|_| !self.expected().is_empty() || !self.pipes().is_empty());
             let Some(turn) = turn else { continue };
             let _ = stream.set_nodelay(true);
             let (shaken, accepted) = (tokio::time::timeout(CONNECTS_WITHIN, acceptor.accept(stream)), accepted.clone());
@@ -153,6 +178,17 @@ impl Receivers {
 
 #[tonic::async_trait]
 impl TransferService for Receivers {
+    type PipeStream = ReceiverStream<Result<PipePiece, Status>>;
+
+    async fn pipe(&self, call: Request<Streaming<PipePiece>>) -> Result<Response<Self::PipeStream>, Status> {
+        let mut pieces = call.into_inner();
+        let ticket =
+            pieces.message().await?.and_then(|first| first.ticket[..].try_into().ok()).map(u128::from_be_bytes);
+        let pipe = ticket.and_then(|ticket| self.pipes().remove(&ticket));
+        let (pipe, _) = pipe.ok_or_else(|| Status::permission_denied("it expects no files under this ticket"))?;
+        pipe.serve(pieces).map(Response::new).map_err(|error| Status::internal(error.to_string()))
+    }
+
     async fn check(&self, call: Request<TransferTicket>) -> Result<Response<TransferDone>, Status> {
         self.by_ticket(&call.get_ref().ticket, |_| Response::new(TransferDone {}))
     }
@@ -219,12 +255,7 @@ impl Sender {
     pub fn connect(threads: &Handle, receiver: &Receiver, pause_max: Duration) -> Result<Sender, NotConnected> {
         let (address, ticket) = (receiver.address.clone(), Bytes::copy_from_slice(&receiver.ticket.to_be_bytes()));
         let checked = async {
-            let key = PublicKey(receiver.key[..].try_into().map_err(|_| "its key is malformed".to_owned())?);
-            let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| chain(&error))?;
-            let endpoint =
-                endpoint.http2_keep_alive_interval(PING_EVERY).keep_alive_timeout(PING_WITHIN.max(pause_max / 4));
-            let channel = endpoint.connect_with_connector(Connector::new(Trust::of(vec![key]))).await;
-            let mut client = TransferServiceClient::new(channel.map_err(|error| deepest(&error))?);
+            let mut client = client(receiver, PING_WITHIN.max(pause_max / 4)).await.map_err(|error| chain(&error))?;
             client.check(TransferTicket { ticket: ticket.clone() }).await.map_err(|status| words(&status))?;
             Ok(client)
         };
@@ -292,7 +323,19 @@ impl Drop for Sender {
     }
 }
 
-fn words(status: &Status) -> String {
+/// Connects to a target, which counts as gone if it does not answer a ping within `patience`.
+pub(super) async fn client(receiver: &Receiver, patience: Duration) -> io::Result<TransferServiceClient<Channel>> {
+    let key = PublicKey(receiver.key[..].try_into().map_err(|_| io::Error::other("its key is malformed"))?);
+    let endpoint = Endpoint::from_shared(format!("http://{}", receiver.address)).map_err(io::Error::other)?;
+    let endpoint = endpoint
+        .http2_keep_alive_interval(PING_EVERY)
+        .keep_alive_timeout(patience)
+        .connect_timeout(patience.max(CONNECTS_WITHIN));
+    let channel = endpoint.connect_with_connector(Connector::new(Trust::of(vec![key]))).await;
+    Ok(TransferServiceClient::new(channel.map_err(|error| io::Error::other(deepest(&error)))?))
+}
+
+pub(super) fn words(status: &Status) -> String {
     std::error::Error::source(status).map_or_else(|| status.message().to_owned(), deepest)
 }
 

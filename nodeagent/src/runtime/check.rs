@@ -138,7 +138,7 @@ pub fn suits(runtime: &dyn Runtime, spec: &WantedSpec) -> Result<(), Unsuited> {
     }
     needs_oci(!spec.interfaces.is_empty(), "it has networks")?;
     needs_oci(spec.spec.has_own_users(), "it needs a user namespace")?;
-    needs_oci(spec.storage.kind.has_block_volumes(), "its storage is of kind loop")?;
+    needs_oci(spec.storage.kind.has_sizes() && !spec.storage.kind.has_devices(), "its storage is of kind loop")?;
     if !spec.disks.is_empty() && (is_process || !rustix::process::geteuid().is_root()) {
         return Err(Unsuited::Disks);
     }

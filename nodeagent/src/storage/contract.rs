@@ -1,20 +1,25 @@
 //! The contract of [`StorageDriver`], which every kind of storage must meet. Volumes are mounted as a starter would.
 
-use std::fs;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 use cluster::agent::{AreaJob, AreaOperation};
 use cluster::disks::JobOrder;
+use cluster::volumes::{Loan, WatchedVolume};
 use cluster::{
     AreaMethod, BootId, ClusterId, ContainerId, DiskId, DiskOperation, Epoch, Generation, Incarnation, Name, NodeId,
-    Revision, Storage, StorageKind,
+    Revision, Storage, StorageKind, VolumeId,
 };
 use guard::containment::Writes;
+use proto::wire::AreaFound;
 use rustix::mount::{MountAttrFlags, MountPropagationFlags, UnmountFlags, mount_change, unmount};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
-use super::block::{self, Access, ext4, image};
+use super::block::{self, Access, ext4, image, loop_device};
 use super::claims::Claim;
+use super::devices::{Engine, Opened};
 use super::disks::program::Operation;
 use super::jobs::Outcome;
 use super::volume::attach;
@@ -54,7 +59,76 @@ fn next_kind(kind: &StorageKind) -> Option<StorageKind> {
     match kind.clone() {
         StorageKind::Directory { path } => Some(StorageKind::Local { path }),
         StorageKind::Local { path } => Some(StorageKind::Loop { path, bytes: BYTES, protected: false }),
-        StorageKind::Loop { .. } => None,
+        StorageKind::Loop { path, .. } => {
+            Some(StorageKind::Rbd { path, bytes: BYTES, pool: FILES.into(), user: "".into(), config: "".into() })
+        }
+        StorageKind::Rbd { .. } | StorageKind::Mirror { .. } => None,
+    }
+}
+
+/// The pool that stands for [`Files`].
+pub const FILES: &str = "files";
+
+/// An engine of files behind loop devices, for everything above DRBD and Ceph. Those two need other kernels: the tests
+/// `volumes` of the lab of separate kernels show the same on them.
+pub struct Files(PathBuf);
+
+/// The loop devices that are open.
+static OPEN: Mutex<BTreeMap<PathBuf, File>> = Mutex::new(BTreeMap::new());
+
+impl Files {
+    pub fn of(storage: &Storage) -> Files {
+        Files(Path::new(storage.kind.folder()).join(FILES))
+    }
+
+    fn file(&self, volume: VolumeId) -> PathBuf {
+        self.0.join(volume.0.to_string())
+    }
+}
+
+impl Engine for Files {
+    fn check(&self) -> Result<(), StorageError> {
+        Ok(fs::create_dir_all(&self.0)?)
+    }
+
+    fn open(&self, volume: VolumeId, turn: u64, bytes: u64, _: &Progress) -> Result<Opened, StorageError> {
+        self.check()?;
+        let file = File::options().read(true).write(true).create(true).truncate(false).open(self.file(volume))?;
+        file.set_len(bytes.max(file.metadata()?.len()))?;
+        let (open, device) = loop_device::device_of(&file)?;
+        OPEN.lock().expect("no panic").insert(self.file(volume), open);
+        Ok(Opened { device, turn })
+    }
+
+    fn renew(&self, _: VolumeId, opened: &mut Opened, turn: u64) -> Result<bool, StorageError> {
+        opened.turn = turn;
+        Ok(true)
+    }
+
+    fn open_read_only(&self, volume: VolumeId) -> Result<(Opened, Option<File>), StorageError> {
+        let (open, device) = loop_device::device_of(&File::open(self.file(volume))?)?;
+        Ok((Opened { device, turn: 0 }, Some(open)))
+    }
+
+    fn grow(&self, _: VolumeId, _: u64) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn close(&self, volume: VolumeId, _: &Opened) -> Result<(), StorageError> {
+        OPEN.lock().expect("no panic").remove(&self.file(volume));
+        Ok(())
+    }
+
+    fn list(&self) -> Result<BTreeMap<u64, AreaFound>, StorageError> {
+        let found = |file: fs::DirEntry| {
+            let container = file.file_name().to_str()?.parse().ok()?;
+            Some((container, AreaFound { container, bytes: file.metadata().ok()?.len(), ..AreaFound::default() }))
+        };
+        Ok(fs::read_dir(&self.0).into_iter().flatten().flatten().filter_map(found).collect())
+    }
+
+    fn remove(&self, volume: VolumeId) -> Result<(), StorageError> {
+        Ok(fs::remove_file(self.file(volume))?)
     }
 }
 
@@ -75,7 +149,20 @@ fn for_every_kind(test: fn(&Node)) {
             [&share, &run_dir].iter().for_each(|folder| fs::create_dir_all(folder).expect("a folder"));
             let name = Name::new("shared").expect("a good name");
             let storage = Storage { name, kind, registered: Revision(1), mark: "".into() };
-            test(&Node { storage, storages: storages_in(&run_dir), run_dir: run_dir.clone() });
+            let node = Node { storage, storages: storages_in(&run_dir), run_dir: run_dir.clone() };
+            let volume = |id| WatchedVolume {
+                volume: VolumeId(id),
+                storage: node.storage.name.clone(),
+                bytes: 4 * BYTES,
+                mirror: None,
+            };
+            node.storages.mounts.follow(&[7, 8, 9].map(volume));
+            test(&node);
+            node.storages
+                .mounts
+                .workloads()
+                .iter()
+                .for_each(|(leaf, _)| node.storages.release(leaf).expect("released"));
             // Volumes are removed in the background, so the next kind gets a new folder.
             let _ = fs::rename(&share, tempfile::tempdir_in(folder.path()).expect("a folder").keep());
         }
@@ -99,8 +186,13 @@ impl Node {
         let volume = self.driver().take(&claim, &VolumeSpec::default()).expect("taken");
         assert_eq!(volume.writes == Writes::Local, self.storage.kind.is_local());
         let plan = volume.plan_attach(&self.run_dir, &leaf, &self.run_dir.join("bundles").join(&leaf)).expect("a plan");
-        assert_eq!(plan.is_some(), self.storage.kind.has_block_volumes());
-        let Some(plan) = plan else { return work(volume.folder()) };
+        assert_eq!(plan.is_some(), matches!(self.storage.kind, StorageKind::Loop { .. }));
+        let Some(plan) = plan else {
+            let result = work(volume.folder());
+            self.storages.release(&leaf).expect("released");
+            assert_eq!(volume.folder().exists(), !self.storage.kind.has_devices(), "a device is unmounted");
+            return result;
+        };
         attach::run(&plan).expect("mounted");
         let result = work(&plan.target.join("data"));
         assert!(self.storages.is_held(&leaf), "it is mounted");
@@ -119,11 +211,18 @@ impl Node {
     }
 
     fn job(&self, container: u64, epoch: u64, operation: AreaOperation, keep: &[Epoch]) {
-        let job = AreaJob { operation, keep: keep.into() };
+        let source = match operation {
+            AreaOperation::Fill { from, .. } if from.0 != container && self.storage.kind.has_devices() => {
+                Some(Loan { volume: from.into(), storage: self.storage.clone().into(), after: Some(4), bytes: 0 })
+            }
+            _ => None,
+        };
+        let job = AreaJob { operation, keep: keep.into(), source };
         let (plan, _) =
             self.driver().take_for_job(&claim(container, epoch), &VolumeSpec::default(), &job).expect("taken");
         let outcome = plan.carry_out();
         assert!(matches!(outcome, Outcome::Done(_)), "{outcome:?}");
+        self.storages.release(&leaf(ContainerId(container), Epoch(epoch))).expect("released");
     }
 
     /// Mounts the shared disk, under the reservation `number` if it has one, calls `work` with its top, and releases it.
@@ -133,7 +232,8 @@ impl Node {
         access: Access,
         work: impl FnOnce(&Path) -> T,
     ) -> Result<T, StorageError> {
-        let (source, _) = self.driver().take_disk(DISK, BYTES, number.map(|it| claim(DISK.0, it)).as_ref())?;
+        let taken = self.driver().take_disk("c1-1", DISK, BYTES, number.map(|it| claim(DISK.0, it)).as_ref());
+        let (source, _) = taken.inspect_err(|_| self.storages.release("c1-1").expect("released"))?;
         let (note, progress) = (disks::note_of(&self.run_dir, "c1-1", DISK), Progress::of_area(&self.run_dir, "c1-1"));
         fs::create_dir_all(disks::notes(&self.run_dir, "c1-1"))?;
         let (hold, watched, attributes) = (Some(&*note), &note.with_extension("watched"), MountAttrFlags::empty());
@@ -146,10 +246,11 @@ impl Node {
     fn disk_job(&self, number: u64, operation: DiskOperation) {
         let job = JobOrder { number, operation, snapshot: 2, is_held: false, keep: vec![2] };
         let claim = (operation == DiskOperation::Restore).then(|| claim(DISK.0, number));
-        let job: Operation = self.driver().take_disk_for_job(DISK, job, claim.as_ref()).expect("taken");
+        let job: Operation = self.driver().take_disk_for_job("c1-1", DISK, job, claim.as_ref()).expect("taken");
         let (pid, note) = (std::process::id() as i32, disks::note_of(&self.run_dir, "c1-1", DISK));
         let progress = Progress::of_area(&self.run_dir, "c1-1");
         disks::program::run(&disks::program::Plan { pid, note, operation: job, progress }).expect("done");
+        self.storages.release_disk("c1-1", DISK).expect("released");
     }
 }
 
@@ -161,17 +262,21 @@ fn healthy_storage_passes_its_checks_and_is_measured() {
         let health = std::thread::scope(|scope| scope.spawn(|| node.driver().probe(AreaMethod::Unknown, None)).join());
         let health = health.expect("no panic");
         assert!(health.fault.is_none() && health.latency.is_some() && health.bytes_total > 0, "{health:?}");
-        assert_eq!([health.mark.is_empty(), health.late_writes.is_none()], [node.storage.kind.is_local(); 2]);
+        assert_eq!(health.mark.is_empty(), !node.storage.kind.has_shared_folder());
+        assert_eq!(health.late_writes.is_none(), node.storage.kind.is_local());
     });
 }
 
 #[test]
 fn storage_that_is_not_the_known_one_is_refused_and_gets_no_volume() {
     for_every_kind(|node| {
+        if node.storage.kind.has_devices() {
+            return; // Its engine knows the mark.
+        }
         let other = node.storages.driver(&Storage { mark: "another".into(), ..node.storage.clone() });
         assert!(other.check().is_err() && other.probe(AreaMethod::Copy, None).fault.is_some());
         assert!(other.take(&claim(7, 1), &VolumeSpec::default()).is_err());
-        assert!(other.take_disk(DISK, BYTES, Some(&claim(DISK.0, 1))).is_err());
+        assert!(other.take_disk("c1-1", DISK, BYTES, Some(&claim(DISK.0, 1))).is_err());
         assert_eq!(node.driver().list(&[]).expect("listed"), []);
     });
 }
@@ -183,7 +288,7 @@ fn next_epoch_finds_the_files_and_earlier_ones_are_refused() {
         assert_eq!(node.read(7, 3), "kept");
         let late = node.driver().take(&claim(7, 2), &VolumeSpec::default());
         assert!(matches!(late, Err(StorageError::Claim(_))), "{late:?}");
-        let job = AreaJob { operation: AreaOperation::Take, keep: [].into() };
+        let job = AreaJob { operation: AreaOperation::Take, keep: [].into(), source: None };
         assert!(node.driver().take_for_job(&claim(7, 2), &VolumeSpec::default(), &job).is_err());
     });
 }
@@ -210,10 +315,15 @@ fn snapshot_is_restored_and_cloned_and_an_archive_unpacked() {
         node.write(7, 1, "first");
         node.job(7, 2, AreaOperation::Take, kept);
         node.write(7, 3, "second");
-        node.job(7, 4, AreaOperation::Pack { archive: archive.clone() }, kept);
+        if node.storage.kind.has_devices() {
+            // These keep no archives.
+            node.job(9, 1, AreaOperation::Fill { from: ContainerId(7), snapshot: None }, &[]);
+        } else {
+            node.job(7, 4, AreaOperation::Pack { archive: archive.clone() }, kept);
+            node.job(9, 1, AreaOperation::Unpack { archive }, &[]);
+        }
         node.job(8, 1, from_snapshot(), &[]);
         node.job(7, 5, from_snapshot(), kept);
-        node.job(9, 1, AreaOperation::Unpack { archive }, &[]);
         assert_eq!([node.read(7, 6), node.read(8, 2), node.read(9, 2)], ["first", "first", "second"]);
     });
 }
@@ -224,8 +334,11 @@ fn only_volumes_of_this_cluster_are_removed() {
         node.write(7, 1, "ours");
         node.driver().take(&Claim { cluster: ClusterId(2), ..claim(8, 1) }, &VolumeSpec::default()).expect("taken");
         assert!(node.driver().list(&[7]).expect("listed")[0].bytes > 0);
-        let removed = node.driver().remove(&[7, 8]).expect("removed");
-        assert!(removed[0].fault.is_empty() && removed[1].fault.contains("another cluster"), "{removed:?}");
+        assert_eq!(node.driver().remove(&[7]).expect("removed")[0].fault, "");
+        // The name of a device has the id of its cluster.
+        if !node.storage.kind.has_devices() {
+            assert!(node.driver().remove(&[8]).expect("asked")[0].fault.contains("another cluster"));
+        }
         assert!(node.run(7, 1, |data| !data.join("file").exists()), "it begins empty");
         assert!(node.driver().list(&[]).expect("listed").iter().any(|volume| volume.container == 8));
     });
@@ -249,5 +362,31 @@ fn shared_disk_is_made_once_and_keeps_its_files_and_snapshots() {
         assert_eq!(node.with_disk(None, Access::Read, read).expect("mounted"), "second");
         node.disk_job(5, DiskOperation::Restore);
         assert_eq!(node.with_disk(Some(6), Access::Write, read).expect("mounted"), "first");
+    });
+}
+
+#[test]
+fn device_offers_the_room_that_it_is_to_have_and_is_shared_with_loans() {
+    for_every_kind(|node| {
+        if !node.storage.kind.has_devices() {
+            return;
+        }
+        let room = |data: &Path| rustix::fs::statvfs(data).map(|it| it.f_bavail * it.f_frsize).expect("mounted");
+        let whole = node.run(7, 1, room);
+        node.storages.mounts.follow(&[WatchedVolume {
+            volume: VolumeId(7),
+            storage: node.storage.name.clone(),
+            bytes: 3 * BYTES,
+            mirror: None,
+        }]);
+        assert!(node.run(7, 2, room).abs_diff(whole - BYTES) < 1 << 20);
+
+        let loan = Loan { volume: VolumeId(7), storage: node.storage.clone().into(), after: None, bytes: 0 };
+        let volume = node.driver().take(&claim(7, 3), &VolumeSpec::default()).expect("taken");
+        let borrowed = node.storages.borrow(&loan).expect("it is mounted");
+        node.storages.release("c7-3").expect("released");
+        assert!(volume.folder().exists(), "the loan keeps it");
+        drop(borrowed);
+        node.write(7, 4, "the next epoch gets it");
     });
 }

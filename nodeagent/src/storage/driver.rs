@@ -1,26 +1,32 @@
 //! The one interface to storages. [`Storages::driver`] chooses by the kind of a storage, and nothing else in the agent does.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::agent::AreaJob;
+use cluster::agent::{AreaJob, Watch};
 use cluster::disks::JobOrder;
+use cluster::volumes::Loan;
 use cluster::{
     AreaMethod, ClusterId, ContainerId, DiskId, Generation, LateWrites, NfsMount, NodeId, Storage, StorageKind,
 };
 use guard::containment::Writes;
-use proto::wire::AreaFound;
+use proto::wire::{AreaFound, OrphansFound};
 
+use super::block::image::Image;
 use super::block::watch::WATCHED;
 use super::block::{Source, image};
 use super::claims::Claim;
-use super::disks;
-use super::error::Result;
+use super::devices::mirror::{Mirrored, Mirrors};
+use super::devices::mounts::{Borrowed, Mounts};
+use super::devices::{Devices, Engine, Rbd};
+use super::error::{Result, StorageError};
 use super::folder::late_writes::LateWriteProbes;
 use super::folder::{Folder, Images, jobs};
 use super::volume::{Volume, mount_points};
+use super::{backup, disks};
 use crate::host::error::Step as _;
 use crate::host::starters::key_of;
 
@@ -37,22 +43,43 @@ pub trait StorageDriver: Send + Sync {
     fn probe(&self, method: AreaMethod, root: Option<&Path>) -> Health;
 
     /// Claims the volume of the claim's container, and creates it if it is missing. Errs with
-    /// [`StorageError::Claim`](super::StorageError::Claim) if a later epoch has it. [`Storages::release`] gives it back.
+    /// [`StorageError::Claim`] if a later epoch has it. [`Storages::release`] gives it back.
     fn take(&self, claim: &Claim, spec: &VolumeSpec) -> Result<Volume>;
 
     /// Claims a volume like [`take`](Self::take), and returns the job that makes or restores a snapshot, a clone or an
     /// archive of it, with the place where that job writes.
     fn take_for_job(&self, claim: &Claim, spec: &VolumeSpec, job: &AreaJob) -> Result<(jobs::Plan, Writes)>;
 
+    /// Returns the folder in which the move `run` gathers the files of a container that comes from another storage, with the
+    /// image that they need there, and the name that the folder gets in the end. Errs if the container has other files here.
+    fn take_for_move(&self, claim: &Claim, spec: &VolumeSpec, run: u64) -> Result<(PathBuf, Option<Image>, PathBuf)>;
+
+    /// Returns the files of a container for a backup, without claiming them, and the folder with its snapshots.
+    fn source(&self, container: ContainerId) -> Result<(backup::Source, PathBuf)>;
+
+    /// Returns the image of a shared disk for a backup or a restore, without claiming it.
+    fn disk_source(&self, disk: DiskId) -> Result<backup::Source>;
+
+    /// Returns the image that another cluster has left of a shared disk. Errs if this cluster has claimed it.
+    fn orphaned_disk(&self, disk: DiskId) -> Result<backup::Source>;
+
+    /// Writes the definitions of containers beside their volumes, or removes those that are empty.
+    fn write_definitions(&self, definitions: &BTreeMap<u64, String>) -> Result<()>;
+
+    /// Lists the volumes of other clusters with their definitions, from the first id above `after`.
+    fn orphans(&self, after: u64) -> Result<OrphansFound>;
+
     /// Returns a volume without claiming it, to read its log.
     fn peek(&self, container: ContainerId) -> Volume;
 
-    /// Returns the block source of a shared disk, and the place where writes to it go. Only a writer has a claim.
-    fn take_disk(&self, disk: DiskId, bytes: u64, claim: Option<&Claim>) -> Result<(Source, Writes)>;
+    /// Returns the block source of a shared disk, and the place where writes to it go. Only a writer has a claim. `user` is
+    /// the workload, for [`Storages::release_disk`].
+    fn take_disk(&self, user: &str, disk: DiskId, bytes: u64, claim: Option<&Claim>) -> Result<(Source, Writes)>;
 
     /// Returns the job that makes, restores or removes a snapshot of a shared disk. Only a restore has a claim.
     fn take_disk_for_job(
         &self,
+        user: &str,
         disk: DiskId,
         job: JobOrder,
         claim: Option<&Claim>,
@@ -64,10 +91,15 @@ pub trait StorageDriver: Send + Sync {
 
     /// Removes the volumes of deleted containers with their snapshots, except those whose fault it returns.
     fn remove(&self, containers: &[u64]) -> Result<Vec<AreaFound>>;
+
+    /// Removes what the move `run` has written. A block device has nothing else.
+    fn undo_move(&self, containers: &[u64], _run: u64) -> Result<Vec<AreaFound>> {
+        self.remove(containers)
+    }
 }
 
 /// A container's requirements for its volume.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct VolumeSpec {
     /// 0 is the usual size of the storage.
     pub bytes: u64,
@@ -75,6 +107,8 @@ pub struct VolumeSpec {
     pub is_system: bool,
     /// Its runtime mounts nothing, and works in the volume's folder.
     pub is_unmounted: bool,
+    /// The restic of this node and the container's templates, for a job that restores a backup.
+    pub restore: Option<(backup::Tools, Vec<backup::Template>)>,
 }
 
 /// Result of [`StorageDriver::probe`].
@@ -104,12 +138,23 @@ pub struct Storages {
     pub(super) cluster: ClusterId,
     pub(super) generation: Generation,
     pub(super) late_writes: LateWriteProbes,
-    run_dir: PathBuf,
+    pub(super) run_dir: PathBuf,
+    pub(super) mounts: Arc<Mounts>,
+    pub(super) mirrors: Arc<Mirrors>,
 }
 
 impl Storages {
     pub fn new(cluster: ClusterId, generation: Generation, node: NodeId, run_dir: &Path) -> Storages {
-        Storages { node, cluster, generation, late_writes: LateWriteProbes::new(node), run_dir: run_dir.to_owned() }
+        let (late_writes, mounts) = (LateWriteProbes::new(node), Arc::new(Mounts::new(run_dir)));
+        Storages {
+            node,
+            cluster,
+            generation,
+            late_writes,
+            run_dir: run_dir.to_owned(),
+            mounts,
+            mirrors: Arc::default(),
+        }
     }
 
     pub fn driver(&self, storage: &Storage) -> Box<dyn StorageDriver> {
@@ -117,8 +162,60 @@ impl Storages {
             StorageKind::Directory { path } => (path, true, Images::WhereNeeded),
             StorageKind::Local { path } => (path, false, Images::WhereNeeded),
             &StorageKind::Loop { ref path, bytes, protected } => (path, true, Images::Always { bytes, protected }),
+            StorageKind::Mirror { .. } | StorageKind::Rbd { .. } => {
+                let engine = self.engine(storage).expect("these kinds have one");
+                return Box::new(Devices { storages: self.clone(), storage: storage.clone(), engine });
+            }
         };
         Box::new(Folder::new(self.clone(), storage, Path::new(&**path), is_shared, images))
+    }
+
+    /// Errs for a storage that has no block devices.
+    pub(super) fn engine(&self, storage: &Storage) -> Result<Box<dyn Engine>> {
+        let (Storages { cluster, node, .. }, name) = (self, storage.name.clone());
+        Ok(match &storage.kind {
+            #[cfg(test)]
+            StorageKind::Rbd { pool, .. } if &**pool == super::contract::FILES => {
+                Box::new(super::contract::Files::of(storage))
+            }
+            StorageKind::Mirror { path, .. } => {
+                Box::new(Mirrored { storages: self.clone(), storage: name, folder: (**path).into() })
+            }
+            StorageKind::Rbd { pool, user, config, .. } => {
+                let [mark, pool, user, config] = [&storage.mark, pool, user, config].map(ToString::to_string);
+                Box::new(Rbd { cluster: *cluster, node: *node, storage: name, mark, pool, user, config })
+            }
+            StorageKind::Directory { .. } | StorageKind::Local { .. } | StorageKind::Loop { .. } => {
+                return Err(StorageError::NotAssigned);
+            }
+        })
+    }
+
+    /// Takes the leader's orders about volumes. Does not block.
+    pub fn follow(&self, watch: &Watch) {
+        self.mounts.follow(&watch.volumes);
+        self.mirrors.follow(watch);
+        Rbd::end_probes(self.cluster, self.node, watch.storages.iter().map(|it| it.name.clone()).collect());
+    }
+
+    /// Keeps the copies of mirrors until `report` returns false. Needs a thread of its own.
+    pub fn keep_mirrors(&self, host: &Arc<dyn super::MirrorHost>, report: impl Fn(decide::Input) -> bool) {
+        self.mirrors.attend(self, host, report);
+    }
+
+    /// Grows the mounted volumes, and ends those without a user. Needed every second or so, and does not block.
+    pub fn keep_up(&self) {
+        self.mounts.keep_up(self);
+    }
+
+    /// Mounts a volume for as long as the result is kept.
+    pub fn borrow(&self, loan: &Loan) -> Result<Borrowed> {
+        self.mounts.borrow(self, loan)
+    }
+
+    /// Gives back the volume of a shared disk that `user` has unmounted, or has worked on.
+    pub fn release_disk(&self, user: &str, disk: DiskId) -> Result<()> {
+        self.mounts.release(self, user, Some(disk.into()))
     }
 
     /// Returns the volume of a container for a leader that names its storage by a path alone, as those before 0.2.0 do.
@@ -151,6 +248,7 @@ impl Storages {
     pub fn release(&self, leaf: &str) -> Result<()> {
         image::release(&self.run_dir, leaf)?;
         disks::release(&self.run_dir, leaf)?;
+        self.mounts.release(self, leaf, None)?;
         let _ = fs::remove_file(self.volume_link(leaf));
         Ok(())
     }
@@ -169,7 +267,11 @@ impl Storages {
                 .step(format_args!("unmount the area of {leaf}"))?;
             image::release(&self.run_dir, leaf)?;
         }
-        disks::sweep(&self.run_dir, known)
+        disks::sweep(&self.run_dir, known)?;
+        // Their storages refuse late writes, so nothing waits for these.
+        let unknown = self.mounts.workloads().into_iter().filter(|(leaf, _)| !known.contains(leaf));
+        unknown.for_each(|(leaf, _)| drop(self.mounts.leave(self, &leaf, None)));
+        Ok(())
     }
 
     /// Returns the note of each mounted file system for [`watch::fault`](super::block::watch::fault), with its workload.
@@ -179,11 +281,12 @@ impl Storages {
         let is_note = |file: &PathBuf| file.extension().is_some_and(|extension| extension == WATCHED);
         let disks = entries(disks::notes(&self.run_dir, "")).flat_map(entries).filter(is_note);
         let with_key = |note: PathBuf| Some((key_of(note.parent()?.file_name()?.to_str()?)?, note));
-        volumes.filter(|note| note.exists()).chain(disks).filter_map(with_key).collect()
+        let devices = self.mounts.workloads().into_iter().filter_map(|(leaf, note)| Some((key_of(&leaf)?, note)));
+        volumes.filter(|note| note.exists()).chain(disks).filter_map(with_key).chain(devices).collect()
     }
 }
 
-/// Returns the folder in which a storage keeps templates, if it can keep any.
-pub fn template_folder(storage: &Storage) -> Option<&Path> {
-    storage.kind.folder().map(Path::new)
+/// Returns the folder in which a storage keeps templates.
+pub fn template_folder(storage: &Storage) -> &Path {
+    Path::new(storage.kind.folder())
 }

@@ -42,6 +42,10 @@ pub enum StorageError {
     Unclaimed(PathBuf),
     #[error("{} belongs to another cluster: {cluster}", volume.display())]
     OtherCluster { volume: PathBuf, cluster: ClusterId },
+    #[error("{} belongs to this cluster, so it cannot be adopted", .0.display())]
+    OwnCluster(PathBuf),
+    #[error("the job needs restic")]
+    NoRestic,
 
     #[error(
         "its files lie on a file system that cannot show them as those of a system's own users, such as NFS; give it the \
@@ -71,6 +75,11 @@ pub enum StorageError {
     NotClosed,
     #[error("{0} has claimed it meanwhile")]
     ClaimedMeanwhile(Epoch),
+    #[error(
+        "{} exists: either both storages are the same folder, or an earlier move has left it, and it must be removed by hand",
+        .0.display()
+    )]
+    MoveFindsFiles(PathBuf),
     #[error("another machine still writes to it")]
     StillWritten,
     #[error("{} still uses it after {seconds} s; find out what keeps it mounted", device.display())]
@@ -83,6 +92,48 @@ pub enum StorageError {
     NoReflinks,
     #[error(transparent)]
     Device(#[from] DeviceError),
+
+    #[error("{program} was not found; install {package}")]
+    PackageMissing { program: &'static str, package: &'static str },
+    #[error(
+        "its kernel has no module {0}; install a kernel that has it, such as Debian's, or Ubuntu's linux-modules-extra"
+    )]
+    ModuleMissing(&'static str),
+    #[error("its kernel has DRBD {0}; only 8.4 is supported, which comes with Linux")]
+    DrbdVersion(String),
+    #[error("{0} is missing; copy Ceph's configuration there, as `ceph config generate-minimal-conf` prints it")]
+    CephConfig(String),
+    #[error(
+        "Ceph does not accept the key of client.{user}, or this node lacks it; write the output of `ceph auth get-or-create \
+         client.{user} mon 'profile rbd' osd 'profile rbd pool={pool}'` to /etc/ceph/ceph.client.{user}.keyring"
+    )]
+    CephKey { user: String, pool: String },
+    #[error("Ceph has no pool {0}; make it with `ceph osd pool create {0}` and `rbd pool init {0}`")]
+    CephPool(String),
+    #[error("its configuration leads to another Ceph or pool than that of the other nodes")]
+    OtherPool,
+    #[error("another node has taken its volume meanwhile")]
+    TakenMeanwhile,
+    #[error("its volume is not mounted on this node")]
+    NotHeldHere,
+    #[error("its volume is no longer assigned to this node")]
+    NotAssigned,
+    #[error(
+        "the superblock of its volume is damaged; restore a backup into a new container, or repair it with `e2fsck -b 32768`"
+    )]
+    SuperblockDamaged,
+    #[error("{} is missing or damaged; is its disk mounted?", .0.display())]
+    CopyMissing(PathBuf),
+    #[error("its copy on this node is not up to date")]
+    CopyStale,
+    #[error("its copy on this node has failed: {0}")]
+    CopyFailed(String),
+    #[error("its copy on this node did not become the primary one: {0}")]
+    NotPromoted(String),
+    #[error("one of its nodes has no address for mirrors; set mirror-address there")]
+    NoMirrorAddress,
+    #[error("volumes on a storage of this kind cannot be adopted; restore the cluster from its backups")]
+    NoAdoption,
 }
 
 /// Reason why a whole device cannot be a shared disk, or cannot be reserved.

@@ -1,20 +1,25 @@
 //! The files of containers and shared disks on the storages of the cluster. Begin to read with `driver`: the rest of the
 //! agent reaches a storage only through [`Storages`] and [`StorageDriver`], and does not know its kind.
 //!
-//! `folder` is the driver of the kinds directory, local and loop. A driver hands out a `volume` for a container, which
+//! `folder` is the driver of the kinds directory, local and loop, and `devices` that of mirror and rbd. A driver hands out a `volume` for a container, which
 //! is mounted for the runtime, and a `block` source for one of the shared `disks`. `claims` say who may write.
+//! `backup` reads and restores both.
 
 mod driver;
 mod error;
 mod folder;
+mod devices;
 pub mod volume;
 pub mod disks;
 pub mod block;
 pub mod claims;
 pub mod templates;
+pub mod backup;
 #[cfg(test)]
 mod contract;
 
+pub use devices::mirror::Host as MirrorHost;
+pub use devices::mounts::Borrowed;
 pub use driver::{Health, StorageDriver, Storages, VolumeSpec, template_folder};
 pub use error::{DeviceError, StorageError};
 pub use folder::jobs;

@@ -1,11 +1,12 @@
 //! Carries out tasks that the leader gives this node beside its containers, and sends back progress and a result. Imports,
 //! verifications and removals of templates run one after another on one thread. Surveys of templates have a thread of their own,
 //! so that they do not wait for an import. Each storage check and each measurement has its own thread, because a file system may
-//! hang. Programs inside containers are run by `streams`.
+//! hang. Programs inside containers are run by `streams`, and backups by `backups`.
 //! Tasks end with their session. A caller that asks again through the next leader finds what was done on the storage.
 
 pub mod streams;
 pub mod machine_check;
+pub mod backups;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -47,6 +48,7 @@ pub struct Tasks {
     /// The service manager, if the operator lets the agent reboot the machine.
     rebooter: Option<&'static str>,
     balancer: Option<Balancer>,
+    backups: Option<backups::Backups>,
 }
 
 type Lane = mpsc::Sender<(wire::Errand, Session)>;
@@ -92,12 +94,18 @@ impl Tasks {
             machine: None,
             rebooter: None,
             balancer: None,
+            backups: None,
         })
     }
 
     /// Adds the tasks that look inside containers.
     pub fn with_inside(self, inside: Inside) -> Tasks {
         Tasks { inside: Some(inside), ..self }
+    }
+
+    /// Adds backups and the snapshots of running containers.
+    pub fn with_backups(self, backups: backups::Backups) -> Tasks {
+        Tasks { backups: Some(backups), ..self }
     }
 
     /// Adds the check of this machine.
@@ -197,14 +205,32 @@ impl SessionTasks {
                     Word::Tried(wire::StorageTried { fault })
                 });
             }
-            Some(errand::What::SurveyAreas(wire::AreaPlaces { storage, containers })) => {
+            Some(errand::What::SurveyAreas(wire::AreaPlaces { storage, containers, .. })) => {
                 return self.tasks.on_storage(id, storage, words, move |storage| areas(storage.list(&containers)));
             }
-            Some(errand::What::DiscardAreas(wire::AreaPlaces { storage, containers })) => {
+            Some(errand::What::DiscardAreas(wire::AreaPlaces { storage, containers, failed_move })) => {
                 let name = storage.as_ref().map(|storage| storage.name.clone()).unwrap_or_default();
                 return self.tasks.on_storage(id, storage, words, move |storage| {
-                    tracing::info!(storage = %name, ?containers, "removes the files of deleted containers");
-                    areas(storage.remove(&containers))
+                    tracing::info!(storage = %name, ?containers, failed_move, "removes files that containers have left");
+                    areas(if failed_move == 0 { storage.remove(&containers) } else { storage.undo_move(&containers, failed_move) })
+                });
+            }
+            Some(errand::What::Backup(task)) => {
+                return self
+                    .tasks
+                    .backups
+                    .iter()
+                    .for_each(|backups| backups.take(id, task.clone(), self.session.clone()));
+            }
+            Some(errand::What::WriteDefinitions(wire::Definitions { storage, definitions })) => {
+                let write = move |storage: &dyn StorageDriver| {
+                    areas(storage.write_definitions(&definitions).map(|()| Vec::new()))
+                };
+                return self.tasks.on_storage(id, storage, words, write);
+            }
+            Some(errand::What::FindOrphans(wire::OrphanSearch { storage, after })) => {
+                return self.tasks.on_storage(id, storage, words, move |storage| {
+                    storage.orphans(after).map_or_else(|why| failed("storage-failed", chain(&why)), Word::Orphans)
                 });
             }
             Some(errand::What::SurveyTemplates(_)) => &self.tasks.looks,

@@ -240,15 +240,16 @@ impl Inside {
             let text = format!("this node is already sending {READERS_MAX} logs; try again later");
             return exec_stream.fail("busy", text).await;
         };
-        let (logs, of) = (self.logs.clone(), volume.clone());
+        let (logs, of, containers) = (self.logs.clone(), volume.clone(), self.containers.clone());
         let opened = tokio::task::spawn_blocking(move || {
             // A missing log is an empty one, but only on a storage that is there.
             driver.map_or(Ok(()), |driver| driver.check()).map_err(|error| io::Error::other(crate::chain(&error)))?;
-            logs.read(&of, asked.tail)
+            let borrowed = super::backups::borrow(&containers, asked.loan).map_err(|it| io::Error::other(it.text))?;
+            logs.read(&of, asked.tail).map(|reader| (borrowed, reader))
         });
         let opened = opened.await;
-        let reader = match opened.unwrap_or_else(|failed| Err(io::Error::other(failed))) {
-            Ok(reader) => reader,
+        let (_borrowed, reader) = match opened.unwrap_or_else(|failed| Err(io::Error::other(failed))) {
+            Ok(opened) => opened,
             Err(error) => {
                 return exec_stream
                     .fail("storage-failed", format!("read the log in {}: {error}", volume.folder().display()))

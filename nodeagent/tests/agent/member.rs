@@ -216,7 +216,7 @@ impl SharedState {
                 vec![(&ToAgent::Void { incarnation }).into()]
             }
             ToLeader::TermsInForce { .. } | ToLeader::ClassChanged { .. } | ToLeader::Finds { .. } => Vec::new(),
-            ToLeader::Serves { .. } | ToLeader::Disks { .. } => Vec::new(),
+            ToLeader::Serves { .. } | ToLeader::Disks { .. } | ToLeader::Mirrors { .. } => Vec::new(),
             ToLeader::Holding { .. } => vec![self.desired()],
         }
     }

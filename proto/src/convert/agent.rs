@@ -156,6 +156,10 @@ impl From<&ToLeader> for wire::FromAgent {
             ToLeader::Serves { incarnation, findings } => {
                 from_agent::Message::Serves(super::service::serves(*incarnation, findings))
             }
+            ToLeader::Mirrors { incarnation, findings } => {
+                let findings = findings.iter().map(Into::into).collect();
+                from_agent::Message::Mirrors(wire::NodeMirrors { incarnation: incarnation.0, findings })
+            }
             ToLeader::Disks { incarnation, findings } => {
                 from_agent::Message::Disks(super::disk::report(*incarnation, findings))
             }
@@ -212,6 +216,10 @@ impl TryFrom<wire::FromAgent> for ToLeader {
             from_agent::Message::Serves(said) => ToLeader::Serves {
                 incarnation: Incarnation(said.incarnation),
                 findings: super::service::findings(said)?,
+            },
+            from_agent::Message::Mirrors(said) => ToLeader::Mirrors {
+                incarnation: Incarnation(said.incarnation),
+                findings: each("findings", said.findings)?,
             },
             from_agent::Message::Disks(said) => {
                 ToLeader::Disks { incarnation: Incarnation(said.incarnation), findings: super::disk::findings(said)? }
@@ -278,7 +286,7 @@ impl TryFrom<wire::ToAgent> for ToAgent {
 
 same_fields! {
     DesiredItem = wire::DesiredItem { container, epoch, on_quorum_loss, wanted, spec }
-    Watch = wire::Watch { storages, templates with unindexed, networks, nodes, devices, takeovers_fence }
+    Watch = wire::Watch { storages, templates with unindexed, networks, nodes, devices, takeovers_fence, volumes }
 }
 
 field_types! {
@@ -292,8 +300,39 @@ impl TryFrom<wire::WantedSpec> for Digested {
     type Error = ConvertError;
 
     fn try_from(wanted: wire::WantedSpec) -> Result<Digested> {
+        let digest = wanted.digest.clone();
+        let spec = Arc::new(wanted.try_into()?);
+        Ok(Digested(SpecDigest(wide("digest", &digest)?), spec))
+    }
+}
+
+/// Leaves the digest empty.
+impl From<&WantedSpec> for wire::WantedSpec {
+    fn from(wanted: &WantedSpec) -> wire::WantedSpec {
+        let WantedSpec { container, spec, template, storage, applications, health, interfaces, job, live, disks } =
+            wanted;
+        wire::WantedSpec {
+            disks: disks.iter().map(|disk| (&**disk).into()).collect(),
+            digest: Default::default(),
+            container: container.0,
+            spec: Some((&**spec).into()),
+            template: Some((&**template).into()),
+            storage: Some((&**storage).into()),
+            applications: applications.iter().map(|template| (&**template).into()).collect(),
+            health: health.as_deref().map(Into::into),
+            interfaces: interfaces.iter().map(Into::into).collect(),
+            job: job.as_deref().map(Into::into),
+            live: live.as_deref().map(Into::into),
+        }
+    }
+}
+
+impl TryFrom<wire::WantedSpec> for WantedSpec {
+    type Error = ConvertError;
+
+    fn try_from(wanted: wire::WantedSpec) -> Result<WantedSpec> {
         let applications: Vec<Template> = each("applications", wanted.applications)?;
-        let spec = WantedSpec {
+        Ok(WantedSpec {
             disks: super::disk::wanted(wanted.disks)?,
             container: ContainerId(wanted.container),
             spec: Arc::new(part("spec", wanted.spec)?),
@@ -304,8 +343,7 @@ impl TryFrom<wire::WantedSpec> for Digested {
             interfaces: each::<_, Interface, _>("interfaces", wanted.interfaces)?,
             job: maybe("job", wanted.job)?.map(Arc::new),
             live: maybe("live", wanted.live)?.map(Arc::new),
-        };
-        Ok(Digested(SpecDigest(wide("digest", &wanted.digest)?), Arc::new(spec)))
+        })
     }
 }
 
@@ -333,22 +371,9 @@ fn template_to_watch(said: wire::WatchedTemplate) -> Result<WatchedTemplate> {
 impl From<&DesiredSet> for wire::DesiredSet {
     fn from(set: &DesiredSet) -> wire::DesiredSet {
         let DesiredSet { generation, incarnation, revision, terms, items, specs, watch, services } = set;
-        let spec = |(digest, wanted): &(SpecDigest, Arc<WantedSpec>)| {
-            let WantedSpec { container, spec, template, storage, applications, health, interfaces, job, live, disks } =
-                &**wanted;
-            wire::WantedSpec {
-                disks: disks.iter().map(|disk| (&**disk).into()).collect(),
-                digest: wide_bytes(digest.0),
-                container: container.0,
-                spec: Some((&**spec).into()),
-                template: Some((&**template).into()),
-                storage: Some((&**storage).into()),
-                applications: applications.iter().map(|template| (&**template).into()).collect(),
-                health: health.as_deref().map(Into::into),
-                interfaces: interfaces.iter().map(Into::into).collect(),
-                job: job.as_deref().map(Into::into),
-                live: live.as_deref().map(Into::into),
-            }
+        let spec = |(digest, wanted): &(SpecDigest, Arc<WantedSpec>)| wire::WantedSpec {
+            digest: wide_bytes(digest.0),
+            ..(&**wanted).into()
         };
         wire::DesiredSet {
             generation: generation.number,

@@ -238,6 +238,10 @@ impl From<&Command> for log_entry::Command {
             Command::RemoveNetwork { name } => Said::RemoveNetwork(name.to_string()),
             Command::Service { service, command } => Said::Service(super::service::command_message(service, command)),
             Command::Disk { disk, command } => Said::Disk(super::disk::command_message(disk, command)),
+            Command::Backup(command) => Said::Backup(command.into()),
+            Command::Mirror { volume, storage, command } => {
+                Said::Mirror(super::volume::command(*volume, storage, command))
+            }
 
             Command::ResetBudget { container } => Said::ResetBudget(container.0),
             Command::TryAgain { container } => Said::TryAgain(container.0),
@@ -460,6 +464,8 @@ impl TryFrom<log_entry::Command> for Command {
             Said::RemoveNetwork(said) => Command::RemoveNetwork { name: name("name", &said)? },
             Said::Service(said) => super::service::command(said)?,
             Said::Disk(said) => super::disk::command(said)?,
+            Said::Backup(said) => Command::Backup(said.try_into()?),
+            Said::Mirror(said) => super::volume::read_command(said)?,
 
             Said::ResetBudget(container) => Command::ResetBudget { container: ContainerId(container) },
             Said::TryAgain(container) => Command::TryAgain { container: ContainerId(container) },

@@ -82,6 +82,7 @@ impl From<&Rejection> for wire::Rejection {
                 Shown::DiskUnseen(wire::DiskUnseen { disk: disk.to_string(), fault: text(fault) })
             }
             Rejection::DiskMemberThere { disk } => Shown::DiskMemberThere(disk.to_string()),
+            Rejection::NoCopy { reason } => Shown::NoCopy(text(reason)),
             Rejection::GaveUpHere => Shown::GaveUpHere(NOTHING),
             Rejection::NoRuntime => Shown::NoRuntime(NOTHING),
             Rejection::CpuShort { missing_millis } => Shown::CpuShortMillis(*missing_millis),
@@ -139,6 +140,7 @@ impl TryFrom<wire::Rejection> for Rejection {
                 Rejection::DiskUnseen { disk: name("disk_unseen.disk", &it.disk)?, fault: it.fault.into() }
             }
             Shown::DiskMemberThere(disk) => Rejection::DiskMemberThere { disk: name("disk_member_there", &disk)? },
+            Shown::NoCopy(reason) => Rejection::NoCopy { reason: reason.into() },
             Shown::GaveUpHere(_) => Rejection::GaveUpHere,
             Shown::NoRuntime(_) => Rejection::NoRuntime,
             Shown::CpuShortMillis(missing_millis) => Rejection::CpuShort { missing_millis },
@@ -177,7 +179,7 @@ fn template_at(template: &cluster::Name, storage: &cluster::Name) -> wire::Templ
 same_fields! {
     Score = wire::Score {
         astray, role, preferred_tier, flapping, same_node: company, same_domain: neighbours, memory_headroom,
-        cpu_headroom, node,
+        cpu_headroom, node, copies_lacking,
     }
     RejectionCount = wire::RejectionCount { reason, nodes, examples }
     Decision = wire::Decision { candidates, rejections, container, trigger, chosen, feasible, based_on }

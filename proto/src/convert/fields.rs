@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use cluster::agent::SpecDigest;
 use cluster::{
-    AgentRun, BootId, ContainerId, Epoch, Incarnation, MemberId, Name, NodeId, Revision, SecretHash, ServiceId,
-    SessionId, Span, WallTime,
+    AgentRun, BootId, ContainerId, DiskId, Epoch, Incarnation, MemberId, Name, NodeId, Revision, SecretHash, ServiceId,
+    SessionId, Span, VolumeId, WallTime,
 };
 use prost::bytes::Bytes;
 
@@ -134,7 +134,7 @@ macro_rules! newtypes {
     };
 }
 
-newtypes!(u64: AgentRun, ContainerId, Epoch, Incarnation, MemberId, NodeId, Revision, ServiceId, Span, WallTime);
+newtypes!(u64: AgentRun, ContainerId, DiskId, Epoch, Incarnation, MemberId, NodeId, Revision, ServiceId, Span, VolumeId, WallTime);
 newtypes!(Bytes: BootId, SecretHash, SessionId, SpecDigest);
 
 impl<W, T: Field<W>> Field<W> for Arc<T> {

@@ -35,9 +35,7 @@ impl Import {
             let hint = "list them with `quoratectl storage list`";
             ConvertError::not_found("storage", format!("there is no storage {storage}")).hint(hint)
         })?;
-        let path = found.kind.folder().ok_or_else(|| {
-            ConvertError::invalid("storage", format!("storage {storage} has no folder for templates"))
-        })?;
+        let path = found.kind.folder();
         let treatments = treatments(&request)?;
         let kind = unset_or::<v1::TemplateKind, _>("kind", *kind, TemplateKind::Os)?;
         let of = |it: v1::TemplateTrait| treatments.get(&it).copied().unwrap_or_default().into();

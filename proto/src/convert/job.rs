@@ -1,14 +1,16 @@
 //! Work on private areas, and snapshots.
 
+use std::sync::Arc;
+
 use cluster::agent::{AreaJob, AreaOperation};
 use cluster::{ContainerId, Epoch, Job, Snapshot};
 
 use super::fields::{nested, same_fields, unindexed};
-use super::{ConvertError, NOTHING, Result, name, required};
+use super::{ConvertError, NOTHING, Result, name, part, required};
 use crate::wire::{self, area_job, job};
 
 same_fields! {
-    Snapshot = wire::Snapshot { templates with unindexed, name, epoch, taken: taken_unix_ms, bytes }
+    Snapshot = wire::Snapshot { templates with unindexed, name, epoch, taken: taken_unix_ms, bytes, is_smeared }
 }
 
 nested! { Job = wire::Job }
@@ -26,6 +28,11 @@ impl From<&Job> for wire::Job {
             Job::Export { archive } => job::Job::Export(archive.to_string()),
             Job::Import { archive } => job::Job::Import(archive.to_string()),
             Job::Clone { source: from, snapshot } => job::Job::Clone(source(*from, *snapshot)),
+            Job::Retrieve { target, backup, bytes, is_new } => {
+                let (target, backup) = (target.to_string(), backup.to_string());
+                job::Job::Retrieve(job::Retrieve { target, backup, bytes: *bytes, is_new: *is_new })
+            }
+            Job::Adopt { from } => job::Job::Adopt(from.0),
         };
         wire::Job { job: Some(job) }
     }
@@ -41,6 +48,10 @@ impl TryFrom<wire::Job> for Job {
             job::Job::RemoveSnapshot(called) => Job::RemoveSnapshot { name: name("remove_snapshot", &called)? },
             job::Job::Export(archive) => Job::Export { archive: name("export", &archive)? },
             job::Job::Import(archive) => Job::Import { archive: name("import", &archive)? },
+            job::Job::Retrieve(job::Retrieve { target, backup, bytes, is_new }) => {
+                Job::Retrieve { target: name("retrieve.target", &target)?, backup: backup.into(), bytes, is_new }
+            }
+            job::Job::Adopt(from) => Job::Adopt { from: ContainerId(from) },
             job::Job::Clone(from) => {
                 Job::Clone { source: ContainerId(from.container), snapshot: from.snapshot.map(Epoch) }
             }
@@ -50,15 +61,27 @@ impl TryFrom<wire::Job> for Job {
 
 impl From<&AreaJob> for wire::AreaJob {
     fn from(job: &AreaJob) -> wire::AreaJob {
-        let AreaJob { operation, keep } = job;
+        let AreaJob { operation, keep, source: loan } = job;
         let operation = match operation {
             AreaOperation::Take => area_job::Operation::Take(NOTHING),
             AreaOperation::Fill { from, snapshot } => area_job::Operation::Fill(source(*from, *snapshot)),
             AreaOperation::Tidy => area_job::Operation::Tidy(NOTHING),
             AreaOperation::Pack { archive } => area_job::Operation::Pack(archive.to_string()),
             AreaOperation::Unpack { archive } => area_job::Operation::Unpack(archive.to_string()),
+            AreaOperation::Retrieve { repository, backup, bytes } => {
+                area_job::Operation::Retrieve(area_job::Retrieve {
+                    repository: Some((&**repository).into()),
+                    backup: backup.to_string(),
+                    bytes: *bytes,
+                })
+            }
+            AreaOperation::Adopt { from } => area_job::Operation::Adopt(from.0),
         };
-        wire::AreaJob { operation: Some(operation), keep: keep.iter().map(|epoch| epoch.0).collect() }
+        wire::AreaJob {
+            operation: Some(operation),
+            keep: keep.iter().map(|epoch| epoch.0).collect(),
+            source: loan.as_ref().map(Into::into),
+        }
     }
 }
 
@@ -74,7 +97,19 @@ impl TryFrom<wire::AreaJob> for AreaJob {
             area_job::Operation::Tidy(_) => AreaOperation::Tidy,
             area_job::Operation::Pack(archive) => AreaOperation::Pack { archive: name("pack", &archive)? },
             area_job::Operation::Unpack(archive) => AreaOperation::Unpack { archive: name("unpack", &archive)? },
+            area_job::Operation::Retrieve(area_job::Retrieve { repository, backup, bytes }) => {
+                AreaOperation::Retrieve {
+                    repository: Arc::new(part("retrieve.repository", repository)?),
+                    backup: backup.into(),
+                    bytes,
+                }
+            }
+            area_job::Operation::Adopt(from) => AreaOperation::Adopt { from: ContainerId(from) },
         };
-        Ok(AreaJob { operation, keep: job.keep.into_iter().map(Epoch).collect() })
+        Ok(AreaJob {
+            operation,
+            keep: job.keep.into_iter().map(Epoch).collect(),
+            source: super::maybe("source", job.source)?,
+        })
     }
 }

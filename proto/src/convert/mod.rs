@@ -22,6 +22,8 @@ mod fence;
 mod network;
 mod service;
 mod disk;
+mod backup;
+mod volume;
 mod node;
 mod object;
 mod outcome;
@@ -158,7 +160,7 @@ where
     U::try_from(known).map_err(|error| error.under(field))
 }
 
-fn name(field: &str, text: &str) -> Result<Name> {
+pub(crate) fn name(field: &str, text: &str) -> Result<Name> {
     Name::new(text).map_err(|error| ConvertError::invalid(field, error.to_string()))
 }
 

@@ -75,6 +75,21 @@ impl From<&StorageKind> for wire::StorageKind {
                 bytes: *bytes,
                 protected: *protected,
             }),
+            StorageKind::Mirror { path, bytes, first_port, replace_after } => {
+                wire::storage_kind::Kind::Mirror(wire::MirrorStorage {
+                    path: text(path),
+                    bytes: *bytes,
+                    first_port: *first_port,
+                    replace_after_ns: replace_after.0,
+                })
+            }
+            StorageKind::Rbd { path, bytes, pool, user, config } => wire::storage_kind::Kind::Rbd(wire::RbdStorage {
+                path: text(path),
+                bytes: *bytes,
+                pool: text(pool),
+                user: text(user),
+                config: text(config),
+            }),
         };
         wire::StorageKind { kind: Some(kind) }
     }
@@ -90,6 +105,21 @@ impl TryFrom<wire::StorageKind> for StorageKind {
             wire::storage_kind::Kind::Loop(wire::LoopStorage { path, bytes, protected }) => {
                 StorageKind::Loop { path: path.into(), bytes, protected }
             }
+            wire::storage_kind::Kind::Mirror(wire::MirrorStorage { path, bytes, first_port, replace_after_ns }) => {
+                StorageKind::Mirror {
+                    path: path.into(),
+                    bytes,
+                    first_port,
+                    replace_after: cluster::Span(replace_after_ns),
+                }
+            }
+            wire::storage_kind::Kind::Rbd(wire::RbdStorage { path, bytes, pool, user, config }) => StorageKind::Rbd {
+                path: path.into(),
+                bytes,
+                pool: pool.into(),
+                user: user.into(),
+                config: config.into(),
+            },
         })
     }
 }

@@ -10,7 +10,7 @@ use super::{ConvertError, NOTHING, Result, choice, part, required, same_variants
 use crate::wire::{self, done, outcome, rejected};
 
 same_variants! {
-    Kind = wire::Kind { Member, Node, Container, Template, Storage, Network, Address, Snapshot, Group, Service, Disk }
+    Kind = wire::Kind { Member, Node, Container, Template, Storage, Network, Address, Snapshot, Group, Service, Disk, BackupTarget, Run }
 }
 
 impl From<&Done> for wire::Done {
@@ -23,6 +23,7 @@ impl From<&Done> for wire::Done {
             Done::Container(id) => done::Done::Container(id.0),
             Done::Service(id) => done::Done::Service(id.0),
             Done::Disk(id) => done::Done::Disk(id.0),
+            Done::Volume(id) => done::Done::Volume(id.0),
         };
         wire::Done { done: Some(done) }
     }
@@ -40,6 +41,7 @@ impl TryFrom<wire::Done> for Done {
             done::Done::Container(id) => Done::Container(ContainerId(id)),
             done::Done::Service(id) => Done::Service(cluster::ServiceId(id)),
             done::Done::Disk(id) => Done::Disk(cluster::DiskId(id)),
+            done::Done::Volume(id) => Done::Volume(cluster::VolumeId(id)),
         })
     }
 }

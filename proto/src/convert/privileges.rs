@@ -21,7 +21,7 @@ pub(super) fn of_new(state: &State, spec: &ContainerSpec) -> Privileges {
 /// Like [`of_new`], for a container that brings its files along. Where a storage carries no overlay, a system needs its
 /// files in an image, and those of an archive may not be in one.
 pub(super) fn of_imported(state: &State, spec: &ContainerSpec) -> Privileges {
-    let has_images = state.storage(&spec.storage).is_some_and(|it| it.kind.has_block_volumes());
+    let has_images = state.storage(&spec.storage).is_some_and(|it| it.kind.has_sizes());
     let mut findings = reports(state).filter_map(|report| report.storages.get(&spec.storage));
     let is_copied = findings.any(|found| matches!(found.areas, AreaMethod::Reflink | AreaMethod::Copy));
     if is_copied && !has_images { Privileges::Program } else { of_new(state, spec) }

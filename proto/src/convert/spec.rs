@@ -50,6 +50,7 @@ same_fields! {
         ssh_keys,
         moves with optional_moves,
         pause_max: pause_max_ns,
+        backup with omit_default,
     }
     AntiAffinity = wire::Apart { group, strictly }
 }
@@ -121,6 +122,7 @@ pub(super) fn asked(
         ssh_keys,
         moves,
         pause_max_ms,
+        backup,
     } = spec;
     super::hidden::not_hidden(&environment)?;
     let v1::Resources { cpu_millis, memory_bytes } = resources.unwrap_or_default();
@@ -197,6 +199,7 @@ pub(super) fn asked(
         ssh_keys: usable_keys(&ssh_keys, &defaults.ssh_keys)?,
         moves: unset_or::<v1::Moves, _>("moves", moves, Moves::Any)?,
         pause_max: millis("pause_max_ms", pause_max_ms)?,
+        backup: backup.map_or_else(|| defaults.backup.clone(), request::backups::wishes),
     };
     let default_privileges = defaults.privileges.unwrap_or_else(|| super::privileges::of_new(state, &spec));
     let privileges = unset_or::<v1::Privileges, _>("privileges", privileges, default_privileges)?;
@@ -252,6 +255,8 @@ pub(super) struct SpecDefaults {
     privileges: Option<Privileges>,
     /// Keys that the container has already.
     ssh_keys: Arc<[Box<str>]>,
+    /// Older clients do not know this field, so leaving it out must not remove it.
+    backup: cluster::BackupSpec,
 }
 
 impl SpecDefaults {
@@ -262,18 +267,26 @@ impl SpecDefaults {
         let resources =
             Resources { cpu_millis: settings.container_cpu_millis, memory_bytes: settings.container_memory_bytes };
         let on_quorum_loss = if state.membership().voters.len() < 3 { OnQuorumLoss::Keep } else { OnQuorumLoss::Stop };
-        SpecDefaults { storage: None, resources, on_quorum_loss, privileges: None, ssh_keys: Arc::default() }
+        SpecDefaults {
+            storage: None,
+            resources,
+            on_quorum_loss,
+            privileges: None,
+            ssh_keys: Arc::default(),
+            backup: Default::default(),
+        }
     }
 
     /// Returns the values of the existing container. Changed defaults apply to new containers only.
     pub fn of(there: &Container) -> SpecDefaults {
-        let ContainerSpec { storage, resources, on_quorum_loss, privileges, ssh_keys, .. } = &*there.spec;
+        let ContainerSpec { storage, resources, on_quorum_loss, privileges, ssh_keys, backup, .. } = &*there.spec;
         SpecDefaults {
             storage: Some(storage.clone()),
             resources: *resources,
             on_quorum_loss: *on_quorum_loss,
             privileges: Some(*privileges),
             ssh_keys: Arc::clone(ssh_keys),
+            backup: backup.clone(),
         }
     }
 }
@@ -348,6 +361,7 @@ pub fn shown(state: &State, container: &Container, spec: &ContainerSpec) -> v1::
         ssh_keys: spec.ssh_keys.iter().map(|key| key.to_string()).collect(),
         moves: v1::Moves::from(spec.moves).into(),
         pause_max_ms: spec.pause_max.as_millis(),
+        backup: view::backups::wishes(&spec.backup),
     }
 }
 

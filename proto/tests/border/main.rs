@@ -3,6 +3,8 @@
 mod samples;
 
 mod access;
+mod backups;
+mod volumes;
 mod capacity;
 mod defaults;
 mod images;

@@ -402,6 +402,8 @@ fn entries_and_snapshots_ask_for_no_higher_level_than_they_need() {
             cluster::Command::Work(_) | cluster::Command::Group(_) => cluster::level::GROUPS,
             cluster::Command::Service { .. } => proto::level::BALANCE,
             cluster::Command::Disk { .. } => cluster::level::DISKS,
+            cluster::Command::Mirror { .. } => cluster::level::VOLUMES,
+            cluster::Command::Backup(_) => cluster::level::BACKUPS,
             cluster::Command::RaiseLevel { level } => level,
             cluster::Command::Excuse { .. } => proto::level::BUDGETS,
             cluster::Command::MoveBy { .. } => cluster::level::MIGRATION,
@@ -457,7 +459,14 @@ fn snapshots_and_jobs_come_back_and_ask_for_their_level() {
     use std::sync::Arc;
     let state = samples::state();
     let templates = ["debian", "shop"].map(samples::name).into();
-    let kept = Snapshot { name: samples::name("before"), epoch: Epoch(3), taken: WallTime(4), templates, bytes: 5 };
+    let kept = Snapshot {
+        name: samples::name("before"),
+        epoch: Epoch(3),
+        taken: WallTime(4),
+        templates,
+        bytes: 5,
+        is_smeared: false,
+    };
     let changes = samples::jobs().map(|job| (Some(Arc::new(job)), Vec::new()));
     for (job, snapshots) in changes.into_iter().chain([(None, vec![kept])]) {
         let mut persistent = state.persistent().clone();

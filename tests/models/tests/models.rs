@@ -9,6 +9,7 @@ use models::fence::{self, Fence};
 use models::handover::{self, Handover};
 use models::lease::{self, Change, Lease};
 use models::live::{self, Live};
+use models::mirror::{self, Mirror};
 use models::{Alike, RuleSet, Rules, exhaust, refute};
 use stateright::Model;
 
@@ -326,5 +327,33 @@ fn each_rule_of_the_fence_is_needed() {
         without(AbandonedOnlyIfFenced, "NoLateWrite"),
         without(KilledBeforeAbandoned, "SingleRunner"),
         without(UnpluggedBeforeAbandoned, "SingleAddress"),
+    ]);
+}
+
+// ---- Mirrored disks ----
+
+#[test]
+fn no_stale_copy_is_promoted() {
+    holds("mirror", Mirror { rules: RuleSet::all() }, None);
+}
+
+#[test]
+fn each_rule_of_the_mirror_is_needed() {
+    use mirror::Rule::*;
+    let without = |rule: mirror::Rule, breaks| {
+        (vec![rule], bites("mirror", &[rule], Mirror { rules: RuleSet::all().without(rule) }, breaks))
+    };
+    every_rule_bites(vec![
+        without(OnlyCurrentIsPromoted, "NoStalePrimary"),
+        without(AloneOnlyInOpenEpoch, "HolderStaysCurrent"),
+        without(WaitsForAlone, "NoStalePrimary"),
+        without(DisconnectsBeforeAlone, "NoStalePrimary"),
+        without(AloneChecksVersion, "NoStalePrimary"),
+        without(UpToDateWhileOpen, "NoStalePrimary"),
+        without(OpenedBeforeConnect, "NoStalePrimary"),
+        without(NewSecretAfterAlone, "NoStalePrimary"),
+        without(RejoinedChecksVersion, "NoStalePrimary"),
+        without(LoserFailsItsWrites, "NoStalePrimary"),
+        without(OnlyStaleDiscards, "OneCopyHasAll"),
     ]);
 }

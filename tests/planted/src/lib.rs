@@ -30,7 +30,7 @@ mod table;
 #[cfg(quorate_mutants)]
 pub use switch::{is_active, place, reached, with};
 #[cfg(quorate_mutants)]
-pub use table::{Bug, ELSEWHERE, QUICK, TABLE};
+pub use table::{Bug, ELSEWHERE, MIRROR, QUICK, TABLE};
 
 /// Returns whether the planted bug of this name is switched on, which is never so in this build.
 #[cfg(not(quorate_mutants))]

@@ -9,6 +9,9 @@ pub struct Bug {
     pub mistake: &'static str,
 }
 
+/// Marks the bugs that are hunted in the world of one mirror.
+pub const MIRROR: &str = "a rule of mirrors";
+
 const fn bug(name: &'static str, stands_for: &'static str, mistake: &'static str) -> Bug {
     Bug { name, stands_for, mistake }
 }
@@ -127,6 +130,14 @@ pub const TABLE: &[Bug] = &[
     bug("unfenced-holder-shuts-nobody-out", "(d1)", "a node that cannot be fenced leaves the owner as it is"),
     bug("claim-not-read-again", "(d2)", "a slow node mounts an image that it has taken from a later epoch"),
     bug("stillness-never-awaited", "(d3)", "the wait is left out after a holder that wrote as root"),
+    // Mirrors:
+    bug("stale-copy-is-promoted", MIRROR, "a copy that is complete counts as current"),
+    bug("mirror-ignores-versions", MIRROR, "a late request of a copy counts"),
+    bug("unproven-copy-goes-on-alone", MIRROR, "a current copy of an open pair need not be compared first"),
+    bug("attached-copy-is-trusted", MIRROR, "a copy counts as proven as soon as it is attached"),
+    bug("deposed-primary-resumes", MIRROR, "a frozen primary that has lost its epoch acknowledges its writes"),
+    bug("connects-while-closed", MIRROR, "the only current copy connects before the log knows"),
+    bug("frozen-primary-does-not-wait", MIRROR, "a frozen primary goes on before the log says that it is alone"),
 ];
 
 /// Bugs that the simulator finds within a few seeds: those of `--quick`.

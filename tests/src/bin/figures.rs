@@ -7,7 +7,8 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
-use tests::figures::{Figure, containers, crowd, failover, heartbeats, moves, outage, page, services, writes};
+use tests::figures::{Figure, backups, containers, crowd, failover, heartbeats, moves, outage, page, services, writes};
+use tests::vm_lab::Storages;
 
 #[derive(Parser)]
 #[command(about = "Measures the figures of the README", version)]
@@ -36,6 +37,17 @@ enum What {
         #[arg(long)]
         nfs: bool,
     },
+    /// Measures failovers and synced writes between virtual machines, beside DRBD or RBD used by hand (needs root)
+    Volumes {
+        #[arg(value_parser = ["mirror", "rbd"])]
+        kind: String,
+        /// Power cuts, each after a sample of writes
+        #[arg(long, default_value = "5", value_parser = at_least_one)]
+        times: usize,
+        /// Containers that fail over at once in the end
+        #[arg(long, default_value = "20", value_parser = at_least_one)]
+        containers: usize,
+    },
     /// Compares containers with the bare runtime: created, deleted, taken over after a power cut (needs root)
     Containers {
         /// Containers on the node that loses its power
@@ -55,6 +67,19 @@ enum What {
         /// Moves of each size
         #[arg(long, default_value = "5", value_parser = at_least_one)]
         times: usize,
+    },
+    /// Times a first backup, one without changes and a restore, beside restic used by hand (needs root and restic)
+    Backups {
+        #[arg(long, default_value = "100000", value_parser = at_least_one)]
+        files: usize,
+        /// Size of all files, in MiB
+        #[arg(long, default_value = "4096", value_parser = at_least_one)]
+        mib: usize,
+        #[arg(long, default_value = "5", value_parser = at_least_one)]
+        times: usize,
+        /// Stop the container first, so that one pass is enough
+        #[arg(long)]
+        stopped: bool,
     },
     /// Compares a balanced service with the direct path, and with HAProxy behind keepalived (needs root)
     Services {
@@ -170,7 +195,13 @@ fn measured(cli: &Cli, runtime: &tokio::runtime::Runtime) -> Result<Figure> {
     match &cli.what {
         What::Failover { cuts, profile, nfs: true } => failover::measure_on_nfs(*cuts, profile),
         What::Failover { cuts, profile, nfs: false } => failover::measure(&dir, *cuts, profile),
+        What::Volumes { kind, times, containers } => tests::figures::volumes::measure(
+            if kind == "rbd" { Storages::Rbd } else { Storages::Mirror },
+            *times,
+            *containers,
+        ),
         What::Moves { sizes, times } => moves::measure(&dir, sizes, *times),
+        What::Backups { files, mib, times, stopped } => backups::measure(&dir, *files, *mib, *times, *stopped),
         What::Services { cuts, profile } => services::measure(&dir, *cuts, profile),
         What::Containers { count, singly, runtime: name } => {
             let options = containers::Options { containers: *count, singly: *singly, runtime: name.clone() };

@@ -18,7 +18,7 @@ use tests::sim::run::{Outcome, failure, run};
 use tests::sim::shrink::shrink;
 use tests::sim::tally::{Line, Tally};
 use tests::sim::transcript::Transcript;
-use tests::sim::{mutants, regression};
+use tests::sim::{mirrors, mutants, regression};
 
 /// The simulator makes and drops many small values, which this allocator does in a tenth less time.
 #[global_allocator]
@@ -31,6 +31,7 @@ usage: cargo sim [--seeds N] [--from S] [--seconds T | --hours H] [--threads N] 
        cargo sim --seed K [--seconds T] [--trace] [--schedule] [--shrink]
        cargo sim --plan FILE [--trace] [--schedule] [--shrink]
        cargo sim --doubt [--hours H] [--profile fast|default|relaxed]
+       cargo sim --mirror [--seeds N] [--from S] [--seed K] [--keep-going]
        cargo sim --mutants [--help]
 
   --seeds N      run N seeds (200)
@@ -49,6 +50,7 @@ usage: cargo sim [--seeds N] [--from S] [--seconds T | --hours H] [--threads N] 
   --coverage     print how often each transition was taken
   --doubt        break nothing but stall everything, and count healthy nodes that are fenced
   --profile P    use this lease profile with --doubt (default)
+  --mirror       simulate the copies of one mirrored container instead; --seed prints every step
   --mutants      check that each planted bug is found, and after how many seeds";
 
 /// Maximum number of runs that shrinking one failing run may take.
@@ -120,6 +122,7 @@ struct Options {
     shrink: bool,
     coverage: bool,
     doubt: bool,
+    mirror: bool,
     hours: Option<u64>,
     tally: Option<PathBuf>,
     profile: Profile,
@@ -144,6 +147,7 @@ fn main() -> ExitCode {
     };
     let length = options.seconds * SECOND;
     match (&options.plan, options.seed) {
+        _ if options.mirror => mirror(&options),
         _ if options.doubt => doubt(&options),
         (Some(file), _) => match std::fs::read_to_string(file)
             .map_err(|error| error.to_string())
@@ -175,6 +179,7 @@ fn options(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
         shrink: false,
         coverage: false,
         doubt: false,
+        mirror: false,
         hours: None,
         tally: None,
         profile: Profile::Default,
@@ -196,6 +201,7 @@ fn options(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
             "--schedule" => options.schedule = true,
             "--shrink" => options.shrink = true,
             "--coverage" => options.coverage = true,
+            "--mirror" => options.mirror = true,
             "--doubt" => options.doubt = true,
             "--hours" => options.hours = Some(number()?),
             "--tally" => options.tally = Some(text()?.into()),
@@ -268,6 +274,25 @@ fn shorter(plan: &Plan) {
         Ok(()) => println!("written to {}: commit it with what mends it", path.display()),
         Err(error) => println!("{} cannot be written: {error}", path.display()),
     }
+}
+
+fn mirror(options: &Options) -> ExitCode {
+    let (mut events, mut failed) = (BTreeMap::<&str, u64>::new(), 0);
+    for seed in options.seed.map_or(options.from..options.from + options.seeds, |seed| seed..seed + 1) {
+        let outcome = mirrors::run(seed, options.seed.is_some());
+        outcome.trace.iter().for_each(|line| println!("{line}"));
+        outcome.events.into_iter().for_each(|kind| *events.entry(kind).or_default() += 1);
+        if let Some(violation) = outcome.violation {
+            println!("seed {seed}: {violation}");
+            failed += 1;
+            if !options.keep_going {
+                break;
+            }
+        }
+    }
+    events.retain(|kind, _| kind.starts_with("mirror-") || ["container-running", "node-fenced"].contains(kind));
+    println!("{failed} seeds broke a promise; {events:?}");
+    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn doubt(options: &Options) -> ExitCode {

@@ -7,15 +7,16 @@ use std::process::{Command, ExitCode, Stdio};
 use clap::Parser;
 use tests::processes::{Folder, Programs, not_run};
 use tests::vm_lab::vm::{Clock, Media, Vm};
-use tests::vm_lab::{self, Network, Options, VmLab, network, nfs, roots, shell};
+use tests::vm_lab::{self, Network, Options, Storages, VmLab, network, nfs, roots, shell};
 
 const ORDERS: &str = "\
 Orders, one on each line of the standard input. MACHINE is server, node-1 or node-2.
   on MACHINE SCRIPT              runs a bash script there
   here SCRIPT                    runs one beside the members, with quoratectl set up
   power-off MACHINE, boot NODE, restart-server, stall MACHINE, resume MACHINE, restart-agent NODE
+  fail-disk NODE                 without NFS: its own disk fails until its next boot
   cut MACHINE NETWORK, heal MACHINE NETWORK      NETWORK is heartbeats, storage or both
-  judge CONTAINER VERSION        stops a writer of records on that version of NFS, and checks them";
+  judge CONTAINER [VERSION]      stops a writer of records, on that version of NFS, and checks them";
 
 #[derive(Parser)]
 #[command(about = "Starts virtual machines with Debian's kernel (needs root)", version)]
@@ -26,6 +27,12 @@ enum Cli {
         /// Also provide the template `postgres`
         #[arg(long)]
         postgres: bool,
+        /// Kind of the storage. Without NFS its name is `own`, and the server's machine is node-3
+        #[arg(long, default_value = "nfs", value_parser = ["nfs", "mirror", "rbd"])]
+        storage: String,
+        /// Lease profile
+        #[arg(long)]
+        profile: Option<String>,
     },
     /// Runs a bash script in one throw-away machine, which has tests/systems in /opt/tests and its own NFS share in
     /// /mnt/nfs
@@ -50,8 +57,14 @@ fn main() -> ExitCode {
             let root = if debian_12_kernel { roots::machine_with_debian_12_kernel() } else { roots::machine() };
             return run_alone(root, &tree, &script);
         }
-        Cli::Up { postgres } => {
-            let lab = VmLab::up(&Options { postgres, ..Options::default() });
+        Cli::Up { postgres, storage, profile } => {
+            let storages = match storage.as_str() {
+                "mirror" => Storages::Mirror,
+                "rbd" => Storages::Rbd,
+                _ => Storages::Nfs,
+            };
+            let has_third = storages != Storages::Nfs;
+            let lab = VmLab::up(&Options { postgres, storages, has_third, profile, released: None });
             println!("{ORDERS}\nready; logs are in {}", lab.folder().display());
             for line in std::io::stdin().lock().lines().map_while(Result::ok) {
                 // An order that fails has said why, and the lab goes on.
@@ -84,10 +97,12 @@ fn carry_out(lab: &VmLab, line: &str) {
         "boot" => lab.boot(name),
         "restart-server" => lab.restart_server(),
         "restart-agent" => lab.restart_agent(name),
+        "fail-disk" => lab.fail_disk(name),
         "stall" => machine().stall(),
         "resume" => machine().resume(),
         "cut" => machine().cut(networks()),
         "heal" => machine().heal(networks()),
+        "judge" if more.is_empty() => println!("faults: {:?}", lab.faults_of_volume(name)),
         "judge" => println!("faults: {:?}", lab.faults(name, more)),
         _ => panic!("{ORDERS}"),
     }

@@ -2,6 +2,7 @@
 //! one line for people and one JSON object for programs. Every figure comes with the load average, because other work
 //! on the machine changes it.
 
+pub mod backups;
 mod bare;
 pub mod containers;
 pub mod crowd;
@@ -15,6 +16,7 @@ pub mod outage;
 pub mod page;
 pub mod services;
 pub mod usage;
+pub mod volumes;
 pub mod writes;
 
 use std::time::Duration;

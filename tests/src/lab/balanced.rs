@@ -25,7 +25,7 @@ impl Lab {
     /// Runs `quoratectl` with the words of `line`.
     #[track_caller]
     pub fn line(&self, line: &str) -> Value {
-        self.ctl(&line.split(' ').collect::<Vec<_>>())
+        self.ctl(&line.split_whitespace().collect::<Vec<_>>())
     }
 
     /// Runs an echo server on `node`. `more` are further options of `container run`.

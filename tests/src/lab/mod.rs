@@ -114,6 +114,14 @@ impl Lab {
         self
     }
 
+    /// Destroys every machine with its disks, and the storage `shared`. Returns a new cluster of three nodes in their place.
+    pub fn replace(&self) -> Lab {
+        self.dev("down", &[]);
+        let _ = fs::remove_dir_all(&self.dir);
+        fs::create_dir(&self.dir).expect("nothing is left of the old cluster");
+        Lab::up(&self.dir, self.runtime, 3, "default", "F1")
+    }
+
     /// Runs `quoratectl dev VERB …` on this playground.
     #[track_caller]
     pub fn dev(&self, verb: &str, words: &[&str]) {
@@ -287,7 +295,9 @@ impl Lab {
     /// Gives `address`, with its prefix, to a machine outside of the cluster.
     #[track_caller]
     pub fn take_address(&self, address: &str) {
-        self.outside(&["addr", "add", address, "dev", "public"]);
+        // While the kernel checks an IPv6 address for duplicates, sockets get the link-local one.
+        let at_once = address.contains(':').then_some("nodad");
+        self.outside(&[&["addr", "add", address, "dev", "public"], at_once.as_slice()].concat());
     }
 
     /// Takes `address` away from the outside. Nothing that is sent there is answered any more.

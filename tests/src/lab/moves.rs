@@ -35,7 +35,11 @@ pub fn tell(test: &str, story: impl FnOnce(&Lab)) {
     let path = format!("{ROOM}/bin:{}", std::env::var("PATH").unwrap_or_default());
     let environment = [("PATH", path), ("QUORATE_AGENT_MOVES_DIR", format!("{ROOM}/moves"))];
     namespaces::tell_of(test, namespaces::End::Told, &environment, |dir, runtime| {
-        assert!(Command::new("mount").args(["-t", "tmpfs", "room", ROOM]).status().expect("mount runs").success());
+        for folder in [ROOM, namespaces::DISK] {
+            assert!(
+                Command::new("mount").args(["-t", "tmpfs", "room", folder]).status().expect("mount runs").success()
+            );
+        }
         // A restore runs in the container's bundle.
         let script = format!(
             "#!/bin/sh\ncase $PWD in */bundles/*) step=restore ;; *) step=dump ;; esac\n\

@@ -11,7 +11,8 @@
 //!   counts transitions;
 //! - `run` runs one seed, `shrink` and `regression` turn a failure into a short file, and `tally` runs many hours in
 //!   pieces;
-//! - `false_fencing` measures mistakes on busy machines, and `script` runs stories.
+//! - `false_fencing` measures mistakes on busy machines, and `script` runs stories;
+//! - `mirrors` is a small world of its own, for the copies of a mirrored volume.
 
 pub mod random;
 pub mod clock;
@@ -61,6 +62,7 @@ pub mod run;
 pub mod shrink;
 pub mod tally;
 pub mod false_fencing;
+pub mod mirrors;
 pub mod regression;
 pub mod mutants;
 pub mod script;

@@ -49,13 +49,14 @@ mod hunt {
     use std::sync::atomic::{AtomicU64, Ordering};
     use std::time::Instant;
 
-    use planted::{Bug, ELSEWHERE, QUICK, TABLE};
+    use planted::{Bug, ELSEWHERE, MIRROR, QUICK, TABLE};
 
     use super::USAGE;
     use crate::sim::actions::Plan;
     use crate::sim::checks::Violation;
     use crate::sim::clock::SECOND;
-    use crate::sim::run::{Outcome, run};
+    use crate::sim::mirrors;
+    use crate::sim::run::run;
     use crate::sim::transcript::Transcript;
 
     /// The hunt that the arguments ask for.
@@ -147,8 +148,8 @@ mod hunt {
                 match found {
                     Some(Found { seed, by }) => {
                         if self.trace {
-                            let outcome = planted::with(bug.name, || self.play(seed, Transcript::traced()));
-                            outcome.trace.iter().for_each(|line| println!("{line}"));
+                            let (_, trace) = planted::with(bug.name, || self.play(bug, seed, true));
+                            trace.iter().for_each(|line| println!("{line}"));
                         }
                         let seeds = seed - self.from + 1;
                         println!("{:<36} {:<18} {seeds:>5} {took:>7}  {}", bug.name, by.oracle, by.what);
@@ -189,10 +190,10 @@ mod hunt {
                             if seed >= known() {
                                 return;
                             }
-                            let outcome = planted::with(bug.name, || self.play(seed, Transcript::default()));
+                            let (violation, _) = planted::with(bug.name, || self.play(bug, seed, false));
                             reached.fetch_add(planted::reached(), Ordering::Relaxed);
-                            let Some(by) = outcome.violation else { continue };
-                            if let Some(violation) = self.play(seed, Transcript::default()).violation {
+                            let Some(by) = violation else { continue };
+                            if let Some(violation) = self.play(bug, seed, false).0 {
                                 println!("seed {seed} breaks a promise without any planted bug: {violation}");
                                 continue;
                             }
@@ -207,8 +208,15 @@ mod hunt {
             first.into_inner().expect("no seed panics")
         }
 
-        fn play(&self, seed: u64, transcript: Transcript) -> Outcome {
-            run(&Plan::random(seed, self.seconds * SECOND), transcript)
+        /// Returns the violation and the trace of a seed, in the world in which `bug` can show.
+        fn play(&self, bug: &Bug, seed: u64, is_traced: bool) -> (Option<Violation>, Vec<String>) {
+            if bug.stands_for == MIRROR {
+                let outcome = mirrors::run(seed, is_traced);
+                return (outcome.violation, outcome.trace);
+            }
+            let transcript = if is_traced { Transcript::traced() } else { Transcript::default() };
+            let outcome = run(&Plan::random(seed, self.seconds * SECOND), transcript);
+            (outcome.violation, outcome.trace)
         }
     }
 }

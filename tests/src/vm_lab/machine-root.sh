@@ -2,7 +2,7 @@
 # Makes the root disk, kernel and initial RAM disk of the virtual machines in the current folder.
 set -euo pipefail
 packages=apparmor,busybox-static,criu,crun,e2fsprogs,iproute2,jq,kmod,lxcfs,netbase,nfs-kernel-server,nftables
-packages+=,openssh-client,procps,runc,systemd,zstd
+packages+=,ceph-common,dmsetup,drbd-utils,openssh-client,procps,restic,rsync,runc,systemd,zstd
 # The kernel is only unpacked: its package would build an initial RAM disk, which takes minutes.
 # shellcheck disable=SC2016 # the shell of the hook expands that
 mmdebstrap --quiet --variant=minbase --dpkgopt=force-unsafe-io --include=$packages \

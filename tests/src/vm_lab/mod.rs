@@ -1,6 +1,7 @@
-//! The lab of separate kernels: an NFS server and two nodes as virtual machines, with separate networks for heartbeats
-//! and storage. Three members run outside the machines, in the lab's network namespace. Needs root, and no KVM.
+//! The lab of separate kernels: two nodes and an NFS server or a third node as virtual machines, with separate networks for
+//! heartbeats and storage. Three members run outside the machines, in the lab's network namespace. Needs root, and no KVM.
 
+pub mod ceph;
 pub mod failover;
 pub mod network;
 pub mod nfs;
@@ -8,6 +9,7 @@ pub mod postgres;
 pub mod records;
 pub mod roots;
 pub mod vm;
+pub mod volumes;
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -15,8 +17,10 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+use self::ceph::Ceph;
 pub use self::network::Network;
 use self::records::Records;
 use self::vm::{Clock, Media, Vm};
@@ -27,6 +31,8 @@ use crate::processes::{Folder, Programs, die_with_test};
 pub const PATIENCE: Duration = Duration::from_secs(300);
 const LOOK: Duration = Duration::from_millis(250);
 pub const NODES: [&str; 2] = ["node-1", "node-2"];
+/// The machine of the NFS server, where it is a node.
+pub const THIRD: &str = "node-3";
 /// Last parts of the members' addresses.
 const MEMBERS: [u8; 3] = [251, 252, 253];
 
@@ -42,9 +48,22 @@ pub fn lacks() -> Option<String> {
     }
 }
 
+/// The storages of a lab.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Storages {
+    #[default]
+    Nfs,
+    /// The storage [`volumes::OWN`], of that kind.
+    Mirror,
+    Rbd,
+}
+
 /// Optional parts of a lab.
 #[derive(Default)]
 pub struct Options {
+    pub storages: Storages,
+    /// Without NFS, the server's machine is the node [`THIRD`].
+    pub has_third: bool,
     /// The template `postgres` is on the storages, beside `records`.
     pub postgres: bool,
     /// Nodes begin with these programs, until [`VmLab::upgrade`].
@@ -57,6 +76,8 @@ pub struct Options {
 pub struct VmLab {
     pub server: Vm,
     nodes: [Vm; 2],
+    pub storages: Storages,
+    pub ceph: Option<Ceph>,
     pub records: Records,
     pub programs: Programs,
     members: Vec<Child>,
@@ -77,12 +98,18 @@ impl VmLab {
         let programs = Programs::optimized();
         let (alone, folder) = (alone(), Folder::new("vm-lab"));
         let srv = folder.path().join("srv");
-        let templates = |version: &str| srv.join("quorate").join(version).join("templates");
-        for folder in nfs::VERSIONS.into_iter().chain([nfs::SPARE]) {
-            records::make_template(&templates(folder).join("records"), &root.join("busybox"));
+        let (storages, has_nfs) = (options.storages, options.storages == Storages::Nfs);
+        let folders = match has_nfs {
+            true => {
+                nfs::VERSIONS.into_iter().rev().chain([nfs::SPARE]).map(|it| srv.join("quorate").join(it)).collect()
+            }
+            false => vec![srv.join(volumes::OWN)],
+        };
+        for folder in &folders {
+            records::make_template(&folder.join("templates/records"), &root.join("busybox"));
         }
         if let Some(tree) = &postgres {
-            shell(&templates("4.2"), r#"cp -a "$1" postgres"#, &[tree.as_os_str()]);
+            shell(&folders[0].join("templates"), r#"cp -a "$1" postgres"#, &[tree.as_os_str()]);
         }
         if let Some(released) = &options.released {
             vm::add_programs(&folder.path().join("opt/released"), released);
@@ -90,10 +117,11 @@ impl VmLab {
         network::enter();
         let media = Media::new(root, folder.path(), &programs);
         let server = Vm::new(&media, nfs::SERVER, 1024, Clock::Real, Some(&srv));
-        let nodes = [2, 3].map(|number| Vm::new(&media, number, 2048, Clock::Real, None));
-        nodes.iter().chain([&server]).for_each(Vm::power_on);
+        let nodes = [2, 3].map(|number| Vm::new(&media, number, 2048, Clock::Real, (!has_nfs).then_some(&srv)));
+        nodes.iter().chain((has_nfs || options.has_third).then_some(&server)).for_each(Vm::power_on);
         let members = MEMBERS.map(|host| start_member(&programs, folder.path(), host)).into();
-        let lab = VmLab { server, nodes, records: Records::listen(), programs, members, folder, _alone: alone };
+        let (ceph, records) = ((storages == Storages::Rbd).then(|| Ceph::start(folder.path())), Records::listen());
+        let lab = VmLab { server, nodes, storages, ceph, records, programs, members, folder, _alone: alone };
         lab.form_cluster(options);
         lab
     }
@@ -107,31 +135,51 @@ impl VmLab {
         }
         // Tests cut the power of one node after another under the same container, which is not to blame.
         self.ctl("cluster settings --tolerate 0 --pause-max 2m --carrier-guard off");
-        self.server.await_boot();
-        nfs::serve(&self.server);
+        if self.storages == Storages::Nfs {
+            self.server.await_boot();
+            nfs::serve(&self.server);
+        }
+        let names: Vec<&str> = NODES.into_iter().chain(options.has_third.then_some(THIRD)).collect();
         // A machine that is reset ends with the thread that has done so.
-        self.nodes.iter().for_each(Vm::await_boot);
+        names.iter().for_each(|name| self.node(name).await_boot());
         std::thread::scope(|scope| {
-            for name in NODES {
+            for name in names.iter().copied() {
                 scope.spawn(move || {
                     if options.released.is_some() {
                         self.node(name).run("ln -s /opt/released /programs");
                     }
                     self.node(name).run(&format!("quoratectl --server {} node join {name}", api(MEMBERS[0])));
-                    nfs::mount(self.node(name));
+                    self.mount_storages(name);
                     self.start_agent(name);
                 });
             }
         });
-        NODES.iter().for_each(|name| self.await_node(name));
-        for version in nfs::VERSIONS {
-            self.ctl(&format!("storage add {} --loop {} --size 128MiB", storage(version), nfs::mount_point(version)));
+        names.iter().for_each(|name| self.await_node(name));
+        let loops = nfs::VERSIONS.map(|version| format!("{} --loop {}", storage(version), nfs::mount_point(version)));
+        for place in if self.storages == Storages::Nfs { loops.into() } else { vec![self.own_storage()] } {
+            // On a busy machine the first probe of Ceph may be too slow.
+            let added = self.try_ctl(&format!("storage add {place} --size 128MiB"));
+            assert!(added.as_ref().is_ok() || format!("{added:?}").contains("is registered, but"), "{added:?}");
         }
+        names.iter().for_each(|name| self.await_node(name));
         self.ctl("template register records --path templates/records");
         if options.postgres {
             self.ctl("template register postgres --path templates/postgres");
         }
         self.ctl("network add lan --subnet 10.9.1.0/24 --bridge br0 --pool 10.9.1.100-10.9.1.199");
+    }
+
+    fn mount_storages(&self, name: &str) {
+        if self.storages == Storages::Nfs {
+            nfs::mount(self.node(name))
+        } else {
+            self.prepare_for_volumes(self.node(name))
+        }
+    }
+
+    /// Stops or continues the members at these places.
+    pub fn signal_members(&self, places: std::ops::Range<usize>, signal: Signal) {
+        self.members[places].iter().for_each(|member| kill_process(Pid::from_child(member), signal).expect("it lives"));
     }
 
     /// The folder with the consoles of the machines and the logs of the members. It is kept if a test fails.
@@ -141,14 +189,15 @@ impl VmLab {
 
     #[track_caller]
     pub fn node(&self, name: &str) -> &Vm {
-        &self.nodes[NODES.iter().position(|it| *it == name).expect("a node of the lab")]
+        let place = || NODES.iter().position(|it| *it == name).expect("a node of the lab");
+        if name == THIRD { &self.server } else { &self.nodes[place()] }
     }
 
     /// Boots a node whose power was cut, and waits until it can take containers.
     pub fn boot(&self, name: &str) {
         self.node(name).power_on();
         self.node(name).await_boot();
-        nfs::mount(self.node(name));
+        self.mount_storages(name);
         self.start_agent(name);
         self.await_node(name);
     }
@@ -163,7 +212,8 @@ impl VmLab {
 
     /// Starts the agent of a node, with the released programs if it still has those.
     pub fn start_agent(&self, name: &str) {
-        let start = "setsid quorate-agent run --cpu-millis 16000 >>/var/log/agent 2>&1 &";
+        let mirrors = format!("QUORATE_AGENT_MIRROR_ADDRESS={}", Network::Storage.address(self.node(name).number));
+        let start = format!("{mirrors} setsid quorate-agent run --cpu-millis 16000 >>/var/log/agent 2>&1 &");
         // The thread of the heartbeats comes first: a few starts keep the one emulated processor busy for a whole lease.
         let first = "chrt --fifo --reset-on-fork --pid 1 $!";
         self.node(name).run(&format!("sync --file-system /; PATH=/programs:$PATH; {start} {first}"));
@@ -200,8 +250,12 @@ impl VmLab {
 
     /// Returns the output of `quoratectl`. If it fails, its errors follow the output.
     pub fn try_ctl(&self, words: &str) -> Result<String, String> {
+        self.try_words(&words.split_whitespace().collect::<Vec<_>>())
+    }
+
+    pub fn try_words(&self, words: &[&str]) -> Result<String, String> {
         let mut ctl = Command::new(self.programs.path("quoratectl"));
-        ctl.args(["--timeout", "20m"]).args(words.split_whitespace()).env("QUORATE_SERVERS", servers());
+        ctl.args(["--timeout", "20m"]).args(words).env("QUORATE_SERVERS", servers());
         let output = ctl.stdin(Stdio::null()).output().expect("quoratectl starts");
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
         if output.status.success() {
@@ -224,7 +278,7 @@ impl VmLab {
     #[track_caller]
     pub fn node_of(&self, container: &str) -> &'static str {
         let node = self.container(container)["assignment"]["node"].take();
-        NODES.into_iter().find(|name| node == *name).expect("it has a node")
+        NODES.into_iter().chain([THIRD]).find(|name| node == *name).expect("it has a node")
     }
 
     /// Starts a program that writes records under its name, and waits for the first.
@@ -270,9 +324,13 @@ impl Drop for VmLab {
                     eprintln!("machine {}: {line}", machine.number);
                 }
             }
-            for node in &self.nodes {
+            for node in self.nodes.iter().chain((self.storages != Storages::Nfs).then_some(&self.server)) {
                 let show = |line: &str| eprintln!("machine {}: {line}", node.number);
-                let _ = node.follow("tail -n 40 /var/log/agent", Some(Duration::from_secs(10)), show);
+                let _ = node.follow(
+                    "tail -n 40 /var/log/agent; dmesg | tail -n 25; cat /proc/drbd",
+                    Some(Duration::from_secs(10)),
+                    show,
+                );
             }
             shell(self.folder(), "rm -rf ./*.disk srv", &[]);
         }

@@ -19,7 +19,7 @@ static void must(int holds, const char *what) {
 
 int main(int count, char **words) {
     struct stat root, own;
-    must(count == 3 && !stat("/", &root), "usage: records NAME FOLDER");
+    must(count >= 3 && !stat("/", &root), "usage: records NAME FOLDER [SECONDS_BETWEEN_RECORDS]");
     while (stat(words[2], &own) || own.st_dev == root.st_dev || access(words[2], W_OK)) usleep(PAUSE_US);
     // An init passes no variables on, so the epoch is read from its own.
     char *variable = NULL;
@@ -44,6 +44,6 @@ int main(int count, char **words) {
         must(!fsync(records) && !fsync(folder), "sync");
         int length = snprintf(text, sizeof text, "%.64s %ld %ld", words[1], number, epoch);
         sendto(udp, text, length, 0, (struct sockaddr *)&lab, sizeof lab);
-        usleep(PAUSE_US);
+        usleep(count > 3 ? atoi(words[3]) * 1000000 : PAUSE_US);
     }
 }

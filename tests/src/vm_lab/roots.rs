@@ -10,6 +10,8 @@ use super::shell;
 const MACHINE: &str = include_str!("machine-root.sh");
 /// Makes a copy of those files with the kernel of Debian 12.
 const DEBIAN_12_KERNEL: &str = include_str!("debian-12-kernel.sh");
+/// Makes a Debian 13 with the servers of Ceph in `tree`.
+const CEPH: &str = include_str!("ceph-root.sh");
 /// Makes a Debian 13 with systemd and PostgreSQL in `tree`.
 const POSTGRES: &str = include_str!("postgres-root.sh");
 
@@ -26,6 +28,11 @@ pub fn machine_with_debian_12_kernel() -> PathBuf {
 /// Returns the root folder of a system that runs PostgreSQL.
 pub fn postgres() -> PathBuf {
     kept("postgres", POSTGRES, None).join("tree")
+}
+
+/// Returns the root folder of the programs of Ceph.
+pub fn ceph() -> PathBuf {
+    kept("ceph", CEPH, None).join("tree")
 }
 
 /// Runs `recipe` in an empty folder, unless an earlier run has. Returns that folder. The recipe gets the root

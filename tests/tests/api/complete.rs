@@ -16,6 +16,8 @@ fn methods() -> (BTreeSet<String>, BTreeSet<String>) {
         include_str!("../../../proto/quorate/v1/networks.proto"),
         include_str!("../../../proto/quorate/v1/services.proto"),
         include_str!("../../../proto/quorate/v1/disks.proto"),
+        include_str!("../../../proto/quorate/v1/backups.proto"),
+        include_str!("../../../proto/quorate/v1/backup_targets.proto"),
         include_str!("../../../proto/quorate/v1/events.proto"),
         include_str!("../../../proto/quorate/v1/dashboard.proto"),
         include_str!("../../../proto/quorate/v1/manifests.proto"),

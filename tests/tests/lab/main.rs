@@ -3,6 +3,7 @@
 //! missing. Prints its figures with `cargo nextest run -p tests --features lab --test lab --no-capture`.
 
 mod areas;
+mod backups;
 mod templates;
 mod networks;
 mod services;

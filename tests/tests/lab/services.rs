@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::IpAddr;
+use std::sync::mpsc::{TryRecvError, channel};
 use std::time::Instant;
 
 use super::*;
@@ -97,8 +98,19 @@ fn connections_outlive_a_drain_and_the_node_that_receives_them() {
         }
 
         let knocker = Knocker::start(lab, address(FOUR));
-        lab.dev("kill", &["node-1"]);
-        let cut = Instant::now();
+        // Packets are on their way all the time: a machine that loses its power must answer none of them.
+        let cut = std::thread::scope(|scope| {
+            let (over, is_over) = channel::<()>();
+            let busy = &mut open[..1];
+            scope.spawn(move || {
+                while is_over.try_recv() == Err(TryRecvError::Empty) {
+                    assert_alive(busy, "in the moment of the power cut");
+                }
+            });
+            lab.dev("kill", &["node-1"]);
+            drop(over);
+            Instant::now()
+        });
         assert_alive(&mut open, "with the node of the address");
         lab.await_serving("web", &["web-2"]);
         let knocks = knocker.stop();

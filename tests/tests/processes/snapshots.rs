@@ -30,7 +30,7 @@ fn what_a_container_has_is_kept_put_back_and_copied() {
     let id = cluster.create("web", json!({ "command": ["/bin/sh", "-c", "echo ran >> starts; exec sleep 1000"] }));
     let data = area(&id).join("data");
     until_so("it runs", || cluster.container("web")["state"] == "CONTAINER_STATE_RUNNING");
-    let refused = ask(&["container", "snapshot", "web", "before"]);
+    let refused = ask(&["container", "export", "web", "before"]);
     assert!(refused.code != Some(0) && refused.err.contains("stop it first"), "{refused:?}");
     std::fs::write(&data, "first").expect("written");
     good(&["container", "stop", "web", "--wait"]);

@@ -89,6 +89,7 @@ fn codes(tree: &Tree) -> Vec<String> {
                 "controlplane/src/rpc/",
                 "controlplane/src/agents/",
                 "controlplane/src/leader/template_",
+                "controlplane/src/leader/backups/repository.rs",
                 "controlplane/src/http/",
                 "controlplane/src/server/",
                 "controlplane/src/member.rs",

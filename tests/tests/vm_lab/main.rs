@@ -1,11 +1,13 @@
-//! The promises on real NFS, between separate kernels. Each test boots a lab of its own, and they run one at a time.
+//! The promises on real NFS, DRBD and Ceph, between separate kernels. Each test boots a lab of its own, and they run one at a time.
 //! Those that take a quarter of an hour or more are ignored unless asked for.
 
+mod backups;
 mod failover;
 mod late_writes;
 mod outages;
 mod postgres;
 mod setup;
+mod volumes;
 
 use tests::processes::not_run;
 use tests::vm_lab::{self, NODES, Network, Options, VmLab};

@@ -1,18 +1,21 @@
-//! A Debian 13 with PostgreSQL on NFS 4.2, under a client that writes all the time.
+//! A Debian 13 with PostgreSQL on NFS 4.2, a mirror or Ceph, under a client that writes all the time.
 
+use rustix::process::Signal;
 use tests::sim::random::Chance;
 use tests::vm_lab::postgres::Writer;
-use tests::vm_lab::{Options, PATIENCE, VmLab, hold, storage, within};
+use tests::vm_lab::volumes::OWN;
+use tests::vm_lab::{Options, PATIENCE, Storages, VmLab, hold, storage, within};
 
 use super::*;
 
 const FAULTS: usize = 30;
 
-fn with_database(story: impl FnOnce(&VmLab, &Writer)) {
-    let options = Options { postgres: true, ..Options::default() };
+fn with_database(storages: Storages, story: impl FnOnce(&VmLab, &Writer)) {
+    let options = Options { postgres: true, storages, ..Options::default() };
+    let storage = if storages == Storages::Nfs { storage("4.2") } else { OWN.to_owned() };
     with_lab(&options, |lab| {
         let fixed = "--template postgres --network lan=10.9.1.50 --memory 768MiB --disk 1GiB";
-        lab.ctl(&format!("container run db --storage {} {fixed} --restart always:100/1h", storage("4.2")));
+        lab.ctl(&format!("container run db --storage {storage} {fixed} --restart always:100/1h"));
         let writer = Writer::start([10, 9, 1, 50].into());
         writer.await_more(20);
         story(lab, &writer);
@@ -22,7 +25,7 @@ fn with_database(story: impl FnOnce(&VmLab, &Writer)) {
 
 #[test]
 fn debian_with_postgres_moves_live() {
-    with_database(|lab, writer| {
+    with_database(Storages::Nfs, |lab, writer| {
         let started = || writer.ask("select pg_postmaster_start_time()");
         let before = started();
         for _ in 0..2 {
@@ -40,13 +43,30 @@ fn debian_with_postgres_moves_live() {
 #[test]
 #[ignore = "takes over 20 minutes"]
 fn postgres_loses_no_row_in_thirty_random_faults() {
+    thirty_random_faults(Storages::Nfs);
+}
+
+#[test]
+#[ignore = "takes over 20 minutes"]
+fn postgres_loses_no_row_in_thirty_random_faults_of_a_mirror() {
+    thirty_random_faults(Storages::Mirror);
+}
+
+#[test]
+#[ignore = "takes over 20 minutes"]
+fn postgres_loses_no_row_in_thirty_random_faults_of_rbd() {
+    thirty_random_faults(Storages::Rbd);
+}
+
+fn thirty_random_faults(storages: Storages) {
     let seed = std::env::var("QUORATE_SEED").map_or(1, |seed| seed.parse().expect("QUORATE_SEED is a number"));
     let mut random = Chance::new(seed, "faults");
-    with_database(|lab, writer| {
+    with_database(storages, |lab, writer| {
         for count in 1..=FAULTS {
             // One fault in four hits the node that does not run it.
             let node = if random.below(4) == 0 { other(lab.node_of("db")) } else { lab.node_of("db") };
-            let seconds = 2 + random.below(40);
+            // NFS has timeouts that only long faults reach.
+            let seconds = 2 + random.below(if storages == Storages::Nfs { 40 } else { 20 });
             let cut = |networks: &[Network]| {
                 lab.node(node).cut(networks);
                 hold(seconds);
@@ -62,6 +82,28 @@ fn postgres_loses_no_row_in_thirty_random_faults() {
                 1 => cut(&[Network::Heartbeats]),
                 2 => cut(&[Network::Storage]),
                 3 => cut(&BOTH),
+                4 if storages == Storages::Mirror => {
+                    lab.fail_disk(node);
+                    hold(seconds);
+                    lab.node(node).power_off();
+                    lab.boot(node);
+                    format!("disk of {node} failed for {seconds} s")
+                }
+                _ if storages == Storages::Mirror => {
+                    NODES.iter().for_each(|node| lab.node(node).power_off());
+                    [node, other(node)].iter().for_each(|node| lab.boot(node));
+                    "power of both nodes cut".to_owned()
+                }
+                4 if let Some(ceph) = &lab.ceph => {
+                    ceph.signal(Signal::STOP);
+                    hold(seconds);
+                    ceph.signal(Signal::CONT);
+                    format!("Ceph stalled for {seconds} s")
+                }
+                _ if let Some(ceph) = &lab.ceph => {
+                    ceph.restart_osd();
+                    "OSD restarted".to_owned()
+                }
                 4 => {
                     lab.server.stall();
                     hold(seconds);
@@ -78,6 +120,10 @@ fn postgres_loses_no_row_in_thirty_random_faults() {
             let lost = writer.lost();
             println!("{count}: {fault}; on {}, {} rows, {} lost", lab.node_of("db"), writer.count(), lost.len());
             assert_eq!(lost, [0; 0], "seed {seed}");
+        }
+        if storages == Storages::Mirror {
+            assert_eq!(lab.stop_and_compare("db"), Ok(()), "seed {seed}");
+            lab.ctl("container start db --wait");
         }
     });
 }

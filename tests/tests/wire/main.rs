@@ -234,6 +234,7 @@ fn agent_hears() -> Vec<to_agent::Message> {
         }),
         errand::What::ReadLog(wire::ReadLog {
             storage: None,
+            loan: None,
             container: 12,
             storage_path: "/srv/quorate".into(),
             tail: Some(0),
@@ -323,7 +324,7 @@ kinds! {
     heartbeat_up::Message { Hello => "hello", Heartbeat => "heartbeat" }
     heartbeat_down::Message { Reply => "reply", Refused => "refused" }
     from_agent::Message {
-        Hello => "hello", Serves => "serves", Register => "register", Report => "report", Ended => "ended", TermsInForce => "terms_in_force",
+        Hello => "hello", Serves => "serves", Mirrors => "mirrors", Register => "register", Report => "report", Ended => "ended", TermsInForce => "terms_in_force",
         Holding => "holding", Finds => "finds", ClassChanged => "class_changed", Errand => "errand", ShuttingDown => "shutting_down",
         Disks => "disks",
     }

@@ -41,8 +41,10 @@ impl Step<'_> {
             return Err(invalid("networks", problem));
         }
         if there.spec.storage != spec.storage && there.epoch > Epoch(0) {
-            let problem =
-                format!("its private area lies on {} and stays there; create another container", there.spec.storage);
+            let problem = format!(
+                "its files lie on {}; first take them along with `quoratectl container move {} --storage {}`",
+                there.spec.storage, spec.name, spec.storage
+            );
             return Err(invalid("storage", problem));
         }
         let mut container = changed(&there, spec, annotations, &self.state.settings().budgets)?;

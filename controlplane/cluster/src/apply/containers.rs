@@ -35,6 +35,7 @@ impl Step<'_> {
             let holder = holder.id.to_string().into();
             return Err(Rejected::NameTaken { kind: Kind::Container, name: spec.name.as_str().into(), holder });
         }
+        self.has_port_left(&spec.storage)?;
         let addresses = self.addresses_for(&spec.networks)?;
         self.note_given(&spec.networks, &addresses);
         let id = self.state.new_container_id();
@@ -444,6 +445,7 @@ impl Step<'_> {
         });
         let (id, name) = (container.id, container.spec.name.clone());
         self.follow_member(&container, node, &trigger);
+        self.begin_mirrors(id, &container.spec, node);
         self.events.push(Event::ContainerAssigned { container: id, name, node, epoch, trigger });
         self.put(container);
     }

@@ -71,6 +71,9 @@ impl Step<'_> {
                 "only a device of mode one-writer is formatted; an image needs no formatting",
             ));
         }
+        if let Backing::Image { storage, .. } = &spec.backing {
+            self.has_port_left(storage)?;
+        }
         let id = DiskId(self.state.new_container_id().0);
         self.state.put_disk(Disk {
             name: name.clone(),
@@ -129,6 +132,7 @@ impl Step<'_> {
     fn remove_disk(&mut self, disk: &Disk) -> Result<(), Rejected> {
         self.has_no_members(disk)?;
         self.state.drop_disk(&disk.name);
+        self.state.drop_coverage(crate::Subject::Disk(disk.id));
         self.events.push(Event::Disk { disk: disk.name.clone(), what: DiskEvent::Removed });
         Ok(())
     }

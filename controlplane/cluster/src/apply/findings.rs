@@ -45,7 +45,9 @@ impl Step<'_> {
     /// Stores the mark of a shared storage that the first node found there.
     fn mark_storages(&mut self, node: &Node, report: &NodeReport) {
         for (name, finding) in report.storages.iter().filter(|(_, found)| found.is_usable() && !found.mark.is_empty()) {
-            let Some(storage) = self.state.storage(name).filter(|it| it.mark.is_empty() && !it.kind.is_local()) else {
+            let Some(storage) =
+                self.state.storage(name).filter(|it| it.mark.is_empty() && !it.kind.is_local() && !it.kind.is_mirror())
+            else {
                 continue;
             };
             let marked = Storage { mark: Arc::clone(&finding.mark), ..Storage::clone(storage) };

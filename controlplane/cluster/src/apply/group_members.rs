@@ -174,12 +174,16 @@ impl Step<'_> {
 
     /// Its probes pass. The report that it runs may have been lost.
     pub(super) fn member_ready(&mut self, container: Container) {
-        let (id, name) = (container.id, container.spec.name.clone());
+        let (id, name, is_drill) = (container.id, container.spec.name.clone(), container.spec.backup.is_drill);
         self.observe(container, &Observed::Running);
         let is_news = |status: &&Arc<Status>| status.observed == Observed::Running && status.ready_since == WallTime(0);
         if let Some(status) = self.state.status(id).filter(is_news) {
             let status = Status { ready_since: self.state.clock(), ..Status::clone(status) };
-            self.events.push(Event::Planned(PlannedEvent::MemberReady { container: id, name, node: status.node }));
+            let node = status.node;
+            self.events.push(match is_drill {
+                true => Event::ContainerReady { container: id, name, node },
+                false => Event::Planned(PlannedEvent::MemberReady { container: id, name, node }),
+            });
             self.state.put_status(id, status);
         }
     }

@@ -18,23 +18,18 @@ use crate::placement;
 impl Step<'_> {
     pub(super) fn begin_job(&mut self, id: ContainerId, job: &Job) -> Outcome {
         let mut container = self.container(id)?;
-        self.at_rest(&container)?;
+        match job {
+            // A backup also fills a container that was never started.
+            Job::Retrieve { .. } if container.epoch == Epoch(0) && container.rests() => {}
+            _ => self.at_rest(&container)?,
+        }
         match job {
             Job::TakeSnapshot { name } => self.may_take(&container, name)?,
             Job::Restore { snapshot } => fits(&container, known(&container, snapshot)?)?,
-            Job::RemoveSnapshot { name } => {
-                let epoch = known(&container, name)?.epoch;
-                let reads = |copy: &&Arc<Container>| copy.copies() == Some((id, Some(epoch)));
-                if let Some(copy) = self.state.copies_of(id).find(reads) {
-                    return Err(Rejected::InUse {
-                        kind: Kind::Snapshot,
-                        what: name.as_str().into(),
-                        by: copy.spec.name.as_str().into(),
-                    });
-                }
-            }
-            Job::Export { .. } => {}
-            Job::Clone { .. } | Job::Import { .. } => {
+            Job::RemoveSnapshot { name } => self.may_remove(&container, name)?,
+            Job::Export { .. } => self.has_archives(&container.spec)?,
+            Job::Retrieve { is_new: false, .. } => self.check_retrieve(job)?,
+            Job::Clone { .. } | Job::Import { .. } | Job::Retrieve { .. } | Job::Adopt { .. } => {
                 return Err(invalid("job", "a container begins with what it is given, or never has it"));
             }
         }
@@ -51,7 +46,14 @@ impl Step<'_> {
         Ok(Done::Container(id))
     }
 
-    fn may_take(&self, container: &Container, name: &Name) -> Result<(), Rejected> {
+    pub(super) fn may_remove(&self, container: &Container, name: &Name) -> Result<(), Rejected> {
+        let epoch = known(container, name)?.epoch;
+        let reads = |copy: &&Arc<Container>| copy.copies() == Some((container.id, Some(epoch)));
+        let Some(copy) = self.state.copies_of(container.id).find(reads) else { return Ok(()) };
+        Err(Rejected::InUse { kind: Kind::Snapshot, what: name.as_str().into(), by: copy.spec.name.as_str().into() })
+    }
+
+    pub(super) fn may_take(&self, container: &Container, name: &Name) -> Result<(), Rejected> {
         if container.snapshot(name).is_some() {
             let holder = container.spec.name.as_str().into();
             return Err(Rejected::NameTaken { kind: Kind::Snapshot, name: name.as_str().into(), holder });
@@ -102,11 +104,22 @@ impl Step<'_> {
         annotations: &Arc<BTreeMap<String, String>>,
         archive: &Name,
     ) -> Outcome {
+        self.has_archives(spec)?;
         self.create_with(spec, annotations, Job::Import { archive: archive.clone() }, None)
     }
 
+    /// Errs if the storage has no folder in which an archive would stay within reach.
+    fn has_archives(&self, spec: &ContainerSpec) -> Result<(), Rejected> {
+        let Some(storage) = self.state.storage(&spec.storage).filter(|it| it.kind.has_devices()) else { return Ok(()) };
+        Err(wrong_state(format!(
+            "storage {} is of kind {}, which keeps no archives; use `quoratectl backup`, or `container move --storage`",
+            storage.name,
+            storage.kind.word()
+        )))
+    }
+
     /// Creates a stopped container that gets its data from `job`.
-    fn create_with(
+    pub(super) fn create_with(
         &mut self,
         spec: &Arc<ContainerSpec>,
         annotations: &Arc<BTreeMap<String, String>>,
@@ -190,7 +203,7 @@ impl Step<'_> {
     /// The node has closed the epoch of the job.
     pub(super) fn job_over(&mut self, container: Container, on: NodeId, end: &End) {
         match end {
-            End::Done { bytes } => self.job_done(container, *bytes),
+            End::Done { bytes } => self.job_done(container, on, *bytes),
             // The node stopped everything, or did not see how the job ended. The job is repeated.
             End::Stopped | End::Exited(Exit::Unknown) => self.unplace(container, Unplaced::Stopped),
             End::StartFailed { reason } => self.job_not_begun(container, on, reason),
@@ -212,21 +225,28 @@ impl Step<'_> {
         self.unplace(container, Unplaced::Stopped);
     }
 
-    fn job_done(&mut self, mut container: Container, bytes: u64) {
+    fn job_done(&mut self, mut container: Container, on: NodeId, bytes: u64) {
         let Some(job) = container.job.take() else { return self.unplace(container, Unplaced::Stopped) };
+        // Only that node has the files that the job has made.
+        let is_local = self.state.storage(&container.spec.storage).is_some_and(|storage| storage.kind.is_local());
+        if is_local && (self.state.has_level(crate::level::BACKUPS) || matches!(*job, Job::Retrieve { .. })) {
+            container.home.get_or_insert(on);
+        }
         let kept = container.snapshots.iter().cloned();
         match &*job {
             Job::TakeSnapshot { name } => {
                 let (name, taken) = (name.clone(), self.state.clock());
                 let templates = container.spec.templates().cloned().collect();
-                let snapshot = Snapshot { name, epoch: container.epoch, taken, templates, bytes };
+                let snapshot = Snapshot { name, epoch: container.epoch, taken, templates, bytes, is_smeared: false };
                 container.snapshots = kept.chain([snapshot]).collect();
             }
             Job::Restore { .. }
             | Job::RemoveSnapshot { .. }
             | Job::Clone { .. }
             | Job::Export { .. }
-            | Job::Import { .. } => {}
+            | Job::Import { .. }
+            | Job::Retrieve { .. }
+            | Job::Adopt { .. } => {}
         }
         let name = container.spec.name.clone();
         self.events.push(Event::JobDone { container: container.id, name, job, bytes });
@@ -238,7 +258,12 @@ impl Step<'_> {
         let is_unborn = container.is_unborn();
         if let Some(job) = container.job.take() {
             let name = container.spec.name.clone();
-            self.events.push(Event::JobFailed { container: container.id, name, job, reason });
+            self.events.push(Event::JobFailed { container: container.id, name, job, reason: Arc::clone(&reason) });
+        }
+        if container.spec.backup.is_drill {
+            let id = container.id;
+            self.unplace(container, Unplaced::Stopped);
+            return self.drill_failed(id, &reason);
         }
         if is_unborn {
             container.desired = Desired::Deleted;

@@ -20,6 +20,9 @@ mod live;
 mod reports;
 mod failures;
 mod jobs;
+mod backups;
+mod mirrors;
+mod storage_moves;
 mod planned_work;
 mod groups;
 mod group_members;
@@ -31,10 +34,13 @@ mod tests;
 pub(crate) use containers::order_for;
 pub(crate) use failures::has_failed_on;
 
+pub(crate) use mirrors::check_ask;
+
+pub use mirrors::check_mirror_finding;
 pub use refusal_texts::plain_words;
 pub use reservations::check_disk_finding;
 pub use services::check_finding;
-pub use valid::program;
+pub use valid::{backup_id as check_backup_id, program, repository as check_repository};
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -70,6 +76,7 @@ pub enum Done {
     Container(ContainerId),
     Service(crate::ServiceId),
     Disk(crate::DiskId),
+    Volume(crate::VolumeId),
 }
 
 /// One applied entry.
@@ -152,6 +159,9 @@ pub enum Kind {
     Group,
     Service,
     Disk,
+    BackupTarget,
+    /// A backup, or other work beside a container, that waits or is under way.
+    Run,
 }
 
 impl fmt::Display for Kind {
@@ -165,6 +175,8 @@ impl fmt::Display for Kind {
             Kind::Network => "network",
             Kind::Service => "service",
             Kind::Disk => "disk",
+            Kind::BackupTarget => "backup target",
+            Kind::Run => "open run",
             Kind::Address => "address",
             Kind::Snapshot => "snapshot",
             Kind::Group => "group",
@@ -385,6 +397,8 @@ impl<'a> Step<'a> {
             RemoveNetwork { name } => self.remove_network(name),
             Service { service, command } => self.change_service(service, command),
             Disk { disk, command } => self.change_disk(disk, command),
+            Backup(command) => self.change_backups(command),
+            Mirror { volume, storage, command } => self.change_mirror(*volume, storage, command),
 
             ResetBudget { container } => self.reset_budget(*container),
             TryAgain { container } => self.try_again(*container),

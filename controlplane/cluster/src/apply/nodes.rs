@@ -226,6 +226,7 @@ impl Step<'_> {
             let by = format!("{claims} containers that may still run there; confirm that it is down").into();
             return Err(Rejected::InUse { kind: Kind::Node, what: node.name.as_str().into(), by });
         }
+        self.has_no_only_copy(id)?;
         if node.work.reboot_until.is_some() {
             self.give_up_reboot(&mut node);
         }

@@ -8,6 +8,19 @@ use crate::event::Event;
 use crate::model::ids::Name;
 use crate::model::storage::{Storage, StorageKind};
 use crate::model::template::Template;
+use crate::model::time::Span;
+
+/// A storage of kind mirror needs room for all its ports above the first, and for those of volumes that move between two.
+const FIRST_PORTS: std::ops::RangeInclusive<u32> = 1024..=65_535 - 2 * crate::MIRROR_PORTS;
+
+/// Checks the name of a pool or a user, which becomes an argument of Ceph's programs.
+fn ceph_name(field: &'static str, name: &str) -> Result<(), Rejected> {
+    let is_plain = name.bytes().all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it));
+    if is_plain && (1..=128).contains(&name.len()) && !name.starts_with('-') {
+        return Ok(());
+    }
+    Err(invalid(field, format!("{name:?} is not a name of letters, digits, dots, hyphens and underscores")))
+}
 
 impl Step<'_> {
     pub(super) fn register_template(&mut self, template: Template) -> Outcome {
@@ -60,13 +73,29 @@ impl Step<'_> {
                 valid::area("kind.loop.size_bytes", *bytes)?;
                 ("kind.loop.path", path)
             }
+            StorageKind::Mirror { path, bytes, first_port, replace_after } => {
+                valid::area("kind.mirror.size_bytes", *bytes)?;
+                if !FIRST_PORTS.contains(first_port) {
+                    let problem = format!("{first_port} is not between 1024 and {}", FIRST_PORTS.end());
+                    return Err(invalid("kind.mirror.first_port", problem));
+                } else if *replace_after < Span::seconds(10) {
+                    return Err(invalid("kind.mirror.replace_after_ms", "it is shorter than 10 s"));
+                }
+                ("kind.mirror.path", path)
+            }
+            StorageKind::Rbd { path, bytes, pool, user, config } => {
+                valid::area("kind.rbd.size_bytes", *bytes)?;
+                ceph_name("kind.rbd.pool", pool).and(ceph_name("kind.rbd.user", user))?;
+                valid::path("kind.rbd.config", config)?;
+                ("kind.rbd.path", path)
+            }
         };
         valid::path(field, path)?;
         if !path.starts_with('/') {
             return Err(invalid(field, format!("{path:?} is not absolute")));
         }
         if let Some(storage) = self.state.storage(name) {
-            let holder = format!("{} {}", storage.kind.word(), storage.kind.folder().unwrap_or_default()).into();
+            let holder = format!("{} {}", storage.kind.word(), storage.kind.folder()).into();
             return Err(Rejected::NameTaken { kind: Kind::Storage, name: name.as_str().into(), holder });
         }
         self.state.put_storage(Storage {

@@ -284,6 +284,14 @@ pub enum Command {
         disk: Name,
         command: crate::disks::DiskCommand,
     },
+    /// Changes a backup target or a run.
+    Backup(crate::backups::BackupCommand),
+    /// Changes the copies of a mirrored volume.
+    Mirror {
+        volume: crate::VolumeId,
+        storage: Name,
+        command: crate::volumes::MirrorCommand,
+    },
 
     // Failures and budgets.
     /// Forgives its failures. A container that was held for them is started again.

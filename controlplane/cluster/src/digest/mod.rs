@@ -64,6 +64,13 @@ pub(crate) enum Table {
     Group,
     Service,
     Disk,
+    BackupTarget,
+    Coverage,
+    Run,
+    EndedRun,
+    /// Absent until there has been a run.
+    LastRun,
+    Mirror,
 }
 
 /// The fields that exist once.

@@ -83,6 +83,12 @@ pub fn fault_on(state: &State, disk: &Disk, node: NodeId) -> Option<Arc<str>> {
     let is_reported = state.node_report(node).is_some_and(|kept| kept.report.devices.contains_key(&disk.name));
     match &disk.spec.backing {
         Backing::Device { path } if !is_reported => Some(format!("it has not looked for {path} yet").into()),
+        Backing::Image { storage, .. }
+            if let Some(mirror) = state.mirror(disk.id.into(), storage)
+                && crate::volumes::reach(state, mirror, node) != crate::volumes::Reach::Here =>
+        {
+            Some("it has no up-to-date copy of the disk".into())
+        }
         _ => loss_on(state, disk, node),
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::digest::StableHash;
+use crate::model::backup::Work;
 use crate::model::container::Container;
 use crate::model::disk::{Backing, Disk, DiskMode, DiskOperation, DiskUse, Urgency};
 use crate::model::ids::{DiskId, Name};
@@ -92,17 +93,21 @@ pub(crate) fn wanted_disks(state: &State, container: &Container, claim: Claim) -
             });
             let other = disk.writer().filter(|(holder, _)| *holder != container.id);
             wanted.holder = other.map(|(holder, held)| (state.container_name(holder).into(), held.number));
-            wanted.job = job_order(disk, container);
+            wanted.job = job_order(state, disk, container);
         }
         Some(Arc::new(wanted))
     };
     claim.spec(container).disks.iter().filter(|_| container.job.is_none()).map(wanted).collect()
 }
 
-fn job_order(disk: &Disk, container: &Container) -> Option<JobOrder> {
+fn job_order(state: &State, disk: &Disk, container: &Container) -> Option<JobOrder> {
     let job = disk.job.as_ref().filter(|job| job.container == container.id)?;
     let snapshot = disk.snapshot(&job.snapshot).map_or(job.number, |snapshot| snapshot.number);
     let mut keep: Vec<u64> = disk.snapshots.iter().map(|it| it.number).filter(|number| *number != snapshot).collect();
+    keep.extend(state.backups().runs.values().filter_map(|run| match &run.work {
+        Work::FillDisk(fill) if fill.disk == disk.name => Some(fill.snapshot),
+        _ => None,
+    }));
     keep.extend((job.operation != DiskOperation::RemoveSnapshot).then_some(snapshot));
     Some(JobOrder { number: job.number, operation: job.operation, snapshot, is_held: disk.writer().is_some(), keep })
 }

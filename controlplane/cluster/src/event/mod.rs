@@ -441,4 +441,6 @@ pub enum Event {
         disk: Name,
         what: crate::disks::DiskEvent,
     },
+    Backup(crate::backups::BackupEvent),
+    Mirror(crate::volumes::MirrorEvent),
 }

@@ -70,6 +70,8 @@ impl Event {
             NetworkRemoved { .. } => "network-removed",
             Service { what, .. } => what.kind(),
             Disk { what, .. } => what.kind(),
+            Backup(event) => event.kind(),
+            Mirror(event) => event.kind(),
             ContainerBacksOff { .. } => "container-backs-off",
             ContainerGivenUp { .. } => "container-given-up",
             ContainerBudgetReset { .. } => "container-budget-reset",
@@ -129,6 +131,8 @@ impl Event {
             Planned(event) => event.node(),
             Service { what, .. } => what.node(),
             Disk { what, .. } => what.node(),
+            Backup(event) => event.node,
+            Mirror(event) => Some(event.node),
             _ => None,
         }
     }
@@ -138,6 +142,8 @@ impl Event {
         match self {
             Service { what, .. } => what.container(),
             Disk { what, .. } => what.container(),
+            Backup(event) => event.container,
+            Mirror(event) => event.container,
             ContainerCreated { container, .. }
             | ContainerDesired { container, .. }
             | ContainerAnnotated { container, .. }

@@ -158,6 +158,8 @@ impl Tell for Event {
             NetworkRemoved { name } => write!(f, "network {name} removed"),
             Service { service, what } => write!(f, "service {service} {}", what.told(names)),
             Disk { disk, what } => crate::disks::OfDisk(disk, what).tell(names, f),
+            Backup(event) => event.tell(names, f),
+            Mirror(event) => f.write_str(&event.text),
             ContainerBacksOff { name, on, delay, restart, of, .. } => {
                 write!(f, "{name} failed on {}: restart {restart} of {of} in {delay}", names.node_name(*on))
             }

@@ -75,13 +75,15 @@ impl Level for Command {
             Command::RemoveNetwork { name: _ } => SYSTEM,
             Command::Service { service: _, command: _ } => super::BALANCE,
             Command::Disk { disk: _, command: _ } => super::DISKS,
+            Command::Backup(_) => super::BACKUPS,
+            Command::Mirror { .. } => super::VOLUMES,
 
             Command::ResetBudget { container: _ }
             | Command::Hold { container: _, reason: _ }
             | Command::Unhold { container: _ }
             | Command::FailOver { container: _, target: _ }
-            | Command::BeginJob { container: _, job: _ }
             | Command::CloneContainer { source: _, snapshot: _, name: _ } => SYSTEM,
+            Command::BeginJob { container: _, job } => job.level(),
             Command::SetHealth { container: _, change } => change.level().max(SYSTEM),
             Command::Work(_) => super::DRAINS,
             Command::Group(_) => super::GROUPS,

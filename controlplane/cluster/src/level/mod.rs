@@ -6,6 +6,7 @@
 
 mod table;
 mod commands;
+mod jobs;
 mod reduced;
 
 pub use reduced::{made_plain, of_report, plain, reduced};
@@ -73,8 +74,13 @@ pub const LATE_WRITES: u32 = 13;
 /// back, requests have fingerprints, and refusals are hashed by their code.
 pub const RULES: u32 = 13;
 
+/// Backups, with their targets and runs. Running containers have snapshots, and files of another cluster can be adopted.
+pub const BACKUPS: u32 = 14;
+/// Storages of the kinds mirror and rbd. Containers move between storages.
+pub const VOLUMES: u32 = 14;
+
 /// The highest level that this build reads.
-pub const NEWEST: u32 = 13;
+pub const NEWEST: u32 = 14;
 
 /// A value that is stored or sent.
 pub trait Level {
@@ -120,7 +126,7 @@ pub(crate) fn newest<const N: usize>(levels: [(u32, bool); N]) -> u32 {
 /// Returns the lowest level of an agent that runs `spec` as it is meant. An agent that does not know a probe passes over it, and the container
 /// runs as before.
 pub(crate) fn of_agent(state: &State, spec: &ContainerSpec) -> u32 {
-    let image = || state.storage(&spec.storage).is_some_and(|storage| storage.kind.has_block_volumes());
+    let image = || state.storage(&spec.storage).is_some_and(|storage| storage.kind.has_sizes());
     let named = |network: &Attachment| {
         let role = state.network(&network.network).map(|network| &network.plan.role);
         matches!(role, Some(NetworkRole::Public(access)) if access.names != NameService::default())
@@ -129,6 +135,11 @@ pub(crate) fn of_agent(state: &State, spec: &ContainerSpec) -> u32 {
         state.network(&network.network).and_then(|network| network.plan.access()).is_some_and(|access| access.strict)
     };
     let is_filtered = spec.privileges == Privileges::System && spec.networks.iter().any(strict);
-    let own = newest([(PORTS_AND_USERS, image() || spec.networks.iter().any(named)), (FILTERS, is_filtered)]);
+    let own = newest([
+        (PORTS_AND_USERS, image() || spec.networks.iter().any(named)),
+        (FILTERS, is_filtered),
+        (BACKUPS, spec.backup.is_drill),
+        (VOLUMES, crate::volumes::volumes_of(state, crate::ContainerId(0), spec).next().is_some()),
+    ]);
     spec.agent_level().max(own)
 }

@@ -5,8 +5,9 @@
 //! that store a field, and the agents that act on it. The plain settings have their levels in the table of [`settings`](crate::model::settings).
 
 use super::{
-    ACCESS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DISKS, DRAINS, FILTERS, FIRST, GROUPS, LATE_WRITES, Level, MIGRATION,
-    NETWORK_LOSS, PORTS_AND_USERS, PRIVILEGES, RECOVERY, REHEARSALS, SYSTEM, TEMPLATE_REPLICATION, TEMPLATES, newest,
+    ACCESS, BACKUPS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DISKS, DRAINS, FILTERS, FIRST, GROUPS, LATE_WRITES, Level,
+    MIGRATION, NETWORK_LOSS, PORTS_AND_USERS, PRIVILEGES, RECOVERY, REHEARSALS, SYSTEM, TEMPLATE_REPLICATION,
+    TEMPLATES, VOLUMES, newest,
 };
 use crate::command::{HealthChange, Registration, Report, Reported};
 use crate::model::container::{
@@ -108,6 +109,7 @@ since_for_members_and_agents! {
         moves: MIGRATION, FIRST;
         pause_max: REHEARSALS, FIRST;
         group: GROUPS, GROUPS;
+        backup: BACKUPS, FIRST;
     }
 }
 
@@ -151,8 +153,8 @@ since! {
         created: FIRST,
         addresses: FIRST,
         failure_history: inside,
-        snapshots: SYSTEM,
-        job: SYSTEM,
+        snapshots: SYSTEM inside,
+        job: SYSTEM inside,
     }
 
     FailureHistory {
@@ -209,6 +211,7 @@ since! {
 
     Score {
         astray: FIRST,
+        copies_lacking: VOLUMES,
         role: FIRST,
         flapping: CAPACITY,
         preferred_tier: FIRST,
@@ -359,6 +362,8 @@ since! {
         accounts: ACCESS,
         services: BALANCE,
         disks: DISKS,
+        backups: BACKUPS,
+        mirrors: VOLUMES,
         join_tokens: ACCESS,
         authorities: ACCESS,
         settings: inside,
@@ -492,6 +497,7 @@ impl Level for StorageKind {
             StorageKind::Directory { path: _ } => FIRST,
             StorageKind::Local { path: _ } => SYSTEM,
             StorageKind::Loop { path: _, bytes: _, protected: _ } => PORTS_AND_USERS,
+            StorageKind::Mirror { .. } | StorageKind::Rbd { .. } => VOLUMES,
         }
     }
 }
@@ -548,6 +554,7 @@ impl Level for Rejection {
             | Rejection::NetworkMissing { network: _, fault: _ } => SYSTEM,
             Rejection::RunsNoSystems => PRIVILEGES,
             Rejection::DiskUnseen { disk: _, fault: _ } | Rejection::DiskMemberThere { disk: _ } => DISKS,
+            Rejection::NoCopy { reason: _ } => VOLUMES,
             Rejection::PortTaken { port: _, by: _ } | Rejection::ForwardsNothing { fault: _ } => PORTS_AND_USERS,
             Rejection::GroupElsewhere { group: _ } => GROUPS,
             Rejection::TooClose { group: _ } | Rejection::WrongArchitecture { template: _, architecture: _ } => {

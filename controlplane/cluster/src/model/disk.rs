@@ -208,6 +208,11 @@ pub enum MountState {
 }
 
 impl Disk {
+    /// Whether no member has ever been given it, and nothing was restored into it.
+    pub fn is_untouched(&self) -> bool {
+        self.is_blank && self.number == 0
+    }
+
     /// Returns the member that may write to it.
     pub fn writer(&self) -> Option<(ContainerId, &Reservation)> {
         let only = self.reservations.iter().next().filter(|_| self.spec.mode == DiskMode::OneWriter);

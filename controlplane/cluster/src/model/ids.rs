@@ -36,6 +36,8 @@ numbers! {
     ServiceId "s"
     /// A shared disk. Drawn from the numbers of containers, and never used again.
     DiskId "d"
+    /// The block device of a container or a shared disk. It has the number of that.
+    VolumeId "v"
     /// One registration of a node: the log index of the entry that registered it. 0 = never registered.
     Incarnation "i"
     /// One run of an agent's program: a random number, drawn when it starts. 0 if the agent does not say.

@@ -6,27 +6,38 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::container::{Container, Desired, Placement};
+use super::container::{Container, Desired, Placement, added};
 use super::ids::{ContainerId, Epoch, Name};
 use super::time::WallTime;
-use crate::digest::StableHash;
+use crate::digest::{StableHash, Stream};
 use crate::names::{Ids, Names, Tell};
 
 /// Maximum number of snapshots of a container. Each is part of the replicated state and takes room on the storage.
 pub const SNAPSHOTS_MAX: usize = 64;
 
 /// A copy of a private area, beside it on the same storage. It never changes.
-#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
     /// Unique among those of its container.
     pub name: Name,
-    /// The epoch under which it was taken. No other copy of this area ever has the same.
+    /// The epoch under which it was taken, or for a running container [`Run::snapshot`](crate::Run::snapshot). No other
+    /// copy of this area ever has the same.
     pub epoch: Epoch,
     pub taken: WallTime,
     /// The templates beneath the area, the lowest first. The changes in the copy apply only to these.
     pub templates: Arc<[Name]>,
     /// Size of its files; less where the file system shares them with others.
     pub bytes: u64,
+    /// Files could change while they were copied, so it is not of one moment.
+    pub is_smeared: bool,
+}
+
+impl StableHash for Snapshot {
+    fn feed(&self, stream: &mut Stream) {
+        let Snapshot { name, epoch, taken, templates, bytes, is_smeared } = self;
+        (name, epoch, taken, templates, bytes).feed(stream);
+        added(250, is_smeared, stream);
+    }
 }
 
 /// Work that a node must do before the container can be started.
@@ -55,6 +66,18 @@ pub enum Job {
     Import {
         archive: Name,
     },
+    /// Replace the area by the files of a backup, which has `bytes`, and bring the templates that the storage lacks.
+    Retrieve {
+        target: Name,
+        backup: Arc<str>,
+        bytes: u64,
+        /// The container is new, and has no files without this job.
+        is_new: bool,
+    },
+    /// Begin the new container with the area that another cluster has left on its storage, under this id.
+    Adopt {
+        from: ContainerId,
+    },
 }
 
 impl Container {
@@ -69,7 +92,10 @@ impl Container {
 
     /// Whether it is a new container whose data does not exist yet.
     pub fn is_unborn(&self) -> bool {
-        matches!(self.job.as_deref(), Some(Job::Clone { .. } | Job::Import { .. }))
+        matches!(
+            self.job.as_deref(),
+            Some(Job::Clone { .. } | Job::Import { .. } | Job::Retrieve { is_new: true, .. } | Job::Adopt { .. })
+        )
     }
 
     /// Returns the container whose area is copied for this one, and which snapshot of it.
@@ -89,6 +115,8 @@ impl Tell for Job {
             Job::RemoveSnapshot { name } => write!(f, "removing snapshot {name}"),
             Job::Export { archive } => write!(f, "exporting to archive {archive}"),
             Job::Import { archive } => write!(f, "importing archive {archive}"),
+            Job::Retrieve { target, backup, .. } => write!(f, "restoring backup {backup:.8} from {target}"),
+            Job::Adopt { from } => write!(f, "adopting the files of {from} of another cluster"),
             Job::Clone { source, snapshot: None } => write!(f, "copying {}", names.container_name(*source)),
             Job::Clone { source, snapshot: Some(_) } => {
                 write!(f, "copying a snapshot of {}", names.container_name(*source))

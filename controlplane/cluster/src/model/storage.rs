@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::ids::{Name, Revision};
+use super::time::Span;
 use crate::digest::{StableHash, Stream};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +45,26 @@ pub enum StorageKind {
         /// Areas have multi-mount protection, which costs most of a minute after an end without a clean unmount.
         protected: bool,
     },
+    /// Each volume is a file on two nodes, which DRBD keeps equal.
+    Mirror {
+        /// A folder on each node's own disk, for its copies and for templates.
+        path: Arc<str>,
+        bytes: u64,
+        first_port: u32,
+        /// Time after which a copy whose node is away, or whose disk has failed, is made anew on another node.
+        replace_after: Span,
+    },
+    /// Each volume is an image in a pool of Ceph.
+    Rbd {
+        /// A folder on each node's own disk, for templates.
+        path: Arc<str>,
+        bytes: u64,
+        pool: Arc<str>,
+        /// The user of Ceph, without `client.`.
+        user: Arc<str>,
+        /// The path of Ceph's configuration on every node.
+        config: Arc<str>,
+    },
 }
 
 /// The first kind keeps the hash from when it was the only one, so older state hashes stay valid.
@@ -53,23 +74,41 @@ impl StableHash for StorageKind {
             StorageKind::Directory { path } => path.feed(stream),
             StorageKind::Local { path } => (self.word(), path).feed(stream),
             StorageKind::Loop { path, bytes, protected } => (self.word(), path, bytes, protected).feed(stream),
+            StorageKind::Mirror { path, bytes, first_port, replace_after } => {
+                (self.word(), path, bytes, first_port, replace_after).feed(stream)
+            }
+            StorageKind::Rbd { path, bytes, pool, user, config } => {
+                (self.word(), path, bytes, pool, user, config).feed(stream)
+            }
         }
     }
 }
 
 impl StorageKind {
-    /// Returns the folder that it is, at the same path on every node. A kind that consists of block devices has none.
-    pub fn folder(&self) -> Option<&str> {
-        match self {
-            StorageKind::Directory { path } | StorageKind::Local { path } | StorageKind::Loop { path, .. } => {
-                Some(path)
-            }
-        }
+    /// Returns its folder, which has the same path on every node and holds its templates.
+    pub fn folder(&self) -> &str {
+        use StorageKind::*;
+        let (Directory { path } | Local { path } | Loop { path, .. } | Mirror { path, .. } | Rbd { path, .. }) = self;
+        path
+    }
+
+    /// Whether all nodes see the same files in its folder.
+    pub fn has_shared_folder(&self) -> bool {
+        matches!(self, StorageKind::Directory { .. } | StorageKind::Loop { .. })
     }
 
     /// Whether every container on it gets a file system of its own, with a size.
-    pub fn has_block_volumes(&self) -> bool {
-        matches!(self, StorageKind::Loop { .. })
+    pub fn has_sizes(&self) -> bool {
+        matches!(self, StorageKind::Loop { .. }) || self.has_devices()
+    }
+
+    /// Whether everything of a container lies in a block device, which only one node at a time can open.
+    pub fn has_devices(&self) -> bool {
+        matches!(self, StorageKind::Mirror { .. } | StorageKind::Rbd { .. })
+    }
+
+    pub fn is_mirror(&self) -> bool {
+        matches!(self, StorageKind::Mirror { .. })
     }
 
     /// Whether its data is on one node only.
@@ -83,6 +122,8 @@ impl StorageKind {
             StorageKind::Directory { .. } => "directory",
             StorageKind::Local { .. } => "local",
             StorageKind::Loop { .. } => "loop",
+            StorageKind::Mirror { .. } => "mirror",
+            StorageKind::Rbd { .. } => "rbd",
         }
     }
 }

@@ -93,3 +93,17 @@ impl fmt::Display for Span {
         }
     }
 }
+
+impl WallTime {
+    /// Returns how long ago `earlier` was; zero if it lies in the future.
+    pub const fn since(self, earlier: WallTime) -> Span {
+        Span::millis(self.0.saturating_sub(earlier.0))
+    }
+}
+
+impl Add<Span> for WallTime {
+    type Output = WallTime;
+    fn add(self, span: Span) -> WallTime {
+        WallTime(self.0.saturating_add(span.as_millis()))
+    }
+}

@@ -46,6 +46,7 @@ impl<'a> Piece<'a> {
         coming().try_for_each(|request| case(request).judge())?;
         let mut score = Score { astray: false, flapping: load.flaps, ..Score::of(&case(&self.seekers[0])) };
         for other in self.seekers[1..].iter().filter(|_| self.state.has_level(RULES)).map(|it| Score::of(&case(it))) {
+            score.copies_lacking += other.copies_lacking;
             score.same_node += other.same_node;
             score.same_domain += other.same_domain;
             // The preferred owners of the group replace those of its members, and count once.

@@ -39,6 +39,23 @@ pub fn lacks_templates_only(state: &State, container: &Container, node: &Node) -
     rules::PlacementRequest::of(state, container).at(node, state.used(node.id)).lacks_templates_only()
 }
 
+/// Returns the best node that could take `container` if copies of its mirrors were brought there.
+pub fn best_with_copies(state: &State, container: &Container, suspects: &BTreeSet<NodeId>) -> Option<NodeId> {
+    let mut request = rules::PlacementRequest::with_its_group(state, container);
+    request.awaits_copies = true;
+    let cases =
+        state.nodes().filter(|node| !suspects.contains(&node.id)).map(|node| request.at(node, state.used(node.id)));
+    cases.filter(|case| case.judge().is_ok()).map(|case| Score::of(&case)).min().map(|score| score.node)
+}
+
+/// Returns how well `node` would suit `container` after the loss of its own; `None` if it could not take it.
+pub fn as_partner(state: &State, container: &Container, node: &Node) -> Option<Score> {
+    let mut request = rules::PlacementRequest::with_its_group(state, container);
+    request.awaits_copies = true;
+    let case = request.at(node, state.used(node.id));
+    (case.judge().is_ok() || case.lacks_templates_only()).then(|| Score::of(&case))
+}
+
 /// Returns the nodes that may take `container`, best first, without `exclude` and the suspects. Equal scores are
 /// ordered by node id, so that all members agree.
 pub fn candidates(
@@ -183,6 +200,10 @@ pub enum Rejection {
     DiskMemberThere {
         disk: Name,
     },
+    /// The node has no up-to-date copy of a mirror, or cannot read the source of a clone.
+    NoCopy {
+        reason: Arc<str>,
+    },
 }
 
 impl Rejection {
@@ -200,6 +221,7 @@ impl Rejection {
             Rejection::RunsNoSystems => "runs-no-systems",
             Rejection::DiskUnseen { .. } => "disk-unseen",
             Rejection::DiskMemberThere { .. } => "disk-member-there",
+            Rejection::NoCopy { .. } => "no-copy",
             Rejection::GaveUpHere => "gave-up-here",
             Rejection::NoRuntime => "no-runtime",
             Rejection::CpuShort { .. } => "cpu-short",
@@ -245,6 +267,7 @@ impl fmt::Display for Rejection {
             Rejection::GroupElsewhere { group } => write!(f, "its group {group} is on another node"),
             Rejection::DiskUnseen { disk, fault } => write!(f, "disk {disk} cannot be used there: {fault}"),
             Rejection::DiskMemberThere { disk } => write!(f, "another member of disk {disk} is there"),
+            Rejection::NoCopy { reason } => f.write_str(reason),
             Rejection::GaveUpHere => f.write_str("it failed there again and again within the last hour"),
             Rejection::NoRuntime => f.write_str("no runtime works there"),
             Rejection::CpuShort { missing_millis } => write!(f, "{missing_millis} mCPU short"),

@@ -44,6 +44,10 @@ impl Rejection {
             Rejection::DiskUnseen { disk, .. } => {
                 format!("make it available on {node}; see `quoratectl disk show {disk}`")
             }
+            Rejection::NoCopy { .. } => {
+                "bring back a node that has a current copy; `quoratectl cluster status` says what else can be done"
+                    .to_owned()
+            }
             Rejection::DiskMemberThere { disk } => {
                 format!("add a node, `quoratectl disk set {disk} --together`, or {stop}")
             }

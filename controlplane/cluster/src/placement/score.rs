@@ -7,7 +7,7 @@ use std::fmt;
 use planted::planted;
 use serde::{Deserialize, Serialize};
 
-use super::rules::{Case, anti_affinity};
+use super::rules::{Case, anti_affinity, copies};
 use crate::digest::{StableHash, Stream};
 use crate::level::RULES;
 use crate::model::container::{Placement, Unplaced, added};
@@ -20,6 +20,8 @@ pub struct Score {
     /// The node does not fit the container's history: one that ended or was unhealthy restarts on its node, and one that its
     /// node gave up goes to another.
     pub astray: bool,
+    /// Copies of its mirrors that would have to be brought there first.
+    pub copies_lacking: u32,
     /// A standby node is used only if no active one fits.
     pub role: Role,
     /// The node has fallen silent again and again lately, as the leader saw it.
@@ -42,6 +44,7 @@ impl StableHash for Score {
     fn feed(&self, stream: &mut Stream) {
         let Score {
             astray,
+            copies_lacking,
             role,
             flapping,
             preferred_tier,
@@ -55,6 +58,7 @@ impl StableHash for Score {
         added(7, same_node, stream);
         added(8, same_domain, stream);
         added(9, flapping, stream);
+        added(10, copies_lacking, stream);
     }
 }
 
@@ -70,6 +74,7 @@ impl Score {
         let (same_node, same_domain) = anti_affinity::others_near(case);
         Score {
             astray: is_astray(case),
+            copies_lacking: copies::lacking(case),
             role: if planted!("standby-counted-as-free") { Role::Active } else { case.node.role },
             flapping: false,
             preferred_tier: tier.unwrap_or(tiers.len()) as u32,
@@ -122,8 +127,9 @@ impl fmt::Display for Score {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{}{}{}, tier {}, {}memory headroom {}.{} %, cpu headroom {}.{} %",
+            "{}{}{}{}, tier {}, {}memory headroom {}.{} %, cpu headroom {}.{} %",
             if self.astray { "ranked lower because of where it last ran, " } else { "" },
+            if self.copies_lacking > 0 { "needs a copy of its files first, " } else { "" },
             self.role,
             if self.flapping { ", flapping" } else { "" },
             self.preferred_tier,

@@ -23,6 +23,7 @@ use crate::model::node::{Intent, Node};
 use crate::model::resources::Resources;
 use crate::placement::{self, Rejection, Unplaceable};
 use crate::state::{Claim, State};
+use crate::volumes::{self, Reach};
 
 /// Number of nodes that are checked for enough room for everything, before a failover is rehearsed.
 const ASKED: usize = 3;
@@ -282,7 +283,9 @@ fn spec_of(state: &State, command: &Command) -> Option<Arc<ContainerSpec>> {
         | Command::Unhold { container }
         | Command::ResetBudget { container } => {
             let is_like_new = |it: &&Arc<Container>| {
-                let is_bound = state.storage(&it.spec.storage).is_some_and(|storage| storage.kind.is_local());
+                let is_bound = state
+                    .storage(&it.spec.storage)
+                    .is_some_and(|storage| storage.kind.is_local() || storage.kind.is_mirror());
                 !is_bound && it.start_failures.is_empty() && it.failure_history().failovers.is_empty()
             };
             state.container(*container).filter(is_like_new).map(|it| Arc::clone(&it.spec))
@@ -422,7 +425,7 @@ struct Rehearsed {
 fn lose(state: &State, lost: &[&Arc<Node>]) -> Rehearsed {
     let ran: BTreeSet<ContainerId> =
         lost.iter().flat_map(|node| guaranteed_on(state, node.id)).map(|container| container.id).collect();
-    let mut without = state.clone();
+    let mut without = super::mirrors::with_new_ones_complete(state);
     for Node { id: node, health, .. } in lost.iter().map(|node| &***node) {
         let (node, incarnation, reason) = (*node, health.incarnation(), Arc::<str>::from("rehearsed"));
         let cause = FenceCause::Operator { reason: Arc::clone(&reason) };
@@ -544,11 +547,17 @@ impl<'a> Room<'a> {
         let together = sum(ran());
         let roomy =
             self.nodes.iter().filter(|(node, left)| together.within(*left) && !lost.iter().any(|it| it.id == node.id));
+        // A failover cannot wait for a copy, as a move can.
+        let has_copies = |it: &Container, node: NodeId| {
+            self.state
+                .mirrors_for(it.id, &it.spec)
+                .all(|mirror| volumes::reach(self.state, mirror, node) == Reach::Here)
+        };
         // Two containers with the same port, anti-affinity group or disk may each fit there, but not together.
         ran().all(|it| it.spec.ports.is_empty() && it.spec.apart.is_empty() && it.spec.disks.is_empty())
-            && roomy
-                .take(ASKED)
-                .any(|(node, _)| ran().all(|it| placement::feasible_with_group(self.state, it, node.id)))
+            && roomy.take(ASKED).any(|(node, _)| {
+                ran().all(|it| has_copies(it, node.id) && placement::feasible_with_group(self.state, it, node.id))
+            })
     }
 
     fn loss(&self, node: &Arc<Node>) -> Loss {

@@ -192,7 +192,18 @@ fn release(draft: &mut Draft, member: ContainerId) {
 /// Stops the members whose turn it is.
 pub(super) fn stop_members(draft: &mut Draft) {
     let (state, now) = (&draft.scratch, draft.now);
-    let next = state.groups().flat_map(|group| Members::of(state, group, now).next_to_stop());
+    // A group that moves runs on until its next node has the copies of all members.
+    let awaits_copies = |group: &Group| {
+        let waits = |member: &Arc<Container>| {
+            let is_running = member.desired == crate::Desired::Running && member.assignment().is_some();
+            group
+                .node
+                .is_some_and(|node| is_running && crate::volumes::awaited_copies(state, member, node).next().is_some())
+        };
+        state.group_members(&group.name).any(waits)
+    };
+    let groups = state.groups().filter(|group| !awaits_copies(group));
+    let next = groups.flat_map(|group| Members::of(state, group, now).next_to_stop());
     for (container, epoch) in next.map(|member| (member.id, member.epoch)).collect::<Vec<_>>() {
         if !draft.is_full() {
             draft.propose(Command::Group(GroupCommand::StopMember { container, epoch }), None);

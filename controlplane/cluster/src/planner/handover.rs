@@ -23,7 +23,10 @@ pub(super) fn carry_on(draft: &mut Draft) {
         if let Some(reason) = lost_target(&draft.scratch, &container).or_else(|| ended_loss(&draft.scratch, &container))
         {
             draft.propose(Command::AbortHandover { container: id, epoch, reason: reason.into() }, Some(target));
-        } else if *ready && !draft.observed.suspects.contains(&target) {
+        } else if *ready
+            && !draft.observed.suspects.contains(&target)
+            && crate::volumes::awaited_copies(&draft.scratch, &container, target).next().is_none()
+        {
             let source =
                 container.assignment().map(|held| held.node).filter(|from| lacks(&draft.scratch, &container, *from));
             draft.propose(Command::BeginHandoff { container: id, epoch }, None);

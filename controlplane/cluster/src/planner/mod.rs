@@ -14,6 +14,7 @@ mod failback;
 mod template_replication;
 mod services;
 mod disks;
+mod mirrors;
 mod capacity;
 mod whatif;
 #[cfg(test)]
@@ -91,7 +92,7 @@ pub struct Plan {
 
 /// Returns the next steps, in this order: raise the feature level, balance services, reserve disks, act on time limits, continue handovers,
 /// forgive failures that a loss explains, place waiting containers, move containers that have lost a storage or
-/// network, empty draining nodes, bring groups home, stop members of groups.
+/// network, empty draining nodes, bring groups home, stop members of groups, add and replace copies of mirrors.
 /// Empty if there is nothing to do; at most [`COMMANDS_MAX`] commands.
 pub fn plan(state: &State, observed: &Observed, now: WallTime) -> Plan {
     if state.awaited_from_before().is_some() {
@@ -115,6 +116,7 @@ pub fn plan(state: &State, observed: &Observed, now: WallTime) -> Plan {
         failback::bring_home(&mut draft);
     }
     groups::stop_members(&mut draft);
+    mirrors::keep_whole(&mut draft);
     Plan { based_on: state.revision(), commands: draft.commands }
 }
 

@@ -141,7 +141,13 @@ impl Rankings {
         suspects: &BTreeSet<NodeId>,
     ) -> Decision {
         // Its place changes the scores of every node for the other containers of its groups and disks.
-        if !container.spec.apart.is_empty() || container.spec.group.is_some() || !container.spec.disks.is_empty() {
+        // And no two containers have their copies on the same nodes.
+        let has_copies = state.mirrors_of(container.id.into()).next().is_some() || container.copies().is_some();
+        if !container.spec.apart.is_empty()
+            || container.spec.group.is_some()
+            || !container.spec.disks.is_empty()
+            || has_copies
+        {
             let ranking = Ranking::of(state, container, &self.loads, suspects);
             let mut decision = ranking.decision(container.id, Trigger::Retry, &self.loads, self.based_on);
             decision.trigger = trigger(decision.chosen);

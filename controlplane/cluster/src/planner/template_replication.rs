@@ -4,6 +4,7 @@
 //! files and decides when to try again.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::model::container::{Container, Desired};
 use crate::model::ids::{Name, NodeId};
@@ -36,8 +37,9 @@ pub fn missing_templates(state: &State) -> Vec<MissingTemplate> {
     }
     let missing = |((storage, template), containers): ((&Name, &Name), Vec<&Container>)| {
         let (storage, template) = (state.storage(storage)?, state.template(template)?);
-        let per_node = storage.kind.is_local();
+        let per_node = !storage.kind.has_shared_folder();
         let nodes = match Sights::of(state, storage, template)? {
+            sights if storage.kind.has_devices() => sights.taking_over(state, &containers, template),
             sights if per_node => sights.fetching_for(state, &containers, template),
             sights => sights.bringing_for(&containers, template),
         };
@@ -69,7 +71,7 @@ impl<'a> Sights<'a> {
             match report.templates.sight(template, storage) {
                 TemplateSight::Absent if is_elsewhere(state, &report.templates, template) => sights.holding.push(node),
                 TemplateSight::Absent => sights.lacking.push(node),
-                TemplateSight::Present | TemplateSight::Damaged if !storage.kind.is_local() => return None,
+                TemplateSight::Present | TemplateSight::Damaged if storage.kind.has_shared_folder() => return None,
                 _ => {}
             }
         }
@@ -91,6 +93,14 @@ impl<'a> Sights<'a> {
         }
         let fetching = self.lacking.into_iter().filter(|_| !template.origin.is_empty());
         self.holding.into_iter().chain(fetching).map(|node| node.id).collect()
+    }
+
+    /// For storages of block devices, whose templates every node has for itself: the nodes that may take a container over.
+    fn taking_over(self, state: &State, containers: &[&Container], template: &Template) -> Vec<NodeId> {
+        let may = |node: &&Node| containers.iter().any(|container| lacks_templates_only(state, container, node));
+        let is_there = |node: &Arc<Node>| node.up().is_some() && state.sight(node, template) == TemplateSight::Present;
+        let has_source = !template.origin.is_empty() || state.nodes().any(is_there);
+        self.lacking.into_iter().filter(|_| has_source).filter(may).map(|node| node.id).collect()
     }
 
     /// For local storages: the nodes that would take a waiting container if they had the template.

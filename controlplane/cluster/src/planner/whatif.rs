@@ -185,7 +185,7 @@ impl<'a> Rehearsal<'a> {
         let settings = self.state.settings().clone();
         self.state.set_settings(Settings { handovers: u32::MAX, handovers_per_node: u32::MAX, ..settings });
         for _ in 0..ROUNDS_MAX {
-            let mut changed = self.play_agents();
+            let mut changed = self.play_agents() | super::mirrors::complete(&mut self.state, |_| true);
             for command in plan(&self.state, self.observed, self.now).commands {
                 changed |= self.suppose(command).is_ok();
             }

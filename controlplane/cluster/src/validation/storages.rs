@@ -2,12 +2,15 @@
 //! wait. `quoratectl validate`, `storage show` and the page all say this.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::cluster_wide::named;
 use super::{Check, Verdict};
+use crate::model::mirror::{Mirror, MirrorCopy};
 use crate::model::report::{LateWrites, NfsMount, StorageFinding};
 use crate::model::storage::{Storage, StorageKind};
 use crate::state::State;
+use crate::volumes;
 
 const USE_A_POWER_SWITCH: &str = "keep it on another network than the heartbeats, and fence by a power switch";
 
@@ -16,7 +19,27 @@ pub fn shared_storage(state: &State, storage: &Storage) -> Vec<Check> {
     let up = state.nodes().filter(|node| node.up().is_some());
     let findings = up
         .filter_map(|node| Some((node.name.as_str(), state.node_report(node.id)?.report.storages.get(&storage.name)?)));
-    judge(storage, &findings.collect::<Vec<_>>())
+    let mut checks = judge(storage, &findings.collect::<Vec<_>>());
+    checks.extend(storage.kind.is_mirror().then(|| copies(state, storage)));
+    checks
+}
+
+fn copies(state: &State, storage: &Storage) -> Check {
+    let check = Check::new("mirror-copies", storage.name.as_str(), "two of each volume, in two failure domains");
+    let all = || state.mirrors().filter(|mirror| mirror.storage == storage.name);
+    let domain = |copy: &MirrorCopy| state.node(copy.node).map(|it| &it.failure_domain).filter(|it| !it.is_empty());
+    let is_near = |it: &&Arc<Mirror>| matches!(&it.copies[..], [one, other] if domain(one).is_some() && domain(one) == domain(other));
+    if state.nodes().filter(|node| volumes::offers(state, node, &storage.name)).count() < 2 {
+        let remedy = format!("`quoratectl storage show {}` says what the nodes lack", storage.name);
+        check.bad(Verdict::Warn, "fewer than two nodes can use it", remedy)
+    } else if let Some(trouble) = all().find_map(|mirror| volumes::trouble(state, mirror)) {
+        check.bad(Verdict::Warn, trouble, format!("`quoratectl storage show {}` lists all copies", storage.name))
+    } else if let Some(mirror) = all().find(is_near) {
+        let measured = format!("both copies of {} are in one failure domain", state.volume_name(mirror.volume));
+        check.bad(Verdict::Warn, measured, "move it to a node in another one; its second copy stays behind")
+    } else {
+        check.good(format!("none of its {} volumes lacks a copy", all().count()))
+    }
 }
 
 fn judge(storage: &Storage, findings: &[(&str, &StorageFinding)]) -> Vec<Check> {

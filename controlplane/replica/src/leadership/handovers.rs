@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::command::{Command, TARGET_WAS_LATE};
+use cluster::volumes::awaited_copies;
 use cluster::{
     Assignment, Container, ContainerId, Epoch, FenceCause, Health, Incarnation, Moment, NodeId, OnQuorumLoss, Order,
     Placement, Revision, Span, State,
@@ -132,6 +133,10 @@ impl Overdue {
         for container in draft.state.handovers() {
             let Placement::Assigned(assignment) = &container.placement else { continue };
             let (phase, begun, budget) = match assignment.order {
+                // The budget begins when the target has the files.
+                Order::Prepare { target, .. } if awaited_copies(draft.state, container, target).next().is_some() => {
+                    continue;
+                }
                 Order::Prepare { since, .. } => (Phase::Prepare, since, PREPARE_BUDGET),
                 // The budget begins when the node is told to stop it.
                 Order::Handoff { .. } if cluster::services::is_draining(draft.state, container) => continue,

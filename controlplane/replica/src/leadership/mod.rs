@@ -10,6 +10,7 @@ mod returns;
 mod sessions;
 mod services;
 mod disks;
+mod mirrors;
 mod silence;
 mod storages;
 
@@ -225,6 +226,7 @@ impl Leadership {
             self.is_settled() && self.returns.watch(draft.now, draft.state) && !planted!("drain-is-not-resumed");
         self.planning.wanted |= services::are_concerned(draft.state, events, outcome);
         self.planning.wanted |= disks::are_concerned(draft.state, outcome);
+        self.planning.wanted |= mirrors::are_concerned(draft.state, outcome);
         self.sessions.applied(draft.state, events, outcome);
     }
 

@@ -88,6 +88,7 @@ impl Sessions {
         {
             services::nodes_of(state, service).into_iter().for_each(|node| self.mark(node));
         }
+        super::mirrors::nodes_concerned(state, events, outcome).into_iter().for_each(|node| self.mark(node));
         // Annotations and health change nothing of what a node is to do.
         let is_idle = |event: &&Event| {
             use Event::{ContainerAnnotated, ContainerReady, ContainerUnready};
@@ -218,7 +219,8 @@ impl Session {
         }
         let (items, wanted) = desired(draft.state, self.node, incarnation);
         let services = services::wanted_services(draft.state, self.node, incarnation).into();
-        let mut watch = Watch { takeovers_fence, ..Watch::of(draft.state) };
+        let volumes = cluster::volumes::watched(draft.state, self.node);
+        let mut watch = Watch { takeovers_fence, volumes, ..Watch::of(draft.state) };
         if wanted.iter().any(|(_, it)| it.spec.privileges == Privileges::System && !it.interfaces.is_empty()) {
             watch.nodes = Arc::clone(addresses);
         }
@@ -378,6 +380,12 @@ impl Leadership {
                 session.speaks_for(incarnation);
                 if is_up(&health, incarnation) {
                     super::disks::reported(node, incarnation, findings, draft);
+                }
+            }
+            ToLeader::Mirrors { incarnation, findings } => {
+                session.speaks_for(incarnation);
+                if is_up(&health, incarnation) {
+                    super::mirrors::reported(node, incarnation, findings, draft);
                 }
             }
             ToLeader::Holding { incarnation, revision, missing } => {

@@ -13,6 +13,8 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use proto::rest::{Rest, openapi, without_body};
 use proto::v1::access_service_server::AccessServiceServer;
+use proto::v1::backup_service_server::BackupServiceServer;
+use proto::v1::backup_target_service_server::BackupTargetServiceServer;
 use proto::v1::balance_service_server::BalanceServiceServer;
 use proto::v1::cluster_service_server::ClusterServiceServer;
 use proto::v1::container_service_server::ContainerServiceServer;
@@ -97,6 +99,11 @@ impl Router {
             .add_service(limited!(DashboardServiceServer, Dashboard::new(gateway.clone())))
             .add_service(limited!(BalanceServiceServer, crate::api::services::Services(gateway.clone())))
             .add_service(limited!(DiskServiceServer, crate::api::disks::Disks(gateway.clone())))
+            .add_service(limited!(
+                BackupTargetServiceServer,
+                crate::api::backup_targets::BackupTargets(gateway.clone())
+            ))
+            .add_service(limited!(BackupServiceServer, crate::api::backups::Backups(gateway.clone())))
             .add_service(limited!(EventServiceServer, EventApi(gateway.clone())))
             .add_service(limited!(ManifestServiceServer, Manifests(gateway.clone())))
             .add_service(limited!(PlanServiceServer, Plans(gateway.clone())))

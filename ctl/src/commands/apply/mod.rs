@@ -1,6 +1,7 @@
-//! `apply`, `delete` and `get`: manifests. Shows the differences, then changes one object after another. Changes
+//! `apply` and `delete`: manifests. Shows the differences, then changes one object after another. Changes
 //! nothing while any object would be refused; applying the manifest again continues after a failure.
 
+mod get;
 mod selection;
 
 use std::future::Future;
@@ -15,7 +16,7 @@ use prost::Message;
 use proto::{Problem, v1};
 use tonic::Code;
 
-use self::selection::{Selected, selected};
+pub use self::get::{Get, current, get};
 use crate::client::Failure;
 use crate::commands::template;
 use crate::errors::CliError;
@@ -61,18 +62,6 @@ pub struct Delete {
     files: Files,
     #[command(flatten)]
     wait: Wait,
-}
-
-#[derive(Args)]
-#[command(after_help = "Example: quoratectl get container web > web.yaml")]
-pub struct Get {
-    /// Objects to print: a kind (`containers`), an object (`container web` or `containers/web`), or several of these.
-    /// Kinds are storages, templates, networks, services, nodes, groups and containers [default: all but nodes]
-    #[arg(value_name = "KIND [NAME]")]
-    objects: Vec<String>,
-    /// Answer from the state of the member that is asked, which may be old; works without a majority
-    #[arg(long)]
-    stale: bool,
 }
 
 pub async fn apply(session: &Session, asked: Apply) -> Result<()> {
@@ -125,7 +114,7 @@ async fn name_templates(session: &Session, objects: &mut [Object]) -> Result<()>
 }
 
 /// Applies one object, and returns the revision of that change.
-async fn make(session: &Session, what: What, desired: i32, restart: bool) -> Result<u64, Failure> {
+pub(super) async fn make(session: &Session, what: What, desired: i32, restart: bool) -> Result<u64, Failure> {
     let request_id = String::new();
     match what {
         What::Storage(storage) => {
@@ -150,6 +139,10 @@ async fn make(session: &Session, what: What, desired: i32, restart: bool) -> Res
             .map(|it| it.revision),
         What::Disk(disk) => {
             session.client.ask(v1::ApplyDiskRequest { request_id, disk: Some(disk) }).await.map(|it| it.revision)
+        }
+        What::BackupTarget(target) => {
+            let request = v1::ApplyBackupTargetRequest { request_id, target: Some(target) };
+            session.client.ask_slowly(request).await.map(|it| it.revision)
         }
         What::Node(v1::NodeSpec { role: 0, .. }) => Ok(0),
         What::Node(v1::NodeSpec { name: node, role }) => {
@@ -217,6 +210,7 @@ async fn forget(session: &Session, what: &What) -> Result<u64, Failure> {
         What::Group(_) => session.client.ask(v1::RemoveGroupRequest { request_id, group: name }).await,
         What::Service(_) => session.client.ask(v1::RemoveServiceRequest { request_id, service: name }).await,
         What::Disk(_) => session.client.ask(v1::RemoveDiskRequest { request_id, disk: name }).await,
+        What::BackupTarget(_) => session.client.ask(v1::RemoveBackupTargetRequest { request_id, target: name }).await,
         // The plan has refused the manifest if such a node exists.
         What::Node(_) => return Ok(0),
         What::Container(_) => session.client.ask(v1::DeleteContainerRequest { request_id, container: name }).await,
@@ -238,93 +232,6 @@ fn layer_of(object: &Object) -> u8 {
 
 fn is_container(object: &Object) -> bool {
     matches!(object.what, What::Container(_))
-}
-
-pub async fn get(session: &Session, asked: &Get) -> Result<()> {
-    let stale = asked.stale;
-    let objects = selected(&asked.objects)?;
-    let whole = objects.is_empty();
-    let wanted = |kind: &str| whole && kind != "node" || objects.iter().any(|it| it.kind == kind);
-    let mut manifest = v1::Manifest::default();
-    if wanted("storage") {
-        let request = v1::ListStoragesRequest { stale, ..v1::ListStoragesRequest::default() };
-        manifest.storages = session.client.ask_all(request).await.context("list the storages")?.storages;
-    }
-    if wanted("template") {
-        let request = v1::ListTemplatesRequest { stale, ..v1::ListTemplatesRequest::default() };
-        manifest.templates = session.client.ask_all(request).await.context("list the templates")?.templates;
-    }
-    if wanted("network") {
-        let request = v1::ListNetworksRequest { stale, ..v1::ListNetworksRequest::default() };
-        manifest.networks = session.client.ask_all(request).await.context("list the networks")?.networks;
-    }
-    if wanted("service") {
-        let request = v1::ListServicesRequest { stale, ..v1::ListServicesRequest::default() };
-        manifest.services = match session.client.ask_all(request).await {
-            // Members of an older version have none.
-            Err(failure) if whole && failure.problem().code == tonic::Code::Unimplemented => Vec::new(),
-            listed => listed.context("list the services")?.services,
-        };
-    }
-    if wanted("disk") {
-        manifest.disks = match session.client.ask_all(v1::ListDisksRequest { stale, ..Default::default() }).await {
-            Err(failure) if whole && failure.problem().code == tonic::Code::Unimplemented => Vec::new(),
-            listed => listed.context("list the disks")?.disks,
-        };
-    }
-    if wanted("node") {
-        let request = v1::ListNodesRequest { stale, ..v1::ListNodesRequest::default() };
-        let nodes = session.client.ask_all(request).await.context("list the nodes")?.nodes;
-        manifest.nodes = nodes.into_iter().map(|node| v1::NodeSpec { name: node.name, role: node.role }).collect();
-    }
-    if wanted("container") {
-        let request = v1::ListContainersRequest { stale, ..v1::ListContainersRequest::default() };
-        let containers = session.client.ask_all(request).await.context("list the containers")?.containers;
-        let is_to_stay = |container: &v1::Container| container.desired() != v1::DesiredState::Deleted;
-        manifest.containers =
-            containers.into_iter().filter(is_to_stay).filter_map(|container| container.spec).collect();
-    }
-    // Members from before groups existed cannot list them.
-    if wanted("group") {
-        match session.client.ask_all(v1::ListGroupsRequest { stale, ..Default::default() }).await {
-            Err(Failure::Problem(Problem { code: Code::Unimplemented, .. })) if whole => {}
-            listed => {
-                manifest.groups =
-                    listed.context("list the groups")?.groups.into_iter().filter_map(|it| it.spec).collect()
-            }
-        }
-    }
-    for Selected { kind, name } in &objects {
-        let Some(name) = name else { continue };
-        let there = match *kind {
-            "storage" => manifest.storages.iter().any(|it| it.name == *name),
-            "template" => manifest.templates.iter().any(|it| it.name == *name),
-            "network" => manifest.networks.iter().any(|it| it.name == *name),
-            "service" => manifest.services.iter().any(|it| it.name == *name),
-            "disk" => manifest.disks.iter().any(|it| it.name == *name),
-            "node" => manifest.nodes.iter().any(|it| it.name == *name),
-            "group" => manifest.groups.iter().any(|it| it.name == *name),
-            _ => manifest.containers.iter().any(|it| it.name == *name),
-        };
-        if !there {
-            let next = format!("`quoratectl {kind} list` shows them");
-            return Err(CliError::missing(format!("there is no {kind} {name}"), next).into());
-        }
-    }
-    let is_meant = |kind: &str, name: &str| {
-        let by_name = |it: &Selected| it.kind == kind && it.name.as_deref().is_none_or(|it| it == name);
-        whole || objects.iter().any(by_name)
-    };
-    manifest.storages.retain(|it| is_meant("storage", &it.name));
-    manifest.templates.retain(|it| is_meant("template", &it.name));
-    manifest.networks.retain(|it| is_meant("network", &it.name));
-    manifest.services.retain(|it| is_meant("service", &it.name));
-    manifest.disks.retain(|it| is_meant("disk", &it.name));
-    manifest.nodes.retain(|it| is_meant("node", &it.name));
-    manifest.groups.retain(|it| is_meant("group", &it.name));
-    manifest.containers.retain(|it| is_meant("container", &it.name));
-    session.print("Manifest", &manifest, || manifest::write(&manifest));
-    Ok(())
 }
 
 /// Returns what would happen to each object, in their order. Every request contains the objects that containers use, so
@@ -591,6 +498,7 @@ fn containers_of(number: usize) -> String {
 mod tests {
     use futures_util::FutureExt as _;
 
+    use super::selection::{Selected, selected};
     use super::*;
 
     fn change(name: &str, kind: v1::ChangeKind) -> v1::PlannedChange {

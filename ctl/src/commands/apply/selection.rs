@@ -12,7 +12,7 @@ pub(super) struct Selected {
 /// Parses the words of `get`. Behind a kind in the singular, the next word is a name whatever it is; behind one in the
 /// plural, a word that is a kind itself starts a new selection.
 pub(super) fn selected(words: &[String]) -> Result<Vec<Selected>, CliError> {
-    const KINDS: [(&str, &str); 8] = [
+    const KINDS: [(&str, &str); 9] = [
         ("storage", "storages"),
         ("template", "templates"),
         ("network", "networks"),
@@ -20,6 +20,7 @@ pub(super) fn selected(words: &[String]) -> Result<Vec<Selected>, CliError> {
         ("disk", "disks"),
         ("node", "nodes"),
         ("group", "groups"),
+        ("backup-target", "backup-targets"),
         ("container", "containers"),
     ];
     let kind_of = |word: &str| KINDS.into_iter().find(|(one, many)| [*one, *many].contains(&word)).map(|(one, _)| one);

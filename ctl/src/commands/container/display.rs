@@ -88,6 +88,7 @@ pub(super) fn shown(container: &v1::Container) -> String {
         ("desired", word(container.desired().as_str_name(), "DESIRED_STATE_")),
         ("place", place.unwrap_or_else(|| format!("none; its last epoch was {}", container.epoch))),
         ("home", container.home.clone()),
+        ("copies", crate::commands::storage::copies(container.mirror.as_ref())),
         ("last end", container.last_end.clone()),
         (
             "failed by its node",
@@ -132,6 +133,7 @@ pub(super) fn shown(container: &v1::Container) -> String {
         ("starts after", spec.after.clone()),
         ("services", spec.services.iter().map(crate::commands::service::described).collect::<Vec<_>>().join("\n")),
         ("shared disks", spec.disks.iter().map(crate::commands::disk::described).collect::<Vec<_>>().join("\n")),
+        ("backups", spec.backup.as_ref().map_or(String::new(), crate::commands::backup::described)),
         ("kept apart from", spec.apart.iter().map(group).collect::<Vec<_>>().join("\n")),
         (
             "restart",

@@ -1,6 +1,6 @@
 //! `container`: creates, runs, moves and inspects containers.
 
-mod snapshots;
+pub(super) mod snapshots;
 mod batch;
 mod before;
 mod drill;
@@ -67,7 +67,7 @@ pub enum Container {
     Stop(Target),
     /// Stops a container and starts it again
     Restart(Target),
-    /// Moves a container to another node, and waits until it runs there; live if possible, else by restart
+    /// Moves a container to another node or storage, and waits; live if possible, else by restart
     Move {
         #[command(flatten)]
         target: Target,
@@ -83,6 +83,12 @@ pub enum Container {
         /// Freeze it and send its memory as in a live move, then let it run on where it is; costs one pause
         #[arg(long, conflicts_with_all = ["restart", "plan", "as_planned"])]
         rehearse: bool,
+        /// Take it to this storage: its files are copied while it runs, and it is stopped only for the rest
+        #[arg(long, value_name = "NAME", conflicts_with_all = ["live", "rehearse", "plan", "as_planned"])]
+        storage: Option<String>,
+        /// With --storage: size of its file system there [default: its own, or that of the storage]
+        #[arg(long, value_name = "SIZE", value_parser = args::bytes, requires = "storage")]
+        disk: Option<u64>,
     },
     /// Moves a container like `move --restart`, but keeps its home, the node where it was last put on purpose
     Failover {
@@ -287,7 +293,10 @@ pub async fn run(session: &Session, command: Container) -> Result<()> {
         Container::Start(target) => start(session, target).await,
         Container::Stop(target) => stop(session, target).await,
         Container::Restart(target) => restart(session, target).await,
-        Container::Move { target, to, live, restart, rehearse } => {
+        Container::Move { target, to, storage: Some(storage), disk, .. } => {
+            moves::to_storage(session, target, storage, to, disk.unwrap_or(0)).await
+        }
+        Container::Move { target, to, live, restart, rehearse, .. } => {
             let method = match (live, restart) {
                 _ if rehearse => v1::MoveMethod::Rehearsal,
                 (true, _) => v1::MoveMethod::Live,

@@ -86,3 +86,17 @@ pub(super) fn outlook(container: &v1::Container) -> String {
     let pause_max = pause_max.map(|millis| format!("may pause for {}", time(millis)));
     allowed.into_iter().chain(pause_max).chain(now).collect::<Vec<_>>().join("; ")
 }
+
+/// Moves a container to another storage, and waits until its files are there.
+pub async fn to_storage(
+    session: &Session,
+    target: Target,
+    storage: String,
+    node: String,
+    disk_bytes: u64,
+) -> Result<()> {
+    let doing = format!("move {} to storage {storage}", target.container);
+    let request =
+        v1::MoveToStorageRequest { request_id: String::new(), container: target.container, storage, node, disk_bytes };
+    crate::commands::backup::runs::order(session, request, &doing, target.wait).await
+}

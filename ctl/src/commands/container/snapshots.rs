@@ -1,5 +1,7 @@
-//! Snapshots, clones and archives of a container's data. A node does the work while the container is stopped; the
-//! command waits for the result.
+//! Snapshots, clones and archives of a container's data. A node does the work, as a job of a stopped container or as a
+//! run beside a running one; the command waits for the result.
+
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
@@ -9,9 +11,11 @@ use tonic::Code;
 
 use super::super::spec::{LeftOut, Spec};
 use super::{awaited, get, ordered, state, whole};
+use crate::args;
 use crate::client::Failure;
+use crate::commands::backup::runs;
 use crate::output::{memory, part, table, utc};
-use crate::session::{Look, Session, Wait};
+use crate::session::{Awaited, Look, PATIENCE, Session, Wait};
 
 #[derive(Args)]
 pub struct Target {
@@ -22,16 +26,20 @@ pub struct Target {
 }
 
 /// Value of `last_end` after successful work on a container's data.
-const DONE: &str = "done";
+pub const DONE: &str = "done";
 
 #[derive(Subcommand)]
 pub enum Data {
-    /// Takes a snapshot of a stopped container's data, on the same storage, and waits until it is done
+    /// Takes a snapshot of a container's data, on the same storage, and waits until it is done. A running container is
+    /// paused for a moment
     Snapshot {
         #[command(flatten)]
         target: Target,
         /// Name of the snapshot
         name: String,
+        /// Longest pause of a running container. If that is too short, the snapshot is not of one moment [default: 10s]
+        #[arg(long, value_name = "TIME", value_parser = args::positive_millis)]
+        pause_max: Option<u64>,
     },
     /// Lists the snapshots of a container, oldest first
     Snapshots {
@@ -45,7 +53,7 @@ pub enum Data {
         /// Name of the snapshot
         name: String,
     },
-    /// Removes a snapshot of a stopped container, and waits until it is done
+    /// Removes a snapshot, and waits until it is done
     #[command(visible_alias = "delete-snapshot")]
     RemoveSnapshot {
         #[command(flatten)]
@@ -86,8 +94,15 @@ pub enum Data {
 pub async fn run(session: &Session, command: Data) -> Result<()> {
     let request_id = String::new();
     match command {
-        Data::Snapshot { target: Target { container, wait }, name } => {
-            let asked = v1::TakeSnapshotRequest { request_id, container: container.clone(), name: name.clone() };
+        Data::Snapshot { target: Target { container, wait }, name, pause_max } => {
+            let pause_max_ms = pause_max.unwrap_or(0);
+            let asked = v1::TakeSnapshotRequest {
+                request_id,
+                container: container.clone(),
+                name: name.clone(),
+                live: true,
+                pause_max_ms,
+            };
             let words = (format!("taking snapshot {name}"), format!("{container} has snapshot {name}"));
             work(session, asked, &container, wait, words).await
         }
@@ -97,7 +112,8 @@ pub async fn run(session: &Session, command: Data) -> Result<()> {
             work(session, asked, &container, wait, words).await
         }
         Data::RemoveSnapshot { target: Target { container, wait }, name } => {
-            let asked = v1::RemoveSnapshotRequest { request_id, container: container.clone(), name: name.clone() };
+            let asked =
+                v1::RemoveSnapshotRequest { request_id, container: container.clone(), name: name.clone(), live: true };
             let words = (format!("removing snapshot {name}"), format!("snapshot {name} is removed"));
             work(session, asked, &container, wait, words).await
         }
@@ -143,7 +159,27 @@ async fn work<R: Ask<Reply = v1::Change>>(
     if !wait.or(true) {
         return ordered(session, &change, &format!("{container}: {doing} has been ordered"));
     }
-    let over = session.until(awaited(&format!("{doing} of"), container, container, change.revision), async || {
+    let (over, done) = match runs::until_ended(session, change.revision).await?.pop() {
+        Some(run) => {
+            runs::ensure_done(std::slice::from_ref(&run))?;
+            (get(session, container).await?, format!("{done}{}", runs::pause_of(&run)))
+        }
+        None => (until_done(session, container, &doing, change.revision, PATIENCE).await?, done),
+    };
+    session.print("Container", &over, || done);
+    Ok(())
+}
+
+/// Waits until the container is no longer busy with the job that revision `from` has ordered. Errs if that has failed.
+pub async fn until_done(
+    session: &Session,
+    container: &str,
+    doing: &str,
+    from: u64,
+    patience: Duration,
+) -> Result<v1::Container> {
+    let awaited = Awaited { patience, ..awaited(&format!("{doing} of"), container, container, from) };
+    let over = session.until(awaited, async || {
         let now = get(session, container).await?;
         Ok(if is_busy(&now) { Look::NotYet(progress(session, container, &now).await) } else { Look::Reached(now) })
     });
@@ -151,8 +187,7 @@ async fn work<R: Ask<Reply = v1::Change>>(
     if over.last_end != DONE {
         bail!("{container}: {doing}: {}; `quoratectl events --container {container}` says more", over.last_end);
     }
-    session.print("Container", &over, || done);
-    Ok(())
+    Ok(over)
 }
 
 /// Creates `name` with the data of `source`, and waits until they are copied.
@@ -174,31 +209,49 @@ async fn begin<R: Ask<Reply = v1::CreateContainerReply>>(
         });
         return Ok(());
     }
-    let reference = format!("@{}", reply.container);
-    let copied =
-        session.until(awaited(&format!("copying {source} to"), name, &reference, reply.revision), async || {
-            let request = v1::GetContainerRequest { container: reference.clone(), ..Default::default() };
-            match session.client.ask(request).await {
-                Ok(reply) => {
-                    let now = reply.container.unwrap_or_default();
-                    Ok(if is_busy(&now) {
-                        Look::NotYet(progress(session, &reference, &now).await)
-                    } else {
-                        Look::Reached(now)
-                    })
-                }
-                Err(Failure::Problem(Problem { code: Code::NotFound, .. })) => {
-                    bail!("{source} could not be copied, so {name} was deleted; `quoratectl events` says why")
-                }
-                Err(failure) => Err(failure.into()),
-            }
-        });
-    let copied = copied.await?;
+    let copied = until_filled(session, &reply, name, source, PATIENCE).await?;
     let chosen = left_out.chosen(&copied.spec.clone().unwrap_or_default());
     session.print("Container", &copied, || {
         format!("{name} ({}) has the data of {source}; it is stopped{chosen}", copied.id)
     });
     Ok(())
+}
+
+/// Waits until the new container `name` has the data of `source`.
+pub async fn until_filled(
+    session: &Session,
+    created: &v1::CreateContainerReply,
+    name: &str,
+    source: &str,
+    patience: Duration,
+) -> Result<v1::Container> {
+    let reference = format!("@{}", created.container);
+    let awaited = Awaited { patience, ..awaited(&format!("copying {source} to"), name, &reference, created.revision) };
+    let copied = session.until(awaited, async || {
+        let request = v1::GetContainerRequest { container: reference.clone(), ..Default::default() };
+        let now = match session.client.ask(request).await {
+            Err(Failure::Problem(Problem { code: Code::NotFound, .. })) => None,
+            reply => reply?.container.filter(|it| it.desired() != v1::DesiredState::Deleted),
+        };
+        match now {
+            Some(now) if is_busy(&now) => Ok(Look::NotYet(progress(session, &reference, &now).await)),
+            Some(now) => Ok(Look::Reached(now)),
+            None => {
+                let why = job_fault(session, name, created.revision).await;
+                let why = why.map_or("; `quoratectl events` says why".to_owned(), |why| format!(": {why}"));
+                bail!("{source} could not be copied, so {name} was deleted{why}")
+            }
+        }
+    });
+    copied.await
+}
+
+/// Returns why the job of a container that is deleted has failed.
+async fn job_fault(session: &Session, name: &str, from_revision: u64) -> Option<String> {
+    let filter = Some(v1::EventFilter { kinds: vec!["job-failed".to_owned()], ..Default::default() });
+    let listed = session.client.ask_all(v1::ListEventsRequest { from_revision, filter, ..Default::default() }).await;
+    let event = listed.ok()?.events.into_iter().find(|event| event.text.starts_with(&format!("{name}: ")))?;
+    Some(event.text.split_once(" failed: ")?.1.to_owned())
 }
 
 /// Returns the state of the container, with the progress of the copy if its node reports one.
@@ -216,7 +269,8 @@ fn is_busy(container: &v1::Container) -> bool {
 }
 
 pub(super) fn listed(snapshots: &[v1::Snapshot]) -> String {
-    let rows = snapshots.iter().map(|it| vec![it.name.clone(), utc(it.taken_unix_ms), memory(it.bytes)]);
+    let takes = |it: &v1::Snapshot| memory(it.bytes) + if it.smeared { " (not of one moment)" } else { "" };
+    let rows = snapshots.iter().map(|it| vec![it.name.clone(), utc(it.taken_unix_ms), takes(it)]);
     table(&["snapshot", "taken", "takes"], rows)
 }
 

@@ -110,6 +110,11 @@ impl Net {
         ip(Some(&self.open()?), &format!("link set private{number} down\nlink set public{number} down\n"))
     }
 
+    /// Disconnects machine `number` from the bridge of the services.
+    pub fn cut_public(self, number: u8) -> Result<()> {
+        ip(Some(&self.open()?), &format!("link set public{number} down\n"))
+    }
+
     pub fn heal(self, number: u8) -> Result<()> {
         ip(Some(&self.open()?), &format!("link set private{number} up\nlink set public{number} up\n"))
     }

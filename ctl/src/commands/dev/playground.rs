@@ -330,7 +330,13 @@ impl Playground {
     fn cut_power(&mut self, name: &str) -> Result<()> {
         let root = self.machines[name].root.filter(|root| root.is_alive());
         let next = format!("`quoratectl dev power-on {name}` switches it on");
-        root.ok_or_else(|| CliError::refused(format!("{name} is off already"), next))?.power_off()?;
+        let root = root.ok_or_else(|| CliError::refused(format!("{name} is off already"), next))?;
+        // The kernel takes the rules of a namespace away before its interfaces, and resets connections in between. The
+        // machine must lose its power even if the network is gone already.
+        if let Some(net) = self.net {
+            let _ = net.cut_public(self.machines[name].number);
+        }
+        root.power_off()?;
         if let Some(machine) = self.machines.get_mut(name) {
             machine.root = None;
         }

@@ -482,6 +482,7 @@ fn to_leader(word: &ToLeader) -> String {
             format!("finds {incarnation}{}", report.storages.iter().map(finding).collect::<String>())
         }
         ToLeader::Serves { findings, .. } => format!("serves {}", findings.len()),
+        ToLeader::Mirrors { findings, .. } => format!("mirrors {}", findings.len()),
         ToLeader::Disks { findings, .. } => format!("disks {}", findings.len()),
         ToLeader::Holding { revision, missing, .. } => {
             let missing: Vec<String> = missing.iter().map(|container| format!(" {container}")).collect();

@@ -157,10 +157,18 @@ impl Slot {
         let file = rustix::fs::open(path, OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())
             .map_err(|error| io("open")(error.into()))?;
         let stat = rustix::fs::fstat(&file).map_err(|error| io("look at")(error.into()))?;
+        let being_made = || io("open")(io::ErrorKind::NotFound.into());
         if stat.st_size < SLOT_BYTES as i64 {
-            return Err(SlotError::Layout { path: path.to_owned(), version: 0 });
+            return Err(if stat.st_size == 0 {
+                being_made()
+            } else {
+                SlotError::Layout { path: path.to_owned(), version: 0 }
+            });
         }
         let slot = Slot::map(&file).map_err(io("map"))?;
+        if slot.read(header::MAGIC) == 0 {
+            return Err(being_made());
+        }
         slot.check_layout(path)?;
         Ok(slot)
     }
@@ -478,6 +486,18 @@ mod tests {
         assert_eq!(std::fs::read(&path).expect("read"), [7u8; SLOT_BYTES]);
         std::fs::write(&path, b"short").expect("write");
         assert!(matches!(Slot::open(&path), Err(SlotError::Layout { version: 0, .. })));
+    }
+
+    #[test]
+    fn slot_that_the_guard_is_making_counts_as_missing() {
+        let folder = tempfile::tempdir().expect("temporary folder");
+        let path = folder.path().join("slot");
+        for bytes in [0, SLOT_BYTES] {
+            std::fs::write(&path, vec![0; bytes]).expect("write");
+            assert!(
+                matches!(Slot::open(&path), Err(SlotError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound)
+            );
+        }
     }
 
     #[test]

@@ -31,10 +31,9 @@ const FREEZES_WITHIN: Duration = Duration::from_secs(1);
 const FREEZE_LOOK: Duration = Duration::from_micros(500);
 /// Time for CRIU to clean up after a dump was cancelled. After that the container is killed.
 const CANCELS_WITHIN: Duration = Duration::from_secs(5);
-/// Control group of this program and CRIU, beside those of the containers, so that they end with the lease too.
-const GROUP: &str = "saving";
-/// File in the bundle. It is locked by this program, and not empty while the container may be frozen.
-const MARK: &str = "frozen";
+/// File in the bundle. It is locked by this program, and not empty while the container may be frozen. A pause for a backup
+/// takes the same lock.
+pub const MARK: &str = "frozen";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Plan {
@@ -214,7 +213,7 @@ fn prepare(plan: &Plan) -> anyhow::Result<Prepared> {
         kill(&plan.group);
         bail!("an earlier dump was broken off");
     }
-    let own = plan.group.with_file_name(GROUP);
+    let own = plan.group.with_file_name(guard::cgroup::SAVING);
     fs::create_dir_all(&own)
         .and_then(|()| fs::write(own.join("cgroup.procs"), "0"))
         .context("join the guard's tree")?;

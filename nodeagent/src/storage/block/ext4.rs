@@ -32,7 +32,7 @@ const REST_BLOCKS: u64 = 4_096;
 /// refuses to check what it does not know: `orphan_file`, default since e2fsprogs 1.47, on Ubuntu 22.04 and RHEL 9.
 const FEATURES: &str = "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg,sparse_super,\
                         large_file,huge_file,dir_nlink,extra_isize,metadata_csum";
-const BLOCK_BYTES: u64 = 4096;
+pub const BLOCK_BYTES: u64 = 4096;
 /// Blocks up to which a new file system can grow later, 8 TiB in all: mke2fs reserves room for 1,024 blocks of group
 /// descriptors at most. It refuses a limit that is not above the size of the file system.
 const GROWS_TO: u64 = (1 << 31) - 1;
@@ -145,6 +145,8 @@ pub struct Format {
     pub protected: bool,
     /// The present size of a file system that must be able to grow as far as any may.
     pub grows_from: Option<u64>,
+    /// The device is all zeros, so little needs to be written.
+    pub is_zeroed: bool,
 }
 
 impl Format {
@@ -156,8 +158,12 @@ impl Format {
         if let Some(uuid) = self.uuid {
             options.extend(["-U".into(), uuid::Uuid::from_u128(uuid).to_string()]);
         }
-        if self.grows_from.is_some_and(|bytes| bytes / BLOCK_BYTES < GROWS_TO) {
-            options.extend(["-E".into(), format!("resize={GROWS_TO}")]);
+        let grows =
+            self.grows_from.filter(|bytes| bytes / BLOCK_BYTES < GROWS_TO).map(|_| format!("resize={GROWS_TO}"));
+        let zeroed = self.is_zeroed.then(|| "nodiscard,lazy_itable_init=1,lazy_journal_init=1".to_owned());
+        let extended: Vec<String> = grows.into_iter().chain(zeroed).collect();
+        if !extended.is_empty() {
+            options.extend(["-E".into(), extended.join(",")]);
         }
         options
     }
@@ -217,6 +223,23 @@ pub fn grow(tree: &OwnedFd, blocks: u64) -> io::Result<()> {
     let top = File::open(top_of(tree))?;
     // SAFETY: the kernel reads one number of 64 bits.
     Ok(unsafe { ioctl(&top, Setter::<RESIZE, _>::new(blocks)) }?)
+}
+
+/// Makes `kept` bytes of the mounted file system on `device`, which has `bytes`, unavailable even to root.
+pub fn keep_back(device: &Path, bytes: u64, kept: u64) -> io::Result<()> {
+    // The kernel's own reserve is a fiftieth, and 16 MiB at most.
+    let blocks = kept / BLOCK_BYTES + (bytes / BLOCK_BYTES / 50).min(4_096);
+    let setting = Path::new("/sys/fs/ext4").join(device.file_name().unwrap_or_default()).join("reserved_clusters");
+    std::fs::write(setting, blocks.to_string())
+}
+
+/// Whether `device` has the first copy of a superblock. It has had a file system then, and must not get a new one.
+pub fn has_spare_superblock(device: &File) -> io::Result<bool> {
+    let mut bytes = [0; 1024];
+    match device.read_exact_at(&mut bytes, 8 * BLOCK_BYTES * BLOCK_BYTES) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
+        read => read.map(|()| Superblock::parse(&bytes).is_some()),
+    }
 }
 
 /// Runs a program of e2fsprogs on `target`. Errs if its exit code is above `fine`.

@@ -98,7 +98,7 @@ pub fn quiesce(image: &Path) -> Result<()> {
 }
 
 /// Waits until nobody writes to the image. The kernel of the last node may still write after its containers were killed.
-fn await_quiescence(path: &Path) -> Result<()> {
+pub fn await_quiescence(path: &Path) -> Result<()> {
     let (began, mut quiescence) = (Instant::now(), QuiescenceCheck::default());
     while !quiescence.is_reached(began.elapsed(), Seen::look(path)?) {
         if began.elapsed() > WRITTEN_WITHIN {

@@ -79,12 +79,12 @@ pub(super) fn take(image: &Image, access: Access, progress: &Progress) -> Result
 }
 
 /// Creates the image as a sparse file, which takes up space as data is written. It gets its name only when it is complete.
-fn make(image: &Image) -> Result<()> {
+pub(crate) fn make(image: &Image) -> Result<()> {
     let fresh = image.file.with_extension("new");
     missing_is_fine(fs::remove_file(&fresh))?;
     let file = fence::create(&fresh)?;
     file.set_len(image.bytes)?;
-    ext4::format(&fresh, &Format { uuid: None, protected: image.protected, grows_from: Some(image.bytes) })?;
+    ext4::format(&fresh, &Format { protected: image.protected, grows_from: Some(image.bytes), ..Format::default() })?;
     file.sync_all()?;
     // Never replace an image: a share may report a missing file that exists.
     match fs::hard_link(&fresh, &image.file) {

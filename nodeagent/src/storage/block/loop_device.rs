@@ -17,9 +17,10 @@ const LOOP_SET_CAPACITY: Opcode = 0x4C07;
 const LOOP_CTL_GET_FREE: Opcode = 0x4C82;
 const LO_FLAGS_AUTOCLEAR: u32 = 4;
 const LO_FLAGS_DIRECT_IO: u32 = 16;
-/// Size of `struct loop_config` in words of 4 bytes, and the positions of the file and the flags in it.
+/// Size of `struct loop_config` in words of 4 bytes, and the positions of the file, the block size and the flags in it.
 const CONFIG_WORDS: usize = 76;
 const FILE_AT: usize = 0;
+const BLOCK_BYTES_AT: usize = 1;
 const FLAGS_AT: usize = 15;
 
 /// Maximum size of data not yet written, so that little is left when a lease ends. Kernels before 6.2 do not support this limit.
@@ -55,6 +56,11 @@ pub fn control() -> io::Result<File> {
 
 /// Creates a device for `file`, with direct I/O if that has it. It exists as long as it is open or mounted.
 pub fn device_of(file: &File) -> io::Result<(File, PathBuf)> {
+    with_blocks_of(file, 0)
+}
+
+/// Does the same with blocks of that size; 0 leaves it to the kernel.
+pub fn with_blocks_of(file: &File, block_bytes: u32) -> io::Result<(File, PathBuf)> {
     let control = control()?;
     let direct = if fcntl_getfl(file)?.contains(OFlags::DIRECT) { LO_FLAGS_DIRECT_IO } else { 0 };
     for _ in 0..TRIES {
@@ -64,6 +70,7 @@ pub fn device_of(file: &File) -> io::Result<(File, PathBuf)> {
         let device = OpenOptions::new().read(true).write(true).open(&path)?;
         let mut config = [0_u32; CONFIG_WORDS];
         config[FILE_AT] = file.as_raw_fd() as u32;
+        config[BLOCK_BYTES_AT] = block_bytes;
         config[FLAGS_AT] = LO_FLAGS_AUTOCLEAR | direct;
         // SAFETY: the kernel reads a `struct loop_config`, which `config` is.
         match unsafe { ioctl(&device, Setter::<LOOP_CONFIGURE, _>::new(config)) } {

@@ -17,6 +17,8 @@ use crate::storage::error::Result;
 
 /// Name or extension of the files with a [`Watched`].
 pub const WATCHED: &str = "watched";
+/// Extension of a file beside it, with a fault that the file system cannot know of.
+const FAULT: &str = "fault";
 
 /// Written after a mount, so that any agent can check it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,7 +72,15 @@ pub fn fault(note: &Path) -> Option<String> {
     // It may have been unmounted in good order meanwhile.
     let is_mounted =
         || Watched::read(note).as_ref() == Some(&watched) && loop_device::sequence(&watched.device) == watched.sequence;
-    watched.fault().filter(|_| is_mounted())
+    watched.fault().or_else(|| fs::read_to_string(note.with_extension(FAULT)).ok()).filter(|_| is_mounted())
+}
+
+/// Makes [`fault`] return `text` for a file system that is mounted.
+pub fn note_fault(note: &Path, text: &str) {
+    let (file, fresh) = (note.with_extension(FAULT), note.with_extension("new"));
+    if note.exists() && !file.exists() {
+        let _ = fs::write(&fresh, text).and_then(|()| fs::rename(fresh, file));
+    }
 }
 
 /// Returns the delegations that this machine has for the image of that note and for the log beside it. A server that has

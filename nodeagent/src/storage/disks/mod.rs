@@ -4,8 +4,8 @@
 //!
 //! `program` mounts, unmounts and copies, with `namespace` and `snapshots`. `state_files` are what a container sees.
 
-mod snapshots;
-mod namespace;
+pub(super) mod snapshots;
+pub(super) mod namespace;
 pub mod program;
 pub mod state_files;
 

@@ -8,8 +8,8 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, major, makedev, minor, statx};
-use rustix::mount::{MoveMountFlags, UnmountFlags, move_mount, unmount};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags, StatxFlags, major, makedev, minor, openat2, statx};
+use rustix::mount::{MoveMountFlags, OpenTreeFlags, UnmountFlags, move_mount, open_tree, unmount};
 use rustix::process::{Pid, Signal, chdir, fchdir, kill_process};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
@@ -33,8 +33,8 @@ impl Container {
 
     /// Mounts `tree` at `path`, so that files of user 0 belong to the container's root.
     pub fn mount(&self, tree: &OwnedFd, path: &Path) -> Result<()> {
-        if self.users.metadata()?.ino() != fs::metadata("/proc/self/ns/user")?.ino() {
-            idmap::shift(tree, &self.users).step("show its files as those of the container's users")?;
+        if let Some(users) = self.own_users()? {
+            idmap::shift(tree, &users).step("show its files as those of the container's users")?;
         }
         let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_SYMLINKS;
         Ok(self
@@ -50,14 +50,41 @@ impl Container {
 
     /// Writes everything that the container has written to the device so far.
     pub fn sync(&self, device: u64) -> io::Result<()> {
+        self.top_of(device)?.map_or(Ok(()), |top| Ok(rustix::fs::syncfs(top)?))
+    }
+
+    /// Opens a folder at which the container has the device mounted.
+    pub fn top_of(&self, device: u64) -> io::Result<Option<File>> {
         for point in mount_points(self.pid, device)? {
             let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
             let top = File::from(self.inside(|| Ok(rustix::fs::open(&point, flags, Mode::empty())?))?);
             if top.metadata()?.dev() == device {
-                return Ok(rustix::fs::syncfs(top)?);
+                return Ok(Some(top));
             }
         }
-        Ok(())
+        Ok(None)
+    }
+
+    /// Returns a mount of the container's `folder` that is mounted nowhere yet, and the path of that folder without links.
+    pub fn clone_tree(&self, folder: &Path) -> io::Result<(OwnedFd, PathBuf)> {
+        let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+        self.inside(|| {
+            let opened = openat2(
+                CWD,
+                folder,
+                OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+                Mode::empty(),
+                ResolveFlags::NO_MAGICLINKS,
+            )?;
+            fchdir(opened)?;
+            Ok((open_tree(CWD, ".", flags)?, std::env::current_dir()?))
+        })
+    }
+
+    /// Returns its user namespace, unless that is the node's.
+    pub fn own_users(&self) -> io::Result<Option<File>> {
+        let is_own = self.users.metadata()?.ino() != fs::metadata("/proc/self/ns/user")?.ino();
+        is_own.then(|| self.users.try_clone()).transpose()
     }
 
     fn inside<T>(&self, operation: impl FnOnce() -> io::Result<T>) -> io::Result<T> {

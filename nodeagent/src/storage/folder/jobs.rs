@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster::agent::{AreaJob, AreaOperation};
 use cluster::{ContainerId, End, Epoch, Name};
@@ -20,12 +20,13 @@ use serde::{Deserialize, Serialize};
 use super::layout::{IMAGE, Layout, image_of, refresh};
 use super::{Folder, Images};
 use crate::host::files::make_folder;
+use crate::storage::backup::{BackupError, restore};
 use crate::storage::block::fence::return_delegation;
 use crate::storage::block::image;
 use crate::storage::claims::Claim;
 use crate::storage::volume::shifted::STORED;
 use crate::storage::volume::{hard_links, last_start};
-use crate::storage::{LOG, OWN, VolumeSpec};
+use crate::storage::{LOG, OWN, StorageError, VolumeSpec};
 
 /// The parts of the agent's folder that belong to the container: its changes to the template and the files of its container engines, or the image with these and its
 /// data. A copy also keeps the notes about them, and leaves out everything else, which is made anew with every start.
@@ -37,6 +38,9 @@ const STAYS: [&str; 2] = ["claim", LOG];
 const SAID_MAX: usize = 500;
 /// Interval of progress reports.
 const TELL_EVERY: Duration = Duration::from_millis(500);
+
+/// Variable with the repository of a restore, as JSON. Every user of the node can read the arguments of a program.
+pub const REPOSITORY: &str = "QUORATE_REPOSITORY";
 
 /// One job on the private area of a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,16 +57,34 @@ pub struct Plan {
     /// The container has the privileges of a system, so its area may be an image on any storage.
     #[serde(default)]
     is_system: bool,
+    /// The places of the templates and of the source of a clone, where `storage` is a volume that has nothing else.
+    #[serde(default)]
+    templates: Option<PathBuf>,
+    #[serde(default)]
+    source: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum Operation {
     Take,
-    Fill { from: u64, snapshot: Option<u64> },
+    Fill {
+        from: u64,
+        snapshot: Option<u64>,
+    },
     Tidy,
-    Pack { archive: Name },
-    Unpack { archive: Name },
+    Pack {
+        archive: Name,
+    },
+    Unpack {
+        archive: Name,
+    },
+    /// The repository comes in the variable [`REPOSITORY`].
+    Retrieve(Box<restore::AreaPlan>),
+    Adopt {
+        cluster: String,
+        from: u64,
+    },
 }
 
 /// The result or the progress of a job.
@@ -92,6 +114,10 @@ enum AreaError {
         path.display()
     )]
     OtherKind { path: PathBuf, from: &'static str, to: &'static str },
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error(transparent)]
+    Backup(#[from] BackupError),
 }
 
 fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> AreaError {
@@ -100,7 +126,13 @@ fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Are
 }
 
 impl Plan {
-    pub(super) fn new(folder: &Folder, claim: &Claim, spec: &VolumeSpec, job: &AreaJob) -> Plan {
+    pub(super) fn new(
+        folder: &Folder,
+        area: &Path,
+        claim: &Claim,
+        spec: &VolumeSpec,
+        job: &AreaJob,
+    ) -> Result<Plan, StorageError> {
         let operation = match &job.operation {
             AreaOperation::Take => Operation::Take,
             AreaOperation::Fill { from, snapshot } => {
@@ -109,11 +141,17 @@ impl Plan {
             AreaOperation::Tidy => Operation::Tidy,
             AreaOperation::Pack { archive } => Operation::Pack { archive: archive.clone() },
             AreaOperation::Unpack { archive } => Operation::Unpack { archive: archive.clone() },
+            AreaOperation::Retrieve { backup, bytes, .. } => {
+                let (tools, templates) = spec.restore.clone().ok_or(StorageError::NoRestic)?;
+                let (backup, image) = (backup.to_string(), folder.image_for_restore(area, spec)?);
+                Operation::Retrieve(Box::new(restore::AreaPlan { tools, backup, bytes: *bytes, image, templates }))
+            }
+            AreaOperation::Adopt { from } => Operation::Adopt { cluster: claim.cluster.to_string(), from: from.0 },
         };
         let keep = job.keep.iter().map(|epoch| epoch.0).collect();
         let images = matches!(folder.images, Images::Always { .. });
         let storage = folder.layout.path().to_owned();
-        Plan {
+        Ok(Plan {
             storage,
             container: claim.container.0,
             epoch: claim.epoch.0,
@@ -121,7 +159,13 @@ impl Plan {
             keep,
             images,
             is_system: spec.is_system,
-        }
+            templates: None,
+            source: None,
+        })
+    }
+
+    pub(in crate::storage) fn inside_volume(self, templates: PathBuf, source: Option<PathBuf>) -> Plan {
+        Plan { templates: Some(templates), source, ..self }
     }
 
     pub fn carry_out(&self) -> Outcome {
@@ -138,6 +182,7 @@ impl Plan {
     fn clear(&self) {
         let (storage, container) = (Layout::new(&self.storage), ContainerId(self.container));
         let _ = remove(&storage.snapshot(container, Epoch(self.epoch)).with_extension("new"));
+        let _ = remove(&storage.restoring(container));
         if let Operation::Pack { archive } = &self.operation {
             let _ = remove(&storage.archive(archive).with_extension("new"));
         }
@@ -162,11 +207,18 @@ impl Plan {
                 self.fits(to, &storage.archive(archive))?;
                 unmark_nameless(to).map(|()| bytes)
             }),
+            Operation::Retrieve(plan) => replace(place(), |to| {
+                retrieve(plan, [self.templates.as_ref().unwrap_or(&self.storage), &storage.restoring(container), to])
+            }),
+            Operation::Adopt { cluster, from } => {
+                Ok(super::adoption::adopt(&storage, cluster, ContainerId(*from), container).map(|()| 0)?)
+            }
             Operation::Take => take(&area, &storage.snapshot(container, Epoch(self.epoch))),
             Operation::Fill { from, snapshot } => {
+                let there = Layout::new(self.source.as_ref().unwrap_or(&self.storage));
                 let source = match snapshot {
-                    Some(epoch) => storage.snapshot(ContainerId(*from), Epoch(*epoch)),
-                    None => storage.area(ContainerId(*from)),
+                    Some(epoch) => there.snapshot(ContainerId(*from), Epoch(*epoch)),
+                    None => there.area(ContainerId(*from)),
                 };
                 replace(place(), |to| {
                     let bytes = copy(&source, to)?;
@@ -194,6 +246,7 @@ impl Plan {
         let container = ContainerId(self.container);
         remove(&storage.incoming(container))?;
         remove(&storage.outgoing(container))?;
+        remove(&storage.restoring(container))?;
         let snapshots = storage.snapshots(container);
         let entries = match fs::read_dir(&snapshots) {
             Ok(entries) => entries,
@@ -292,6 +345,22 @@ fn unpack(archive: &Path, to: &Path) -> Result<u64, AreaError> {
     let mut command = tar("--extract", archive, to);
     command.args(["--same-owner", "--preserve-permissions"]);
     carry(command, archive, bytes)?;
+    settle(to)
+}
+
+/// Restores a backup to the last of `places`, and returns the size of the copy.
+fn retrieve(plan: &restore::AreaPlan, places @ [_, scratch, to]: [&Path; 3]) -> Result<u64, AreaError> {
+    let repository = std::env::var(REPOSITORY).ok().and_then(|json| serde_json::from_str(&json).ok());
+    let mut told = Instant::now();
+    let mut tell = |bytes, total| {
+        if told.elapsed() >= TELL_EVERY {
+            told = Instant::now();
+            println!("{}", Outcome::Copied(bytes, total).line());
+        }
+        Ok(())
+    };
+    restore::area(plan, repository.unwrap_or_default(), places, &mut tell)?;
+    remove(scratch)?;
     settle(to)
 }
 
@@ -511,6 +580,8 @@ mod tests {
             let storage = self.share.path().to_owned();
             Plan {
                 storage,
+                templates: None,
+                source: None,
                 container: WEB.0,
                 epoch,
                 operation,

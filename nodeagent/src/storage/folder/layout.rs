@@ -54,6 +54,16 @@ impl Layout {
         self.path.join("archives").join(format!("{name}.tar.zst"))
     }
 
+    /// Returns the file with the definition of a container, which lets another cluster adopt it.
+    pub fn definition(&self, container: ContainerId) -> PathBuf {
+        self.area(container).with_extension("definition")
+    }
+
+    /// Returns the folder in which a backup is unpacked, before it becomes [`Layout::incoming`].
+    pub fn restoring(&self, container: ContainerId) -> PathBuf {
+        self.area(container).with_extension("restoring")
+    }
+
     /// Returns the path where the next content of the area is prepared.
     pub fn incoming(&self, container: ContainerId) -> PathBuf {
         self.area(container).with_extension("new")

@@ -1,7 +1,8 @@
 //! The driver of storages that are a folder at the same path on every node: the kinds directory, local and loop.
 //!
 //! `layout` knows the paths, `marks` tells the storage from the folder that it is mounted on, `check` probes it with
-//! `copy_method` and `late_writes`, `jobs` copies volumes, and `orphans` removes those of deleted containers.
+//! `copy_method` and `late_writes`, `jobs` copies volumes, `orphans` removes those of deleted containers, and
+//! `adoption` finds those of other clusters.
 
 pub(super) mod layout;
 mod marks;
@@ -10,7 +11,9 @@ mod copy_method;
 pub(super) mod late_writes;
 pub mod jobs;
 mod orphans;
+mod adoption;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +22,7 @@ use cluster::agent::AreaJob;
 use cluster::disks::JobOrder;
 use cluster::{AreaMethod, ContainerId, DiskId, Epoch, LateWrites, Name, Storage};
 use guard::containment::Writes;
-use proto::wire::AreaFound;
+use proto::wire::{AreaFound, OrphansFound};
 
 use self::layout::{Layout, refresh};
 use super::block::Source;
@@ -28,7 +31,7 @@ use super::claims::{self, Claim};
 use super::disks::program::Operation;
 use super::error::{Result, StorageError};
 use super::volume::Volume;
-use super::{Health, OWN, StorageDriver, Storages, VolumeSpec};
+use super::{Health, OWN, StorageDriver, Storages, VolumeSpec, backup};
 use crate::host::error::Step as _;
 use crate::host::files::make_folder;
 
@@ -97,6 +100,22 @@ impl Folder {
         Ok(Some(image))
     }
 
+    /// Returns the image that `area` gets with a restore. A file system without overlays cannot hold the files as they were
+    /// saved, so there every container gets one.
+    fn image_for_restore(&self, area: &Path, spec: &VolumeSpec) -> Result<Option<Image>> {
+        let look = format!("look at {}", area.display());
+        let (bytes, protected) = match self.images {
+            _ if spec.is_unmounted => return Ok(None),
+            Images::Always { bytes, protected } => (bytes, protected),
+            _ if SHIFTING.contains(&(rustix::fs::statfs(area).step(look)?.f_type as u32)) => return Ok(None),
+            Images::WhereNeeded => (USUAL_BYTES, false),
+        };
+        let file = layout::image_of(area);
+        let bytes =
+            if spec.bytes == 0 { bytes } else { spec.bytes }.max(file.metadata().map_or(0, |found| found.len()));
+        Ok(Some(Image { protected, ..Image::plain(file, bytes) }))
+    }
+
     fn writes_to_files(&self) -> Writes {
         if self.is_shared { Writes::Unfenced } else { Writes::Local }
     }
@@ -160,15 +179,63 @@ impl StorageDriver for Folder {
     }
 
     fn take_for_job(&self, claim: &Claim, spec: &VolumeSpec, job: &AreaJob) -> Result<(jobs::Plan, Writes)> {
-        self.claim(claim)?;
-        Ok((jobs::Plan::new(self, claim, spec, job), self.writes_to_files()))
+        let area = self.claim(claim)?;
+        Ok((jobs::Plan::new(self, &area, claim, spec, job)?, self.writes_to_files()))
+    }
+
+    fn take_for_move(&self, claim: &Claim, spec: &VolumeSpec, run: u64) -> Result<(PathBuf, Option<Image>, PathBuf)> {
+        self.check()?;
+        let area = self.layout.area(claim.container);
+        let folder = area.with_extension(format!("{}{run}", orphans::MOVING));
+        orphans::undo_move(self, claim.container, run, Some(&folder))?;
+        if area.try_exists()? {
+            return Err(StorageError::MoveFindsFiles(area));
+        }
+        make_folder(&folder.join(OWN), 0o700).step(format_args!("make {}", folder.display()))?;
+        std::fs::write(orphans::mark_of_move(&folder, run), "").step(format_args!("write to {}", folder.display()))?;
+        if claims::newest(&folder)?.is_none_or(|newest| newest.epoch < claim.epoch) {
+            claims::claim(&folder, claim)?;
+        }
+        Ok((folder.clone(), self.image_for_restore(&folder, spec)?, area))
+    }
+
+    fn source(&self, container: ContainerId) -> Result<(backup::Source, PathBuf)> {
+        self.check()?;
+        let (folder, protected) =
+            (self.layout.area(container), matches!(self.images, Images::Always { protected: true, .. }));
+        let (image, scratch) = (layout::image_of(&folder), folder.with_extension("backup"));
+        Ok((backup::Source { folder, image, scratch, protected, live: None }, self.layout.snapshots(container)))
+    }
+
+    fn disk_source(&self, disk: DiskId) -> Result<backup::Source> {
+        self.check()?;
+        let image = self.layout.disk(disk);
+        let folder = image.parent().expect("it is beneath the storage").to_owned();
+        Ok(backup::Source { scratch: folder.join("backup"), folder, image, protected: false, live: None })
+    }
+
+    fn orphaned_disk(&self, disk: DiskId) -> Result<backup::Source> {
+        let source = self.disk_source(disk)?;
+        match claims::newest(&source.folder)? {
+            Some(claim) if claim.cluster == self.storages.cluster => Err(StorageError::OwnCluster(source.folder)),
+            _ => Ok(source),
+        }
+    }
+
+    fn write_definitions(&self, definitions: &BTreeMap<u64, String>) -> Result<()> {
+        self.check()?;
+        definitions.iter().try_for_each(|(container, text)| adoption::write(self, ContainerId(*container), text))
+    }
+
+    fn orphans(&self, after: u64) -> Result<OrphansFound> {
+        adoption::find(self, after)
     }
 
     fn peek(&self, container: ContainerId) -> Volume {
         Volume::of_folder(self.layout.area(container))
     }
 
-    fn take_disk(&self, disk: DiskId, bytes: u64, claim: Option<&Claim>) -> Result<(Source, Writes)> {
+    fn take_disk(&self, _user: &str, disk: DiskId, bytes: u64, claim: Option<&Claim>) -> Result<(Source, Writes)> {
         let image = Image::plain(self.claim_disk(disk, claim)?, bytes);
         let (image, writes) = match claim {
             Some(claim) => self.fenced(image.clone(), claim.epoch, &image.claimed)?,
@@ -178,7 +245,7 @@ impl StorageDriver for Folder {
         Ok((Source::Image(image), writes))
     }
 
-    fn take_disk_for_job(&self, disk: DiskId, job: JobOrder, claim: Option<&Claim>) -> Result<Operation> {
+    fn take_disk_for_job(&self, _user: &str, disk: DiskId, job: JobOrder, claim: Option<&Claim>) -> Result<Operation> {
         let JobOrder { number: _, operation, snapshot, is_held, keep } = job;
         Ok(Operation::Job { image: self.claim_disk(disk, claim)?, operation, snapshot, is_held, keep })
     }
@@ -189,5 +256,9 @@ impl StorageDriver for Folder {
 
     fn remove(&self, containers: &[u64]) -> Result<Vec<AreaFound>> {
         orphans::discard(self, containers)
+    }
+
+    fn undo_move(&self, containers: &[u64], run: u64) -> Result<Vec<AreaFound>> {
+        containers.iter().try_for_each(|it| orphans::undo_move(self, ContainerId(*it), run, None)).map(|()| Vec::new())
     }
 }

@@ -19,11 +19,13 @@ use crate::chain;
 use crate::host::error::Step as _;
 use crate::storage::error::{Result, StorageError};
 use crate::storage::volume::usage::size_of;
-use crate::storage::{Storages, claims};
+use crate::storage::{OWN, Storages, claims};
 
 /// Longest time to add up the sizes of all areas in one call. It is below the time that a client waits at its first
 /// try.
 const ADD_WITHIN: Duration = Duration::from_secs(1);
+/// Extension of the folder in which a move gathers files, before the number of the move.
+pub(super) const MOVING: &str = "moving-";
 
 /// Lists what each container of `containers` has on a storage. An empty list means all, without sizes. A fault says
 /// that an area is not ours. Fails if the storage cannot be read.
@@ -66,8 +68,24 @@ pub(super) fn discard(folder: &Folder, containers: &[u64]) -> Result<Vec<AreaFou
     Ok(discarded)
 }
 
+/// Returns the file which says that the move `run` has written `area`.
+pub(super) fn mark_of_move(area: &Path, run: u64) -> PathBuf {
+    area.join(OWN).join(format!("{MOVING}{run}"))
+}
+
+/// Removes what moves have gathered for a container, except `kept`, and its area if the move `run` has written that.
+pub(super) fn undo_move(folder: &Folder, container: ContainerId, run: u64, kept: Option<&Path>) -> Result<()> {
+    let is_gathered = |place: &Path| place.extension().is_some_and(|end| end.to_string_lossy().starts_with(MOVING));
+    let is_ours = |place: &PathBuf| is_ours(std::slice::from_ref(place), container.0, folder);
+    let mut places = entries(folder)?.remove(&container.0).unwrap_or_default();
+    places.retain(|place| Some(place.as_path()) != kept && (is_gathered(place) || mark_of_move(place, run).exists()));
+    places.retain(|place| !matches!(is_ours(place), Err(StorageError::OtherCluster { .. })));
+    let mut gone = Vec::new();
+    take_away(&places, &mut gone).map(|()| remove(gone))
+}
+
 /// Lists all files by container. Fails if something else is mounted than the storage that the cluster knows.
-fn entries(folder: &Folder) -> Result<BTreeMap<u64, Vec<PathBuf>>> {
+pub(super) fn entries(folder: &Folder) -> Result<BTreeMap<u64, Vec<PathBuf>>> {
     marks::check(folder.layout.path(), &folder.mark)?;
     folder.layout.check()?;
     let listed = match fs::read_dir(folder.layout.area(ContainerId(0)).parent().expect("it is beneath the storage")) {

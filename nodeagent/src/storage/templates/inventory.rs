@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cluster::agent::WantedSpec;
-use cluster::{Name, Template};
+use cluster::{Name, Storage, Template};
 use tokio::sync::Notify;
 
 use crate::storage::folder::layout::Layout;
@@ -39,18 +39,20 @@ impl TemplateInventory {
         if spec.template.path.is_empty() && spec.applications.is_empty() {
             return Ok(Vec::new());
         }
-        let own = template_folder(&spec.storage).unwrap_or(Path::new(""));
-        let layer = |template: &Template| {
-            if template.path.is_empty() {
-                return Ok(PathBuf::from("/"));
-            }
-            let here = Layout::new(own).template(&template.path);
-            if here.is_ok() && !self.is_damaged(own, &template.digest) {
-                return here;
-            }
-            self.elsewhere(own, template).map_or(here, |other| Layout::new(other).template(&template.path))
-        };
-        spec.layers().map(|template| Ok(layer(template)?)).collect()
+        spec.layers().map(|template| self.layer(&spec.storage, template)).collect()
+    }
+
+    /// Returns one of [`TemplateInventory::layers`], for a container on `storage`.
+    pub fn layer(&self, storage: &Storage, template: &Template) -> Result<PathBuf, StorageError> {
+        if template.path.is_empty() {
+            return Ok(PathBuf::from("/"));
+        }
+        let own = template_folder(storage);
+        let here = Layout::new(own).template(&template.path);
+        if here.is_ok() && !self.is_damaged(own, &template.digest) {
+            return Ok(here?);
+        }
+        Ok(self.elsewhere(own, template).map_or(here, |other| Layout::new(other).template(&template.path))?)
     }
 
     /// Finds another storage that has an imported template. `own` is the storage on which it is missing or damaged.

@@ -31,11 +31,11 @@ use crate::host::starters::{Own, leaf_of};
 use crate::host::workload::Workload;
 
 /// Folders at the top of a block volume: the container's /data, and the upper and work folders of its overlay.
-const DATA: &str = "data";
-const UPPER: &str = "upper";
-const WORK: &str = "work";
+pub(super) const DATA: &str = "data";
+pub(super) const UPPER: &str = "upper";
+pub(super) const WORK: &str = "work";
 /// Folder with a whole copy of the templates, where a storage cannot carry an overlay.
-const COPY: &str = "rootfs";
+pub(super) const COPY: &str = "rootfs";
 /// Time limit of a mount. Repairing a large file system takes minutes, and starts again if it is interrupted.
 const ATTACH_WITHIN: Duration = Duration::from_secs(30 * 60);
 

@@ -23,7 +23,7 @@ pub fn root(bundle: &Path) -> PathBuf {
 }
 
 /// Returns the mount point of a block volume.
-pub(super) fn image(bundle: &Path) -> PathBuf {
+pub fn image(bundle: &Path) -> PathBuf {
     bundle.join("image")
 }
 
@@ -72,6 +72,14 @@ pub fn remove(bundle: &Path) -> io::Result<()> {
         let _ = rustix::mount::unmount(folder, UnmountFlags::DETACH);
         missing_is_fine(fs::remove_dir(folder))
     })
+}
+
+/// Unmounts and removes one mount point in every namespace. Programs do that, as in [`remove`].
+pub fn remove_one(point: &Path) -> io::Result<()> {
+    for words in [&["umount", "--lazy", "--no-canonicalize", "--internal-only"][..], &["rmdir"]] {
+        Command::new(words[0]).args(&words[1..]).arg(point).stdin(Stdio::null()).stderr(Stdio::null()).status()?;
+    }
+    missing_is_fine(fs::remove_dir(point))
 }
 
 fn remove_shifted(bundle: &Path) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster::{Command, Job, State};
+use cluster::{Command, ContainerId, Desired, Job, State, Work};
 
 use super::container;
 use crate::convert::spec::{self, SpecDefaults};
@@ -10,7 +10,17 @@ use crate::convert::{ConvertError, Result, name, required};
 use crate::v1;
 
 pub fn take_snapshot(said: &v1::TakeSnapshotRequest, state: &State) -> Result<Command> {
-    begin(state, &said.container, Job::TakeSnapshot { name: name("name", &said.name)? })
+    let (name, pause_max) = (name("name", &said.name)?, super::millis("pause_max_ms", said.pause_max_ms)?);
+    match running(state, &said.container)?.filter(|_| said.live) {
+        Some(container) => Ok(super::backups::ask(vec![Work::Snapshot { container, name, pause_max }])),
+        None => begin(state, &said.container, Job::TakeSnapshot { name }),
+    }
+}
+
+/// Returns the id of the container if it should run.
+fn running(state: &State, reference: &str) -> Result<Option<ContainerId>> {
+    let container = container(state, "container", reference)?;
+    Ok((container.desired == Desired::Running).then_some(container.id))
 }
 
 pub fn restore_snapshot(said: &v1::RestoreSnapshotRequest, state: &State) -> Result<Command> {
@@ -18,7 +28,11 @@ pub fn restore_snapshot(said: &v1::RestoreSnapshotRequest, state: &State) -> Res
 }
 
 pub fn remove_snapshot(said: &v1::RemoveSnapshotRequest, state: &State) -> Result<Command> {
-    begin(state, &said.container, Job::RemoveSnapshot { name: name("name", &said.name)? })
+    let name = name("name", &said.name)?;
+    match running(state, &said.container)?.filter(|_| said.live) {
+        Some(container) => Ok(super::backups::ask(vec![Work::RemoveSnapshot { container, name }])),
+        None => begin(state, &said.container, Job::RemoveSnapshot { name }),
+    }
 }
 
 pub fn export(said: &v1::ExportContainerRequest, state: &State) -> Result<Command> {

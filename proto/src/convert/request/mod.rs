@@ -2,6 +2,7 @@
 //! command, once for every way in.
 
 mod access;
+pub(super) mod backups;
 mod jobs;
 mod planned_work;
 mod references;
@@ -13,6 +14,7 @@ mod templates;
 
 use std::sync::Arc;
 
+use cluster::backups::BackupCommand;
 use cluster::command::{ChangeOfSpec, Command, GroupCommand, IntentOrder};
 use cluster::disks::DiskCommand;
 use cluster::services::ServiceCommand;
@@ -28,6 +30,7 @@ use super::{groups, health};
 use crate::v1::{self, submit_request::Change};
 
 pub use access::{account, role, secret_hash, secret_hash_of};
+pub use backups::{backup_target, drill};
 pub use disks::disk;
 pub use references::{container, member, network, node, owner, request_id, storage};
 pub use services::service;
@@ -364,6 +367,19 @@ mutations! {
     ExportContainerRequest, said, state => jobs::export(&said, state);
     ImportContainerRequest "spec", said, state => jobs::import(said, state);
 
+    ApplyBackupTargetRequest [backups::target_path], said, state => {
+        backups::set_target(state, required("target", said.target)?).map_err(|error| error.under("target"))
+    };
+    RemoveBackupTargetRequest, said, _state => Ok(Command::Backup(BackupCommand::RemoveTarget { name: name("target", &said.target)? }));
+    StartBackupRequest, said, state => backups::start(state, &said);
+    VerifyBackupRequest, said, state => backups::verify(state, &said);
+    RestoreBackupRequest [backups::restore_path], said, state => backups::restore(state, said);
+    RestoreFilesRequest, said, state => backups::restore_files(state, &said);
+    FillDiskRequest, said, state => backups::fill_disk(state, &said);
+    ForgetBackupsRequest, said, state => backups::forget(state, said);
+    CancelRunRequest, said, _state => Ok(Command::Backup(BackupCommand::Cancel { run: said.run }));
+    AdoptRequest "spec", said, state => backups::adopt(state, said);
+
     RegisterTemplateRequest "template", said, _state => {
         let template = required("template", said.template)?;
         templates::register(template).map_err(|error| error.under("template"))
@@ -373,6 +389,8 @@ mutations! {
         let storage = required("storage", said.storage)?;
         storages::register(storage, state).map_err(|error| error.under("storage"))
     };
+    MoveToStorageRequest, said, state => storages::move_to(&said, state);
+    PromoteCopyRequest, said, state => storages::promote(said, state);
     RemoveStorageRequest, said, _state => Ok(Command::RemoveStorage { name: name("storage", &said.storage)? });
     RegisterNetworkRequest "network", said, _state => {
         let network = required("network", said.network)?;

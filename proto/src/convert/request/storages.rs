@@ -1,14 +1,21 @@
-//! Requests to register storages.
+//! Requests about storages.
 
 use std::sync::Arc;
 
-use cluster::{Command, State, StorageKind};
+use cluster::volumes::{MirrorCommand, Owner};
+use cluster::{Command, NodeId, Privileges, Span, State, StorageKind, StorageMove, Work, placement};
 
 use crate::convert::{ConvertError, Result, name, required};
 use crate::v1;
 
+/// Defaults of the kinds mirror and rbd. The ports lie between those that DRBD is usually given and the kernel's own.
+const VOLUME_BYTES: u64 = 10 << 30;
+const FIRST_PORT: u32 = 20_000;
+const REPLACE_AFTER_MS: u64 = 30 * 60 * 1_000;
+
 pub(super) fn register(storage: v1::Storage, state: &State) -> Result<Command> {
     let v1::Storage { name: called, kind, .. } = storage;
+    let name = name("name", &called)?;
     let kind = match required("directory", kind)? {
         v1::storage::Kind::Directory(directory) => {
             StorageKind::Directory { path: own_path("directory.path", &directory.path)? }
@@ -19,15 +26,60 @@ pub(super) fn register(storage: v1::Storage, state: &State) -> Result<Command> {
             bytes: size_bytes,
             protected: multi_mount_protection,
         },
+        v1::storage::Kind::Mirror(v1::MirrorStorage { path, size_bytes, first_port, replace_after_ms }) => {
+            StorageKind::Mirror {
+                path: own_path("mirror.path", &path)?,
+                bytes: or(size_bytes, VOLUME_BYTES),
+                first_port: or(first_port, FIRST_PORT),
+                replace_after: Span(or(replace_after_ms, REPLACE_AFTER_MS).saturating_mul(1_000_000)),
+            }
+        }
+        v1::storage::Kind::Rbd(v1::RbdStorage { pool, size_bytes, user, config, path }) => StorageKind::Rbd {
+            path: own_path("rbd.path", &or(path, format!("/var/lib/quorate/rbd/{name}")))?,
+            bytes: or(size_bytes, VOLUME_BYTES),
+            pool: pool.into(),
+            user: or(user.strip_prefix("client.").unwrap_or(&user), "quorate").into(),
+            config: own_path("rbd.config", &or(config, "/etc/ceph/ceph.conf".to_owned()))?,
+        },
     };
-    let name = name("name", &called)?;
     let same = |other: &&Arc<cluster::Storage>| other.name != name && other.kind.folder() == kind.folder();
-    if let Some((other, folder)) = state.storages().find(same).zip(kind.folder()) {
+    if let Some(other) = state.storages().find(same) {
         let field = format!("{}.path", kind.word());
-        let problem = format!("{folder} is storage {} already", other.name);
+        let problem = format!("{} is storage {} already", kind.folder(), other.name);
         return Err(ConvertError::invalid(field, problem).hint("use that one, or another folder"));
     }
+    let pool = |kind: &StorageKind| match kind {
+        StorageKind::Rbd { pool, config, .. } => Some((Arc::clone(pool), Arc::clone(config))),
+        _ => None,
+    };
+    if let Some(other) =
+        state.storages().find(|it| it.name != name && pool(&kind).is_some() && pool(&it.kind) == pool(&kind))
+    {
+        return Err(ConvertError::invalid("rbd.pool", format!("that pool is storage {} already", other.name)));
+    }
     Ok(Command::RegisterStorage { name, kind })
+}
+
+/// Returns `usual` for a field that is not set.
+fn or<T: Default + PartialEq>(given: T, usual: T) -> T {
+    if given == T::default() { usual } else { given }
+}
+
+pub(super) fn promote(asked: v1::PromoteCopyRequest, state: &State) -> Result<Command> {
+    let owner = match (asked.container.as_str(), asked.disk.as_str()) {
+        (container, "") => Owner::Container(super::container(state, "container", container)?),
+        ("", disk) => Owner::Disk(super::disks::disk(state, "disk", disk)?),
+        _ => return Err(ConvertError::invalid("disk", "name a container or a disk, not both")),
+    };
+    let (volume, node) = (owner.volume(), super::node(state, "node", &asked.node)?.id);
+    let Some(storage) = owner.storage(state).filter(|storage| storage.kind.is_mirror()) else {
+        return Err(ConvertError::invalid("container", format!("{} is not mirrored", state.volume_name(volume))));
+    };
+    if !asked.accept_data_loss {
+        let problem = "is required: every write that this copy lacks is lost for good, even if it was acknowledged";
+        return Err(ConvertError::invalid("accept_data_loss", problem));
+    }
+    Ok(Command::Mirror { volume, storage: storage.name.clone(), command: MirrorCommand::AcceptLoss { node } })
 }
 
 /// Accepts only one way to write a path, so that two storages with one path are noticed.
@@ -44,4 +96,35 @@ fn own_path(field: &str, path: &str) -> Result<Arc<str>> {
         return wrong(format!("{path:?} has a part that says nothing; write it the short way"));
     }
     Ok(path.into())
+}
+
+/// Without a node, the container stays on its own if that can take it.
+pub(super) fn move_to(asked: &v1::MoveToStorageRequest, state: &State) -> Result<Command> {
+    let (container, storage) =
+        (super::container(state, "container", &asked.container)?, super::storage(state, "storage", &asked.storage)?);
+    let has_size = storage.kind.has_sizes() || container.spec.privileges == Privileges::System;
+    let disk_bytes = or(asked.disk_bytes, if has_size { container.spec.disk_bytes } else { 0 });
+    let on = |node| StorageMove {
+        container: container.id,
+        storage: storage.name.clone(),
+        node,
+        disk_bytes,
+        is_final: false,
+        restarts: false,
+    };
+    let own = container.assignment().map(|held| held.node).or(container.home);
+    let node = match asked.node.as_str() {
+        "" => {
+            let mut nodes = own.into_iter().chain(state.nodes().map(|node| node.id));
+            let fits = |node: &NodeId| placement::feasible(state, &on(*node).applied_to(container), *node).is_ok();
+            let first = state.nodes().next().map(|node| node.id);
+            nodes
+                .find(fits)
+                .or(own)
+                .or(first)
+                .ok_or_else(|| ConvertError::invalid("node", "the cluster has no nodes"))?
+        }
+        node => super::node(state, "node", node)?.id,
+    };
+    Ok(super::backups::ask(vec![Work::Move(Arc::new(on(node)))]))
 }

@@ -14,8 +14,9 @@ pub fn disk(state: &State, disk: &Disk) -> v1::Disk {
     let mut members: Vec<_> = state.disk_members(&disk.name).map(|it| member(state, disk, it)).collect();
     members.sort_by(|one, other| one.container.cmp(&other.container));
     let snapshot = |it: &cluster::DiskSnapshot| v1::DiskSnapshot { name: it.name.to_string(), taken_ms: it.taken.0 };
-    let folder =
-        |it: &cluster::Storage| Some(format!("{}/disks/{}", it.kind.folder()?.trim_end_matches('/'), disk.id.0));
+    let folder = |it: &cluster::Storage| {
+        it.kind.has_shared_folder().then(|| format!("{}/disks/{}", it.kind.folder().trim_end_matches('/'), disk.id.0))
+    };
     v1::Disk {
         name: disk.name.to_string(),
         storage,
@@ -31,6 +32,8 @@ pub fn disk(state: &State, disk: &Disk) -> v1::Disk {
         job: disk.job.as_ref().map_or_else(String::new, |job| format!("{} {}", job.operation.doing(), job.snapshot)),
         job_fault: disk.job_fault.as_deref().unwrap_or_default().to_owned(),
         folder: disk.storage().and_then(|name| state.storage(name)).and_then(|it| folder(it)).unwrap_or_default(),
+        untouched: disk.is_untouched(),
+        mirror: state.mirrors_of(disk.id.into()).next().map(|it| super::mirror(state, it)),
     }
 }
 

@@ -5,9 +5,9 @@ use cluster::{Container, Snapshot, State, Tell as _};
 use crate::v1;
 
 pub(super) fn snapshot(snapshot: &Snapshot) -> v1::Snapshot {
-    let Snapshot { name, epoch: _, taken, templates: _, bytes } = snapshot;
+    let Snapshot { name, epoch: _, taken, templates: _, bytes, is_smeared } = snapshot;
     let taken_unix_ms = i64::try_from(taken.0).unwrap_or(i64::MAX);
-    v1::Snapshot { name: name.to_string(), taken_unix_ms, bytes: *bytes }
+    v1::Snapshot { name: name.to_string(), taken_unix_ms, bytes: *bytes, smeared: *is_smeared }
 }
 
 /// Returns the work that must be done before it can be started.

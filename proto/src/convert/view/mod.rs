@@ -13,7 +13,9 @@ use self::storages::is_bound;
 use super::spec;
 use crate::v1;
 
+pub mod backups;
 pub mod briefs;
+pub mod definitions;
 mod storages;
 mod jobs;
 mod drain;
@@ -27,7 +29,9 @@ pub use super::spec::shown as spec;
 pub use disks::disk;
 pub use networks::network;
 pub use services::service;
-pub use storages::{containers_bound, node_report, storage, storage_finding, storage_findings, storage_outages};
+pub use storages::{
+    containers_bound, mirror, node_report, storage, storage_finding, storage_findings, storage_outages,
+};
 
 /// What the leader knows of a node beyond the state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -195,6 +199,7 @@ pub fn container(state: &State, container: &Container, suspect: impl Fn(NodeId) 
         last_end: last_end(container, status),
         displacements: container.displacements,
         home: container.home.map_or_else(String::new, |home| state.node_name(home)),
+        mirror: state.mirror(container.id.into(), &container.spec.storage).map(|it| mirror(state, it)),
         created_revision: container.created.0,
         since_revision: since.0,
         unready: unready(container, status).to_owned(),
@@ -308,20 +313,33 @@ pub fn decision(state: &State, at: Revision, decision: &Decision) -> v1::Decisio
     let field = |name: &str, value: i64| v1::ScoreField { name: name.to_owned(), value };
     let candidate = |(node, score): &(NodeId, Score)| {
         let Score {
-            astray, role, flapping, preferred_tier, same_node, same_domain, memory_headroom, cpu_headroom, ..
+            astray,
+            copies_lacking,
+            role,
+            flapping,
+            preferred_tier,
+            same_node,
+            same_domain,
+            memory_headroom,
+            cpu_headroom,
+            ..
         } = score;
+        let copies = (*copies_lacking > 0).then(|| field("copies-lacking", i64::from(*copies_lacking)));
         v1::Candidate {
             node: state.node_name(*node),
-            score: vec![
-                field("astray", i64::from(*astray)),
-                field("standby", i64::from(*role == cluster::Role::Standby)),
-                field("flapping", i64::from(*flapping)),
-                field("preferred-tier", i64::from(*preferred_tier)),
-                field("kept-apart-there", i64::from(*same_node)),
-                field("kept-apart-nearby", i64::from(*same_domain)),
-                field("memory-headroom-permille", i64::from(memory_headroom.0)),
-                field("cpu-headroom-permille", i64::from(cpu_headroom.0)),
-            ],
+            score: [field("astray", i64::from(*astray))]
+                .into_iter()
+                .chain(copies)
+                .chain([
+                    field("standby", i64::from(*role == cluster::Role::Standby)),
+                    field("flapping", i64::from(*flapping)),
+                    field("preferred-tier", i64::from(*preferred_tier)),
+                    field("kept-apart-there", i64::from(*same_node)),
+                    field("kept-apart-nearby", i64::from(*same_domain)),
+                    field("memory-headroom-permille", i64::from(memory_headroom.0)),
+                    field("cpu-headroom-permille", i64::from(cpu_headroom.0)),
+                ])
+                .collect(),
         }
     };
     let examples = decision.rejections.iter().flat_map(|count| {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cluster::placement::{self, Unplaceable};
+use cluster::volumes;
 use cluster::{
     AreaMethod, CgroupMode, Container, FencingClass, Forwarding, LateWrites, Machine, Name, Names, Node, NodeReport,
     Order, PathFinding, State, Storage, StorageFinding, StorageKind, Tell as _, Template, TemplateSight, Trigger,
@@ -156,9 +157,8 @@ pub fn storage_outages(state: &State) -> impl Iterator<Item = String> {
         let (name, (node, finding)) = (&storage.name, seen_by(state, &storage.name).next()?);
         seen_by(state, name).all(|(_, finding)| !finding.is_usable()).then(|| {
             let (node, fault) = (&node.name, &finding.fault);
-            format!(
-                "no node can use storage {name}, and its containers wait for it; check its server ({node}: {fault})"
-            )
+            let suspect = if storage.kind.is_mirror() { "the nodes" } else { "its server" };
+            format!("no node can use storage {name}, and its containers wait for it; check {suspect} ({node}: {fault})")
         })
     })
 }
@@ -186,6 +186,21 @@ pub fn storage(state: &State, storage: &Storage) -> v1::Storage {
             size_bytes: *bytes,
             multi_mount_protection: *protected,
         }),
+        StorageKind::Mirror { path, bytes, first_port, replace_after } => {
+            v1::storage::Kind::Mirror(v1::MirrorStorage {
+                path: path.to_string(),
+                size_bytes: *bytes,
+                first_port: *first_port,
+                replace_after_ms: replace_after.as_millis(),
+            })
+        }
+        StorageKind::Rbd { path, bytes, pool, user, config } => v1::storage::Kind::Rbd(v1::RbdStorage {
+            pool: pool.to_string(),
+            size_bytes: *bytes,
+            user: user.to_string(),
+            config: config.to_string(),
+            path: path.to_string(),
+        }),
     };
     let (mut usable, mut lost) = (0, 0);
     for (_, found) in seen_by(state, name) {
@@ -200,6 +215,33 @@ pub fn storage(state: &State, storage: &Storage) -> v1::Storage {
         nodes_lost: lost,
         findings: Vec::new(),
         checks: Vec::new(),
+        mirrors: Vec::new(),
+    }
+}
+
+pub fn mirror(state: &State, mirror: &cluster::Mirror) -> v1::Mirror {
+    let copy = |copy: &cluster::MirrorCopy| v1::MirrorCopy {
+        node: state.node_name(copy.node),
+        current: copy.is_current,
+        usable: volumes::reach(state, mirror, copy.node) == volumes::Reach::Here,
+        sync_percent: match volumes::state_of(state, copy) {
+            cluster::CopyState::Syncing(percent) => Some((*percent).into()),
+            _ => None,
+        },
+        text: volumes::copy_text(state, mirror, copy),
+    };
+    let (container, disk) = match state.owner_of(mirror.volume) {
+        Some(volumes::Owner::Disk(disk)) => (String::new(), disk.name.to_string()),
+        _ => (state.volume_name(mirror.volume), String::new()),
+    };
+    v1::Mirror {
+        container,
+        disk,
+        storage: mirror.storage.to_string(),
+        port: mirror.port,
+        size_bytes: mirror.bytes,
+        copies: mirror.copies.iter().map(copy).collect(),
+        alarm: volumes::trouble(state, mirror).unwrap_or_default(),
     }
 }
 

@@ -40,6 +40,7 @@ pub fn to_leader() -> Vec<ToLeader> {
         ToLeader::Finds { incarnation, report: Arc::new(report()) },
         ToLeader::Serves { incarnation, findings: vec![(name("web"), super::services::finding())] },
         ToLeader::Disks { incarnation, findings: super::disks::findings().map(|it| (name("pg"), it)).into() },
+        ToLeader::Mirrors { incarnation, findings: super::volumes::findings() },
         ToLeader::Holding { incarnation, revision: Revision(60), missing: vec![ContainerId(1), ContainerId(2)] },
     ];
     all.extend(proofs().into_iter().map(|proof| ToLeader::Ended { incarnation, proof }));
@@ -96,7 +97,7 @@ pub fn area_jobs() -> Vec<ToAgent> {
     let set = to_agent().into_iter().find_map(|said| if let ToAgent::Desired(set) = said { Some(set) } else { None });
     let set = set.expect("there is a desired set");
     let order = |operation| {
-        let job = Some(Arc::new(AreaJob { operation, keep: [Epoch(5), Epoch(7)].into() }));
+        let job = Some(Arc::new(AreaJob { operation, keep: [Epoch(5), Epoch(7)].into(), source: None }));
         let spec = WantedSpec { job, ..WantedSpec::clone(&set.specs[0].1) };
         let items = vec![DesiredItem { wanted: Wanted::Job, ..set.items[0] }];
         let specs = vec![(set.specs[0].0, Arc::new(spec))];

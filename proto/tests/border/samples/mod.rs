@@ -5,6 +5,8 @@ mod agents;
 mod objects;
 pub mod drains_and_groups;
 pub mod services;
+pub mod backups;
+pub mod volumes;
 pub mod disks;
 
 use std::cmp::Reverse;
@@ -118,6 +120,7 @@ fn rejections() -> Vec<Rejection> {
 fn decision(trigger: Trigger, chosen: Option<NodeId>) -> Decision {
     let score = |node: u64, role: Role| Score {
         astray: node == 3,
+        copies_lacking: 0,
         role,
         preferred_tier: 1,
         flapping: false,
@@ -387,6 +390,8 @@ pub fn commands() -> Vec<(String, Command)> {
         ("remove_network", vec![Command::RemoveNetwork { name: name("lan") }]),
         ("service", services::commands()),
         ("disk", disks::commands()),
+        ("backup", backups::commands()),
+        ("mirror", volumes::commands()),
         (
             "note_template_brought",
             [None, Some("no room".into())]

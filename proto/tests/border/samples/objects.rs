@@ -165,6 +165,8 @@ pub fn state() -> State {
         revision: Revision(60),
         clock: WallTime(1_790_000_000_123),
         feature_level: 0,
+        backups: Default::default(),
+        mirrors: Default::default(),
         next_member: 5,
         next_node: 40,
         next_container: 41,

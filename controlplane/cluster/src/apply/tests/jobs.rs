@@ -77,20 +77,20 @@ fn snapshots_are_taken_restored_and_removed_by_a_node_under_an_epoch_of_their_ow
     assert!(!story.life(web).iter().skip(5).any(|kind| *kind == "container-running"), "{:?}", story.life(web));
 
     story.done(restore(web, "before"));
-    let job = AreaJob::of(story.container(web)).expect("there is work");
+    let job = AreaJob::of(&story.state, story.container(web)).expect("there is work");
     assert_eq!(job.operation, AreaOperation::Fill { from: web, snapshot: Some(ran.next()) });
     assert_eq!(job.keep[..], [ran.next()]);
     work(&mut story, web, DONE);
     assert_eq!(snapshots(&story, web), ["before"]);
 
     story.done(remove(web, "before"));
-    let job = AreaJob::of(story.container(web)).expect("there is work");
+    let job = AreaJob::of(&story.state, story.container(web)).expect("there is work");
     assert_eq!((job.operation, job.keep.len()), (AreaOperation::Tidy, 0));
     assert!(snapshots(&story, web).is_empty(), "nobody restores what is half removed");
     work(&mut story, web, DONE);
     story.done(want(web, Desired::Running));
     story.plan();
-    assert_eq!((story.order(web), AreaJob::of(story.container(web))), (Order::Run, None));
+    assert_eq!((story.order(web), AreaJob::of(&story.state, story.container(web))), (Order::Run, None));
 }
 
 #[test]
@@ -279,7 +279,7 @@ fn what_a_container_has_is_exported_and_another_one_begins_with_it() {
     let (mut story, web) = rested(1);
     let archive = || name("web-1");
     story.done(Command::BeginJob { container: web, job: Job::Export { archive: archive() } });
-    let operation = AreaJob::of(story.container(web)).expect("there is work").operation;
+    let operation = AreaJob::of(&story.state, story.container(web)).expect("there is work").operation;
     assert_eq!(operation, AreaOperation::Pack { archive: archive() });
     work(&mut story, web, DONE);
     let import = |called: &str| {

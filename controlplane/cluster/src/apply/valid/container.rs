@@ -55,6 +55,7 @@ pub(in crate::apply) fn spec(state: &State, spec: &ContainerSpec) -> Result<(), 
     apart(spec)?;
     ssh_keys(&spec.ssh_keys)?;
     pause_max(spec.pause_max)?;
+    super::backups::backup_spec(&spec.backup)?;
     owners(state, spec)?;
     privileges(state, spec)?;
     application_templates(state, spec)
@@ -287,9 +288,12 @@ fn disk(state: &State, spec: &ContainerSpec) -> Result<(), Rejected> {
     let kind = state.storage(&spec.storage).map(|storage| &storage.kind);
     // A system gets an image on other storages too, where their file system cannot hold its files.
     let kind = kind.filter(|_| spec.privileges == Privileges::Program);
-    if let Some(kind) = kind.filter(|kind| !kind.has_block_volumes()) {
-        let problem =
-            format!("storage {} is of kind {}, which gives areas no size; loop does", spec.storage, kind.word());
+    if let Some(kind) = kind.filter(|kind| !kind.has_sizes()) {
+        let problem = format!(
+            "storage {} is of kind {}, which gives areas no size; loop, mirror and rbd do",
+            spec.storage,
+            kind.word()
+        );
         return Err(invalid(FIELD, problem));
     }
     area(FIELD, spec.disk_bytes)

@@ -1,10 +1,13 @@
 //! Limits on every field of a command. A refusal names the field and what is allowed. Rules that depend on the rest of
 //! the state are elsewhere, except that owners and application templates must exist.
 
+mod backups;
 mod container;
 mod node_report;
 mod settings;
 
+pub use backups::{backup_id, repository};
+pub(super) use backups::{fault, schedule, work};
 pub use container::health;
 pub(super) use container::{failover, resources, spec};
 pub(super) use node_report::{facts, receiver, report, tidied};

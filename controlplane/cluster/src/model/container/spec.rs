@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::added;
 use crate::digest::{StableHash, Stream};
+use crate::model::backup::BackupSpec;
 use crate::model::disk::DiskUse;
 use crate::model::failures::{Budget, Limit};
 use crate::model::group::GroupMember;
@@ -80,6 +81,8 @@ pub struct ContainerSpec {
     pub pause_max: Span,
     /// Its resource group. Changes take effect at once.
     pub group: Option<Arc<GroupMember>>,
+    /// Its wishes for backups and snapshots. Changes take effect at once.
+    pub backup: BackupSpec,
 }
 
 /// Maximum number of SSH keys of a container. More people than this have a directory service.
@@ -145,6 +148,7 @@ impl StableHash for ContainerSpec {
             moves,
             pause_max,
             group,
+            backup,
         } = self;
         (name, template, storage, command, environment, resources).feed(stream);
         (class, priority, possible_owners, preferred_owners, restart, on_quorum_loss, stop_grace).feed(stream);
@@ -170,6 +174,7 @@ impl StableHash for ContainerSpec {
         added(220, pause_max, stream);
         added(150, group, stream);
         added(200, disks, stream);
+        added(250, backup, stream);
     }
 }
 
@@ -213,6 +218,7 @@ impl ContainerSpec {
             moves: Moves::default(),
             pause_max: Span::ZERO,
             group: None,
+            backup: BackupSpec::default(),
         }
     }
 
@@ -231,6 +237,7 @@ impl ContainerSpec {
             moves: other.moves,
             pause_max: other.pause_max,
             group: other.group.clone(),
+            backup: other.backup.clone(),
             services: Arc::clone(&other.services),
             // Of no use after the first start, so a change asks for no restart.
             ssh_keys: Arc::clone(&other.ssh_keys),

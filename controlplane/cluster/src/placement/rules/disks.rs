@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Case;
-use crate::disks::fault_on;
+use crate::disks::{fault_on, loss_on};
 use crate::model::container::Container;
 use crate::placement::Rejection;
 
@@ -11,7 +11,9 @@ pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     let (state, node) = (case.request.state(), case.node.id);
     let parts = case.container.spec.disks.iter().filter(|_| case.container.job.is_none());
     for disk in parts.filter_map(|part| state.disk(&part.disk)) {
-        if let Some(fault) = fault_on(state, disk, node) {
+        // The rule about copies judges those.
+        let is_mirrored = disk.storage().is_some_and(|storage| state.mirror(disk.id.into(), storage).is_some());
+        if let Some(fault) = if is_mirrored { loss_on(state, disk, node) } else { fault_on(state, disk, node) } {
             return Err(Rejection::DiskUnseen { disk: disk.name.clone(), fault });
         }
         let is_there = |other: &Arc<Container>| {

@@ -10,6 +10,7 @@ mod agent;
 mod systems;
 mod template;
 mod storage;
+pub(super) mod copies;
 mod disks;
 mod network;
 mod ports;
@@ -57,11 +58,14 @@ pub(super) struct PlacementRequest<'a> {
     pub group: Option<&'a Group>,
     /// It may run only where the other members of its group do.
     pub follows_group: bool,
+    /// It can wait until the node has copies of its mirrors.
+    pub awaits_copies: bool,
 }
 
 impl<'a> PlacementRequest<'a> {
     pub fn of(state: &'a State, container: &'a Container) -> PlacementRequest<'a> {
         let spec = &container.spec;
+        let needs_new_agent = level::Level::level(&container.job) >= level::BACKUPS;
         let template = |name: &Name| state.template(name).map(|template| &**template);
         PlacementRequest {
             state,
@@ -70,11 +74,14 @@ impl<'a> PlacementRequest<'a> {
             template: template(&spec.template),
             applications: spec.application_templates.iter().filter_map(template).collect(),
             storage: state.storage(&spec.storage).map(|storage| &**storage),
-            agent_level: level::of_agent(state, spec),
+            agent_level: level::of_agent(state, spec).max(if needs_new_agent { level::BACKUPS } else { level::FIRST }),
             near: OnceCell::new(),
             may_claim: container.assignment().is_some(),
             group: state.group_of(container).map(|group| &**group),
             follows_group: state.shared_group_of(container).is_some(),
+            awaits_copies: container
+                .assignment()
+                .is_some_and(|held| state.node(held.node).is_some_and(|it| it.up().is_some())),
         }
     }
 
@@ -124,7 +131,7 @@ pub(super) struct Case<'a> {
 
 type Rule = fn(&Case) -> Result<(), Rejection>;
 
-const TABLE: [Rule; 17] = [
+const TABLE: [Rule; 18] = [
     up::rule,
     group::rule,
     schedulable::rule,
@@ -134,6 +141,7 @@ const TABLE: [Rule; 17] = [
     agent::rule,
     systems::rule,
     storage::rule,
+    copies::rule,
     disks::rule,
     network::rule,
     ports::rule,

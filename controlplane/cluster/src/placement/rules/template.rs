@@ -5,6 +5,7 @@
 
 use super::Case;
 use crate::model::inventory::{Inventory, TemplateSight};
+use crate::model::job::Job;
 use crate::model::template::Template;
 use crate::placement::Rejection;
 
@@ -12,6 +13,10 @@ pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     let request = case.request;
     if let Some(template) = request.unknown_template {
         return Err(Rejection::TemplateUnknown { template: template.clone() });
+    }
+    // A backup brings its templates along.
+    if matches!(case.container.job.as_deref(), Some(Job::Retrieve { .. })) {
+        return Ok(());
     }
     let Some(kept) = request.state().node_report(case.node.id) else { return Ok(()) };
     if case.node.up() != Some(kept.incarnation) {

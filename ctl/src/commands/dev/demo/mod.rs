@@ -496,15 +496,15 @@ fn unix_ms() -> i64 {
 pub fn how_to_reach(playground: &Playground) -> String {
     let apis = playground.apis();
     let api = apis.first().map(String::as_str).unwrap_or_default();
+    let inside = playground.net.map_or(String::new(), |net| format!("nsenter --net={} ", net.path()));
     if let Some(token) = &playground.token {
         return format!(
-            "The cluster stays up. Its administrator is:\n\nexport QUORATE_TOKEN={token}\n\n  page  https://{api}/\n  ctl   quoratectl container list\n  \
+            "The cluster stays up. Its administrator is:\n\nexport QUORATE_TOKEN={token}\n\n  page  https://{api}/\n  ctl   {inside}quoratectl container list\n  \
              files {}\n  end   quoratectl dev down --dir {}",
             playground.dir.display(),
             playground.dir.display()
         );
     }
-    let inside = playground.net.map_or(String::new(), |net| format!("nsenter --net={} ", net.path()));
     format!(
         "The cluster stays up.\n  page  http://{api}/\n  ctl   {inside}quoratectl --server {} container list\n  REST  {inside}curl \
          http://{api}/v1/containers\n  gRPC  {api} \

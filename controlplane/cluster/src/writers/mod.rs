@@ -1,6 +1,9 @@
 //! All writes to the state. Each function changes one object and keeps the indexes and the hash up to date. Only
 //! `apply` calls them, and they check no rules.
 
+mod backups;
+mod mirrors;
+
 use std::cmp::Reverse;
 use std::sync::Arc;
 
@@ -171,6 +174,8 @@ impl State {
         if let Some(old) = self.persistent.containers.remove(&id) {
             self.derived.leave_container(&old);
         }
+        self.drop_coverage(crate::Subject::Container(id));
+        self.drop_mirrors(id.into(), |_| true);
         if let Some(old) = self.persistent.statuses.remove(&id) {
             self.derived.hash.remove(Table::Status, &id, &old);
         }
@@ -262,6 +267,7 @@ impl State {
     pub(crate) fn drop_disk(&mut self, name: &Name) {
         if let Some(old) = self.persistent.disks.remove(name) {
             self.derived.hash.remove(Table::Disk, name, &old);
+            self.drop_mirrors(old.id.into(), |_| true);
         }
     }
 
@@ -322,6 +328,8 @@ impl Derived {
         persistent.services.iter().for_each(|(name, service)| hash.add(Table::Service, name, service));
         persistent.disks.iter().for_each(|(name, disk)| hash.add(Table::Disk, name, disk));
         persistent.sessions.hash_into(hash);
+        backups::hash_into(&persistent.backups, hash);
+        persistent.mirrors.iter().for_each(|(key, mirror)| hash.add(Table::Mirror, key, mirror));
         persistent.join_tokens.iter().for_each(|(secret, token)| hash.add(Table::JoinToken, secret, token));
         if *persistent.authorities != Authorities::default() {
             hash.add(Table::Authorities, &(), &persistent.authorities);

@@ -1,0 +1,486 @@
+//! Defines backup targets, and follows runs from their request to their end.
+//! Rule: only the end of a run's current attempt counts, and a snapshot only if its container's epoch is unchanged.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, valid, wrong_state};
+use crate::backups::{self, BackupCommand, BackupEvent, BackupNews, Creation, RunEnd};
+use crate::event::Event;
+use crate::model::backup::{
+    Attempt, BACKUP_TARGETS_MAX, Backup, BackupTarget, Coverage, DiskFill, DiskSource, RUNS_MAX, Repository, Run,
+    Schedule, Subject, Upkeep, Work,
+};
+use crate::model::container::{Container, Desired};
+use crate::model::decision::Trigger;
+use crate::model::disk::{Disk, DiskSnapshot};
+use crate::model::ids::{ContainerId, Name};
+use crate::model::job::{Job, SNAPSHOTS_MAX, Snapshot};
+use crate::model::time::{Span, WallTime};
+use crate::names::Names as _;
+use crate::placement;
+
+/// Number of lost attempts after which a run has failed.
+const LOSSES_MAX: u32 = 5;
+/// Time by which a node has ended an attempt that the leader no longer asks about, with a margin.
+const ATTEMPT_ENDS: Span = Span::seconds(30);
+/// Wait after an upkeep that has failed.
+const UPKEEP_RETRY: Span = Span::seconds(10 * 60);
+const CANCELLED: &str = "it was cancelled";
+/// Highest id that another cluster can have given out.
+const ID_MAX: u64 = 1 << 60;
+
+impl Step<'_> {
+    pub(super) fn change_backups(&mut self, command: &BackupCommand) -> Outcome {
+        match command {
+            BackupCommand::SetTarget { name, repository, schedule } => self.set_target(name, repository, *schedule)?,
+            BackupCommand::RemoveTarget { name } => self.remove_target(name)?,
+            BackupCommand::Ask { works, is_scheduled } => {
+                if self.state.backups().runs.len() + works.len() > RUNS_MAX {
+                    return Err(wrong_state(format!("at most {RUNS_MAX} runs may wait; see `quoratectl backup runs`")));
+                }
+                works.iter().try_for_each(|work| self.check_work(work))?;
+                works.iter().for_each(|work| self.ask(work.clone(), *is_scheduled));
+            }
+            &BackupCommand::Begin { run, losses, node, epoch } => {
+                let (run, attempt) = (self.run(run, losses)?, Attempt { node, epoch, begun: self.state.clock() });
+                if let Some(why) =
+                    run.attempt.map(|_| "it has begun".to_owned()).or(backups::loss(self.state, &run.work, attempt))
+                {
+                    return Err(wrong_state(format!("{} cannot begin: {why}", run.text)));
+                }
+                let run = Run { attempt: Some(attempt), ..run };
+                let owner = crate::volumes::opened_by(self.state, &run.work);
+                if let Some((volume, storage)) =
+                    owner.and_then(|it| Some((it.volume(), it.storage(self.state)?.clone())))
+                {
+                    self.begin_mirror(volume, &storage, node);
+                }
+                self.tell_of_run(&run, BackupNews::Begun, &format!("begins on {}", self.state.node_name(node)));
+                if let Work::Move(order) = &run.work
+                    && let Some(storage) = self.state.storage(&order.storage).cloned()
+                {
+                    self.begin_mirror(order.container.into(), &storage, order.node);
+                }
+                self.state.put_run(run);
+            }
+            BackupCommand::Lose { run, losses, reason } => self.lose(self.run(*run, *losses)?, reason),
+            BackupCommand::End(end) => self.end(self.run(end.run, end.losses)?, end),
+            BackupCommand::Cancel { run } => {
+                let run = self.state.backups().runs.get(run).ok_or_else(|| not_found(Kind::Run, run))?;
+                self.fail(Run::clone(run), CANCELLED);
+            }
+            BackupCommand::Create(creation) => return self.create_restored(creation),
+            BackupCommand::SkipIds { highest } if *highest > ID_MAX => {
+                return Err(invalid("storage", "it has files with an id that no cluster gives out"));
+            }
+            BackupCommand::SkipIds { highest } => self.state.skip_container_ids(*highest),
+        }
+        Ok(Done::Nothing)
+    }
+
+    fn set_target(&mut self, name: &Name, repository: &Arc<Repository>, schedule: Schedule) -> Result<(), Rejected> {
+        valid::repository(repository)?;
+        valid::schedule(&schedule)?;
+        let targets = &self.state.backups().targets;
+        if let Some(other) = targets.values().find(|it| it.name != *name && it.repository.address == repository.address)
+        {
+            return Err(invalid("address", format!("that is the address of target {}", other.name)));
+        }
+        let old = targets.get(name).cloned();
+        match &old {
+            None if targets.len() >= BACKUP_TARGETS_MAX => {
+                return Err(invalid("name", format!("there are {BACKUP_TARGETS_MAX} targets, the most there can be")));
+            }
+            Some(old) if old.repository.address != repository.address => {
+                return Err(invalid("address", "the address of a target never changes; remove it and add it again"));
+            }
+            Some(old) if (&old.repository, old.schedule) == (repository, schedule) => return Ok(()),
+            _ => {}
+        }
+        let mut upkeep = old.as_ref().map(|old| old.upkeep.clone()).unwrap_or_default();
+        if schedule.is_on()
+            && old.as_ref().is_none_or(|old| !old.schedule.is_on() || old.schedule.every > schedule.every)
+        {
+            upkeep.scheduled = self.state.clock();
+        }
+        // The change may be the remedy.
+        upkeep.unlock_at = upkeep.unlock_at.min(self.state.clock() + ATTEMPT_ENDS);
+        self.state.put_target(BackupTarget {
+            name: name.clone(),
+            repository: Arc::clone(repository),
+            schedule,
+            upkeep,
+        });
+        let text = format!("backup target {name} {}", if old.is_some() { "changed" } else { "added" });
+        self.tell_of_target(BackupNews::TargetChanged, text);
+        Ok(())
+    }
+
+    fn remove_target(&mut self, name: &Name) -> Result<(), Rejected> {
+        self.target(name)?;
+        let reads = |job: &Job| matches!(job, Job::Retrieve { target, .. } if target == name);
+        let restores = |it: &&Arc<crate::Container>| !it.spec.backup.is_drill && it.job.as_deref().is_some_and(reads);
+        if let Some(container) = self.state.containers().find(restores) {
+            let by = format!("the restore of {}", container.spec.name).into();
+            return Err(Rejected::InUse { kind: Kind::BackupTarget, what: name.as_str().into(), by });
+        }
+        for run in self.state.backups().runs.clone().values().filter(|run| run.work.target() == Some(name)) {
+            self.fail(Run::clone(run), "its target was removed");
+        }
+        self.state.drop_target(name);
+        self.tell_of_target(
+            BackupNews::TargetRemoved,
+            format!("backup target {name} removed; its backups are left where they are"),
+        );
+        Ok(())
+    }
+
+    pub(super) fn target(&self, name: &Name) -> Result<&Arc<BackupTarget>, Rejected> {
+        self.state.backups().targets.get(name).ok_or_else(|| not_found(Kind::BackupTarget, name))
+    }
+
+    fn run(&self, number: u64, losses: u32) -> Result<Run, Rejected> {
+        let run = self.state.backups().runs.get(&number).filter(|run| run.losses == losses);
+        run.map(|run| Run::clone(run)).ok_or_else(|| not_found(Kind::Run, number))
+    }
+
+    fn check_work(&self, work: &Work) -> Result<(), Rejected> {
+        valid::work(work)?;
+        work.target().map(|target| self.target(target)).transpose()?;
+        let container = work.container().map(|id| self.container(id)).transpose()?;
+        let open = || self.state.backups().runs.values().map(|run| &run.work);
+        match (work, container) {
+            (_, Some(it)) if it.desired == Desired::Deleted => {
+                Err(wrong_state(format!("{} is being deleted", it.spec.name)))
+            }
+            (Work::Snapshot { .. } | Work::RestoreFiles(_), Some(it)) if it.desired != Desired::Running => {
+                Err(wrong_state(format!("{} does not run; start it first", it.spec.name)))
+            }
+            (Work::Snapshot { name, .. }, Some(container)) => {
+                if open().any(|other| matches!(other, Work::Snapshot { container: it, .. } if *it == container.id)) {
+                    return Err(wrong_state(format!(
+                        "{} is taking a snapshot; try again afterwards",
+                        container.spec.name
+                    )));
+                }
+                self.may_take(&container, name)
+            }
+            (Work::Move(order), Some(container)) => self.check_move(&container, order),
+            (Work::RemoveSnapshot { name, .. }, Some(container)) => {
+                self.not_at_work(&container).and_then(|()| self.may_remove(&container, name))
+            }
+            (Work::Verify { target, container: id }, Some(container)) => {
+                let good = self.state.coverage(target, Subject::Container(*id)).and_then(|it| it.good.as_ref());
+                let none = || {
+                    format!(
+                        "{0} has no backup on {target} yet; make one with `quoratectl backup now {0}`",
+                        container.spec.name
+                    )
+                };
+                good.map(drop).ok_or_else(|| wrong_state(none()))
+            }
+            (Work::Save { subject: Subject::Disk(id), .. }, _) => match self.state.disk_with_id(*id) {
+                Some(disk) if disk.is_blank || disk.spec.mode == crate::DiskMode::PassThrough => Err(wrong_state(
+                    format!("disk {} was never mounted by a node, so it has no files to save", disk.name),
+                )),
+                found => found.map(drop).ok_or_else(|| not_found(Kind::Disk, id)),
+            },
+            (Work::FillDisk(fill), _) => {
+                let name = &fill.disk;
+                let disk = self.state.disk(name).ok_or_else(|| not_found(Kind::Disk, name))?;
+                if disk.storage().is_none() {
+                    Err(wrong_state(format!(
+                        "disk {name} is a device; restore into a disk with an image, and copy from there"
+                    )))
+                } else if open().any(|other| matches!(other, Work::FillDisk(other) if other.disk == *name)) {
+                    Err(wrong_state(format!("disk {name} is being restored; try again afterwards")))
+                } else if matches!(fill.source, DiskSource::Orphan(_)) && !disk.is_untouched() {
+                    Err(wrong_state(format!("disk {name} has files of its own; adopt into a new disk")))
+                } else if disk.snapshots.len() >= SNAPSHOTS_MAX {
+                    Err(wrong_state(format!("disk {name} has {SNAPSHOTS_MAX} snapshots; remove one first")))
+                } else {
+                    Ok(())
+                }
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn ask(&mut self, mut work: Work, is_scheduled: bool) {
+        match &mut work {
+            Work::Save { target, subject } => self.change_coverage(target, *subject, |_| {}),
+            // From here on the snapshot may be incomplete, whatever becomes of the run.
+            Work::RemoveSnapshot { container, name } => {
+                if let Ok(mut container) = self.container(*container) {
+                    container.snapshots = container.snapshots.iter().filter(|it| it.name != *name).cloned().collect();
+                    self.put(container);
+                }
+            }
+            Work::Move(order) => self.begin_move(Arc::make_mut(order)),
+            Work::FillDisk(fill) => {
+                if let Some(mut disk) = self.state.disk(&fill.disk).map(|disk| Disk::clone(disk)) {
+                    // No member may get an empty disk meanwhile, or after a failure.
+                    disk.is_kept_free |= disk.is_untouched();
+                    disk.number += u64::from(!disk.is_untouched());
+                    Arc::make_mut(fill).snapshot = disk.number;
+                    self.state.put_disk(disk);
+                }
+            }
+            _ => {}
+        }
+        let (number, text) = (self.state.new_run_number(), self.state.work_text(&work).into());
+        let (attempt, copy, fault, ended, made) = Default::default();
+        let asked = self.index;
+        self.state.put_run(Run {
+            number,
+            work,
+            asked,
+            is_scheduled,
+            losses: 0,
+            attempt,
+            copy,
+            fault,
+            ended,
+            made,
+            text,
+        });
+    }
+
+    fn lose(&mut self, run: Run, reason: &str) {
+        if run.losses + 1 >= LOSSES_MAX || run.copy.is_some() {
+            return self.fail(run, &format!("it was interrupted again and again: {reason}"));
+        }
+        self.note_lock(&run, true);
+        self.tell_of_run(&run, BackupNews::Lost, &format!("was interrupted, and begins again: {reason}"));
+        self.state.put_run(Run { losses: run.losses + 1, attempt: None, fault: valid::fault(reason), ..run });
+    }
+
+    /// Ends a run whose node may not know of that.
+    fn fail(&mut self, run: Run, fault: &str) {
+        self.note_lock(&run, true);
+        self.end(run, &RunEnd { fault: fault.into(), ..RunEnd::default() });
+    }
+
+    /// Notes that the attempt may have left a lock. With `may_run_on` its node has not seen its end.
+    fn note_lock(&mut self, run: &Run, may_run_on: bool) {
+        let (Work::Save { target, .. } | Work::Tidy { target, .. }, Some(attempt)) = (&run.work, run.attempt) else {
+            return;
+        };
+        // A prune that went on without its lock would remove data that newer backups rely on.
+        let is_due = |target: &Arc<BackupTarget>| backups::is_prune_due(target, !run.is_scheduled, attempt.begun);
+        let prunes = matches!(run.work, Work::Tidy { .. }) && self.target(target).is_ok_and(is_due);
+        let now = self.state.clock();
+        self.change_upkeep(target, |upkeep| {
+            upkeep.unlock_at = now + ATTEMPT_ENDS;
+            if may_run_on {
+                let ends = now + if prunes { backups::LOST_RUN_ENDS } else { ATTEMPT_ENDS };
+                (upkeep.lost, upkeep.held_until) = (now, upkeep.held_until.max(ends));
+            }
+        });
+    }
+
+    fn end(&mut self, run: Run, end: &RunEnd) {
+        let (now, begun) = (self.state.clock(), run.attempt.map_or(self.state.clock(), |attempt| attempt.begun));
+        let made = end.made.clone().filter(|_| end.fault.is_empty()).map(|made| Backup { at: begun, ..made });
+        let mut run = Run { fault: valid::fault(&end.fault), ended: now, made, ..run };
+        let mut news = (BackupNews::Done, BackupNews::Failed);
+        match run.work.clone() {
+            Work::Save { target, subject } => {
+                news = (BackupNews::Saved, BackupNews::NotSaved);
+                self.saved(&run, &target, subject, end);
+            }
+            Work::Verify { target, container } => {
+                news = (BackupNews::Verified, BackupNews::NotVerified);
+                self.verified(&run, &target, container);
+            }
+            Work::Tidy { target, forget } if forget.is_empty() || run.fault.is_empty() => {
+                self.tidied(&run, &target, end)
+            }
+            Work::Snapshot { container, name, .. } if run.fault.is_empty() => {
+                run.fault = self
+                    .keep_snapshot(&run, container, name)
+                    .err()
+                    .map(|why| why.to_string().into())
+                    .unwrap_or_default();
+            }
+            Work::FillDisk(fill) if run.fault.is_empty() => self.filled(&run, &fill),
+            Work::Move(order) if run.fault.is_empty() && !order.is_final => {
+                return self.stop_for_move(Run { ended: WallTime(0), made: None, ..run }, &order);
+            }
+            Work::Move(order) => self.end_move(&mut run, &order),
+            _ => {}
+        }
+        match (&*run.fault, &run.made) {
+            ("", Some(made)) => self.tell_of_run(&run, news.0, &format!("is done: {made}")),
+            ("", None) => self.tell_of_run(&run, news.0, "is done"),
+            (fault, _) => self.tell_of_run(&run, news.1, &format!("has failed: {fault}")),
+        }
+        self.state.close_run(run);
+    }
+
+    fn saved(&mut self, run: &Run, target: &Name, subject: Subject, end: &RunEnd) {
+        let now = self.state.clock();
+        let disks = end.disks.iter().map(|disk| Subject::Disk(*disk)).filter(|disk| *disk != subject);
+        for subject in std::iter::once(subject).chain(disks) {
+            self.change_coverage(target, subject, |coverage| {
+                coverage.failures = if run.made.is_some() { 0 } else { coverage.failures + 1 };
+                coverage.good = run.made.clone().or(coverage.good.take());
+                (coverage.tried, coverage.fault) = (now, Arc::clone(&run.fault));
+            });
+        }
+        match run.made {
+            // The target answers again, so an upkeep that has failed need not wait any longer.
+            Some(_) => self.change_upkeep(target, |upkeep| upkeep.unlock_at = upkeep.unlock_at.min(now + ATTEMPT_ENDS)),
+            None => self.note_lock(run, false),
+        }
+    }
+
+    fn verified(&mut self, run: &Run, target: &Name, container: ContainerId) {
+        let now = self.state.clock();
+        if &*run.fault != CANCELLED {
+            self.change_coverage(target, Subject::Container(container), |coverage| {
+                (coverage.verified, coverage.verify_fault) = (now, Arc::clone(&run.fault));
+            });
+        }
+        let Some(copy) = run.copy.and_then(|copy| self.container(copy).ok()) else { return };
+        let node = self.state.status(copy.id).map(|status| status.node).or(copy.assignment().map(|held| held.node));
+        self.discard(copy.id, (&copy.spec.storage, node), 0);
+        // An operator who is cloning it keeps it.
+        let _ = self.set_desired(copy.id, Desired::Deleted);
+    }
+
+    /// Asks for the removal of a container's files from a storage. `node` had them last.
+    pub(super) fn discard(
+        &mut self,
+        container: ContainerId,
+        (storage, node): (&Name, Option<crate::NodeId>),
+        failed_move: u64,
+    ) {
+        let mirror = self.state.mirror(container.into(), storage);
+        for node in mirror.map_or_else(|| vec![node], |mirror| mirror.nodes().map(Some).collect()) {
+            self.ask(Work::Discard { storage: storage.clone(), container, node, failed_move }, true);
+        }
+    }
+
+    /// Ends the verification for which `copy` could not be restored.
+    pub(super) fn drill_failed(&mut self, copy: ContainerId, reason: &str) {
+        if let Some(run) = self.state.backups().runs.values().find(|run| run.copy == Some(copy)) {
+            self.fail(Run::clone(run), &format!("it could not be restored: {reason}"));
+        }
+    }
+
+    fn tidied(&mut self, run: &Run, target: &Name, end: &RunEnd) {
+        let now = self.state.clock();
+        self.change_upkeep(target, |upkeep| {
+            (upkeep.tidied, upkeep.fault) = (now, Arc::clone(&run.fault));
+            // A lock of a run that could still be alive has stayed, or may yet come.
+            let is_unlocked = run.attempt.is_some_and(|attempt| attempt.begun >= upkeep.unlock_at);
+            upkeep.unlock_at = match run.fault.is_empty() {
+                true if is_unlocked => WallTime(0),
+                true => upkeep.unlock_at,
+                false => now + UPKEEP_RETRY,
+            };
+            upkeep.pruned = if end.has_pruned { now } else { upkeep.pruned };
+            if end.has_checked {
+                (upkeep.checked, upkeep.checks) = (now, upkeep.checks.wrapping_add(1));
+            }
+        });
+    }
+
+    fn keep_snapshot(&mut self, run: &Run, id: ContainerId, name: Name) -> Result<(), Rejected> {
+        let mut container = self.container(id)?;
+        // A job of a later epoch was not told to keep it.
+        let (Some(made), true) =
+            (&run.made, run.attempt.is_some_and(|it| it.epoch == container.epoch) && container.job.is_none())
+        else {
+            return Err(wrong_state(format!("{} was stopped or moved meanwhile", container.spec.name)));
+        };
+        self.may_take(&container, &name)?;
+        let templates = container.spec_in_force().templates().cloned().collect();
+        let (epoch, taken, bytes, is_smeared) = (run.snapshot(), self.state.clock(), made.bytes, made.is_smeared);
+        let snapshot = Snapshot { name, epoch, taken, templates, bytes, is_smeared };
+        container.snapshots = container.snapshots.iter().cloned().chain([snapshot]).collect();
+        self.put(container);
+        Ok(())
+    }
+
+    fn filled(&mut self, run: &Run, fill: &DiskFill) {
+        let Some(mut disk) = self.state.disk(&fill.disk).map(|disk| Disk::clone(disk)) else { return };
+        let (name, taken) = (DiskFill::snapshot_name(run.number), self.state.clock());
+        match fill.snapshot {
+            0 => (disk.is_blank, disk.is_kept_free) = (false, false),
+            number => disk.snapshots.push(DiskSnapshot { name, number, taken }),
+        }
+        self.state.put_disk(disk);
+    }
+
+    fn create_restored(&mut self, Creation { spec, annotations, job, home, run }: &Creation) -> Outcome {
+        match job {
+            Job::Retrieve { is_new: true, .. } => self.check_retrieve(job)?,
+            Job::Adopt { from } if from.0 < self.state.persistent.next_container => {}
+            Job::Adopt { .. } => return Err(wrong_state("prepare the adoption first, which keeps the old ids free")),
+            _ => return Err(invalid("job", "a container begins with a backup or with files of another cluster here")),
+        }
+        home.map(|home| self.node(home)).transpose()?;
+        let run = run.map(|number| {
+            let run = self.state.backups().runs.get(&number).filter(|run| run.attempt.is_some() && run.copy.is_none());
+            run.map(|run| Run::clone(run)).ok_or_else(|| not_found(Kind::Run, number))
+        });
+        let run = run.transpose()?;
+        let created = self.create_with(spec, annotations, job.clone(), *home)?;
+        if let Done::Container(id) = created {
+            self.keep_with_group(id);
+        }
+        if let (Some(run), Done::Container(copy)) = (run, created) {
+            self.state.put_run(Run { copy: Some(copy), ..run });
+        }
+        Ok(created)
+    }
+
+    /// Gives a new member of a group on a local storage its home at once. Its group can run only where all files are.
+    fn keep_with_group(&mut self, id: ContainerId) {
+        let is_local =
+            |it: &Container| self.state.storage(&it.spec.storage).is_some_and(|storage| storage.kind.is_local());
+        let Some(new) = self.state.container(id).filter(|it| is_local(it) && it.home.is_none()) else { return };
+        let Some(group) = self.state.group_of(new) else { return };
+        let others = self.state.group_members(&group.name).filter(|it| is_local(it)).find_map(|it| it.home);
+        let home = others.or_else(|| placement::decide(self.state, new, Trigger::Job, None, &BTreeSet::new()).chosen);
+        self.put(Container { home, ..Container::clone(new) });
+    }
+
+    pub(super) fn check_retrieve(&self, job: &Job) -> Result<(), Rejected> {
+        let Job::Retrieve { target, backup, .. } = job else { return Ok(()) };
+        self.target(target).and_then(|_| valid::backup_id(backup))
+    }
+
+    fn change_coverage(&mut self, target: &Name, subject: Subject, change: impl FnOnce(&mut Coverage)) {
+        let exists = match subject {
+            Subject::Container(id) => self.state.container(id).is_some(),
+            Subject::Disk(id) => self.state.disk_with_id(id).is_some(),
+            Subject::Cluster => true,
+        };
+        if exists && self.target(target).is_ok() {
+            let new = || Coverage { since: self.state.clock(), ..Coverage::default() };
+            let mut coverage = self.state.coverage(target, subject).map_or_else(new, Coverage::clone);
+            change(&mut coverage);
+            self.state.put_coverage(target, subject, coverage);
+        }
+    }
+
+    fn change_upkeep(&mut self, target: &Name, change: impl FnOnce(&mut Upkeep)) {
+        if let Ok(mut target) = self.target(target).map(|target| BackupTarget::clone(target)) {
+            change(&mut target.upkeep);
+            self.state.put_target(target);
+        }
+    }
+
+    pub(super) fn tell_of_run(&mut self, run: &Run, what: BackupNews, text: &str) {
+        let (text, node) = (format!("{} {text}", run.text).into(), run.attempt.map(|attempt| attempt.node));
+        self.events.push(Event::Backup(BackupEvent { what, text, container: run.work.container(), node }));
+    }
+
+    fn tell_of_target(&mut self, what: BackupNews, text: String) {
+        self.events.push(Event::Backup(BackupEvent { what, text: text.into(), container: None, node: None }));
+    }
+}

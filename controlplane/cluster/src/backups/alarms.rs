@@ -1,0 +1,69 @@
+//! Tells which backups are missing, have failed their verification, or lie on a target that cannot be tidied.
+
+use super::dispatch::{Load, Wait, venue};
+use super::subjects;
+use crate::model::backup::{BackupTarget, Subject, Work};
+use crate::model::time::WallTime;
+use crate::state::State;
+
+/// Maximum number of subjects that get an alarm of their own, for each target and cause.
+const NAMED_MAX: usize = 5;
+
+/// Whether the schedule of `target` should have saved `subject` by now.
+pub fn is_overdue(state: &State, target: &BackupTarget, subject: Subject, now: WallTime) -> bool {
+    // A subject without a record is new. It gets one when its first backup is asked for.
+    let since = state.coverage(&target.name, subject).map(|it| it.good.as_ref().map_or(it.since, |good| good.at));
+    let since = since.map(|since| since.max(target.upkeep.scheduled));
+    target.schedule.is_on() && since.is_some_and(|since| now.since(since) > target.schedule.alarm_after())
+}
+
+pub fn alarms(state: &State, now: WallTime) -> Vec<String> {
+    let mut alarms = Vec::new();
+    for target in state.backups().targets.values() {
+        let name = &target.name;
+        let overdue = subjects(state).filter(|subject| is_overdue(state, target, *subject, now));
+        alarms.extend(named(
+            overdue,
+            |subject| missing(state, target, subject, now),
+            &format!("have no recent backup on {name}"),
+        ));
+        let faults = subjects(state).filter_map(|it| Some((it, &state.coverage(name, it)?.verify_fault)));
+        let failed = |(subject, fault): (Subject, _)| {
+            format!("the backup of {} on {name} failed its verification: {fault}", state.subject_name(subject))
+        };
+        alarms.extend(named(
+            faults.filter(|(_, fault)| !fault.is_empty()),
+            failed,
+            &format!("failed their verification on {name}"),
+        ));
+        if !target.upkeep.fault.is_empty() {
+            alarms.push(format!("the upkeep of backup target {name} has failed: {}", target.upkeep.fault));
+        }
+    }
+    alarms
+}
+
+fn named<T>(mut all: impl Iterator<Item = T>, text: impl Fn(T) -> String, rest: &str) -> Vec<String> {
+    let mut texts: Vec<String> = all.by_ref().take(NAMED_MAX).map(text).collect();
+    let more = all.count();
+    texts.extend((more > 0).then(|| format!("{more} more {rest}; `quoratectl backup status` lists them")));
+    texts
+}
+
+fn missing(state: &State, target: &BackupTarget, subject: Subject, now: WallTime) -> String {
+    let (name, coverage) = (&target.name, state.coverage(&target.name, subject));
+    let age = match coverage.and_then(|it| it.good.as_ref()).map(|good| now.since(good.at).as_millis() / 60_000) {
+        None => "yet".to_owned(),
+        Some(0..2) => "for longer than its schedule allows".to_owned(),
+        Some(minutes @ 2..120) => format!("for {minutes} minutes"),
+        Some(minutes) => format!("for {} hours", minutes / 60),
+    };
+    let why = match venue(state, &Work::Save { target: name.clone(), subject }, &Load::default()) {
+        Err(Wait::Stuck(why) | Wait::Queued(why) | Wait::Never(why)) => why,
+        Ok(_) => match coverage.filter(|it| !it.fault.is_empty()) {
+            Some(coverage) => coverage.fault.to_string(),
+            None => "its backup waits or still runs; see `quoratectl backup runs`".to_owned(),
+        },
+    };
+    format!("{} has had no good backup on {name} {age}: {why}", state.subject_name(subject))
+}

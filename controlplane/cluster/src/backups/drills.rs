@@ -1,0 +1,71 @@
+//! Verifies a backup with a copy of its container, which has no networks and takes part in nothing.
+
+use std::sync::Arc;
+
+use crate::command::Command;
+use crate::model::backup::{BackupSpec, Run};
+use crate::model::container::{Class, ContainerSpec, Desired, Observed, RestartCondition, RestartPolicy};
+use crate::model::ids::Name;
+use crate::model::time::{Span, WallTime};
+use crate::names::Tell as _;
+use crate::state::State;
+
+/// Time for which the copy must run. Without probes of its own nothing else shows that it works.
+const STEADY: Span = Span::seconds(3);
+const STEADY_UNPROBED: Span = Span::seconds(15);
+/// Time from its start until all probes must have passed.
+const READY_WITHIN: Span = Span::seconds(10 * 60);
+
+/// Returns the spec of the copy with which run `number` verifies a container that was saved with `saved`.
+pub fn drill_spec(saved: &ContainerSpec, number: u64) -> ContainerSpec {
+    ContainerSpec {
+        name: Name::new(&format!("verify-{number}")).expect("it is a short name of letters and digits"),
+        class: Class::None,
+        restart: RestartPolicy { condition: RestartCondition::Never, ..RestartPolicy::default() },
+        stop_grace: Span::ZERO,
+        networks: Arc::default(),
+        ports: Arc::default(),
+        apart: Arc::default(),
+        services: Arc::default(),
+        disks: Arc::default(),
+        group: None,
+        backup: BackupSpec { is_off: true, is_drill: true, ..BackupSpec::default() },
+        ..saved.clone()
+    }
+}
+
+/// Returns the next command for a run that has its copy.
+pub(super) fn step(state: &State, run: &Run, now: WallTime) -> Option<Command> {
+    let Some(copy) = run.copy.and_then(|id| state.container(id)).filter(|it| it.desired != Desired::Deleted) else {
+        return Some(run.ending("its copy was deleted"));
+    };
+    let status = state.status(copy.id);
+    let since = status.map_or(run.attempt?.begun, |status| status.started);
+    if copy.job.is_some() {
+        let is_late = copy.assignment().is_none() && now.since(since) > READY_WITHIN;
+        return is_late.then(|| run.ending("no node could restore it; it may need more room than any has"));
+    }
+    let has_run = status.is_some_and(|it| !matches!(it.observed, Observed::Closed { end: crate::End::Done { .. } }));
+    if copy.desired == Desired::Stopped && !has_run {
+        return Some(Command::SetDesired { container: copy.id, desired: Desired::Running });
+    }
+    match (&copy.placement, status) {
+        (crate::Placement::Unplaced { reason, .. }, _) if has_run => {
+            let end = status.and_then(|it| if let Observed::Closed { end } = &it.observed { Some(end) } else { None });
+            let why = end.map_or_else(|| reason.told(state).to_string(), ToString::to_string);
+            Some(run.ending(format!("the restored copy did not keep running: {why}")))
+        }
+        (_, Some(status)) if status.observed == Observed::Running && now.since(since) <= READY_WITHIN => {
+            let (has_passed, steady) = match copy.spec.health.probes.is_empty() {
+                true => (true, STEADY_UNPROBED),
+                false => (status.ready_since != WallTime(0), STEADY),
+            };
+            (has_passed && status.unready.is_none() && now.since(since) >= steady).then(|| run.ending(""))
+        }
+        _ => (now.since(since) > READY_WITHIN).then(|| {
+            let why =
+                status.and_then(|it| it.unready.as_deref()).unwrap_or("it found no node, or its probes did not pass");
+            run.ending(format!("the restored copy was not ready within 10 minutes: {why}"))
+        }),
+    }
+}

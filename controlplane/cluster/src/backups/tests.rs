@@ -1,0 +1,242 @@
+//! Schedules, runs and alarms, with a leader that takes every step and nodes that answer as told.
+
+use super::*;
+use crate::model::backup::{Keep, Run};
+use crate::model::container::{Desired, End, Observed};
+use crate::model::report::NodeReport;
+use crate::model::time::Span;
+use crate::story::{Story, name, spec};
+use crate::{Command, level};
+
+const HOUR: Span = Span::seconds(3_600);
+
+/// Three nodes whose agents know backups, and the target `vault` with backups every `every`.
+fn cluster(every: Span) -> Story {
+    let mut story = Story::with_nodes(2);
+    for node in story.state.nodes().map(|node| node.id).collect::<Vec<_>>() {
+        let report = Arc::new(NodeReport { feature_level: level::BACKUPS, ..NodeReport::default() });
+        story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
+    }
+    story.done(target(
+        "/mnt/backups",
+        Schedule { every, keep: Keep { last: 1, ..Keep::default() }, ..Schedule::default() },
+    ));
+    story
+}
+
+fn target(address: &str, schedule: Schedule) -> Command {
+    let repository =
+        Arc::new(Repository { address: address.into(), password: "secret".into(), ..Repository::default() });
+    Command::Backup(BackupCommand::SetTarget { name: name("vault"), repository, schedule })
+}
+
+fn ask(work: Work) -> Command {
+    Command::Backup(BackupCommand::Ask { works: vec![work], is_scheduled: false })
+}
+
+fn save(container: ContainerId) -> Command {
+    ask(Work::Save { target: name("vault"), subject: Subject::Container(container) })
+}
+
+/// Takes the leader's steps until it has none, and returns the runs that are under way.
+fn lead(story: &mut Story) -> Vec<Arc<Run>> {
+    loop {
+        let mut commands = steps(&story.state, story.now).commands;
+        let works = due(&story.state, story.now);
+        if commands.is_empty() && !works.is_empty() {
+            commands.push(Command::Backup(BackupCommand::Ask { works, is_scheduled: true }));
+        }
+        if commands.is_empty() {
+            return story.state.backups().runs.values().filter(|run| run.attempt.is_some()).cloned().collect();
+        }
+        for command in commands {
+            story.done(command);
+        }
+    }
+}
+
+fn success(run: &Run) -> Command {
+    let made = Some(Backup { id: "1a2b3c4d".into(), ..Backup::default() });
+    Command::Backup(BackupCommand::End(Box::new(RunEnd {
+        run: run.number,
+        losses: run.losses,
+        made,
+        ..RunEnd::default()
+    })))
+}
+
+/// Ends every run, with `fault` unless that is empty, until none is due. Returns their work.
+fn work_off(story: &mut Story, fault: &str) -> Vec<String> {
+    let mut texts = Vec::new();
+    while let Some(run) = lead(story).first() {
+        story.done(if fault.is_empty() { success(run) } else { run.ending(fault) });
+        texts.push(run.text.to_string());
+    }
+    texts
+}
+
+#[test]
+fn schedule_saves_new_containers_and_missed_periods_become_one_backup() {
+    let mut story = cluster(HOUR);
+    story.run(spec("web"));
+    story.run(ContainerSpec { backup: crate::BackupSpec { is_off: true, ..Default::default() }, ..spec("cache") });
+    let round = ["backup of web to vault", "backup of the cluster's manifest to vault", "upkeep of vault"];
+    story.pass(HOUR);
+    assert_eq!(work_off(&mut story, ""), round);
+
+    story.pass(Span::seconds(60));
+    assert_eq!(work_off(&mut story, ""), [""; 0]);
+    story.run(spec("db"));
+    assert_eq!(work_off(&mut story, ""), ["backup of db to vault", round[1]]);
+
+    story.pass(HOUR * 5);
+    assert_eq!(work_off(&mut story, ""), [round[0], "backup of db to vault", round[1], round[2]]);
+    assert_eq!(alarms(&story.state, story.now), [""; 0]);
+}
+
+#[test]
+fn failed_backup_is_repeated_ever_later_and_raises_an_alarm() {
+    let mut story = cluster(HOUR * 24);
+    story.run(spec("web"));
+    let mut tries = Vec::new();
+    for minute in 0..20 {
+        tries.extend(work_off(&mut story, "no room").iter().any(|text| text.contains("web")).then_some(minute));
+        story.pass(Span::seconds(60));
+    }
+    assert_eq!(tries, [0, 1, 3, 7, 15]);
+    assert!(!alarms(&story.state, story.now).concat().contains("web"));
+    story.pass(HOUR * 26);
+    assert_eq!(alarms(&story.state, story.now)[0], "web has had no good backup on vault yet: no room");
+    work_off(&mut story, "");
+    assert_eq!(alarms(&story.state, story.now), [""; 0]);
+}
+
+#[test]
+fn late_result_of_a_lost_attempt_does_not_count() {
+    let mut story = cluster(Span::ZERO);
+    let web = story.run(spec("web"));
+    story.done(save(web));
+    let first = lead(&mut story).remove(0);
+    story.lose(story.on(web).expect("it runs"));
+    assert!(lead(&mut story).is_empty(), "it leaves the files to the failover");
+    story.plan();
+    assert!(lead(&mut story).is_empty(), "it waits while web starts");
+    story.refused(success(&first));
+    story.observe(web, Observed::Running);
+    let second = lead(&mut story).remove(0);
+    assert_eq!((second.losses, second.attempt.map(|it| it.node)), (1, story.on(web)));
+    story.refused(success(&first));
+    assert_eq!(story.state.coverage(&name("vault"), Subject::Container(web)).and_then(|it| it.good.as_ref()), None);
+}
+
+#[test]
+fn locks_are_removed_only_while_nothing_else_runs_and_nothing_is_pruned_after_a_loss() {
+    let mut story = cluster(Span::ZERO);
+    let [web, db] = ["web", "db"].map(|name| story.run(spec(name)));
+    story.done(save(web));
+    story.done(save(db));
+    let [lost, alive] = <[_; 2]>::try_from(lead(&mut story)).expect("both run");
+    story.done(Command::Backup(BackupCommand::Cancel { run: lost.number }));
+    story.pass(Span::seconds(60));
+    assert_eq!(lead(&mut story), [Arc::clone(&alive)]);
+    story.done(success(&alive));
+    assert_eq!(&*lead(&mut story)[0].text, "backup of the cluster's manifest to vault");
+    let manifest = lead(&mut story).remove(0);
+    story.done(success(&manifest));
+    story.done(Command::Backup(BackupCommand::Ask { works: due(&story.state, story.now), is_scheduled: true }));
+    story.done(save(web));
+    assert_eq!(lead(&mut story).iter().map(|run| &*run.text).collect::<Vec<_>>(), ["upkeep of vault"]);
+
+    let target = &story.state.backups().targets[&name("vault")];
+    assert!(!is_prune_due(target, true, story.now) && is_prune_due(target, true, story.now + HOUR));
+}
+
+#[test]
+fn lock_of_a_lost_prune_stays_until_restic_has_given_up() {
+    let mut story = cluster(Span::ZERO);
+    story.pass(HOUR);
+    story.done(ask(Work::Tidy { target: name("vault"), forget: [].into() }));
+    let attempt = lead(&mut story)[0].attempt.expect("it runs");
+    story.lose(attempt.node);
+    for (minutes, runs) in [(0, 0), (34, 0), (2, 1)] {
+        story.pass(Span::seconds(minutes * 60));
+        assert_eq!(lead(&mut story).len(), runs);
+    }
+}
+
+#[test]
+fn node_makes_two_backups_at_a_time_and_an_older_agent_none() {
+    let mut story = cluster(Span::ZERO);
+    let node = story.state.nodes().next().expect("a node").id;
+    for called in ["a", "b", "c"] {
+        let container = story.run(ContainerSpec { possible_owners: [node].into(), ..spec(called) });
+        story.done(save(container));
+    }
+    let runs = lead(&mut story);
+    assert_eq!(runs.len(), 2);
+    story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report: Arc::default() });
+    story.done(success(&runs[0]));
+    let stuck: Vec<String> = steps(&story.state, story.now).stuck.into_values().collect();
+    assert_eq!(stuck, ["node-1 runs an agent that is too old for backups; upgrade it"]);
+}
+
+#[test]
+fn snapshot_of_an_epoch_that_has_ended_is_not_kept() {
+    let mut story = cluster(Span::ZERO);
+    let web = story.run(spec("web"));
+    let snapshot = |called| ask(Work::Snapshot { container: web, name: name(called), pause_max: Span::ZERO });
+    story.done(snapshot("kept"));
+    work_off(&mut story, "");
+    story.done(snapshot("late"));
+    let run = lead(&mut story).remove(0);
+    story.done(Command::SetDesired { container: web, desired: Desired::Stopped });
+    story.plan();
+    story.close(web, End::Stopped);
+    story.done(Command::BeginJob { container: web, job: Job::TakeSnapshot { name: name("other") } });
+    story.done(success(&run));
+    assert_eq!(story.container(web).snapshots.iter().map(|it| it.name.as_str()).collect::<Vec<_>>(), ["kept"]);
+    assert_eq!(&*story.state.backups().history[&run.number].fault, "web was stopped or moved meanwhile");
+}
+
+#[test]
+fn files_that_a_job_puts_on_a_local_storage_bind_the_container_to_that_node() {
+    let mut story = cluster(Span::ZERO);
+    story.done(Command::RaiseLevel { level: level::BACKUPS });
+    story.done(Command::RegisterStorage { name: name("own"), kind: crate::StorageKind::Local { path: "/srv".into() } });
+    let local = |called| Arc::new(ContainerSpec { storage: name("own"), class: crate::Class::None, ..spec(called) });
+    let job = Job::Retrieve { target: name("vault"), backup: "1a2b3c4d".into(), bytes: 0, is_new: true };
+    let creation = Creation { spec: local("restored"), annotations: Arc::default(), job, home: None, run: None };
+    let import =
+        Command::ImportContainer { spec: local("imported"), annotations: Arc::default(), archive: name("old") };
+    for command in [Command::Backup(BackupCommand::Create(Box::new(creation))), import] {
+        let crate::apply::Done::Container(id) = story.done(command) else { panic!("nothing was created") };
+        story.plan();
+        let node = story.on(id).expect("a node has the job");
+        story.close(id, End::Done { bytes: 0 });
+        assert_eq!(story.container(id).home, Some(node));
+    }
+}
+
+#[test]
+fn cancelled_verification_raises_no_alarm() {
+    let mut story = cluster(HOUR);
+    let container = story.run(spec("web"));
+    work_off(&mut story, "");
+    story.done(ask(Work::Verify { target: name("vault"), container }));
+    let run = lead(&mut story)[0].number;
+    story.done(Command::Backup(BackupCommand::Cancel { run }));
+    assert_eq!(alarms(&story.state, story.now), [""; 0]);
+}
+
+#[test]
+fn addresses_with_a_login_or_an_option_are_refused() {
+    let mut story = Story::bare();
+    for address in
+        ["backups", "rest:https://me:word@host/", "sftp:-oA=x:/a", "sftp:me@-oA=x:/a", "rclone:remote:", "/a\nb"]
+    {
+        assert!(!story.refused(target(address, Schedule::default())).to_string().contains("word@"));
+    }
+    story.done(target("sftp:me@host:/backups", Schedule::default()));
+    assert!(story.refused(target("/other", Schedule::default())).to_string().contains("never changes"));
+    assert!(!format!("{:?}", story.state.backups()).contains("secret"));
+}

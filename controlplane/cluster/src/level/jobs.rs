@@ -1,0 +1,22 @@
+//! The feature levels of jobs and snapshots.
+
+use super::{BACKUPS, Level, SYSTEM};
+use crate::model::backup::LIVE_SNAPSHOTS;
+use crate::model::job::{Job, Snapshot};
+
+impl Level for Job {
+    fn level(&self) -> u32 {
+        match self {
+            Job::TakeSnapshot { .. } | Job::Restore { .. } | Job::RemoveSnapshot { .. } => SYSTEM,
+            Job::Clone { .. } | Job::Export { .. } | Job::Import { .. } => SYSTEM,
+            Job::Retrieve { .. } | Job::Adopt { .. } => BACKUPS,
+        }
+    }
+}
+
+impl Level for Snapshot {
+    fn level(&self) -> u32 {
+        let Snapshot { name: _, epoch, taken: _, templates: _, bytes: _, is_smeared } = self;
+        if *is_smeared || epoch.0 >= LIVE_SNAPSHOTS { BACKUPS } else { SYSTEM }
+    }
+}

@@ -1,0 +1,99 @@
+//! Says what is wrong with a mirror, how far its repair is, and what an operator can do.
+
+use super::{Owner, Reach, is_nearly_full, offers, reach, state_of};
+use crate::model::mirror::{CopyState, Mirror, MirrorCopy};
+use crate::model::storage::StorageKind;
+use crate::names::Names as _;
+use crate::state::State;
+
+/// Maximum number of mirrors that get an alarm of their own.
+const NAMED_MAX: usize = 5;
+
+pub fn alarms(state: &State) -> Vec<String> {
+    let mut troubled: Vec<_> = state.mirrors().filter(|mirror| good_copies(state, mirror) < 2).collect();
+    troubled.sort_by_key(|mirror| good_copies(state, mirror));
+    let mut alarms: Vec<String> = troubled.iter().take(NAMED_MAX).filter_map(|it| trouble(state, it)).collect();
+    if troubled.len() > NAMED_MAX {
+        let more = troubled.len() - NAMED_MAX;
+        alarms.push(format!("{more} more volumes lack a copy; `quoratectl storage show NAME` lists them"));
+    }
+    for storage in state.storages().filter(|storage| storage.kind.is_mirror()) {
+        let full = state.nodes().filter(|node| node.up().is_some() && is_nearly_full(state, node.id, &storage.name));
+        alarms.extend(full.take(NAMED_MAX).map(|node| {
+            format!(
+                "the disk of {} for storage {} is over 95 % full; make room before its copies fail",
+                node.name, storage.name
+            )
+        }));
+    }
+    alarms
+}
+
+fn good_copies(state: &State, mirror: &Mirror) -> usize {
+    mirror.copies.iter().filter(|copy| reach(state, mirror, copy.node) == Reach::Here).count()
+}
+
+/// Returns the state of a copy in words.
+pub fn copy_text(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> String {
+    let is_up = state.node(copy.node).is_some_and(|node| node.up().is_some());
+    match (state_of(state, copy), copy.is_current) {
+        _ if reach(state, mirror, copy.node) == Reach::Here => "current".to_owned(),
+        (_, true) if !is_up => "current, but its node is down".to_owned(),
+        (_, false) if !is_up => "stale, and its node is down".to_owned(),
+        (CopyState::Failed(fault), _) => format!("failed: {fault}"),
+        (CopyState::Syncing(percent), _) => format!("catching up, {percent} % done"),
+        (_, true) => "waits to be compared with the other copy".to_owned(),
+        (_, false) => "stale, waits for a connection to the other copy".to_owned(),
+    }
+}
+
+/// Returns the alarm for a mirror that lacks a copy.
+pub fn trouble(state: &State, mirror: &Mirror) -> Option<String> {
+    let name = state.volume_name(mirror.volume);
+    let (good, bad): (Vec<_>, Vec<_>) =
+        mirror.copies.iter().partition(|copy| reach(state, mirror, copy.node) == Reach::Here);
+    let told = |copy: &&MirrorCopy| format!("on {}: {}", state.node_name(copy.node), copy_text(state, mirror, copy));
+    let others = bad.iter().map(told).collect::<Vec<_>>().join("; ");
+    Some(match (&good[..], &bad[..]) {
+        ([], _) => {
+            format!("{name} has no copy that is known to be up to date ({others}); {}", last_resort(state, mirror))
+        }
+        ([only], []) => format!(
+            "{name} has only one copy, on {}: it needs another node that can use storage {}",
+            state.node_name(only.node),
+            mirror.storage
+        ),
+        ([only], [other]) => {
+            let (node, repair) = (state.node_name(only.node), repair(state, mirror, other));
+            format!("{name} has only one current copy, on {node} ({others}){repair}")
+        }
+        _ => return None,
+    })
+}
+
+fn repair(state: &State, mirror: &Mirror, behind: &MirrorCopy) -> String {
+    let Some(StorageKind::Mirror { replace_after, .. }) = state.storage(&mirror.storage).map(|it| &it.kind) else {
+        return String::new();
+    };
+    let is_up = state.node(behind.node).is_some_and(|node| node.up().is_some());
+    let has_spare = state.nodes().any(|node| mirror.copy_on(node.id).is_none() && offers(state, node, &mirror.storage));
+    match state_of(state, behind) {
+        CopyState::Unknown | CopyState::Unproven if is_up => {
+            format!("; if that lasts, open TCP port {} between them", mirror.port)
+        }
+        CopyState::Failed(_) | CopyState::Unknown if has_spare => {
+            format!("; after {replace_after} another node gets a new copy")
+        }
+        _ => String::new(),
+    }
+}
+
+fn last_resort(state: &State, mirror: &Mirror) -> String {
+    let usable = mirror.copies.iter().find(|copy| *state_of(state, copy) == CopyState::Unproven);
+    let Some(node) = usable.map(|copy| state.node_name(copy.node)) else { return "it waits for them".to_owned() };
+    let volume = match state.owner_of(mirror.volume) {
+        Some(Owner::Disk(disk)) => format!("--disk {}", disk.name),
+        _ => format!("--container {}", state.volume_name(mirror.volume)),
+    };
+    format!("if the other is lost for good: `quoratectl storage promote {volume} --node {node} --accept-data-loss`")
+}

@@ -1,0 +1,121 @@
+//! Everything that a node must know about its volumes.
+
+use std::sync::Arc;
+
+use planted::planted;
+
+use super::{Owner, bytes, holder, volumes_of};
+use crate::digest::{self, StableHash};
+use crate::model::ids::{Incarnation, Name, NodeId, VolumeId};
+use crate::model::mirror::{Mirror, MirrorCopy, MirrorFinding};
+use crate::model::storage::Storage;
+use crate::state::{Claim, State};
+
+/// A volume that the node holds, or has a copy of.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WatchedVolume {
+    pub volume: VolumeId,
+    pub storage: Name,
+    /// The room that its file system is to offer.
+    pub bytes: u64,
+    pub mirror: Option<MirrorOrder>,
+}
+
+/// One node's view of a [`Mirror`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MirrorOrder {
+    pub port: u32,
+    pub bytes: u64,
+    pub version: u64,
+    pub is_open: bool,
+    /// DRBD's shared secret. Only the two nodes get it.
+    pub secret: u128,
+    /// `None` on a node that only has files to remove.
+    pub own: Option<MirrorCopy>,
+    /// Its copy has never been connected, so no files can have data under its name.
+    pub is_fresh: bool,
+    pub peer: Option<MirrorCopy>,
+    pub is_peer_up: bool,
+    /// The peer's copy is to be replaced by one on another node.
+    pub peer_leaves: bool,
+    pub is_held_elsewhere: bool,
+    /// The files of earlier copies on this node are to be removed.
+    pub removes: bool,
+}
+
+/// Leave to open a volume without an epoch: for a backup, a clone or a log.
+#[derive(Clone, Debug, PartialEq, Eq, StableHash)]
+pub struct Loan {
+    pub volume: VolumeId,
+    pub storage: Arc<Storage>,
+    /// The epoch or reservation that has ended. `None` while somebody holds the volume, whose mount is used then.
+    pub after: Option<u64>,
+    pub bytes: u64,
+}
+
+/// Returns `None` on a storage whose files every node can read.
+pub fn loan(state: &State, owner: Owner<'_>) -> Option<Loan> {
+    let storage = Arc::clone(owner.storage(state).filter(|it| it.kind.has_devices())?);
+    let number = match owner {
+        Owner::Container(container) => container.epoch.0,
+        Owner::Disk(disk) => disk.number,
+    };
+    let after = owner.node(state).is_none().then_some(number);
+    Some(Loan { volume: owner.volume(), bytes: bytes(state, owner, &storage), storage, after })
+}
+
+/// Returns the volumes of `node`, ascending.
+pub fn watched(state: &State, node: NodeId) -> Vec<WatchedVolume> {
+    if !state.storages().any(|storage| storage.kind.has_devices()) {
+        return Vec::new();
+    }
+    let owned = state.claims(node).filter(|(_, claim)| *claim == Claim::Owner);
+    let held =
+        owned.flat_map(|(it, _)| volumes_of(state, it.id, it.spec_in_force())).filter(|it| !it.1.kind.is_mirror());
+    let copies = state.mirrors().filter(|mirror| mirror.nodes().any(|it| it == node));
+    let copies = copies.filter_map(|mirror| Some((mirror.volume, state.storage(&mirror.storage)?)));
+    let watch = |(volume, storage): (VolumeId, &Arc<Storage>)| {
+        let mirror = state.mirror(volume, &storage.name).map(|mirror| order(state, mirror, node));
+        let bytes = bytes(state, state.owner_of(volume)?, storage);
+        Some(WatchedVolume { volume, storage: storage.name.clone(), bytes, mirror })
+    };
+    let mut all: Vec<WatchedVolume> = held.chain(copies).filter_map(watch).collect();
+    all.sort_by(|one, other| (one.volume, &one.storage).cmp(&(other.volume, &other.storage)));
+    all.dedup();
+    all
+}
+
+fn order(state: &State, mirror: &Mirror, node: NodeId) -> MirrorOrder {
+    let own = mirror.copy_on(node).cloned();
+    let peer = own.as_ref().and(mirror.peer_of(node));
+    // The hashes of the nodes' secrets never leave the members, so nobody else can compute it.
+    let hashes: Vec<_> = mirror.copies.iter().filter_map(|copy| Some(state.node(copy.node)?.secret)).collect();
+    MirrorOrder {
+        port: mirror.port,
+        bytes: mirror.bytes,
+        version: mirror.version,
+        is_open: mirror.is_open,
+        secret: peer.map_or(0, |_| digest::of(&(hashes, mirror.volume, mirror.port, mirror.term))),
+        is_fresh: !mirror.is_open && own.as_ref().is_some_and(|own| !own.is_current && own.born > mirror.term),
+        own,
+        peer: peer.cloned(),
+        is_peer_up: peer.is_some_and(|peer| state.node(peer.node).is_some_and(|node| node.up().is_some())),
+        peer_leaves: mirror.swap.is_some_and(|swap| swap.leaves != node),
+        is_held_elsewhere: holder(state, mirror).is_some_and(|holder| holder != node),
+        // Until the new copy is complete, the files of the old one are all that a second failure would leave.
+        removes: mirror.is_whole() && mirror.dropped.iter().any(|copy| copy.node == node),
+    }
+}
+
+/// Whether the report would change the mirror. Agents repeat their reports.
+pub fn is_news(state: &State, (node, incarnation): (NodeId, Incarnation), found: &MirrorFinding) -> bool {
+    let is_fresh = |mirror: &&Arc<Mirror>| mirror.version == found.version || planted!("mirror-ignores-versions");
+    state.mirror(found.volume, &found.storage).filter(is_fresh).is_some_and(|mirror| {
+        let is_changed = |copy: &MirrorCopy| {
+            (copy.reported, &copy.state, &copy.address) != (incarnation, &found.state, &found.address)
+                || found.ask.is_some_and(|ask| crate::apply::check_ask(state, mirror, copy, ask, &found.state).is_ok())
+        };
+        mirror.copy_on(node).is_some_and(is_changed)
+            || found.has_removed && mirror.dropped.iter().any(|copy| copy.node == node)
+    })
+}

@@ -1,0 +1,239 @@
+//! Tests the placement of copies and the moves between storages, with nodes that carry out every order at once.
+
+use super::*;
+use crate::backups::{BackupCommand, RunEnd, steps};
+use crate::model::container::{Desired, End, Observed, Order};
+use crate::model::mirror::{CopyState, MirrorAsk};
+use crate::model::node::Role;
+use crate::model::report::{NodeReport, StorageFinding};
+use crate::model::time::Span;
+use crate::planner::{self, Question};
+use crate::story::{GIB, Story, name, spec};
+use crate::{Command, IntentOrder, Reported, level};
+
+const N: [NodeId; 4] = [NodeId(0), NodeId(1), NodeId(2), NodeId(3)];
+const REPLACE_AFTER: Span = Span::seconds(600);
+
+/// Nodes in these failure domains, with the storage `own`.
+fn cluster(domains: &[&str]) -> Story {
+    let mut story = Story::bare();
+    let kind =
+        StorageKind::Mirror { path: "/srv".into(), bytes: GIB, first_port: 20_000, replace_after: REPLACE_AFTER };
+    story.done(Command::RegisterStorage { name: name("own"), kind });
+    for domain in domains {
+        let node = story.node(Role::Active, 8);
+        let placed = Node { failure_domain: (*domain).into(), ..Node::clone(story.state.node(node).unwrap()) };
+        story.state.put_node(placed);
+        has_free(&mut story, node, 50);
+    }
+    story
+}
+
+fn has_free(story: &mut Story, node: NodeId, percent: u64) {
+    let finding = StorageFinding { bytes_total: 100 * GIB, bytes_free: percent * GIB, ..StorageFinding::default() };
+    let storages = Arc::new([(name("own"), finding)].into());
+    let report = Arc::new(NodeReport { storages, feature_level: level::VOLUMES, ..NodeReport::default() });
+    story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
+}
+
+fn mirrored(text: &str) -> ContainerSpec {
+    ContainerSpec { storage: name("own"), ..spec(text) }
+}
+
+fn mirror(story: &Story, id: ContainerId) -> Mirror {
+    Mirror::clone(story.state.mirror(id.into(), &name("own")).expect("it has one"))
+}
+
+fn current(story: &Story, id: ContainerId) -> Vec<NodeId> {
+    mirror(story, id).current().map(|copy| copy.node).collect()
+}
+
+fn says(story: &mut Story, id: ContainerId, node: NodeId, state: CopyState, ask: Option<MirrorAsk>) {
+    let (volume, storage, version) = (id.into(), name("own"), mirror(story, id).version);
+    let (address, has_removed) = Default::default();
+    let finding =
+        Box::new(MirrorFinding { volume, storage: storage.clone(), version, state, address, ask, has_removed });
+    let command = MirrorCommand::Report { node, incarnation: story.incarnation(node), finding };
+    story.done(Command::Mirror { volume, storage, command });
+}
+
+/// Brings the second copy up to date from the first.
+fn sync(story: &mut Story, id: ContainerId) {
+    let source = current(story, id)[0];
+    let target = mirror(story, id).peer_of(source).expect("it has two copies").node;
+    says(story, id, source, CopyState::Ready, Some(MirrorAsk::Open));
+    says(story, id, target, CopyState::Ready, None);
+    says(story, id, source, CopyState::Ready, Some(MirrorAsk::Rejoined));
+    story.plan();
+}
+
+fn run_whole(story: &mut Story, text: &str) -> ContainerId {
+    let id = story.run(mirrored(text));
+    sync(story, id);
+    id
+}
+
+#[track_caller]
+fn assert_alarm(story: &Story, words: &str) {
+    let all = alarms(&story.state);
+    assert!(matches!(&all[..], [only] if only.contains(words)), "{all:?}");
+}
+
+#[test]
+fn second_copy_goes_to_another_failure_domain_and_takes_over() {
+    let mut story = cluster(&["a", "a", "b"]);
+    let web = story.run(mirrored("web"));
+    says(&mut story, web, N[3], CopyState::Syncing(40), None);
+    assert_alarm(&story, "web has only one current copy, on node-1 (on node-3: catching up, 40 % done)");
+    sync(&mut story, web);
+    assert_eq!((current(&story, web), alarms(&story.state)), (vec![N[1], N[3]], vec![]));
+
+    let question = Question { lose: [N[1]].into(), ..Question::default() };
+    let forecast = planner::foresee(&story.state, &planner::Observed::default(), story.now, &question).unwrap();
+    assert_eq!(forecast.moves.iter().map(|it| it.to).collect::<Vec<_>>(), [Some(N[3])]);
+    story.lose(N[1]);
+    story.plan();
+    assert_eq!(story.on(web), Some(N[3]));
+}
+
+#[test]
+fn stale_copy_counts_neither_for_the_reserve_nor_for_a_failover() {
+    let mut story = cluster(&["", "", ""]);
+    let web = run_whole(&mut story, "web");
+    let bound = |story: &Story| planner::capacity(&story.state).losses.iter().map(|loss| loss.bound).sum::<u32>();
+    assert_eq!(bound(&story), 0);
+    says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
+    assert_eq!(bound(&story), 1);
+
+    let accept =
+        Command::Mirror { volume: web.into(), storage: name("own"), command: MirrorCommand::AcceptLoss { node: N[2] } };
+    assert!(story.refused(accept.clone()).to_string().contains("nothing needs to be lost"));
+    story.lose(N[1]);
+    says(&mut story, web, N[2], CopyState::Unproven, Some(MirrorAsk::Alone));
+    story.plan();
+    assert_eq!(story.on(web), None);
+    assert_alarm(&story, "storage promote --container web --node node-2 --accept-data-loss");
+    assert!(story.refused(Command::RemoveNode { node: N[1] }).to_string().contains("only current copy of web"));
+
+    story.done(accept);
+    story.plan();
+    assert_eq!((story.on(web), current(&story, web)), (Some(N[2]), vec![N[2]]));
+}
+
+#[test]
+fn move_to_a_third_node_waits_for_its_copy() {
+    let mut story = cluster(&["", "", ""]);
+    let web = run_whole(&mut story, "web");
+    story.done(Command::SetNodeIntent { node: N[2], intent: IntentOrder::Cordon });
+    story.done(Command::SetNodeIntent { node: N[1], intent: IntentOrder::Drain });
+    story.plan();
+    story.target_says(web, Reported::Prepared);
+    says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
+    story.plan();
+    assert!(matches!(story.order(web), Order::Prepare { target, .. } if target == N[3]));
+    assert!(
+        !watched(&story.state, N[2])[0].mirror.as_ref().unwrap().removes,
+        "the old copy stays until the new one is whole"
+    );
+
+    sync(&mut story, web);
+    story.close(web, End::Stopped);
+    story.plan();
+    assert_eq!((story.on(web), current(&story, web)), (Some(N[3]), vec![N[1], N[3]]));
+    assert!(watched(&story.state, N[2])[0].mirror.as_ref().unwrap().removes);
+}
+
+#[test]
+fn copy_of_a_node_that_stays_away_is_made_anew_where_there_is_room() {
+    let mut story = cluster(&["", "", ""]);
+    let web = run_whole(&mut story, "web");
+    story.lose(N[2]);
+    says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
+    let nodes_after = |story: &mut Story, span| {
+        story.pass(span);
+        story.plan();
+        mirror(story, web).copies.iter().map(|copy| copy.node).collect::<Vec<_>>()
+    };
+    assert_eq!(nodes_after(&mut story, Span::seconds(599)), [N[1], N[2]]);
+    has_free(&mut story, N[3], 4);
+    assert_eq!(nodes_after(&mut story, REPLACE_AFTER), [N[1], N[2]]);
+    assert!(alarms(&story.state)[1].contains("the disk of node-3 for storage own is over 95 % full"));
+    has_free(&mut story, N[3], 6);
+    assert_eq!(nodes_after(&mut story, Span::ZERO), [N[1], N[3]]);
+}
+
+#[test]
+fn lost_files_are_made_anew_only_under_a_new_name() {
+    let mut story = cluster(&["", ""]);
+    let web = run_whole(&mut story, "web");
+    let order = |story: &Story| watched(&story.state, N[2]).remove(0).mirror.unwrap();
+    let (before, missing) = (order(&story), || CopyState::Failed("its files are missing".into()));
+    says(&mut story, web, N[2], missing(), Some(MirrorAsk::Renew));
+    says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
+    assert!(!order(&story).is_fresh && order(&story).secret != before.secret);
+    says(&mut story, web, N[2], missing(), Some(MirrorAsk::Renew));
+    assert!(order(&story).is_fresh && order(&story).own.unwrap().born > before.own.unwrap().born);
+}
+
+fn lead(story: &mut Story) {
+    for command in steps(&story.state, story.now).commands {
+        story.done(command);
+    }
+}
+
+/// Takes the leader's steps, and ends the run that is under way with `fault`.
+fn end_run(story: &mut Story, fault: &str) {
+    lead(story);
+    let run = story.state.backups().runs.values().find(|run| run.attempt.is_some()).expect("a run is under way");
+    let end = RunEnd { run: run.number, losses: run.losses, fault: fault.into(), ..RunEnd::default() };
+    story.done(Command::Backup(BackupCommand::End(Box::new(end))));
+}
+
+/// Returns a running container whose first copy has been made, and which has stopped for the last.
+fn stopped_for_its_move(story: &mut Story) -> ContainerId {
+    let container = story.run(spec("web"));
+    let order =
+        StorageMove { container, storage: name("own"), node: N[2], disk_bytes: 0, is_final: false, restarts: false };
+    story.done(Command::Backup(BackupCommand::Ask { works: vec![Work::Move(Arc::new(order))], is_scheduled: false }));
+    end_run(story, "");
+    assert_eq!(story.container(container).desired, Desired::Stopped);
+    story.close(container, End::Stopped);
+    container
+}
+
+fn discards(story: &Story) -> Vec<(String, u64)> {
+    let of = |work: &Work| match work {
+        Work::Discard { storage, failed_move, .. } => Some((storage.to_string(), *failed_move)),
+        _ => None,
+    };
+    story.state.backups().runs.values().filter_map(|run| of(&run.work)).collect()
+}
+
+#[test]
+fn old_files_of_a_move_stay_until_the_new_volume_has_two_copies() {
+    let mut story = cluster(&["", ""]);
+    let web = stopped_for_its_move(&mut story);
+    end_run(&mut story, "");
+    story.plan();
+    story.observe(web, Observed::Running);
+    assert_eq!((story.on(web), story.container(web).spec.storage.as_str()), (Some(N[2]), "own"));
+    assert_eq!((discards(&story), steps(&story.state, story.now).commands), (vec![("shared".to_owned(), 0)], vec![]));
+    sync(&mut story, web);
+    assert_eq!(steps(&story.state, story.now).commands.len(), 1);
+}
+
+#[test]
+fn move_that_fails_or_is_overtaken_by_a_start_leaves_the_container_where_it_was() {
+    for is_started in [false, true] {
+        let mut story = cluster(&["", ""]);
+        let web = stopped_for_its_move(&mut story);
+        if is_started {
+            lead(&mut story);
+            story.done(Command::SetDesired { container: web, desired: Desired::Running });
+        }
+        end_run(&mut story, if is_started { "" } else { "no room" });
+        let container = story.container(web);
+        assert_eq!((container.spec.storage.as_str(), container.desired), ("shared", Desired::Running));
+        assert_eq!((discards(&story), story.state.mirrors().count()), (vec![("own".to_owned(), 1)], 0));
+    }
+}

@@ -1,0 +1,202 @@
+//! Backups, runs, and the adoption of what another cluster has left.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use cluster::backups::{BackupCommand, subjects};
+use cluster::{Command, ContainerId, Desired, State, Subject};
+use prost::Message as _;
+use proto::convert::request;
+use proto::convert::view::backups::{self as view, tags};
+use proto::v1::backup_service_server::BackupService;
+use proto::wire::errand_word::Word;
+use proto::wire::{self, backup_task, errand};
+use proto::{Problem, methods, v1};
+use tonic::{Code, Request, Response, Status};
+
+use super::change;
+use super::containers::created;
+use super::leftovers::Place;
+use crate::agents::tasks;
+use crate::clock;
+use crate::leader::backups::repository::ask_any;
+use crate::member::ActiveMember;
+use crate::rpc::error;
+use crate::rpc::forwarding::CallContext;
+use crate::rpc::gateway::{Failure, Gateway, Repeat};
+use crate::rpc::pagination::Page;
+
+type Answer<T> = Result<Response<T>, Status>;
+
+#[derive(Clone)]
+pub struct Backups(pub Gateway);
+
+#[tonic::async_trait]
+impl BackupService for Backups {
+    async fn start(&self, call: Request<v1::StartBackupRequest>) -> Answer<v1::Change> {
+        self.0.mutate(call, methods::backup::START, change).await
+    }
+
+    async fn verify(&self, call: Request<v1::VerifyBackupRequest>) -> Answer<v1::Change> {
+        self.0.mutate(call, methods::backup::VERIFY, change).await
+    }
+
+    async fn status(&self, call: Request<v1::BackupStatusRequest>) -> Answer<v1::BackupStatusReply> {
+        self.0.look(call, methods::backup::STATUS, |_, state, asked| status(state, asked)).await
+    }
+
+    async fn list(&self, call: Request<v1::ListBackupsRequest>) -> Answer<v1::ListBackupsReply> {
+        self.0.on_leader(CallContext::of(&call), methods::backup::LIST, Repeat::Reads, call.into_inner(), list).await
+    }
+
+    async fn get(&self, call: Request<v1::GetBackupRequest>) -> Answer<v1::GetBackupReply> {
+        self.0.on_leader(CallContext::of(&call), methods::backup::GET, Repeat::Reads, call.into_inner(), get).await
+    }
+
+    async fn restore(&self, call: Request<v1::RestoreBackupRequest>) -> Answer<v1::CreateContainerReply> {
+        self.0.mutate(call, methods::backup::RESTORE, created).await
+    }
+
+    async fn restore_files(&self, call: Request<v1::RestoreFilesRequest>) -> Answer<v1::Change> {
+        self.0.mutate(call, methods::backup::RESTORE_FILES, change).await
+    }
+
+    async fn fill_disk(&self, call: Request<v1::FillDiskRequest>) -> Answer<v1::Change> {
+        self.0.mutate(call, methods::backup::FILL_DISK, change).await
+    }
+
+    async fn forget(&self, call: Request<v1::ForgetBackupsRequest>) -> Answer<v1::Change> {
+        self.0.mutate(call, methods::backup::FORGET, change).await
+    }
+
+    async fn list_runs(&self, call: Request<v1::ListRunsRequest>) -> Answer<v1::ListRunsReply> {
+        self.0
+            .on_leader(CallContext::of(&call), methods::backup::LIST_RUNS, Repeat::Reads, call.into_inner(), runs)
+            .await
+    }
+
+    async fn cancel_run(&self, call: Request<v1::CancelRunRequest>) -> Answer<v1::Change> {
+        self.0.mutate(call, methods::backup::CANCEL_RUN, change).await
+    }
+
+    async fn find_orphans(&self, call: Request<v1::FindOrphansRequest>) -> Answer<v1::FindOrphansReply> {
+        self.0
+            .on_leader(
+                CallContext::of(&call),
+                methods::backup::FIND_ORPHANS,
+                Repeat::Harmless,
+                call.into_inner(),
+                orphans,
+            )
+            .await
+    }
+
+    async fn adopt(&self, call: Request<v1::AdoptRequest>) -> Answer<v1::CreateContainerReply> {
+        self.0.mutate(call, methods::backup::ADOPT, created).await
+    }
+}
+
+fn status(state: &State, asked: &v1::BackupStatusRequest) -> Result<v1::BackupStatusReply, Problem> {
+    let page = Page::of(asked.page.as_ref(), "backup status")?;
+    let only = (!asked.target.is_empty()).then(|| request::backup_target(state, &asked.target)).transpose()?;
+    let scheduled: BTreeSet<Subject> = subjects(state).collect();
+    let all: BTreeSet<Subject> = match asked.container.as_str() {
+        "" => {
+            let containers = state.containers().filter(|it| it.desired != Desired::Deleted && !it.spec.backup.is_drill);
+            containers.map(|it| Subject::Container(it.id)).chain(scheduled.iter().copied()).collect()
+        }
+        text => [Subject::Container(request::container(state, "container", text)?.id)].into(),
+    };
+    // Keys sort as the subjects do.
+    let key = |target: &cluster::Name, subject| match subject {
+        Subject::Container(id) => format!("{target} a{:020}", id.0),
+        Subject::Disk(id) => format!("{target} b{:020}", id.0),
+        Subject::Cluster => format!("{target} c"),
+    };
+    let targets = state.backups().targets.values().filter(|it| only.is_none_or(|only| only.name == it.name));
+    let found =
+        targets.flat_map(|target| all.iter().map(move |subject| (key(&target.name, *subject), target, *subject)));
+    let mut found: Vec<_> =
+        found.filter(|it| page.after.as_ref().is_none_or(|after| it.0 > *after)).take(page.size + 1).collect();
+    let page = Some(page.cut(&mut found, |it| it.0.clone()));
+    let coverage = found
+        .into_iter()
+        .map(|(_, target, it)| view::coverage(state, target, it, !scheduled.contains(&it), clock::wall()));
+    Ok(v1::BackupStatusReply { coverage: coverage.collect(), page, revision: state.revision().0, no_majority: None })
+}
+
+async fn runs(active: Arc<ActiveMember>, asked: v1::ListRunsRequest) -> Result<v1::ListRunsReply, Failure> {
+    let (page, state) = (Page::of(asked.page.as_ref(), "runs")?, active.handle.read().await?);
+    let after = page.after.as_ref().and_then(|after| after.parse().ok()).unwrap_or(0);
+    let ended = state.backups().history.values().filter(|_| !asked.open);
+    let fits = |run: &&Arc<cluster::Run>| run.number > after && [0, run.asked.0].contains(&asked.asked_revision);
+    let mut found: Vec<_> = ended.chain(state.backups().runs.values()).filter(fits).collect();
+    found.sort_by_key(|run| run.number);
+    found.truncate(page.size + 1);
+    let page = Some(page.cut(&mut found, |run| run.number.to_string()));
+    let runs = found.into_iter().map(|run| active.runs.complete(view::run(&state, run))).collect();
+    Ok(v1::ListRunsReply { runs, page, revision: state.revision().0 })
+}
+
+async fn list(active: Arc<ActiveMember>, asked: v1::ListBackupsRequest) -> Result<v1::ListBackupsReply, Failure> {
+    let state = active.handle.read().await?;
+    let target = request::backup_target(&state, &asked.target).map_err(Problem::from)?;
+    let tags =
+        (!asked.cluster_id.is_empty()).then(|| format!("{}{}", tags::CLUSTER, asked.cluster_id)).into_iter().collect();
+    let filter = wire::BackupFilter { tags, host: asked.name, is_latest: asked.latest, ..Default::default() };
+    let done = ask_any(&active, &state, &target.repository, backup_task::What::List(filter)).await?;
+    Ok(v1::ListBackupsReply { backups: done.backups.into_iter().map(view::listed).collect(), more: done.more })
+}
+
+async fn get(active: Arc<ActiveMember>, asked: v1::GetBackupRequest) -> Result<v1::GetBackupReply, Failure> {
+    let state = active.handle.read().await?;
+    let target = request::backup_target(&state, &asked.target).map_err(Problem::from)?;
+    let preferred_tag = format!("{}{}", tags::CLUSTER, state.cluster());
+    let mut filter = wire::BackupFilter { id: asked.backup.clone(), preferred_tag, ..Default::default() };
+    match (asked.kind(), asked.name.as_str(), asked.backup.as_str()) {
+        (v1::BackupKind::Cluster, _, "") => filter.without_tag = std::mem::take(&mut filter.preferred_tag),
+        (_, "", "") => return Err(Problem::invalid("name", "is required without the id of a backup").into()),
+        (_, _, "") => {}
+        (_, _, id) => cluster::apply::check_backup_id(id).map_err(|refusal| error::rejected(&refusal, None))?,
+    }
+    match (asked.kind(), asked.name.as_str()) {
+        (v1::BackupKind::Unspecified | v1::BackupKind::Disk, "") => {}
+        (v1::BackupKind::Disk, name) => filter.tags.push(format!("{}{name}", tags::DISK)),
+        (kind, name) => (filter.tags, filter.host) = (vec![view::kind_tag(kind).to_owned()], name.to_owned()),
+    }
+    let named = request::container(&state, "name", &asked.name).ok();
+    let good = named.and_then(|it| state.coverage(&target.name, Subject::Container(it.id))?.good.as_ref());
+    filter.likely_id = good.map_or_else(String::new, |good| good.id.to_string());
+    let mut done = ask_any(&active, &state, &target.repository, backup_task::What::Read(filter)).await?;
+    let (backup, definition) =
+        (done.backups.pop().map(view::listed), v1::SavedDefinition::decode(done.definition).ok());
+    let foreign = backup.as_ref().is_some_and(|it| it.cluster_id != state.cluster().to_string());
+    Ok(v1::GetBackupReply { backup, definition, target: target.name.to_string(), foreign })
+}
+
+async fn orphans(active: Arc<ActiveMember>, asked: v1::FindOrphansRequest) -> Result<v1::FindOrphansReply, Failure> {
+    let place = Place::of(&active, &asked.storage, &asked.node).await?;
+    let search = wire::OrphanSearch { storage: Some((&*place.storage).into()), after: asked.after };
+    let (node, found) = match place.send(&active, errand::What::FindOrphans(search)).await? {
+        (node, Word::Orphans(found)) => (node, found),
+        (node, _) => return Err(tasks::off_topic(&node.name).into()),
+    };
+    if asked.old_cluster_is_off {
+        let skip = Command::Backup(BackupCommand::SkipIds { highest: found.highest });
+        active.handle.propose(None, skip).await?.outcome.map_err(|refusal| error::rejected(&refusal, None))?;
+    }
+    let next = found.definitions.keys().next_back().copied().filter(|_| found.more).unwrap_or(0);
+    let orphan = |(id, text): (u64, String)| {
+        let definition =
+            (!text.is_empty()).then(|| proto::rest::from_json("quorate.v1.SavedDefinition", &text)).transpose();
+        let unreadable =
+            |why| format!("{}: containers/{id}.definition cannot be read: {why}; mend or remove it", node.name);
+        let definition =
+            definition.map_err(|why| Problem::new(Code::FailedPrecondition, "storage-failed", unreadable(why)))?;
+        Ok(v1::Orphan { container: ContainerId(id).to_string(), definition })
+    };
+    Ok(v1::FindOrphansReply {
+        orphans: found.definitions.into_iter().map(orphan).collect::<Result<_, Problem>>()?,
+        next,
+    })
+}

@@ -1,0 +1,115 @@
+//! Follows one attempt of a run: gives the order to its node, again after every break, and records the result.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::backups::{BackupCommand, RunEnd};
+use cluster::{Command, Job, Run, State, Work};
+use prost::Message as _;
+use proto::convert::request;
+use proto::v1;
+use proto::wire;
+use proto::wire::errand_word::Word;
+use tokio::time::{Instant, sleep};
+
+use super::{Key, orders};
+use crate::member::ActiveMember;
+
+/// Pause before an order or a result is sent again.
+const AGAIN: Duration = Duration::from_millis(250);
+/// Time without a session after which the attempt counts as lost. By then its node is ending it.
+const ABSENT_MAX: Duration = Duration::from_secs(30);
+
+/// Returns when the result is recorded. The caller ends this task when the attempt is over otherwise.
+pub(super) async fn follow(active: Arc<ActiveMember>, key: Key, mut is_repeated: bool) {
+    let mut heard = Instant::now();
+    let mut command = loop {
+        let Some((state, run)) = current(&active, key) else { return };
+        let receiver = match orders::expectation(&state, &run).filter(|_| !is_repeated) {
+            Some((node, order)) => match crate::leader::files::expect(&active, &state, node, order).await {
+                Ok(receiver) => Some(receiver),
+                Err(problem) => break run.ending(problem.message),
+            },
+            None => None,
+        };
+        let Some((node, order)) = run.attempt.map(|it| (it.node, orders::order(&state, &run, is_repeated, receiver)))
+        else {
+            return;
+        };
+        let Some((what, planned)) = order else { break run.ending("its container, disk or storage is gone") };
+        if let Ok(mut awaited) = active.sessions.send_task(node, what) {
+            is_repeated = true;
+            let last = loop {
+                match awaited.next().await {
+                    Some(Word::Progress(progress)) => {
+                        active.runs.set_progress(key.0, progress.bytes, progress.bytes_total)
+                    }
+                    last => break last,
+                }
+            };
+            heard = Instant::now();
+            if let Some(word) = last {
+                break result(current(&active, key).map_or(state, |(state, _)| state), &run, word, planned);
+            }
+        } else if heard.elapsed() > ABSENT_MAX {
+            break lose(&run, "its node is not connected to the leader");
+        }
+        sleep(AGAIN).await;
+    };
+    while let Some((state, run)) = current(&active, key) {
+        match active.handle.propose(None, command.clone()).await.map(|applied| applied.outcome) {
+            Ok(Ok(_)) => return,
+            // Only the creation of a copy can be refused while its run is open.
+            Ok(Err(refusal)) => command = run.ending(cluster::Tell::told(&refusal, &state).to_string()),
+            Err(replica::ProposeError::Uncovered(gap)) => {
+                command = run.ending(format!("its copy would take the room that is kept for failovers: {gap}"))
+            }
+            Err(_) => {}
+        }
+        sleep(AGAIN).await;
+    }
+}
+
+fn current(active: &ActiveMember, (number, losses): Key) -> Option<(State, Arc<Run>)> {
+    let state = active.handle.view().state.clone()?;
+    let run = Arc::clone(state.backups().runs.get(&number).filter(|run| run.losses == losses && run.copy.is_none())?);
+    Some((state, run))
+}
+
+fn lose(run: &Run, reason: &str) -> Command {
+    Command::Backup(BackupCommand::Lose { run: run.number, losses: run.losses, reason: reason.into() })
+}
+
+/// Returns the command for the node's last word. `planned` is the end of the run if that is a success.
+fn result(state: State, run: &Run, word: Word, planned: RunEnd) -> Command {
+    let end = |end| Command::Backup(BackupCommand::End(Box::new(end)));
+    match (word, &run.work) {
+        (Word::Failed(failed), _) if failed.reason == "interrupted" => lose(run, &failed.text),
+        (Word::Failed(failed), _) => run.ending(failed.text),
+        (Word::Backup(done), Work::Verify { target, container }) => {
+            drill(&state, run, target, *container, done).unwrap_or_else(|why| run.ending(why))
+        }
+        (Word::Backup(done), _) => {
+            // A new leader may know of other disks than the one that gave the order.
+            let disks = done.disks.into_iter().map(cluster::DiskId).collect();
+            end(RunEnd { made: done.made.and_then(|made| made.try_into().ok()), disks, ..planned })
+        }
+        (Word::Areas(found), _) => run.ending(found.areas.into_iter().map(|area| area.fault).collect::<String>()),
+        _ => run.ending("its node sent an answer that does not fit the task"),
+    }
+}
+
+fn drill(
+    state: &State,
+    run: &Run,
+    target: &cluster::Name,
+    container: cluster::ContainerId,
+    done: wire::BackupTaskDone,
+) -> Result<Command, String> {
+    let original = state.container(container).ok_or("the container was deleted")?;
+    let saved = v1::SavedDefinition::decode(done.definition).ok().and_then(|saved| saved.manifest?.containers.pop());
+    let (saved, backup) = saved.zip(done.backups.first()).ok_or("the backup has no definition")?;
+    let job =
+        Job::Retrieve { target: target.clone(), backup: backup.id.as_str().into(), bytes: backup.bytes, is_new: true };
+    request::drill(state, run.number, original, saved, job).map_err(|error| error.to_string())
+}

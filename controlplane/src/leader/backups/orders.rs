@@ -1,0 +1,152 @@
+//! Writes the order for a node from a run and the state.
+
+use cluster::NodeId;
+use cluster::agent::WantedSpec;
+use cluster::backups::{RunEnd, is_check_due, is_prune_due};
+use cluster::volumes::{self, Loan, Owner};
+use cluster::{
+    Attempt, BackupTarget, Claim, Container, ContainerId, Disk, ReservationStage, Run, Span, State, Subject, Work,
+};
+use proto::convert::view::backups::{kind_of, kind_tag, name_of, tags};
+use proto::convert::view::definitions;
+use proto::wire::backup_task::What;
+use proto::wire::errand;
+use proto::{v1, wire};
+
+/// A check reads one of this many parts of the repository, each in its turn.
+const CHECK_PARTS: u32 = 10;
+
+/// Returns the order, and the end of the run if it succeeds. `None` if something that it needs is gone.
+pub(super) fn order(
+    state: &State,
+    run: &Run,
+    is_repeated: bool,
+    receiver: Option<wire::Receiver>,
+) -> Option<(errand::What, RunEnd)> {
+    let attempt = run.attempt?;
+    let target = run.work.target().and_then(|name| state.backups().targets.get(name));
+    let mut end = RunEnd { run: run.number, losses: run.losses, ..RunEnd::default() };
+    let snapshot = |id: &ContainerId, pause_max: Span| {
+        let container = state.container(*id)?;
+        let keep = container.snapshots.iter().map(|it| it.epoch.0).collect();
+        let (container, epoch, number) = (Some(wanted(state, container)?), attempt.epoch.0, run.snapshot().0);
+        Some(wire::LiveSnapshot { container, epoch, number, pause_max_ns: pause_max.0, keep })
+    };
+    let what = match &run.work {
+        Work::Save { subject, .. } => What::Save(save(state, target?, *subject, attempt)?),
+        Work::Verify { target, container } => {
+            let good = state.coverage(target, Subject::Container(*container))?.good.as_ref()?;
+            What::Read(wire::BackupFilter { id: good.id.to_string(), ..Default::default() })
+        }
+        Work::Tidy { forget, .. } => {
+            let target = target?;
+            // The time of its beginning gives every leader the same order.
+            let now = attempt.begun;
+            (end.has_pruned, end.has_checked) =
+                (is_prune_due(target, !run.is_scheduled, now), is_check_due(target, now));
+            let check = end.has_checked.then(|| format!("{}/{CHECK_PARTS}", target.upkeep.checks % CHECK_PARTS + 1));
+            What::Tidy(wire::TidyRepository {
+                forget: forget.iter().map(ToString::to_string).collect(),
+                keep: Some((&target.schedule.keep).into()),
+                prunes: end.has_pruned,
+                check: check.unwrap_or_default(),
+            })
+        }
+        Work::Snapshot { container, pause_max, .. } => What::Snapshot(snapshot(container, *pause_max)?),
+        Work::RemoveSnapshot { container, .. } => What::RemoveSnapshots(snapshot(container, Span::ZERO)?),
+        Work::RestoreFiles(files) => What::RestoreFiles(wire::RestoreFiles {
+            container: Some(wanted(state, state.container(files.container)?)?),
+            epoch: attempt.epoch.0,
+            files: Some((&**files).into()),
+        }),
+        Work::FillDisk(fill) => {
+            let disk = state.disk(&fill.disk)?;
+            let cluster::Backing::Image { storage, bytes } = &disk.spec.backing else { return None };
+            let storage = Some((&**state.storage(storage)?).into());
+            What::FillDisk(wire::FillImage { fill: Some((&**fill).into()), disk: disk.id.0, storage, bytes: *bytes })
+        }
+        Work::Move(order) => {
+            let container = state.container(order.container)?;
+            let runs = container.assignment().is_some_and(|held| held.epoch == attempt.epoch);
+            let (container, epoch) = (Some(wanted(state, container)?), attempt.epoch.0);
+            What::SendFiles(wire::SendFiles { receiver, container, epoch, runs, template_path: String::new() })
+        }
+        Work::Discard { storage, container, failed_move, .. } => {
+            let places = wire::AreaPlaces {
+                storage: Some((&**state.storage(storage)?).into()),
+                containers: vec![container.0],
+                failed_move: *failed_move,
+            };
+            return Some((errand::What::DiscardAreas(places), end));
+        }
+    };
+    let repository = target.map(|target| (&*target.repository).into());
+    let loan = volumes::opened_by(state, &run.work).and_then(|owner| volumes::loan(state, owner));
+    let loan = loan.as_ref().map(Into::into);
+    let task =
+        wire::BackupTask { run: run.number, losses: run.losses, is_repeated, repository, loan, what: Some(what) };
+    Some((errand::What::Backup(task), end))
+}
+
+/// Returns the node that gets the files of a move, and its order.
+pub(super) fn expectation(state: &State, run: &Run) -> Option<(NodeId, wire::ExpectFiles)> {
+    let Work::Move(order) = &run.work else { return None };
+    let (moved, epoch) = (order.applied_to(state.container(order.container)?), run.attempt?.epoch.0);
+    let loan = volumes::loan(state, Owner::Container(&moved)).map(|loan| Loan { after: Some(epoch), ..loan });
+    let (container, loan) = (Some(wanted(state, &moved)?), loan.as_ref().map(Into::into));
+    let (run, is_final) = (run.number, order.is_final);
+    Some((order.node, wire::ExpectFiles { container, epoch, run, is_final, loan, storage_path: String::new() }))
+}
+
+fn wanted(state: &State, container: &Container) -> Option<wire::WantedSpec> {
+    Some((&WantedSpec::of(state, container, Claim::Owner)?).into())
+}
+
+fn save(state: &State, target: &BackupTarget, subject: Subject, attempt: Attempt) -> Option<wire::SaveFiles> {
+    let mut order = wire::SaveFiles {
+        epoch: attempt.epoch.0,
+        host: name_of(state, subject),
+        tags: vec![kind_tag(kind_of(subject)).to_owned(), format!("{}{}", tags::CLUSTER, state.cluster())],
+        pause_max_ns: target.schedule.pause_max().0,
+        before: state.coverage(&target.name, subject).and_then(|it| it.good.as_ref()).map(Into::into),
+        ..wire::SaveFiles::default()
+    };
+    let (disks, definition): (Vec<&Disk>, _) = match subject {
+        Subject::Container(id) => {
+            let container = state.container(id)?;
+            let is_held = |disk: &&Disk| {
+                disk.writer().is_some_and(|(holder, held)| {
+                    holder == id && held.stage == ReservationStage::Held && held.release.is_none()
+                })
+            };
+            let spec = container.spec_in_force();
+            let disks = spec.disks.iter().filter_map(|part| state.disk(&part.disk).map(|disk| &**disk)).filter(is_held);
+            order.runs = container.assignment().is_some_and(|held| held.epoch == attempt.epoch);
+            (order.series, order.container) = (id.to_string(), Some(wanted(state, container)?));
+            (disks.collect(), definitions::of_container(state, container, spec))
+        }
+        Subject::Disk(id) => {
+            let disk = &**state.disk_with_id(id)?;
+            if let Some((holder, held)) = disk.writer() {
+                (order.container, order.epoch) = (Some(wanted(state, state.container(holder)?)?), held.epoch.0);
+            }
+            (order.series, order.runs, order.is_disks_only) = (id.to_string(), order.container.is_some(), true);
+            (vec![disk], definitions::of_disks(state, [disk].into_iter()))
+        }
+        Subject::Cluster => {
+            order.series = "cluster".to_owned();
+            (Vec::new(), definitions::of_cluster(state))
+        }
+    };
+    for disk in disks {
+        order.tags.push(format!("{}{}", tags::DISK, disk.name));
+        let storage = disk.storage().and_then(|name| state.storage(name)).map(|storage| (&**storage).into());
+        order.disks.push(wire::SavedDisk { id: disk.id.0, name: disk.name.to_string(), storage });
+    }
+    Some(wire::SaveFiles { definition: text_of(&definition), ..order })
+}
+
+/// Returns a definition as people and later versions read it.
+pub fn text_of(definition: &v1::SavedDefinition) -> String {
+    format!("{:#}\n", proto::rest::to_json("quorate.v1.SavedDefinition", definition))
+}

@@ -1,0 +1,58 @@
+//! Has a node read a repository for a caller who waits.
+
+use cluster::{Node, Repository, State};
+use proto::Problem;
+use proto::wire::errand_word::Word;
+use proto::wire::{self, backup_task, errand};
+use tonic::Code;
+
+use crate::agents::tasks;
+use crate::member::ActiveMember;
+
+/// Number of nodes that are tried, because one may lack restic or the folder.
+const NODES_MAX: usize = 3;
+
+pub async fn ask_node(
+    active: &ActiveMember,
+    node: &Node,
+    repository: &Repository,
+    what: backup_task::What,
+) -> Result<wire::BackupTaskDone, Problem> {
+    let task = wire::BackupTask { repository: Some(repository.into()), what: Some(what), ..Default::default() };
+    let mut awaited = tasks::ask_one(active, node, errand::What::Backup(task)).await?;
+    loop {
+        return match awaited.next().await {
+            Some(Word::Progress(_)) => continue,
+            Some(Word::Backup(done)) => Ok(done),
+            Some(Word::Failed(failed)) => Err(tasks::failed_there(&node.name, failed)),
+            Some(_) => Err(tasks::off_topic(&node.name)),
+            None => Err(tasks::session_over(&node.name)),
+        };
+    }
+}
+
+/// Returns the first answer, or the first failure.
+pub async fn ask_any(
+    active: &ActiveMember,
+    state: &State,
+    repository: &Repository,
+    what: backup_task::What,
+) -> Result<wire::BackupTaskDone, Problem> {
+    let mut nodes: Vec<&Node> = state.nodes().map(|node| &**node).filter(|node| node.up().is_some()).collect();
+    nodes.sort_by_key(|node| (!active.sessions.has(node.id), !node.accepts_new_work()));
+    let mut first = None;
+    for node in nodes.into_iter().take(NODES_MAX) {
+        match ask_node(active, node, repository, what.clone()).await {
+            Ok(done) => return Ok(done),
+            Err(problem) if IS_OF_THE_TARGET.contains(&&*problem.reason) => return Err(problem),
+            Err(problem) => first = first.or(Some(problem)),
+        }
+    }
+    Err(first.unwrap_or_else(|| {
+        Problem::new(Code::FailedPrecondition, "no-node", "no node is up, and only nodes open repositories")
+            .hint("`quoratectl node list` shows the nodes")
+    }))
+}
+
+/// Reasons for which every node would fail alike.
+const IS_OF_THE_TARGET: [&str; 2] = ["no-such-backup", "wrong-password"];

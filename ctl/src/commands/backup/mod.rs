@@ -1,0 +1,338 @@
+//! `backup`: makes, lists and verifies backups. `targets` manages where they go, and `runs` follows the work. `restore`,
+//! `cluster` and `adoption` bring things back, and `rebuild` creates the objects that these need.
+
+mod adoption;
+mod cluster;
+mod rebuild;
+mod restore;
+pub mod runs;
+mod targets;
+
+use anyhow::{Context, Result, ensure};
+use clap::{Args, Subcommand};
+use proto::v1;
+
+pub use self::adoption::{Adopt, adopt};
+use crate::manifest;
+use crate::output::{dash, facts, memory, table, time, utc, word};
+use crate::session::{Session, Wait};
+
+#[derive(Subcommand)]
+pub enum Backup {
+    /// Manages backup targets, the restic repositories that backups go to
+    #[command(subcommand)]
+    Target(targets::Target),
+    /// Sets when everything is saved, and which backups stay. Omitted options keep their values
+    Schedule(targets::Schedule),
+    /// Changes how a container is saved, effective immediately. Omitted options keep their values
+    Set(Set),
+    /// Makes backups now, and waits until they are done
+    Now {
+        /// Containers to save [default: all containers and disks, and the cluster's manifest]
+        containers: Vec<String>,
+        /// Shared disk to save; may be repeated
+        #[arg(long = "disk", value_name = "NAME")]
+        disks: Vec<String>,
+        #[command(flatten)]
+        on: On,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Restores the newest backup of containers without networks, starts the copies, and waits for their probes
+    Verify {
+        /// Containers whose backups are verified [default: all that should run and have one]
+        containers: Vec<String>,
+        #[command(flatten)]
+        on: On,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Shows the last good backup and the last failure of every container and disk
+    Status {
+        /// Name of a container, or its id behind an @ [default: everything]
+        container: Option<String>,
+        /// Name of a backup target [default: all]
+        #[arg(long, value_name = "NAME")]
+        target: Option<String>,
+        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        #[arg(long)]
+        stale: bool,
+    },
+    /// Lists the backups in a target, newest first, those of deleted containers and other clusters included
+    #[command(visible_alias = "ls")]
+    List {
+        /// Name of a container or disk [default: everything]
+        name: Option<String>,
+        /// List only the newest backup of each
+        #[arg(long)]
+        latest: bool,
+        #[command(flatten)]
+        on: On,
+    },
+    /// Shows a backup and the definitions that it holds
+    Show {
+        /// Id of the backup, as `quoratectl backup list` prints it
+        backup: String,
+        #[command(flatten)]
+        on: On,
+    },
+    /// Restores a container, or one of its files or folders, and waits until that is done
+    Restore(restore::Restore),
+    /// Restores a shared disk. One that has files gets the backup as a snapshot
+    RestoreDisk(restore::RestoreDisk),
+    /// Restores everything that another cluster has saved into this one, and starts the containers that ran
+    RestoreCluster(cluster::RestoreCluster),
+    /// Removes backups for good, and frees their room
+    Forget {
+        /// Ids of the backups [default: none; only stale locks and what the schedule does not keep are removed]
+        backups: Vec<String>,
+        #[command(flatten)]
+        on: On,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Lists the backups, snapshots, storage moves and other runs that wait or are under way, with their progress
+    Runs {
+        /// Also list the last 500 that have ended
+        #[arg(long)]
+        all: bool,
+    },
+    /// Cancels a run
+    Cancel {
+        /// Its number, as `quoratectl backup runs` prints it
+        run: u64,
+    },
+}
+
+#[derive(Args)]
+pub struct On {
+    /// Name of the backup target [default: the only one]
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    target: String,
+}
+
+#[derive(Args)]
+#[command(after_help = "Example: quoratectl backup set db --before /usr/local/sbin/dump-db")]
+pub struct Set {
+    /// Name of the container, or its id behind an @
+    container: String,
+    /// Program to run inside before a backup or snapshot; split at spaces, no shell; '' for none
+    #[arg(long, value_name = "COMMAND")]
+    before: Option<String>,
+    /// Program to run inside afterwards, also after a failure; '' for none
+    #[arg(long, value_name = "COMMAND")]
+    after: Option<String>,
+    /// Leave it out of schedules and alarms
+    #[arg(long, overrides_with = "on")]
+    off: bool,
+    /// Include it again
+    #[arg(long, overrides_with = "off")]
+    on: bool,
+}
+
+/// The options of a new container for its backups.
+#[derive(Args, Debug)]
+pub struct Wishes {
+    /// Leave it out of scheduled backups and their alarms
+    #[arg(long)]
+    no_backup: bool,
+    /// Program to run inside before a backup or snapshot; split at spaces, no shell
+    #[arg(long, value_name = "COMMAND")]
+    backup_before: Option<String>,
+    /// Program to run inside after a backup or snapshot, also after a failure
+    #[arg(long, value_name = "COMMAND")]
+    backup_after: Option<String>,
+}
+
+impl Wishes {
+    pub fn message(self) -> Option<v1::BackupSpec> {
+        let [before, after] = [self.backup_before, self.backup_after].map(|it| it.map(words).unwrap_or_default());
+        Some(v1::BackupSpec { off: self.no_backup, before, after }).filter(|it| *it != v1::BackupSpec::default())
+    }
+}
+
+fn words(command: String) -> Vec<String> {
+    command.split_whitespace().map(str::to_owned).collect()
+}
+
+/// Returns a container's wishes for its backups, one in each line.
+pub fn described(wishes: &v1::BackupSpec) -> String {
+    let program = |when, words: &[String]| (!words.is_empty()).then(|| format!("{when}: {}", words.join(" ")));
+    let off = wishes.off.then(|| "only on request".to_owned());
+    let lines = [off, program("before", &wishes.before), program("after", &wishes.after)];
+    lines.into_iter().flatten().collect::<Vec<_>>().join("\n")
+}
+
+pub async fn run(session: &Session, command: Backup) -> Result<()> {
+    let request_id = String::new();
+    match command {
+        Backup::Target(command) => targets::run(session, command).await,
+        Backup::Schedule(asked) => targets::schedule(session, asked).await,
+        Backup::Set(asked) => set(session, asked).await,
+        Backup::Now { containers, disks, on: On { target }, wait } => {
+            runs::order(session, v1::StartBackupRequest { request_id, target, containers, disks }, "back up", wait)
+                .await
+        }
+        Backup::Verify { containers, on: On { target }, wait } => {
+            runs::order(session, v1::VerifyBackupRequest { request_id, target, containers }, "verify backups", wait)
+                .await
+        }
+        Backup::Forget { backups, on: On { target }, wait } => {
+            runs::order(session, v1::ForgetBackupsRequest { request_id, target, backups }, "remove backups", wait).await
+        }
+        Backup::Status { container, target, stale } => {
+            let (container, target) = (container.unwrap_or_default(), target.unwrap_or_default());
+            let request = v1::BackupStatusRequest { container, target, stale, ..Default::default() };
+            let reply = session.client.ask_all(request).await.context("look at the backups")?;
+            session.print("BackupStatusReply", &reply, || status(&reply.coverage));
+            Ok(())
+        }
+        Backup::List { name, latest, on: On { target } } => {
+            let request =
+                v1::ListBackupsRequest { target, name: name.unwrap_or_default(), latest, ..Default::default() };
+            let reply = session.client.ask_slowly(request).await.context("list the backups")?;
+            let more = if reply.more { "\nand older ones; name a container to see them" } else { "" };
+            session.print("ListBackupsReply", &reply, || listed(&reply.backups, session.is_wide()) + more);
+            Ok(())
+        }
+        Backup::Show { backup, on: On { target } } => {
+            let reply = find(session, &target, v1::BackupKind::Unspecified, "", &backup).await?;
+            session.print("GetBackupReply", &reply, || shown(&reply));
+            Ok(())
+        }
+        Backup::Restore(asked) => restore::container(session, asked).await,
+        Backup::RestoreDisk(asked) => restore::disk(session, asked).await,
+        Backup::RestoreCluster(asked) => cluster::restore(session, asked).await,
+        Backup::Runs { all } => {
+            let request = v1::ListRunsRequest { open: !all, ..Default::default() };
+            let reply = session.client.ask_all(request).await.context("list the runs")?;
+            session.print("ListRunsReply", &reply, || runs::listed(&reply.runs));
+            Ok(())
+        }
+        Backup::Cancel { run } => {
+            let request = v1::CancelRunRequest { request_id, run };
+            session.change(request, &format!("cancel run {run}"), &format!("run {run} is cancelled")).await
+        }
+    }
+}
+
+async fn set(session: &Session, Set { container, before, after, off, on }: Set) -> Result<()> {
+    let request = v1::GetContainerRequest { container: container.clone(), ..Default::default() };
+    let found = session.client.ask(request).await.with_context(|| format!("look at {container}"))?;
+    let mut spec = found.container.and_then(|it| it.spec).unwrap_or_default();
+    let old = spec.backup.unwrap_or_default();
+    let (before, after) = (before.map_or(old.before, words), after.map_or(old.after, words));
+    spec.backup = Some(v1::BackupSpec { off: (old.off || off) && !on, before, after });
+    let request = v1::ApplyContainerRequest { spec: Some(spec), ..Default::default() };
+    let reply = session.client.ask(request).await.with_context(|| format!("change the backups of {container}"))?;
+    let change = v1::Change { revision: reply.revision };
+    session
+        .print("Change", &change, || format!("{container} has its new backup settings (revision {})", reply.revision));
+    Ok(())
+}
+
+/// Returns the backup with the id `backup`, or else the newest one of `name`.
+async fn find(
+    session: &Session,
+    target: &str,
+    kind: v1::BackupKind,
+    name: &str,
+    backup: &str,
+) -> Result<v1::GetBackupReply> {
+    let (target, name, backup) = (target.to_owned(), name.to_owned(), backup.to_owned());
+    let doing = match (name.as_str(), backup.as_str()) {
+        ("", "") => "find the manifest of another cluster".to_owned(),
+        (name, "") => format!("find a backup of {name}"),
+        (_, id) => format!("find backup {id}"),
+    };
+    session.client.ask_slowly(v1::GetBackupRequest { target, kind: kind.into(), name, backup }).await.context(doing)
+}
+
+/// Returns the newest backup of each container, disk and cluster, newest first.
+async fn latest(session: &Session, target: &str) -> Result<Vec<v1::Backup>> {
+    let request = v1::ListBackupsRequest { target: target.to_owned(), latest: true, ..Default::default() };
+    let reply = session.client.ask_slowly(request).await.context("list the backups")?;
+    ensure!(!reply.more, "{target} has backups of more than 10,000 containers and disks; restore them by their ids");
+    Ok(reply.backups)
+}
+
+/// Returns the id as restic prints it.
+fn short(id: &str) -> &str {
+    id.get(..8).unwrap_or(id)
+}
+
+/// Returns `backup 1a2b3c4d of 2026-…`.
+fn called(backup: &v1::Backup) -> String {
+    let smeared = if backup.smeared { " (not of one moment)" } else { "" };
+    format!("backup {} of {}{smeared}", short(&backup.id), utc(backup.taken_unix_ms))
+}
+
+fn kind(kind: v1::BackupKind) -> String {
+    word(kind.as_str_name(), "BACKUP_KIND_")
+}
+
+fn listed(backups: &[v1::Backup], is_wide: bool) -> String {
+    let has_several = backups.iter().any(|it| it.cluster_id != backups[0].cluster_id);
+    let row = |it: &v1::Backup| {
+        let disks = (!it.disks.is_empty() && it.kind() != v1::BackupKind::Disk)
+            .then(|| format!("with disk {}", it.disks.join(", ")));
+        let cluster = has_several.then(|| format!("cluster {}", short(&it.cluster_id)));
+        let notes: Vec<_> =
+            [cluster, it.smeared.then(|| "not of one moment".to_owned()), disks].into_iter().flatten().collect();
+        let mut row = vec![short(&it.id).to_owned(), utc(it.taken_unix_ms), kind(it.kind()), it.name.clone()];
+        row.extend([memory(it.bytes), memory(it.added_bytes), dash(&notes.join("; "))]);
+        row.extend(is_wide.then(|| it.cluster_id.clone()));
+        row
+    };
+    let headings = ["id", "taken", "kind", "name", "size", "added", "notes", "cluster"];
+    table(&headings[..headings.len() - usize::from(!is_wide)], backups.iter().map(row))
+}
+
+fn shown(reply: &v1::GetBackupReply) -> String {
+    let backup = reply.backup.clone().unwrap_or_default();
+    let about = facts(&[
+        ("id", backup.id.clone()),
+        ("of", format!("{} {}", kind(backup.kind()), backup.name)),
+        ("taken", utc(backup.taken_unix_ms) + if backup.smeared { ", not of one moment" } else { "" }),
+        ("size", memory(backup.bytes)),
+        ("cluster", backup.cluster_id),
+    ]);
+    // With the facts as comments, the whole is a manifest.
+    let manifest = reply.definition.as_ref().and_then(|it| it.manifest.clone()).unwrap_or_default();
+    about.lines().map(|line| format!("# {line}\n")).collect::<String>() + &manifest::write(&manifest)
+}
+
+fn status(coverage: &[v1::BackupCoverage]) -> String {
+    if coverage.is_empty() {
+        return "nothing is backed up; `quoratectl backup target add` adds a target".to_owned();
+    }
+    let row = |it: &v1::BackupCoverage| {
+        let name = match it.kind() {
+            v1::BackupKind::Disk => format!("disk {}", it.name),
+            v1::BackupKind::Cluster => "(manifest)".to_owned(),
+            _ => it.name.clone(),
+        };
+        let good = |show: fn(&v1::Backup) -> String| dash(&it.good.as_ref().map(show).unwrap_or_default());
+        let pause = if it.pause_ms == 0 { String::new() } else { time(it.pause_ms) };
+        let verified = (it.verified_unix_ms > 0 && it.verify_fault.is_empty()).then(|| utc(it.verified_unix_ms));
+        let (taken, size) = (good(|it| utc(it.taken_unix_ms)), good(|it| memory(it.bytes)));
+        vec![name, it.target.clone(), taken, size, dash(&pause), dash(&verified.unwrap_or_default()), state(it)]
+    };
+    table(&["name", "target", "last good", "size", "pause", "verified", "state"], coverage.iter().map(row))
+}
+
+fn state(coverage: &v1::BackupCoverage) -> String {
+    let fault = |what: &str, fault: &str| (!fault.is_empty()).then(|| format!("{what} failed: {fault}"));
+    let when = |is: bool, text: &str| is.then(|| text.to_owned());
+    let remarks = [
+        when(coverage.overdue, "overdue"),
+        when(coverage.off, "only on request"),
+        when(coverage.good.as_ref().is_some_and(|it| it.smeared), "not of one moment"),
+        fault("last backup", &coverage.fault),
+        fault("verification", &coverage.verify_fault),
+    ];
+    match remarks.into_iter().flatten().collect::<Vec<_>>() {
+        none if none.is_empty() => if coverage.good.is_some() { "good" } else { "no backup yet" }.to_owned(),
+        remarks => remarks.join("; "),
+    }
+}

@@ -1,0 +1,201 @@
+//! Restores one container, one of its files, or one shared disk.
+
+use anyhow::{Context, Result, bail};
+use clap::Args;
+use proto::v1::restore_backup_request::Into;
+use proto::v1::{self, BackupKind};
+use tonic::Code;
+
+use super::rebuild::{Files, Rebuild, opened};
+use super::{On, called, find, latest, runs};
+use crate::client::Failure;
+use crate::commands::container::snapshots::{until_done, until_filled};
+use crate::errors::CliError;
+use crate::session::{Session, UNLIMITED, Wait};
+
+#[derive(Args)]
+#[command(
+    after_help = "A container that exists must be stopped, and keeps its definition and its shared disks. One that \
+    is gone is created again, with its templates, networks, group and shared disks.\n\n\
+    Example: quoratectl backup restore web --path /etc/nginx --to /root/nginx-old"
+)]
+pub struct Restore {
+    /// Name that the container had when it was saved
+    container: String,
+    /// Id of the backup [default: the newest]
+    #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
+    backup: String,
+    /// Name of a new container that gets the files. While the original exists, the new one gets other addresses, and no
+    /// ports, group, services or shared disks
+    #[arg(long = "as", value_name = "NAME")]
+    new_name: Option<String>,
+    /// Storage for a new container [default: the one that it had]
+    #[arg(long, value_name = "NAME")]
+    storage: Option<String>,
+    /// Give a new container no networks
+    #[arg(long)]
+    no_network: bool,
+    /// Restore only this file or folder, into the running container
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["new_name", "storage", "no_network"])]
+    path: Option<String>,
+    /// With --path: the path that it gets, or with a slash at the end its folder [default: the same]
+    #[arg(long, value_name = "PATH", requires = "path")]
+    to: Option<String>,
+    /// With --path: the running container that gets it [default: the same]
+    #[arg(long, value_name = "NAME", requires = "path")]
+    into: Option<String>,
+    /// With --path: replace what is there
+    #[arg(long, requires = "path")]
+    replace: bool,
+    #[command(flatten)]
+    on: On,
+    #[command(flatten)]
+    wait: Wait,
+}
+
+#[derive(Args)]
+pub struct RestoreDisk {
+    /// Name that the disk had when it was saved
+    disk: String,
+    /// Id of the backup, which may be that of a container that held the disk [default: the newest]
+    #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
+    backup: String,
+    /// Name of the disk that gets the files; it is created if it is missing [default: the same]
+    #[arg(long = "as", value_name = "NAME")]
+    new_name: Option<String>,
+    /// Storage for a new disk [default: the one that it had]
+    #[arg(long, value_name = "NAME")]
+    storage: Option<String>,
+    #[command(flatten)]
+    on: On,
+    #[command(flatten)]
+    wait: Wait,
+}
+
+/// Returns `None` for an object that does not exist.
+fn unless_missing<T>(answer: Result<T, Failure>) -> Result<Option<T>> {
+    match answer {
+        Err(failure) if failure.problem().code == Code::NotFound => Ok(None),
+        answer => Ok(Some(answer?)),
+    }
+}
+
+pub async fn container(session: &Session, asked: Restore) -> Result<()> {
+    // The steps below may differ from one try to the next, so `--request-id` is kept for the restore itself.
+    let request_id = session.client.request_id();
+    let found = find(session, &asked.on.target, BackupKind::Container, &asked.container, &asked.backup).await?;
+    let (backup, target, saved_name) = (found.backup.unwrap_or_default(), found.target, asked.container);
+    let ensure_own = || {
+        let text = format!("{} is that of another cluster's {saved_name}; this cluster has made none", called(&backup));
+        let next = format!("to replace files by it all the same, give --backup {}", super::short(&backup.id));
+        if found.foreign && asked.backup.is_empty() { Err(CliError::refused(text, next)) } else { Ok(()) }
+    };
+    if let Some(path) = asked.path {
+        if asked.replace {
+            ensure_own()?;
+        }
+        let (container, to) = (asked.into.unwrap_or(saved_name.clone()), asked.to.unwrap_or_default());
+        let doing = format!("restore {path} from {}", called(&backup));
+        let request = v1::RestoreFilesRequest {
+            request_id,
+            target,
+            backup: backup.id,
+            container,
+            path,
+            to,
+            replace: asked.replace,
+        };
+        return runs::order(session, request, &doing, asked.wait).await;
+    }
+    let request = v1::GetContainerRequest { container: saved_name.clone(), ..Default::default() };
+    let exists =
+        unless_missing(session.client.ask(request).await).with_context(|| format!("look at {saved_name}"))?.is_some();
+    let name = asked.new_name.unwrap_or(saved_name.clone());
+    let (is_in_place, mut notes) = (exists && name == saved_name, Vec::new());
+    let into = if is_in_place {
+        if asked.storage.is_some() || asked.no_network {
+            bail!(CliError::usage(format!("{name} exists and keeps its definition; name a new container with --as")));
+        }
+        ensure_own()?;
+        notes.extend(
+            backup.disks.iter().map(|disk| {
+                format!("disk {disk} is left as it is; `quoratectl backup restore-disk {disk}` restores it")
+            }),
+        );
+        Into::Container(name.clone())
+    } else {
+        let (saved, mut spec) = opened(found.definition.as_ref())?;
+        spec.name.clone_from(&name);
+        if exists {
+            separate(&mut spec);
+        }
+        if asked.no_network {
+            (spec.networks, spec.services, spec.ports) = Default::default();
+        }
+        let mut rebuild = Rebuild::new(session, asked.storage).await?;
+        // A service answers at its address at once, and another cluster may still have that.
+        for part in spec
+            .services
+            .extract_if(.., |part| !rebuild.here.services.iter().any(|it| it.name == part.name))
+            .collect::<Vec<_>>()
+        {
+            rebuild.note(format!("{name} is no longer a member of service {}, which does not exist here", part.name));
+        }
+        let mut backups = vec![backup.clone()];
+        let is_there =
+            |name: &String| backup.disks.contains(name) || rebuild.here.disks.iter().any(|it| it.name == *name);
+        if !spec.disks.iter().all(|it| is_there(&it.name)) {
+            backups.extend(latest(session, &target).await?.into_iter().filter(|it| it.cluster_id == backup.cluster_id));
+        }
+        let spec = rebuild.container(&saved, spec, &Files::Backups { target: &target, backups: &backups }).await?;
+        notes = rebuild.notes;
+        Into::Spec(spec)
+    };
+    let source = called(&backup);
+    let request =
+        v1::RestoreBackupRequest { request_id, target, backup: backup.id, bytes: backup.bytes, into: Some(into) };
+    let reply = session.client.ask(request).await.with_context(|| format!("restore {name}"))?;
+    let notes: String = notes.iter().map(|note| format!("{note}\n")).collect();
+    if !asked.wait.or(true) {
+        let text = format!("{notes}{name} gets the files of {source} (revision {})", reply.revision);
+        session.print("CreateContainerReply", &reply, || text);
+        return Ok(());
+    }
+    let restored = match is_in_place {
+        true => until_done(session, &name, "restoring a backup", reply.revision, UNLIMITED).await?,
+        false => until_filled(session, &reply, &name, &source, UNLIMITED).await?,
+    };
+    let text = format!("{notes}{name} has the files of {source}; `quoratectl container start {name}` starts it");
+    session.print("Container", &restored, || text);
+    Ok(())
+}
+
+/// Takes from a copy everything that its original holds, or takes part in.
+fn separate(spec: &mut v1::ContainerSpec) {
+    spec.networks.iter_mut().for_each(|network| network.address.clear());
+    (spec.ports, spec.services, spec.disks, spec.group, spec.after, spec.is_optional) = Default::default();
+}
+
+pub async fn disk(session: &Session, asked: RestoreDisk) -> Result<()> {
+    let request_id = session.client.request_id();
+    let found = find(session, &asked.on.target, BackupKind::Disk, &asked.disk, &asked.backup).await?;
+    let name = asked.new_name.unwrap_or(asked.disk.clone());
+    let request = v1::GetDiskRequest { disk: name.clone(), ..Default::default() };
+    let own = unless_missing(session.client.ask(request).await).with_context(|| format!("look at disk {name}"))?;
+    if own.is_none() {
+        let saved = found.definition.and_then(|it| it.manifest).unwrap_or_default();
+        let old = saved.disks.iter().find(|it| it.name == asked.disk).cloned().unwrap_or_default();
+        if old.storage.is_empty() {
+            let next = format!("create a disk that is large enough with `quoratectl disk add {name}`, and repeat this");
+            bail!(CliError::refused(format!("disk {} was a device", asked.disk), next));
+        }
+        let mut rebuild = Rebuild::new(session, asked.storage).await?;
+        let storage = rebuild.storage(&saved, &old.storage).await?;
+        rebuild.create(crate::manifest::What::Disk(v1::Disk { name: name.clone(), storage, ..old })).await?;
+    }
+    let backup = found.backup.unwrap_or_default();
+    let doing = format!("restore disk {name} from {}", called(&backup));
+    let (target, backup, saved_disk) = (found.target, backup.id, asked.disk);
+    let request = v1::FillDiskRequest { request_id, target, disk: name, backup, saved_disk, ..Default::default() };
+    runs::order(session, request, &doing, asked.wait).await
+}

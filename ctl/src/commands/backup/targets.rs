@@ -1,0 +1,336 @@
+//! `backup target` and `backup schedule`: where backups go, and when they are made.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, bail};
+use clap::{Args, Subcommand};
+use proto::v1;
+use serde_json::json;
+
+use super::On;
+use crate::errors::CliError;
+use crate::output::{self, dash, table, time};
+use crate::session::Session;
+use crate::{args, text};
+
+/// The variables that a new target takes from the environment, by the beginning of its address.
+const LOGINS: [(&str, &[&str]); 2] = [
+    ("s3:", &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_DEFAULT_REGION"]),
+    ("rest:", &["RESTIC_REST_USERNAME", "RESTIC_REST_PASSWORD"]),
+];
+
+#[derive(Subcommand)]
+pub enum Target {
+    /// Adds a target, creates its repository if there is none, and has every node open it
+    #[command(
+        after_help = "An S3 login is taken from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_DEFAULT_REGION, \
+        and that of a REST server from RESTIC_REST_USERNAME and RESTIC_REST_PASSWORD.\n\n\
+        Example: quoratectl backup target add offsite s3:https://s3.example.org/backups"
+    )]
+    Add {
+        /// Name of the target
+        name: String,
+        /// Folder that every node has at this path, sftp:USER@HOST:/PATH, s3:https://HOST/BUCKET or
+        /// rest:https://HOST:PORT/PATH
+        address: String,
+        #[command(flatten)]
+        secrets: Secrets,
+    },
+    /// Replaces secrets of a target, after a node has opened it with them. Omitted options keep their values
+    Set {
+        /// Name of the target
+        name: String,
+        #[command(flatten)]
+        secrets: Secrets,
+    },
+    /// Lists the targets with their schedules
+    #[command(visible_alias = "ls")]
+    List {
+        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        #[arg(long)]
+        stale: bool,
+    },
+    /// Has every node open a target
+    Check {
+        /// Name of the target [default: the only one]
+        name: Option<String>,
+    },
+    /// Prints the password of a target; for admins only
+    Password {
+        /// Name of the target [default: the only one]
+        name: Option<String>,
+    },
+    /// Removes a target and the cluster's copy of its password; its backups stay where they are
+    #[command(visible_aliases = ["delete", "rm"])]
+    Remove {
+        /// Name of the target
+        name: String,
+    },
+}
+
+#[derive(Args)]
+pub struct Secrets {
+    /// File with the password of the repository, or - for standard input [default for a new target: a random one]
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    /// Variable for restic: AWS_…, RESTIC_REST_…, HTTP_PROXY, HTTPS_PROXY or NO_PROXY; may be repeated. Without a value it
+    /// is taken from the environment; an empty value removes it
+    #[arg(long, value_name = "NAME[=VALUE]")]
+    env: Vec<String>,
+    /// Private key without a passphrase, for SFTP [default: the keys of root on each node]
+    #[arg(long, value_name = "FILE")]
+    ssh_key: Option<PathBuf>,
+    /// Host keys of the SFTP server, as ssh-keyscan prints them [default: the known_hosts of each node]
+    #[arg(long, value_name = "FILE")]
+    ssh_known_hosts: Option<PathBuf>,
+    /// Certificate of the CA of an HTTPS server, in PEM [default: the CAs of each node]
+    #[arg(long, value_name = "FILE")]
+    ca_cert: Option<PathBuf>,
+}
+
+#[derive(Args)]
+#[command(after_help = "All backups stay until one of the --keep options is set. 0 switches a rule off.\n\n\
+    Example: quoratectl backup schedule --every 1d --at 02:00 --keep-daily 7 --keep-weekly 4")]
+pub struct Schedule {
+    #[command(flatten)]
+    on: On,
+    /// Time between two backups, for example 6h or 1d
+    #[arg(long, value_name = "TIME", value_parser = args::positive_millis)]
+    every: Option<u64>,
+    /// Time of day in UTC from which these periods are counted [default: 00:00]
+    #[arg(long, value_name = "HH:MM")]
+    at: Option<String>,
+    /// Keep this many newest backups of each container
+    #[arg(long, value_name = "N")]
+    keep_last: Option<u32>,
+    /// Keep the last backup of this many hours
+    #[arg(long, value_name = "N")]
+    keep_hourly: Option<u32>,
+    /// Keep the last backup of this many days
+    #[arg(long, value_name = "N")]
+    keep_daily: Option<u32>,
+    /// Keep the last backup of this many weeks
+    #[arg(long, value_name = "N")]
+    keep_weekly: Option<u32>,
+    /// Keep the last backup of this many months
+    #[arg(long, value_name = "N")]
+    keep_monthly: Option<u32>,
+    /// Keep the last backup of this many years
+    #[arg(long, value_name = "N")]
+    keep_yearly: Option<u32>,
+    /// Time between two verifications of each running container; 0 for none [default: 0]
+    #[arg(long, value_name = "TIME", value_parser = args::millis)]
+    verify_every: Option<u64>,
+    /// Longest pause of a container. If that is too short, its backup is not of one moment [default: 10s]
+    #[arg(long, value_name = "TIME", value_parser = args::millis)]
+    pause_max: Option<u64>,
+    /// Age at which the last good backup raises an alarm [default: a twelfth more than --every, at least 10m more]
+    #[arg(long, value_name = "TIME", value_parser = args::millis)]
+    alarm_after: Option<u64>,
+    /// Make backups and verifications only on request
+    #[arg(long, conflicts_with_all = ["every", "verify_every"])]
+    off: bool,
+}
+
+impl Secrets {
+    fn message(self, mut environment: BTreeMap<String, String>) -> Result<v1::BackupSecrets> {
+        let read = |file: Option<PathBuf>| match file.map(|file| (text::read(&file), file)) {
+            Some((Ok(text), file)) if text.trim().is_empty() => {
+                bail!(CliError::usage(format!("{} is empty", file.display())))
+            }
+            read => read.map_or(Ok(String::new()), |(text, _)| text),
+        };
+        for variable in self.env {
+            let unset =
+                || CliError::usage(format!("--env {variable}: that variable is not set; give it as NAME=VALUE"));
+            let (name, value) = match variable.split_once('=') {
+                Some((name, value)) => (name.to_owned(), value.to_owned()),
+                None => (variable.clone(), std::env::var(&variable).map_err(|_| unset())?),
+            };
+            environment.insert(name, value);
+        }
+        Ok(v1::BackupSecrets {
+            password: read(self.password_file)?,
+            environment,
+            ssh_key: read(self.ssh_key)?,
+            ssh_known_hosts: read(self.ssh_known_hosts)?,
+            ca_certificate: read(self.ca_cert)?,
+        })
+    }
+}
+
+pub async fn run(session: &Session, command: Target) -> Result<()> {
+    match command {
+        Target::Add { name, address, secrets } => add(session, name, address, secrets).await,
+        Target::Set { name, secrets } => {
+            let secrets = Some(secrets.message(BTreeMap::new())?);
+            let change = apply(session, v1::BackupTarget { secrets, ..named(session, &name).await? }).await?;
+            session
+                .print("Change", &change, || format!("backup target {name} is changed (revision {})", change.revision));
+            Ok(())
+        }
+        Target::List { stale } => {
+            let reply = all(session, stale).await?;
+            session.print("ListBackupTargetsReply", &reply, || listed(&reply.targets));
+            Ok(())
+        }
+        Target::Check { name } => {
+            let reply = check(session, name.unwrap_or_default()).await?;
+            let row = |it: &v1::BackupTargetFinding| {
+                let finding = if it.fault.is_empty() { "opens it" } else { &it.fault };
+                vec![it.node.clone(), dash(&it.restic_version), finding.to_owned()]
+            };
+            let findings = table(&["node", "restic", "finding"], reply.findings.iter().map(row));
+            session.print("CheckBackupTargetReply", &reply, || findings);
+            ensure_open(&reply, "the target")
+        }
+        Target::Password { name } => {
+            let request = v1::GetBackupPasswordRequest { target: name.unwrap_or_default() };
+            let reply = session.client.ask(request).await.context("read the password")?;
+            session.print("GetBackupPasswordReply", &reply, || reply.password.clone());
+            Ok(())
+        }
+        Target::Remove { name } => {
+            let request = v1::RemoveBackupTargetRequest { request_id: String::new(), target: name.clone() };
+            let done = format!("backup target {name} is removed; its backups stay where they are");
+            session.change(request, &format!("remove backup target {name}"), &done).await
+        }
+    }
+}
+
+async fn add(session: &Session, name: String, address: String, secrets: Secrets) -> Result<()> {
+    let names = LOGINS.iter().filter(|(kind, _)| address.starts_with(kind)).flat_map(|(_, names)| *names);
+    let mut secrets =
+        secrets.message(names.filter_map(|it| Some(((*it).to_owned(), std::env::var(it).ok()?))).collect())?;
+    if all(session, false).await?.targets.iter().any(|it| it.name == name) {
+        let next = format!("`quoratectl backup target set {name}` changes its secrets");
+        bail!(CliError::refused(format!("backup target {name} exists already"), next));
+    }
+    let drawn = secrets.password.is_empty().then(|| format!("{:032x}", u128::from_be_bytes(tls::Secret::draw().0)));
+    secrets.password = drawn.clone().unwrap_or(secrets.password);
+    let target = v1::BackupTarget { name: name.clone(), address, secrets: Some(secrets), ..Default::default() };
+    let change = apply(session, target).await?;
+    // The password is printed even if the check cannot be made.
+    let checked = check(session, name.clone()).await;
+    let programs = || json!({ "revision": change.revision.to_string(), "target": name, "password": drawn });
+    output::answer(session.format, programs, || {
+        let password = drawn.as_ref().map_or(String::new(), |it| format!(" Its password is\n\n    {it}\n"));
+        format!(
+            "backup target {name} is added.{password}\n\
+             The password lies in the cluster's state, on the disks of its members. Keep a copy outside the cluster:\n\
+             without it no backup can be read, and nobody can recover it.\n\
+             `quoratectl backup schedule --every 1d --keep-daily 7` saves everything from now on."
+        )
+    });
+    ensure_open(&checked?, &format!("{name} is added, but it"))
+}
+
+async fn check(session: &Session, target: String) -> Result<v1::CheckBackupTargetReply> {
+    session.client.ask_slowly(v1::CheckBackupTargetRequest { target }).await.context("check the backup target")
+}
+
+fn ensure_open(checked: &v1::CheckBackupTargetReply, subject: &str) -> Result<()> {
+    let failed: Vec<_> = checked.findings.iter().filter(|it| !it.fault.is_empty()).collect();
+    let nodes: Vec<&str> = failed.iter().map(|it| it.node.as_str()).collect();
+    match failed.first() {
+        Some(first) => bail!("{subject} cannot be opened on {}: {}", nodes.join(", "), first.fault),
+        None => Ok(()),
+    }
+}
+
+pub(super) async fn apply(session: &Session, target: v1::BackupTarget) -> Result<v1::Change> {
+    let doing = format!("set up backup target {}", target.name);
+    let request = v1::ApplyBackupTargetRequest { request_id: String::new(), target: Some(target) };
+    session.client.ask_slowly(request).await.context(doing)
+}
+
+async fn all(session: &Session, stale: bool) -> Result<v1::ListBackupTargetsReply> {
+    let request = v1::ListBackupTargetsRequest { stale, ..Default::default() };
+    session.client.ask(request).await.context("list the backup targets")
+}
+
+/// Returns the target of that name, or the only one.
+async fn named(session: &Session, name: &str) -> Result<v1::BackupTarget> {
+    let targets = all(session, false).await?.targets;
+    let names = targets.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(", ");
+    let found = targets.iter().find(|it| it.name == name || name.is_empty() && targets.len() == 1);
+    Ok(found.cloned().ok_or_else(|| match (name, targets.len()) {
+        (_, 0) => CliError::missing("there is no backup target", "add one with `quoratectl backup target add`"),
+        ("", _) => CliError::usage(format!("there are several backup targets; name one with --target: {names}")),
+        _ => CliError::missing(format!("there is no backup target {name}"), format!("there are {names}")),
+    })?)
+}
+
+pub async fn schedule(session: &Session, asked: Schedule) -> Result<()> {
+    let mut target = named(session, &asked.on.target).await?;
+    let old = target.schedule.unwrap_or_default();
+    let unless_off = |new: Option<u64>, old| if asked.off { 0 } else { new.unwrap_or(old) };
+    let schedule = v1::BackupSchedule {
+        every_ms: unless_off(asked.every, old.every_ms),
+        at: asked.at.unwrap_or(old.at),
+        keep_last: asked.keep_last.unwrap_or(old.keep_last),
+        keep_hourly: asked.keep_hourly.unwrap_or(old.keep_hourly),
+        keep_daily: asked.keep_daily.unwrap_or(old.keep_daily),
+        keep_weekly: asked.keep_weekly.unwrap_or(old.keep_weekly),
+        keep_monthly: asked.keep_monthly.unwrap_or(old.keep_monthly),
+        keep_yearly: asked.keep_yearly.unwrap_or(old.keep_yearly),
+        pause_max_ms: asked.pause_max.unwrap_or(old.pause_max_ms),
+        verify_every_ms: unless_off(asked.verify_every, old.verify_every_ms),
+        alarm_after_ms: asked.alarm_after.unwrap_or(old.alarm_after_ms),
+    };
+    let mut text = format!("backups to {} are made {}; kept: {}", target.name, when(&schedule), kept(&schedule));
+    if schedule.every_ms > 0 && old.every_ms == 0 {
+        text += "\nWhat has no recent backup is saved now; `quoratectl backup status` shows the results.";
+    }
+    target.schedule = Some(schedule);
+    let change = apply(session, target).await?;
+    session.print("Change", &change, || text);
+    Ok(())
+}
+
+pub(super) fn when(schedule: &v1::BackupSchedule) -> String {
+    let span = |millis| humantime::format_duration(std::time::Duration::from_millis(millis)).to_string();
+    let every = |millis: u64| match (millis / 86_400_000, millis % 86_400_000) {
+        (1, 0) => "every day".to_owned(),
+        (days, 0) => format!("every {days} days"),
+        _ => format!("every {}", span(millis)),
+    };
+    let mut text = if schedule.every_ms == 0 { "on request".to_owned() } else { every(schedule.every_ms) };
+    if schedule.every_ms > 0 && !schedule.at.is_empty() {
+        text += &format!(" from {} UTC", schedule.at);
+    }
+    if schedule.verify_every_ms > 0 {
+        text += &format!(", verified {}", every(schedule.verify_every_ms));
+    }
+    if schedule.pause_max_ms > 0 {
+        text += &format!(", with pauses of at most {}", time(schedule.pause_max_ms));
+    }
+    text
+}
+
+fn kept(schedule: &v1::BackupSchedule) -> String {
+    let rules = [
+        (schedule.keep_last, "newest"),
+        (schedule.keep_hourly, "hourly"),
+        (schedule.keep_daily, "daily"),
+        (schedule.keep_weekly, "weekly"),
+        (schedule.keep_monthly, "monthly"),
+        (schedule.keep_yearly, "yearly"),
+    ];
+    let rules: Vec<String> =
+        rules.iter().filter(|it| it.0 > 0).map(|(count, period)| format!("{count} {period}")).collect();
+    if rules.is_empty() { "all".to_owned() } else { rules.join(", ") }
+}
+
+fn listed(targets: &[v1::BackupTarget]) -> String {
+    let row = |it: &v1::BackupTarget| {
+        let schedule = it.schedule.clone().unwrap_or_default();
+        let overdue = if it.overdue > 0 { format!(", {} overdue", it.overdue) } else { String::new() };
+        let fault = if it.fault.is_empty() { String::new() } else { format!("; upkeep failed: {}", it.fault) };
+        let failing = if it.failing > 0 { format!(", {} failing", it.failing) } else { String::new() };
+        let state = format!("{} saved{overdue}{failing}{fault}", it.covered);
+        vec![it.name.clone(), it.address.clone(), when(&schedule), kept(&schedule), state]
+    };
+    table(&["name", "address", "schedule", "kept", "state"], targets.iter().map(row))
+}

@@ -1,0 +1,422 @@
+//! Decides the next step for this node's copy of one mirror, from the leader's order and from what DRBD shows.
+//! Rule: a copy acknowledges writes without its peer only while the log says that it is the only current one.
+//! The caller reads the order first and DRBD afterwards, and saves [`Notes`] before it acts or reports.
+//! docs/design/volumes.md explains each rule.
+
+use std::sync::Arc;
+
+use cluster::volumes::MirrorOrder;
+use cluster::{CopyState, MirrorAsk, MirrorCopy, Moment, Span};
+use planted::planted;
+use serde::{Deserialize, Serialize};
+
+/// Pause before a step is repeated that has failed, or that has not had its effect.
+const AGAIN: Span = Span::seconds(1);
+/// First and longest pause before a disk that has failed is tried again. Each try that fails stalls the writer for a moment.
+const DISK_AGAIN: Span = Span::seconds(10);
+const DISK_AGAIN_MAX: Span = Span::seconds(600);
+/// Time after which a pair that does not connect is closed again, so that its current copy can outlive a reboot.
+const CONNECTS_WITHIN: Span = Span::seconds(15);
+
+/// A DRBD device, as the kernel shows it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Device {
+    pub link: Link,
+    pub is_primary: bool,
+    pub is_peer_primary: bool,
+    /// Its writes wait, because its link has broken.
+    pub is_frozen: bool,
+    pub disk: Disk,
+    pub peer_disk: Disk,
+    /// Progress of a sync.
+    pub percent: u8,
+    pub bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Link {
+    #[default]
+    StandAlone,
+    Listening,
+    Syncing,
+    Connected,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Disk {
+    /// Detached, or failed.
+    #[default]
+    Missing,
+    /// That of a peer that is not connected, or one that is being attached.
+    Unknown,
+    Inconsistent,
+    Outdated,
+    Consistent,
+    UpToDate,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Attaches the files. With `creates`, missing ones are made.
+    Up {
+        creates: Option<Content>,
+    },
+    Down,
+    /// Removes the files of earlier copies.
+    RemoveDropped,
+    /// Makes the files as large as the order says.
+    Enlarge,
+    /// Makes the device as large as the files.
+    Resize {
+        is_connected: bool,
+    },
+    /// Makes each write to the files durable before it ends, or stops that. DRBD never flushes what a sync has written.
+    WriteThrough(bool),
+    /// Tries whether the peer's port answers.
+    Knock,
+    Connect {
+        discards: bool,
+    },
+    /// Without telling the peer, which would mark one of the copies as outdated.
+    Disconnect,
+    Promote {
+        is_alone: bool,
+    },
+    Demote,
+    /// Lets frozen writes go on.
+    Resume,
+    /// Kills the writers and detaches the disk first, so that nobody sees a frozen write succeed.
+    FailWrites,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Content {
+    /// Zeros, which the other copy began with too.
+    Zeros,
+    /// Nothing: it needs a full sync.
+    None,
+}
+
+/// Notes about one copy. They outlive the agent, but not the copy's device in the kernel.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Notes {
+    /// [`MirrorCopy::born`] of the files that are attached, and their size.
+    pub born: u64,
+    pub bytes: u64,
+    /// The highest version of any order.
+    pub version: u64,
+    /// It has been found up to date since it was attached, whatever DRBD concludes from its metadata.
+    pub is_proven: bool,
+    /// The version for which it has asked to be alone. That request may arrive at any time.
+    pub asked_alone: Option<u64>,
+    /// The secret and the addresses with which it listens.
+    pub listens_with: (u128, [String; 2]),
+    /// Its disk was detached on purpose.
+    pub is_deposed: bool,
+}
+
+/// The result of one look.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Turn {
+    pub action: Option<Action>,
+    pub state: CopyState,
+    pub ask: Option<MirrorAsk>,
+    pub has_removed: bool,
+    /// The device may be mounted.
+    pub is_writable: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Keeper {
+    pub notes: Notes,
+    /// Why its disk cannot be used, and the time of the next try.
+    fault: Option<(Arc<str>, Moment)>,
+    disk_pause: Span,
+    /// No step is repeated before this time.
+    rests: Option<(Action, Moment)>,
+    listens_since: Option<Moment>,
+    /// The versions for which the peer's port has answered, and for which dropped files were removed.
+    reached: Option<u64>,
+    removed: Option<u64>,
+    /// [`MirrorCopy::born`] of files that are missing or damaged.
+    lost: Option<u64>,
+    /// It has been primary since the pair was closed. So it has a newer generation in DRBD's metadata than its peer.
+    has_led: bool,
+    writes_through: Option<bool>,
+}
+
+/// Why a step has failed.
+#[derive(Clone, Debug)]
+pub struct Fault {
+    pub text: Arc<str>,
+    /// The files of the copy are missing or damaged.
+    pub has_lost_files: bool,
+}
+
+/// Everything that one look knows about an attached copy.
+#[derive(Clone, Copy)]
+struct Sight<'a> {
+    now: Moment,
+    order: &'a MirrorOrder,
+    own: &'a MirrorCopy,
+    device: &'a Device,
+    is_wanted: bool,
+}
+
+type Next = (Option<Action>, Option<MirrorAsk>);
+
+impl Device {
+    fn is_connected(&self) -> bool {
+        matches!(self.link, Link::Syncing | Link::Connected)
+    }
+}
+
+impl Keeper {
+    pub fn new(notes: Notes) -> Keeper {
+        Keeper { notes, ..Keeper::default() }
+    }
+
+    /// `is_wanted`: the device is mounted, or somebody waits to mount it. Returns `None` for an order that is outdated.
+    pub fn look(
+        &mut self,
+        now: Moment,
+        order: Option<&MirrorOrder>,
+        device: Option<&Device>,
+        is_wanted: bool,
+    ) -> Option<Turn> {
+        if order.is_some_and(|order| order.version < self.notes.version) {
+            return None;
+        }
+        self.notes.version = order.map_or(self.notes.version, |order| order.version);
+        let own = order.and_then(|order| Some((order, order.own.as_ref()?)));
+        let mut turn = match (own, device) {
+            (Some((order, own)), Some(device)) if own.born == self.notes.born => {
+                self.look_at_copy(Sight { now, order, own, device, is_wanted })
+            }
+            (_, Some(device)) => Turn { action: self.leave(device, is_wanted), ..Turn::default() },
+            (Some((order, own)), None) => self.attach(now, order, own),
+            (None, None) => {
+                let removes = order.filter(|order| order.removes).map(|order| self.removed == Some(order.version));
+                let action = (removes == Some(false)).then_some(Action::RemoveDropped);
+                Turn { action, has_removed: removes == Some(true), ..Turn::default() }
+            }
+        };
+        turn.action =
+            turn.action.filter(|action| self.rests.is_none_or(|(last, until)| last != *action || until <= now));
+        match (turn.action, own) {
+            (Some(Action::Up { .. }), Some((order, own))) => {
+                self.notes = Notes { born: own.born, bytes: order.bytes, version: order.version, ..Notes::default() };
+                self.notes.is_proven = planted!("attached-copy-is-trusted");
+            }
+            (Some(Action::Connect { .. }), Some((order, _))) => self.notes.listens_with = listening(order),
+            (Some(Action::FailWrites), _) => self.notes.is_deposed |= device.is_some_and(|it| it.disk != Disk::Missing),
+            _ => {}
+        }
+        Some(turn)
+    }
+
+    /// Takes the result of an action that was decided for `order`.
+    pub fn done(&mut self, now: Moment, action: Action, order: &MirrorOrder, result: Result<(), Fault>) {
+        let repeats = matches!(action, Action::Knock | Action::Connect { .. } | Action::Resize { .. });
+        if result.is_err() || repeats {
+            self.rests = Some((action, now + AGAIN));
+        }
+        match (action, result) {
+            (Action::Up { .. }, Ok(())) => {
+                (self.fault, self.lost, self.has_led, self.writes_through) = Default::default()
+            }
+            (Action::Up { .. }, Err(fault)) => {
+                self.lost = order.own.as_ref().map(|own| own.born).filter(|_| fault.has_lost_files);
+                self.fail(now, fault.text);
+            }
+            (Action::WriteThrough(is_on), _) => self.writes_through = Some(is_on),
+            (Action::Enlarge, Ok(())) => self.notes.bytes = order.bytes,
+            (Action::Knock, Ok(())) => self.reached = Some(order.version),
+            (Action::RemoveDropped, Ok(())) => self.removed = Some(order.version),
+            _ => {}
+        }
+    }
+
+    fn fail(&mut self, now: Moment, fault: Arc<str>) {
+        self.disk_pause = (self.disk_pause + self.disk_pause).clamp(DISK_AGAIN, DISK_AGAIN_MAX);
+        self.fault = Some((fault, now + self.disk_pause));
+    }
+
+    fn failure(&self) -> CopyState {
+        self.fault.as_ref().map_or(CopyState::Unknown, |(fault, _)| CopyState::Failed(Arc::clone(fault)))
+    }
+
+    /// Files that may have had data are never made anew under the same name: they may only be out of sight, and come back.
+    fn attach(&self, now: Moment, order: &MirrorOrder, own: &MirrorCopy) -> Turn {
+        let creates = if own.is_blank { Some(Content::Zeros) } else { order.is_fresh.then_some(Content::None) };
+        let is_renewed = self.lost.is_some_and(|born| born != own.born);
+        let is_due = is_renewed || self.fault.as_ref().is_none_or(|(_, again)| *again <= now);
+        let ask = (self.lost == Some(own.born) && !own.is_current && !order.is_open).then_some(MirrorAsk::Renew);
+        let state = if is_renewed { CopyState::Unknown } else { self.failure() };
+        Turn { action: is_due.then_some(Action::Up { creates }), state, ask, ..Turn::default() }
+    }
+
+    /// Returns the next step to take down a device that is no longer wanted as it is.
+    fn leave(&self, device: &Device, is_wanted: bool) -> Option<Action> {
+        match device.is_primary {
+            true if device.is_frozen && planted!("deposed-primary-resumes") => Some(Action::Resume),
+            true if device.is_frozen || device.disk != Disk::Missing && !device.is_connected() => {
+                Some(Action::FailWrites)
+            }
+            true => (!is_wanted).then_some(Action::Demote),
+            false => Some(Action::Down),
+        }
+    }
+
+    fn look_at_copy(&mut self, sight: Sight<'_>) -> Turn {
+        let Sight { now, order, own, device, is_wanted } = sight;
+        self.judge(sight);
+        if device.disk == Disk::Missing && !self.notes.is_deposed && self.fault.is_none() {
+            self.fail(now, "its disk has failed or is full; the kernel's log of its node says more".into());
+        }
+        if device.disk == Disk::Missing || device.is_primary && !own.is_current {
+            return Turn { action: self.leave(device, is_wanted), state: self.failure(), ..Turn::default() };
+        }
+        let state = match device.disk {
+            _ if self.notes.is_proven => CopyState::Ready,
+            Disk::Inconsistent if device.is_connected() => CopyState::Syncing(device.percent / 10 * 10),
+            Disk::Inconsistent | Disk::Unknown => CopyState::Unknown,
+            _ => CopyState::Unproven,
+        };
+        let (action, ask) = match () {
+            () if device.disk == Disk::Unknown => (None, None),
+            () if device.is_primary && !is_wanted && !device.is_frozen => (Some(Action::Demote), None),
+            () if !own.is_current => (self.connect(sight, true), None),
+            () if order.is_open => self.open(sight),
+            () => self.closed(sight),
+        };
+        // A resize waits for the writes of its own node, for ever if those freeze meanwhile.
+        let can_resize = match device.link {
+            Link::Connected => device.is_peer_primary,
+            Link::Syncing => false,
+            Link::StandAlone | Link::Listening => device.is_primary && !device.is_frozen,
+        };
+        let may_be_target = !device.is_primary && (device.link, device.disk) != (Link::Connected, Disk::UpToDate);
+        let caching = (self.writes_through != Some(may_be_target)).then_some(Action::WriteThrough(may_be_target));
+        let resize = Action::Resize { is_connected: device.is_connected() };
+        let growth = match self.notes.bytes < order.bytes {
+            true => Some(Action::Enlarge),
+            false => (can_resize && device.bytes < order.bytes).then_some(resize),
+        };
+        let is_urgent = |action: &Action| !matches!(action, Action::Knock | Action::Connect { .. });
+        let is_due = |action: &Action| self.rests.is_none_or(|(last, until)| last != *action || until <= now);
+        let action = action.filter(is_urgent).or(caching).or(growth.filter(is_due)).or(action);
+        let is_writable = device.is_primary && !device.is_frozen && is_wanted;
+        Turn { action, state, ask, has_removed: false, is_writable }
+    }
+
+    /// Finds out whether the copy has every acknowledged write.
+    fn judge(&mut self, Sight { now, order, own, device, .. }: Sight<'_>) {
+        let is_compared = device.is_connected() && !matches!(device.peer_disk, Disk::Missing | Disk::Unknown);
+        self.notes.is_proven = match device.disk {
+            Disk::Missing | Disk::Unknown | Disk::Inconsistent => false,
+            _ if !order.is_open && !device.is_connected() => own.is_current,
+            Disk::Outdated => false,
+            Disk::UpToDate if is_compared => true,
+            Disk::Consistent | Disk::UpToDate => self.notes.is_proven,
+        };
+        self.has_led = !order.is_open && (self.has_led || device.is_primary && !device.is_frozen);
+        self.listens_since = (order.is_open && !device.is_connected()).then(|| self.listens_since.unwrap_or(now));
+        if own.is_current && device.link == Link::Connected && device.disk == Disk::UpToDate {
+            self.disk_pause = Span::ZERO;
+        }
+    }
+
+    /// The next step of the only current copy, while nothing may be connected to it.
+    fn closed(&self, Sight { order, own, device, is_wanted, .. }: Sight<'_>) -> Next {
+        let action = match () {
+            () if device.link != Link::StandAlone => Action::Disconnect,
+            () if device.is_frozen => Action::Resume,
+            // A peer that has crashed as primary would otherwise be the source of the sync.
+            () if (is_wanted || !self.has_led && order.peer.is_some())
+                && !device.is_primary
+                && self.notes.is_proven
+                && !own.is_blank
+                && !order.is_held_elsewhere =>
+            {
+                Action::Promote { is_alone: true }
+            }
+            () if !order.peer.as_ref().is_some_and(|peer| can_listen(order, peer)) => return (None, None),
+            () if planted!("connects-while-closed") => {
+                return (Some(Action::Connect { discards: false }), Some(MirrorAsk::Open));
+            }
+            () if self.reached == Some(order.version) => return (None, Some(MirrorAsk::Open)),
+            () => Action::Knock,
+        };
+        (Some(action), None)
+    }
+
+    /// The next step of a current copy while the copies may be connected.
+    fn open(&mut self, sight: Sight<'_>) -> Next {
+        let Sight { order, device, is_wanted, .. } = sight;
+        let may_be_alone =
+            (self.notes.is_proven || planted!("unproven-copy-goes-on-alone")) && !order.is_held_elsewhere;
+        if may_be_alone && self.needs_to_be_alone(sight) {
+            self.notes.asked_alone = Some(order.version);
+        }
+        if self.notes.asked_alone == Some(order.version) {
+            return match device.link {
+                _ if device.is_frozen && planted!("frozen-primary-does-not-wait") => (Some(Action::Resume), None),
+                Link::StandAlone if may_be_alone => (None, Some(MirrorAsk::Alone)),
+                // A new version makes the request void.
+                Link::StandAlone => (None, Some(MirrorAsk::Open)),
+                _ => (Some(Action::Disconnect), None),
+            };
+        }
+        let is_equal = device.link == Link::Connected && [device.disk, device.peer_disk] == [Disk::UpToDate; 2];
+        let ask = (is_equal && order.peer.as_ref().is_some_and(|peer| !peer.is_current)).then_some(MirrorAsk::Rejoined);
+        let action = match () {
+            () if is_wanted && !device.is_primary && may_be_alone && device.disk == Disk::UpToDate => {
+                Some(Action::Promote { is_alone: false })
+            }
+            // A sync ends on its target first. A primary that has not heard of that end does not freeze when the link breaks,
+            // so no current copy may be the target of a primary.
+            () if device.is_frozen
+                || !self.notes.is_proven && order.is_held_elsewhere && device.link == Link::StandAlone =>
+            {
+                None
+            }
+            () => self.connect(sight, false),
+        };
+        (action, ask)
+    }
+
+    fn needs_to_be_alone(&self, Sight { now, order, device, is_wanted, .. }: Sight<'_>) -> bool {
+        let Some(peer) = order.peer.as_ref().filter(|_| !order.peer_leaves) else { return true };
+        let writes = device.is_primary || is_wanted;
+        if device.is_connected() {
+            let is_behind = peer.is_current && device.peer_disk != Disk::UpToDate;
+            return device.peer_disk == Disk::Missing || writes && (is_behind || device.is_peer_primary);
+        }
+        let is_late = self.listens_since.is_some_and(|since| now.since(since) >= CONNECTS_WITHIN);
+        let must_write = device.is_frozen || writes && (peer.is_current || !device.is_primary);
+        must_write || !can_listen(order, peer) || is_late && !peer.is_current
+    }
+
+    fn connect(&self, Sight { order, device, .. }: Sight<'_>, discards: bool) -> Option<Action> {
+        let wanted = listening(order);
+        match device.link {
+            Link::StandAlone => {
+                wanted.1.iter().all(|address| !address.is_empty()).then_some(Action::Connect { discards })
+            }
+            _ => (self.notes.listens_with != wanted).then_some(Action::Disconnect),
+        }
+    }
+}
+
+fn listening(order: &MirrorOrder) -> (u128, [String; 2]) {
+    (
+        order.secret,
+        [&order.own, &order.peer].map(|copy| copy.as_ref().map(|it| it.address.to_string()).unwrap_or_default()),
+    )
+}
+
+/// A blank copy may still be made anew, so it must not be connected yet.
+fn can_listen(order: &MirrorOrder, peer: &MirrorCopy) -> bool {
+    order.is_peer_up && !peer.is_blank && !peer.address.is_empty() && !matches!(peer.state, CopyState::Failed(_))
+}

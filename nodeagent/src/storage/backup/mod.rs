@@ -1,0 +1,183 @@
+//! Backups with the program restic, and snapshots of running containers (`quorate-agent backup`). This is a program of its
+//! own. For a running container it runs in that one's starter, so it ends with the lease. It may be killed at any time: a
+//! backup or snapshot exists only once it is complete.
+//!
+//! It gets its [`Plan`] through a `link` to the agent, which also pauses the container for it. In a `stage` of its own it
+//! mounts the `sources`. `save` and `snapshot` read them, with `changes`. `restore` and `files` bring a backup back, and
+//! `repository` lists and tidies. `transfer` takes files to another storage. `relay` stands between restic and a folder. docs/design/backups.md describes what a backup holds.
+
+mod changes;
+mod files;
+pub mod link;
+pub mod relay;
+mod repository;
+mod restic;
+pub(super) mod restore;
+mod save;
+mod snapshot;
+mod sources;
+mod stage;
+pub mod transfer;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use cluster::{Keep, Repository};
+use serde::{Deserialize, Serialize};
+
+pub use self::files::FilesPlan;
+use self::link::{Cause, Failure, Link, Request};
+pub use self::repository::{Filter, Listed};
+use self::restic::Restic;
+pub use self::restic::Tools;
+pub use self::restore::{DiskPlan, Template};
+pub use self::save::{Previous, SavePlan};
+pub use self::snapshot::SnapshotPlan;
+pub use self::sources::{Live, Source};
+use self::stage::Stage;
+use super::StorageError;
+use crate::host::error::StepError;
+
+/// Names at the top of a backup. restic reads them in the order of the alphabet, and [`CONFIG`] comes before everything
+/// that a container can change.
+const BASE: &str = "base";
+const CONFIG: &str = "config.json";
+const DISKS: &str = "disks";
+const NOTES: &str = "notes";
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Plan {
+    /// `None` for work without a repository.
+    pub repository: Option<(Tools, Repository)>,
+    /// The socket through which restic reaches a folder.
+    pub relay: Option<PathBuf>,
+    pub operation: Operation,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Operation {
+    Open { creates: bool },
+    List(Filter),
+    Read(Filter),
+    Save(SavePlan),
+    Snapshot(SnapshotPlan),
+    RemoveSnapshots(SnapshotPlan),
+    RestoreFiles(FilesPlan),
+    FillDisk(DiskPlan),
+    Send(transfer::SendPlan),
+    Receive(transfer::ReceivePlan),
+    Tidy { forget: Vec<String>, keep: Keep, prunes: bool, check: String },
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Outcome {
+    pub made: Option<Made>,
+    pub backups: Vec<Listed>,
+    pub more: bool,
+    pub definition: String,
+    pub version: String,
+}
+
+/// A finished backup or snapshot.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Made {
+    pub id: String,
+    pub bytes: u64,
+    pub added_bytes: u64,
+    pub pause_ms: u64,
+    pub is_smeared: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    #[error(transparent)]
+    Step(#[from] StepError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error("the agent has ended the work")]
+    Cancelled,
+    #[error("its files got a new writer while they were read")]
+    Claimed,
+    #[error("backups need an agent that runs as root")]
+    NotRoot,
+    #[error("restic is not installed; install the package restic, 0.17.1 or later, or the program from restic.net")]
+    NoRestic,
+    #[error("{} is restic {version}; install 0.17.1 or later, from Debian 13 or from restic.net", program.display())]
+    OldRestic { program: PathBuf, version: String },
+    #[error("there is no repository at {0}; a folder must be mounted at that path on every node")]
+    NoRepository(String),
+    #[error("the password does not open the repository; one that exists needs its own password")]
+    WrongPassword,
+    #[error("the target does not answer or refuses: {0}")]
+    Unreachable(String),
+    #[error("ssh cannot log in; check the address, the key and the server's host key.{0}")]
+    NoLogin(String),
+    #[error("restic: {0}")]
+    Restic(String),
+    #[error("{program}: {said}")]
+    Tool { program: &'static str, said: String },
+    #[error("the package {0} is not installed")]
+    ToolMissing(&'static str),
+    #[error("there is no such backup; `quoratectl backup list` shows them")]
+    NoBackup,
+    #[error("the backup cannot be used: {0}")]
+    Unfit(String),
+    #[error("{0:?} {1}")]
+    Path(PathBuf, &'static str),
+    #[error("{0:?} in the backup is a symbolic link to {1:?}; give the path without it")]
+    Link(PathBuf, PathBuf),
+    #[error("the files do not fit into {}; restore the container under another name, and copy from there", .0.display())]
+    NoRoom(PathBuf),
+}
+
+impl From<rustix::io::Errno> for BackupError {
+    fn from(errno: rustix::io::Errno) -> BackupError {
+        BackupError::Io(errno.into())
+    }
+}
+
+type Result<T> = std::result::Result<T, BackupError>;
+
+/// The program itself. It tells the agent at `socket` of every result and failure.
+pub fn run(socket: &Path) -> io::Result<()> {
+    let (mut link, plan) = Link::connect(socket)?;
+    let last = match carry_out(plan, &mut link) {
+        Ok(outcome) => Request::Done(outcome),
+        Err(error) => {
+            let cause = match error {
+                BackupError::Cancelled | BackupError::Claimed => Cause::Interrupted,
+                BackupError::NoBackup => Cause::NoBackup,
+                BackupError::WrongPassword => Cause::WrongPassword,
+                _ => Cause::Other,
+            };
+            Request::Failed(Failure { cause, text: crate::chain(&error) })
+        }
+    };
+    link.send(&last)
+}
+
+fn carry_out(Plan { repository, relay, operation }: Plan, link: &mut Link) -> Result<Outcome> {
+    let stage = Stage::enter()?;
+    let restic = repository.map(|(tools, repository)| Restic::new(&stage, tools, repository)).transpose()?;
+    let restic = restic.map(|restic| restic.through(relay.as_deref()));
+    let restic = || restic.as_ref().ok_or(BackupError::NoRestic);
+    let made = |made| Outcome { made: Some(made), ..Outcome::default() };
+    let nothing = |()| Outcome::default();
+    match operation {
+        Operation::Open { creates } => repository::open(restic()?, link, creates),
+        Operation::List(filter) => repository::list(restic()?, link, &filter),
+        Operation::Read(filter) => repository::read(restic()?, link, &filter),
+        Operation::Save(plan) => save::run(&stage, restic()?, link, &plan).map(made),
+        Operation::Snapshot(plan) => snapshot::take(&stage, link, &plan).map(made),
+        Operation::RemoveSnapshots(plan) => snapshot::remove_others(&plan).map(nothing),
+        Operation::RestoreFiles(plan) => files::run(&stage, restic()?, link, &plan).map(nothing),
+        Operation::FillDisk(plan) => restore::disk(&stage, restic().ok(), link, &plan).map(nothing),
+        Operation::Send(plan) => transfer::send(&stage, link, &plan).map(nothing),
+        Operation::Receive(plan) => transfer::receive(&stage, link, &plan).map(nothing),
+        Operation::Tidy { forget, keep, prunes, check } => {
+            repository::tidy(restic()?, link, &forget, keep, prunes, &check).map(nothing)
+        }
+    }
+}

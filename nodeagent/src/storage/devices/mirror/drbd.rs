@@ -1,0 +1,353 @@
+//! Reads the state of DRBD 8.4, and carries out one [`Action`] on one copy with the programs of drbd-utils.
+//!
+//! A copy is two sparse files behind loop devices: the data, and DRBD's metadata. Its resource is in no configuration of the
+//! machine, so the programs and services of an operator leave it alone, and the other way round.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use cluster::VolumeId;
+use cluster::volumes::MirrorOrder;
+use decide::mirror::{Action, Content, Device, Disk, Link};
+use rustix::fs::{FallocateFlags, IFlags, OFlags, fallocate, fcntl_setfl, ioctl_getflags, ioctl_setflags};
+
+use super::super::{find, load, run, size_of};
+use crate::host::error::Step as _;
+use crate::host::files::{make_folder, missing_is_fine};
+use crate::storage::block::ext4::BLOCK_BYTES;
+use crate::storage::block::loop_device;
+use crate::storage::error::{Result, StorageError};
+
+const PACKAGE: &str = "drbd-utils";
+const STATE: &str = "/proc/drbd";
+const WITHIN: Duration = Duration::from_secs(120);
+const KNOCK_WITHIN: Duration = Duration::from_secs(2);
+/// Room for the bitmap of the largest volume, and for the activity log.
+const METADATA_BYTES: u64 = 257 << 20;
+/// A link counts as broken after a second without a packet and half a second without an answer to a ping.
+const NETWORK: &str = "--protocol=C --ping-int=1 --ping-timeout=5 --connect-int=1 --max-buffers=8000 \
+                       --cram-hmac-alg=sha256 --verify-alg=crc32c";
+/// Writes freeze when the link breaks. A sync leaves holes as they are, and takes at least 20 MiB/s from a busy container.
+const DISK: &str = "fencing resource-and-stonith; on-io-error detach; al-extents 6433; rs-discard-granularity 262144; \
+                    discard-zeroes-if-aligned yes; c-fill-target 4M; c-min-rate 20M; c-max-rate 1000M; resync-rate 50M;";
+
+/// Errs with what to install.
+pub fn check() -> Result<()> {
+    ["drbdadm", "drbdsetup", "drbdmeta"].into_iter().try_for_each(|program| find(program, PACKAGE).map(drop))?;
+    load("drbd")?;
+    let version = fs::read_to_string("/sys/module/drbd/version").unwrap_or_default();
+    if version.starts_with("8.4.") { Ok(()) } else { Err(StorageError::DrbdVersion(version.trim().to_owned())) }
+}
+
+pub fn device_of(minor: u32) -> PathBuf {
+    format!("/dev/drbd{minor}").into()
+}
+
+/// Returns all devices of this machine, by their number.
+pub fn devices() -> io::Result<BTreeMap<u32, Device>> {
+    let mut devices = match fs::read_to_string(STATE) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
+        text => parse(&text?),
+    };
+    devices
+        .iter_mut()
+        .filter(|(_, it)| it.is_primary || it.is_peer_primary)
+        .for_each(|(minor, it)| it.bytes = size_of(&device_of(*minor)));
+    Ok(devices)
+}
+
+/// Source: `drbd_seq_show` in drbd_proc.c.
+fn parse(text: &str) -> BTreeMap<u32, Device> {
+    let mut devices: Vec<(u32, Device)> = Vec::new();
+    for line in text.lines() {
+        let field = |name: &str| line.split_whitespace().find_map(|word| word.strip_prefix(name));
+        if let Some((_, percent)) = line.split_once("sync'ed:") {
+            let percent = percent.split('.').next().and_then(|whole| whole.trim().parse().ok());
+            devices.last_mut().into_iter().for_each(|(_, device)| device.percent = percent.unwrap_or(0));
+        }
+        // After a flush that has failed, DRBD calls the disk up to date and never flushes it again (`drbd_flush_after_epoch`).
+        if field("wo:").is_some_and(|ordering| ordering != "f") {
+            devices.last_mut().filter(|(_, it)| !it.is_primary).into_iter().for_each(|(_, it)| it.disk = Disk::Missing);
+        }
+        let minor = line.split_once(": cs:").and_then(|(minor, _)| minor.trim().parse().ok());
+        let Some((minor, link)) = minor.zip(field("cs:")) else { continue };
+        let pair = |name| field(name).and_then(|both| both.split_once('/')).unwrap_or(("Diskless", "DUnknown"));
+        let ((role, peer_role), (disk, peer_disk)) = (pair("ro:"), pair("ds:"));
+        let link = match link {
+            "StandAlone" | "Unconfigured" => Link::StandAlone,
+            "Connected" | "VerifyS" | "VerifyT" => Link::Connected,
+            _ if ["Sync", "WFBitMap", "Ahead", "Behind"].iter().any(|word| link.contains(word)) => Link::Syncing,
+            _ => Link::Listening,
+        };
+        let is_frozen =
+            field("ro:").is_some() && line.split_whitespace().last().is_some_and(|flags| flags.starts_with('s'));
+        let (is_primary, is_peer_primary, disk, peer_disk) =
+            (role == "Primary", peer_role == "Primary", of(disk), of(peer_disk));
+        devices.push((
+            minor,
+            Device { link, is_primary, is_peer_primary, is_frozen, disk, peer_disk, percent: 0, bytes: 0 },
+        ));
+    }
+    devices.into_iter().collect()
+}
+
+fn of(disk: &str) -> Disk {
+    match disk {
+        "Diskless" | "Failed" => Disk::Missing,
+        "Inconsistent" => Disk::Inconsistent,
+        "Outdated" => Disk::Outdated,
+        "Consistent" => Disk::Consistent,
+        "UpToDate" => Disk::UpToDate,
+        _ => Disk::Unknown,
+    }
+}
+
+/// One copy on this node.
+#[derive(Clone, Debug)]
+pub struct Resource {
+    pub minor: u32,
+    pub volume: VolumeId,
+    /// The folder with the copies of this cluster, and this resource's own in the run folder.
+    pub copies: PathBuf,
+    pub room: PathBuf,
+    pub order: MirrorOrder,
+    pub address: Option<IpAddr>,
+}
+
+/// Returns the folders of all copies of `volume`, or of all volumes, with their volume.
+pub fn folders(copies: &Path) -> io::Result<Vec<(VolumeId, PathBuf)>> {
+    let entries = match fs::read_dir(copies) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?.collect::<io::Result<Vec<_>>>()?,
+    };
+    let volume = |entry: &fs::DirEntry| entry.file_name().to_str()?.split('-').next()?.parse().ok().map(VolumeId);
+    Ok(entries.iter().filter_map(|entry| Some((volume(entry)?, entry.path()))).collect())
+}
+
+/// Removes the files of every copy of `volume`.
+pub fn remove(copies: &Path, volume: VolumeId) -> io::Result<()> {
+    folders(copies)?.into_iter().filter(|(it, _)| *it == volume).try_for_each(|(_, folder)| fs::remove_dir_all(folder))
+}
+
+pub fn data_of(copies: &Path, volume: VolumeId, born: u64) -> PathBuf {
+    copies.join(format!("{}-{born}", volume.0)).join("data")
+}
+
+impl Resource {
+    fn name(&self) -> String {
+        format!("quorate-{}", self.minor)
+    }
+
+    fn setup(&self, verb: &str, options: &str) -> Result<()> {
+        let minor = self.minor.to_string();
+        let arguments: Vec<&str> = [verb, &minor].into_iter().chain(options.split_whitespace()).collect();
+        run("drbdsetup", PACKAGE, &arguments, WITHIN).map(drop)
+    }
+
+    fn data(&self) -> PathBuf {
+        data_of(&self.copies, self.volume, self.order.own.as_ref().map_or(0, |own| own.born))
+    }
+
+    pub fn carry_out(&self, action: Action) -> Result<()> {
+        match action {
+            Action::Up { creates } => self.up(creates).inspect_err(|_| drop(self.down())),
+            Action::Down => self.down(),
+            Action::RemoveDropped => Ok(remove(&self.copies, self.volume).step("remove its files")?),
+            Action::Enlarge => {
+                self.enlarge()?;
+                let device = fs::read_link(self.room.join("data")).and_then(File::open);
+                Ok(device.and_then(|device| loop_device::follow_size(&device)).step("enlarge its loop device")?)
+            }
+            // The new parts of both files are zeros. DRBD takes that on trust only while it is connected.
+            Action::Resize { is_connected: true } => self.setup("resize", "--assume-clean"),
+            Action::Resize { is_connected: false } => self.setup("resize", "--assume-peer-has-space"),
+            Action::WriteThrough(is_on) => {
+                let file = File::open(self.data())?;
+                let switch = |flags: IFlags| if is_on { flags | IFlags::SYNC } else { flags - IFlags::SYNC };
+                // ZFS lacks the flag, and keeps the order of all writes.
+                let _ = ioctl_getflags(&file).and_then(|flags| ioctl_setflags(&file, switch(flags)));
+                Ok(if is_on { Ok(()) } else { file.sync_all() }?)
+            }
+            Action::Knock => Ok(TcpStream::connect_timeout(&self.ends()?[1], KNOCK_WITHIN).map(drop)?),
+            Action::Connect { discards } => self.connect(discards),
+            Action::Disconnect => {
+                let ends = fs::read_to_string(self.room.join("ends"))?;
+                let arguments: Vec<&str> =
+                    ["disconnect"].into_iter().chain(ends.split(' ')).chain(["--force"]).collect();
+                run("drbdsetup", PACKAGE, &arguments, WITHIN).map(drop)
+            }
+            Action::Promote { is_alone } => self.setup("primary", if is_alone { "--force" } else { "" }),
+            Action::Demote => self.setup("secondary", ""),
+            Action::Resume => self.setup("resume-io", ""),
+            Action::FailWrites => self.fail_writes(),
+        }
+    }
+
+    fn fail_writes(&self) -> Result<()> {
+        let disk = || Ok::<_, io::Error>(devices()?.get(&self.minor).map_or(Disk::Missing, |device| device.disk));
+        let detached = if disk()? == Disk::Missing { Ok(()) } else { self.setup("detach", "--force") };
+        // With its disk, the device would acknowledge the writes.
+        if disk()? == Disk::Missing { self.setup("resume-io", "") } else { detached.and(Err(StorageError::Busy)) }
+    }
+
+    fn down(&self) -> Result<()> {
+        run("drbdsetup", PACKAGE, &["down", &self.name()], WITHIN).map(drop)
+    }
+
+    fn ends(&self) -> Result<[SocketAddr; 2]> {
+        let peer = self.order.peer.as_ref().and_then(|peer| peer.address.parse::<IpAddr>().ok());
+        let (own, peer) = self.address.zip(peer).ok_or(StorageError::NoMirrorAddress)?;
+        Ok([own, peer].map(|address| SocketAddr::new(address, self.minor as u16)))
+    }
+
+    fn connect(&self, discards: bool) -> Result<()> {
+        let ends = self.ends()?.map(|end| format!("{}:{end}", if end.is_ipv4() { "ipv4" } else { "ipv6" })).join(" ");
+        fs::write(self.room.join("ends"), &ends)?;
+        let (name, secret) = (self.name(), format!("--shared-secret={:032x}", self.order.secret));
+        let mut arguments = vec!["connect", &name];
+        arguments.extend(ends.split(' ').chain(NETWORK.split_whitespace()).chain([secret.as_str()]));
+        arguments.extend(discards.then_some("--discard-my-data"));
+        run("drbdsetup", PACKAGE, &arguments, WITHIN).map(drop)
+    }
+
+    fn enlarge(&self) -> Result<()> {
+        let file = File::options().write(true).open(self.data())?;
+        if file.metadata()?.len() < self.order.bytes {
+            file.set_len(self.order.bytes).and_then(|()| file.sync_all()).step("enlarge its file")?;
+        }
+        // DRBD must be able to note on a full disk what it has not written. The bitmap has a bit for each block.
+        let metadata = File::options().write(true).open(self.data().with_file_name("metadata"))?;
+        let _ = fallocate(metadata, FallocateFlags::KEEP_SIZE, 0, self.order.bytes / BLOCK_BYTES / 8 + (1 << 20));
+        Ok(())
+    }
+
+    fn up(&self, creates: Option<Content>) -> Result<()> {
+        check()?;
+        // The programs keep their locks there, and do not make it.
+        let _ = make_folder(Path::new("/run/lock"), 0o755);
+        let data = self.data();
+        if !data.try_exists().step(format_args!("look at {}", data.display()))? {
+            self.create(creates.ok_or_else(|| StorageError::CopyMissing(data.clone()))?).step("make its files")?;
+        }
+        let metadata = data.with_file_name("metadata");
+        if !metadata.try_exists()? {
+            return Err(StorageError::CopyMissing(metadata));
+        }
+        self.enlarge()?;
+        // They last as long as DRBD has them.
+        let (_data, data_device) = attach(&data)?;
+        let (_metadata, metadata_device) = attach(&metadata)?;
+        missing_is_fine(fs::remove_file(self.room.join("data")))?;
+        std::os::unix::fs::symlink(&data_device, self.room.join("data"))?;
+        // The kernel calls drbdadm, which must find the resource. It gets its addresses when it connects. The handler leaves
+        // writes frozen: the agent lets them go on, once the log allows that.
+        let (name, minor, host) = (self.name(), self.minor, rustix::system::uname());
+        let config = format!(
+            "global {{ usage-count no; disable-ip-verification; }}\n\
+             resource {name} {{\n  device minor {minor}; disk {}; meta-disk {};\n  disk {{ {DISK} }}\n  \
+             handlers {{ fence-peer \"exit 1\"; }}\n  on \"{}\" {{ address 127.0.0.1:{minor}; }}\n  \
+             on quorate-peer {{ address 127.0.0.2:{minor}; }}\n}}\n",
+            data_device.display(),
+            metadata_device.display(),
+            host.nodename().to_string_lossy(),
+        );
+        let file = self.room.join("drbd.conf");
+        fs::write(&file, config)?;
+        let file = file.to_string_lossy();
+        let step = |verb| run("drbdadm", PACKAGE, &["--config-file", &file, verb, &name], WITHIN).map(drop);
+        ["new-resource", "new-minor", "attach"].into_iter().try_for_each(step).map_err(|error| match error {
+            StorageError::Tool { output, .. } if output.contains("No valid meta data") => {
+                StorageError::CopyMissing(metadata)
+            }
+            error => error,
+        })
+    }
+
+    /// Makes the files, in place of those of earlier copies. They get their name when they are complete.
+    fn create(&self, content: Content) -> Result<()> {
+        let (folder, own) = (self.data().with_file_name(""), self.order.own.as_ref().map_or(0, |own| own.born));
+        for (_, other) in folders(&self.copies)?.into_iter().filter(|(volume, _)| *volume == self.volume) {
+            let born = other.to_string_lossy().rsplit('-').next().and_then(|born| born.parse::<u64>().ok());
+            // After a recovery the log may not know a later copy, which may have the newest data.
+            if born.is_none_or(|born| born <= own) {
+                fs::remove_dir_all(other)?;
+            }
+        }
+        let fresh = self.copies.join(format!("{}-new", self.volume.0));
+        make_folder(&fresh, 0o700)?;
+        for (name, bytes) in [("data", self.order.bytes), ("metadata", METADATA_BYTES)] {
+            let file = File::create(fresh.join(name))?;
+            file.set_len(bytes).and_then(|()| file.sync_all())?;
+        }
+        let (metadata, device) = attach(&fresh.join("metadata"))?;
+        let (minor, device, seed) = (self.minor.to_string(), device.to_string_lossy(), self.room.join("seed"));
+        let meta = |verb: &[&str]| {
+            run("drbdmeta", PACKAGE, &[&["--force", &minor, "v08", &device, "flex-external"], verb].concat(), WITHIN)
+        };
+        meta(&["create-md"])?;
+        if content == Content::Zeros {
+            fs::write(&seed, self.seed())?;
+            meta(&["restore-md", &seed.to_string_lossy()])?;
+        }
+        metadata.sync_all()?;
+        File::open(&fresh)?.sync_all()?;
+        fs::rename(&fresh, folder)?;
+        self.copies.ancestors().take(3).try_for_each(|folder| Ok(File::open(folder)?.sync_all()?))
+    }
+
+    /// Returns the metadata of a consistent copy with a clean bitmap. Both first copies of a volume get the same generation,
+    /// so DRBD takes them for equal, and sends only what has been written since.
+    fn seed(&self) -> String {
+        let generation = (cluster::digest::of(&(self.volume, self.minor)) as u64 | 1 << 63) & !1;
+        let (none, sectors, own) = ("0x0000000000000000", self.order.bytes / 512, uuid::Uuid::new_v4().as_u64_pair().0);
+        format!(
+            "version \"v08\";\nuuid {{ {generation:#018X}; {none}; {none}; {none}; flags 0x00000091; }}\n\
+             la-size-sect {sectors};\nbm-byte-per-bit 4096;\ndevice-uuid {own:#018X};\nla-peer-max-bio-size 0;\n\
+             al-stripes 1;\nal-stripe-size-4k 8;\nbm {{ }}\n"
+        )
+    }
+}
+
+/// The page cache would acknowledge writes that fail later, and DRBD goes on after a flush that has failed. Blocks of 4 KiB
+/// allow direct I/O on every disk, and are the same on both nodes.
+fn attach(path: &Path) -> Result<(File, PathBuf)> {
+    let file = File::options().read(true).write(true).open(path).step(format_args!("open {}", path.display()))?;
+    // Some file systems have no direct I/O.
+    let _ = fcntl_setfl(&file, OFlags::DIRECT);
+    Ok(loop_device::with_blocks_of(&file, BLOCK_BYTES as u32).step("create a loop device")?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn state_of_the_kernel_is_read() {
+        let devices = parse(
+            "version: 8.4.11 (api:1/proto:86-101)\n \
+             7: cs:Unconfigured\n\
+             20000: cs:SyncTarget ro:Secondary/Primary ds:Inconsistent/UpToDate C r-----\n    ns:0 nr:160 oos:249224\n\
+             \t[>...................] sync'ed: 17.7% (249224/262144)K\n\
+             20001: cs:WFConnection ro:Primary/Unknown ds:UpToDate/DUnknown C s---d-\n\
+             20002: cs:StandAlone ro:Secondary/Unknown ds:Consistent/Outdated   r-----\n\
+             20003: cs:StandAlone ro:Secondary/Unknown ds:UpToDate/DUnknown C r-----\n    ns:0 ep:1 wo:d oos:0\n",
+        );
+        let plain = Device { peer_disk: Disk::Unknown, ..Device::default() };
+        let target =
+            Device { link: Link::Syncing, is_peer_primary: true, disk: Disk::Inconsistent, percent: 17, ..plain };
+        let frozen = Device { link: Link::Listening, is_primary: true, is_frozen: true, disk: Disk::UpToDate, ..plain };
+        let alone = Device { disk: Disk::Consistent, peer_disk: Disk::Outdated, ..plain };
+        let expected = [
+            (7, plain),
+            (20_000, Device { peer_disk: Disk::UpToDate, ..target }),
+            (20_001, frozen),
+            (20_002, alone),
+            (20_003, plain),
+        ];
+        assert_eq!(devices, expected.into());
+    }
+}

@@ -1,0 +1,435 @@
+//! The engine of the kind mirror. One thread looks at DRBD, asks [`Keeper`] for the next step of each copy, and reports to the
+//! leader. It touches no disk: each step has a thread of its own, because a disk or a frozen device may hold it for ever.
+//! The notes of each copy lie in the run folder, so they last as long as its device does.
+
+mod drbd;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::net::{IpAddr, UdpSocket};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use cluster::agent::Watch;
+use cluster::volumes::MirrorOrder;
+use cluster::{CopyState, Generation, MirrorFinding, Name, VolumeId};
+use decide::Input;
+use decide::mirror::{Action, Device, Fault, Keeper, Notes, Turn};
+use proto::wire::AreaFound;
+use serde::{Deserialize, Serialize};
+
+use self::drbd::Resource;
+use super::mounts::Key;
+use super::{Engine, Opened};
+use crate::host::clock;
+use crate::host::error::Step as _;
+use crate::host::files::make_folder;
+use crate::host::progress::Progress;
+use crate::storage::block::{fence, loop_device};
+use crate::storage::driver::{Storages, template_folder};
+use crate::storage::error::{Result, StorageError};
+
+/// Interval of looks at DRBD. Writes stand still for this much longer when a link breaks.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Interval at which reports are repeated.
+const REPORT_EVERY: Duration = Duration::from_secs(1);
+/// Time for which a start waits for its copy, with the log's answer.
+const PROMOTED_WITHIN: Duration = Duration::from_secs(90);
+/// Time for which a removal waits until the copy is detached, and a reader until it is attached.
+const SETTLED_WITHIN: Duration = Duration::from_secs(10);
+/// Writes that are frozen for longer wait for a log that this node does not reach.
+const LONG_FROZEN: Duration = Duration::from_secs(2);
+const FAULT_BYTES: usize = 600;
+
+type Id = (VolumeId, Name);
+
+/// The rest of the agent, as far as mirrors need it.
+pub trait Host: Send + Sync {
+    /// Returns the address at which other nodes reach this one.
+    fn address(&self) -> Option<IpAddr>;
+
+    /// Sends SIGKILL to the workload with that control group.
+    fn kill(&self, leaf: &str) -> std::io::Result<()>;
+}
+
+/// The copies on this node.
+#[derive(Default)]
+pub struct Mirrors {
+    shared: Mutex<Shared>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct Shared {
+    /// The newest orders, each with the folder of its storage. `None` before the first.
+    orders: Option<BTreeMap<Id, (MirrorOrder, PathBuf)>>,
+    /// By port, which is also the number of the device.
+    copies: BTreeMap<u32, Kept>,
+    /// The volumes that somebody waits for.
+    wanted: BTreeSet<Id>,
+    /// The thread has something new to look at, and to report.
+    is_stirred: bool,
+}
+
+struct Kept {
+    id: Id,
+    keeper: Keeper,
+    /// The notes as they were last written to the run folder.
+    saved: Option<Notes>,
+    is_busy: bool,
+    frozen_since: Option<Instant>,
+    /// The result of the last look, and its version.
+    turn: (Turn, u64),
+    /// Why its last step has failed.
+    trouble: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Saved {
+    id: Id,
+    generation: Generation,
+    notes: Notes,
+}
+
+fn key_of((volume, storage): &Id) -> Key {
+    Key { storage: storage.clone(), volume: *volume, is_read_only: false }
+}
+
+fn room(storages: &Storages, port: u32) -> PathBuf {
+    storages.run_dir.join("mirrors").join(port.to_string())
+}
+
+/// Returns the folder with the copies of a storage. Other storages and clusters may have been given the same `folder`.
+fn copies_in(storages: &Storages, storage: &Name, folder: &Path) -> PathBuf {
+    folder.join("copies").join(format!("{}-{storage}", storages.cluster))
+}
+
+impl Kept {
+    fn new(id: Id, notes: Option<Notes>) -> Kept {
+        let keeper = Keeper::new(notes.clone().unwrap_or_default());
+        Kept {
+            id,
+            keeper,
+            saved: notes,
+            is_busy: false,
+            frozen_since: None,
+            turn: Default::default(),
+            trouble: String::new(),
+        }
+    }
+
+    /// Whether a device with its number is not ours.
+    fn is_foreign(&self) -> bool {
+        self.saved.as_ref().is_none_or(|notes| notes.born == 0)
+    }
+
+    fn save(&mut self, storages: &Storages, port: u32) -> std::io::Result<()> {
+        if self.saved.as_ref() != Some(&self.keeper.notes) {
+            let (room, notes) = (room(storages, port), self.keeper.notes.clone());
+            make_folder(&room, 0o700)?;
+            let saved = Saved { id: self.id.clone(), generation: storages.generation, notes };
+            fs::write(room.join("notes.new"), serde_json::to_vec(&saved)?)?;
+            fs::rename(room.join("notes.new"), room.join("notes"))?;
+            self.saved = Some(saved.notes);
+        }
+        Ok(())
+    }
+}
+
+impl Mirrors {
+    fn lock(&self) -> MutexGuard<'_, Shared> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn stir<T>(&self, change: impl FnOnce(&mut Shared) -> T) {
+        let mut shared = self.lock();
+        change(&mut shared);
+        shared.is_stirred = true;
+        self.changed.notify_all();
+    }
+
+    /// Waits until `answer` returns something.
+    fn until<T>(&self, limit: Duration, mut answer: impl FnMut(&Shared) -> Option<T>) -> Option<T> {
+        let mut answered = None;
+        let waits = |shared: &mut Shared| {
+            answered = answer(shared);
+            answered.is_none()
+        };
+        drop(self.changed.wait_timeout_while(self.lock(), limit, waits));
+        answered
+    }
+
+    pub fn follow(&self, watch: &Watch) {
+        let folder =
+            |name: &Name| watch.storages.iter().find(|it| it.name == *name).map(|it| template_folder(it).into());
+        let orders = watch
+            .volumes
+            .iter()
+            .filter_map(|it| Some(((it.volume, it.storage.clone()), (it.mirror.clone()?, folder(&it.storage)?))));
+        self.stir(|shared| shared.orders = Some(orders.collect()));
+    }
+
+    /// Keeps the copies until `report` returns false. Needs a thread of its own.
+    pub fn attend(&self, storages: &Storages, host: &Arc<dyn Host>, report: impl Fn(Input) -> bool) {
+        self.lock().copies = adopted(storages);
+        let (mut own, mut reported, mut report_at) = (None, Vec::new(), Instant::now());
+        loop {
+            let is_idle = self.lock().copies.is_empty();
+            self.until(if is_idle { REPORT_EVERY } else { LOOK_EVERY }, |shared| shared.is_stirred.then_some(()));
+            let has_orders = self.lock().orders.as_ref().is_some_and(|orders| !orders.is_empty());
+            if has_orders && (own.is_none() || report_at <= Instant::now()) {
+                let is_still_own = |it: &IpAddr| !it.is_loopback() && UdpSocket::bind((*it, 0)).is_ok();
+                own = own.filter(is_still_own).or_else(|| host.address());
+            }
+            let mut shared = self.lock();
+            let is_due = std::mem::take(&mut shared.is_stirred) || report_at <= Instant::now();
+            let findings = look((storages, host), &mut shared, own);
+            let is_long = |kept: &&Kept| kept.frozen_since.is_some_and(|since| since.elapsed() > LONG_FROZEN);
+            let frozen = shared.copies.values().filter(is_long).map(|kept| kept.id.1.clone()).collect();
+            drop(shared);
+            self.changed.notify_all();
+            if is_due || findings != reported {
+                (reported, report_at) = (findings.clone(), Instant::now() + REPORT_EVERY);
+                if !report(Input::Mirrors { findings, frozen }) {
+                    return;
+                }
+            }
+        }
+    }
+}
+
+/// Returns the copies that earlier agents have kept.
+fn adopted(storages: &Storages) -> BTreeMap<u32, Kept> {
+    let read = |entry: fs::DirEntry| {
+        let mut saved: Saved = serde_json::from_slice(&fs::read(entry.path().join("notes")).ok()?).ok()?;
+        let kept = Some(saved.notes.clone());
+        // The log of another generation may not know that this copy has fallen behind.
+        saved.notes.is_proven &= saved.generation == storages.generation;
+        Some((
+            entry.file_name().to_str()?.parse().ok()?,
+            Kept { saved: kept, ..Kept::new(saved.id, Some(saved.notes)) },
+        ))
+    };
+    fs::read_dir(storages.run_dir.join("mirrors")).into_iter().flatten().flatten().filter_map(read).collect()
+}
+
+/// Looks at every copy once. The lock keeps orders and the ends of steps from coming in between.
+fn look(
+    (storages, host): (&Storages, &Arc<dyn Host>),
+    shared: &mut Shared,
+    address: Option<IpAddr>,
+) -> Vec<MirrorFinding> {
+    let Shared { orders: Some(orders), copies, wanted, .. } = shared else { return Vec::new() };
+    if orders.is_empty() && copies.is_empty() {
+        return Vec::new();
+    }
+    let Ok(devices) = drbd::devices() else { return Vec::new() };
+    for (id, (order, _)) in orders.iter() {
+        copies.entry(order.port).or_insert_with(|| Kept::new(id.clone(), None));
+    }
+    let mut findings = Vec::new();
+    copies.retain(|port, kept| {
+        let (ordered, device) = (orders.get(&kept.id).filter(|(order, _)| order.port == *port), devices.get(port));
+        if ordered.is_none() && (device.is_none() || kept.is_foreign()) && !kept.is_busy {
+            let _ = fs::remove_dir_all(room(storages, *port));
+            return false;
+        }
+        let is_wanted = wanted.contains(&kept.id) || storages.mounts.has(&key_of(&kept.id));
+        kept.frozen_since = device.filter(|it| it.is_frozen).map(|_| kept.frozen_since.unwrap_or_else(Instant::now));
+        if !kept.is_busy {
+            step((storages, host), (*port, kept), ordered, (device, is_wanted), address);
+        }
+        let ((turn, version), (volume, storage)) = (&kept.turn, kept.id.clone());
+        let address = address.map(|it| it.to_string()).unwrap_or_default().into();
+        let Turn { state, ask, has_removed, .. } = turn.clone();
+        findings.extend(ordered.map(|_| MirrorFinding {
+            volume,
+            storage,
+            version: *version,
+            state,
+            address,
+            ask,
+            has_removed,
+        }));
+        true
+    });
+    findings
+}
+
+fn step(
+    (storages, host): (&Storages, &Arc<dyn Host>),
+    (port, kept): (u32, &mut Kept),
+    ordered: Option<&(MirrorOrder, PathBuf)>,
+    (device, is_wanted): (Option<&Device>, bool),
+    address: Option<IpAddr>,
+) {
+    let order = ordered.map(|(order, _)| order);
+    let version = order.map_or(0, |order| order.version);
+    let failed = |fault: String| (Turn { state: CopyState::Failed(fault.into()), ..Turn::default() }, version);
+    if device.is_some() && kept.is_foreign() {
+        return kept.turn =
+            failed(format!("/dev/drbd{port} belongs to something else; give the storage another --first-port"));
+    }
+    let Some(turn) = kept.keeper.look(clock::now(), order, device, is_wanted) else {
+        return kept.turn.0.is_writable = false;
+    };
+    if let Err(error) = kept.save(storages, port) {
+        return kept.turn = failed(format!("its notes cannot be written to the run folder: {error}"));
+    }
+    if let (CopyState::Failed(fault), true) = (&turn.state, is_wanted) {
+        storages.mounts.note_fault(&key_of(&kept.id), &format!("its copy on this node cannot be used: {fault}"));
+    }
+    let action = turn.action;
+    kept.turn = (turn, version);
+    let Some(action) = action else { return };
+    let copies = ordered.map(|(_, folder)| copies_in(storages, &kept.id.1, folder)).unwrap_or_default();
+    let (volume, order) = (kept.id.0, order.cloned().unwrap_or_default());
+    let (resource, storages) =
+        (Resource { minor: port, volume, copies, room: room(storages, port), order, address }, storages.clone());
+    let (host, key) = (Arc::clone(host), key_of(&kept.id));
+    kept.is_busy = true;
+    std::thread::spawn(move || {
+        // DRBD lets a frozen write succeed if the own disk had taken it.
+        let writers = if action == Action::FailWrites { storages.mounts.workloads_of(&key) } else { Vec::new() };
+        let killed = writers.iter().try_for_each(|leaf| host.kill(leaf)).step("kill its writers");
+        let result = killed.map_err(StorageError::from).and_then(|()| resource.carry_out(action));
+        let has_lost_files = matches!(result, Err(StorageError::CopyMissing(_)));
+        let result = result.map_err(|error| crate::chain(&error).replace(char::is_control, " "));
+        storages.mirrors.stir(|shared| {
+            let Some(kept) = shared.copies.get_mut(&port) else { return };
+            let trouble = result.clone().err().unwrap_or_default();
+            if action != Action::Knock && (trouble.is_empty() || trouble != kept.trouble) {
+                tracing::info!(%volume, port, version, error = result.as_ref().err(), "mirror: {action:?}");
+            }
+            let result = result
+                .map_err(|text| Fault { text: text[..text.floor_char_boundary(FAULT_BYTES)].into(), has_lost_files });
+            kept.keeper.done(clock::now(), action, &resource.order, result);
+            (kept.is_busy, kept.trouble) = (false, trouble);
+        });
+    });
+}
+
+/// One storage of kind mirror.
+pub struct Mirrored {
+    pub storages: Storages,
+    pub storage: Name,
+    pub folder: PathBuf,
+}
+
+impl Mirrored {
+    fn id(&self, volume: VolumeId) -> Id {
+        (volume, self.storage.clone())
+    }
+
+    fn copies(&self) -> PathBuf {
+        copies_in(&self.storages, &self.storage, &self.folder)
+    }
+
+    /// Returns the order of a volume, and its copy once that was looked at under this order.
+    fn find<'s>(&self, shared: &'s Shared, volume: VolumeId) -> Option<(&'s MirrorOrder, Option<&'s Kept>)> {
+        let (order, _) = shared.orders.as_ref()?.get(&self.id(volume))?;
+        let is_fresh = |kept: &&Kept| kept.id == self.id(volume) && kept.turn.1 == order.version;
+        Some((order, shared.copies.get(&order.port).filter(is_fresh)))
+    }
+
+    /// Returns the device once it is primary, or the reason why it will not be.
+    fn promoted(&self, shared: &Shared, volume: VolumeId) -> Option<Result<PathBuf>> {
+        match self.find(shared, volume)? {
+            (order, _) if !order.own.as_ref().is_some_and(|own| own.is_current) => Some(Err(StorageError::CopyStale)),
+            (order, Some(kept)) if kept.turn.0.is_writable && !kept.is_busy && !order.is_held_elsewhere => {
+                Some(Ok(drbd::device_of(order.port)))
+            }
+            (_, Some(Kept { turn: (Turn { state: CopyState::Failed(fault), .. }, _), .. })) => {
+                Some(Err(StorageError::CopyFailed(fault.to_string())))
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Engine for Mirrored {
+    fn check(&self) -> Result<()> {
+        drbd::check()
+    }
+
+    /// The log orders the holders of a mirror, so the turn does not matter.
+    fn open(&self, volume: VolumeId, turn: u64, _bytes: u64, progress: &Progress) -> Result<Opened> {
+        progress.waits_for("the cluster to confirm that its copy on this node is current");
+        let mirrors = &self.storages.mirrors;
+        mirrors.stir(|shared| shared.wanted.insert(self.id(volume)));
+        let device = mirrors.until(PROMOTED_WITHIN, |shared| self.promoted(shared, volume)).unwrap_or_else(|| {
+            let shared = mirrors.lock();
+            let kept = self.find(&shared, volume).and_then(|(_, kept)| kept).filter(|kept| !kept.trouble.is_empty());
+            Err(StorageError::NotPromoted(
+                kept.map_or_else(|| "the cluster has not confirmed it".to_owned(), |it| it.trouble.clone()),
+            ))
+        });
+        if device.is_err() {
+            mirrors.stir(|shared| shared.wanted.remove(&self.id(volume)));
+        }
+        Ok(Opened { device: device?, turn })
+    }
+
+    /// A copy that has lost its turn is detached, and its mount fails.
+    fn renew(&self, volume: VolumeId, opened: &mut Opened, turn: u64) -> Result<bool> {
+        let device = self.storages.mirrors.until(SETTLED_WITHIN, |shared| self.promoted(shared, volume));
+        opened.turn = turn;
+        Ok(device.is_some_and(|device| device.is_ok()))
+    }
+
+    /// DRBD lets nobody open a secondary, so readers get the file of this node's copy.
+    fn open_read_only(&self, volume: VolumeId) -> Result<(Opened, Option<File>)> {
+        let born = self.storages.mirrors.until(SETTLED_WITHIN, |shared| {
+            let (order, kept) = self.find(shared, volume)?;
+            order
+                .own
+                .as_ref()
+                .filter(|own| own.is_current && kept.is_some_and(|it| it.turn.0.state == CopyState::Ready))
+                .map(|own| own.born)
+        });
+        let data = drbd::data_of(&self.copies(), volume, born.ok_or(StorageError::CopyStale)?);
+        let (file, device) = loop_device::device_of(&fence::read(&data)?).step("create a loop device")?;
+        Ok((Opened { device, turn: 0 }, Some(file)))
+    }
+
+    /// Both copies grow when the log says so.
+    fn grow(&self, _volume: VolumeId, _bytes: u64) -> Result<()> {
+        Ok(())
+    }
+
+    /// Waits for the end of the role of primary, so that the next holder need not disconnect.
+    fn close(&self, volume: VolumeId, opened: &Opened) -> Result<()> {
+        if opened.turn == 0 {
+            return Ok(());
+        }
+        let mirrors = &self.storages.mirrors;
+        mirrors.stir(|shared| shared.wanted.remove(&self.id(volume)));
+        let is_over = |shared: &Shared| {
+            !shared.is_stirred && shared.copies.values().all(|it| it.id != self.id(volume) || !it.is_busy)
+        };
+        mirrors.until(SETTLED_WITHIN, |shared| is_over(shared).then_some(()));
+        Ok(())
+    }
+
+    fn list(&self) -> Result<BTreeMap<u64, AreaFound>> {
+        let mut all: BTreeMap<u64, AreaFound> = BTreeMap::new();
+        for (VolumeId(container), folder) in drbd::folders(&self.copies()).step("list the copies")? {
+            let found = all.entry(container).or_insert(AreaFound { container, ..AreaFound::default() });
+            let Ok(data) = folder.join("data").metadata() else { continue };
+            let changed = data.modified().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+            (found.bytes, found.changed_unix_ms) = (found.bytes + data.blocks() * 512, changed.as_millis() as i64);
+        }
+        Ok(all)
+    }
+
+    fn remove(&self, volume: VolumeId) -> Result<()> {
+        let is_detached = |shared: &Shared| {
+            let is_ordered = shared.orders.as_ref()?.contains_key(&self.id(volume));
+            (!is_ordered && shared.copies.values().all(|kept| kept.id != self.id(volume))).then_some(())
+        };
+        self.storages.mirrors.until(SETTLED_WITHIN, is_detached).ok_or(StorageError::Busy)?;
+        Ok(drbd::remove(&self.copies(), volume).step("remove its files")?)
+    }
+}

@@ -1,0 +1,443 @@
+//! Mounts the volumes of [`Engine`](super::Engine)s in the run folder, and unmounts each when its last user has left.
+//!
+//! A user is a workload, or a loan of this agent. Everything about a mount is in its folder, so any agent can end it:
+//! `note` names the device, `mount` is the mount point, and `users` has a file for each user. Work on a device may hang, so
+//! it has the lock of that mount alone, and nobody waits for that for ever.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use cluster::volumes::{Loan, WatchedVolume};
+use cluster::{Name, Storage, VolumeId};
+use rustix::fs::CWD;
+use rustix::mount::{MountAttrFlags, MoveMountFlags, move_mount};
+use serde::{Deserialize, Serialize};
+
+use super::{Opened, size_of, turn_of};
+use crate::host::error::Step as _;
+use crate::host::files::{make_folder, missing_is_fine};
+use crate::host::progress::Progress;
+use crate::storage::block::ext4::{self, BLOCK_BYTES, Format, Superblock};
+use crate::storage::block::image::WRITTEN_WITHIN;
+use crate::storage::block::watch::{self, WATCHED, Watched};
+use crate::storage::block::{device, fence};
+use crate::storage::driver::Storages;
+use crate::storage::error::{Result, StorageError};
+
+/// A new volume is all zeros, so its tables need not be cleared. Removed files give their room back to the storage.
+const WRITING: &[&str] = &["errors=remount-ro", "noinit_itable", "discard"];
+const READING: &[&str] = &["ro", "noload"];
+/// Time for which a user waits for the lock, for a mount of somebody else, or for more room.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// Time for which a workload that has ended waits for loans, so that its successor finds the volume free.
+const LOANS_END_WITHIN: Duration = Duration::from_secs(1);
+const LOOK: Duration = Duration::from_millis(5);
+/// Beginning of the name of a user that is a loan, and extension of one that has left.
+const LOAN: &str = "loan-";
+const LEFT: &str = "left";
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Key {
+    pub storage: Name,
+    pub volume: VolumeId,
+    pub is_read_only: bool,
+}
+
+pub struct Want<'a> {
+    /// The name of a workload's cgroup. With `+` and a word it is a further user, which ends with that workload too.
+    pub user: &'a str,
+    /// `None` uses the mount of the holder, and makes none.
+    pub turn: Option<u64>,
+    /// The room that it needs, if the leader's orders do not name the volume.
+    pub bytes: u64,
+    /// It waits until the file system has grown.
+    pub needs_room: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Note {
+    storage: Storage,
+    volume: VolumeId,
+    opened: Opened,
+    /// The size of the file system.
+    bytes: u64,
+}
+
+pub struct Mounts {
+    folder: PathBuf,
+    /// The room that each volume of the newest orders is to offer.
+    sizes: Mutex<BTreeMap<(Name, VolumeId), u64>>,
+    locked: Mutex<BTreeSet<PathBuf>>,
+    unlocked: Condvar,
+    /// The mounts that a thread is ending or growing.
+    tended: Mutex<BTreeSet<PathBuf>>,
+    loans: AtomicU64,
+}
+
+struct Lock<'a>(&'a Mounts, &'a Path);
+
+impl Drop for Lock<'_> {
+    fn drop(&mut self) {
+        lock(&self.0.locked).remove(self.1);
+        self.0.unlocked.notify_all();
+    }
+}
+
+/// A volume that stays mounted until this is dropped.
+pub struct Borrowed {
+    storages: Storages,
+    user: String,
+}
+
+impl Drop for Borrowed {
+    fn drop(&mut self) {
+        self.storages.mounts.leave(&self.storages, &self.user, None);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+fn name_of(user: &Path) -> &str {
+    user.file_name().and_then(|name| name.to_str()).unwrap_or_default()
+}
+
+/// Returns the workload or loan that the file of a user stands for.
+fn owner_of(user: &Path) -> &str {
+    name_of(user).split(['+', '.']).next().unwrap_or_default()
+}
+
+fn has_left(user: &Path) -> bool {
+    user.extension().is_some_and(|extension| extension == LEFT)
+}
+
+fn users(mount: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    entries(&mount.join("users"))
+}
+
+fn read_note(mount: &Path) -> Option<Note> {
+    serde_json::from_slice(&fs::read(mount.join("note")).ok()?).ok()
+}
+
+fn write_note(mount: &Path, note: &Note) -> Result<()> {
+    fs::write(mount.join("note.new"), serde_json::to_vec(note).map_err(std::io::Error::from)?)?;
+    Ok(fs::rename(mount.join("note.new"), mount.join("note"))?)
+}
+
+/// The note for [`watch::fault`] is written last, and removed first.
+fn is_mounted(mount: &Path) -> bool {
+    mount.join(WATCHED).exists()
+}
+
+impl Mounts {
+    pub fn new(run_dir: &Path) -> Mounts {
+        let (sizes, locked, unlocked, tended, loans) = Default::default();
+        Mounts { folder: run_dir.join("volumes"), sizes, locked, unlocked, tended, loans }
+    }
+
+    fn folder_of(&self, key: &Key) -> PathBuf {
+        self.folder.join(format!("{}.{}{}", key.storage, key.volume.0, if key.is_read_only { ".ro" } else { "" }))
+    }
+
+    /// Returns the mount point, whether the volume is mounted or not.
+    pub fn point(&self, key: &Key) -> PathBuf {
+        self.folder_of(key).join("mount")
+    }
+
+    /// Returns the mount point of a volume that is mounted.
+    pub fn top(&self, key: &Key) -> Result<PathBuf> {
+        if is_mounted(&self.folder_of(key)) { Ok(self.point(key)) } else { Err(StorageError::NotHeldHere) }
+    }
+
+    /// Whether the device of the volume is open.
+    pub fn has(&self, key: &Key) -> bool {
+        self.folder_of(key).join("note").exists()
+    }
+
+    /// Makes the users of a mount end, as if its file system had failed.
+    pub fn note_fault(&self, key: &Key, fault: &str) {
+        watch::note_fault(&self.folder_of(key).join(WATCHED), fault);
+    }
+
+    pub fn follow(&self, volumes: &[WatchedVolume]) {
+        *lock(&self.sizes) = volumes.iter().map(|it| ((it.storage.clone(), it.volume), it.bytes)).collect();
+    }
+
+    fn lock<'a>(&'a self, mount: &'a Path) -> Result<Lock<'a>> {
+        let waited = self.unlocked.wait_timeout_while(lock(&self.locked), PATIENCE, |locked| locked.contains(mount));
+        let is_free = waited.unwrap_or_else(PoisonError::into_inner).0.insert(mount.to_owned());
+        if is_free { Ok(Lock(self, mount)) } else { Err(StorageError::Busy) }
+    }
+
+    /// Mounts a volume for a workload, or for this agent if that is all that `user` names. Returns the mount point.
+    pub fn lend(&self, storages: &Storages, loan: &Loan, user: &str) -> Result<PathBuf> {
+        let key = Key { storage: loan.storage.name.clone(), volume: loan.volume, is_read_only: false };
+        let want =
+            Want { user, turn: loan.after.map(|number| turn_of(number) + 1), bytes: loan.bytes, needs_room: true };
+        Ok(self.attach(storages, &loan.storage, &key, &want).step(format_args!("storage {}", key.storage))?)
+    }
+
+    pub fn borrow(&self, storages: &Storages, loan: &Loan) -> Result<Borrowed> {
+        let user = format!("{LOAN}{}-{}", std::process::id(), self.loans.fetch_add(1, Ordering::Relaxed));
+        let borrowed = Borrowed { storages: storages.clone(), user };
+        self.lend(storages, loan, &borrowed.user).map(|_| borrowed)
+    }
+
+    /// Makes the user one of the volume, mounts that if need be, and returns the mount point.
+    pub fn attach(&self, storages: &Storages, storage: &Storage, key: &Key, want: &Want<'_>) -> Result<PathBuf> {
+        let (mount, until) = (self.folder_of(key), Instant::now() + PATIENCE);
+        let progress = Progress::of_area(&storages.run_dir, want.user.split('+').next().unwrap_or_default());
+        loop {
+            match self.try_attach(storages, storage, key, want, &progress) {
+                Err(StorageError::NotHeldHere | StorageError::Busy | StorageError::NotClosed)
+                    if Instant::now() < until =>
+                {
+                    std::thread::sleep(LOOK * 20)
+                }
+                attached => break attached?,
+            }
+        }
+        let until = Instant::now() + PATIENCE;
+        while want.needs_room
+            && !self.lock(&mount).and_then(|_locked| self.fit(storages, &mount))?
+            && Instant::now() < until
+        {
+            progress.waits_for("its volume to grow");
+            std::thread::sleep(LOOK * 20);
+        }
+        Ok(self.point(key))
+    }
+
+    fn try_attach(
+        &self,
+        storages: &Storages,
+        storage: &Storage,
+        key: &Key,
+        want: &Want<'_>,
+        progress: &Progress,
+    ) -> Result<()> {
+        let mount = self.folder_of(key);
+        let (_locked, engine) = (self.lock(&mount)?, storages.engine(storage)?);
+        let join = || {
+            make_folder(&mount.join("users"), 0o700)?;
+            fs::write(mount.join("users").join(want.user), want.bytes.to_string())
+        };
+        if let Some(mut note) = read_note(&mount) {
+            let is_sound = is_mounted(&mount) && watch::fault(&mount.join(WATCHED)).is_none();
+            let later = want.turn.filter(|turn| *turn > note.opened.turn);
+            if is_sound && later.map_or(Ok(true), |turn| engine.renew(key.volume, &mut note.opened, turn))? {
+                return write_note(&mount, &note).and_then(|()| Ok(join()?));
+            } else if users(&mount).any(|user| !has_left(&user)) {
+                return Err(StorageError::Busy);
+            }
+            self.close(storages, &mount)?;
+        }
+        let turn = want.turn.ok_or(StorageError::NotHeldHere)?;
+        join()?;
+        let mounted = (|| {
+            let (opened, _device) = match (key.is_read_only, self.room_of(&mount, key)) {
+                (true, _) => engine.open_read_only(key.volume)?,
+                (false, 0) => return Err(StorageError::NotAssigned),
+                (false, bytes) => (engine.open(key.volume, turn, bytes, progress)?, None),
+            };
+            let mut note = Note { storage: storage.clone(), volume: key.volume, opened, bytes: 0 };
+            write_note(&mount, &note)?;
+            note.bytes = mount_device(&mount, &note.opened.device, key.is_read_only, progress)?;
+            write_note(&mount, &note)?;
+            Watched::note(&mount.join(WATCHED), &note.opened.device, None, progress)
+        })();
+        if mounted.is_err() {
+            let _ = fs::remove_file(mount.join("users").join(want.user));
+            let _ = self.close(storages, &mount);
+        } else if let Err(error) = self.fit(storages, &mount) {
+            tracing::warn!(volume = %key.volume, error = crate::chain(&error), "the volume keeps its size");
+        }
+        mounted
+    }
+
+    /// Returns the room that the orders and the users of a mount ask for; 0 if none does.
+    fn room_of(&self, mount: &Path, key: &Key) -> u64 {
+        let asked =
+            users(mount).filter(|user| !has_left(user)).filter_map(|user| fs::read_to_string(user).ok()?.parse().ok());
+        asked.chain(lock(&self.sizes).get(&(key.storage.clone(), key.volume)).copied()).max().unwrap_or(0)
+    }
+
+    /// Grows a file system that is too small, and keeps back what one that is too large has too much. Returns whether it has
+    /// the room. Needs the lock.
+    fn fit(&self, storages: &Storages, mount: &Path) -> Result<bool> {
+        let Some(mut note) = read_note(mount).filter(|note| note.opened.turn != 0 && is_mounted(mount)) else {
+            return Ok(true);
+        };
+        let key = Key { storage: note.storage.name.clone(), volume: note.volume, is_read_only: false };
+        let (bytes, device) = (self.room_of(mount, &key), note.opened.device.clone());
+        if bytes > size_of(&device) {
+            storages.engine(&note.storage)?.grow(note.volume, bytes)?;
+        }
+        if bytes > note.bytes && size_of(&device) > note.bytes {
+            note.bytes = size_of(&device);
+            ext4::grow(&File::open(mount.join("mount"))?.into(), note.bytes / BLOCK_BYTES)
+                .step("grow its file system")?;
+            write_note(mount, &note)?;
+        }
+        if bytes != 0 {
+            ext4::keep_back(&device, note.bytes, note.bytes.saturating_sub(bytes)).step("limit its file system")?;
+        }
+        Ok(note.bytes >= bytes)
+    }
+
+    /// Unmounts the volume everywhere, and gives its device back. Needs the lock.
+    fn close(&self, storages: &Storages, mount: &Path) -> Result<()> {
+        missing_is_fine(fs::remove_file(mount.join(WATCHED)))?;
+        crate::storage::volume::mount_points::remove_one(&mount.join("mount")).step("unmount it")?;
+        if let Some(note) = read_note(mount) {
+            let (device, until) = (&note.opened.device, Instant::now() + WRITTEN_WITHIN);
+            // The loop device of a reader goes by itself, and may be another's by now.
+            let is_loop = note.opened.turn == 0 && name_of(device).starts_with("loop");
+            while !is_loop && !device::is_unused(device)? {
+                if Instant::now() >= until {
+                    return Err(StorageError::DeviceInUse {
+                        device: device.clone(),
+                        seconds: WRITTEN_WITHIN.as_secs(),
+                    });
+                }
+                std::thread::sleep(LOOK);
+            }
+            // An engine takes the device for unused from here on.
+            fs::rename(mount.join("note"), mount.join("note.old"))?;
+            storages.engine(&note.storage)?.close(note.volume, &note.opened).inspect_err(|_| {
+                let _ = fs::rename(mount.join("note.old"), mount.join("note"));
+            })?;
+        }
+        Ok(missing_is_fine(fs::remove_dir_all(mount))?)
+    }
+
+    /// Ends a user and those named after it, on one volume or on all. Returns their files, which go when all is written.
+    pub fn leave(&self, storages: &Storages, user: &str, volume: Option<VolumeId>) -> Vec<PathBuf> {
+        let is_chosen =
+            |mount: &PathBuf| volume.is_none_or(|it| name_of(mount).split('.').nth(1) == Some(&it.0.to_string()));
+        let mut left = Vec::new();
+        for mount in entries(&self.folder).filter(is_chosen) {
+            let is_named = |file: &PathBuf| owner_of(file) == user || name_of(file).split('.').next() == Some(user);
+            let own: Vec<PathBuf> = users(&mount).filter(is_named).collect();
+            own.iter().for_each(|file| drop(fs::rename(file, file.with_extension(LEFT))));
+            if !own.is_empty() {
+                self.tend(storages, mount);
+            }
+            left.extend(own.iter().map(|file| file.with_extension(LEFT)));
+        }
+        left
+    }
+
+    /// Ends a user, and waits until everything that it has written is on the storage.
+    pub fn release(&self, storages: &Storages, user: &str, volume: Option<VolumeId>) -> Result<()> {
+        let (left, until) = (self.leave(storages, user, volume), Instant::now() + WRITTEN_WITHIN);
+        while let Some(mount) = left.iter().find(|file| file.exists()).and_then(|file| file.ancestors().nth(2)) {
+            if Instant::now() >= until {
+                let device = read_note(mount).map_or_else(|| mount.to_owned(), |note| note.opened.device);
+                return Err(StorageError::DeviceInUse { device, seconds: WRITTEN_WITHIN.as_secs() });
+            }
+            self.tend(storages, mount.to_owned());
+            std::thread::sleep(LOOK);
+        }
+        Ok(())
+    }
+
+    /// Starts a thread that ends a mount without users, or else writes and fits it. There is one at most for each mount.
+    fn tend(&self, storages: &Storages, mount: PathBuf) {
+        if !lock(&self.tended).insert(mount.clone()) {
+            return;
+        }
+        let storages = storages.clone();
+        std::thread::spawn(move || {
+            if let Err(error) = storages.mounts.settle(&storages, &mount) {
+                tracing::warn!(mount = %mount.display(), error = crate::chain(&error), "a volume cannot be released or grown yet");
+                std::thread::sleep(LOANS_END_WITHIN);
+            }
+            lock(&storages.mounts.tended).remove(&mount);
+        });
+    }
+
+    fn settle(&self, storages: &Storages, mount: &Path) -> Result<()> {
+        let until = Instant::now() + LOANS_END_WITHIN;
+        let is_loan = |user: &PathBuf| name_of(user).starts_with(LOAN);
+        let waits = || {
+            users(mount).any(|it| has_left(&it) && !is_loan(&it))
+                && users(mount).any(|it| !has_left(&it) && is_loan(&it))
+        };
+        while waits() && Instant::now() < until {
+            std::thread::sleep(LOOK);
+        }
+        // A start may take long, and the next round looks again.
+        let Ok(_locked) = self.lock(mount) else { return Ok(()) };
+        let (left, staying): (Vec<PathBuf>, Vec<PathBuf>) = users(mount).partition(|user| has_left(user));
+        if staying.is_empty() {
+            return self.close(storages, mount);
+        }
+        if !left.is_empty() && is_mounted(mount) {
+            // A file system that has failed has nothing more to write.
+            let _ = File::open(mount.join("mount")).map(rustix::fs::syncfs);
+        }
+        left.iter().for_each(|user| drop(fs::remove_file(user)));
+        self.fit(storages, mount).map(drop)
+    }
+
+    /// Ends and fits what is due. Needed every second or so.
+    pub fn keep_up(&self, storages: &Storages) {
+        let own = format!("{LOAN}{}-", std::process::id());
+        for mount in entries(&self.folder) {
+            for old in users(&mount).filter(|user| name_of(user).starts_with(LOAN) && !name_of(user).starts_with(&own))
+            {
+                let _ = fs::rename(&old, old.with_extension(LEFT));
+            }
+            self.tend(storages, mount);
+        }
+    }
+
+    /// Returns the control groups of the workloads that use one volume.
+    pub fn workloads_of(&self, key: &Key) -> Vec<String> {
+        users(&self.folder_of(key))
+            .map(|user| owner_of(&user).to_owned())
+            .filter(|user| !user.starts_with(LOAN))
+            .collect()
+    }
+
+    /// Returns each workload that uses a volume, with the note for [`watch::fault`].
+    pub fn workloads(&self) -> Vec<(String, PathBuf)> {
+        let of_mount =
+            |mount: PathBuf| users(&mount).map(move |user| (owner_of(&user).to_owned(), mount.join(WATCHED)));
+        entries(&self.folder).flat_map(of_mount).filter(|(user, _)| !user.starts_with(LOAN)).collect()
+    }
+}
+
+/// Mounts the file system of `device` at the mount point in `mount`, and returns its size. Makes it on a new device.
+fn mount_device(mount: &Path, device: &Path, is_read_only: bool, progress: &Progress) -> Result<u64> {
+    let (file, bytes) = (fence::read(device)?, size_of(device));
+    if !is_read_only && Superblock::find(&file)?.is_none() {
+        if ext4::has_spare_superblock(&file)? {
+            return Err(StorageError::SuperblockDamaged);
+        }
+        ext4::format(device, &Format { grows_from: Some(bytes), is_zeroed: true, ..Format::default() })?;
+    }
+    let superblock = Superblock::find(&file)?.ok_or(StorageError::NoFileSystem)?;
+    let growth = match is_read_only {
+        // A backup may have it open for a while.
+        true if !superblock.closed => return Err(StorageError::NotClosed),
+        true => None,
+        false => ext4::prepare(device, &superblock, Some(bytes), progress)?,
+    };
+    let tree = ext4::mount(device, if is_read_only { READING } else { WRITING }, MountAttrFlags::empty())?;
+    growth.map(|blocks| ext4::grow(&tree, blocks)).transpose().step("grow its file system")?;
+    let point = mount.join("mount");
+    make_folder(&point, 0o700)?;
+    move_mount(&tree, "", CWD, &point, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH).step("mount it")?;
+    Ok(bytes)
+}

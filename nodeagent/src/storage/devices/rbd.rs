@@ -1,0 +1,349 @@
+//! The engine of the kind rbd: one image for each volume in a pool of Ceph, mapped by the kernel.
+//!
+//! Beside each image lies a register of its holders, whose rules are in [`decide::holders`]. Every mapping is a client of
+//! its own, so a blocklist entry hits that one mapping, and is never taken back.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use cluster::{ClusterId, Name, NodeId, VolumeId};
+use decide::holders::{self, Register};
+use proto::wire::AreaFound;
+
+use super::{Engine, Opened, find, load, run};
+use crate::host::progress::Progress;
+use crate::storage::driver::Health;
+use crate::storage::error::{Result, StorageError};
+
+const PACKAGE: &str = "ceph-common";
+/// Time limit of a program. Without one they wait for ever for a Ceph that does not answer.
+const WITHIN: Duration = Duration::from_secs(120);
+const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
+const REMOVED_WITHIN: Duration = Duration::from_secs(30 * 60);
+/// Five years, in seconds. A blocklist entry must outlive every write that its client may still send.
+const FOR_GOOD: &str = "157784760";
+const PROBE_BYTES: u64 = 1 << 20;
+/// Interval at which Ceph is asked for its room.
+const ROOM_EVERY: Duration = Duration::from_secs(60);
+const DEVICES: &str = "/sys/bus/rbd/devices";
+
+/// The last answers of Ceph about a storage.
+#[derive(Clone, Copy, Default)]
+struct Known {
+    asked: Option<Instant>,
+    bytes_total: u64,
+    bytes_free: u64,
+    may_blocklist: Option<bool>,
+}
+
+static KNOWN: Mutex<BTreeMap<Name, Known>> = Mutex::new(BTreeMap::new());
+
+#[derive(Clone)]
+pub struct Rbd {
+    pub cluster: ClusterId,
+    pub node: NodeId,
+    pub storage: Name,
+    pub mark: String,
+    pub pool: String,
+    pub user: String,
+    pub config: String,
+}
+
+fn says(error: &StorageError, words: &str) -> bool {
+    matches!(error, StorageError::Tool { output, .. } if output.contains(words))
+}
+
+fn is_missing(error: &StorageError) -> bool {
+    says(error, "No such file or directory") && !says(error, "error opening pool")
+}
+
+/// Reads a file of a mapping in /sys.
+fn setting(device: &Path, name: &str) -> Result<String> {
+    let number = device.to_string_lossy().trim_start_matches("/dev/rbd").to_owned();
+    Ok(fs::read_to_string(Path::new(DEVICES).join(number).join(name))?.trim().to_owned())
+}
+
+/// Returns every mapped device with the name of its image.
+fn mappings() -> impl Iterator<Item = (PathBuf, String)> {
+    let numbers = fs::read_dir(DEVICES).into_iter().flatten().flatten().map(|entry| entry.file_name());
+    let devices = numbers.map(|number| PathBuf::from(format!("/dev/rbd{}", number.to_string_lossy())));
+    devices.filter_map(|device| Some((device.clone(), setting(&device, "name").ok()?)))
+}
+
+fn unmap(device: &Path) -> Result<()> {
+    run("rbd", PACKAGE, &["device", "unmap", "--options", "noudev", &device.to_string_lossy()], WITHIN).map(drop)
+}
+
+impl Rbd {
+    /// Unmaps the probes of storages that were removed, on a thread of its own.
+    pub fn end_probes(cluster: ClusterId, node: NodeId, storages: Vec<Name>) {
+        let prefix = format!("quorate-{cluster}-probe-{node}-");
+        let is_unused =
+            |name: &str| name.strip_prefix(&prefix).is_some_and(|name| storages.iter().all(|it| it.as_str() != name));
+        for (device, _) in mappings().filter(|(_, name)| is_unused(name)) {
+            std::thread::spawn(move || unmap(&device));
+        }
+    }
+
+    fn image(&self, volume: VolumeId) -> String {
+        format!("quorate-{}-{}", self.cluster, volume.0)
+    }
+
+    fn call(&self, program: &'static str, arguments: &[&str], limit: Duration) -> Result<String> {
+        let pool = if program == "ceph" { &[][..] } else { &["--pool", &self.pool] };
+        let arguments = [&["--conf", &self.config, "--id", &self.user], pool, arguments].concat();
+        run(program, PACKAGE, &arguments, limit).map_err(|error| match error {
+            _ if ["keyring", "Permission denied", "Operation not permitted", "access denied"]
+                .iter()
+                .any(|words| says(&error, words)) =>
+            {
+                StorageError::CephKey { user: self.user.clone(), pool: self.pool.clone() }
+            }
+            _ if says(&error, "error opening pool") => StorageError::CephPool(self.pool.clone()),
+            error => error,
+        })
+    }
+
+    fn map(&self, image: &str, more: &[&str], limit: Duration) -> Result<PathBuf> {
+        let map =
+            |options| self.call("rbd", &[&["device", "map", "--options", options], more, &[image]].concat(), limit);
+        let mapped = match map("noshare,noudev") {
+            // The kernel speaks the first version of Ceph's protocol unless it is told otherwise.
+            Err(error) if says(&error, "ms_mode") => map("noshare,noudev,ms_mode=prefer-crc"),
+            mapped => mapped,
+        };
+        Ok(mapped?.trim().into())
+    }
+
+    /// Returns the devices of an image of this pool.
+    fn devices_of(&self, image: &str) -> Vec<PathBuf> {
+        let is_own = |device: &PathBuf| setting(device, "pool").is_ok_and(|pool| pool == self.pool);
+        mappings().filter(|(_, name)| name == image).map(|(device, _)| device).filter(is_own).collect()
+    }
+
+    /// Tries the right that only a failover needs, on an address that no client has.
+    fn may_blocklist(&self) -> Result<()> {
+        self.call("ceph", &["osd", "blocklist", "add", "127.0.0.1:0/1", "1"], ANSWERS_WITHIN).map(drop)
+    }
+
+    /// The cluster decides who writes, so the image has no lock of its own.
+    fn create(&self, image: &str, bytes: u64, limit: Duration) -> Result<()> {
+        let size = format!("{}M", bytes >> 20);
+        match self.call("rbd", &["create", "--image-feature", "layering", "--size", &size, image], limit) {
+            Err(error) if !says(&error, "exists") => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    fn holders(&self, volume: VolumeId) -> Holders<'_> {
+        Holders { rbd: self, image: self.image(volume), bytes: 0 }
+    }
+
+    /// Errs if the device is in another pool, or in another Ceph, than the cluster knows. Returns the mark.
+    fn mark_of(&self, device: &Path) -> Result<String> {
+        let mark = format!("{}-{}", setting(device, "cluster_fsid")?.replace('-', ""), setting(device, "pool_id")?);
+        let mark = format!("{:032x}", cluster::digest::of(&mark));
+        if self.mark.is_empty() || self.mark == mark { Ok(mark) } else { Err(StorageError::OtherPool) }
+    }
+
+    fn note(&self, change: impl FnOnce(&mut Known)) {
+        change(KNOWN.lock().unwrap_or_else(PoisonError::into_inner).entry(self.storage.clone()).or_default());
+    }
+
+    /// Returns the last answers of Ceph, and asks again on another thread if they are old.
+    fn known(&self) -> Known {
+        let mut known = Known::default();
+        self.note(|it| known = *it);
+        if known.asked.is_none_or(|asked| asked.elapsed() >= ROOM_EVERY) {
+            self.note(|it| it.asked = Some(Instant::now()));
+            let rbd = self.clone();
+            std::thread::spawn(move || rbd.ask(known));
+        }
+        known
+    }
+
+    fn ask(&self, before: Known) -> Option<()> {
+        if before.may_blocklist != Some(true) {
+            let tried = self.may_blocklist();
+            let is_denied = matches!(tried, Err(StorageError::CephKey { .. }));
+            self.note(|it| it.may_blocklist = (tried.is_ok() || is_denied).then_some(tried.is_ok()));
+        }
+        let said = self.call("ceph", &["df", "--format", "json"], ANSWERS_WITHIN).ok()?;
+        let said: serde_json::Value = serde_json::from_str(&said).ok()?;
+        let stats = &said["pools"].as_array()?.iter().find(|pool| pool["name"] == *self.pool)?["stats"];
+        let (stored, free) = (stats["stored"].as_u64()?, stats["max_avail"].as_u64()?);
+        self.note(|it| (it.bytes_total, it.bytes_free) = (stored + free, free));
+        Some(())
+    }
+}
+
+/// The register of one image.
+struct Holders<'a> {
+    rbd: &'a Rbd,
+    image: String,
+    /// The size of the image, if it has to be made.
+    bytes: u64,
+}
+
+impl Holders<'_> {
+    fn rados(&self, verb: &str, arguments: &[&str]) -> Result<String> {
+        self.rbd.call("rados", &[&[verb, &format!("{}.holders", self.image)], arguments].concat(), WITHIN)
+    }
+}
+
+impl Register for Holders<'_> {
+    type Error = StorageError;
+    type Device = PathBuf;
+
+    fn add(&self, key: &str) -> Result<()> {
+        self.rados("setomapval", &[key, "1"]).map(drop)
+    }
+
+    fn keys(&self) -> Result<Vec<String>> {
+        Ok(self.rados("listomapkeys", &[])?.lines().map(str::to_owned).collect())
+    }
+
+    fn blocklist(&self, address: &str) -> Result<()> {
+        self.rbd.call("ceph", &["osd", "blocklist", "add", address, FOR_GOOD], WITHIN).map(drop)
+    }
+
+    fn create(&self) -> Result<()> {
+        self.rbd.create(&self.image, self.bytes, WITHIN)
+    }
+
+    fn map(&self) -> Result<(PathBuf, String)> {
+        let device = self.rbd.map(&self.image, &[], WITHIN).map_err(|error| match error {
+            _ if is_missing(&error) => StorageError::ImageMissing,
+            error => error,
+        })?;
+        let address = self.rbd.mark_of(&device).and_then(|_| setting(&device, "client_addr"));
+        address.inspect_err(|_| self.unmap(&device)).map(|address| (device, address))
+    }
+
+    fn unmap(&self, device: &PathBuf) {
+        // It was never mounted, so it writes nothing.
+        let _ = unmap(device);
+    }
+
+    fn forget(&self, keys: Vec<String>) {
+        let (rbd, image) = (self.rbd.clone(), self.image.clone());
+        // The start of the container comes first. The next holder removes what is left.
+        std::thread::spawn(move || {
+            std::thread::sleep(ANSWERS_WITHIN);
+            let holders = Holders { rbd: &rbd, image, bytes: 0 };
+            keys.iter().try_for_each(|key| holders.rados("rmomapkey", &[key]).map(drop))
+        });
+    }
+}
+
+impl Engine for Rbd {
+    fn check(&self) -> Result<()> {
+        ["rbd", "rados", "ceph"].into_iter().try_for_each(|program| find(program, PACKAGE).map(drop))?;
+        load("rbd")?;
+        if Path::new(&self.config).exists() { Ok(()) } else { Err(StorageError::CephConfig(self.config.clone())) }
+    }
+
+    fn try_out(&self) -> Result<()> {
+        self.call("rbd", &["list"], ANSWERS_WITHIN).and_then(|_| self.may_blocklist())
+    }
+
+    /// Writes to a small image of this node, through the kernel as containers do.
+    fn probe(&self, health: &mut Health) -> Result<()> {
+        let image = format!("quorate-{}-probe-{}-{}", self.cluster, self.node, self.storage);
+        let device = match mappings().find(|(_, name)| *name == image) {
+            Some((device, _)) => device,
+            None => {
+                self.create(&image, PROBE_BYTES, ANSWERS_WITHIN).and_then(|()| self.map(&image, &[], ANSWERS_WITHIN))?
+            }
+        };
+        let (began, target) = (Instant::now(), format!("of={}", device.display()));
+        // A write that hangs cannot be killed, and must not keep the agent from ending.
+        let write = || {
+            run(
+                "dd",
+                "coreutils",
+                &["if=/dev/zero", &target, "bs=4096", "count=1", "oflag=direct", "conv=nocreat"],
+                REMOVED_WITHIN,
+            )
+        };
+        health.mark =
+            self.mark_of(&device).and_then(|mark| write().map(|_| mark)).inspect_err(|_| drop(unmap(&device)))?;
+        health.latency = Some(began.elapsed());
+        let known = self.known();
+        (health.bytes_total, health.bytes_free) = (known.bytes_total, known.bytes_free);
+        match known.may_blocklist {
+            Some(false) => Err(StorageError::CephKey { user: self.user.clone(), pool: self.pool.clone() }),
+            _ => Ok(()),
+        }
+    }
+
+    fn open(&self, volume: VolumeId, turn: u64, bytes: u64, progress: &Progress) -> Result<Opened> {
+        progress.waits_for("Ceph, which shuts out the earlier holders of its image");
+        let holders = Holders { bytes, ..self.holders(volume) };
+        // An agent may have ended between a mapping and its note.
+        self.devices_of(&holders.image).iter().filter(|device| is_writable(device)).for_each(|it| drop(unmap(it)));
+        let device = holders::take(&holders, turn)?.ok_or(StorageError::TakenMeanwhile)?;
+        Ok(Opened { device, turn })
+    }
+
+    fn renew(&self, volume: VolumeId, opened: &mut Opened, turn: u64) -> Result<bool> {
+        let is_kept =
+            holders::pass_on(&self.holders(volume), &setting(&opened.device, "client_addr")?, opened.turn, turn)?;
+        opened.turn = if is_kept { turn } else { opened.turn };
+        Ok(is_kept)
+    }
+
+    fn open_read_only(&self, volume: VolumeId) -> Result<(Opened, Option<File>)> {
+        Ok((Opened { device: self.map(&self.image(volume), &["--read-only"], WITHIN)?, turn: 0 }, None))
+    }
+
+    /// The kernel follows by itself.
+    fn grow(&self, volume: VolumeId, bytes: u64) -> Result<()> {
+        match self.call(
+            "rbd",
+            &["resize", "--no-progress", "--size", &format!("{}M", bytes >> 20), &self.image(volume)],
+            WITHIN,
+        ) {
+            Err(error) if !says(&error, "original size") && !says(&error, "shrinking") => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    fn close(&self, volume: VolumeId, opened: &Opened) -> Result<()> {
+        let holders = self.holders(volume);
+        if !self.devices_of(&holders.image).contains(&opened.device) {
+            return Ok(());
+        }
+        let address = setting(&opened.device, "client_addr")?;
+        unmap(&opened.device)?;
+        if opened.turn != 0 {
+            // If this fails, the next holder blocklists an address that nobody has.
+            let (object, key) = (format!("{}.holders", holders.image), holders::key_of(opened.turn, &address));
+            let _ = self.call("rados", &["rmomapkey", &object, &key], ANSWERS_WITHIN / 4);
+        }
+        Ok(())
+    }
+
+    fn list(&self) -> Result<BTreeMap<u64, AreaFound>> {
+        let (prefix, names) = (format!("quorate-{}-", self.cluster), self.call("rbd", &["list"], ANSWERS_WITHIN)?);
+        let numbers = names.lines().filter_map(|name| name.strip_prefix(&prefix)?.parse().ok());
+        Ok(numbers.map(|container| (container, AreaFound { container, ..AreaFound::default() })).collect())
+    }
+
+    /// Ceph refuses while a node has the image mapped.
+    fn remove(&self, volume: VolumeId) -> Result<()> {
+        let holders = self.holders(volume);
+        let gone = |removed: Result<String>| {
+            removed.map(drop).or_else(|error| if is_missing(&error) { Ok(()) } else { Err(error) })
+        };
+        gone(self.call("rbd", &["remove", "--no-progress", &holders.image], REMOVED_WITHIN))?;
+        gone(holders.rados("rm", &[]))
+    }
+}
+
+fn is_writable(device: &Path) -> bool {
+    fs::read_to_string(crate::storage::block::loop_device::settings(device).join("ro")).is_ok_and(|it| it.trim() == "0")
+}

@@ -1,0 +1,188 @@
+//! Shows backup targets without their secrets, the last results, runs, and the backups in a repository.
+
+use cluster::backups::{is_overdue, subjects};
+use cluster::{Backup, BackupSpec, BackupTarget, Names as _, Run, Schedule, Span, State, Subject, WallTime, Work};
+
+use crate::convert::disk::words;
+use crate::{v1, wire};
+
+/// Tags of restic snapshots. Every backup has [`BACKUP`], the word of its kind, and [`CLUSTER`] with the cluster's id.
+pub mod tags {
+    pub const BACKUP: &str = "quorate";
+    /// A first pass over the files of a running container, which is no backup.
+    pub const DRAFT: &str = "quorate-draft";
+    pub const SMEARED: &str = "not-one-moment";
+    pub const CLUSTER: &str = "cluster=";
+    /// Before the name of each shared disk in it.
+    pub const DISK: &str = "disk=";
+}
+
+pub fn kind_tag(kind: v1::BackupKind) -> &'static str {
+    match kind {
+        v1::BackupKind::Unspecified | v1::BackupKind::Container => "container",
+        v1::BackupKind::Disk => "disk",
+        v1::BackupKind::Cluster => "manifest",
+    }
+}
+
+pub fn kind_of(subject: Subject) -> v1::BackupKind {
+    match subject {
+        Subject::Container(_) => v1::BackupKind::Container,
+        Subject::Disk(_) => v1::BackupKind::Disk,
+        Subject::Cluster => v1::BackupKind::Cluster,
+    }
+}
+
+pub fn name_of(state: &State, subject: Subject) -> String {
+    match subject {
+        Subject::Container(id) => state.container_name(id),
+        Subject::Disk(id) => state.disk_with_id(id).map_or_else(|| id.to_string(), |disk| disk.name.to_string()),
+        Subject::Cluster => "manifest".to_owned(),
+    }
+}
+
+fn unix_ms(time: WallTime) -> i64 {
+    i64::try_from(time.0).unwrap_or(i64::MAX)
+}
+
+pub(in crate::convert) fn wishes(spec: &BackupSpec) -> Option<v1::BackupSpec> {
+    let shown = v1::BackupSpec { off: spec.is_off, before: words(&spec.before), after: words(&spec.after) };
+    Some(shown).filter(|shown| *shown != v1::BackupSpec::default())
+}
+
+/// Returns the definition of a target alone.
+pub fn target_spec(target: &BackupTarget) -> v1::BackupTarget {
+    let Schedule { every, at, keep, pause_max, verify_every, alarm_after } = target.schedule;
+    let minutes = at.as_millis() / 60_000;
+    let schedule = v1::BackupSchedule {
+        every_ms: every.as_millis(),
+        at: if at == Span::ZERO { String::new() } else { format!("{:02}:{:02}", minutes / 60, minutes % 60) },
+        keep_last: keep.last,
+        keep_hourly: keep.hourly,
+        keep_daily: keep.daily,
+        keep_weekly: keep.weekly,
+        keep_monthly: keep.monthly,
+        keep_yearly: keep.yearly,
+        pause_max_ms: pause_max.as_millis(),
+        verify_every_ms: verify_every.as_millis(),
+        alarm_after_ms: alarm_after.as_millis(),
+    };
+    v1::BackupTarget {
+        name: target.name.to_string(),
+        address: target.repository.address.to_string(),
+        schedule: Some(schedule).filter(|it| *it != v1::BackupSchedule::default()),
+        ..v1::BackupTarget::default()
+    }
+}
+
+pub fn target(state: &State, target: &BackupTarget, now: WallTime) -> v1::BackupTarget {
+    let mut shown = v1::BackupTarget { fault: target.upkeep.fault.to_string(), ..target_spec(target) };
+    for subject in subjects(state) {
+        let is_overdue = is_overdue(state, target, subject, now);
+        shown.overdue += u32::from(is_overdue);
+        let coverage = state.coverage(&target.name, subject);
+        shown.covered += u32::from(!is_overdue && coverage.is_some_and(|it| it.good.is_some()));
+        shown.failing += u32::from(coverage.is_some_and(|it| it.failures > 0 || !it.verify_fault.is_empty()));
+    }
+    shown
+}
+
+/// `is_off`: schedules leave the subject out.
+pub fn coverage(
+    state: &State,
+    target: &BackupTarget,
+    subject: Subject,
+    is_off: bool,
+    now: WallTime,
+) -> v1::BackupCoverage {
+    let coverage = state.coverage(&target.name, subject).cloned().unwrap_or_default();
+    v1::BackupCoverage {
+        target: target.name.to_string(),
+        kind: kind_of(subject).into(),
+        name: name_of(state, subject),
+        good: coverage.good.as_ref().map(|good| made(state, subject, good)),
+        pause_ms: coverage.good.as_ref().map_or(0, |good| good.pause.as_millis()),
+        overdue: !is_off && is_overdue(state, target, subject, now),
+        fault: coverage.fault.to_string(),
+        verified_unix_ms: unix_ms(coverage.verified),
+        verify_fault: coverage.verify_fault.to_string(),
+        off: is_off,
+    }
+}
+
+fn made(state: &State, subject: Subject, backup: &Backup) -> v1::Backup {
+    v1::Backup {
+        id: backup.id.to_string(),
+        kind: kind_of(subject).into(),
+        name: name_of(state, subject),
+        taken_unix_ms: unix_ms(backup.at),
+        bytes: backup.bytes,
+        added_bytes: backup.added_bytes,
+        smeared: backup.is_smeared,
+        cluster_id: state.cluster().to_string(),
+        disks: Vec::new(),
+    }
+}
+
+/// Returns a run without what only the leader knows: its progress, and why it waits.
+pub fn run(state: &State, run: &Run) -> v1::Run {
+    let (shown, text) = match (run.ended, run.attempt) {
+        (WallTime(0), None) => (v1::RunState::Waiting, run.fault.to_string()),
+        (WallTime(0), Some(_)) => (
+            v1::RunState::Running,
+            run.copy.map_or_else(String::new, |it| format!("with the copy {}", state.container_name(it))),
+        ),
+        _ if run.fault.is_empty() => (v1::RunState::Done, result(run)),
+        _ => (v1::RunState::Failed, run.fault.to_string()),
+    };
+    let subject = match run.work {
+        Work::Save { subject, .. } => Some(subject),
+        _ => run.work.container().map(Subject::Container),
+    };
+    let bytes = run.made.as_ref().map_or(0, |made| made.bytes);
+    v1::Run {
+        number: run.number,
+        work: run.text.to_string(),
+        state: shown.into(),
+        text,
+        node: run.attempt.map_or_else(String::new, |attempt| state.node_name(attempt.node)),
+        bytes,
+        bytes_total: bytes,
+        begun_unix_ms: run.attempt.map_or(0, |attempt| unix_ms(attempt.begun)),
+        ended_unix_ms: unix_ms(run.ended),
+        made: run.made.as_ref().zip(subject).map(|(backup, subject)| made(state, subject, backup)),
+        pause_ms: run.made.as_ref().map_or(0, |made| made.pause.as_millis()),
+        interruptions: run.losses,
+        scheduled: run.is_scheduled,
+        target: run.work.target().map_or_else(String::new, ToString::to_string),
+        container: run.work.container().map_or_else(String::new, |container| state.container_name(container)),
+    }
+}
+
+fn result(run: &Run) -> String {
+    match &run.work {
+        Work::FillDisk(fill) if fill.snapshot != 0 => {
+            let (disk, snapshot) = (&fill.disk, cluster::DiskFill::snapshot_name(run.number));
+            format!("the disk keeps its files; `quoratectl disk restore {disk} {snapshot}` replaces them by the backup")
+        }
+        _ => run.made.as_ref().map_or_else(String::new, ToString::to_string),
+    }
+}
+
+pub fn listed(backup: wire::ListedBackup) -> v1::Backup {
+    let has = |tag: &str| backup.tags.iter().any(|it| it == tag);
+    let values =
+        |start: &'static str| backup.tags.iter().filter_map(move |tag| tag.strip_prefix(start)).map(str::to_owned);
+    let kinds = [v1::BackupKind::Container, v1::BackupKind::Disk, v1::BackupKind::Cluster];
+    v1::Backup {
+        kind: kinds.into_iter().find(|kind| has(kind_tag(*kind))).unwrap_or_default().into(),
+        taken_unix_ms: unix_ms(WallTime(backup.at_unix_ms)),
+        bytes: backup.bytes,
+        added_bytes: backup.added_bytes,
+        smeared: has(tags::SMEARED),
+        cluster_id: values(tags::CLUSTER).next().unwrap_or_default(),
+        disks: values(tags::DISK).collect(),
+        id: backup.id,
+        name: backup.host,
+    }
+}

@@ -1,0 +1,91 @@
+//! Writes down what another cluster needs to create a container, a disk or everything again, with the addresses in use.
+
+use cluster::{Container, ContainerSpec, Desired, Disk, Service, State};
+
+use crate::convert::{groups, spec};
+use crate::v1;
+
+/// Returns a container with everything that it names. `spec` is its own, or that of its current epoch.
+pub fn of_container(state: &State, container: &Container, spec: &ContainerSpec) -> v1::SavedDefinition {
+    let disks = spec.disks.iter().filter_map(|part| state.disk(&part.disk).map(|disk| &**disk));
+    let mut saved = of_disks(state, disks);
+    add_container(state, &mut saved, container, spec);
+    let manifest = saved.manifest.get_or_insert_default();
+    if !manifest.storages.iter().any(|it| it.name == spec.storage.as_str()) {
+        manifest.storages.extend(state.storage(&spec.storage).map(|it| storage(state, it)));
+    }
+    manifest.templates =
+        spec.templates().filter_map(|name| state.template(name)).map(|it| super::template(it)).collect();
+    manifest.services =
+        spec.services.iter().filter_map(|it| state.service(&it.service)).map(|it| service(state, it)).collect();
+    manifest.networks =
+        spec.networks.iter().filter_map(|it| state.network(&it.network)).map(|it| super::network(state, it)).collect();
+    manifest.networks.dedup_by(|one, other| one.name == other.name);
+    manifest.groups = state.group_of(container).map(|group| groups::spec(state, group)).into_iter().collect();
+    saved
+}
+
+/// Returns shared disks with their storages.
+pub fn of_disks<'s>(state: &State, disks: impl Iterator<Item = &'s Disk>) -> v1::SavedDefinition {
+    let (mut saved, mut manifest) = (v1::SavedDefinition::default(), v1::Manifest::default());
+    for disk in disks {
+        let v1::Disk { name, storage: of, size_bytes, device, mode, together, untouched, .. } =
+            super::disk(state, disk);
+        if !manifest.storages.iter().any(|it| it.name == of) {
+            manifest.storages.extend(disk.storage().and_then(|name| state.storage(name)).map(|it| storage(state, it)));
+        }
+        saved.disk_ids.insert(name.clone(), disk.id.0);
+        manifest.disks.push(v1::Disk {
+            name,
+            storage: of,
+            size_bytes,
+            device,
+            mode,
+            together,
+            untouched,
+            ..v1::Disk::default()
+        });
+    }
+    v1::SavedDefinition { cluster_id: state.cluster().to_string(), manifest: Some(manifest), ..saved }
+}
+
+pub fn of_cluster(state: &State) -> v1::SavedDefinition {
+    let mut saved = of_disks(state, state.disks().map(|disk| &**disk));
+    for container in state.containers().filter(|it| it.desired != Desired::Deleted && !it.spec.backup.is_drill) {
+        add_container(state, &mut saved, container, &container.spec);
+    }
+    let manifest = saved.manifest.get_or_insert_default();
+    let node =
+        |it: &cluster::Node| v1::NodeSpec { name: it.name.to_string(), role: v1::NodeRole::from(it.role).into() };
+    manifest.storages = state.storages().map(|it| storage(state, it)).collect();
+    manifest.templates = state.templates().map(|it| super::template(it)).collect();
+    manifest.networks = state.networks().map(|it| super::network(state, it)).collect();
+    manifest.services = state.services().map(|it| service(state, it)).collect();
+    manifest.nodes = state.nodes().map(|it| node(it)).collect();
+    manifest.groups = state.groups().map(|it| groups::spec(state, it)).collect();
+    manifest.backup_targets = state.backups().targets.values().map(|it| super::backups::target_spec(it)).collect();
+    saved
+}
+
+fn add_container(state: &State, saved: &mut v1::SavedDefinition, container: &Container, spec: &ContainerSpec) {
+    let mut shown = spec::shown(state, container, spec);
+    for (attachment, address) in shown.networks.iter_mut().zip(container.addresses.iter()) {
+        attachment.address = address.to_string();
+    }
+    saved.stopped.extend((container.desired != Desired::Running).then(|| shown.name.clone()));
+    saved.container_ids.insert(shown.name.clone(), container.id.to_string());
+    saved.manifest.get_or_insert_default().containers.push(shown);
+}
+
+fn storage(state: &State, storage: &cluster::Storage) -> v1::Storage {
+    let v1::Storage { name, kind, .. } = super::storage(state, storage);
+    v1::Storage { name, kind, ..v1::Storage::default() }
+}
+
+fn service(state: &State, service: &Service) -> v1::Service {
+    let v1::Service { name, mut addresses, rules, drain_ms, .. } = super::service(state, service);
+    for (attachment, given) in addresses.iter_mut().zip(service.addresses.iter()) {
+        attachment.address = given.address.to_string();
+    }
+    v1::Service { name, addresses, rules, drain_ms, ..v1::Service::default() }
+}

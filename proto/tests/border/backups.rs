@@ -1,0 +1,66 @@
+//! Backups in snapshots of the state.
+
+use std::sync::Arc;
+
+use cluster::*;
+use proto::snapshot;
+
+use crate::samples::backups::{backup, jobs, repository, schedule, wishes, works};
+use crate::samples::{self, name};
+
+/// Checks that the changed state survives a snapshot, and needs the level of backups.
+#[track_caller]
+fn check(change: impl FnOnce(&mut PersistentState, &mut Container)) {
+    let mut persistent = samples::state().persistent().clone();
+    let mut container = Container::clone(persistent.containers.values().next().expect("a container"));
+    change(&mut persistent, &mut container);
+    persistent.containers.insert(container.id, Arc::new(container));
+    let state = State::restore(persistent);
+    let read = snapshot::decode(&snapshot::encode(&state).flatten().collect::<Vec<u8>>()).expect("whole");
+    assert_eq!(read.persistent(), state.persistent());
+    assert_eq!(level::Level::level(read.persistent()), level::BACKUPS);
+}
+
+#[test]
+fn snapshot_holds_targets_results_and_runs() {
+    check(|persistent, container| {
+        let (backups, fault) = (&mut persistent.backups, Arc::<str>::from("why"));
+        let [a, b, c, d, e, f] = [1, 2, 3, 4, 5, 6].map(WallTime);
+        let upkeep = Upkeep {
+            scheduled: a,
+            tidied: b,
+            pruned: c,
+            checked: d,
+            checks: 7,
+            unlock_at: e,
+            held_until: WallTime(8),
+            lost: f,
+            fault: fault.clone(),
+        };
+        let target = BackupTarget { name: name("vault"), repository: repository(), schedule: schedule(), upkeep };
+        backups.targets.insert(name("vault"), Arc::new(target));
+        let (good, verify_fault) = (Some(backup()), "other".into());
+        let coverage =
+            Coverage { since: a, good, tried: b, failures: 3, fault: fault.clone(), verified: c, verify_fault };
+        backups.coverage.insert((name("vault"), Subject::Container(container.id)), Arc::new(coverage));
+        let (attempt, copy) = (Some(Attempt { node: NodeId(2), epoch: Epoch(3), begun: d }), Some(container.id));
+        for (number, work) in (1..).zip(works()) {
+            let (asked, fault, made, text) = (Revision(9), fault.clone(), Some(backup()), "work".into());
+            let (list, ended) =
+                if number % 2 == 0 { (&mut backups.runs, WallTime(0)) } else { (&mut backups.history, e) };
+            let run =
+                Run { number, work, asked, is_scheduled: true, losses: 1, attempt, copy, fault, ended, made, text };
+            list.insert(number, Arc::new(run));
+            backups.last_run = number;
+        }
+    });
+}
+
+#[test]
+fn snapshot_holds_what_backups_add_to_a_container() {
+    check(|_, container| Arc::make_mut(&mut container.spec).backup = wishes());
+    jobs().into_iter().for_each(|job| check(|_, container| container.job = Some(Arc::new(job))));
+    let (epoch, templates) = (Epoch(LIVE_SNAPSHOTS + 1), [name("debian")].into());
+    let live = Snapshot { name: name("live"), epoch, taken: WallTime(4), templates, bytes: 5, is_smeared: true };
+    check(|_, container| container.snapshots = [live].into());
+}

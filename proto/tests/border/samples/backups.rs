@@ -1,0 +1,96 @@
+//! Backups.
+
+use std::sync::Arc;
+
+use cluster::backups::{BackupCommand, Creation, RunEnd};
+use cluster::*;
+
+use super::name;
+
+pub fn repository() -> Arc<Repository> {
+    Arc::new(Repository {
+        address: "s3:https://host/bucket".into(),
+        password: "word".into(),
+        environment: Arc::new([("AWS_ACCESS_KEY_ID".to_owned(), "id".to_owned())].into()),
+        ssh_key: "key".into(),
+        ssh_known_hosts: "hosts".into(),
+        ca_certificate: "ca".into(),
+    })
+}
+
+pub fn schedule() -> Schedule {
+    let [every, at, pause_max, verify_every, alarm_after] = [60, 7, 8, 90, 100].map(Span::seconds);
+    let keep = Keep { last: 1, hourly: 2, daily: 3, weekly: 4, monthly: 5, yearly: 6 };
+    Schedule { every, at, keep, pause_max, verify_every, alarm_after }
+}
+
+pub fn backup() -> Backup {
+    Backup {
+        id: "1a2b3c4d".into(),
+        at: WallTime(3),
+        bytes: 4,
+        added_bytes: 5,
+        pause: Span::millis(6),
+        is_smeared: true,
+    }
+}
+
+pub fn wishes() -> BackupSpec {
+    BackupSpec { is_off: true, before: ["a".into(), "b c".into()].into(), after: ["d".into()].into(), is_drill: true }
+}
+
+pub fn jobs() -> [Job; 2] {
+    [
+        Job::Retrieve { target: name("vault"), backup: "1a2b3c4d".into(), bytes: 4, is_new: true },
+        Job::Adopt { from: ContainerId(9) },
+    ]
+}
+
+pub fn works() -> Vec<Work> {
+    let (target, container, backup) = (|| name("vault"), ContainerId(3), || Arc::<str>::from("1a2b3c4d"));
+    let subjects = [Subject::Container(container), Subject::Disk(DiskId(40)), Subject::Cluster];
+    let sources =
+        [DiskSource::Backup { target: target(), backup: backup(), disk: name("old") }, DiskSource::Orphan(DiskId(41))];
+    let files = FileRestore {
+        target: target(),
+        backup: backup(),
+        container,
+        path: "/a".into(),
+        to: "/b".into(),
+        replaces: true,
+    };
+    let mut all = vec![
+        Work::Verify { target: target(), container },
+        Work::Tidy { target: target(), forget: ["1a2b3c4d".into()].into() },
+        Work::Snapshot { container, name: name("before"), pause_max: Span::seconds(2) },
+        Work::RemoveSnapshot { container, name: name("before") },
+        Work::RestoreFiles(Arc::new(files)),
+        Work::Discard { storage: name("shared"), container, node: Some(NodeId(2)), failed_move: 0 },
+    ];
+    all.extend(subjects.map(|subject| Work::Save { target: target(), subject }));
+    all.extend(sources.map(|source| Work::FillDisk(Arc::new(DiskFill { disk: name("pg"), source, snapshot: 7 }))));
+    all
+}
+
+pub fn commands() -> Vec<Command> {
+    let (run, losses, disks) = (5, 1, vec![DiskId(40)]);
+    let end =
+        RunEnd { run, losses, fault: "why".into(), made: Some(backup()), disks, has_pruned: true, has_checked: true };
+    let mut all = vec![
+        BackupCommand::SetTarget { name: name("vault"), repository: repository(), schedule: schedule() },
+        BackupCommand::RemoveTarget { name: name("vault") },
+        BackupCommand::Ask { works: works(), is_scheduled: true },
+        BackupCommand::Begin { run, losses, node: NodeId(2), epoch: Epoch(4) },
+        BackupCommand::Lose { run, losses, reason: "why".into() },
+        BackupCommand::End(Box::new(end)),
+        BackupCommand::Cancel { run },
+        BackupCommand::SkipIds { highest: 99 },
+    ];
+    let spec =
+        ContainerSpec::new(name("web"), name("debian"), name("shared"), Resources { cpu_millis: 1, memory_bytes: 2 });
+    let (spec, annotations) = (Arc::new(ContainerSpec { backup: wishes(), ..spec }), Arc::default());
+    let creation =
+        Creation { spec, annotations, job: Job::Adopt { from: ContainerId(9) }, home: Some(NodeId(2)), run: Some(run) };
+    all.extend(jobs().map(|job| BackupCommand::Create(Box::new(Creation { job, ..creation.clone() }))));
+    all.into_iter().map(Command::Backup).collect()
+}

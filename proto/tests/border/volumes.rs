@@ -1,0 +1,39 @@
+//! Mirrors and Ceph in the log, in snapshots and in orders.
+
+use std::sync::Arc;
+
+use cluster::agent::{DesiredSet, ToAgent, Watch};
+use cluster::*;
+use proto::{log, snapshot, wire};
+
+use crate::samples::volumes::{kinds, mirror, watched};
+use crate::samples::{self, name};
+
+#[test]
+fn new_kinds_of_storage_need_their_level() {
+    for kind in kinds() {
+        let command = Command::RegisterStorage { name: name("own"), kind };
+        let entry = Entry { at: WallTime(1), request: None, actor: None, command };
+        assert_eq!(log::decode(&log::encode(&entry)).expect("reads"), entry);
+        assert_eq!(wire::LogEntry::from(&entry).feature_level, level::VOLUMES);
+    }
+}
+
+#[test]
+fn snapshot_holds_mirrors() {
+    let (mut persistent, mirror) = (samples::state().persistent().clone(), mirror());
+    persistent.mirrors.insert((mirror.volume, mirror.storage.clone()), Arc::new(mirror));
+    let state = State::restore(persistent);
+    let read = snapshot::decode(&snapshot::encode(&state).flatten().collect::<Vec<u8>>()).expect("whole");
+    assert_eq!(read.persistent(), state.persistent());
+    assert_eq!(level::Level::level(read.persistent()), level::VOLUMES);
+}
+
+#[test]
+fn order_holds_the_volumes_of_its_node() {
+    let desired = |said| if let ToAgent::Desired(set) = said { Some(set) } else { None };
+    let set = samples::to_agent().into_iter().find_map(desired).expect("there is a desired set");
+    let watch = Arc::new(Watch { volumes: vec![watched()], ..(*set.watch).clone() });
+    let order = ToAgent::Desired(Arc::new(DesiredSet { watch, ..(*set).clone() }));
+    assert_eq!(ToAgent::try_from(wire::ToAgent::from(&order)).expect("reads"), order);
+}

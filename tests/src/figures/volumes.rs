@@ -1,0 +1,149 @@
+//! Measures a storage of kind mirror or rbd in the lab of separate kernels, beside DRBD or RBD used by hand on the same
+//! machines: failovers, synced writes, and the failover of many containers at once.
+
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::json;
+
+use super::{Figure, Sample};
+use crate::vm_lab::ceph::POOL;
+use crate::vm_lab::volumes::OWN;
+use crate::vm_lab::{self, NODES, Network, Options, Storages, VmLab};
+
+/// Synced writes of 4 KiB in one sample.
+const WRITES: u32 = 1_000;
+const MOUNT: &str =
+    "mkdir -p /mnt/hand; mount $device /mnt/hand; dd if=/dev/zero of=/mnt/hand/first count=1 conv=fsync";
+
+/// A volume that is kept with the programs of its engine alone. Each step is a script that sets `$device`.
+struct ByHand<'l>(&'l VmLab);
+
+fn other(node: &str) -> &'static str {
+    NODES[usize::from(node == NODES[0])]
+}
+
+/// Returns the time that a script takes, by the clock of its machine.
+fn timed(lab: &VmLab, node: &str, script: &str) -> Result<Duration> {
+    let said = lab
+        .node(node)
+        .run(&format!("began=$(date +%s%N); {{ {script}; }} >/dev/null 2>&1; echo $(($(date +%s%N) - began))"));
+    Ok(Duration::from_nanos(said.trim().parse().with_context(|| format!("{script} said {said}"))?))
+}
+
+impl ByHand<'_> {
+    fn ends(&self, node: &str) -> String {
+        [node, other(node)]
+            .map(|it| format!("ipv4:{}:7790", Network::Storage.address(self.0.node(it).number)))
+            .join(" ")
+    }
+
+    /// Makes a new volume, and mounts it on `node`.
+    fn make(&self, node: &str, round: usize) {
+        let format = "mkfs.ext4 -q -E nodiscard $device";
+        if self.0.ceph.is_some() {
+            let create = format!("rbd --id quorate -p {POOL} create --image-feature layering --size 128M hand-{round}");
+            self.0.node(node).run(&format!("{create}; {}; {format}; {MOUNT} 2>&1", self.take(round)));
+            return;
+        }
+        for side in NODES {
+            self.0.node(side).run(&format!(
+                "cd /srv; rm -f hand.*; truncate -s 128M hand.data; truncate -s 8M hand.meta
+                data=$(losetup -f --show --direct-io=on hand.data) meta=$(losetup -f --show --direct-io=on hand.meta)
+                drbdmeta --force 1 v08 $meta flex-external create-md 2>&1
+                drbdsetup new-resource hand; drbdsetup new-minor hand 1 0; drbdsetup attach 1 $data $meta flexible
+                losetup -d $data $meta; drbdsetup connect hand {} --protocol=C",
+                self.ends(side)
+            ));
+        }
+        let meet = "drbdsetup wait-connect 1; drbdsetup new-current-uuid 1 --clear-bitmap; drbdsetup primary 1";
+        self.0.node(node).run(&format!("{meet}; device=/dev/drbd1; {format}; {MOUNT} 2>&1"));
+    }
+
+    /// The steps of docs/design/volumes.md for RBD.
+    fn take(&self, round: usize) -> String {
+        let (rados, holders) = (format!("rados --id quorate -p {POOL}"), format!("hand-{round}.holders"));
+        format!(
+            "{rados} setomapval {holders} turn 1
+            for old in $({rados} listomapkeys {holders} | grep /); do ceph --id quorate osd blocklist add $old 157784760; done
+            device=$(rbd --id quorate -p {POOL} device map -o noshare,noudev hand-{round})
+            {rados} setomapval {holders} $(cat /sys/bus/rbd/devices/${{device#/dev/rbd}}/client_addr) 1
+            {rados} listomapkeys {holders}"
+        )
+    }
+
+    /// Returns the time until `node` has written to the volume, whose holder is dead.
+    fn take_over(&self, node: &str, round: usize) -> Result<Duration> {
+        let promote =
+            format!("drbdsetup disconnect {} --force; drbdsetup primary 1 --force; device=/dev/drbd1", self.ends(node));
+        let (take, end) = match self.0.ceph {
+            Some(_) => (self.take(round), "rbd device unmap -o noudev $device"),
+            None => (promote, "drbdsetup down hand"),
+        };
+        let took = timed(self.0, node, &format!("{take}; {MOUNT}"))?;
+        self.0.node(node).run(&format!("device=$(findmnt -no source /mnt/hand); umount /mnt/hand; {end}"));
+        Ok(took)
+    }
+}
+
+/// Cuts the power of a node. Returns the time until its receipt, and until each of `writers` has written elsewhere.
+fn cut(lab: &VmLab, node: &str, writers: &[String]) -> Result<(Duration, Vec<Duration>)> {
+    let epochs: Vec<u64> = writers.iter().map(|writer| lab.records.more(writer, 1).epoch).collect();
+    let (cut, wall) = (Instant::now(), SystemTime::now());
+    lab.node(node).power_off();
+    let back = |(writer, epoch): (&String, u64)| lab.records.first(writer, |ack| ack.epoch > epoch).at - cut;
+    let times = writers.iter().zip(epochs).map(back).collect();
+    let events = lab.json("events --kind node-fenced")["events"].take();
+    let fenced = events.as_array().and_then(|all| all.last()?["timeUnixMs"].as_str()?.parse().ok());
+    Ok(((UNIX_EPOCH + Duration::from_millis(fenced.context("the node was fenced")?)).duration_since(wall)?, times))
+}
+
+pub fn measure(storages: Storages, times: usize, crowd: usize) -> Result<Figure> {
+    vm_lab::lacks().map_or(Ok(()), |reason| Err(anyhow::Error::msg(reason)))?;
+    let lab = VmLab::up(&Options { storages, ..Options::default() });
+    let (by_hand, mut writers) = (ByHand(&lab), vec!["writer".to_owned()]);
+    lab.run_writer("writer", OWN, "");
+    let [mut failover, mut receipt, mut steps, mut writes, mut bare_writes, mut all]: [Sample; 6] = Default::default();
+    for round in 0..times {
+        let node = lab.node_of("writer");
+        lab.await_whole();
+        by_hand.make(node, round);
+        for (sample, folder) in [(&mut writes, "/proc/$(pgrep -x records)/root/data"), (&mut bare_writes, "/mnt/hand")]
+        {
+            let write = format!("dd if=/dev/zero of={folder}/synced bs=4k count={WRITES} oflag=dsync");
+            sample.add(timed(&lab, node, &write)?);
+        }
+        let (fenced, back) = cut(&lab, node, &writers)?;
+        receipt.add(fenced);
+        failover.add(back[0]);
+        steps.add(by_hand.take_over(other(node), round)?);
+        lab.boot(node);
+    }
+    let node = lab.node_of("writer");
+    for name in (1..crowd).map(|number| format!("writer-{number}")) {
+        // Twenty writers at the usual rate would be more than one emulated processor can do.
+        lab.run_records(&name, OWN, &format!("--preferred-owner {node} --cpu 100m -- /bin/records {name} /data 3"));
+        writers.push(name);
+    }
+    lab.await_whole();
+    cut(&lab, node, &writers)?.1.into_iter().for_each(|took| all.add(took));
+    lab.boot(node);
+    let faults: Vec<String> = writers.iter().flat_map(|writer| lab.faults_of_volume(writer)).collect();
+    ensure!(faults.is_empty(), "{}", faults.join("; "));
+
+    let last = all.quantile_ms(1.0) / 1_000.0;
+    let [failover, receipt, steps, writes, bare_writes, all] =
+        [failover, receipt, steps, writes, bare_writes, all].map(|mut sample| sample.quantile_ms(0.5) / 1_000.0);
+    let [rate, bare_rate] = [writes, bare_writes].map(|seconds| f64::from(WRITES) / seconds);
+    let (kind, more, share) = (format!("{storages:?}").to_lowercase(), failover - receipt - steps, rate / bare_rate);
+    let text = format!(
+        "{kind}, medians of {times}: failover {failover:.2} s, which is {more:.2} s more than the receipt ({receipt:.2} s) and the \
+         steps by hand ({steps:.2} s); {rate:.0} synced writes a second, {share:.2} of {bare_rate:.0} by hand; {crowd} containers at \
+         once: median {all:.1} s, last {last:.1} s; no record lost"
+    );
+    let json = json!({
+        "figure": "volumes", "kind": kind, "times": times, "failover_s": failover, "receipt_s": receipt, "by_hand_s": steps,
+        "writes_per_s": rate, "by_hand_writes_per_s": bare_rate, "containers": crowd, "median_s": all, "last_s": last,
+    });
+    Ok(Figure::new(text, json))
+}

@@ -1,0 +1,109 @@
+//! The lab's Ceph: one monitor and one OSD from Debian 13, with authentication. They run outside the machines, in the lab's
+//! network of the storage. They see /proc read-only, and no /sys.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Mutex;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::network::{Network, OUTSIDE};
+use super::roots;
+use crate::processes::die_with_test;
+
+pub const POOL: &str = "containers";
+const FSID: &str = "5d2b3f0e-7c41-4a8e-9b1d-0a6c2e4f8b13";
+
+pub struct Ceph {
+    root: PathBuf,
+    /// Has the configuration, the keys and the data. The programs see it as /srv.
+    folder: PathBuf,
+    /// The monitor, and the OSD.
+    servers: Mutex<Vec<Child>>,
+}
+
+impl Ceph {
+    pub fn start(folder: &Path) -> Ceph {
+        let ceph = Ceph { root: roots::ceph(), folder: folder.join("ceph"), servers: Mutex::default() };
+        fs::create_dir_all(ceph.folder.join("osd")).expect("a folder");
+        let address = Network::Storage.address(OUTSIDE);
+        let config = format!(
+            "{}public_addr = {address}\nkeyring = /srv/keyring\nrun_dir = /srv\nlog_file = /srv/$name.log\n\
+             mon_cluster_log_file = /dev/null\ncrash_dir = /srv\nmon_data = /srv/mon\nosd_data = /srv/osd\n\
+             mon_data_avail_crit = 1\nosd_pool_default_size = 1\nosd_pool_default_pg_autoscale_mode = off\n\
+             bluestore_block_size = 21474836480\nosd_op_queue = wpq\nosd_memory_target = 1073741824\n",
+            Ceph::client_config()
+        );
+        fs::write(ceph.folder.join("ceph.conf"), config).expect("a file");
+        ceph.run(&format!(
+            "ceph-authtool -C /srv/keyring -g -n mon. --cap mon 'allow *'
+            ceph-authtool /srv/keyring -g -n client.admin --cap mon 'allow *' --cap osd 'allow *'
+            ceph-authtool /srv/keyring -g -n osd.0 --cap mon 'allow profile osd' --cap osd 'allow *'
+            monmaptool --create --addv a '[v2:{address}:3300,v1:{address}:6789]' --fsid {FSID} /srv/map
+            ceph-mon --mkfs -i a --monmap /srv/map --keyring /srv/keyring"
+        ));
+        ceph.serve("ceph-mon -f -i a");
+        ceph.run(&format!("ceph osd create {FSID}; ceph-osd -i 0 --mkfs --osd-uuid {FSID}"));
+        ceph.serve("ceph-osd -f -i 0");
+        ceph.run(&format!("ceph osd pool create {POOL} 8; rbd pool init {POOL}"));
+        ceph
+    }
+
+    /// Returns the configuration of a node.
+    pub fn client_config() -> String {
+        let address = Network::Storage.address(OUTSIDE);
+        format!("[global]\nfsid = {FSID}\nmon_host = [v2:{address}:3300,v1:{address}:6789]\n")
+    }
+
+    /// Returns the keyring of a node, with the rights that the manual names.
+    pub fn client_keyring(&self) -> String {
+        self.run(&format!("ceph auth get-or-create client.quorate mon 'profile rbd' osd 'profile rbd pool={POOL}'"))
+    }
+
+    fn command(&self, script: &str) -> Command {
+        let enter = r#"mount -t proc -o ro proc "$0/proc"; mount --bind "$1" "$0/srv"; exec chroot "$0" sh -ec "$2""#;
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-ec", enter]).args([&self.root, &self.folder]).arg(script);
+        command.env("CEPH_CONF", "/srv/ceph.conf").env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").stdin(Stdio::null());
+        command
+    }
+
+    /// Runs a script with the rights of Ceph's administrator, and returns its output.
+    #[track_caller]
+    pub fn run(&self, script: &str) -> String {
+        let output = self.command(script).output().expect("unshare starts");
+        assert!(output.status.success(), "{script}\n{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    fn serve(&self, program: &str) {
+        let mut server = self.command(&format!("exec {program}"));
+        server.stdout(Stdio::null()).stderr(File::create(self.folder.join("errors")).expect("a file"));
+        die_with_test(&mut server);
+        self.servers.lock().expect("nobody panics with it").push(server.spawn().expect("unshare starts"));
+    }
+
+    /// Stops or continues both servers.
+    pub fn signal(&self, signal: Signal) {
+        for server in self.servers.lock().expect("nobody panics with it").iter() {
+            kill_process(Pid::from_child(server), signal).expect("it lives");
+        }
+    }
+
+    /// Kills the OSD, and starts it again.
+    pub fn restart_osd(&self) {
+        let mut osd = self.servers.lock().expect("nobody panics with it").pop().expect("it runs");
+        osd.kill().and_then(|()| osd.wait()).expect("it ends");
+        self.serve("ceph-osd -f -i 0");
+    }
+}
+
+impl Drop for Ceph {
+    fn drop(&mut self) {
+        for server in self.servers.get_mut().into_iter().flatten() {
+            let _ = server.kill().and_then(|()| server.wait());
+        }
+        let _ = fs::remove_dir_all(self.folder.join("osd"));
+    }
+}

@@ -1,0 +1,174 @@
+//! A new cluster takes the place of one whose machines are all gone.
+
+use super::*;
+
+const MANUAL: &str = include_str!("../../../../docs/backups.md");
+const SQL: &str = "su postgres -c";
+/// Prints what tells this machine from all others.
+const IDENTITY: &str =
+    "cat /etc/machine-id /etc/hostname /etc/ssh/key; stat -c %a /etc/ssh/key; ls /etc/motd 2>&1 || true";
+
+/// Runs the `quoratectl backup` commands of one section of the manual.
+fn follow_manual(lab: &Lab, heading: &str) {
+    let section = MANUAL.split("\n## ").find(|section| section.starts_with(heading)).expect("the section");
+    let commands = section.split("```").nth(1).expect("commands").lines();
+    let commands: Vec<&str> = commands.filter_map(|line| line.strip_prefix("quoratectl ")).collect();
+    assert!(commands.len() >= 2, "{commands:?}");
+    for command in commands {
+        println!(
+            "{}",
+            said(
+                lab,
+                &command
+                    .split(" #")
+                    .next()
+                    .unwrap_or(command)
+                    .replace("password.txt", &lab.dir.join("password.txt").display().to_string())
+            )
+        );
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn postgres_comes_back_by_the_manual_after_all_members_and_the_storage_are_destroyed() {
+    let test = "backups::clusters::postgres_comes_back_by_the_manual_after_all_members_and_the_storage_are_destroyed";
+    if !has_tools(test, &["mmdebstrap"]) {
+        return;
+    }
+    let root = tests::vm_lab::roots::postgres();
+    namespaces::tell_with_disk(test, 1 << 30, |lab| {
+        let sql =
+            |lab: &Lab, query: &str| lab.inside("db", &["sh", "-c", &format!("cd /; {SQL} \"psql -Atc '{query}'\"")]);
+        lab.add_networks();
+        fs::create_dir(lab.dir.join("images")).expect("a folder");
+        lab.line(&format!("storage add images --loop {}/images", lab.dir.display()));
+        lab.line(&format!("template import debian --storage images --from {}", root.display()));
+        lab.line("service add sql --address lan --port 5432");
+        lab.line("container run db --template debian --storage images --network lan --service sql --stop-grace 5s --probe tcp:5432");
+        until_so("PostgreSQL answers", || sql(lab, "select 1").is_ok());
+        let furnish =
+            "mkdir -p /etc/ssh; head -c 32 /dev/urandom | base64 >/etc/ssh/key; chmod 600 /etc/ssh/key; rm /etc/motd";
+        script(lab, "db", &format!("{furnish}; cd /; {SQL} 'pgbench -qi' 2>&1"));
+        let (saved, address) = (script(lab, "db", IDENTITY), lab.addresses_of("db"));
+        let service = lab.line("service show sql")["service"]["directors"][0]["address"].take();
+        script(lab, "db", &format!("cd /; setsid {SQL} 'pgbench -R 100 -T 600' </dev/null >/dev/null 2>&1 &"));
+        let rows = |lab: &Lab| sql(lab, "select count(*) from pgbench_history").ok()?.trim().parse::<u64>().ok();
+        let acknowledged = until("it has committed", || rows(lab).filter(|rows| *rows > 100));
+
+        follow_manual(lab, "Protect a cluster");
+        let password = lab.line("backup target password")["password"].take();
+        tests::vm_lab::within(std::time::Duration::from_secs(300), "everything is saved", || {
+            lab.line("backup status")["coverage"].as_array()?.iter().all(|it| it["good"].is_object()).then_some(())
+        });
+        println!("{}", said(lab, "backup status"));
+
+        let lab = &lab.replace();
+        fs::create_dir(lab.dir.join("images")).expect("the new storage is empty");
+        fs::write(lab.dir.join("password.txt"), password.as_str().expect("text")).expect("written");
+        follow_manual(lab, "Restore a whole cluster");
+        assert!(until("PostgreSQL answers again", || rows(lab)) >= acknowledged);
+        let balanced = "select (select sum(abalance) from pgbench_accounts) = (select sum(delta) from pgbench_history)";
+        assert_eq!(sql(lab, balanced).as_deref(), Ok("t\n"));
+        script(
+            lab,
+            "db",
+            &format!("cd /; {SQL} '/usr/lib/postgresql/*/bin/pg_amcheck --install-missing --heapallindexed postgres'"),
+        );
+        assert_eq!((script(lab, "db", IDENTITY), lab.addresses_of("db")), (saved, address));
+        assert_eq!(lab.line("service show sql")["service"]["directors"][0]["address"], service);
+        assert_eq!(number(&lab.line("backup target list")["targets"][0]["schedule"]["everyMs"]), 86_400_000);
+    });
+}
+
+/// Runs containers with a group, a shared disk and an address on the storage `kept`, and one that is stopped.
+fn populate(lab: &Lab, kept: &str) -> Vec<std::net::IpAddr> {
+    lab.add_networks();
+    lab.line(&format!("storage add kept {kept}"));
+    import_shell(lab);
+    lab.line("template sync shell --storage kept");
+    lab.line("group add shop --prefer node-5");
+    lab.line("disk add data --storage kept --size 64MiB");
+    run(lab, "web", "--storage kept --network lan --group shop --shared-disk data=/srv");
+    run(lab, "cache", "--storage kept --group shop --after web");
+    run(lab, "idle", "--storage kept");
+    lab.await_holder("data", "web");
+    ["web", "cache", "idle"]
+        .iter()
+        .for_each(|name| drop(script(lab, name, &format!("echo {name} >/etc/changed; sync"))));
+    script(lab, "web", "echo disk >/srv/file; sync");
+    lab.line("container stop idle --wait");
+    lab.addresses_of("web")
+}
+
+fn assert_populated(lab: &Lab, address: &[std::net::IpAddr]) {
+    lab.await_holder("data", "web");
+    assert_eq!(script(lab, "web", "cat /etc/changed /srv/file"), "web\ndisk\n");
+    until_so("cache runs", || lab.containers(&["cache".into()])[0].running);
+    assert_eq!(script(lab, "cache", "cat /etc/changed"), "cache\n");
+    assert_eq!(lab.addresses_of("web"), address);
+    assert_eq!(lab.line("container show idle")["container"]["state"], "CONTAINER_STATE_STOPPED");
+    lab.line("container start idle --wait");
+    assert_eq!(script(lab, "idle", "cat /etc/changed"), "idle\n");
+    run(lab, "new", "--storage kept");
+}
+
+#[test]
+fn new_cluster_adopts_what_the_old_one_left() {
+    let test = "backups::clusters::new_cluster_adopts_what_the_old_one_left";
+    if !has_tools(test, &[]) {
+        return;
+    }
+    namespaces::tell_with_reflinks(test, |lab| {
+        let address = populate(lab, "--loop /mnt --size 64MiB");
+        until_so("the definitions are written", || {
+            let files = fs::read_dir("/mnt/containers").expect("a folder").flatten();
+            let texts: Vec<String> = files.flat_map(|file| fs::read_to_string(file.path())).collect();
+            let stopped =
+                |text: &&String| serde_json::from_str::<Value>(text).is_ok_and(|it| it["stopped"] == json!(["idle"]));
+            texts.len() == 3 && texts.iter().filter(stopped).count() == 1
+        });
+
+        let lab = &lab.replace();
+        lab.line("storage add kept --loop /mnt --size 64MiB");
+        refused(lab, "storage adopt kept", "--old-cluster-is-off");
+        assert_eq!(lab.line("container list")["containers"], json!([]));
+        let adopted = said(lab, "storage adopt kept --old-cluster-is-off");
+        assert!(adopted.contains("shop no longer has the owners node-5"), "{adopted}");
+        assert_populated(lab, &address);
+        assert!(said(lab, "storage adopt kept").contains("no other cluster has left"));
+    });
+}
+
+#[test]
+#[ignore = "long"]
+fn groups_disks_and_stopped_containers_come_back_beside_the_old_files() {
+    let test = "backups::clusters::groups_disks_and_stopped_containers_come_back_beside_the_old_files";
+    if !has_tools(test, &[]) {
+        return;
+    }
+    namespaces::tell_with_reflinks(test, |lab| {
+        fs::create_dir("/mnt/kept").expect("a folder");
+        let address = populate(lab, "--directory /mnt/kept");
+        add_vault(lab);
+        lab.line("disk add unused --storage kept --size 64MiB");
+        lab.line("backup now");
+        // Another cluster has a newer backup of a container with the same name and id.
+        let path = format!("/run/quorate-backup/c{}", lab.containers(&["web".into()])[0].id);
+        let saved = format!(
+            "mount -t tmpfs run /run; mkdir -p {path}; cd {path}; touch file; restic --no-cache -q -r {VAULT} backup ."
+        );
+        let mut other = Command::new("unshare");
+        other.args(["--mount", "sh", "-ec", &format!("{saved} --host web --tag quorate,container,cluster=other")]);
+        assert!(other.env("RESTIC_PASSWORD", PASSWORD).status().expect("unshare runs").success());
+
+        let lab = &lab.replace();
+        add_vault(lab);
+        refused(lab, "backup restore-cluster", "--old-cluster-is-off");
+        let restored = said(lab, "backup restore-cluster --old-cluster-is-off");
+        assert!(restored.contains("disk unused is empty"), "{restored}");
+        assert_populated(lab, &address);
+        refused(lab, "backup restore cache --path /etc/changed --replace", "another cluster's cache");
+        assert_eq!(said(lab, "backup restore-cluster --old-cluster-is-off").matches("exists already").count(), 3);
+    });
+}

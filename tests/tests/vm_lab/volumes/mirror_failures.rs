@@ -1,0 +1,163 @@
+//! The failures of a mirror that the short run does not show: the rows of the table in docs/design/volumes.md.
+
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use tests::vm_lab::{THIRD, hold};
+
+use super::*;
+
+fn run_on_first(lab: &VmLab, options: &str) {
+    lab.run_writer("web", OWN, &format!("--preferred-owner node-1 --restart always:100/1h {options}"));
+    lab.await_whole();
+}
+
+#[track_caller]
+fn await_alarm(lab: &VmLab, words: &str) {
+    within(PATIENCE, words, || lab.ctl("cluster status").contains(words).then_some(()));
+}
+
+/// Returns the longest time without a record, from `since` until five more have come.
+fn stall(lab: &VmLab, since: Instant) -> Duration {
+    lab.records.first("web", |ack| ack.at > since + Duration::from_secs(1));
+    lab.records.more("web", 5);
+    let acks = lab.records.acks("web");
+    acks.windows(2).filter(|pair| pair[1].at > since).map(|pair| pair[1].at - pair[0].at).max().unwrap_or_default()
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn writer_goes_on_without_its_peer_its_link_or_a_member() {
+    with_own(Storages::Mirror, |lab| {
+        lab.node("node-1")
+            .run("modprobe drbd; mkdir -p /run/lock; drbdsetup new-resource theirs; drbdsetup new-minor theirs 0 0");
+        run_on_first(lab, "");
+        let cut = Instant::now();
+        lab.node("node-2").power_off();
+        println!("the secondary has died: writes stood for {:.1?}", stall(lab, cut));
+        await_alarm(lab, "web has only one current copy, on node-1");
+        lab.boot("node-2");
+        lab.await_whole();
+
+        let cut = Instant::now();
+        lab.node("node-2").cut(&[Network::Storage]);
+        println!("the link has broken: writes stood for {:.1?}", stall(lab, cut));
+        lab.restart_agent("node-1");
+        lab.node("node-2").heal(&[Network::Storage]);
+        lab.await_whole();
+
+        lab.signal_members(2..3, Signal::STOP);
+        hold(10);
+        assert_eq!(lab.records.more("web", 5).epoch, 1);
+        lab.signal_members(2..3, Signal::CONT);
+        assert_eq!(lab.events("mirror-degraded").len(), 2);
+
+        // The primary loses only the members.
+        lab.node("node-1").cut(&[Network::Heartbeats]);
+        lab.records.first("web", |ack| ack.epoch > 1);
+        lab.node("node-1").heal(&[Network::Heartbeats]);
+        lab.await_node("node-1");
+        assert_eq!(lab.faults_of_volume("web"), NO_FAULTS);
+        assert_says(&lab.node("node-1").run("drbdsetup show theirs"), "minor 0");
+    });
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn writer_freezes_while_no_majority_can_leave_it_alone() {
+    with_own(Storages::Mirror, |lab| {
+        run_on_first(lab, "--on-quorum-loss keep");
+        lab.signal_members(0..2, Signal::STOP);
+        hold(10);
+        lab.records.more("web", 5);
+        lab.node("node-2").cut(&[Network::Storage]);
+        hold(3);
+        let frozen = lab.records.acks("web").len();
+        hold(10);
+        assert_eq!(lab.records.acks("web").len(), frozen);
+        lab.signal_members(0..2, Signal::CONT);
+        assert_eq!(lab.records.more("web", 5).epoch, 1);
+        lab.node("node-2").heal(&[Network::Storage]);
+        assert_eq!(lab.faults_of_volume("web"), NO_FAULTS);
+    });
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn stale_or_unproven_copy_is_promoted_only_by_an_operators_word() {
+    with_own(Storages::Mirror, |lab| {
+        let cut_both = || NODES.iter().for_each(|node| lab.node(node).power_off());
+        let waits = |words: &str| {
+            await_alarm(lab, words);
+            let before = lab.records.acks("web").len();
+            hold(10);
+            assert_eq!(lab.records.acks("web").len(), before, "{words}");
+        };
+        run_on_first(lab, "");
+        cut_both();
+        NODES.iter().for_each(|node| lab.boot(node));
+        lab.records.more("web", 5);
+        lab.await_whole();
+
+        // The only current copy dies. The stale one returns first, and the current one needs nobody.
+        let (current, stale) = (lab.node_of("web"), other(lab.node_of("web")));
+        lab.node(stale).power_off();
+        await_alarm(lab, "only one current copy");
+        lab.records.more("web", 20);
+        lab.node(current).power_off();
+        lab.boot(stale);
+        waits("web has no copy that is known to be up to date");
+        assert_says(&lab.ctl("container why web"), "stale");
+        lab.node(stale).power_off();
+        lab.boot(current);
+        lab.records.more("web", 5);
+        lab.boot(stale);
+        lab.await_whole();
+
+        cut_both();
+        lab.boot(stale);
+        waits("--accept-data-loss");
+        lab.ctl(&format!("storage promote --container web --node {stale} --accept-data-loss"));
+        lab.records.more("web", 5);
+        lab.boot(current);
+        assert_eq!(lab.faults_of_volume("web"), NO_FAULTS);
+    });
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn failing_disk_costs_its_copy_and_no_record() {
+    with_own(Storages::Mirror, |lab| {
+        run_on_first(lab, "");
+        for (node, epoch) in [("node-2", 1), ("node-1", 2)] {
+            lab.fail_disk(node);
+            await_alarm(lab, &format!("only one current copy, on {}", other(node)));
+            lab.records.first("web", |ack| ack.epoch == epoch);
+            assert_eq!((lab.records.more("web", 10).epoch, lab.node_of("web")), (epoch, other(node)));
+            lab.node(node).power_off();
+            lab.boot(node);
+            lab.await_whole();
+        }
+        assert_eq!(lab.faults_of_volume("web"), NO_FAULTS);
+    });
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn copies_follow_a_move_and_are_made_anew_for_a_node_that_is_gone() {
+    with_lab(&Options { storages: Storages::Mirror, has_third: true, ..Options::default() }, |lab| {
+        run_on_first(lab, "--preferred-owner node-2");
+        assert_eq!(lab.usable_copies("web"), NODES);
+        lab.ctl(&format!("container move web --to {THIRD} --wait"));
+        assert_eq!(lab.usable_copies("web"), ["node-1", THIRD]);
+        within(PATIENCE, "the old copy is removed", || {
+            lab.node("node-2").run("ls /srv/own/copies/*").is_empty().then_some(())
+        });
+
+        let epoch = lab.records.more("web", 5).epoch;
+        lab.node(THIRD).power_off();
+        lab.records.first("web", |ack| ack.epoch > epoch);
+        within(PATIENCE, "node-2 has a new copy", || (lab.usable_copies("web") == NODES).then_some(()));
+        assert_eq!(lab.faults_of_volume("web"), NO_FAULTS);
+    });
+}
