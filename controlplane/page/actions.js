@@ -1,8 +1,8 @@
-// The actions that each object offers in its present state. Each shows its plan first, then its progress.
+// The actions that each object offers in its present state. Each shows first what it will do, then its progress.
 
 import { call, requestId } from './api.js';
 import { h } from './dom.js';
-import { live, mayOperate } from './live.js';
+import { live, mayOperate, refresh } from './live.js';
 import { badge, link, prose, quiet, table, trouble } from './parts.js';
 import { Dialog, followMoves, planned } from './plan.js';
 import { capital, count, span } from './words.js';
@@ -68,6 +68,35 @@ export function nodeActions({ name: node, intent }) {
     ['Uncordon', intent === 'NODE_INTENT_CORDONED', () => act(`Uncordon ${node}`, () => ({ uncordon: { node } }), 'It takes containers again.')],
     ['What if it fails?', true, () => whatIf(node)],
   ]);
+}
+
+/** @param {string} target @param {boolean} hasBackup @param {string} [container] Unset for all. */
+export function backupActions(target, hasBackup, container) {
+  const request = { target, containers: container ? [container] : [] };
+  return buttons([
+    ['Back up now', true, () => order(`Back up ${container ?? 'everything'} to ${target}`,
+      'A running container is paused briefly for its backup.', (requestId) => call('POST /v1/backups:start', { requestId, ...request }))],
+    ['Verify', hasBackup, () => order(`Verify ${container ?? 'all running containers'} on ${target}`,
+      'The newest backup is restored as a copy without networks, which must start and pass its probes. The copy is then deleted.',
+      (requestId) => call('POST /v1/backups:verify', { requestId, ...request }))],
+  ]);
+}
+
+/** @param {Api.Run} it */
+export const runActions = ({ number: run, work }) => buttons([
+  ['Cancel', true, () => order(`Cancel run ${run}`, `The ${work} ends, and counts as failed.`, (requestId) => call('POST /v1/runs:cancel', { requestId, run }))],
+]);
+
+/** Confirms and sends a request that has no plan. The page shows its progress.
+ * @param {string} title @param {string} meaning @param {(requestId: string) => Promise<unknown>} send */
+function order(title, meaning, send) {
+  const [dialog, id] = [new Dialog(title), requestId()];
+  const draw = (/** @type {Child} */ remark) => dialog.show([h('p', {}, meaning), remark], confirm, 'Close');
+  function confirm() {
+    dialog.show(quiet('Sending…'), false, 'Close');
+    send(id).then(() => dialog.signal.aborted || dialog.element.close(), (problem) => draw(trouble(problem))).then(refresh);
+  }
+  draw('');
 }
 
 /**

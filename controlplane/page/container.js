@@ -1,12 +1,14 @@
-// The page of a container: its state and the reason, its history and figures, its log, console and manifest.
+// The page of a container: its state and the reason, its history, figures and backups, its log, console and manifest.
 
 import { containerActions } from './actions.js';
 import { call } from './api.js';
+import { containerCards, smearedBadge } from './backups.js';
 import { figures } from './charts.js';
 import { h } from './dom.js';
 import { lazily, mayOperate } from './live.js';
 import { logs } from './logs.js';
 import { manifest } from './manifest.js';
+import { copies, withCopies } from './mirrors.js';
 import { objectPage } from './object.js';
 import { badge, card, facts, link, links, prose, quiet, table, timeline } from './parts.js';
 import { terminal } from './terminal.js';
@@ -16,6 +18,7 @@ import { bytes, containerState, cores, count, sentence, word } from './words.js'
 
 /** @type {Record<string, string>} Reason why a candidate lost, by the first field of its score that differs. */
 const LOST_BY = {
+  'copies-lacking': 'It would need a copy of the files first.',
   standby: 'It is a standby node.',
   flapping: 'It fell silent several times lately.',
   'preferred-tier': 'The container prefers other nodes.',
@@ -29,6 +32,8 @@ const LOST_BY = {
 export function containerPage(route) {
   const container = route.name;
   const usage = lazily(() => call('GET /v1/containers:usageHistory', { container }), 5000);
+  let name = '';
+  const backups = containerCards(container, () => name);
   /** @type {Element | undefined} The log or the terminal, which keeps itself current. */
   let streaming;
   return async () => {
@@ -39,8 +44,9 @@ export function containerPage(route) {
       !tab && call('GET /v1/events', { last: 30, filter: { container } }),
     ]);
     if (!it?.spec) return '';
+    name = it.spec.name;
     const head = {
-      state: containerState(it.state, Boolean(it.unready)),
+      state: withCopies(containerState(it.state, Boolean(it.unready)), it.mirror),
       detail: [it.assignment && ['on ', link('nodes', it.assignment.node)], it.upkeep?.hold && [' ', badge(['on hold', 'warn'])]],
       actions: containerActions(it),
       tabs: mayOperate() ? ['logs', 'console', 'manifest'] : ['manifest'],
@@ -48,7 +54,8 @@ export function containerPage(route) {
     if (tab === 'logs' || tab === 'console') streaming ??= (tab === 'logs' ? logs : terminal)(container, route.signal);
     if (!why || !history) return objectPage(route, head, streaming ?? manifest(route, it.spec));
     return objectPage(route, head, h('div.columns', {},
-      h('div', {}, reason(why), figures(usage(), it.spec.resources), card('History', timeline(history.events))),
+      h('div', {}, it.mirror && card('Copies', copies(it.mirror)), reason(why), figures(usage(), it.spec.resources),
+        backups.map((draw) => draw()), card('History', timeline(history.events))),
       h('div', {}, card('Facts', details(it, it.spec)),
         Object.keys(it.spec.annotations).length > 0 && card('Annotations', facts(Object.entries(it.spec.annotations))))));
   };
@@ -68,7 +75,7 @@ function choices({ candidates, chosen, examples, rejections, feasible }) {
   const rows = candidates.map(({ node, score }) => {
     const left = Number(score.find((field) => field.name === 'memory-headroom-permille')?.value ?? 0) / 10;
     if (node === chosen) return [link('nodes', node), badge(['chosen', 'good']), `${Math.round(left)} % of its memory stays free.`];
-    const differs = score.find((field, at) => field.value !== candidates[0].score[at]?.value);
+    const differs = score.find(({ name, value }) => value !== candidates[0].score.find((best) => best.name === name)?.value);
     return [link('nodes', node), badge(['possible', 'idle']), differs ? LOST_BY[differs.name] ?? `It ranks lower by ${differs.name}.` : 'It is as good; the tie went to the other.'];
   });
   for (const { rule, nodes } of rejections) {
@@ -98,7 +105,7 @@ function details(it, spec) {
     ['Last end', it.lastEnd],
     ['On hold', it.upkeep?.hold],
     ['Changes', it.runsAs && 'wait for the next start'],
-    ['Snapshots', it.snapshots.map((snapshot) => snapshot.name).join(', ')],
+    ['Snapshots', it.snapshots.map(({ name, smeared }, at) => [at ? ', ' : '', name, smeared && [' ', smearedBadge()]])],
     ['Command', spec.command.length > 0 && h('code', {}, spec.command.join(' '))],
   ]);
 }

@@ -1,8 +1,9 @@
 // The kinds of objects, as one table. An entry gives a kind its list, and its page unless it has one of its own.
 
-import { groupActions } from './actions.js';
+import { backupActions, groupActions } from './actions.js';
 import { call } from './api.js';
 import { h } from './dom.js';
+import { copies, degraded, mirrorTable, withCopies } from './mirrors.js';
 import { badge, link, links, memoryBar, prose, table } from './parts.js';
 import { bytes, containerState, count, memberState, nodeState, sentence, span, word } from './words.js';
 /** @import { Child } from './dom.js' */
@@ -18,7 +19,7 @@ import { bytes, containerState, count, memberState, nodeState, sentence, span, w
  * @property {(it: T, cluster: Cluster) => [string, Tone]} state
  * @property {Record<string, (it: T) => Child>} columns Shown in the list and on the page.
  * @property {(it: T, cluster: Cluster) => [string, Child][]} [facts] Shown on the page.
- * @property {(it: T) => [string, Child][]} [cards] Further sections of the page, by title.
+ * @property {(it: T) => [string, Child][]} [cards] Further sections of the page, by title; empty ones are left out.
  * @property {(it: T) => Child} [actions]
  * @property {string[]} [events] Kinds of the events that name such an object; any if unset.
  * @property {(it: T) => object} [spec] Returns the fields that a manifest gives.
@@ -30,7 +31,7 @@ const kind = (kind) => kind;
 /** Returns the items of all pages.
  * @template {{page?: Api.PageReply}} R @template T
  * @param {(request: {page: Api.PageRequest}) => Promise<R>} ask @param {(reply: R) => T[]} items */
-async function pages(ask, items) {
+export async function pages(ask, items) {
   const all = [];
   let token = '';
   do {
@@ -63,6 +64,28 @@ function serviceState({ directors, members }) {
 
 /** @type {Record<string, Tone>} */
 const DISK_TONES = { held: 'good', free: 'idle', failed: 'bad', blocked: 'bad' };
+
+const STORAGE_KINDS = /** @type {const} */ (['directory', 'local', 'loop', 'mirror', 'rbd']);
+
+/** @param {Api.Storage} it @returns {[string, Tone]} */
+function storageState({ name, nodesLost }) {
+  const [text, tone] = unlessOn(nodesLost, 'lost', 'usable');
+  const lacking = degraded().filter((it) => it.storage === name).length;
+  return lacking ? [`${text}, ${count(lacking, 'volume lacks', 'volumes lack')} a copy`, 'warn'] : [text, tone];
+}
+
+/** @param {Api.BackupTarget} it @returns {[string, Tone]} */
+function targetState({ overdue, fault, failing, schedule }) {
+  if (overdue || fault) return [overdue ? 'overdue' : 'upkeep failed', 'bad'];
+  if (failing) return ['failing', 'warn'];
+  return Number(schedule?.everyMs) ? ['scheduled', 'good'] : ['on request', 'idle'];
+}
+
+/** @param {string | undefined} ms */
+const period = (ms = '0') => ms !== '0' && span(ms);
+/** Returns the `keep` fields that are set, as `7 daily, 4 weekly`. @param {Api.BackupSchedule | undefined} schedule */
+const retention = (schedule) => Object.entries(schedule ?? {}).filter(([key, number]) => key.startsWith('keep') && number)
+  .map(([key, number]) => `${number} ${key === 'keepLast' ? 'newest' : key.slice(4).toLowerCase()}`).join(', ');
 
 /** @type {Record<string, Kind<any>>} */
 export const KINDS = {
@@ -113,10 +136,11 @@ export const KINDS = {
     one: 'disk',
     all: () => pages((page) => call('GET /v1/disks', page), (reply) => reply.disks),
     get: async (disk) => (await call('GET /v1/disks/{disk}', { disk })).disk,
-    state: (/** @type {Api.Disk} */ it) => [word(it.state), DISK_TONES[word(it.state)] ?? 'busy'],
+    state: (/** @type {Api.Disk} */ it) => withCopies([word(it.state), DISK_TONES[word(it.state)] ?? 'busy'], it.mirror),
     columns: { Holder: (it) => link('containers', it.holder), Place: (it) => it.device || link('storages', it.storage), Mode: (it) => word(it.mode) },
     facts: (it) => [['Now', prose(it.text)], ['Snapshots', it.snapshots.map(({ name }) => name).join(', ')]],
-    cards: ({ members }) => [
+    cards: ({ members, mirror }) => [
+      ['Copies', mirror && copies(mirror)],
       ['Containers', table(['Name', 'Node', 'Rank', 'Note'],
         members.map((it) => [link('containers', it.container), link('nodes', it.node), it.rank, prose(it.text)]))],
     ],
@@ -137,18 +161,28 @@ export const KINDS = {
     one: 'storage',
     all: () => pages((page) => call('GET /v1/storages', page), (reply) => reply.storages),
     get: async (storage) => (await call('GET /v1/storages/{storage}', { storage })).storage,
-    state: (/** @type {Api.Storage} */ it) => unlessOn(it.nodesLost, 'lost', 'usable'),
+    state: storageState,
     columns: {
-      Kind: (it) => (it.local ? 'local' : it.loop ? 'loop' : 'directory'),
-      Path: (it) => (it.local ?? it.loop ?? it.directory)?.path,
+      Kind: (it) => STORAGE_KINDS.find((name) => it[name]),
+      Path: (it) => (it.local ?? it.loop ?? it.directory ?? it.mirror)?.path,
+      Pool: (it) => it.rbd?.pool,
       Containers: (it) => it.containers,
     },
-    facts: ({ checks }) => checks.map((it) => [it.remedy ? 'Warning' : 'Safety', prose(it.remedy ? `${it.measured}; ${it.remedy}` : it.measured)]),
-    cards: ({ findings }) => [['As the nodes find it', table(['Node', 'Free', 'Size', 'Sync within', 'Fault'],
-      [...findings].sort((one, other) => Number(one.usable) - Number(other.usable)).slice(0, 50)
-        .map((it) => [link('nodes', it.node), bytes(it.bytesFree), bytes(it.bytesTotal), span(it.latencyMs), it.fault]))]],
+    facts: ({ checks, mirror, rbd }) => [
+      ['Ports', mirror && `from ${mirror.firstPort}`],
+      ['Lost copies', mirror && `are replaced after ${span(mirror.replaceAfterMs)}`],
+      ['Ceph user', rbd && `client.${rbd.user}`],
+      ...checks.map(/** @returns {[string, Child]} */ (it) =>
+        [it.remedy ? 'Warning' : 'Safety', prose(it.remedy ? `${it.measured}; ${it.remedy}` : it.measured)]),
+    ],
+    cards: ({ findings, mirror, mirrors }) => [
+      ['Copies', mirror && mirrorTable(mirrors, 50)],
+      ['As the nodes find it', table(['Node', 'Free', 'Size', 'Sync within', 'Fault'],
+        [...findings].sort((one, other) => Number(one.usable) - Number(other.usable)).slice(0, 50)
+          .map((it) => [link('nodes', it.node), bytes(it.bytesFree), bytes(it.bytesTotal), span(it.latencyMs), it.fault]))],
+    ],
     events: ['storage-registered', 'storage-marked', 'storage-lost', 'storage-back'],
-    spec: ({ name, directory, local, loop }) => ({ name, directory, local, loop }),
+    spec: ({ name, directory, local, loop, mirror, rbd }) => ({ name, directory, local, loop, mirror, rbd }),
   }),
   networks: kind({
     one: 'network',
@@ -175,5 +209,26 @@ export const KINDS = {
     ],
     events: ['template-registered', 'template-brought', 'template-not-brought'],
     spec: ({ registeredRevision, missingOn, damagedOn, unknownOn, ...given }) => given,
+  }),
+  backups: kind({
+    one: 'backup target',
+    all: async () => (await call('GET /v1/backupTargets')).targets,
+    state: targetState,
+    columns: {
+      Address: (it) => it.address,
+      Schedule: ({ schedule: it }) => it && period(it.everyMs) && `every ${span(it.everyMs)}${it.at && `, from ${it.at} UTC`}`,
+      Covered: (it) => it.covered,
+      Overdue: (it) => it.overdue || '',
+      Fault: (it) => it.fault && prose(it.fault),
+    },
+    facts: ({ schedule: it }) => [
+      ['Keeps', retention(it) || 'all backups'],
+      ['Verifies every', period(it?.verifyEveryMs)],
+      ['Longest pause', period(it?.pauseMaxMs)],
+      ['Alarm after', period(it?.alarmAfterMs)],
+    ],
+    actions: (it) => backupActions(it.name, it.covered + it.overdue > 0),
+    events: ['backup-target-changed', 'backup-target-removed', 'backup-done', 'backup-failed', 'backup-verified', 'backup-verify-failed', 'run-interrupted', 'run-done', 'run-failed'],
+    spec: ({ name, address, schedule }) => ({ name, address, schedule }),
   }),
 };

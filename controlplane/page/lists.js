@@ -2,6 +2,7 @@
 
 import { call } from './api.js';
 import { h } from './dom.js';
+import { degradedCard, degradedOf, withCopies } from './mirrors.js';
 import { badge, link, prose, table, timeline } from './parts.js';
 import { bytes, capital, containerState, count } from './words.js';
 /** @import { Child, Children } from './dom.js' */
@@ -13,7 +14,7 @@ export const CONTAINER_HEADINGS = ['Name', 'State', 'Node', 'Memory', 'Template'
 
 /** @param {Api.ContainerBrief} it @returns {Children} */
 export function containerRow(it) {
-  const state = badge(containerState(it.state, it.troubled));
+  const state = badge(withCopies(containerState(it.state, it.troubled), degradedOf(it.name)));
   return [link('containers', it.name), state, link('nodes', it.node), bytes(it.memoryBytes), link('templates', it.template), it.text && prose(it.text)];
 }
 
@@ -31,13 +32,14 @@ export function pager(route, total) {
     step('Next', offset + PAGE_SIZE, offset + PAGE_SIZE >= total));
 }
 
-/** @param {Route} route @param {string} detail @param {Child} content @param {number} total */
-function listPage(route, detail, content, total) {
+/** @param {Route} route @param {string} detail @param {Child} content @param {number} total @param {Child} [above] */
+function listPage(route, detail, content, total, above) {
   const oninput = (/** @type {{target: HTMLInputElement}} */ event) => route.set({ filter: event.target.value, from: '' });
   const props = { type: 'search', id: 'filter', placeholder: 'Filter', 'aria-label': `Filter ${route.kind}`, 'aria-keyshortcuts': '/' };
   return [
     h('header.title', {}, h('div', {}, h('h1', {}, capital(route.kind)), h('p.quiet', {}, detail)),
       h('input', { ...props, value: route.query.get('filter') ?? '', oninput })),
+    above,
     h('section.card', {}, content, pager(route, total)),
   ];
 }
@@ -47,14 +49,15 @@ export const containerList = (route) => async () => {
   const text = route.query.get('filter') ?? '';
   const { containers, total } = await call('GET /v1/containers:search', { text, offset: offsetOf(route), size: PAGE_SIZE });
   const empty = text ? 'No name, node, template or state matches.' : 'No containers yet. quoratectl container run makes one.';
-  return listPage(route, `${count(total, 'container')}, those in trouble first`, table(CONTAINER_HEADINGS, containers.map(containerRow), empty), total);
+  const rows = table(CONTAINER_HEADINGS, containers.map(containerRow), empty);
+  return listPage(route, `${count(total, 'container')}, those in trouble first`, rows, total, !text && degradedCard());
 };
 
 /** @param {Kind<any>} kind @returns {View} */
 export const objectList = (kind) => (route) => async (picture) => {
   const text = (route.query.get('filter') ?? '').trim().toLowerCase();
   const cluster = await picture;
-  const all = (await kind.all(cluster)).filter((it) => it.name.includes(text) || kind.state(it, cluster)[0] === text);
+  const all = (await kind.all(cluster)).filter((it) => it.name.includes(text) || kind.state(it, cluster)[0].split(', ').includes(text));
   const rank = (/** @type {any} */ it) => ['warn', 'bad'].indexOf(kind.state(it, cluster)[1]);
   const shown = all.sort((one, other) => rank(other) - rank(one)).slice(offsetOf(route), offsetOf(route) + PAGE_SIZE);
   const columns = Object.values(kind.columns);

@@ -27,6 +27,7 @@ const SECTIONS = ['', 'containers', 'nodes', 'events', ...Object.keys(KINDS).fil
 
 /** Views that the overview does not need. They are fetched after it, so that they still open when this member has died. */
 const LATER = {
+  backups: () => import('./backups.js'),
   container: () => import('./container.js'),
   lists: () => import('./lists.js'),
   node: () => import('./node.js'),
@@ -63,6 +64,8 @@ function viewOf({ kind, name }) {
   if (kind === 'containers' && name) return loaded(LATER.container().then((it) => it.containerPage));
   if (kind === 'containers') return loaded(LATER.lists().then((it) => it.containerList));
   if (kind === 'nodes' && name) return loaded(LATER.node().then((it) => it.nodePage));
+  if (kind === 'backups' && name) return loaded(LATER.backups().then((it) => it.targetPage));
+  if (kind === 'storages' && name) return loaded(LATER.backups().then((it) => it.storagePage));
   if (kind === 'events') return loaded(LATER.lists().then((it) => it.eventList));
   if (!Object.hasOwn(KINDS, kind)) return overview;
   return loaded(name ? LATER.object().then((it) => it.genericPage(KINDS[kind])) : LATER.lists().then((it) => it.objectList(KINDS[kind])));

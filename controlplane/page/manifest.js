@@ -17,7 +17,7 @@ const UNITS = [[/Bytes$/, { TiB: 2 ** 40, GiB: 2 ** 30, MiB: 2 ** 20, KiB: 1024,
 
 /** @param {Route} route @param {object} spec */
 export function manifest({ kind, name }, spec) {
-  const text = `${lines({ [kind]: [spec] }).join('\n')}\n`;
+  const text = `${lines({ [kind === 'backups' ? 'backupTargets' : kind]: [spec] }).join('\n')}\n`;
   const save = () => {
     const href = URL.createObjectURL(new Blob([text], { type: 'application/yaml' }));
     Object.assign(document.createElement('a'), { href, download: `${name}.yaml` }).click();
@@ -39,7 +39,7 @@ function lines(message) {
     if (value && (key === 'ping' || key === 'boot')) return [`${key}: {}`];
     if (typeof value === 'object') return indented(key, lines(value));
     const text = scalar(key, value);
-    return text ? [`${key}: ${text}`] : [];
+    return text ? [`${plain(key)}: ${text}`] : [];
   });
 }
 

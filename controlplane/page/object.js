@@ -7,6 +7,7 @@ import { address, badge, card, facts, timeline } from './parts.js';
 import { capital } from './words.js';
 /** @import { Child } from './dom.js' */
 /** @import { Kind } from './kinds.js' */
+/** @import { Cluster } from './live.js' */
 /** @import { Route, View } from './main.js' */
 /** @import { Tone } from './words.js' */
 
@@ -29,9 +30,14 @@ export function objectPage(route, { state, detail, actions, tabs }, content) {
   ];
 }
 
-/** @param {Kind<any>} kind @returns {View} */
-export const genericPage = (kind) => (route) => async (picture) => {
-  const cluster = await picture;
+/** @param {Kind<any>} kind @param {(route: Route) => (() => Child)[]} [open] Returns what draws further cards. @returns {View} */
+export const genericPage = (kind, open) => (route) => {
+  const cards = open?.(route) ?? [];
+  return async (picture) => drawPage(kind, route, await picture, cards);
+};
+
+/** @param {Kind<any>} kind @param {Route} route @param {Cluster} cluster @param {(() => Child)[]} cards */
+async function drawPage(kind, route, cluster, cards) {
   const { name } = route;
   const it = kind.get ? await kind.get(name) : (await kind.all(cluster)).find((one) => one.name === name);
   if (!it) throw new Problem({ reason: 'not-found', detail: `there is no ${kind.one} ${name}` });
@@ -40,7 +46,7 @@ export const genericPage = (kind) => (route) => async (picture) => {
   const { events } = await call('GET /v1/events', { last: 1000, filter: { kinds: kind.events } });
   const columns = Object.entries(kind.columns).map(([label, cell]) => /** @type {[string, Child]} */ ([label, cell(it)]));
   return objectPage(route, head, h('div.columns', {},
-    h('div', {}, kind.cards?.(it).map(([title, content]) => card(title, content)),
+    h('div', {}, cards.map((draw) => draw()), kind.cards?.(it).map(([title, content]) => content && card(title, content)),
       card('History', timeline(events.filter((event) => event.text.split(/[^\w-]+/).includes(name)).slice(-30)))),
     h('div', {}, card('Facts', facts([...columns, ...kind.facts?.(it, cluster) ?? []])))));
-};
+}

@@ -3,6 +3,7 @@
 import { call } from './api.js';
 import { h } from './dom.js';
 import { lazily, live } from './live.js';
+import { degradedCard, degradedOf, withCopies } from './mirrors.js';
 import { address, badge, card, link, mark, memoryBar, prose, quiet, timeline } from './parts.js';
 import { judge } from './verdict.js';
 import { bytes, capital, containerState, count, memberState, nodeState, some } from './words.js';
@@ -29,7 +30,8 @@ export function overview() {
         h('header', {}, mark(tone), h('div', {}, h('h1', {}, headline), h('p', {}, detail))),
         findings.length > 0 && h('ul.findings', { 'aria-label': 'What is wrong' }, findings.slice(0, 20).map(finding))),
       h('div.columns', {},
-        h('div', {}, nodes(cluster), card('Latest events', timeline((await recent)?.events ?? []), h('a.more', { href: '#/events' }, 'All events'))),
+        h('div', {}, nodes(cluster), degradedCard(),
+          card('Latest events', timeline((await recent)?.events ?? []), h('a.more', { href: '#/events' }, 'All events'))),
         h('div', {}, nextNodeLoss(cluster, capacity()), nextMemberLoss(cluster))),
     ];
   };
@@ -37,7 +39,7 @@ export function overview() {
 
 /** @param {Finding} finding */
 function finding({ tone, title, text, href }) {
-  return h('li', { key: title }, mark(tone), h('div', {}, h('b', {}, href ? h('a', { href }, title) : prose(title)), h('p', {}, prose(text))));
+  return h('li', { key: title }, mark(tone), h('div', {}, h('b', {}, href ? h('a', { href }, prose(title)) : prose(title)), h('p', {}, prose(text))));
 }
 
 /** @param {Cluster} cluster */
@@ -74,7 +76,7 @@ function nodeCard(node) {
 
 /** @param {Api.ContainerBrief} container */
 function chip({ name, state, troubled, node }) {
-  const [text, tone] = containerState(state, troubled);
+  const [text, tone] = withCopies(containerState(state, troubled), degradedOf(name));
   const props = { href: address('containers', name), title: text, 'aria-label': `${name}, ${text}`, 'data-flies': name, 'data-on': node };
   return h('li', { key: name }, h(`a.chip.${tone}`, props, mark(tone), name));
 }

@@ -1,5 +1,6 @@
 // Judges the cluster in one sentence, and lists what is wrong, worst first.
 
+import { COPY_ALARM } from './mirrors.js';
 import { address } from './parts.js';
 import { containerState, count, nodeState, sentence, some, span } from './words.js';
 /** @import { Cluster } from './live.js' */
@@ -57,8 +58,13 @@ export function judge(cluster) {
 
 /** @param {string} text @returns {Finding} */
 function ofAlarm(text) {
-  const [title, ...rest] = text.split(': ');
-  return { tone: /not enough room|older version/.test(title) ? 'warn' : 'bad', title, text: sentence(rest.join(': ')) };
+  const [, disk, volume] = COPY_ALARM.exec(text) ?? [];
+  // The states of the other copies stand in brackets, and have colons of their own.
+  const [title, ...rest] = (volume ? text.replace(/ \((.*)\)/, ': $1') : text).split(': ');
+  const isBackup = /(good|recent) backup on |verification|backup target /.test(title);
+  const href = volume ? address(disk ? 'disks' : 'containers', volume) : isBackup ? '#/backups' : undefined;
+  const tone = /not enough room|older version|only one current copy|volumes lack a copy/.test(title) ? 'warn' : 'bad';
+  return { tone, title, text: sentence(rest.join(': ')), href };
 }
 
 /** @param {Cluster} cluster @returns {Finding[]} */

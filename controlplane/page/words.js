@@ -31,6 +31,7 @@ export function span(ms) {
   const seconds = Number(ms) / 1000;
   if (seconds < 1) return `${Math.round(Number(ms))} ms`;
   if (seconds < 120) return `${rounded(seconds)} s`;
+  if (seconds >= 2 * 86_400) return `${rounded(seconds / 86_400)} d`;
   return seconds < 7200 ? `${Math.round(seconds / 60)} min` : `${Math.round(seconds / 3600)} h`;
 }
 
@@ -86,7 +87,7 @@ export function memberState(member, status) {
 
 /** @param {string} kind Kind of an event. @returns {Tone} */
 export function eventTone(kind) {
-  if (/fenc|lost|unplaceable|given-up|-held|blocked|failed|tripped|awaits/.test(kind)) return 'bad';
-  if (/displaced|unready|backs-off|aborted/.test(kind)) return 'warn';
-  return /running|-back$|-ready|registered|drained|done/.test(kind) ? 'good' : 'idle';
+  if (/fenc|lost|unplaceable|given-up|-held|blocked|failed|tripped|awaits|loss-accepted/.test(kind)) return 'bad';
+  if (/displaced|unready|backs-off|aborted|interrupted|degraded/.test(kind)) return 'warn';
+  return /running|-back$|-ready|registered|drained|done|verified|whole/.test(kind) ? 'good' : 'idle';
 }

@@ -75,7 +75,7 @@ test('a viewer sees no actions and no secrets, and logging out ends the session'
   await viewer.page.getByText(MARKUP).waitFor();
   assert.equal(await viewer.page.locator('main button, main img, #injected').count(), 0);
   assert.equal(await viewer.page.getByRole('link', { name: /Logs|Console/ }).count(), 0);
-  for (const [path, shows] of [['containers/db/manifest', '(hidden)'], ['', 'If a node fails'], ['containers', 'in trouble first'], ['nodes', '3 nodes'], ['nodes/node-1', 'Fencing'], ['events', 'The latest'], ['members/member-1', 'If it is lost'], ['storages/shared', 'As the nodes find it'], ['networks', '0 networks'], ['groups', '0 groups'], ['services', '0 services'], ['disks', '1 disk'], ['disks/data', 'no members'], ['templates', '1 template'], ['containers/none', 'no container none']]) {
+  for (const [path, shows] of [['containers/db/manifest', '(hidden)'], ['', 'If a node fails'], ['containers', 'in trouble first'], ['nodes', '3 nodes'], ['nodes/node-1', 'Fencing'], ['events', 'The latest'], ['members/member-1', 'If it is lost'], ['storages/shared', 'As the nodes find it'], ['networks', '0 networks'], ['groups', '0 groups'], ['services', '0 services'], ['disks', '1 disk'], ['disks/data', 'no members'], ['templates', '1 template'], ['backups', '0 backup targets'], ['containers/none', 'no container none']]) {
     await go(path, viewer.page);
     await viewer.page.locator('main').getByText(shows).first().waitFor();
     assert.ok(await viewer.page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `#/${path} is wider than a phone`);

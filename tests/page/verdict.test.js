@@ -33,3 +33,13 @@ test('containers with the same trouble share a line', () => {
 test('a lost storage is a warning while the containers run', () => {
   assert.match(said({ node: { faults: ['cannot use the storage nfs: it hangs'] } }), /^warn \| All containers run, but n1 cannot use the storage nfs/);
 });
+
+test('a volume with one copy is a warning, unless only an operator can repair it', () => {
+  const alarmed = (/** @type {string[]} */ ...alarms) => said({ status: { alarms } });
+  const title = 'db has only one current copy, on n1';
+  assert.equal(alarmed(`${title} (on n2: catching up, 42 % done)`), `warn | All containers run, but ${title} | ${title}`);
+  assert.match(alarmed(`${title} (on n2: stale, and its node is down)`, '2 more volumes lack a copy; `quoratectl storage show NAME` lists them'), /^warn/);
+  assert.equal(alarmed('db has only one copy, on n1: it needs another node that can use storage m'), 'bad | The cluster needs you | db has only one copy, on n1');
+  assert.equal(alarmed('disk data has no copy that is known to be up to date (on n1: current, but its node is down); it waits for them'),
+    'bad | The cluster needs you | disk data has no copy that is known to be up to date');
+});

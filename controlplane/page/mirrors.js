@@ -1,0 +1,60 @@
+// The copies of mirrored volumes: where they are, which volumes lack one, and how far the repair is.
+
+import { call } from './api.js';
+import { h } from './dom.js';
+import { lazily, live } from './live.js';
+import { badge, card, link, prose, quiet, table } from './parts.js';
+import { count, sentence } from './words.js';
+/** @import { Tone } from './words.js' */
+
+/** Matches the alarm of a volume that lacks a copy. Captures `disk ` for a shared disk, and the name. */
+export const COPY_ALARM = /^(disk )?(\S+) has (?:only one|only one current|no) copy/;
+
+const troubled = lazily(async () => {
+  const { storages } = await call('GET /v1/storages', { page: { size: 1000 } });
+  const replies = await Promise.all(storages.filter((it) => it.mirror).map(({ name }) => call('GET /v1/storages/{storage}', { storage: name })));
+  return replies.flatMap(({ storage }) => storage?.mirrors.filter((it) => it.alarm) ?? []);
+}, 900);
+
+/** Returns the mirrors that lack a copy. Alarms name only a few, so all are read in the background while there is one. */
+export const degraded = () => (live.cluster?.status.alarms.some((text) => COPY_ALARM.test(text)) && troubled()) || [];
+
+/** @param {string} container */
+export const degradedOf = (container) => degraded().find((it) => it.container === container);
+
+/** @param {Api.Mirror} mirror */
+const usable = (mirror) => mirror.copies.filter((copy) => copy.usable).length;
+
+/** @param {Api.Mirror} mirror @returns {[string, Tone]} */
+const mirrorState = (mirror) => (!mirror.alarm ? ['two copies', 'good'] : usable(mirror) ? ['one copy', 'warn'] : ['no usable copy', 'bad']);
+
+/** Adds the lack of a copy to the state of a container or disk.
+ * @param {[string, Tone]} state @param {Api.Mirror | undefined} mirror @returns {[string, Tone]} */
+export function withCopies([text, tone], mirror) {
+  if (!mirror?.alarm) return [text, tone];
+  const [lack, lackTone] = mirrorState(mirror);
+  return [`${text}, ${lack}`, tone === 'bad' ? tone : lackTone];
+}
+
+/** @param {Api.MirrorCopy} copy */
+const progress = ({ syncPercent, node }) =>
+  syncPercent !== undefined && h('progress', { max: 100, value: syncPercent, 'aria-label': `Progress of the copy on ${node}` });
+
+/** Shows the copies of one volume. @param {Api.Mirror} mirror */
+export const copies = (mirror) => [
+  mirror.alarm && h(`p.note.${mirrorState(mirror)[1]}`, {}, prose(sentence(mirror.alarm))),
+  table(['Node', 'Usable', 'State'], mirror.copies.map((it) =>
+    [link('nodes', it.node), badge(it.usable ? ['yes', 'good'] : ['no', 'warn']), [prose(it.text), progress(it)]])),
+];
+
+/** Shows up to `rowsMax` volumes, those with the fewest usable copies first. @param {Api.Mirror[]} all @param {number} rowsMax */
+export function mirrorTable(all, rowsMax) {
+  const rows = all.toSorted((one, other) => usable(one) - usable(other)).slice(0, rowsMax).map((it) => [
+    it.disk ? ['Disk ', link('disks', it.disk)] : link('containers', it.container),
+    badge(mirrorState(it)),
+    it.copies.map((copy) => h('div', {}, link('nodes', copy.node), ': ', prose(copy.text), progress(copy))),
+  ]);
+  return [table(['Name', 'State', 'Copies'], rows), all.length > rowsMax && quiet(`And ${count(all.length - rowsMax, 'more volume')}.`)];
+}
+
+export const degradedCard = () => degraded().length > 0 && card('Volumes that lack a copy', mirrorTable(degraded(), 12));

@@ -1,0 +1,105 @@
+// Makes, watches, cancels and verifies backups on the page, with a folder as the target. The tests follow one another.
+
+import assert from 'node:assert/strict';
+import { spawnSync } from 'node:child_process';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { after, afterEach, before, describe, test } from 'node:test';
+import { Playground, launch, notRun, runsSystems, visit } from './support.js';
+/** @import { Browser, Page } from 'playwright-core' */
+
+const MARKUP = '<b/id=injected>';
+const hasRestic = /^restic (?!0\.1[0-6]\.)/.test(spawnSync('restic', ['version'], { encoding: 'utf8' }).stdout ?? '');
+const skip = !(runsSystems && hasRestic) && notRun('backups on the web page', 'it needs root, crun, busybox and restic 0.17');
+
+describe('backups', { skip }, () => {
+  /** @type {Playground} */ let cluster;
+  /** @type {Browser} */ let browser;
+  /** @type {Page} */ let page;
+  /** @type {string[]} */ let faults;
+
+  /** @param {string} path */
+  const go = (path) => page.evaluate((hash) => (location.hash = hash), `#/${path}`);
+  /** @param {string} name */
+  const card = (name) => page.locator('.card', { has: page.getByRole('heading', { name, exact: true }) });
+  /** @param {string} title @param {RegExp} name */
+  const row = (title, name) => card(title).getByRole('row', { name });
+
+  /** Chooses an action and confirms it. @param {string} label @param {string | RegExp} title */
+  async function act(label, title) {
+    await page.locator('main').getByRole('button', { name: label, exact: true }).click();
+    await page.getByRole('dialog').getByRole('button', { name: title }).click();
+    await page.getByRole('dialog').waitFor({ state: 'hidden' });
+  }
+
+  before(async () => {
+    cluster = new Playground();
+    [browser] = await Promise.all([launch(), cluster.up()]);
+    await cluster.importSystem();
+    await Promise.all([cluster.runSystem('db'), cluster.runSystem('web')]);
+    await cluster.ctl('backup', 'target', 'add', 'vault', join(cluster.folder, 'vault'));
+    ({ page, faults } = await visit(browser, `${cluster.url()}#/backups`));
+  });
+
+  afterEach(() => assert.deepEqual(faults.splice(0), []));
+  after(() => Promise.all([browser?.close(), cluster.down()]));
+
+  test('everything is backed up from the page of a target', async () => {
+    await page.getByRole('row', { name: /vault on request/ }).getByRole('link').click();
+    await row('Backups', /^db no backup/).waitFor();
+    await act('Back up now', 'Back up everything to vault');
+    for (const name of ['db', 'web', 'Cluster manifest']) await row('Backups', new RegExp(`^${name} good .*iB`)).waitFor();
+    await card('History').getByText('to vault is done').first().waitFor();
+  });
+
+  test('a run is shown on the pages of its target and its container, and is cancelled', async () => {
+    await cluster.ctl('backup', 'set', 'db', '--before', '/bin/sleep 300');
+    await cluster.ctl('backup', 'now', 'db', '--no-wait');
+    await row('Runs', /^Backup of db to vault.* running node-/).waitFor();
+    await row('Backups', /^db/).getByRole('link').click();
+    await row('Backups', /^vault good/).waitFor();
+    await act('Cancel', /^Cancel run \d+$/);
+    await card('Runs').waitFor({ state: 'hidden' });
+    await card('History').locator('li.bad', { hasText: 'backup of db to vault has failed' }).waitFor();
+  });
+
+  test('a failure is shown as text, and first in the list', async () => {
+    await cluster.ctl('backup', 'set', 'web', '--before', `/bin/ls ${MARKUP}`);
+    await go('containers/web');
+    await page.getByRole('heading', { name: 'web', level: 1 }).waitFor();
+    await act('Back up now', 'Back up web to vault');
+    await row('Backups', /^vault last try failed/).getByText(MARKUP).waitFor();
+    assert.equal(await page.locator('#injected').count(), 0);
+    await cluster.ctl('backup', 'set', 'db', '--before', '');
+    await cluster.ctl('backup', 'now', 'db');
+    await go('backups/vault');
+    await card('Backups').locator('tbody tr:first-child', { hasText: /^weblast try failed/ }).waitFor();
+  });
+
+  test('the backup of a container is verified', async () => {
+    await row('Backups', /^db/).getByRole('link').click();
+    await row('Backups', /^vault good/).waitFor();
+    await act('Verify', 'Verify db on vault');
+    await row('Runs', /^Verification of db on vault/).waitFor();
+    await card('Backups').getByRole('columnheader', { name: 'Verified' }).waitFor({ timeout: 90_000 });
+    await card('History').locator('li.good', { hasText: 'verification of db on vault is done' }).waitFor();
+  });
+
+  test('a schedule is shown, and the manifests would change nothing', async () => {
+    await cluster.ctl('backup', 'set', 'web', '--off');
+    await cluster.ctl('backup', 'schedule', '--every', '1d', '--at', '02:00', '--keep-daily', '7', '--keep-weekly', '4', '--verify-every', '7d');
+    await go('backups/vault');
+    for (const text of ['every 24 h, from 02:00 UTC', '7 daily, 4 weekly', '7 d']) await card('Facts').getByText(text, { exact: true }).waitFor();
+    await page.setViewportSize({ width: 340, height: 700 });
+    await row('Backups', /^db/).waitFor();
+    assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), 'the page is wider than a phone');
+    for (const path of ['backups/vault', 'containers/web']) {
+      await go(`${path}/manifest`);
+      const [download] = await Promise.all([page.waitForEvent('download'), page.getByRole('button', { name: `Save ${path.split('/')[1]}.yaml` }).click()]);
+      const file = join(cluster.folder, download.suggestedFilename());
+      await download.saveAs(file);
+      const { changes } = await cluster.json('apply', '-f', file, '--dry-run');
+      assert.deepEqual(changes.map((/** @type {Api.PlannedChange} */ it) => it.kind), ['CHANGE_KIND_NONE'], readFileSync(file, 'utf8'));
+    }
+  });
+});
