@@ -57,6 +57,7 @@ impl HostChecks {
         let (feature_level, agent_version) = (proto::FEATURE_LEVEL, env!("CARGO_PKG_VERSION").into());
         let nothing = NodeReport { feature_level, agent_version, runs_systems, ..NodeReport::default() };
         let findings = Findings { report: Arc::new(Mutex::new(nothing)), inputs };
+        let drivers = containers.storages().clone();
         let look: storages::Look = Arc::new(move |storage, areas| {
             let root = containers.newest_root();
             containers.storages().driver(storage).probe(areas, root.as_deref())
@@ -75,7 +76,7 @@ impl HostChecks {
         };
         threads.spawn(networks::attend(watched.clone(), findings.clone(), look, NETWORKS_PACE, networks::LOST_AFTER));
         let seen = inventory.clone();
-        let look: templates::Look = Arc::new(move |storage, wanted| templates::look(storage, wanted, &seen));
+        let look: templates::Look = Arc::new(move |storage, wanted| templates::look(&drivers, storage, wanted, &seen));
         threads.spawn(templates::attend(watched, findings.clone(), inventory, look, TEMPLATES_PACE));
         HostChecks { watch, findings }
     }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::Findings;
 use super::storages::Pace;
-use crate::storage::template_folder;
+use crate::storage::{Storages, template_folder};
 use crate::storage::templates::copies;
 use crate::storage::templates::inventory::TemplateInventory;
 
@@ -29,9 +29,16 @@ pub struct Seen {
     pub damaged: Vec<Name>,
 }
 
-/// Looks for templates on `storage`. Reads their manifests, not their files.
-pub fn look(storage: &Storage, templates: &[WatchedTemplate], inventory: &TemplateInventory) -> Option<Seen> {
-    let folder = template_folder(storage);
+/// Looks for templates on `storage`. Reads their manifests, not their files. A storage that is not mounted gives no
+/// result: its templates would count as missing until the next look, long after its return.
+pub fn look(
+    storages: &Storages,
+    storage: &Storage,
+    templates: &[WatchedTemplate],
+    inventory: &TemplateInventory,
+) -> Option<Seen> {
+    let (folder, driver) = (template_folder(storage), storages.driver(storage));
+    let was_mounted = driver.is_mounted();
     let mut seen = Seen::default();
     for template in templates {
         let place = TemplatePlace {
@@ -50,7 +57,7 @@ pub fn look(storage: &Storage, templates: &[WatchedTemplate], inventory: &Templa
             _ => return None,
         }
     }
-    Some(seen)
+    (was_mounted && driver.is_mounted()).then_some(seen)
 }
 
 struct Watched {
@@ -164,7 +171,7 @@ mod tests {
     use std::fs;
     use std::time::Duration;
 
-    use cluster::{NodeReport, StorageKind};
+    use cluster::{ClusterId, Generation, NodeId, NodeReport, StorageKind};
     use decide::Input;
 
     use super::*;
@@ -189,6 +196,22 @@ mod tests {
     fn template(called: &str, registered: u64) -> WatchedTemplate {
         let path = format!("templates/{called}").into();
         WatchedTemplate { name: name(called), digest: "".into(), path, registered: Revision(registered) }
+    }
+
+    fn look(storage: &Storage, templates: &[WatchedTemplate], inventory: &TemplateInventory) -> Option<Seen> {
+        let storages = Storages::new(ClusterId(1), Generation::numbered(1), NodeId(1), Path::new("/run/none"));
+        super::look(&storages, storage, templates, inventory)
+    }
+
+    #[test]
+    fn bare_mount_point_says_nothing_about_templates() {
+        let folder = tempfile::tempdir().expect("temporary folder");
+        let shared = Storage { mark: "known".into(), ..Storage::clone(&storage("shared", folder.path(), 1)) };
+        let look = || look(&shared, &[template("a", 2)], &TemplateInventory::default());
+        assert_eq!(look(), None);
+        fs::create_dir(folder.path().join(".quorate")).expect("a folder");
+        fs::write(folder.path().join(".quorate/mark"), "known\n").expect("a file");
+        assert_eq!(look(), Some(Seen::default()));
     }
 
     struct Room {

@@ -35,6 +35,11 @@ pub trait StorageDriver: Send + Sync {
     /// Errs if containers cannot use the storage now. Writes and mounts nothing, so the target of a move may call it.
     fn check(&self) -> Result<()>;
 
+    /// Whether the [folder of its templates](template_folder) is on the storage, and not a bare mount point.
+    fn is_mounted(&self) -> bool {
+        true
+    }
+
     /// Tries a storage that is not registered yet, and leaves nothing of the trial behind.
     fn try_out(&self) -> Result<()>;
 

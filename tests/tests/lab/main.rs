@@ -299,6 +299,8 @@ fn a_storage_lost_on_one_node_moves_what_needs_it_and_nothing_else() {
         let back = lab.await_elsewhere(&names, "node-1", lost);
         println!("storage lost on one node: elsewhere after {}", figures(back_after(lab, &back, lost)));
         println!("storage lost on one node: nobody ran for {}", figures(nobody_ran_for(lab, &back)));
+        // Makes node-1 look for templates while the storage is away.
+        lab.ctl(&["template", "register", "later", "--path", "templates/demo"]);
         assert_eq!(lab.fencings(), Vec::<String>::new(), "the agent's word is the receipt");
         assert_eq!(lab.node("node-1").incarnation, incarnation, "the node lives on");
         let after = lab.containers(&beside)[0].clone();

@@ -160,6 +160,10 @@ impl StorageDriver for Folder {
         Ok(self.layout.check()?)
     }
 
+    fn is_mounted(&self) -> bool {
+        self.check_mark().is_ok()
+    }
+
     fn try_out(&self) -> Result<()> {
         check::try_out(self)
     }
