@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::{Name, Node, RequestId, State, Template, TemplateKind};
+use cluster::{Name, Node, RequestId, State, Template, TemplateKind, TemplateSight};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt as _};
@@ -29,6 +29,8 @@ use crate::rpc::gateway::{Failure, Gateway, Identity};
 const AT_ONCE: usize = 8;
 /// Time after which a node with a hanging storage is reported as such.
 const LOOK_WITHIN: Duration = Duration::from_secs(10);
+/// Time limit for the nodes' reports of new copies. A node reports every 3 s at most.
+const REPORTED_WITHIN: Duration = Duration::from_secs(5);
 const TEMPLATES_MAX: usize = 1_000;
 
 pub type Replies = tasks::Replies<v1::SyncTemplatesReply>;
@@ -209,7 +211,21 @@ impl Syncing {
             settled.sort_by_key(|(at, _)| *at);
             results.extend(settled.into_iter().map(|(_, result)| result));
         }
+        let _ = tokio::time::timeout(REPORTED_WITHIN, self.await_reports(&results)).await;
         results
+    }
+
+    /// Waits until placement knows of the new copies, so that the caller can use them at once.
+    async fn await_reports(&self, results: &[v1::SyncedTemplate]) {
+        let pairs = self.templates.iter().flat_map(|template| self.nodes.iter().map(move |node| (template, node)));
+        let copied: Vec<_> = pairs.zip(results).filter(|(_, it)| !it.was_there && it.problem.is_none()).collect();
+        let lacks = |state: &State, template: &Template, node: &Node| {
+            let found = state.node_report(node.id).zip(state.storage(&self.storage));
+            found.is_some_and(|(kept, storage)| kept.report.templates.sight(template, storage) == TemplateSight::Absent)
+        };
+        let is_late = |state: &State| copied.iter().any(|((template, node), _)| lacks(state, template, node));
+        let mut statuses = self.active.handle.statuses();
+        while self.active.handle.view().state.as_ref().is_some_and(is_late) && statuses.changed().await.is_ok() {}
     }
 }
 
