@@ -63,8 +63,8 @@ pub struct Spec {
     /// Allow file systems in user space, such as sshfs; needs the privileges of a system
     #[arg(long)]
     fuse: bool,
-    /// Size of its data on a storage of kind loop, or of a system on NFS, for example 20GiB; it can grow later, not
-    /// shrink [default: from the storage; 10GiB on NFS]
+    /// Size of its data on a storage of kind loop, mirror or rbd, or of a system on NFS, for example 20GiB; it can grow
+    /// later, not shrink [default: from the storage; 10GiB on NFS]
     #[arg(long, value_name = "SIZE", value_parser = args::bytes)]
     disk: Option<u64>,
     /// Environment variable; may be repeated
