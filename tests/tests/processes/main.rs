@@ -13,6 +13,7 @@ mod configuration;
 mod confirm_down;
 mod exec;
 mod manifests;
+mod monitoring;
 mod late_members;
 mod old_backups;
 mod plans;
