@@ -131,7 +131,11 @@ fn take_away(places: &[PathBuf], gone: &mut Vec<PathBuf>) -> Result<()> {
         }
         let stem = place.with_extension("");
         let aside = stem.with_extension(format!("gone-{}", uuid::Uuid::new_v4()));
-        fs::rename(place, &aside).step(format_args!("rename {}", place.display()))?;
+        match fs::rename(place, &aside) {
+            // The leader has the definition of a deleted container removed at about this time.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            renamed => renamed.step(format_args!("rename {}", place.display()))?,
+        }
         gone.push(aside);
     }
     Ok(())
@@ -182,6 +186,15 @@ mod tests {
             boot: BootId(1),
         };
         claims::claim(&area, &claim).expect("claimed");
+    }
+
+    #[test]
+    fn file_that_goes_meanwhile_does_not_keep_the_others() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (places, mut gone) = (["7", "7.definition"].map(|name| folder.path().join(name)), Vec::new());
+        fs::create_dir(&places[0]).expect("a folder");
+        take_away(&places, &mut gone).expect("nothing is left");
+        assert!(gone.len() == 1 && !places[0].exists());
     }
 
     #[test]
