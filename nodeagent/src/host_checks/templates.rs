@@ -15,9 +15,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::Findings;
 use super::storages::Pace;
-use crate::storage::{Storages, template_folder};
 use crate::storage::templates::copies;
 use crate::storage::templates::inventory::TemplateInventory;
+use crate::storage::{Storages, template_folder};
 
 /// Looks for templates on one storage. `None` if it cannot be read. May block for ever.
 pub type Look = Arc<dyn Fn(&Storage, &[WatchedTemplate]) -> Option<Seen> + Send + Sync>;
@@ -206,11 +206,12 @@ mod tests {
     #[test]
     fn bare_mount_point_says_nothing_about_templates() {
         let folder = tempfile::tempdir().expect("temporary folder");
-        let shared = Storage { mark: "known".into(), ..Storage::clone(&storage("shared", folder.path(), 1)) };
+        let mark = uuid::Uuid::new_v4().to_string();
+        let shared = Storage { mark: mark.as_str().into(), ..Storage::clone(&storage("shared", folder.path(), 1)) };
         let look = || look(&shared, &[template("a", 2)], &TemplateInventory::default());
         assert_eq!(look(), None);
         fs::create_dir(folder.path().join(".quorate")).expect("a folder");
-        fs::write(folder.path().join(".quorate/mark"), "known\n").expect("a file");
+        fs::write(folder.path().join(".quorate/mark"), mark).expect("a file");
         assert_eq!(look(), Some(Seen::default()));
     }
 
