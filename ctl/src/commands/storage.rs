@@ -262,7 +262,8 @@ async fn leftovers(session: &Session, storage: &str, node: String) -> Result<v1:
 fn left(leftovers: &[v1::Leftover], more: bool) -> String {
     let rows = leftovers.iter().map(|it| {
         let size = if it.bytes == 0 { "-".to_owned() } else { memory(it.bytes) };
-        vec![it.container.clone(), size, utc(it.changed_unix_ms)]
+        let changed = if it.changed_unix_ms == 0 { "-".to_owned() } else { utc(it.changed_unix_ms) };
+        vec![it.container.clone(), size, changed]
     });
     let table = table(&["container", "takes", "last changed"], rows);
     if more { format!("{table}\nand more; discard these to see them") } else { table }
