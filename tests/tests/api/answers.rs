@@ -36,7 +36,9 @@ fn member_that_is_asked_in_vain_says_so_in_time() {
     let body = json!({ "requestId": request_id(), "name": "node-9" });
     let timeout = [("content-type", "application/json"), ("grpc-timeout", "800m")];
     let answer = http::raw(&cluster.members[leader].api, "POST", "/v1/nodes", &timeout, body.to_string().as_bytes());
-    let (status, reason, _) = answer.expect("answered").problem();
+    let answer = answer.expect("answered");
+    assert!(answer.header("grpc-status").is_none(), "too slow: the server's own time limit came first");
+    let (status, reason, _) = answer.problem();
     assert!([503, 504].contains(&status), "{status} {reason}");
     assert!(asked.elapsed() < std::time::Duration::from_secs(8), "too slow: {:?}", asked.elapsed());
     // Requests that need no majority are still answered.

@@ -44,6 +44,14 @@ fn opened(release: &Release) -> Cluster {
         status["members"].as_array().is_some_and(|all| all.iter().all(|other| other["reachable"] == true))
     };
     until_so("the members reach each other", || cluster.members.iter().all(reaches_all));
+    // The first member is asked for its status. As the leader it would soon suspect the nodes, which are off.
+    until_so("another member leads", || {
+        let follows = cluster.leader() != 0;
+        if !follows {
+            run("quoratectl", &["cluster", "transfer-leader", "--server", &cluster.members[0].api], &[]);
+        }
+        follows
+    });
     cluster
 }
 
