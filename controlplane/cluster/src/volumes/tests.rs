@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::backups::{BackupCommand, RunEnd, steps};
+use crate::disks::DiskCommand;
 use crate::model::container::{Desired, End, Observed, Order};
+use crate::model::disk::{DiskMode, DiskSpec, DiskUse};
 use crate::model::mirror::{CopyState, MirrorAsk};
 use crate::model::node::Role;
 use crate::model::report::{NodeReport, StorageFinding};
@@ -94,6 +96,28 @@ fn second_copy_goes_to_another_failure_domain_and_takes_over() {
     story.lose(N[1]);
     story.plan();
     assert_eq!(story.on(web), Some(N[3]));
+}
+
+#[test]
+fn shared_disk_keeps_its_copies_through_changes_until_it_is_removed() {
+    let mut story = cluster(&["a", "b"]);
+    let about = |command| Command::Disk { disk: name("pg"), command };
+    let defined = |bytes| {
+        let backing = Backing::Image { storage: name("own"), bytes };
+        about(DiskCommand::Apply(Arc::new(DiskSpec { backing, mode: DiskMode::OneWriter, together: false })))
+    };
+    story.done(defined(GIB));
+    let member = story.run(ContainerSpec { disks: [DiskUse::new(name("pg"), "/pg".into())].into(), ..mirrored("db") });
+    let disk = ContainerId(story.state.disk(&name("pg")).unwrap().id.0);
+    sync(&mut story, disk);
+    let copies = mirror(&story, disk).copies;
+    story.done(defined(2 * GIB));
+    assert_eq!((copies.len(), mirror(&story, disk).copies), (2, copies.clone()));
+
+    story.done(Command::SetDesired { container: member, desired: Desired::Deleted });
+    story.close(member, End::Stopped);
+    story.done(about(DiskCommand::Remove));
+    assert_eq!(story.state.mirrors().count(), 0);
 }
 
 #[test]

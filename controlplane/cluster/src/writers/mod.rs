@@ -259,9 +259,7 @@ impl State {
     }
 
     pub(crate) fn put_disk(&mut self, disk: Disk) {
-        self.drop_disk(&disk.name);
-        self.derived.hash.add(Table::Disk, &disk.name, &disk);
-        self.persistent.disks.insert(disk.name.clone(), Arc::new(disk));
+        backups::set(&mut self.persistent.disks, (Table::Disk, &mut self.derived.hash), disk.name.clone(), Some(disk));
     }
 
     pub(crate) fn drop_disk(&mut self, name: &Name) {
