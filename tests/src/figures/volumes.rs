@@ -12,7 +12,7 @@ use crate::vm_lab::volumes::OWN;
 use crate::vm_lab::{self, NODES, Network, Options, Storages, VmLab};
 
 /// Synced writes of 4 KiB in one sample.
-const WRITES: u32 = 1_000;
+const WRITES: u32 = 200;
 const MOUNT: &str =
     "mkdir -p /mnt/hand; mount $device /mnt/hand; dd if=/dev/zero of=/mnt/hand/first count=1 conv=fsync";
 
@@ -40,7 +40,7 @@ impl ByHand<'_> {
 
     /// Makes a new volume, and mounts it on `node`.
     fn make(&self, node: &str, round: usize) {
-        let format = "mkfs.ext4 -q -E nodiscard $device";
+        let format = "mkfs.ext4 -q -b 4096 -E nodiscard $device";
         if self.0.ceph.is_some() {
             let create = format!("rbd --id quorate -p {POOL} create --image-feature layering --size 128M hand-{round}");
             self.0.node(node).run(&format!("{create}; {}; {format}; {MOUNT} 2>&1", self.take(round)));

@@ -10,12 +10,21 @@ use super::*;
 
 const FAULTS: usize = 30;
 
+/// Starts PostgreSQL without systemd, whose boot takes most of a minute in an emulated machine.
+const BARE: &str = "exec setpriv --reuid postgres --regid postgres --clear-groups /usr/lib/postgresql/*/bin/postgres \
+    -D /etc/postgresql/*/main -c unix_socket_directories= -c external_pid_file=/tmp/pid -c recovery_init_sync_method=syncfs";
+
 fn with_database(storages: Storages, story: impl FnOnce(&VmLab, &Writer)) {
     let options = Options { postgres: true, storages, ..Options::default() };
     let storage = if storages == Storages::Nfs { storage("4.2") } else { OWN.to_owned() };
     with_lab(&options, |lab| {
         let fixed = "--template postgres --network lan=10.9.1.50 --memory 768MiB --disk 1GiB";
-        lab.ctl(&format!("container run db --storage {storage} {fixed} --restart always:100/1h"));
+        let run = format!("container run db --storage {storage} {fixed} --restart always:100/1h");
+        let mut words: Vec<&str> = run.split(' ').collect();
+        if storages != Storages::Nfs {
+            words.extend(["--privileges", "system", "--", "/bin/sh", "-c", BARE]);
+        }
+        lab.try_words(&words).expect("it runs");
         let writer = Writer::start([10, 9, 1, 50].into());
         writer.await_more(20);
         story(lab, &writer);
@@ -116,6 +125,10 @@ fn thirty_random_faults(storages: Storages) {
                 }
             };
             NODES.iter().for_each(|node| lab.await_node(node));
+            // Otherwise the next fault may hit the only current copy, and cause no failover.
+            if storages == Storages::Mirror {
+                lab.await_whole();
+            }
             writer.await_more(20);
             let lost = writer.lost();
             println!("{count}: {fault}; on {}, {} rows, {} lost", lab.node_of("db"), writer.count(), lost.len());

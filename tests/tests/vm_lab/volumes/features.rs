@@ -69,14 +69,17 @@ fn shares_a_disk(lab: &VmLab) {
         lab.run_records(name, OWN, &format!("{rest} -- /bin/records disk /shared"));
         lab.records.more("disk", 1);
     }
-    let (cut, last) = (Instant::now(), lab.records.more("disk", 5).number);
+    let last = lab.records.more("disk", 5).number;
     lab.node("node-1").power_off();
+    let cut = Instant::now();
     let next = lab.records.first("disk", |ack| ack.at > cut + Duration::from_secs(1));
     assert!(next.number > last, "the standby goes on after record {last}, not with {}", next.number);
     lab.boot("node-1");
-    for words in ["free shared --now", "snapshot shared first", "set shared --mode readers"] {
-        lab.ctl(&format!("disk {words}"));
-    }
+    lab.await_whole();
+    lab.ctl("disk free shared --now");
+    // That has killed the standby's program, and a snapshot needs a member that runs.
+    within(PATIENCE, "a member takes a snapshot", || lab.try_ctl("disk snapshot shared first").ok());
+    lab.ctl("disk set shared --mode readers");
     let _ = lab.try_ctl("disk move shared");
     for name in ["holder", "standby"] {
         within(PATIENCE, "both read it", || {
@@ -111,18 +114,38 @@ fn moves_between_storages(lab: &VmLab) {
 
 #[test]
 #[ignore = "takes minutes"]
-fn mirror_has_snapshots_clones_backups_growth_moves_and_shared_disks() {
-    with_own(Storages::Mirror, |lab| {
-        [keeps_files, moves_between_storages, shares_a_disk].iter().for_each(|story| story(lab))
-    });
+fn mirror_has_snapshots_clones_backups_and_growth() {
+    with_own(Storages::Mirror, keeps_files);
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn rbd_has_snapshots_clones_backups_growth_moves_and_shared_disks() {
-    with_own(Storages::Rbd, |lab| {
-        [keeps_files, moves_between_storages, shares_a_disk].iter().for_each(|story| story(lab))
-    });
+fn mirror_takes_and_gives_containers() {
+    with_own(Storages::Mirror, moves_between_storages);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn mirror_has_shared_disks() {
+    with_own(Storages::Mirror, shares_a_disk);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn rbd_has_snapshots_clones_backups_and_growth() {
+    with_own(Storages::Rbd, keeps_files);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn rbd_takes_and_gives_containers() {
+    with_own(Storages::Rbd, moves_between_storages);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn rbd_has_shared_disks() {
+    with_own(Storages::Rbd, shares_a_disk);
 }
 
 #[test]
