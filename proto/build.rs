@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-const PUBLIC: [&str; 18] = [
+const PUBLIC: [&str; 19] = [
     "common",
     "access",
     "cluster",
@@ -22,9 +22,21 @@ const PUBLIC: [&str; 18] = [
     "plans",
     "backup_targets",
     "backups",
+    "notifications",
 ];
-const WIRE: [&str; 10] =
-    ["model", "services", "disks", "backups", "volumes", "log", "snapshot", "agent", "peer", "transfer"];
+const WIRE: [&str; 11] = [
+    "model",
+    "services",
+    "disks",
+    "backups",
+    "volumes",
+    "notifications",
+    "log",
+    "snapshot",
+    "agent",
+    "peer",
+    "transfer",
+];
 const ERRORS: [&str; 2] = ["google/rpc/status.proto", "google/rpc/error_details.proto"];
 /// The server ignores the `request_id` of these requests, so it does not make a repetition harmless.
 const ID_UNUSED: [&str; 1] = ["RebootRequest"];

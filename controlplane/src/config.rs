@@ -34,6 +34,8 @@ pub struct Config {
     pub limits: Limits,
     /// Fence methods in the order in which they are tried.
     pub fence: Vec<Method>,
+    /// Folder of the programs that notification targets may name.
+    pub notify_programs: PathBuf,
     /// Number of log entries between two snapshots.
     pub snapshot_every: u64,
     /// Begins a cluster of this name at once if the data folder is empty, instead of waiting for `Init`.
@@ -93,6 +95,7 @@ pub struct Layer {
     pub tls_name: Option<OneOrMore>,
     pub tls_cert: Option<PathBuf>,
     pub tls_key: Option<PathBuf>,
+    pub notify_programs: Option<PathBuf>,
     pub snapshot_every: Option<u64>,
     pub bootstrap: Option<String>,
     pub profile: Option<String>,
@@ -164,6 +167,7 @@ impl Layer {
             tls_name: self.tls_name.or(beneath.tls_name),
             tls_cert: self.tls_cert.or(beneath.tls_cert),
             tls_key: self.tls_key.or(beneath.tls_key),
+            notify_programs: self.notify_programs.or(beneath.notify_programs),
             snapshot_every: self.snapshot_every.or(beneath.snapshot_every),
             bootstrap: self.bootstrap.or(beneath.bootstrap),
             profile: self.profile.or(beneath.profile),
@@ -226,6 +230,7 @@ impl Layer {
             store: self.store.unwrap_or_default(),
             limits: self.limits.unwrap_or_default(),
             fence: self.fence,
+            notify_programs: self.notify_programs.unwrap_or_else(|| "/etc/quorate/notify".into()),
             snapshot_every,
             bootstrap: self.bootstrap.map(|cluster_name| Bootstrap { cluster_name, profile }),
             join: self.join,

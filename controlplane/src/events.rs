@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use cluster::{ContainerId, Event, Revision, Trigger, WallTime};
+use cluster::{ContainerId, Event, Revision, Span, Trigger, WallTime};
 use tokio::sync::watch;
 
 /// Maximum number of events kept: 30 MB at about 300 bytes each.
@@ -145,6 +145,13 @@ impl Events {
     /// Returns all events that are kept.
     pub fn all(&self) -> Vec<Arc<Batch>> {
         self.ring().batches.iter().cloned().collect()
+    }
+
+    /// Returns the events of the last `span` before `now`.
+    pub fn since(&self, now: WallTime, span: Span) -> Vec<Arc<Batch>> {
+        let ring = self.ring();
+        let recent = ring.batches.iter().rev().take_while(|batch| now.since(batch.at) < span).count();
+        ring.batches.range(ring.batches.len() - recent..).cloned().collect()
     }
 
     pub fn oldest(&self) -> Revision {

@@ -23,6 +23,8 @@ pub mod member;
 mod ca_sync;
 pub mod rpc;
 pub mod agents;
+mod alarms;
+mod notify;
 mod leader;
 mod api;
 pub mod http;

@@ -165,6 +165,9 @@ struct Run {
     /// `quoratectl cluster add-member`.
     #[arg(long, env = "QUORATE_JOIN", value_name = "FILE")]
     join: Option<PathBuf>,
+    /// Folder of the programs that notification targets may name [default: /etc/quorate/notify].
+    #[arg(long, env = "QUORATE_NOTIFY_PROGRAMS", value_name = "FOLDER")]
+    notify_programs: Option<PathBuf>,
     /// Number of log entries between two snapshots.
     #[arg(long, env = "QUORATE_SNAPSHOT_EVERY", hide = true)]
     snapshot_every: Option<u64>,
@@ -188,6 +191,7 @@ impl Run {
             tls_name: self.tls_name.map(OneOrMore::One),
             tls_cert: self.tls_cert,
             tls_key: self.tls_key,
+            notify_programs: self.notify_programs,
             snapshot_every: self.snapshot_every,
             bootstrap: self.bootstrap,
             profile: self.profile,

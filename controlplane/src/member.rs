@@ -39,6 +39,8 @@ pub struct ActiveMember {
     pub sessions: Sessions,
     pub usage: UsageHistory,
     pub runs: RunProgress,
+    /// Folder of the programs that notification targets may name.
+    pub notify_programs: std::path::PathBuf,
     /// Imports hold a read lock while they run, so that no template is discarded that is about to be registered.
     pub imports: Arc<tokio::sync::RwLock<()>>,
     /// Members that said in their hello that they do not want to vote.
@@ -57,6 +59,7 @@ cluster::shareable!(ActiveMember {
     sessions,
     usage,
     runs,
+    notify_programs,
     imports,
     stays_learner,
     pending_changes

@@ -102,6 +102,11 @@ enum Command {
     Schema,
     /// Checks the cluster: clocks, disks, connections, storages, spare room; takes ten seconds
     Validate(validate::Validate),
+    /// Lists the active alarms, worst first
+    Alarms,
+    /// Manages notifications: who is told of alarms, by webhook, mail or a program
+    #[command(subcommand)]
+    Notify(commands::notify::Notify),
     /// Lists the events of the cluster, or follows them
     Events(events::Events),
     /// Runs a cluster of real processes on this machine, to try things out
@@ -175,6 +180,8 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Disk(command) => commands::disk::run(&session, command).await,
         Command::Container(command) => container::run(&session, command).await,
         Command::Group(command) => group::run(&session, command).await,
+        Command::Alarms => commands::notify::alarms(&session).await,
+        Command::Notify(command) => commands::notify::run(&session, command).await,
         Command::Backup(command) => commands::backup::run(&session, command).await,
         Command::Apply(asked) => apply::apply(&session, asked).await,
         Command::Delete(asked) => apply::delete(&session, asked).await,

@@ -215,6 +215,12 @@ tests:
         values: 0 1x58 stale
       - series: 'quorate_backup_upkeep_failed{job="quorate", cluster="a", instance="m2", target="vault"}'
         values: _x62 1x60
+      - series: 'quorate_alarms{job="quorate", cluster="a", instance="m1", kind="mirror-degraded", severity="warning"}'
+        values: 0 1x58 stale
+      - series: 'quorate_alarms{job="quorate", cluster="a", instance="m2", kind="mirror-degraded", severity="warning"}'
+        values: _x62 1x60
+      - series: 'quorate_alarms{job="quorate", cluster="a", instance="m2", kind="node-down", severity="critical"}'
+        values: 1x120
     promql_expr_test:
       # An alert that the change had ended would still be pending at this time.
       - expr: ALERTS{alertstate="firing"}
@@ -223,6 +229,8 @@ tests:
           - labels: 'ALERTS{alertstate="firing", alertname="QuorateFencingStuck", severity="critical", cluster="a"}'
             value: 1
           - labels: 'ALERTS{alertstate="firing", alertname="QuorateBrakeEngaged", severity="critical", cluster="a"}'
+            value: 1
+          - labels: 'ALERTS{alertstate="firing", alertname="QuorateAlarm", severity="warning", cluster="a", kind="mirror-degraded"}'
             value: 1
           - labels: 'ALERTS{alertstate="firing", alertname="QuorateNodeDown", severity="warning", cluster="a"}'
             value: 1

@@ -77,6 +77,18 @@ groups:
           summary: Many nodes fell silent at once, so none is fenced by time
           description: Check the network, and run `quoratectl cluster status`.
 
+      - alert: QuorateAlarm
+        expr: |
+          min_over_time(
+            max by (cluster, kind, severity) (
+              quorate_alarms{kind!~"backup-.*|brake-engaged|fencing-awaits-operator|member-unreachable|no-reserve|node-down|node-off"}
+            )[1m:15s]
+          ) > 0
+        for: 5m
+        annotations:
+          summary: The cluster has an alarm of kind {{ $labels.kind }}
+          description: Run `quoratectl alarms`.
+
       - alert: QuorateNodeDown
         expr: |
           min_over_time(

@@ -58,6 +58,7 @@ fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
         .chain(persistent.services.values().map(|service| Record::Service((&**service).into())))
         .chain(persistent.disks.values().map(|disk| Record::Disk((&**disk).into())))
         .chain(backup_records(&persistent.backups))
+        .chain(notification_records(&persistent.notifications))
         .chain(persistent.mirrors.values().map(|mirror| Record::Mirror((&**mirror).into())))
         .chain(persistent.accounts.values().map(|account| Record::Account((&**account).into())))
         .chain(persistent.join_tokens.values().map(|token| Record::JoinToken((&**token).into())))
@@ -89,6 +90,13 @@ fn backup_records(backups: &cluster::Backups) -> impl Iterator<Item = Record> + 
         .chain((*last_run != 0).then_some(Record::LastRun(*last_run)))
 }
 
+fn notification_records(notifications: &cluster::Notifications) -> impl Iterator<Item = Record> + '_ {
+    let cluster::Notifications { targets, incidents, messages } = notifications;
+    (targets.values().map(|target| Record::NotificationTarget((&**target).into())))
+        .chain(incidents.values().map(|incident| Record::Incident((&**incident).into())))
+        .chain(messages.values().map(|message| Record::Notification((&**message).into())))
+}
+
 fn header(persistent: &PersistentState) -> wire::SnapshotHeader {
     let PersistentState {
         cluster,
@@ -112,6 +120,7 @@ fn header(persistent: &PersistentState) -> wire::SnapshotHeader {
         services: _,
         disks: _,
         backups: _,
+        notifications: _,
         mirrors: _,
         accounts: _,
         join_tokens: _,
@@ -289,6 +298,19 @@ impl Reader {
                 let mirror: cluster::Mirror = part("mirror", Some(mirror))?;
                 once(persistent.mirrors.insert((mirror.volume, mirror.storage.clone()), Arc::new(mirror)), "mirror")
             }
+            Record::NotificationTarget(target) => {
+                let target: cluster::NotificationTarget = part("notification_target", Some(target))?;
+                let targets = &mut persistent.notifications.targets;
+                once(targets.insert(target.name.clone(), Arc::new(target)), "notification_target")
+            }
+            Record::Incident(it) => once(
+                persistent.notifications.incidents.insert(it.number, Arc::new(part("incident", Some(it))?)),
+                "incident",
+            ),
+            Record::Notification(it) => {
+                let messages = &mut persistent.notifications.messages;
+                once(messages.insert(it.number, Arc::new(part("notification", Some(it))?)), "notification")
+            }
             Record::BackupTarget(target) => {
                 let target: cluster::BackupTarget = part("backup_target", Some(target))?;
                 once(persistent.backups.targets.insert(target.name.clone(), Arc::new(target)), "backup_target")
@@ -370,6 +392,7 @@ impl Reader {
             services: Default::default(),
             disks: Default::default(),
             backups: Default::default(),
+            notifications: Default::default(),
             mirrors: Default::default(),
             accounts: Default::default(),
             join_tokens: Default::default(),

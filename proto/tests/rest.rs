@@ -423,6 +423,8 @@ fn every_mutating_request_has_a_request_id_and_every_service_a_comment() {
         let asks = ["/quorate.v1.ManifestService/Plan", "/quorate.v1.PlanService/Foresee"].contains(&&*route.grpc_path);
         // No cache may keep a password, and a search for orphans has the same effect however often it is made.
         let asks = asks || ["/GetPassword", "/FindOrphans"].iter().any(|name| route.grpc_path.ends_with(name));
+        // A test message changes nothing.
+        let asks = asks || route.grpc_path.ends_with("NotificationService/Test");
         // Sessions and terminals of browsers are opened anew instead of repeated.
         let of_browsers = route.grpc_path.starts_with("/quorate.v1.DashboardService/");
         assert!(asks || of_browsers || batch || input.get_field_by_name("request_id").is_some(), "{}", route.grpc_path);

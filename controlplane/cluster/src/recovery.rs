@@ -101,6 +101,7 @@ pub fn recover(state: &State, recovery: &Recovery) -> Result<State, CannotRecove
         groups: persistent.groups.clone(),
         services: persistent.services.clone(),
         disks: persistent.disks.iter().map(|(name, disk)| (name.clone(), Arc::new(raised(disk, jump)))).collect(),
+        notifications: persistent.notifications.clone(),
         // Snapshots are named by the numbers of runs.
         backups: match persistent.backups.last_run {
             0 => persistent.backups.clone(),

@@ -23,6 +23,7 @@ use crate::model::member::{Member, Membership};
 use crate::model::mirror::Mirror;
 use crate::model::network::{Address, Network};
 use crate::model::node::Node;
+use crate::model::notification::Notifications;
 use crate::model::report::KeptReport;
 use crate::model::resources::Resources;
 use crate::model::service::Service;
@@ -70,6 +71,7 @@ pub struct PersistentState {
     pub services: OrdMap<Name, Arc<Service>>,
     pub disks: OrdMap<Name, Arc<Disk>>,
     pub backups: Backups,
+    pub notifications: Notifications,
     /// By volume and storage.
     pub mirrors: OrdMap<(VolumeId, Name), Arc<Mirror>>,
     pub accounts: OrdMap<Name, Arc<Account>>,
@@ -197,6 +199,7 @@ impl State {
             services: OrdMap::new(),
             disks: OrdMap::new(),
             backups: Backups::default(),
+            notifications: Notifications::default(),
             mirrors: OrdMap::new(),
             accounts: OrdMap::new(),
             join_tokens: OrdMap::new(),
@@ -497,6 +500,10 @@ impl State {
     pub fn disk_members(&self, name: &Name) -> impl Iterator<Item = &Arc<Container>> + use<'_> {
         let all = (name.clone(), ContainerId(0))..=(name.clone(), ContainerId(u64::MAX));
         self.derived.disk_members.range(all).filter_map(|(_, id)| self.container(*id))
+    }
+
+    pub fn notifications(&self) -> &Notifications {
+        &self.persistent.notifications
     }
 
     pub fn backups(&self) -> &Backups {

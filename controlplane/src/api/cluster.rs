@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::apply::Done;
-use cluster::{Member, MemberId, Membership, Name, Names as _, Node, Profile, RequestId, State};
+use cluster::{Member, MemberId, Membership, Name, Names as _, Profile, RequestId, State};
 use proto::convert::capacity::capacity;
 use proto::convert::request::{self, Mutation, add_member, said_as};
 use proto::convert::view;
@@ -264,65 +264,8 @@ pub(super) fn member_status(active: &ActiveMember) -> v1::StatusReply {
     reply.nodes = Some(view::node_counts(state, &sight));
     reply.containers = Some(view::container_counts(state, |node| sight(node).suspect));
     reply.brake = view::brake(state.brake());
-    reply.alarms = alarms(state, &status);
-    if status.leader == Some(status.id) && active.handle.planner_has_failed.load(std::sync::atomic::Ordering::Relaxed) {
-        reply.alarms.push(
-            "the planner fails, so nothing is placed or failed over: see the log of the leader, and report the bug"
-                .into(),
-        );
-    }
-    reply.alarms.extend(active.handle.levels().below(state, proto::FEATURE_LEVEL).map(|older| {
-        format!("member {} runs an older version: new features are refused until it is upgraded or removed", older.name)
-    }));
+    reply.alarms = crate::alarms::of_status(active, state).into_iter().map(|alarm| alarm.text).collect();
     reply
-        .alarms
-        .extend(active.handle.gap().map(|gap| format!("there is not enough room for the loss of a node: {gap}")));
-    reply
-}
-
-/// Returns the problems that need a person.
-fn alarms(state: &State, status: &replica::Status) -> Vec<String> {
-    let mut alarms = Vec::new();
-    if let cluster::Brake::On { silent, of, .. } = state.brake() {
-        alarms.push(format!(
-            "the brake holds back time-based fencing: {silent} of {of} nodes fell silent together; look at the network, \
-             then `quoratectl cluster release-brake`"
-        ));
-    }
-    for (node, seen) in &status.nodes {
-        if let (Some(why), Some(node)) = (&seen.held_back, state.node(*node)) {
-            alarms.push(format!(
-                "{} has been silent for {}, and its containers are not failed over: {why}",
-                node.name, seen.silent_for
-            ));
-        }
-    }
-    alarms.extend(waiting_for_you(state));
-    alarms.extend(view::storage_outages(state));
-    alarms.extend(cluster::volumes::alarms(state));
-    alarms.extend(cluster::backups::alarms(state, crate::clock::wall()));
-    let blocked = |container: &&Arc<cluster::Container>| {
-        container.assignment().is_some_and(|held| matches!(held.order, cluster::Order::Blocked { .. }))
-    };
-    for container in state.handovers().filter(blocked).take(100) {
-        alarms.push(format!("the move of {} is stuck: the node it leaves does not stop it", container.spec.name));
-    }
-    for container in status.overdue_stops.iter().filter_map(|id| state.container(*id)).take(100) {
-        alarms.extend(container.assignment().and_then(|held| state.node(held.node)).map(|node| {
-            let (name, node) = (&container.spec.name, &node.name);
-            format!("{node} has not stopped {name} in time; if it hangs there, reboot {node}")
-        }));
-    }
-    alarms
-}
-
-/// Returns the fencings and containers that wait until a person confirms that their node is off.
-pub(super) fn waiting_for_you(state: &State) -> impl Iterator<Item = String> {
-    let said = |node: &Node| {
-        Some(format!("{} is silent and cannot be fenced without you: {}", node.name, view::awaits_operator(node)?))
-    };
-    let kept = state.nodes().filter_map(|node| view::kept_containers(state, node));
-    state.fencing().filter_map(move |node| said(node)).chain(kept)
 }
 
 async fn admit(

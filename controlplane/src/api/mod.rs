@@ -14,6 +14,7 @@ pub(crate) mod services;
 pub(crate) mod disks;
 pub(crate) mod backup_targets;
 pub(crate) mod backups;
+pub(crate) mod notifications;
 pub(crate) mod manifests;
 pub(crate) mod plans;
 pub(crate) mod events;

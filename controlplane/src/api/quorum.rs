@@ -7,7 +7,7 @@ use cluster::{Member, MemberId, Membership, Node, State};
 use proto::convert::capacity::capacity;
 use proto::v1;
 
-use super::cluster::waiting_for_you;
+use crate::alarms::waiting_for_you;
 use crate::member::ActiveMember;
 use crate::rpc::gateway::Failure;
 
@@ -113,7 +113,7 @@ fn advice(state: &State, up: &BTreeSet<MemberId>) -> Vec<String> {
     for id in membership.all_voters().iter().filter(|id| !up.contains(id)) {
         advice.push(format!("{} is not reachable: bring it back or remove it", name(id)));
     }
-    advice.extend(waiting_for_you(state));
+    advice.extend(waiting_for_you(state).map(|alarm| alarm.text));
     let weak: Vec<&Arc<Node>> =
         state.nodes().filter(|node| node.up().is_some() && !node.class().lease_proves_end()).collect();
     if let Some(first) = weak.first() {

@@ -83,9 +83,10 @@ pub async fn text(role: &MemberRole, traffic: &Traffic) -> String {
         let traffic = crate::api::services::Traffic::gather(active, state, None).await;
         super::service_metrics::register(&mut registry, state, &traffic);
     }
-    if let Some(view) = role.active().map(|active| active.handle.view())
+    if let Some((active, view)) = role.active().map(|active| (active, active.handle.view()))
         && let Some(state) = view.state.as_ref().filter(|_| view.leads)
     {
+        crate::api::notifications::register(&mut registry, active, state);
         if state.disks().next().is_some() {
             crate::api::disks::register(&mut registry, state);
         }

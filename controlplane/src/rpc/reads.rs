@@ -67,6 +67,7 @@ reads! {
     GetDiskRequest -> GetDiskReply,
     ListDisksRequest -> ListDisksReply,
     ListBackupTargetsRequest -> ListBackupTargetsReply,
+    ListNotificationsRequest -> ListNotificationsReply,
     BackupStatusRequest -> BackupStatusReply,
     ListContainersRequest -> ListContainersReply,
     GetContainerRequest -> GetContainerReply,

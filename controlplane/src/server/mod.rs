@@ -399,6 +399,7 @@ impl Server {
             sessions: Default::default(),
             usage: Default::default(),
             runs: Default::default(),
+            notify_programs: self.config.notify_programs.clone(),
             imports: Arc::default(),
             stays_learner: Mutex::new(BTreeSet::new()),
             pending_changes: PendingChanges::default(),
@@ -409,6 +410,7 @@ impl Server {
             self.streams.spawn(crate::leader::idle_groups::run(Arc::clone(&active))),
             self.streams.spawn(crate::leader::backups::run(Arc::clone(&active))),
             self.streams.spawn(crate::leader::definitions::run(Arc::clone(&active))),
+            self.streams.spawn(crate::notify::run(Arc::clone(&active))),
             tokio::spawn(crate::ca_sync::run(Arc::clone(&active))),
             tokio::spawn(keep_papers(Arc::clone(&active), self.config.data_dir.clone())),
         ];

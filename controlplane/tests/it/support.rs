@@ -60,6 +60,7 @@ pub fn config(name: &str, data_dir: &Path) -> Config {
         store: Backend::File,
         limits: Limits::default(),
         fence: Vec::new(),
+        notify_programs: "/nonexistent".into(),
         snapshot_every: 200,
         bootstrap: None,
         join: None,

@@ -35,7 +35,7 @@ const ATTEMPT: Duration = Duration::from_millis(1_500);
 /// Longest time limit of an attempt at one of several members. The limit doubles with each round, for slow disks and
 /// networks.
 const ATTEMPT_MAX: Duration = Duration::from_secs(6);
-/// Time limit of an attempt for which a node has to open a backup repository.
+/// Time limit of an attempt that waits for a backup repository or a notification target.
 const ATTEMPT_SLOW: Duration = Duration::from_secs(120);
 /// Time for a member to accept a connection.
 const REACH: Duration = Duration::from_secs(1);

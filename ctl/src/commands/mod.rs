@@ -4,6 +4,7 @@ pub mod account;
 pub mod api_calls;
 pub mod apply;
 pub mod backup;
+pub mod notify;
 pub mod cluster;
 pub mod container;
 pub mod dev;

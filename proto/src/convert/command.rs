@@ -238,6 +238,7 @@ impl From<&Command> for log_entry::Command {
             Command::RemoveNetwork { name } => Said::RemoveNetwork(name.to_string()),
             Command::Service { service, command } => Said::Service(super::service::command_message(service, command)),
             Command::Disk { disk, command } => Said::Disk(super::disk::command_message(disk, command)),
+            Command::Notification(command) => Said::Notification(command.into()),
             Command::Backup(command) => Said::Backup(command.into()),
             Command::Mirror { volume, storage, command } => {
                 Said::Mirror(super::volume::command(*volume, storage, command))
@@ -464,6 +465,7 @@ impl TryFrom<log_entry::Command> for Command {
             Said::RemoveNetwork(said) => Command::RemoveNetwork { name: name("name", &said)? },
             Said::Service(said) => super::service::command(said)?,
             Said::Disk(said) => super::disk::command(said)?,
+            Said::Notification(said) => Command::Notification(said.try_into()?),
             Said::Backup(said) => Command::Backup(said.try_into()?),
             Said::Mirror(said) => super::volume::read_command(said)?,
 

@@ -24,6 +24,7 @@ mod service;
 mod disk;
 mod backup;
 mod volume;
+pub mod notification;
 mod node;
 mod object;
 mod outcome;

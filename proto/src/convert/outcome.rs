@@ -10,7 +10,7 @@ use super::{ConvertError, NOTHING, Result, choice, part, required, same_variants
 use crate::wire::{self, done, outcome, rejected};
 
 same_variants! {
-    Kind = wire::Kind { Member, Node, Container, Template, Storage, Network, Address, Snapshot, Group, Service, Disk, BackupTarget, Run }
+    Kind = wire::Kind { Member, Node, Container, Template, Storage, Network, Address, Snapshot, Group, Service, Disk, BackupTarget, Run, NotificationTarget }
 }
 
 impl From<&Done> for wire::Done {

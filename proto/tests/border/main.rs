@@ -4,6 +4,7 @@ mod samples;
 
 mod access;
 mod backups;
+mod notifications;
 mod volumes;
 mod capacity;
 mod defaults;

@@ -18,6 +18,7 @@ fn methods() -> (BTreeSet<String>, BTreeSet<String>) {
         include_str!("../../../proto/quorate/v1/disks.proto"),
         include_str!("../../../proto/quorate/v1/backups.proto"),
         include_str!("../../../proto/quorate/v1/backup_targets.proto"),
+        include_str!("../../../proto/quorate/v1/notifications.proto"),
         include_str!("../../../proto/quorate/v1/events.proto"),
         include_str!("../../../proto/quorate/v1/dashboard.proto"),
         include_str!("../../../proto/quorate/v1/manifests.proto"),

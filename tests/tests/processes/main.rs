@@ -15,6 +15,7 @@ mod exec;
 mod manifests;
 mod monitoring;
 mod late_members;
+mod notifications;
 mod old_backups;
 mod plans;
 mod probes;

@@ -11,9 +11,8 @@ macro_rules! protos {
 }
 
 const PUBLIC: &[(&str, &str)] = protos!("v1": "common" "dashboard" "access" "cluster" "nodes" "containers" "templates" "storages" "networks"
-    "services" "disks" "events" "manifests" "validation" "plans" "groups" "backups" "backup_targets");
-const INNER: &[(&str, &str)] =
-    protos!("wire/v1": "model" "services" "disks" "backups" "volumes" "log" "snapshot" "agent" "peer" "transfer");
+    "services" "disks" "events" "manifests" "validation" "plans" "groups" "backups" "backup_targets" "notifications");
+const INNER: &[(&str, &str)] = protos!("wire/v1": "model" "services" "disks" "backups" "volumes" "notifications" "log" "snapshot" "agent" "peer" "transfer");
 
 pub fn source(file: &str) -> &'static str {
     INNER.iter().find(|(name, _)| *name == file).expect("a proto").1

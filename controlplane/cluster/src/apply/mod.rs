@@ -23,6 +23,7 @@ mod jobs;
 mod backups;
 mod mirrors;
 mod storage_moves;
+mod notifications;
 mod planned_work;
 mod groups;
 mod group_members;
@@ -162,6 +163,7 @@ pub enum Kind {
     BackupTarget,
     /// A backup, or other work beside a container, that waits or is under way.
     Run,
+    NotificationTarget,
 }
 
 impl fmt::Display for Kind {
@@ -176,6 +178,7 @@ impl fmt::Display for Kind {
             Kind::Service => "service",
             Kind::Disk => "disk",
             Kind::BackupTarget => "backup target",
+            Kind::NotificationTarget => "notification target",
             Kind::Run => "open run",
             Kind::Address => "address",
             Kind::Snapshot => "snapshot",
@@ -397,6 +400,7 @@ impl<'a> Step<'a> {
             RemoveNetwork { name } => self.remove_network(name),
             Service { service, command } => self.change_service(service, command),
             Disk { disk, command } => self.change_disk(disk, command),
+            Notification(command) => self.change_notifications(command),
             Backup(command) => self.change_backups(command),
             Mirror { volume, storage, command } => self.change_mirror(*volume, storage, command),
 

@@ -2,6 +2,7 @@
 
 use super::dispatch::{Load, Wait, venue};
 use super::subjects;
+use crate::model::alarm::{Alarm, AlarmKind};
 use crate::model::backup::{BackupTarget, Subject, Work};
 use crate::model::time::WallTime;
 use crate::state::State;
@@ -17,37 +18,54 @@ pub fn is_overdue(state: &State, target: &BackupTarget, subject: Subject, now: W
     target.schedule.is_on() && since.is_some_and(|since| now.since(since) > target.schedule.alarm_after())
 }
 
-pub fn alarms(state: &State, now: WallTime) -> Vec<String> {
+pub fn alarms(state: &State, now: WallTime) -> Vec<Alarm> {
     let mut alarms = Vec::new();
     for target in state.backups().targets.values() {
         let name = &target.name;
+        let id = |subject| match subject {
+            Subject::Cluster => format!("{name}/cluster/manifest"),
+            _ => format!("{name}/{}", state.subject_name(subject).replace(' ', "/")),
+        };
         let overdue = subjects(state).filter(|subject| is_overdue(state, target, *subject, now));
         alarms.extend(named(
+            AlarmKind::BACKUP_OVERDUE,
             overdue,
-            |subject| missing(state, target, subject, now),
+            |subject| (id(subject), missing(state, target, subject, now)),
             &format!("have no recent backup on {name}"),
         ));
         let faults = subjects(state).filter_map(|it| Some((it, &state.coverage(name, it)?.verify_fault)));
         let failed = |(subject, fault): (Subject, _)| {
-            format!("the backup of {} on {name} failed its verification: {fault}", state.subject_name(subject))
+            let called = state.subject_name(subject);
+            (id(subject), format!("the backup of {called} on {name} failed its verification: {fault}"))
         };
         alarms.extend(named(
+            AlarmKind::BACKUP_VERIFY_FAILED,
             faults.filter(|(_, fault)| !fault.is_empty()),
             failed,
             &format!("failed their verification on {name}"),
         ));
         if !target.upkeep.fault.is_empty() {
-            alarms.push(format!("the upkeep of backup target {name} has failed: {}", target.upkeep.fault));
+            let text = format!("the upkeep of backup target {name} has failed: {}", target.upkeep.fault);
+            alarms.push(AlarmKind::BACKUP_UPKEEP_FAILED.about(name, text));
         }
     }
     alarms
 }
 
-fn named<T>(mut all: impl Iterator<Item = T>, text: impl Fn(T) -> String, rest: &str) -> Vec<String> {
-    let mut texts: Vec<String> = all.by_ref().take(NAMED_MAX).map(text).collect();
+/// `describe` returns the subject and the text of an alarm.
+fn named<T>(
+    kind: AlarmKind,
+    mut all: impl Iterator<Item = T>,
+    describe: impl Fn(T) -> (String, String),
+    rest: &str,
+) -> Vec<Alarm> {
+    let mut alarms: Vec<Alarm> =
+        all.by_ref().take(NAMED_MAX).map(describe).map(|(id, text)| kind.about(id, text)).collect();
     let more = all.count();
-    texts.extend((more > 0).then(|| format!("{more} more {rest}; `quoratectl backup status` lists them")));
-    texts
+    alarms.extend(
+        (more > 0).then(|| kind.in_general(format!("{more} more {rest}; `quoratectl backup status` lists them"))),
+    );
+    alarms
 }
 
 fn missing(state: &State, target: &BackupTarget, subject: Subject, now: WallTime) -> String {

@@ -91,7 +91,7 @@ fn schedule_saves_new_containers_and_missed_periods_become_one_backup() {
 
     story.pass(HOUR * 5);
     assert_eq!(work_off(&mut story, ""), [round[0], "backup of db to vault", round[1], round[2]]);
-    assert_eq!(alarms(&story.state, story.now), [""; 0]);
+    assert_eq!(alarms(&story.state, story.now), []);
 }
 
 #[test]
@@ -104,11 +104,14 @@ fn failed_backup_is_repeated_ever_later_and_raises_an_alarm() {
         story.pass(Span::seconds(60));
     }
     assert_eq!(tries, [0, 1, 3, 7, 15]);
-    assert!(!alarms(&story.state, story.now).concat().contains("web"));
+    assert!(alarms(&story.state, story.now).iter().all(|alarm| !alarm.text.contains("web")));
     story.pass(HOUR * 26);
-    assert_eq!(alarms(&story.state, story.now)[0], "web has had no good backup on vault yet: no room");
+    assert_eq!(
+        alarms(&story.state, story.now)[0],
+        crate::AlarmKind::BACKUP_OVERDUE.about("vault/web", "web has had no good backup on vault yet: no room")
+    );
     work_off(&mut story, "");
-    assert_eq!(alarms(&story.state, story.now), [""; 0]);
+    assert_eq!(alarms(&story.state, story.now), []);
 }
 
 #[test]
@@ -225,7 +228,7 @@ fn cancelled_verification_raises_no_alarm() {
     story.done(ask(Work::Verify { target: name("vault"), container }));
     let run = lead(&mut story)[0].number;
     story.done(Command::Backup(BackupCommand::Cancel { run }));
-    assert_eq!(alarms(&story.state, story.now), [""; 0]);
+    assert_eq!(alarms(&story.state, story.now), []);
 }
 
 #[test]

@@ -284,6 +284,8 @@ pub enum Command {
         disk: Name,
         command: crate::disks::DiskCommand,
     },
+    /// Changes a notification target or an incident.
+    Notification(crate::notifications::NotificationCommand),
     /// Changes a backup target or a run.
     Backup(crate::backups::BackupCommand),
     /// Changes the copies of a mirrored volume.

@@ -71,6 +71,9 @@ pub(crate) enum Table {
     /// Absent until there has been a run.
     LastRun,
     Mirror,
+    NotificationTarget,
+    Incident,
+    Notification,
 }
 
 /// The fields that exist once.

@@ -443,4 +443,5 @@ pub enum Event {
     },
     Backup(crate::backups::BackupEvent),
     Mirror(crate::volumes::MirrorEvent),
+    Notification(crate::notifications::NotificationEvent),
 }

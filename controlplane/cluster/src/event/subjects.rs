@@ -72,6 +72,7 @@ impl Event {
             Disk { what, .. } => what.kind(),
             Backup(event) => event.kind(),
             Mirror(event) => event.kind(),
+            Notification(event) => event.kind(),
             ContainerBacksOff { .. } => "container-backs-off",
             ContainerGivenUp { .. } => "container-given-up",
             ContainerBudgetReset { .. } => "container-budget-reset",

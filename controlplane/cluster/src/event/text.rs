@@ -159,6 +159,7 @@ impl Tell for Event {
             Service { service, what } => write!(f, "service {service} {}", what.told(names)),
             Disk { disk, what } => crate::disks::OfDisk(disk, what).tell(names, f),
             Backup(event) => event.tell(names, f),
+            Notification(event) => f.write_str(&event.text),
             Mirror(event) => f.write_str(&event.text),
             ContainerBacksOff { name, on, delay, restart, of, .. } => {
                 write!(f, "{name} failed on {}: restart {restart} of {of} in {delay}", names.node_name(*on))

@@ -75,6 +75,7 @@ impl Level for Command {
             Command::RemoveNetwork { name: _ } => SYSTEM,
             Command::Service { service: _, command: _ } => super::BALANCE,
             Command::Disk { disk: _, command: _ } => super::DISKS,
+            Command::Notification(_) => super::NOTIFICATIONS,
             Command::Backup(_) => super::BACKUPS,
             Command::Mirror { .. } => super::VOLUMES,
 

@@ -78,6 +78,8 @@ pub const RULES: u32 = 13;
 pub const BACKUPS: u32 = 14;
 /// Storages of the kinds mirror and rbd. Containers move between storages.
 pub const VOLUMES: u32 = 14;
+/// Notification targets, incidents and their messages.
+pub const NOTIFICATIONS: u32 = 14;
 
 /// The highest level that this build reads.
 pub const NEWEST: u32 = 14;

@@ -6,8 +6,8 @@
 
 use super::{
     ACCESS, BACKUPS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DISKS, DRAINS, FILTERS, FIRST, GROUPS, LATE_WRITES, Level,
-    MIGRATION, NETWORK_LOSS, PORTS_AND_USERS, PRIVILEGES, RECOVERY, REHEARSALS, SYSTEM, TEMPLATE_REPLICATION,
-    TEMPLATES, VOLUMES, newest,
+    MIGRATION, NETWORK_LOSS, NOTIFICATIONS, PORTS_AND_USERS, PRIVILEGES, RECOVERY, REHEARSALS, SYSTEM,
+    TEMPLATE_REPLICATION, TEMPLATES, VOLUMES, newest,
 };
 use crate::command::{HealthChange, Registration, Report, Reported};
 use crate::model::container::{
@@ -364,6 +364,7 @@ since! {
         disks: DISKS,
         backups: BACKUPS,
         mirrors: VOLUMES,
+        notifications: NOTIFICATIONS,
         join_tokens: ACCESS,
         authorities: ACCESS,
         settings: inside,

@@ -26,6 +26,8 @@ pub mod port;
 pub mod service;
 pub mod disk;
 pub mod backup;
+pub mod alarm;
+pub mod notification;
 pub mod inventory;
 pub mod machine;
 pub mod report;

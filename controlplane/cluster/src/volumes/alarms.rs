@@ -1,6 +1,7 @@
 //! Says what is wrong with a mirror, how far its repair is, and what an operator can do.
 
 use super::{Owner, Reach, is_nearly_full, offers, reach, state_of};
+use crate::model::alarm::{Alarm, AlarmKind};
 use crate::model::mirror::{CopyState, Mirror, MirrorCopy};
 use crate::model::storage::StorageKind;
 use crate::names::Names as _;
@@ -9,21 +10,29 @@ use crate::state::State;
 /// Maximum number of mirrors that get an alarm of their own.
 const NAMED_MAX: usize = 5;
 
-pub fn alarms(state: &State) -> Vec<String> {
+pub fn alarms(state: &State) -> Vec<Alarm> {
     let mut troubled: Vec<_> = state.mirrors().filter(|mirror| good_copies(state, mirror) < 2).collect();
     troubled.sort_by_key(|mirror| good_copies(state, mirror));
-    let mut alarms: Vec<String> = troubled.iter().take(NAMED_MAX).filter_map(|it| trouble(state, it)).collect();
-    if troubled.len() > NAMED_MAX {
+    let kind = |mirror: &Mirror| match good_copies(state, mirror) {
+        0 => AlarmKind::MIRROR_UNUSABLE,
+        _ => AlarmKind::MIRROR_DEGRADED,
+    };
+    let alarm = |mirror: &Mirror| {
+        Some(kind(mirror).about(state.volume_name(mirror.volume).replace(' ', "/"), trouble(state, mirror)?))
+    };
+    let mut alarms: Vec<Alarm> = troubled.iter().take(NAMED_MAX).filter_map(|it| alarm(it)).collect();
+    if let Some(worst) = troubled.get(NAMED_MAX) {
         let more = troubled.len() - NAMED_MAX;
-        alarms.push(format!("{more} more volumes lack a copy; `quoratectl storage show NAME` lists them"));
+        let text = format!("{more} more volumes lack a copy; `quoratectl storage show NAME` lists them");
+        alarms.push(kind(worst).in_general(text));
     }
     for storage in state.storages().filter(|storage| storage.kind.is_mirror()) {
         let full = state.nodes().filter(|node| node.up().is_some() && is_nearly_full(state, node.id, &storage.name));
         alarms.extend(full.take(NAMED_MAX).map(|node| {
-            format!(
-                "the disk of {} for storage {} is over 95 % full; make room before its copies fail",
-                node.name, storage.name
-            )
+            let (node, storage) = (&node.name, &storage.name);
+            let text =
+                format!("the disk of {node} for storage {storage} is over 95 % full; make room before its copies fail");
+            AlarmKind::MIRROR_DISK_FULL.about(format_args!("{storage}/{node}"), text)
         }));
     }
     alarms

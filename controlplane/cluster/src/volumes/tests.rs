@@ -78,7 +78,7 @@ fn run_whole(story: &mut Story, text: &str) -> ContainerId {
 #[track_caller]
 fn assert_alarm(story: &Story, words: &str) {
     let all = alarms(&story.state);
-    assert!(matches!(&all[..], [only] if only.contains(words)), "{all:?}");
+    assert!(matches!(&all[..], [only] if only.text.contains(words)), "{all:?}");
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn copy_of_a_node_that_stays_away_is_made_anew_where_there_is_room() {
     assert_eq!(nodes_after(&mut story, Span::seconds(599)), [N[1], N[2]]);
     has_free(&mut story, N[3], 4);
     assert_eq!(nodes_after(&mut story, REPLACE_AFTER), [N[1], N[2]]);
-    assert!(alarms(&story.state)[1].contains("the disk of node-3 for storage own is over 95 % full"));
+    assert!(alarms(&story.state)[1].text.contains("the disk of node-3 for storage own is over 95 % full"));
     has_free(&mut story, N[3], 6);
     assert_eq!(nodes_after(&mut story, Span::ZERO), [N[1], N[3]]);
 }

@@ -2,6 +2,7 @@
 //! `apply` calls them, and they check no rules.
 
 mod backups;
+mod notifications;
 mod mirrors;
 
 use std::cmp::Reverse;
@@ -327,6 +328,7 @@ impl Derived {
         persistent.disks.iter().for_each(|(name, disk)| hash.add(Table::Disk, name, disk));
         persistent.sessions.hash_into(hash);
         backups::hash_into(&persistent.backups, hash);
+        notifications::hash_into(&persistent.notifications, hash);
         persistent.mirrors.iter().for_each(|(key, mirror)| hash.add(Table::Mirror, key, mirror));
         persistent.join_tokens.iter().for_each(|(secret, token)| hash.add(Table::JoinToken, secret, token));
         if *persistent.authorities != Authorities::default() {

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use cluster::backups::BackupCommand;
 use cluster::command::{ChangeOfSpec, Command, GroupCommand, IntentOrder};
 use cluster::disks::DiskCommand;
+use cluster::notifications::NotificationCommand;
 use cluster::services::ServiceCommand;
 use cluster::{
     Class, Desired, FenceCause, Health, Name, NodeId, OnQuorumLoss, Profile, Proof, Protocol, RequestId, Resources,
@@ -26,7 +27,7 @@ use cluster::{
 use super::command::annotations;
 use super::spec::{self, SpecDefaults};
 use super::{ConvertError, Result, choice, name, required};
-use super::{groups, health};
+use super::{groups, health, notification};
 use crate::v1::{self, submit_request::Change};
 
 pub use access::{account, role, secret_hash, secret_hash_of};
@@ -366,6 +367,13 @@ mutations! {
     CloneContainerRequest [jobs::clone_path], said, state => jobs::clone_container(&said, state);
     ExportContainerRequest, said, state => jobs::export(&said, state);
     ImportContainerRequest "spec", said, state => jobs::import(said, state);
+
+    ApplyNotificationTargetRequest [notification::target_path], said, _state => {
+        notification::set_target(required("target", said.target)?).map_err(|error| error.under("target"))
+    };
+    RemoveNotificationTargetRequest, said, _state => {
+        Ok(Command::Notification(NotificationCommand::RemoveTarget { name: name("target", &said.target)? }))
+    };
 
     ApplyBackupTargetRequest [backups::target_path], said, state => {
         backups::set_target(state, required("target", said.target)?).map_err(|error| error.under("target"))

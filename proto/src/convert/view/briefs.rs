@@ -77,7 +77,7 @@ pub fn node_brief(state: &State, node: &Node, sight: Sight, containers_max: usiz
 }
 
 /// Returns the storages and networks that a node cannot use, and the members that it cannot reach.
-fn faults(state: &State, node: &Node) -> Vec<String> {
+pub fn faults(state: &State, node: &Node) -> Vec<String> {
     let Some(kept) = state.node_report(node.id) else { return Vec::new() };
     let NodeReport { storages, networks, paths, .. } = &*kept.report;
     let storages = storages.iter().filter(|(_, found)| !found.is_usable());

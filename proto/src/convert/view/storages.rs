@@ -152,13 +152,16 @@ pub(super) fn start_wait(state: &State, of: &Container) -> Option<String> {
 }
 
 /// Returns an alarm for each shared storage that nodes have lost while none can use it.
-pub fn storage_outages(state: &State) -> impl Iterator<Item = String> {
+pub fn storage_outages(state: &State) -> impl Iterator<Item = cluster::Alarm> {
     state.storages().filter(|storage| !storage.kind.is_local()).filter_map(|storage| {
         let (name, (node, finding)) = (&storage.name, seen_by(state, &storage.name).next()?);
         seen_by(state, name).all(|(_, finding)| !finding.is_usable()).then(|| {
             let (node, fault) = (&node.name, &finding.fault);
             let suspect = if storage.kind.is_mirror() { "the nodes" } else { "its server" };
-            format!("no node can use storage {name}, and its containers wait for it; check {suspect} ({node}: {fault})")
+            let text = format!(
+                "no node can use storage {name}, and its containers wait for it; check {suspect} ({node}: {fault})"
+            );
+            cluster::AlarmKind::STORAGE_DOWN.about(name, text)
         })
     })
 }

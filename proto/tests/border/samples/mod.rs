@@ -6,6 +6,7 @@ mod objects;
 pub mod drains_and_groups;
 pub mod services;
 pub mod backups;
+pub mod notifications;
 pub mod volumes;
 pub mod disks;
 
@@ -392,6 +393,7 @@ pub fn commands() -> Vec<(String, Command)> {
         ("disk", disks::commands()),
         ("backup", backups::commands()),
         ("mirror", volumes::commands()),
+        ("notification", notifications::commands()),
         (
             "note_template_brought",
             [None, Some("no room".into())]

@@ -166,6 +166,7 @@ pub fn state() -> State {
         clock: WallTime(1_790_000_000_123),
         feature_level: 0,
         backups: Default::default(),
+        notifications: Default::default(),
         mirrors: Default::default(),
         next_member: 5,
         next_node: 40,

@@ -103,6 +103,12 @@ pub const ROWS: &[Row] = &[
     row("disk show d", Message("GetDiskReply")),
     row("disk list", Message("ListDisksReply")),
     row("disk remove d", CHANGE),
+    row("alarms", Message("ListAlarmsReply")),
+    row("notify set pager program:page", CHANGE),
+    row("notify list", Message("ListNotificationsReply")),
+    row("notify history", Message("ListNotificationsReply")),
+    row("notify test nobody", Rejected(4, "not-found")),
+    row("notify remove pager", CHANGE),
     // The lab shows backups with a target, which needs root and restic.
     row("backup target add vault nowhere", Rejected(5, "invalid")),
     row("backup target set vault", Rejected(4, "not-found")),

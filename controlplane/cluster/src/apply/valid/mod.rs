@@ -2,6 +2,7 @@
 //! the state are elsewhere, except that owners and application templates must exist.
 
 mod backups;
+mod notifications;
 mod container;
 mod node_report;
 mod settings;
@@ -11,6 +12,7 @@ pub(super) use backups::{fault, schedule, work};
 pub use container::health;
 pub(super) use container::{failover, resources, spec};
 pub(super) use node_report::{facts, receiver, report, tidied};
+pub(super) use notifications::{channel, ping_every};
 pub(super) use settings::settings;
 
 use std::collections::BTreeMap;

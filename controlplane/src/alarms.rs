@@ -1,0 +1,173 @@
+//! Collects the active alarms from the state, the recent events, and what this member knows of the others. Only the
+//! leader knows all of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use cluster::{
+    Alarm, AlarmKind, Brake, ContainerId, Event, FenceCause, Health, Intent, Node, NodeId, Order, Proof, Span, State,
+    Trigger, WallTime,
+};
+use proto::convert::view;
+use proto::convert::view::briefs::{Glance, faults};
+
+use crate::clock;
+use crate::events::Batch;
+use crate::member::ActiveMember;
+use crate::rpc::gateway::sight;
+
+/// Maximum number of alarms of one kind that name their subject.
+const NAMED_MAX: usize = 100;
+/// Time for which the alarm of a lost node tells of its failover. A node that is back keeps it for as long, so that a
+/// short loss is notified too.
+const FAILOVER_TOLD: Span = Span::seconds(20);
+
+/// Returns every alarm, worst first.
+pub fn all(active: &ActiveMember, state: &State) -> Vec<Alarm> {
+    let mut alarms = of_status(active, state);
+    let failovers = failovers(&active.handle.events.since(clock::wall(), FAILOVER_TOLD));
+    let expected = || state.nodes().filter(|node| !matches!(node.intent, Intent::Maintenance { .. }));
+    alarms.extend(named(AlarmKind::NODE_DOWN, expected().filter_map(|it| lost(state, it, failovers.get(&it.id)))));
+    let off = expected().filter(|node| has_left(node));
+    alarms
+        .extend(named(AlarmKind::NODE_OFF, off.map(|it| (it.name.to_string(), format!("{} was shut down", it.name)))));
+    let faulty = expected().filter(|node| node.up().is_some()).filter_map(|node| {
+        let faults = faults(state, node);
+        (!faults.is_empty()).then(|| (node.name.to_string(), format!("{} {}", node.name, faults.join("; "))))
+    });
+    alarms.extend(named(AlarmKind::NODE_FAULT, faulty));
+    let sight = sight(&active.handle);
+    let glances = state.containers().map(|container| Glance::of(state, container, |node| sight(node).suspect));
+    let troubled = glances.filter(|glance| glance.troubled).map(|glance| glance.brief(state));
+    let troubled = troubled.map(|it| (it.name.clone(), format!("container {} is in trouble: {}", it.name, it.text)));
+    alarms.extend(named(AlarmKind::CONTAINER_DOWN, troubled));
+    let away = state.members().filter(|member| !active.handle.reaches(member.id));
+    let away = away.map(|it| (it.name.to_string(), format!("member {} cannot be reached", it.name)));
+    alarms.extend(named(AlarmKind::MEMBER_UNREACHABLE, away));
+    alarms.sort_by_key(|alarm| alarm.kind.rank());
+    alarms
+}
+
+/// Returns the alarms for the status of the cluster, whose other fields show nodes, members and containers.
+pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
+    let (status, mut alarms) = (active.handle.status(), Vec::new());
+    if let Brake::On { silent, of, .. } = state.brake() {
+        alarms.push(AlarmKind::BRAKE.in_general(format!(
+            "the brake holds back time-based fencing: {silent} of {of} nodes fell silent together; look at the network, \
+             then `quoratectl cluster release-brake`"
+        )));
+    }
+    for (node, seen) in &status.nodes {
+        if let (Some(why), Some(node)) = (&seen.held_back, state.node(*node)) {
+            let (name, silence) = (&node.name, seen.silent_for);
+            let text = format!("{name} has been silent for {silence}, and its containers are not failed over: {why}");
+            alarms.push(AlarmKind::FAILOVER_HELD_BACK.about(name, text));
+        }
+    }
+    alarms.extend(waiting_for_you(state));
+    alarms.extend(view::storage_outages(state));
+    alarms.extend(cluster::volumes::alarms(state));
+    alarms.extend(cluster::backups::alarms(state, clock::wall()));
+    alarms.extend(cluster::notifications::alarms(state));
+    let blocked =
+        state.handovers().filter(|it| it.assignment().is_some_and(|held| matches!(held.order, Order::Blocked { .. })));
+    let stuck = blocked.map(|it| &it.spec.name);
+    let stuck =
+        stuck.map(|it| (it.to_string(), format!("the move of {it} is stuck: the node it leaves does not stop it")));
+    alarms.extend(named(AlarmKind::MOVE_STUCK, stuck));
+    let overdue = status.overdue_stops.iter().filter_map(|id| state.container(*id)).filter_map(|container| {
+        let (name, node) = (&container.spec.name, &state.node(container.assignment()?.node)?.name);
+        Some((name.to_string(), format!("{node} has not stopped {name} in time; if it hangs there, reboot {node}")))
+    });
+    alarms.extend(named(AlarmKind::STOP_OVERDUE, overdue));
+    if status.leader == Some(status.id) && active.handle.planner_has_failed.load(Ordering::Relaxed) {
+        let text =
+            "the planner fails, so nothing is placed or failed over: see the log of the leader, and report the bug";
+        alarms.push(AlarmKind::PLANNER_FAILED.in_general(text));
+    }
+    alarms.extend(active.handle.levels().below(state, proto::FEATURE_LEVEL).map(|older| {
+        let text = format!(
+            "member {} runs an older version: new features are refused until it is upgraded or removed",
+            older.name
+        );
+        AlarmKind::MEMBER_OUTDATED.in_general(text)
+    }));
+    let no_room = |gap| format!("there is not enough room for the loss of a node: {gap}");
+    alarms.extend(active.handle.gap().map(|gap| AlarmKind::NO_RESERVE.in_general(no_room(gap))));
+    alarms
+}
+
+/// Returns the fencings and containers that wait until a person confirms that their node is off.
+pub fn waiting_for_you(state: &State) -> impl Iterator<Item = Alarm> {
+    let fencing = |node: &Node| {
+        let text =
+            format!("{} is silent and cannot be fenced without you: {}", node.name, view::awaits_operator(node)?);
+        Some(AlarmKind::AWAITS_OPERATOR.about(&node.name, text))
+    };
+    let kept = |node: &Node| {
+        Some(AlarmKind::AWAITS_OPERATOR.about(format_args!("{}/keep", node.name), view::kept_containers(state, node)?))
+    };
+    state.fencing().filter_map(move |node| fencing(node)).chain(state.nodes().filter_map(move |node| kept(node)))
+}
+
+/// Returns an alarm for each of the first subjects with their texts, and one for the others.
+fn named(kind: AlarmKind, mut all: impl Iterator<Item = (String, String)>) -> Vec<Alarm> {
+    let mut alarms: Vec<Alarm> =
+        all.by_ref().take(NAMED_MAX).map(|(subject, text)| kind.about(subject, text)).collect();
+    let more = all.count();
+    alarms.extend((more > 0).then(|| kind.in_general(format!("{more} more alarms of kind {}", kind.name))));
+    alarms
+}
+
+fn has_left(node: &Node) -> bool {
+    matches!(&node.health, Health::Fenced { receipt } if receipt.proof == Proof::Left)
+}
+
+/// What has become of the containers of a lost node.
+#[derive(Default)]
+struct Failover {
+    /// When its fencing began, if that was for its silence.
+    lease_ended: Option<WallTime>,
+    running: BTreeSet<ContainerId>,
+    last_start: WallTime,
+}
+
+fn failovers(batches: &[Arc<Batch>]) -> BTreeMap<NodeId, Failover> {
+    let (mut failovers, mut starting) = (BTreeMap::<NodeId, Failover>::new(), BTreeMap::new());
+    for (at, event) in batches.iter().flat_map(|batch| batch.events.iter().map(|event| (batch.at, event))) {
+        match event {
+            Event::FencingBegun { node, cause, .. } => {
+                let lease_ended = (*cause == FenceCause::Silence).then_some(at);
+                failovers.insert(*node, Failover { lease_ended, ..Failover::default() });
+            }
+            Event::ContainerAssigned { container, trigger: Trigger::Failover { from }, .. } => {
+                starting.insert(*container, *from);
+            }
+            Event::ContainerRunning { container, .. } => {
+                if let Some(failover) = starting.remove(container).and_then(|from| failovers.get_mut(&from)) {
+                    failover.running.insert(*container);
+                    failover.last_start = at;
+                }
+            }
+            _ => {}
+        }
+    }
+    failovers
+}
+
+/// Returns the subject and the text of the alarm for a node that is lost, or was a moment ago.
+fn lost(state: &State, node: &Node, failover: Option<&Failover>) -> Option<(String, String)> {
+    let fate = match node.health {
+        Health::Up { .. } if failover.is_some() => "was lost and is back",
+        Health::Fencing { .. } | Health::Fenced { .. } if !has_left(node) => "is down",
+        _ => return None,
+    };
+    let lease = node.facts.as_ref().map_or(state.settings().terms, |facts| facts.terms).lease;
+    let outcome = failover.filter(|it| !it.running.is_empty()).map(|it| {
+        let after = it.lease_ended.map(|ended| format!(" after about {}", lease + it.last_start.since(ended)));
+        let (count, after) = (it.running.len(), after.unwrap_or_default());
+        format!("; {count} {} again{after}", if count == 1 { "container runs" } else { "containers run" })
+    });
+    Some((node.name.to_string(), format!("{} {fate}{}", node.name, outcome.unwrap_or_default())))
+}

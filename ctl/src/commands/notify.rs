@@ -1,0 +1,176 @@
+//! `alarms` and `notify`: what is wrong now, and who is told of it.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, bail};
+use clap::{Args, Subcommand, ValueEnum};
+use proto::v1;
+
+use crate::output::{count, escaped, table, time, utc, word};
+use crate::session::Session;
+use crate::{args, text};
+
+#[derive(Subcommand)]
+pub enum Notify {
+    /// Adds a target, or replaces the one with that name
+    #[command(visible_alias = "add")]
+    Set(Target),
+    /// Lists the targets, without their secrets
+    #[command(visible_alias = "ls")]
+    List(Read),
+    /// Lists the last messages
+    History(Read),
+    /// Sends a test message from the member that answers; choose another with --server
+    Test {
+        /// Name of the target
+        name: String,
+    },
+    /// Removes a target with its secrets
+    #[command(visible_aliases = ["delete", "rm"])]
+    Remove {
+        /// Name of the target
+        name: String,
+    },
+}
+
+#[derive(Args)]
+pub struct Read {
+    /// Answer from the state of the member that is asked, which may be old; works without a majority
+    #[arg(long)]
+    stale: bool,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Severity {
+    Warning,
+    Critical,
+}
+
+#[derive(Args)]
+#[command(
+    after_help = "Example: quoratectl notify set ops smtp://mail.example.org:25 --from quorate@example.org --to ops@example.org"
+)]
+pub struct Target {
+    /// Name of the target
+    name: String,
+    /// https://… or http://… for a webhook, smtp://HOST:PORT or smtps://HOST:PORT for mail, or program:NAME for a program in
+    /// /etc/quorate/notify on each member
+    address: String,
+    /// Lowest severity that it gets
+    #[arg(long, value_enum, ignore_case = true, default_value = "warning")]
+    severity: Severity,
+    /// Send it a ping at this interval instead of messages, for a service that calls you when the pings end
+    #[arg(long, value_name = "TIME", value_parser = args::positive_millis, conflicts_with = "severity")]
+    ping: Option<u64>,
+    /// Header for a webhook; may be repeated
+    #[arg(long, value_name = "NAME: VALUE")]
+    header: Vec<String>,
+    /// JSON for a webhook. In its strings, {{title}}, {{text}}, {{severity}}, {{state}}, {{cluster}}, {{incident}}, {{id}}
+    /// and {{time}} are replaced [default: all of these as fields]
+    #[arg(long, value_name = "JSON")]
+    body: Option<String>,
+    /// Sender of mail
+    #[arg(long, value_name = "ADDRESS")]
+    from: Option<String>,
+    /// Recipients of mail; may be repeated
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
+    to: Vec<String>,
+    /// File with USER:PASSWORD for the server, or - for standard input. With it, mail is sent only over TLS
+    #[arg(long, value_name = "FILE")]
+    login_file: Option<PathBuf>,
+}
+
+pub async fn alarms(session: &Session) -> Result<()> {
+    let reply = session.client.ask(v1::ListAlarmsRequest {}).await.context("list the alarms")?;
+    let row = |it: &v1::Alarm| vec![severity(it.severity()), it.id.clone(), escaped(&it.text)];
+    session.print("ListAlarmsReply", &reply, || match reply.alarms.is_empty() {
+        true => "there are no alarms".to_owned(),
+        false => table(&["severity", "id", "alarm"], reply.alarms.iter().map(row)),
+    });
+    Ok(())
+}
+
+pub async fn run(session: &Session, command: Notify) -> Result<()> {
+    match command {
+        Notify::Set(target) => set(session, target).await,
+        Notify::List(read) => list(session, read, |reply| targets(&reply.targets)).await,
+        Notify::History(read) => list(session, read, |reply| messages(&reply.messages)).await,
+        Notify::Test { name } => {
+            let request = v1::TestNotificationRequest { target: name.clone() };
+            let reply = session.client.ask_slowly(request).await.context("send a test message")?;
+            if !reply.fault.is_empty() {
+                bail!("member {} cannot reach {name}: {}", reply.member, reply.fault);
+            }
+            session.print("TestNotificationReply", &reply, || {
+                format!("member {} has sent {name} a test message", reply.member)
+            });
+            Ok(())
+        }
+        Notify::Remove { name } => {
+            let request = v1::RemoveNotificationTargetRequest { request_id: String::new(), target: name.clone() };
+            let done = format!("notification target {name} is removed");
+            session.change(request, &format!("remove notification target {name}"), &done).await
+        }
+    }
+}
+
+async fn set(session: &Session, target: Target) -> Result<()> {
+    let Target { name, address, severity, ping, header, body, from, to, login_file } = target;
+    let login = login_file.map(|file| text::read(&file)).transpose()?.unwrap_or_default();
+    let (body, from) = (body.unwrap_or_default(), from.unwrap_or_default());
+    let severity = match severity {
+        Severity::Warning => v1::Severity::Warning,
+        Severity::Critical => v1::Severity::Critical,
+    };
+    let target = v1::NotificationTarget {
+        name: name.clone(),
+        channel: Some(v1::NotificationChannel { address, headers: header, body, from, to, login }),
+        severity: severity.into(),
+        ping_every_ms: ping.unwrap_or_default(),
+        ..Default::default()
+    };
+    let request = v1::ApplyNotificationTargetRequest { request_id: String::new(), target: Some(target) };
+    let done = format!("notification target {name} is set; `quoratectl notify test {name}` tries it");
+    session.change(request, &format!("set notification target {name}"), &done).await
+}
+
+async fn list(session: &Session, read: Read, show: fn(&v1::ListNotificationsReply) -> String) -> Result<()> {
+    let request = v1::ListNotificationsRequest { stale: read.stale, ..Default::default() };
+    let reply = session.client.ask(request).await.context("list the notifications")?;
+    session.print("ListNotificationsReply", &reply, || show(&reply));
+    Ok(())
+}
+
+fn severity(severity: v1::Severity) -> String {
+    word(severity.as_str_name(), "SEVERITY_")
+}
+
+fn targets(targets: &[v1::NotificationTarget]) -> String {
+    let row = |it: &v1::NotificationTarget| {
+        let gets = match (it.ping_every_ms, it.severity()) {
+            (0, v1::Severity::Critical) => "critical messages".to_owned(),
+            (0, _) => "all messages".to_owned(),
+            (every, _) => format!("a ping every {}", time(every)),
+        };
+        let state = match (it.fault.as_str(), it.waiting) {
+            ("", 0) => "ok".to_owned(),
+            ("", waiting) => format!("{} to deliver", count(waiting, "message")),
+            (fault, waiting) => format!("{} to deliver: {}", count(waiting, "message"), escaped(fault)),
+        };
+        vec![it.name.clone(), it.destination.clone(), gets, state]
+    };
+    if targets.is_empty() {
+        return "there are no notification targets; `quoratectl notify set` adds one".to_owned();
+    }
+    table(&["name", "destination", "gets", "state"], targets.iter().map(row))
+}
+
+fn messages(messages: &[v1::Notification]) -> String {
+    let row = |it: &v1::Notification| {
+        vec![utc(it.at_unix_ms as i64), it.incident.to_string(), severity(it.severity()), escaped(&it.title)]
+    };
+    if messages.is_empty() {
+        return "no message has been written".to_owned();
+    }
+    table(&["time", "incident", "severity", "title"], messages.iter().map(row))
+}
