@@ -17,7 +17,10 @@ fn cut_and_heal(lab: &VmLab, writers: &[&str]) {
     }
     lab.node("node-1").heal(&BOTH);
     within(PATIENCE, "node-1 has sent all that it had", || {
-        lab.node("node-1").run("losetup --list --noheadings").is_empty().then_some(())
+        // A container that may run only there gets a new loop device, perhaps before the last old one has gone.
+        let cleared = lab.node("node-1").run("grep 'abandoned container is cleared away' /var/log/agent || true");
+        let is_empty = lab.node("node-1").run("losetup --list --noheadings").is_empty();
+        (is_empty || cleared.lines().count() == writers.len()).then_some(())
     });
     lab.await_node("node-1");
 }
