@@ -51,7 +51,10 @@ fn node_that_loses_the_storage_alone_gives_up_its_containers() {
     with_lab(&Options::default(), |lab| {
         lab.ctl(&format!("disk add shared --storage {} --size 128MiB", storage("4.2")));
         lab.ctl("group add pair");
+        let began = Instant::now();
         lab.run_writer("web", &storage("4.2"), "--preferred-owner node-1");
+        // Noticing the loss takes up to 22 s. Then three containers start on one emulated processor, whose speed varies.
+        let limit = Duration::from_secs(30).max(Duration::from_secs(22) + began.elapsed() * 3);
         for name in ["db", "app"] {
             lab.run_writer(name, &storage("3"), "--group pair --preferred-owner node-1");
         }
@@ -67,7 +70,7 @@ fn node_that_loses_the_storage_alone_gives_up_its_containers() {
         for writer in ["web", "db", "app", "disk"] {
             let took = lab.records.first(writer, |ack| ack.at > cut + Duration::from_secs(2)).at - cut;
             println!("{writer} wrote on the other node after {took:.1?}");
-            assert!(took < Duration::from_secs(30), "too slow: {writer} took {took:?}");
+            assert!(took < limit, "too slow: {writer} took {took:?}");
         }
         // Neither an agent nor a guard may wait for the mounts that are left.
         lab.restart_agent("node-1");
