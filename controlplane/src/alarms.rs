@@ -124,7 +124,7 @@ fn has_left(node: &Node) -> bool {
     matches!(&node.health, Health::Fenced { receipt } if receipt.proof == Proof::Left)
 }
 
-/// What has become of the containers of a lost node.
+/// The outcome for the containers of a lost node.
 #[derive(Default)]
 struct Failover {
     /// When its fencing began, if that was for its silence.

@@ -1,4 +1,4 @@
-//! What only the leader knows of runs: how far their nodes are, and why the others wait.
+//! The progress of runs and the reasons why others wait, which only the leader knows.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

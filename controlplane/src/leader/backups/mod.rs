@@ -80,7 +80,7 @@ impl Leading {
                 Command::Backup(BackupCommand::Begin { run, losses, .. }) => Some((run, losses)),
                 _ => None,
             };
-            // What is refused or lost is found again by the next step.
+            // The next step finds a refused or lost command again.
             let Ok(applied) = active.handle.propose(None, command).await else { return };
             if let (Ok(_), Some(state)) = (applied.outcome, &active.handle.view().state) {
                 self.follow(active, state, begun);

@@ -28,7 +28,7 @@ pub struct Rebuild<'s> {
     storage: Option<String>,
     /// The names that saved storages have here.
     pub storages: BTreeMap<String, String>,
-    /// What was created, and what could not be kept.
+    /// The objects that were created, and those that could not be kept.
     pub notes: Vec<String>,
 }
 
@@ -239,10 +239,10 @@ pub fn opened(saved: Option<&v1::SavedDefinition>) -> Result<(v1::Manifest, v1::
 /// One container of a cluster that is restored or adopted.
 pub struct Item {
     pub name: String,
-    /// Where its files come from, in words.
+    /// The source of its files, in words.
     pub source: String,
     pub starts: bool,
-    /// What has become of it.
+    /// Its outcome.
     pub result: Result<String>,
 }
 
