@@ -24,18 +24,21 @@ pub use relay::Relay;
 
 /// Deadline for everything that a test waits for. It usually takes milliseconds, but the machine may be busy.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(10);
+/// Bounds of the pause between two looks. It grows during a long wait, because each look takes processor time from the
+/// programs under test.
+const LOOK_MIN: Duration = Duration::from_millis(10);
+const LOOK_MAX: Duration = Duration::from_millis(100);
 
 /// Asks until `answer` returns something. Panics with `what` at the deadline.
 #[track_caller]
 pub fn until<T>(what: &str, mut answer: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let began = Instant::now();
     loop {
         if let Some(answer) = answer() {
             return answer;
         }
-        assert!(Instant::now() < deadline, "waited in vain: {what}");
-        std::thread::sleep(LOOK);
+        assert!(began.elapsed() < PATIENCE, "waited in vain: {what}");
+        std::thread::sleep((began.elapsed() / 10).clamp(LOOK_MIN, LOOK_MAX));
     }
 }
 

@@ -13,7 +13,7 @@ struct Site {
 
 impl Site {
     fn new(name: &str, size: usize) -> Site {
-        let cluster = Cluster::start(name, size, "fast");
+        let cluster = Cluster::start(name, size, "default");
         cluster.furnish();
         let file = cluster.path().join("manifest.yaml");
         Site { cluster, file }

@@ -20,7 +20,7 @@ fn good(cluster: &Cluster, words: &[&str]) -> String {
 
 #[test]
 fn what_a_container_has_is_kept_put_back_and_copied() {
-    let mut cluster = Cluster::start("areas", 3, "fast");
+    let mut cluster = Cluster::start("areas", 3, "default");
     cluster.furnish();
     cluster.join("node-1").start(&["--runtime", "process"], &[]);
     cluster.until_up("node-1");

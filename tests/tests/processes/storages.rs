@@ -6,7 +6,7 @@ use tests::processes::{Cluster, request_id, run};
 
 #[test]
 fn path_that_no_node_can_use_is_refused_and_nothing_is_registered() {
-    let mut cluster = Cluster::start("storages", 3, "fast");
+    let mut cluster = Cluster::start("storages", 3, "default");
     let place = |name: &str| cluster.share().join(name).display().to_string();
     let (none, link, folder) = (place("none"), place("link"), place("folder"));
     std::fs::create_dir_all(&folder).expect("a folder");

@@ -78,6 +78,8 @@ pub fn full_disk_at_the_start(_: &Systems) {
 /// A member whose disk is full stops and says so, and the others go on. With room again it has all its data.
 pub fn full_disk_while_it_runs(_: &Systems) {
     let mut cluster = Cluster::start("filled", 3, "default");
+    cluster.furnish();
+    cluster.create("web", json!({}));
     let leader = cluster.leader();
     let full = (leader + 1) % 3;
     assert_eq!(cluster.members[full].stop(), Some(0));
@@ -89,11 +91,12 @@ pub fn full_disk_while_it_runs(_: &Systems) {
     cluster.members[full].start(&[]);
     let ballast = mount.fill();
 
+    // The log has room in the segment that it has begun, so small changes would take many hundreds of writes.
     let mut written = 0;
     let ended = until("the member whose disk is full stops", || {
         written += 1;
-        let name = format!("node-{written}");
-        cluster.members[cluster.leader()].order("POST", "/v1/nodes", json!({ "name": name }));
+        let set = json!({ "set": { "note": format!("{written:08}").repeat(2_000) } });
+        cluster.members[cluster.leader()].order("POST", "/v1/containers/web:annotate", set);
         cluster.members[full].ended()
     });
     assert!(ended.is_some_and(|code| code != 0), "{ended:?}");
