@@ -1,6 +1,6 @@
 //! `cargo sim --mutants` switches on each planted bug by itself and counts the seeds until the simulator finds it. It
 //! prints a table and exits with 1 if a bug was not found. A seed that finds a bug is run again without it and must
-//! then pass.
+//! then pass. The seed that `tests/planted/seeds.txt` names for a bug is tried first.
 //!
 //! Ordinary builds contain no planted bugs, so this builds a program that does, in `target/mutants`, and runs that.
 
@@ -16,7 +16,9 @@ usage: cargo sim --mutants [--quick] [--only NAME] [--seeds N] [--from S] [--sec
   --seconds T    simulate faults for T seconds in each seed (60)
   --threads N    run N seeds at the same time (one for each core)
   --trace        print the last lines of each seed that finds a bug
-  --list         print the planted bugs and the rules that they break";
+  --list         print the planted bugs and the rules that they break
+
+With UPDATE=1 it notes the seeds that found the bugs, to try them first next time.";
 
 /// Runs what the arguments after `--mutants` ask for.
 #[cfg(not(quorate_mutants))]
@@ -44,6 +46,7 @@ pub use hunt::main;
 
 #[cfg(quorate_mutants)]
 mod hunt {
+    use std::collections::BTreeMap;
     use std::process::ExitCode;
     use std::sync::Mutex;
     use std::sync::atomic::{AtomicU64, Ordering};
@@ -59,6 +62,8 @@ mod hunt {
     use crate::sim::run::run;
     use crate::sim::transcript::Transcript;
 
+    const SEEDS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/planted/seeds.txt");
+
     /// The hunt that the arguments ask for.
     struct Hunt {
         quick: bool,
@@ -71,7 +76,7 @@ mod hunt {
         threads: usize,
     }
 
-    /// The first seed that finds a bug, and the oracle that noticed.
+    /// A seed that finds a bug, and the oracle that noticed.
     struct Found {
         seed: u64,
         by: Violation,
@@ -92,6 +97,18 @@ mod hunt {
         TABLE.iter().for_each(|bug| println!("{:<36} {:<50} {}", bug.name, bug.stands_for, bug.mistake));
         ELSEWHERE.iter().for_each(|(mark, why)| println!("not here: {mark}: {why}"));
         ExitCode::SUCCESS
+    }
+
+    /// Returns for each bug the seed that found it when the file was written.
+    fn noted_seeds() -> BTreeMap<String, u64> {
+        let text = std::fs::read_to_string(SEEDS).unwrap_or_default();
+        let lines = text.lines().filter_map(|line| line.split_once(' '));
+        lines.filter_map(|(name, seed)| Some((name.to_owned(), seed.parse().ok()?))).collect()
+    }
+
+    fn note_seeds(seeds: &BTreeMap<String, u64>) {
+        let line = |bug: &Bug| seeds.get(bug.name).map(|seed| format!("{} {seed}\n", bug.name));
+        std::fs::write(SEEDS, TABLE.iter().filter_map(line).collect::<String>()).expect("the checkout is writable");
     }
 
     impl Hunt {
@@ -138,12 +155,14 @@ mod hunt {
             // Bugs may make the deciding code panic. The oracle that notices reports that.
             std::panic::set_hook(Box::new(|_| ()));
             let begun = Instant::now();
-            let (mut caught, mut missed) = (0, Vec::new());
+            let (mut caught, mut missed, mut noted) = (0, Vec::new(), noted_seeds());
             println!("{:<36} {:<18} {:>5} {:>7}  what was seen", "planted", "caught by", "seeds", "time");
             for bug in TABLE.iter().filter(|bug| self.wants(bug)) {
                 let since = Instant::now();
                 let reached = AtomicU64::new(0);
-                let found = self.find(bug, &reached);
+                let first = noted.get(bug.name).filter(|seed| (self.from..self.from + self.seeds).contains(seed));
+                let found =
+                    first.and_then(|seed| self.finds(bug, *seed, &reached)).or_else(|| self.find(bug, &reached));
                 let took = format!("{:.1} s", since.elapsed().as_secs_f64());
                 match found {
                     Some(Found { seed, by }) => {
@@ -154,6 +173,10 @@ mod hunt {
                         let seeds = seed - self.from + 1;
                         println!("{:<36} {:<18} {seeds:>5} {took:>7}  {}", bug.name, by.oracle, by.what);
                         caught += 1;
+                        noted.insert(bug.name.to_owned(), seed);
+                        if std::env::var_os("UPDATE").is_some() {
+                            note_seeds(&noted);
+                        }
                     }
                     None => {
                         let reached = reached.into_inner();
@@ -175,8 +198,7 @@ mod hunt {
             ExitCode::FAILURE
         }
 
-        /// Returns the first seed that finds `bug` and passes without it. `reached` counts how often its place was
-        /// passed.
+        /// Returns the first seed that finds `bug`.
         fn find(&self, bug: &Bug, reached: &AtomicU64) -> Option<Found> {
             let next = AtomicU64::new(self.from);
             let first = Mutex::new(None::<Found>);
@@ -190,22 +212,28 @@ mod hunt {
                             if seed >= known() {
                                 return;
                             }
-                            let (violation, _) = planted::with(bug.name, || self.play(bug, seed, false));
-                            reached.fetch_add(planted::reached(), Ordering::Relaxed);
-                            let Some(by) = violation else { continue };
-                            if let Some(violation) = self.play(bug, seed, false).0 {
-                                println!("seed {seed} breaks a promise without any planted bug: {violation}");
-                                continue;
-                            }
+                            let Some(found) = self.finds(bug, seed, reached) else { continue };
                             let mut first = first.lock().expect("no seed panics");
                             if first.as_ref().is_none_or(|found| seed < found.seed) {
-                                *first = Some(Found { seed, by });
+                                *first = Some(found);
                             }
                         }
                     });
                 }
             });
             first.into_inner().expect("no seed panics")
+        }
+
+        /// Tries whether a seed fails with `bug` and passes without it. `reached` counts how often its place was passed.
+        fn finds(&self, bug: &Bug, seed: u64, reached: &AtomicU64) -> Option<Found> {
+            let (violation, _) = planted::with(bug.name, || self.play(bug, seed, false));
+            reached.fetch_add(planted::reached(), Ordering::Relaxed);
+            let by = violation?;
+            if let Some(violation) = self.play(bug, seed, false).0 {
+                println!("seed {seed} breaks a promise without any planted bug: {violation}");
+                return None;
+            }
+            Some(Found { seed, by })
         }
 
         /// Returns the violation and the trace of a seed, in the world in which `bug` can show.
