@@ -15,6 +15,7 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -25,7 +26,7 @@ pub use self::network::Network;
 use self::records::Records;
 use self::vm::{Clock, Media, Vm};
 use crate::lab::namespaces::{alone, tool};
-use crate::processes::{Folder, Programs, die_with_test};
+use crate::processes::{Folder, Programs, die_with_test, number};
 
 /// Deadline for everything that a test waits for. Emulated machines are slow, and share the processors.
 pub const PATIENCE: Duration = Duration::from_secs(300);
@@ -82,6 +83,8 @@ pub struct VmLab {
     pub programs: Programs,
     members: Vec<Child>,
     folder: Folder,
+    /// Events up to this revision belong to earlier stories.
+    story_began: AtomicU64,
     _alone: File,
 }
 
@@ -121,7 +124,9 @@ impl VmLab {
         nodes.iter().chain((has_nfs || options.has_third).then_some(&server)).for_each(Vm::power_on);
         let members = MEMBERS.map(|host| start_member(&programs, folder.path(), host)).into();
         let (ceph, records) = ((storages == Storages::Rbd).then(|| Ceph::start(folder.path())), Records::listen());
-        let lab = VmLab { server, nodes, storages, ceph, records, programs, members, folder, _alone: alone };
+        let story_began = AtomicU64::default();
+        let lab =
+            VmLab { server, nodes, storages, ceph, records, programs, members, folder, story_began, _alone: alone };
         lab.form_cluster(options);
         lab
     }
@@ -135,38 +140,52 @@ impl VmLab {
         }
         // Tests cut the power of one node after another under the same container, which is not to blame.
         self.ctl("cluster settings --tolerate 0 --pause-max 2m --carrier-guard off");
-        if self.storages == Storages::Nfs {
-            self.server.await_boot();
-            nfs::serve(&self.server);
-        }
         let names: Vec<&str> = NODES.into_iter().chain(options.has_third.then_some(THIRD)).collect();
+        let server = (self.storages == Storages::Nfs).then_some(&self.server);
         // A machine that is reset ends with the thread that has done so.
-        names.iter().for_each(|name| self.node(name).await_boot());
+        names.iter().map(|name| self.node(name)).chain(server).for_each(Vm::await_shell);
         std::thread::scope(|scope| {
-            for name in names.iter().copied() {
-                scope.spawn(move || {
-                    if options.released.is_some() {
-                        self.node(name).run("ln -s /opt/released /programs");
-                    }
-                    self.node(name).run(&format!("quoratectl --server {} node join {name}", api(MEMBERS[0])));
-                    self.mount_storages(name);
-                    self.start_agent(name);
-                });
+            if let Some(server) = server {
+                scope.spawn(|| nfs::serve(server));
             }
+            at_once(&names, |name| {
+                self.node(name).prepare();
+                if options.released.is_some() {
+                    self.node(name).run("ln -s /opt/released /programs");
+                }
+                self.node(name).run(&format!("quoratectl --server {} node join {name}", api(MEMBERS[0])));
+            });
         });
-        names.iter().for_each(|name| self.await_node(name));
+        at_once(&names, |name| {
+            self.mount_storages(name);
+            self.start_agent(name);
+            self.await_node(name);
+        });
         let loops = nfs::VERSIONS.map(|version| format!("{} --loop {}", storage(version), nfs::mount_point(version)));
-        for place in if self.storages == Storages::Nfs { loops.into() } else { vec![self.own_storage()] } {
-            // On a busy machine the first probe of Ceph may be too slow.
+        at_once(&if server.is_some() { loops.into() } else { vec![self.own_storage()] }, |place| {
+            // On a busy machine the first probe may be too slow.
             let added = self.try_ctl(&format!("storage add {place} --size 128MiB"));
             assert!(added.as_ref().is_ok() || format!("{added:?}").contains("is registered, but"), "{added:?}");
-        }
+        });
         names.iter().for_each(|name| self.await_node(name));
         self.ctl("template register records --path templates/records");
         if options.postgres {
             self.ctl("template register postgres --path templates/postgres");
         }
         self.ctl("network add lan --subnet 10.9.1.0/24 --bridge br0 --pool 10.9.1.100-10.9.1.199");
+    }
+
+    /// Stops the containers of earlier stories, and forgets their events and the agents' logs.
+    pub fn begin_story(&self) {
+        let containers = self.json("container list")["containers"].take();
+        let names: Vec<&str> =
+            containers.as_array().into_iter().flatten().filter_map(|it| it["spec"]["name"].as_str()).collect();
+        at_once(&names, |name| drop(self.ctl(&format!("container stop {name} --wait"))));
+        for node in NODES {
+            self.await_node(node);
+            self.node(node).run(": >/var/log/agent");
+        }
+        self.story_began.store(number(&self.json("container list")["revision"]), Ordering::Relaxed);
     }
 
     fn mount_storages(&self, name: &str) {
@@ -206,7 +225,7 @@ impl VmLab {
     pub fn restart_server(&self) {
         self.server.power_off();
         self.server.power_on();
-        self.server.await_boot();
+        self.server.await_shell();
         nfs::serve_again(&self.server);
     }
 
@@ -306,10 +325,11 @@ impl VmLab {
         faults.into_iter().map(|fault| format!("{container}: {fault}")).collect()
     }
 
-    /// Returns the events of that kind, a line each.
+    /// Returns this story's events of that kind, a line each.
     pub fn events(&self, kind: &str) -> Vec<String> {
         let reply = self.json(&format!("events --kind {kind}"));
         let events = reply["events"].as_array().into_iter().flatten();
+        let events = events.filter(|event| number(&event["revision"]) > self.story_began.load(Ordering::Relaxed));
         events.map(|event| event["text"].as_str().unwrap_or_default().to_owned()).collect()
     }
 }
@@ -362,6 +382,11 @@ fn start_member(programs: &Programs, folder: &Path, host: u8) -> Child {
     member.stderr(File::create(folder.join(name).with_extension("log")).expect("a log"));
     die_with_test(&mut member);
     member.spawn().expect("quorated starts")
+}
+
+/// Does `work` for each item, on a thread of its own.
+fn at_once<T: Sync>(items: &[T], work: impl Fn(&T) + Sync) {
+    std::thread::scope(|scope| items.iter().for_each(|item| drop(scope.spawn(|| work(item)))));
 }
 
 /// Asks until `answer` returns something. Panics with `what` after `patience`.

@@ -90,7 +90,7 @@ impl Vm {
         add("-kernel", format!("{root}/vmlinuz"));
         add("-initrd", format!("{root}/initrd"));
         // With random addresses the emulator would translate every program again at each of its starts.
-        let quick = "mitigations=off norandmaps cryptomgr.notests tsc=reliable no_timer_check";
+        let quick = "mitigations=off norandmaps cryptomgr.notests init_on_alloc=0 tsc=reliable no_timer_check";
         add("-append", format!("console=ttyS0 loglevel=5 panic=-1 {quick} quorate.throwaway number={number}"));
         add("-chardev", format!("file,id=console,append=on,path={folder}/vm{number}.console"));
         add("-serial", "chardev:console".to_owned());
@@ -114,8 +114,13 @@ impl Vm {
         assert!(self.qemu().replace(qemu.spawn().expect("qemu starts")).is_none(), "it was on already");
     }
 
-    /// Waits until the machine takes commands. Sets its clock, and prepares its kernel as the packages do.
     pub fn await_boot(&self) {
+        self.await_shell();
+        self.prepare();
+    }
+
+    /// Waits until the machine takes commands, and sets its clock.
+    pub fn await_shell(&self) {
         let mut since = Instant::now();
         within(PATIENCE, &format!("machine {} boots", self.number), || {
             if since.elapsed() > BOOTS_WITHIN {
@@ -127,13 +132,17 @@ impl Vm {
             self.connect().ok()
         });
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("after 1970").as_secs();
-        self.run(&format!(
-            "date -s @{now}
-            install -D /opt/packages/modules.conf /usr/lib/modules-load.d/quorate.conf
+        self.run(&format!("date -s @{now}"));
+    }
+
+    /// Prepares the kernel of a node as the packages do.
+    pub fn prepare(&self) {
+        self.run(
+            "install -D /opt/packages/modules.conf /usr/lib/modules-load.d/quorate.conf
             install -D /opt/packages/sysctl.conf /usr/lib/sysctl.d/60-quorate.conf
-            . <(sed -n '/^prepare_kernel()/,/^}}/p' /opt/packages/services)
-            prepare_kernel"
-        ));
+            . <(sed -n '/^prepare_kernel()/,/^}/p' /opt/packages/services)
+            prepare_kernel",
+        );
     }
 
     pub fn power_off(&self) {

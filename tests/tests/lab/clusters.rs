@@ -16,7 +16,8 @@ const PREPARE: &str = "systemctl disable postgresql corosync pacemaker
 /// Returns the root file system, and makes it first if it is missing.
 fn root() -> PathBuf {
     let roots = std::env::var_os("QUORATE_ROOTS").map_or_else(|| env!("CARGO_TARGET_TMPDIR").into(), PathBuf::from);
-    let (root, fresh) = (roots.join("clusters"), roots.join("clusters.new"));
+    let recipe = guard::cgroup::fold([PACKAGES, PREPARE].concat().as_bytes());
+    let (root, fresh) = (roots.join(format!("clusters-{recipe:08x}")), roots.join("clusters.new"));
     let turn = std::fs::File::create(roots.join("clusters.lock")).expect("a lock file");
     turn.lock().expect("a lock");
     if !root.exists() {

@@ -2,46 +2,38 @@
 
 use std::time::Duration;
 
-use tests::vm_lab::{Options, PATIENCE, failover, nfs, storage, within};
+use tests::vm_lab::{PATIENCE, failover, nfs, storage, within};
 
 use super::*;
 
-#[test]
-fn delegations_of_the_server_do_not_slow_a_failover() {
-    with_lab(&Options::default(), |lab| {
-        lab.run_writer("web", &storage("4.2"), "");
-        // Copies open the image in the plain way.
-        for words in ["stop web --wait", "snapshot web first", "restore web first", "start web --wait"] {
-            lab.ctl(&format!("container {words}"));
-        }
-        // The better of two cuts counts, because the machines share their processors with everything else.
-        let best_of_two = || failover::time(lab, "web").min(failover::time(lab, "web"));
-        let first = failover::time(lab, "web");
-        let with = best_of_two();
-        assert!(!nfs::delegations(&lab.server).is_empty(), "this server gives out delegations");
-        nfs::allow_delegations(&lab.server, false);
-        let without = best_of_two();
-        println!("failover on NFS 4.2: {with:.1?} with delegations, {without:.1?} without; the first {first:.1?}");
-        assert!(first < Duration::from_secs(30), "too slow: {first:?}");
-        assert!(
-            with < without + Duration::from_millis(1_500),
-            "too slow: {with:?} with delegations, {without:?} without"
-        );
-        assert_eq!(lab.faults("web", "4.2"), NO_FAULTS);
-    });
+pub fn delegations_of_the_server_do_not_slow_a_failover(lab: &VmLab) {
+    lab.run_writer("timed", &storage("4.2"), "");
+    // Copies open the image in the plain way.
+    for words in ["stop timed --wait", "snapshot timed first", "restore timed first", "start timed --wait"] {
+        lab.ctl(&format!("container {words}"));
+    }
+    // The better of two cuts counts, because the machines share their processors with everything else.
+    let best_of_two = || failover::time(lab, "timed").min(failover::time(lab, "timed"));
+    let first = failover::time(lab, "timed");
+    let with = best_of_two();
+    assert!(!nfs::delegations(&lab.server).is_empty(), "this server gives out delegations");
+    nfs::allow_delegations(&lab.server, false);
+    let without = best_of_two();
+    nfs::allow_delegations(&lab.server, true);
+    println!("failover on NFS 4.2: {with:.1?} with delegations, {without:.1?} without; the first {first:.1?}");
+    assert!(first < Duration::from_secs(30), "too slow: {first:?}");
+    assert!(with < without + Duration::from_millis(1_500), "too slow: {with:?} with delegations, {without:?} without");
+    assert_eq!(lab.faults("timed", "4.2"), NO_FAULTS);
 }
 
-#[test]
-fn start_that_waits_for_a_delegation_says_so() {
-    with_lab(&Options::default(), |lab| {
-        lab.run_writer("web", &storage("4.2"), "--preferred-owner node-1");
-        let image = lab.image_of("web", "4.2").replace(&format!("{}/4.2", nfs::EXPORT), &nfs::mount_point("4.2"));
-        // As a backup program of the operator would.
-        within(PATIENCE, "the server gives a delegation of the image", || {
-            lab.node("node-1").run(&format!("head -c 1 {image} >/dev/null"));
-            nfs::delegations(&lab.server).into_iter().find(|delegation| delegation.contains("area.img"))
-        });
-        lab.node("node-1").power_off();
-        within(PATIENCE, "why names the wait", || lab.ctl("container why web").contains("delegation").then_some(()));
+pub fn start_that_waits_for_a_delegation_says_so(lab: &VmLab) {
+    lab.run_writer("held", &storage("4.2"), "--preferred-owner node-1");
+    let image = lab.image_of("held", "4.2").replace(&format!("{}/4.2", nfs::EXPORT), &nfs::mount_point("4.2"));
+    // As a backup program of the operator would.
+    within(PATIENCE, "the server gives a delegation of the image", || {
+        lab.node("node-1").run(&format!("head -c 1 {image} >/dev/null"));
+        nfs::delegations(&lab.server).into_iter().find(|delegation| delegation.contains("area.img"))
     });
+    lab.node("node-1").power_off();
+    within(PATIENCE, "why names the wait", || lab.ctl("container why held").contains("delegation").then_some(()));
 }

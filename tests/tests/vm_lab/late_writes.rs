@@ -35,37 +35,36 @@ fn judge_after_power_cut(lab: &VmLab, writers: &[(&str, &str)]) {
     assert_eq!(writers.iter().flat_map(image).collect::<Vec<_>>(), NO_FAULTS);
 }
 
-#[test]
-fn cut_that_heals_loses_no_record_on_any_version_of_nfs() {
-    with_lab(&Options::default(), |lab| {
-        lab.ctl(&format!("storage add folders --directory {}", nfs::mount_point(nfs::SPARE)));
-        lab.ctl(&format!("disk add shared --storage {} --size 128MiB", storage("4.2")));
-        let programs = [("on-3", "3"), ("on-41", "4.1"), ("on-42", "4.2")];
-        for (name, version) in programs {
-            lab.run_writer(name, &storage(version), "--preferred-owner node-1");
-        }
-        lab.run_records("system", "folders", "--preferred-owner node-1 --disk 128MiB");
-        for (name, node, rank) in [("holder", "node-1", 1), ("standby", "node-2", 2)] {
-            let rest = format!("--possible-owner {node} --shared-disk shared=/shared,rank={rank}");
-            lab.run_records(name, &storage("4.2"), &format!("{rest} -- /bin/records disk /shared"));
-            lab.records.more("disk", 1);
-        }
-        cut_and_heal(lab, &["on-3", "on-41", "on-42", "system", "disk"]);
+pub fn cut_that_heals_loses_no_record_on_any_version_of_nfs(lab: &VmLab) {
+    lab.ctl(&format!("storage add folders --directory {}", nfs::mount_point(nfs::SPARE)));
+    lab.ctl(&format!("disk add shared --storage {} --size 128MiB", storage("4.2")));
+    let programs = [("on-3", "3"), ("on-41", "4.1"), ("on-42", "4.2")];
+    for (name, version) in programs {
+        lab.run_writer(name, &storage(version), "--preferred-owner node-1");
+    }
+    lab.run_records("system", "folders", "--preferred-owner node-1 --disk 128MiB");
+    for (name, node, rank) in [("holder", "node-1", 1), ("standby", "node-2", 2)] {
+        let rest = format!("--possible-owner {node} --shared-disk shared=/shared,rank={rank}");
+        lab.run_records(name, &storage("4.2"), &format!("{rest} -- /bin/records disk /shared"));
+        lab.records.more("disk", 1);
+    }
+    cut_and_heal(lab, &["on-3", "on-41", "on-42", "system", "disk"]);
 
-        lab.node("node-1").power_off();
-        judge_after_power_cut(lab, &[programs.as_slice(), &[("system", nfs::SPARE)]].concat());
-        let disk = format!("{}/4.2/disks/*/disk.img", nfs::EXPORT);
-        assert_eq!(lab.records.faults("disk", &lab.server, &disk, ""), NO_FAULTS);
-        assert_eq!(lab.events("node-class-changed"), NO_FAULTS, "tasks that wait for a fenced image cost no class");
-    });
+    lab.node("node-1").power_off();
+    judge_after_power_cut(lab, &[programs.as_slice(), &[("system", nfs::SPARE)]].concat());
+    let disk = format!("{}/4.2/disks/*/disk.img", nfs::EXPORT);
+    assert_eq!(lab.records.faults("disk", &lab.server, &disk, ""), NO_FAULTS);
+    assert_eq!(lab.events("node-class-changed"), NO_FAULTS, "tasks that wait for a fenced image cost no class");
 }
 
 #[test]
 fn image_of_a_released_version_is_fenced_from_its_next_start() {
     releases::each("images of released versions on NFS", |release| {
-        let options = Options { released: Some(release.programs.clone()), ..Options::default() };
+        // An emulated machine may need longer than the default lease to start a new agent and its guard.
+        let (released, profile) = (Some(release.programs.clone()), Some("relaxed".to_owned()));
+        let options = Options { released, profile, ..Options::default() };
         // Each lab needs a thread, whose network namespace it replaces.
-        std::thread::scope(|scope| scope.spawn(|| with_lab(&options, upgrade_and_cut)).join()).expect("no fault");
+        std::thread::scope(|scope| drop(scope.spawn(|| with_lab(&options, upgrade_and_cut))));
     });
 }
 
@@ -83,24 +82,21 @@ fn upgrade_and_cut(lab: &VmLab) {
     judge_after_power_cut(lab, &[("old", "4.2")]);
 }
 
-#[test]
-fn failed_file_system_ends_its_epoch_and_its_repair_is_reported() {
-    with_lab(&Options::default(), |lab| {
-        lab.run_writer("web", &storage("4.2"), "");
-        let ends = |words: &str| {
-            within(PATIENCE, words, || lab.events("container-closed").into_iter().find(|it| it.contains(words)))
-        };
-        // As a late order of an earlier holder would.
-        let epoch = lab.records.more("web", 1).epoch;
-        lab.server.run(&format!("chown 0 {}", lab.image_of("web", "4.2")));
-        ends("another node has taken");
-        let epoch = lab.records.first("web", |ack| ack.epoch > epoch).epoch;
+pub fn failed_file_system_ends_its_epoch_and_its_repair_is_reported(lab: &VmLab) {
+    lab.run_writer("web", &storage("4.2"), "");
+    let ends = |words: &str| {
+        within(PATIENCE, words, || lab.events("container-closed").into_iter().find(|it| it.contains(words)))
+    };
+    // As a late order of an earlier holder would.
+    let epoch = lab.records.more("web", 1).epoch;
+    lab.server.run(&format!("chown 0 {}", lab.image_of("web", "4.2")));
+    ends("another node has taken");
+    let epoch = lab.records.first("web", |ack| ack.epoch > epoch).epoch;
 
-        lab.node(lab.node_of("web")).run("for it in /sys/fs/ext4/loop*; do echo test >$it/trigger_fs_error; done");
-        ends("has failed");
-        lab.records.first("web", |ack| ack.epoch > epoch);
-        let repaired = within(PATIENCE, "the repair is reported", || lab.events("file-system-repaired").pop());
-        assert_says(&repaired, "web");
-        assert_eq!(lab.faults("web", "4.2"), NO_FAULTS);
-    });
+    lab.node(lab.node_of("web")).run("for it in /sys/fs/ext4/loop*; do echo test >$it/trigger_fs_error; done");
+    ends("has failed");
+    lab.records.first("web", |ack| ack.epoch > epoch);
+    let repaired = within(PATIENCE, "the repair is reported", || lab.events("file-system-repaired").pop());
+    assert_says(&repaired, "web");
+    assert_eq!(lab.faults("web", "4.2"), NO_FAULTS);
 }

@@ -1,5 +1,6 @@
-//! The promises on real NFS, DRBD and Ceph, between separate kernels. Each test boots a lab of its own, and they run one at a time.
-//! Those that take a quarter of an hour or more are ignored unless asked for.
+//! The promises on real NFS, DRBD and Ceph, between separate kernels. Each test boots a lab of its own, and they run
+//! one at a time. A boot takes longer than most stories, so those on NFS share three labs. Tests that take a quarter of an
+//! hour or more are ignored unless asked for.
 
 mod backups;
 mod failover;
@@ -8,6 +9,8 @@ mod outages;
 mod postgres;
 mod setup;
 mod volumes;
+
+use std::time::Instant;
 
 use tests::processes::not_run;
 use tests::vm_lab::{self, NODES, Network, Options, VmLab};
@@ -20,6 +23,67 @@ fn with_lab(options: &Options, story: impl FnOnce(&VmLab)) {
         Some(reason) => not_run("", &reason),
         None => story(&VmLab::up(options)),
     }
+}
+
+/// A name, and the function that tells the story. Containers of stories that share a lab need different names.
+type Story = (&'static str, fn(&VmLab));
+
+macro_rules! stories {
+    ($($story:path),* $(,)?) => { &[$((stringify!($story), $story as fn(&VmLab))),*] };
+}
+
+/// Tells stories one after another in one lab. Only the last may leave a machine off, or a storage unusable.
+/// `QUORATE_STORY` selects those whose name contains it. A second try skips those that have passed.
+fn tell(options: &Options, stories: &[Story]) {
+    let (word, note) = (std::env::var("QUORATE_STORY").unwrap_or_default(), std::env::var_os("QUORATE_PASSED"));
+    let mut passed = note.as_ref().and_then(|note| std::fs::read_to_string(note).ok()).unwrap_or_default();
+    let wanted: Vec<&Story> =
+        stories.iter().filter(|(name, _)| name.contains(&word) && !passed.contains(name)).collect();
+    if wanted.is_empty() {
+        return;
+    }
+    with_lab(options, |lab| {
+        for (name, story) in wanted {
+            lab.begin_story();
+            let began = Instant::now();
+            println!("story {name}");
+            story(lab);
+            println!("story {name}: passed in {:.0?}", began.elapsed());
+            passed.extend([name, "\n"]);
+            note.iter().for_each(|note| std::fs::write(note, &passed).expect("tests/second-try has made it"));
+        }
+    });
+}
+
+#[test]
+fn outages_and_setup_of_nfs() {
+    let stories = stories![
+        outages::stall_and_restart_of_the_server_restart_nothing,
+        outages::live_move_does_not_hang_with_the_storage_of_either_node,
+        outages::node_that_loses_the_storage_alone_gives_up_its_containers,
+        setup::exports_and_mounts_are_judged_with_their_remedy,
+    ];
+    tell(&Options::default(), stories);
+}
+
+#[test]
+fn systems_and_late_writes_on_nfs() {
+    let stories = stories![
+        postgres::debian_with_postgres_moves_live,
+        late_writes::failed_file_system_ends_its_epoch_and_its_repair_is_reported,
+        late_writes::cut_that_heals_loses_no_record_on_any_version_of_nfs,
+    ];
+    tell(&Options { postgres: true, ..Options::default() }, stories);
+}
+
+#[test]
+fn backups_and_failovers_on_nfs() {
+    let stories = stories![
+        backups::backups_neither_slow_a_failover_nor_cost_a_lease,
+        failover::delegations_of_the_server_do_not_slow_a_failover,
+        failover::start_that_waits_for_a_delegation_says_so,
+    ];
+    tell(&Options::default(), stories);
 }
 
 fn other(node: &str) -> &'static str {

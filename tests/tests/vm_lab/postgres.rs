@@ -14,27 +14,23 @@ const FAULTS: usize = 30;
 const BARE: &str = "exec setpriv --reuid postgres --regid postgres --clear-groups /usr/lib/postgresql/*/bin/postgres \
     -D /etc/postgresql/*/main -c unix_socket_directories= -c external_pid_file=/tmp/pid -c recovery_init_sync_method=syncfs";
 
-fn with_database(storages: Storages, story: impl FnOnce(&VmLab, &Writer)) {
-    let options = Options { postgres: true, storages, ..Options::default() };
-    let storage = if storages == Storages::Nfs { storage("4.2") } else { OWN.to_owned() };
-    with_lab(&options, |lab| {
-        let fixed = "--template postgres --network lan=10.9.1.50 --memory 768MiB --disk 1GiB";
-        let run = format!("container run db --storage {storage} {fixed} --restart always:100/1h");
-        let mut words: Vec<&str> = run.split(' ').collect();
-        if storages != Storages::Nfs {
-            words.extend(["--privileges", "system", "--", "/bin/sh", "-c", BARE]);
-        }
-        lab.try_words(&words).expect("it runs");
-        let writer = Writer::start([10, 9, 1, 50].into());
-        writer.await_more(20);
-        story(lab, &writer);
-        assert_eq!(writer.lost(), [0; 0], "of {} rows", writer.count());
-    });
+fn with_database(lab: &VmLab, story: impl FnOnce(&Writer)) {
+    let storage = if lab.storages == Storages::Nfs { storage("4.2") } else { OWN.to_owned() };
+    let fixed = "--template postgres --network lan=10.9.1.50 --memory 768MiB --disk 1GiB";
+    let run = format!("container run db --storage {storage} {fixed} --restart always:100/1h");
+    let mut words: Vec<&str> = run.split(' ').collect();
+    if lab.storages != Storages::Nfs {
+        words.extend(["--privileges", "system", "--", "/bin/sh", "-c", BARE]);
+    }
+    lab.try_words(&words).expect("it runs");
+    let writer = Writer::start([10, 9, 1, 50].into());
+    writer.await_more(20);
+    story(&writer);
+    assert_eq!(writer.lost(), [0; 0], "of {} rows", writer.count());
 }
 
-#[test]
-fn debian_with_postgres_moves_live() {
-    with_database(Storages::Nfs, |lab, writer| {
+pub fn debian_with_postgres_moves_live(lab: &VmLab) {
+    with_database(lab, |writer| {
         let started = || writer.ask("select pg_postmaster_start_time()");
         let before = started();
         for _ in 0..2 {
@@ -52,25 +48,25 @@ fn debian_with_postgres_moves_live() {
 #[test]
 #[ignore = "takes over 20 minutes"]
 fn postgres_loses_no_row_in_thirty_random_faults() {
-    thirty_random_faults(Storages::Nfs);
+    with_lab(&Options { postgres: true, storages: Storages::Nfs, ..Options::default() }, thirty_random_faults);
 }
 
 #[test]
 #[ignore = "takes over 20 minutes"]
 fn postgres_loses_no_row_in_thirty_random_faults_of_a_mirror() {
-    thirty_random_faults(Storages::Mirror);
+    with_lab(&Options { postgres: true, storages: Storages::Mirror, ..Options::default() }, thirty_random_faults);
 }
 
 #[test]
 #[ignore = "takes over 20 minutes"]
 fn postgres_loses_no_row_in_thirty_random_faults_of_rbd() {
-    thirty_random_faults(Storages::Rbd);
+    with_lab(&Options { postgres: true, storages: Storages::Rbd, ..Options::default() }, thirty_random_faults);
 }
 
-fn thirty_random_faults(storages: Storages) {
+fn thirty_random_faults(lab: &VmLab) {
     let seed = std::env::var("QUORATE_SEED").map_or(1, |seed| seed.parse().expect("QUORATE_SEED is a number"));
-    let mut random = Chance::new(seed, "faults");
-    with_database(storages, |lab, writer| {
+    let (mut random, storages) = (Chance::new(seed, "faults"), lab.storages);
+    with_database(lab, |writer| {
         for count in 1..=FAULTS {
             // One fault in four hits the node that does not run it.
             let node = if random.below(4) == 0 { other(lab.node_of("db")) } else { lab.node_of("db") };
