@@ -112,7 +112,10 @@ impl VmLab {
             records::make_template(&folder.join("templates/records"), &root.join("busybox"));
         }
         if let Some(tree) = &postgres {
-            shell(&folders[0].join("templates"), r#"cp -a "$1" postgres"#, &[tree.as_os_str()]);
+            let template = folders[0].join("templates/postgres");
+            let place = if has_nfs { folder.path().join("opt/postgres") } else { template.clone() };
+            let script = r#"mkdir -p "$2" "$3"; cp -aT "$1" "$3""#;
+            shell(folder.path(), script, &[tree, &template, &place].map(|path| path.as_os_str()));
         }
         if let Some(released) = &options.released {
             vm::add_programs(&folder.path().join("opt/released"), released);
@@ -190,7 +193,12 @@ impl VmLab {
 
     fn mount_storages(&self, name: &str) {
         if self.storages == Storages::Nfs {
-            nfs::mount(self.node(name))
+            nfs::mount(self.node(name));
+            // An emulated machine takes a quarter of an hour to read this template by NFS. Like NFS, an overlay cannot
+            // show other owners, so the agent still copies the template into the image.
+            let template = format!("{}/templates/postgres", nfs::mount_point("4.2"));
+            let mount = format!("mount -t overlay -o lowerdir=/opt/postgres:/media overlay {template}");
+            self.node(name).run(&format!("[ ! -d /opt/postgres ] || {mount}"));
         } else {
             self.prepare_for_volumes(self.node(name))
         }
