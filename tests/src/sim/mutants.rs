@@ -62,8 +62,6 @@ mod hunt {
     use crate::sim::run::run;
     use crate::sim::transcript::Transcript;
 
-    const SEEDS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/planted/seeds.txt");
-
     /// The hunt that the arguments ask for.
     struct Hunt {
         quick: bool,
@@ -99,16 +97,23 @@ mod hunt {
         ExitCode::SUCCESS
     }
 
+    /// The program may have been built in another checkout.
+    fn seeds_file() -> String {
+        std::env::var("CARGO_MANIFEST_DIR").unwrap_or_else(|_| env!("CARGO_MANIFEST_DIR").to_owned())
+            + "/planted/seeds.txt"
+    }
+
     /// Returns for each bug the seed that found it when the file was written.
     fn noted_seeds() -> BTreeMap<String, u64> {
-        let text = std::fs::read_to_string(SEEDS).unwrap_or_default();
+        let text = std::fs::read_to_string(seeds_file()).unwrap_or_default();
         let lines = text.lines().filter_map(|line| line.split_once(' '));
         lines.filter_map(|(name, seed)| Some((name.to_owned(), seed.parse().ok()?))).collect()
     }
 
     fn note_seeds(seeds: &BTreeMap<String, u64>) {
         let line = |bug: &Bug| seeds.get(bug.name).map(|seed| format!("{} {seed}\n", bug.name));
-        std::fs::write(SEEDS, TABLE.iter().filter_map(line).collect::<String>()).expect("the checkout is writable");
+        std::fs::write(seeds_file(), TABLE.iter().filter_map(line).collect::<String>())
+            .expect("the checkout is writable");
     }
 
     impl Hunt {

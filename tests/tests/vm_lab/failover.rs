@@ -13,12 +13,12 @@ pub fn delegations_of_the_server_do_not_slow_a_failover(lab: &VmLab) {
         lab.ctl(&format!("container {words}"));
     }
     // The better of two cuts counts, because the machines share their processors with everything else.
-    let best_of_two = || failover::time(lab, "timed").min(failover::time(lab, "timed"));
-    let first = failover::time(lab, "timed");
-    let with = best_of_two();
+    let time = || failover::time(lab, "timed");
+    let first = time();
+    let with = first.min(time());
     assert!(!nfs::delegations(&lab.server).is_empty(), "this server gives out delegations");
     nfs::allow_delegations(&lab.server, false);
-    let without = best_of_two();
+    let without = time().min(time());
     nfs::allow_delegations(&lab.server, true);
     println!("failover on NFS 4.2: {with:.1?} with delegations, {without:.1?} without; the first {first:.1?}");
     assert!(first < Duration::from_secs(30), "too slow: {first:?}");
