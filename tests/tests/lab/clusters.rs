@@ -147,7 +147,8 @@ fn postgresql_loses_no_acknowledged_row_over_ten_power_cuts() {
         let lost = rows.iter().filter(|row| !stored.contains(*row)).count();
         println!("10 power cuts: {lost} of {} acknowledged rows lost", rows.len());
         println!("disk on the standby {}; rows acknowledged again {}", figures(mounted), figures(answers));
-        assert!(lost == 0 && rows.len() >= 200);
+        assert_eq!(lost, 0, "acknowledged and not there");
+        assert!(rows.len() >= 200);
     });
 }
 

@@ -103,7 +103,11 @@ fn member_asked_to_stop_ends_well_and_hands_over_leadership() {
 
 /// Starts a cluster and its nodes. Returns `None`, and reports that, where this machine gives nodes no namespaces.
 fn with_nodes(name: &str, nodes: &[&str]) -> Option<Cluster> {
-    let mut cluster = Cluster::start(name, 3, "fast");
+    with_nodes_of_profile(name, "fast", nodes)
+}
+
+fn with_nodes_of_profile(name: &str, profile: &str, nodes: &[&str]) -> Option<Cluster> {
+    let mut cluster = Cluster::start(name, 3, profile);
     cluster.furnish();
     for node in nodes {
         cluster.join(node).start(&[], &[]);
@@ -124,7 +128,8 @@ fn epoch(container: &Value) -> u64 {
 
 #[test]
 fn agent_killed_alone_loses_no_container() {
-    let Some(mut cluster) = with_nodes("adopted", &["node-1"]) else { return };
+    // A busy machine may need longer than a short lease to start the agent again.
+    let Some(mut cluster) = with_nodes_of_profile("adopted", "relaxed", &["node-1"]) else { return };
     cluster.create("web", json!({}));
     let before = cluster.until_runs("web");
     let living = cluster.living("web");

@@ -26,7 +26,7 @@ fn with_database(lab: &VmLab, story: impl FnOnce(&Writer)) {
     let writer = Writer::start([10, 9, 1, 50].into());
     writer.await_more(20);
     story(&writer);
-    assert_eq!(writer.lost(), [0; 0], "of {} rows", writer.count());
+    assert_eq!(writer.lost(), [0; 0], "acknowledged and not there, of {} rows", writer.count());
 }
 
 pub fn debian_with_postgres_moves_live(lab: &VmLab) {
@@ -128,7 +128,7 @@ fn thirty_random_faults(lab: &VmLab) {
             writer.await_more(20);
             let lost = writer.lost();
             println!("{count}: {fault}; on {}, {} rows, {} lost", lab.node_of("db"), writer.count(), lost.len());
-            assert_eq!(lost, [0; 0], "seed {seed}");
+            assert_eq!(lost, [0; 0], "acknowledged and not there, seed {seed}");
         }
         if storages == Storages::Mirror {
             assert_eq!(lab.stop_and_compare("db"), Ok(()), "seed {seed}");
