@@ -10,17 +10,20 @@ use rustix::fs::OFlags;
 /// Creates a folder, and its parents if they are missing, with exactly `mode`. The umask of the agent must not count: some of
 /// these folders are the root of a container. A folder that exists keeps its mode.
 pub(crate) fn make_folder(path: &Path, mode: u32) -> io::Result<()> {
-    match fs::DirBuilder::new().mode(mode).create(path) {
+    let make = || match fs::DirBuilder::new().mode(mode).create(path) {
         // Some shares cannot change modes, so this is only done if the mode is wrong.
         Ok(()) if path.metadata()?.permissions().mode() & 0o777 == mode => Ok(()),
         Ok(()) => fs::set_permissions(path, fs::Permissions::from_mode(mode)),
         Err(_) if path.is_dir() => Ok(()),
+        Err(error) => Err(error),
+    };
+    match make() {
+        // The second try is the last: /proc, and a folder that was removed, give this error although the parent is there.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).ok_or(error)?;
-            make_folder(parent, mode)?;
-            make_folder(path, mode)
+            make_folder(parent, mode).and_then(|()| make())
         }
-        Err(error) => Err(error),
+        made => made,
     }
 }
 
@@ -41,6 +44,11 @@ pub fn missing_is_fine(done: io::Result<()>) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn folder_that_cannot_be_made_beneath_one_that_exists_is_an_error() {
+        assert_eq!(make_folder(Path::new("/proc/none/own"), 0o700).unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
 
     #[test]
     fn modes_do_not_depend_on_the_umask() {
