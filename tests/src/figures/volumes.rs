@@ -88,7 +88,9 @@ impl ByHand<'_> {
 
 /// Cuts the power of a node. Returns the time until its receipt, and until each of `writers` has written elsewhere.
 fn cut(lab: &VmLab, node: &str, writers: &[String]) -> Result<(Duration, Vec<Duration>)> {
-    let epochs: Vec<u64> = writers.iter().map(|writer| lab.records.more(writer, 1).epoch).collect();
+    let last_epoch =
+        |writer: &String| lab.records.acks(writer).pop().unwrap_or_else(|| lab.records.more(writer, 1)).epoch;
+    let epochs: Vec<u64> = writers.iter().map(last_epoch).collect();
     let (cut, wall) = (Instant::now(), SystemTime::now());
     lab.node(node).power_off();
     let back = |(writer, epoch): (&String, u64)| lab.records.first(writer, |ack| ack.epoch > epoch).at - cut;
@@ -116,13 +118,15 @@ pub fn measure(storages: Storages, times: usize, crowd: usize) -> Result<Figure>
         let (fenced, back) = cut(&lab, node, &writers)?;
         receipt.add(fenced);
         failover.add(back[0]);
-        steps.add(by_hand.take_over(other(node), round)?);
+        let taken = by_hand.take_over(other(node), round)?;
+        steps.add(taken);
+        eprintln!("cut {}: receipt after {fenced:.2?}, written after {:.2?}; by hand {taken:.2?}", round + 1, back[0]);
         lab.boot(node);
     }
     let node = lab.node_of("writer");
     for name in (1..crowd).map(|number| format!("writer-{number}")) {
         // Twenty writers at the usual rate would be more than one emulated processor can do.
-        lab.run_records(&name, OWN, &format!("--preferred-owner {node} --cpu 100m -- /bin/records {name} /data 3"));
+        lab.run_records(&name, OWN, &format!("--preferred-owner {node} --cpu 100m -- /bin/records {name} /data 60"));
         writers.push(name);
     }
     lab.await_whole();

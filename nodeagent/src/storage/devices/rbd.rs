@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use cluster::{ClusterId, Name, NodeId, VolumeId};
@@ -28,6 +28,9 @@ const FOR_GOOD: &str = "157784760";
 const PROBE_BYTES: u64 = 1 << 20;
 /// Interval at which Ceph is asked for its room.
 const ROOM_EVERY: Duration = Duration::from_secs(60);
+/// Images of one storage that are taken at the same time, for each processor. `ceph` is a large Python program: a hundred of
+/// them at once would take gigabytes, and all end late or by their time limit.
+const TAKEN_AT_ONCE: usize = 3;
 const DEVICES: &str = "/sys/bus/rbd/devices";
 
 /// The last answers of Ceph about a storage.
@@ -40,6 +43,30 @@ struct Known {
 }
 
 static KNOWN: Mutex<BTreeMap<Name, Known>> = Mutex::new(BTreeMap::new());
+
+/// The number of images of each storage that are being taken.
+static TAKING: Mutex<BTreeMap<Name, usize>> = Mutex::new(BTreeMap::new());
+static TAKEN: Condvar = Condvar::new();
+
+/// Counts in [`TAKING`] until it is dropped.
+struct Taking<'a>(&'a Name);
+
+impl Taking<'_> {
+    /// Waits until fewer than `limit` images of the storage are being taken.
+    fn begin(storage: &Name, limit: usize) -> Taking<'_> {
+        let is_full = |taking: &mut BTreeMap<Name, usize>| taking.get(storage).is_some_and(|count| *count >= limit);
+        let taking = TAKEN.wait_while(TAKING.lock().unwrap_or_else(PoisonError::into_inner), is_full);
+        *taking.unwrap_or_else(PoisonError::into_inner).entry(storage.clone()).or_default() += 1;
+        Taking(storage)
+    }
+}
+
+impl Drop for Taking<'_> {
+    fn drop(&mut self) {
+        TAKING.lock().unwrap_or_else(PoisonError::into_inner).entry(self.0.clone()).and_modify(|count| *count -= 1);
+        TAKEN.notify_all();
+    }
+}
 
 #[derive(Clone)]
 pub struct Rbd {
@@ -282,6 +309,8 @@ impl Engine for Rbd {
 
     fn open(&self, volume: VolumeId, turn: u64, bytes: u64, progress: &Progress) -> Result<Opened> {
         progress.waits_for("Ceph, which shuts out the earlier holders of its image");
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        let _taking = Taking::begin(&self.storage, TAKEN_AT_ONCE * processors);
         let holders = Holders { bytes, ..self.holders(volume) };
         // An agent may have ended between a mapping and its note.
         self.devices_of(&holders.image).iter().filter(|device| is_writable(device)).for_each(|it| drop(unmap(it)));
@@ -346,4 +375,26 @@ impl Engine for Rbd {
 
 fn is_writable(device: &Path) -> bool {
     fs::read_to_string(crate::storage::block::loop_device::settings(device).join("ro")).is_ok_and(|it| it.trim() == "0")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+    use super::*;
+
+    #[test]
+    fn few_images_are_taken_at_once_and_a_ceph_that_hangs_holds_up_no_other() {
+        let [hanging, sound] = ["hanging", "sound"].map(|name| Name::new(name).unwrap());
+        let _hang = [Taking::begin(&hanging, 2), Taking::begin(&hanging, 2)];
+        let (now, most) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        let take = || {
+            let _taking = Taking::begin(&sound, 2);
+            most.fetch_max(now.fetch_add(1, SeqCst) + 1, SeqCst);
+            std::thread::yield_now();
+            now.fetch_sub(1, SeqCst);
+        };
+        std::thread::scope(|scope| (0..8).for_each(|_| drop(scope.spawn(|| (0..100).for_each(|_| take())))));
+        assert!((1..=2).contains(&most.into_inner()));
+    }
 }
