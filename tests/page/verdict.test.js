@@ -40,6 +40,6 @@ test('a volume with one copy is a warning, unless only an operator can repair it
   assert.equal(alarmed(`${title} (on n2: catching up, 42 % done)`), `warn | All containers run, but ${title} | ${title}`);
   assert.match(alarmed(`${title} (on n2: stale, and its node is down)`, '2 more volumes lack a copy; `quoratectl storage show NAME` lists them'), /^warn/);
   assert.equal(alarmed('db has only one copy, on n1: it needs another node that can use storage m'), 'bad | The cluster needs you | db has only one copy, on n1');
-  assert.equal(alarmed('disk data has no copy that is known to be up to date (on n1: current, but its node is down); it waits for them'),
+  assert.equal(alarmed('disk data has no copy that is known to be up to date (on n1: was current when its node went down); it waits for them'),
     'bad | The cluster needs you | disk data has no copy that is known to be up to date');
 });

@@ -80,6 +80,17 @@ pub fn method(state: &State, container: &Container, target: Option<NodeId>) -> M
     }))
 }
 
+/// As [`method`] for any target, with the obstacles that placement would find.
+pub fn outlook(state: &State, container: &Container) -> Method {
+    match state.storage(&container.spec.storage) {
+        _ if state.shared_group_of(container).is_some() => Method::Restart { reason: "it moves with its group".into() },
+        Some(storage) if storage.kind.is_local() => {
+            Method::Restart { reason: format!("storage {} is local to its node", storage.name).into() }
+        }
+        _ => method(state, container, None),
+    }
+}
+
 /// As [`method`], for an operator who asks for a live move: the cluster's preference and earlier failures do not count.
 pub fn method_on_request(state: &State, container: &Container, target: Option<NodeId>) -> Method {
     Method::of(live_pause(state, container, target))

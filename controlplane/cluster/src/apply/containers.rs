@@ -17,6 +17,7 @@ use crate::model::ids::{ContainerId, Epoch, Incarnation, NodeId};
 use crate::model::live::MoveMethod;
 use crate::model::time::WallTime;
 use crate::moves;
+use crate::names::Names as _;
 use crate::names::Tell as _;
 use crate::placement::{self, Rejection, Unplaceable};
 
@@ -210,7 +211,13 @@ impl Step<'_> {
                 return Err(wrong_state(format!("{} is {doing}; try again afterwards", container.spec.name)));
             }
             if target == Some(assignment.node) {
-                return Err(wrong_state(format!("{} is on {} already", container.spec.name, assignment.node)));
+                // Below that level the text is part of the state hash.
+                let node = if self.has_new_rules() {
+                    self.state.node_name(assignment.node)
+                } else {
+                    assignment.node.to_string()
+                };
+                return Err(wrong_state(format!("{} is on {node} already", container.spec.name)));
             }
         }
         let mut decision = self.decide_move(&container, from, target, trigger)?;

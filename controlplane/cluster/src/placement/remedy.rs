@@ -51,7 +51,9 @@ impl Rejection {
             Rejection::DiskMemberThere { disk } => {
                 format!("add a node, `quoratectl disk set {disk} --together`, or {stop}")
             }
-            Rejection::AreaElsewhere { .. } => stop,
+            Rejection::AreaElsewhere { .. } => {
+                format!("`quoratectl container move {container} --storage NAME --to {node}`, or {stop}")
+            }
             Rejection::GroupElsewhere { group } => format!("`quoratectl group move {group}`"),
             Rejection::PortTaken { .. } | Rejection::TooClose { .. } | Rejection::WrongArchitecture { .. } => {
                 format!("add a node that can run it, or {stop}")

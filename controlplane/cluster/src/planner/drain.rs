@@ -77,7 +77,11 @@ fn choose(draft: &mut Draft, container: &Container, from: &Node) -> Result<Optio
     let trigger = Trigger::Drain { from: from.id };
     let group = draft.scratch.shared_group_of(container).cloned();
     let decision = match &group {
-        Some(group) if group.node != Some(from.id) => None,
+        Some(group)
+            if group.node != Some(from.id) && !groups::has_lost_its_target(&draft.scratch, group, draft.now) =>
+        {
+            None
+        }
         Some(group) => groups::decide(draft, group, trigger, |node| node != from.id),
         None if moves::method(&draft.scratch, container, None).is_live() => {
             let decision = draft.decide(container, |_, _| trigger);

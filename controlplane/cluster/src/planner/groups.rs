@@ -9,14 +9,16 @@ use planted::planted;
 use super::{Draft, place};
 use crate::command::{Command, GroupCommand};
 use crate::groups::{Members, is_optional, runs_on};
-use crate::model::container::{Container, Placement, Unplaced};
+use crate::model::container::{Container, Desired, Placement, Unplaced};
 use crate::model::decision::{Decision, Trigger};
 use crate::model::group::Group;
 use crate::model::ids::{ContainerId, Name, NodeId};
 use crate::model::resources::Resources;
+use crate::model::time::WallTime;
 use crate::moves::{self, Method};
 use crate::placement::{NodeLoad, Piece};
 use crate::state::State;
+use crate::volumes::{Reach, reach};
 
 /// The memory of one plan about groups.
 #[derive(Default)]
@@ -94,7 +96,7 @@ fn choice(draft: &Draft, name: &Name) -> Option<Decision> {
         let gives_way = |it: &Container| is_up && is_optional(it) && waiting().any(|it| !is_optional(it));
         let runs_there = members.wanted.iter().any(|it| runs_on(it) == node && !gives_way(it));
         let must_stay = runs_there && (!is_up || failed.is_none());
-        if must_stay || is_up && shunned.is_none() && fits(draft, &members, load) {
+        if must_stay || is_up && shunned.is_none() && fits(state, &members, load) {
             return None;
         }
     }
@@ -115,10 +117,9 @@ fn reason(container: &Container) -> Option<&Unplaced> {
     }
 }
 
-/// Whether the seat suits the members that are not optional, or all of them if all are optional.
-fn fits(draft: &Draft, members: &Members, load: &NodeLoad) -> bool {
-    let piece =
-        |all: bool| Piece::of(&draft.scratch, members.wanted.iter().copied().filter(|it| all || !is_optional(it)));
+/// Whether the node suits the members that are not optional, or all of them if all are optional.
+fn fits(state: &State, members: &Members, load: &NodeLoad) -> bool {
+    let piece = |all: bool| Piece::of(state, members.wanted.iter().copied().filter(|it| all || !is_optional(it)));
     piece(false).or_else(|| piece(true)).is_some_and(|piece| piece.verdict(load).is_ok())
 }
 
@@ -189,20 +190,39 @@ fn release(draft: &mut Draft, member: ContainerId) {
     }
 }
 
+/// A group that moves runs on until its next node has the copies of all members.
+fn awaits_copies(state: &State, group: &Group) -> bool {
+    let waits = |member: &Arc<Container>| {
+        let is_leaving = member.desired == Desired::Running && runs_on(member).is_some_and(|it| Some(it) != group.node);
+        let lacks = |node| state.mirrors_for(member.id, &member.spec).any(|it| reach(state, it, node) != Reach::Here);
+        is_leaving && group.node.is_some_and(lacks)
+    };
+    state.group_members(&group.name).any(waits)
+}
+
+/// Whether a group waits for copies on a node that can no longer take it.
+pub(super) fn has_lost_its_target(state: &State, group: &Group, now: WallTime) -> bool {
+    let load = || group.node.and_then(|node| state.node(node)).map(|node| NodeLoad::of(state, node));
+    awaits_copies(state, group) && !load().is_some_and(|load| fits(state, &Members::of(state, group, now), &load))
+}
+
+/// Chooses again for the groups that have lost their target. The node where they run may be the best. Without another
+/// node they keep the lost one, and so run on.
+pub(super) fn replace_lost_targets(draft: &mut Draft) {
+    let lost = draft.scratch.groups().filter(|group| has_lost_its_target(&draft.scratch, group, draft.now));
+    for group in lost.cloned().collect::<Vec<_>>() {
+        let trigger = match group.decision.and_then(|at| draft.scratch.decision(at)).map(|it| &it.trigger) {
+            Some(drain @ Trigger::Drain { .. }) => drain.clone(),
+            _ => Trigger::Moved { by_request: false },
+        };
+        send_away(draft, &group, trigger);
+    }
+}
+
 /// Stops the members whose turn it is.
 pub(super) fn stop_members(draft: &mut Draft) {
     let (state, now) = (&draft.scratch, draft.now);
-    // A group that moves runs on until its next node has the copies of all members.
-    let awaits_copies = |group: &Group| {
-        let waits = |member: &Arc<Container>| {
-            let is_running = member.desired == crate::Desired::Running && member.assignment().is_some();
-            group
-                .node
-                .is_some_and(|node| is_running && crate::volumes::awaited_copies(state, member, node).next().is_some())
-        };
-        state.group_members(&group.name).any(waits)
-    };
-    let groups = state.groups().filter(|group| !awaits_copies(group));
+    let groups = state.groups().filter(|group| !awaits_copies(state, group));
     let next = groups.flat_map(|group| Members::of(state, group, now).next_to_stop());
     for (container, epoch) in next.map(|member| (member.id, member.epoch)).collect::<Vec<_>>() {
         if !draft.is_full() {

@@ -52,7 +52,8 @@ fn wishes(draft: &Draft) -> BTreeMap<(VolumeId, Name), Wish> {
     let is_settled = observed.unreported.is_empty() && observed.awaited_nodes.is_empty();
     let members = state.derived.group_members.iter().filter_map(|(_, id)| state.container(*id));
     let moving = state.handovers().chain(members.filter(|it| it.desired == Desired::Running));
-    let moving = moving.filter_map(|it| Some((it, volumes::wanted_node(state, it)?, "is to run there")));
+    let is_up = |node: &NodeId| state.node(*node).is_some_and(|node| node.up().is_some());
+    let moving = moving.filter_map(|it| Some((it, volumes::wanted_node(state, it).filter(is_up)?, "is to run there")));
     let is_stuck = |it: &&Arc<Container>| {
         let has_mirrors = state.mirrors_for(it.id, &it.spec).next().is_some();
         is_settled && has_mirrors && it.is_due(draft.now) && volumes::wanted_node(state, it).is_none()

@@ -112,6 +112,7 @@ pub fn plan(state: &State, observed: &Observed, now: WallTime) -> Plan {
     losses::shelter_from_losses(&mut draft);
     // Planned moves can wait for a report, on which their target and their method depend.
     if observed.unreported.is_empty() && !observed.awaits_proof {
+        groups::replace_lost_targets(&mut draft);
         drain::empty_draining(&mut draft);
         failback::bring_home(&mut draft);
     }

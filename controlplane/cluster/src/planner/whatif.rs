@@ -329,6 +329,10 @@ impl Comparison<'_> {
         if let Some(moves::Method::Restart { reason }) = &way {
             notes.push(&**reason);
         }
+        let lacks_copy = |to| crate::volumes::awaited_copies(self.before, container, to).next().is_some();
+        if from.is_some() && from != to && to.is_some_and(lacks_copy) {
+            notes.push("after its mirror has synced to that node; until then it has one copy");
+        }
         if is_lost && container.spec.on_quorum_loss == OnQuorumLoss::Keep {
             notes.push("only after proof that its machine is off");
         }

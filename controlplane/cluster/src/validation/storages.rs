@@ -33,6 +33,10 @@ fn copies(state: &State, storage: &Storage) -> Check {
         let remedy = format!("`quoratectl storage show {}` says what the nodes lack", storage.name);
         check.bad(Verdict::Warn, "fewer than two nodes can use it", remedy)
     } else if let Some(trouble) = all().find_map(|mirror| volumes::trouble(state, mirror)) {
+        let trouble = match all().filter(|mirror| volumes::trouble(state, mirror).is_some()).count() {
+            1 => trouble,
+            count => format!("{count} volumes lack a copy; {trouble}"),
+        };
         check.bad(Verdict::Warn, trouble, format!("`quoratectl storage show {}` lists all copies", storage.name))
     } else if let Some(mirror) = all().find(is_near) {
         let measured = format!("both copies of {} are in one failure domain", state.volume_name(mirror.volume));

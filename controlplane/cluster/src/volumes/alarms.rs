@@ -47,7 +47,7 @@ pub fn copy_text(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> String {
     let is_up = state.node(copy.node).is_some_and(|node| node.up().is_some());
     match (state_of(state, copy), copy.is_current) {
         _ if reach(state, mirror, copy.node) == Reach::Here => "current".to_owned(),
-        (_, true) if !is_up => "current, but its node is down".to_owned(),
+        (_, true) if !is_up => "was current when its node went down".to_owned(),
         (_, false) if !is_up => "stale, and its node is down".to_owned(),
         (CopyState::Failed(fault), _) => format!("failed: {fault}"),
         (CopyState::Syncing(percent), _) => format!("catching up, {percent} % done"),
@@ -91,7 +91,7 @@ fn repair(state: &State, mirror: &Mirror, behind: &MirrorCopy) -> String {
             format!("; if that lasts, open TCP port {} between them", mirror.port)
         }
         CopyState::Failed(_) | CopyState::Unknown if has_spare => {
-            format!("; after {replace_after} another node gets a new copy")
+            format!("; once it has been behind for {replace_after}, another node gets a new copy")
         }
         _ => String::new(),
     }

@@ -2,9 +2,11 @@
 
 use super::*;
 use crate::backups::{BackupCommand, RunEnd, steps};
+use crate::command::GroupCommand;
 use crate::disks::DiskCommand;
 use crate::model::container::{Desired, End, Observed, Order};
 use crate::model::disk::{DiskMode, DiskSpec, DiskUse};
+use crate::model::group::GroupMember;
 use crate::model::mirror::{CopyState, MirrorAsk};
 use crate::model::node::Role;
 use crate::model::report::{NodeReport, StorageFinding};
@@ -165,6 +167,77 @@ fn move_to_a_third_node_waits_for_its_copy() {
     story.plan();
     assert_eq!((story.on(web), current(&story, web)), (Some(N[3]), vec![N[1], N[3]]));
     assert!(watched(&story.state, N[2])[0].mirror.as_ref().unwrap().removes);
+}
+
+/// Returns a group whose drain from node-1 waits for copies on node-3, while node-2 is cordoned.
+fn group_on_its_way() -> (Story, [ContainerId; 2]) {
+    let mut story = cluster(&["", "", ""]);
+    story.done(Command::Group(GroupCommand::Add { group: name("shop"), spec: Arc::default() }));
+    let group = GroupMember { group: name("shop"), after: "".parse().unwrap(), optional: false };
+    let members =
+        ["db", "web"].map(|it| story.run(ContainerSpec { group: Some(group.clone().into()), ..mirrored(it) }));
+    members.iter().for_each(|member| sync(&mut story, *member));
+    assert_eq!(members.map(|member| current(&story, member)), [[N[1], N[2]]; 2]);
+    story.done(Command::SetNodeIntent { node: N[2], intent: IntentOrder::Cordon });
+    let drain = Command::SetNodeIntent { node: N[1], intent: IntentOrder::Drain };
+    let question = Question { command: Some(drain.clone()), ..Question::default() };
+    let forecast = planner::foresee(&story.state, &planner::Observed::default(), story.now, &question).unwrap();
+    assert!(forecast.moves[0].note.contains("until then it has one copy"), "{forecast:?}");
+    story.done(drain);
+    story.plan();
+    members.iter().for_each(|member| says(&mut story, *member, N[1], CopyState::Ready, Some(MirrorAsk::Alone)));
+    story.plan();
+    assert_eq!(target_of_group(&story), Some(N[3]));
+    (story, members)
+}
+
+fn target_of_group(story: &Story) -> Option<NodeId> {
+    story.state.group(&name("shop")).unwrap().node
+}
+
+#[test]
+fn group_whose_target_fails_during_the_sync_runs_on_and_gets_another() {
+    let failures: [fn(&mut Story, ContainerId); 3] = [
+        |story, _| story.lose(N[3]),
+        |story, member| says(story, member, N[3], CopyState::Failed("no disk".into()), None),
+        |story, _| {
+            story.lose(N[3]);
+            story.done(Command::RemoveNode { node: N[3] });
+        },
+    ];
+    for fail in failures {
+        let (mut story, members) = group_on_its_way();
+        fail(&mut story, members[0]);
+        story.plan();
+        assert_eq!(members.map(|member| story.order(member)), [Order::Run, Order::Run]);
+        let blockers = planner::drain_blockers(&story.state, N[1]);
+        assert!(blockers[0].text.contains("no node can take all of group shop"), "{blockers:?}");
+
+        story.done(Command::SetNodeIntent { node: N[2], intent: IntentOrder::Uncordon });
+        story.plan();
+        assert_eq!(target_of_group(&story), Some(N[2]));
+        for member in members {
+            assert_eq!(story.order(member), Order::Run);
+            says(&mut story, member, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
+            sync(&mut story, member);
+            assert_eq!(current(&story, member), [N[1], N[2]]);
+        }
+        assert!(matches!(story.order(members[0]), Order::Stop { .. }));
+    }
+}
+
+#[test]
+fn group_whose_target_is_lost_stays_where_it_runs_or_at_least_gets_second_copies() {
+    let (mut story, members) = group_on_its_way();
+    story.lose(N[3]);
+    story.pass(REPLACE_AFTER);
+    story.plan();
+    assert_eq!(members.map(|member| mirror(&story, member).peer_of(N[1]).unwrap().node), [N[2]; 2]);
+    story.done(Command::SetNodeIntent { node: N[1], intent: IntentOrder::Return });
+    story.plan();
+    assert_eq!((target_of_group(&story), story.order(members[0])), (Some(N[1]), Order::Run));
+    let outlook = crate::moves::outlook(&story.state, story.container(members[0]));
+    assert!(matches!(outlook, crate::moves::Method::Restart { reason } if reason.contains("group")));
 }
 
 #[test]

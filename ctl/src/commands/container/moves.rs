@@ -98,5 +98,10 @@ pub async fn to_storage(
     let doing = format!("move {} to storage {storage}", target.container);
     let request =
         v1::MoveToStorageRequest { request_id: String::new(), container: target.container, storage, node, disk_bytes };
-    crate::commands::backup::runs::order(session, request, &doing, target.wait).await
+    crate::commands::backup::runs::order(session, request, &doing, target.wait).await.map_err(|error| match error {
+        _ if error.to_string().contains("No space left") => {
+            error.context("its files do not fit there; give it more with --disk, or make room on that storage")
+        }
+        error => error,
+    })
 }

@@ -206,7 +206,7 @@ pub fn container(state: &State, container: &Container, suspect: impl Fn(NodeId) 
         addresses: networks::addresses(state, container),
         upkeep: Some(failures::failure_history(state, container, status)),
         snapshots: container.snapshots.iter().map(jobs::snapshot).collect(),
-        move_outlook: container.assignment().map(|_| (&cluster::moves::method(state, container, None)).into()),
+        move_outlook: container.assignment().map(|_| (&cluster::moves::outlook(state, container)).into()),
     }
 }
 
