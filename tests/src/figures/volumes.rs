@@ -9,7 +9,7 @@ use serde_json::json;
 use super::{Figure, Sample};
 use crate::vm_lab::ceph::POOL;
 use crate::vm_lab::volumes::OWN;
-use crate::vm_lab::{self, NODES, Network, Options, Storages, VmLab};
+use crate::vm_lab::{self, NODES, Network, Options, PATIENCE, Storages, VmLab, within};
 
 /// Synced writes of 4 KiB in one sample.
 const WRITES: u32 = 200;
@@ -93,8 +93,14 @@ fn cut(lab: &VmLab, node: &str, writers: &[String]) -> Result<(Duration, Vec<Dur
     let epochs: Vec<u64> = writers.iter().map(last_epoch).collect();
     let (cut, wall) = (Instant::now(), SystemTime::now());
     lab.node(node).power_off();
-    let back = |(writer, epoch): (&String, u64)| lab.records.first(writer, |ack| ack.epoch > epoch).at - cut;
-    let times = writers.iter().zip(epochs).map(back).collect();
+    let back = |(writer, epoch): (&String, &u64)| {
+        lab.records.acks(writer).iter().find(|ack| ack.epoch > *epoch).map(|ack| ack.at - cut)
+    };
+    let mut times: Vec<Duration> = Vec::new();
+    while times.len() < writers.len() {
+        let now = || writers.iter().zip(&epochs).filter_map(back).collect::<Vec<_>>();
+        times = within(PATIENCE, "another writer is back", || Some(now()).filter(|now| now.len() > times.len()));
+    }
     let events = lab.json("events --kind node-fenced")["events"].take();
     let fenced = events.as_array().and_then(|all| all.last()?["timeUnixMs"].as_str()?.parse().ok());
     Ok(((UNIX_EPOCH + Duration::from_millis(fenced.context("the node was fenced")?)).duration_since(wall)?, times))
@@ -113,7 +119,9 @@ pub fn measure(storages: Storages, times: usize, crowd: usize) -> Result<Figure>
         for (sample, folder) in [(&mut writes, "/proc/$(pgrep -x records)/root/data"), (&mut bare_writes, "/mnt/hand")]
         {
             let write = format!("dd if=/dev/zero of={folder}/synced bs=4k count={WRITES} oflag=dsync");
-            sample.add(timed(&lab, node, &write)?);
+            let took = timed(&lab, node, &write)?;
+            sample.add(took);
+            eprintln!("{WRITES} synced writes to {folder}: {took:.2?}");
         }
         let (fenced, back) = cut(&lab, node, &writers)?;
         receipt.add(fenced);
