@@ -59,7 +59,9 @@ fn compare(place: &str, before: &Value, now: &Value, found: &mut Vec<String>) {
         (Value::Object(before), Value::Object(now)) => {
             // Templates have versions too, which stay.
             let is_own_version = |key: &str| place.is_empty() && key == "version";
-            let may_differ = |key: &str| OF_THE_MOMENT.contains(&key) || PROSE.contains(&key) || is_own_version(key);
+            // Other reasons are codes for programs.
+            let is_prose = |key: &str| PROSE.contains(&key) || place.ends_with(".moveOutlook") && key == "reason";
+            let may_differ = |key: &str| OF_THE_MOMENT.contains(&key) || is_prose(key) || is_own_version(key);
             // The health policy of a container is called as the health of a node is.
             for (key, value) in before.iter().filter(|(key, value)| value.is_object() || !may_differ(key)) {
                 compare(&format!("{place}.{key}"), value, now.get(key).unwrap_or(&Value::Null), found);
