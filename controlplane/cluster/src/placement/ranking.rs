@@ -51,7 +51,7 @@ impl NodeLoad {
 }
 
 /// Valid for every container of the same shape: same needs, same owners, same history.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ranking {
     /// In the order of the seats.
     pub(super) verdicts: Vec<Result<Score, Rejection>>,

@@ -4,10 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::model::container::{Class, Container, Placement, Unplaced};
+use planted::checked;
+
+use crate::level;
+use crate::model::container::{Class, Container, ContainerSpec, Order, Placement, Unplaced};
 use crate::model::decision::{Decision, Trigger};
 use crate::model::ids::{Name, NodeId, Revision};
 use crate::model::port::PortForward;
+use crate::model::privileges::Privileges;
 use crate::model::resources::Resources;
 use crate::placement::{NodeLoad, Ranking};
 use crate::state::State;
@@ -29,14 +33,20 @@ struct Known {
     seen: usize,
 }
 
-/// Everything about a container that the rules and the score depend on.
+/// Everything about a container that the rules and the score depend on. Builds for tests compare each cached ranking
+/// with a fresh one, so a rule that reads anything else fails there.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Shape {
     template: Name,
     application_templates: Arc<[Name]>,
     storage: Name,
     networks: Vec<Name>,
+    folders: Vec<Name>,
+    privileges: Privileges,
+    agent_level: u32,
     ports: Vec<PortForward>,
+    /// For each address, whether it is IPv4. A node may forward ports of one family only.
+    families: Vec<bool>,
     /// The only node with its private area, if the storage is local.
     bound_to: Option<NodeId>,
     cpu_millis: u64,
@@ -45,10 +55,10 @@ struct Shape {
     possible_owners: Arc<[NodeId]>,
     preferred_owners: Arc<[Arc<[NodeId]>]>,
     history: History,
-    failed_on: Vec<NodeId>,
+    failed_on: Vec<(NodeId, Arc<str>)>,
     given_up_on: Vec<NodeId>,
-    /// The node where it has room reserved, which counts as free for it.
-    on: Option<NodeId>,
+    /// The node where it has room reserved, with CPU and memory. That room counts as free for it.
+    reserved: Option<(NodeId, u64, u64)>,
 }
 
 /// How it lost its last place, if that matters for the next one.
@@ -56,6 +66,7 @@ struct Shape {
 enum History {
     None,
     Ended(NodeId),
+    Unhealthy(NodeId),
     Moving(NodeId),
     Displaced(NodeId),
     /// With whether a failover may start it.
@@ -64,16 +75,63 @@ enum History {
 }
 
 impl Shape {
-    fn of(container: &Container, state: &State) -> Shape {
-        let spec = &container.spec;
+    /// Returns `None` if the ranking of `container` holds for no other.
+    fn of(container: &Container, state: &State) -> Option<Shape> {
+        let spec: &ContainerSpec = &container.spec;
+        // Every field is named, so that a new one does not compile until it is considered here.
+        let ContainerSpec {
+            template,
+            application_templates,
+            storage,
+            networks,
+            folders,
+            privileges,
+            resources,
+            class,
+            possible_owners,
+            preferred_owners,
+            apart,
+            group,
+            disks,
+            // Read through `published` and `stays_with_its_node`.
+            ports: _,
+            priority: _,
+            // These count at most for the level of the agent.
+            name: _,
+            command: _,
+            environment: _,
+            restart: _,
+            on_quorum_loss: _,
+            stop_grace: _,
+            failover: _,
+            health: _,
+            io_weight: _,
+            user_namespace: _,
+            fuse: _,
+            disk_bytes: _,
+            pids_max: _,
+            services: _,
+            ssh_keys: _,
+            moves: _,
+            pause_max: _,
+            backup: _,
+        } = spec;
+        // Its place changes the scores of every node for the other containers of its groups and disks.
+        let has_partners = !apart.is_empty() || group.is_some() || !disks.is_empty();
+        // No two containers have their copies on the same nodes.
+        let has_copies = state.mirrors_of(container.id.into()).next().is_some();
+        // Jobs have rules of their own, and a handover reserves room on a second node.
+        let is_busy = container.job.is_some() || container.assignment().is_some_and(|held| held.order != Order::Run);
+        if has_partners || has_copies || is_busy {
+            return None;
+        }
         let history = match &container.placement {
-            Placement::Unplaced { reason: Unplaced::Ended { on, .. } | Unplaced::Unhealthy { on, .. }, .. } => {
-                History::Ended(*on)
-            }
+            Placement::Unplaced { reason: Unplaced::Ended { on, .. }, .. } => History::Ended(*on),
+            Placement::Unplaced { reason: Unplaced::Unhealthy { on, .. }, .. } => History::Unhealthy(*on),
             Placement::Unplaced { reason: Unplaced::Moving { from }, .. } => History::Moving(*from),
             Placement::Unplaced { reason: Unplaced::Displaced { from }, .. } => History::Displaced(*from),
             Placement::Unplaced { reason: Unplaced::AwaitsNode { node, .. }, .. } => {
-                History::Awaits(*node, container.fails_over() && container.failure_history().hold.is_none())
+                History::Awaits(*node, !container.stays_with_its_node())
             }
             Placement::Unplaced { reason: Unplaced::StartFailed { on, .. }, .. } => History::StartFailed(*on),
             _ => History::None,
@@ -81,23 +139,31 @@ impl Shape {
         let counts = container.start_failures.iter().filter(|failure| failure.counts(state.clock()));
         let given_up = container.failure_history().failovers.iter();
         let given_up = given_up.filter(|failover| container.gave_up(failover.from, state.clock()));
-        Shape {
-            template: spec.template.clone(),
-            application_templates: Arc::clone(&spec.application_templates),
-            storage: spec.storage.clone(),
-            networks: spec.networks.iter().map(|it| it.network.clone()).collect(),
+        let reserved = container.assignment().and_then(|held| {
+            let room = state.claim(held.node, container.id)?.spec(container).resources;
+            Some((held.node, room.cpu_millis, room.memory_bytes))
+        });
+        Some(Shape {
+            template: template.clone(),
+            application_templates: Arc::clone(application_templates),
+            storage: storage.clone(),
+            networks: networks.iter().map(|it| it.network.clone()).collect(),
+            folders: folders.iter().map(|it| it.folder.clone()).collect(),
+            privileges: *privileges,
+            agent_level: level::of_agent(state, spec),
             ports: container.published(spec).to_vec(),
-            bound_to: container.home.filter(|_| state.storage(&spec.storage).is_some_and(|it| it.kind.is_local())),
-            cpu_millis: spec.resources.cpu_millis,
-            memory_bytes: spec.resources.memory_bytes,
-            class: spec.class,
-            possible_owners: Arc::clone(&spec.possible_owners),
-            preferred_owners: Arc::clone(&spec.preferred_owners),
+            families: container.addresses.iter().map(|address| address.0.is_ipv4()).collect(),
+            bound_to: container.home.filter(|_| state.storage(storage).is_some_and(|it| it.kind.is_local())),
+            cpu_millis: resources.cpu_millis,
+            memory_bytes: resources.memory_bytes,
+            class: *class,
+            possible_owners: Arc::clone(possible_owners),
+            preferred_owners: Arc::clone(preferred_owners),
             history,
-            failed_on: counts.map(|failure| failure.node).collect(),
+            failed_on: counts.map(|failure| (failure.node, Arc::clone(&failure.reason))).collect(),
             given_up_on: given_up.map(|failover| failover.from).collect(),
-            on: container.assignment().map(|assignment| assignment.node),
-        }
+            reserved,
+        })
     }
 }
 
@@ -140,20 +206,12 @@ impl Rankings {
         trigger: impl FnOnce(Option<NodeId>) -> Trigger,
         suspects: &BTreeSet<NodeId>,
     ) -> Decision {
-        // Its place changes the scores of every node for the other containers of its groups and disks.
-        // And no two containers have their copies on the same nodes.
-        let has_copies = state.mirrors_of(container.id.into()).next().is_some() || container.copies().is_some();
-        if !container.spec.apart.is_empty()
-            || container.spec.group.is_some()
-            || !container.spec.disks.is_empty()
-            || has_copies
-        {
+        let Some(shape) = Shape::of(container, state) else {
             let ranking = Ranking::of(state, container, &self.loads, suspects);
             let mut decision = ranking.decision(container.id, Trigger::Retry, &self.loads, self.based_on);
             decision.trigger = trigger(decision.chosen);
             return decision;
-        }
-        let shape = Shape::of(container, state);
+        };
         if self.known.len() * self.loads.len() > VERDICTS_MAX && !self.known.contains_key(&shape) {
             self.known.clear();
         }
@@ -166,6 +224,7 @@ impl Rankings {
             known.ranking.refresh(state, container, &self.loads, &self.touched[known.seen..], suspects);
         }
         known.seen = latest;
+        checked!(known.ranking == all(), "{} is ranked {:?}, and afresh {:?}", container.id, known.ranking, all());
         let mut decision = known.ranking.decision(container.id, Trigger::Retry, &self.loads, self.based_on);
         decision.trigger = trigger(decision.chosen);
         decision

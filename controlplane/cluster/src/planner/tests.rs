@@ -3,6 +3,7 @@ use std::sync::Arc;
 
 use super::{Observed, drain_blockers, explain, plan};
 use crate::command::{Command, IntentOrder, Reported};
+use crate::level;
 use crate::model::container::*;
 use crate::model::decision::Trigger;
 use crate::model::failures::{BACKOFF, Budget, LOST_UNNOTICED};
@@ -10,8 +11,10 @@ use crate::model::fence::Proof;
 use crate::model::ids::*;
 use crate::model::job::Job;
 use crate::model::node::Role;
+use crate::model::privileges::Privileges;
 use crate::model::report::{NodeReport, StorageFinding};
 use crate::model::resources::Resources;
+use crate::model::site::{Folder, FolderUse, SiteCommand};
 use crate::model::storage::StorageKind;
 use crate::story::*;
 
@@ -57,6 +60,32 @@ fn higher_priority_gets_the_room() {
     let high = story.create(ContainerSpec { priority: 900, ..sized("high", 8) });
     story.plan();
     assert_eq!((story.on(high), story.on(low)), (Some(N1), None));
+}
+
+#[test]
+fn container_that_fits_nowhere_blocks_no_other_of_its_size() {
+    let media = FolderUse { folder: name("media"), path: "/media".into(), read_only: true };
+    let unplaceable = [
+        ("folder-missing", level::NEWEST, ContainerSpec { folders: Arc::new([media]), ..spec("waiting") }),
+        ("runs-no-systems", level::NEWEST, ContainerSpec { privileges: Privileges::System, ..spec("waiting") }),
+        ("agent-too-old", level::SYSTEM, ContainerSpec { user_namespace: true, ..spec("waiting") }),
+    ];
+    for (reason, feature_level, waiting) in unplaceable {
+        let mut story = Story::with_nodes(1);
+        let folder = Folder { name: name("media"), path: "/nas".into(), mount_point: "/nas".into(), read_only: true };
+        story.done(Command::Site(SiteCommand::RegisterFolder(folder)));
+        let folders = BTreeMap::from([(name("media"), "".into())]).into();
+        let able = NodeReport { feature_level: level::NEWEST, runs_systems: true, folders, ..NodeReport::default() };
+        for (node, report) in [(N1, able), (N2, NodeReport { feature_level, ..NodeReport::default() })] {
+            story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report: Arc::new(report) });
+        }
+        let (waiting, web) = (story.run(waiting), story.run(spec("web")));
+        story.lose(N1);
+        story.plan();
+        assert_eq!((story.on(waiting), story.on(web)), (None, Some(N2)), "{reason}");
+        let decision = story.container(waiting).decision.and_then(|at| story.state.decision(at)).expect("decided");
+        assert!(decision.rejections.iter().any(|count| count.reason.code() == reason), "{decision:?}");
+    }
 }
 
 #[test]
