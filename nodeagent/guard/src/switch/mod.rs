@@ -477,7 +477,9 @@ impl Switch {
         let kill_ns = u64::from(self.slot.terms_in_force().kill_ms) * MILLISECOND;
         let due = if state.deadline_ns == 0 { guarded.latched_at } else { guarded.latched_at.min(state.deadline_ns) };
         // Contained workloads get all of K to write what they have *(d4)*.
-        if are_still && (dead || guarded.is_contained && now > due + kill_ns) {
+        let has_ended = are_still && (dead || guarded.is_contained && now > due + kill_ns);
+        // An end is judged once. The freezer and K are shared with later incarnations, and say nothing about this one.
+        if has_ended || state.dead_at_ns.is_some() {
             if state.dead_at_ns.is_none() {
                 self.slot.write(at + entry::DEAD_AT, now);
                 // A program that was still plugging in interfaces is dead now, too.

@@ -36,6 +36,8 @@ pub(super) struct Pauses {
     interfaces: Interfaces,
     /// Workloads were killed, and some may wait for a FUSE server that has died with them.
     has_killed: bool,
+    /// The incarnation whose end caused the last freeze; `None` if that was before a re-execution.
+    frozen_for: Option<u64>,
 }
 
 /// Changes the interfaces of the workloads, one change at a time, so that the last one holds.
@@ -90,6 +92,7 @@ impl Pauses {
                 failures: 0,
             },
             has_killed: false,
+            frozen_for: None,
         };
         if pauses.init.is_none() || state == PauseState::Nothing {
             pauses.kill(slot);
@@ -105,11 +108,13 @@ impl Pauses {
                 self.kill(slot);
             } else {
                 slot.set_pause_state(PauseState::Frozen { since_ns: boottime_ns() });
+                self.frozen_for = Some(incarnation);
                 self.interfaces.wanted = Change::SwitchOff;
                 log_pipe.note(Note::Paused { incarnation });
             }
         }
         match slot.pause_state() {
+            PauseState::Frozen { .. } if self.frozen_for.is_some_and(|later| later > incarnation) => true,
             PauseState::Frozen { since_ns } => {
                 boottime_ns() > since_ns + STILL_AFTER_NS || self.freezer.work.is_frozen()
             }
