@@ -25,7 +25,7 @@ pub mod wire;
 pub use config::{CgroupChoice, Config, GuardError, NamespaceChoice};
 pub use slot::{FencingClass, IncarnationState, NamespaceState, PauseState, Slot, SlotError, SlotState, Terms};
 pub use switch::run_guard;
-pub use sys::boottime_ns;
+pub use sys::{become_realtime, boottime_ns};
 
 /// Fate of a workload when the lease of its node ends. The numbers travel in the slot and on the socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

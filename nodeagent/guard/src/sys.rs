@@ -103,9 +103,9 @@ pub fn let_go_of(descriptor: Option<RawFd>) {
     }
 }
 
-/// Gives this process real-time priority (first in, first out). Children do not inherit it.
-pub fn become_realtime() -> io::Result<()> {
-    let param = SchedParam { priority: 50 };
+/// Gives this thread a real-time priority (first in, first out). Its threads and children do not inherit it.
+pub fn become_realtime(priority: c_int) -> io::Result<()> {
+    let param = SchedParam { priority };
     // SAFETY: `param` lives across the call.
     match unsafe { sched_setscheduler(0, SCHED_FIFO | SCHED_RESET_ON_FORK, &raw const param) } {
         0 => Ok(()),

@@ -44,6 +44,8 @@ use crate::tasks::streams::Inside;
 use crate::tasks::updates::Updater;
 use crate::work::{Departure, StartOrder, Work};
 
+/// The lowest real-time priority: before all containers, and after the guard.
+const HEARTBEAT_PRIORITY: i32 = 1;
 /// Interval of looks at the guard's slot, while nothing is expected from the guard and while something is.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LOOK_SOON: Duration = Duration::from_millis(4);
@@ -86,6 +88,10 @@ fn start_error(operation: &'static str) -> impl FnOnce(io::Error) -> AgentError 
 
 /// Runs the agent of this node until it is told to end.
 pub fn run(config: Config) -> Result<Ended, AgentError> {
+    // Otherwise a few starts of containers can keep the heartbeats from the processor for a whole lease.
+    if let Err(error) = guard::become_realtime(HEARTBEAT_PRIORITY) {
+        tracing::info!(%error, "heartbeats have no real-time priority, so a busy machine can delay them");
+    }
     let lock = StateLock::take(&config.state_dir)?;
     let identity = Identity::read(&config.identity)?;
     identity::claim_state_dir(&config.state_dir, &identity)?;

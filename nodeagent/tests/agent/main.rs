@@ -49,6 +49,29 @@ fn patient_terms() -> LeaseTerms {
 }
 
 #[test]
+fn only_the_thread_of_the_heartbeats_has_real_time_priority() {
+    if !Command::new("chrt").args(["--fifo", "1", "true"]).output().is_ok_and(|it| it.status.success()) {
+        return not_run("", "this user may not have real-time priority");
+    }
+    let shared = Shared::new(patient_terms());
+    let member = Member::start(1, &shared, ANY);
+    agree(&shared, &[&member]);
+    let mut machine = Machine::new("priority", &shared, &[&member]);
+    machine.start(&[]);
+    machine.until_registered(1);
+    machine.run(5, 1, OnQuorumLoss::Stop);
+    // The 40th field of `stat`; the second one ends with the bracket.
+    let is_real_time = |task: &i32| {
+        let stat = fs::read_to_string(format!("/proc/{task}/stat")).unwrap_or_default();
+        stat.rsplit(") ").next().and_then(|fields| fields.split(' ').nth(37)).is_some_and(|priority| priority != "0")
+    };
+    let agent = machine.agent_pid().as_raw_nonzero().get();
+    let threads = fs::read_dir(format!("/proc/{agent}/task")).expect("it runs").flatten();
+    let tasks = threads.filter_map(|it| it.file_name().to_str()?.parse().ok()).chain(living(&machine.marker));
+    assert_eq!(tasks.filter(is_real_time).collect::<Vec<_>>(), [agent]);
+}
+
+#[test]
 fn joined_node_registers_runs_what_is_wanted_and_stops_it() {
     let shared = Shared::new(patient_terms());
     let member = Member::start(1, &shared, ANY);

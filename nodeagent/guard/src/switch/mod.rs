@@ -37,6 +37,8 @@ pub(crate) use setup::make_private_folder;
 use setup::{namespace_facts, take_lock, usable_cgroup_root};
 
 const MILLISECOND: u64 = 1_000_000;
+/// Real-time priority: that of the kernel's interrupt threads, and above the agent's.
+const PRIORITY: i32 = 50;
 /// Interval of ticks in the slot, and the longest time until a latch or a request is noticed.
 const TICK_NS: u64 = 20 * MILLISECOND;
 /// Time that a guard gives its kills after it stood still beyond K itself, for example with its whole machine.
@@ -188,7 +190,7 @@ impl Switch {
         note(facts::CGROUP_KILL, cgroup_root.is_some());
         note(facts::REBOOT_ALLOWED, config.allow_reboot);
         note(facts::WATCHDOG, watchdog.is_some());
-        note(facts::REALTIME, sys::become_realtime().is_ok());
+        note(facts::REALTIME, sys::become_realtime(PRIORITY).is_ok());
         // The kernel must not choose the guard when it kills a process for want of memory.
         let _ = fs::write("/proc/self/oom_score_adj", "-1000");
 
