@@ -13,6 +13,7 @@
 //! ```
 
 mod durable;
+mod permissions;
 mod disk;
 mod log_writer;
 mod fence;
@@ -96,8 +97,8 @@ pub struct Folder {
 }
 
 impl Folder {
-    /// Creates the folder if it is missing, locks it, and completes an interrupted switch of stores. Errs with `Locked`
-    /// if another process holds it.
+    /// Creates the folder if it is missing, locks it, closes it to other users, and completes an interrupted switch of
+    /// stores. Errs with `Locked` if another process holds it.
     pub fn lock(path: &Path) -> Result<Self, StoreError> {
         create_folder(path)?;
         let lock_path = path.join("lock");
@@ -105,6 +106,7 @@ impl Folder {
         let lock = options.map_err(io("open", &lock_path))?;
         match lock.try_lock() {
             Ok(()) => {
+                permissions::make_stores_private(path)?;
                 let folder = Self { path: path.to_owned(), lock: Arc::new(lock) };
                 folder.finish_succession()?;
                 Ok(folder)
@@ -151,6 +153,7 @@ impl Folder {
         let member = self.member();
         for folder in [member.clone(), self.log(), self.snapshots()] {
             create_folder(&folder)?;
+            permissions::make_private(&folder);
         }
         // The first group tells a new store from one that lost everything.
         let mut ledger = Ledger::new(identity, SHAPE);

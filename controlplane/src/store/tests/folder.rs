@@ -5,6 +5,8 @@ use super::{BACKENDS, Backend, Folder, OpenOutcome, create, open, patiently, rea
 use crate::store::retire;
 use record::{Identity, StoreError};
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 use tempfile::TempDir;
 
 #[test]
@@ -13,6 +15,39 @@ fn an_empty_folder_is_fresh_and_is_made_if_missing() {
     let path = folder.path().join("a/b");
     assert!(matches!(open(&path, Backend::Sled), OpenOutcome::Fresh));
     assert!(path.is_dir());
+}
+
+fn mode(path: &Path) -> u32 {
+    fs::metadata(path).expect("it exists").permissions().mode() & 0o7777
+}
+
+fn make_with_mode(path: &Path, mode: u32) {
+    fs::create_dir_all(path).and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(mode))).expect("made");
+}
+
+#[test]
+fn other_users_cannot_enter_a_new_data_folder_or_that_of_an_older_version() {
+    let parent = TempDir::new().expect("a folder");
+    let data = parent.path().join("data");
+    drop(create(&data, Backend::Sled));
+    assert_eq!([mode(&data), mode(&data.join("member"))], [0o700; 2]);
+
+    let older = [("", 0o755), ("member", 0o755), ("retired-1", 0o555), ("generation-1", 0o555), ("lost+found", 0o700)];
+    older.iter().for_each(|(name, mode)| make_with_mode(&data.join(name), *mode));
+    assert!(matches!(open(&data, Backend::Sled), OpenOutcome::Ready(..)));
+    assert_eq!(older.map(|(name, _)| mode(&data.join(name))), [0o700, 0o700, 0o500, 0o500, 0o700]);
+}
+
+#[test]
+fn data_folder_that_others_use_too_stays_open_and_its_store_is_private() {
+    for (before, neighbour) in [(0o1777, None), (0o755, Some("agent"))] {
+        let data = TempDir::new().expect("a folder");
+        make_with_mode(data.path(), before);
+        neighbour.iter().for_each(|name| make_with_mode(&data.path().join(name), 0o755));
+        drop(create(data.path(), Backend::File));
+        assert_eq!([mode(data.path()), mode(&data.path().join("member"))], [before, 0o700]);
+        assert!(neighbour.is_none_or(|name| mode(&data.path().join(name)) == 0o755));
+    }
 }
 
 #[test]

@@ -104,7 +104,7 @@ fn files(path: &Path) -> Vec<std::path::PathBuf> {
     found
 }
 
-/// Number of cycles; `./tests/run` can set another one.
+/// Number of cycles; the scripts in `tests/` set their own.
 fn cycles() -> u64 {
     std::env::var("QUORATE_STORE_CYCLES").ok().map_or(10, |text| text.parse().expect("a number of cycles"))
 }
