@@ -360,6 +360,11 @@ impl Playground {
             if self.machines[&name].root.is_some_and(Root::is_alive) {
                 self.cut_power(&name)?;
             }
+            // An agent whose folder is on a disk keeps its slot in /dev/shm, which only a real power cut empties.
+            let slot = fs::read_link(self.dir.join(&name).join("agent/run/slot"));
+            if let Some(slot) = slot.ok().filter(|slot| slot.extension().is_some_and(|it| it == "slot")) {
+                let _ = fs::remove_file(slot);
+            }
         }
         cgroups::remove(&self.dir, None);
         if let Some(net) = self.net {
