@@ -7,9 +7,11 @@
 pub const USAGE: &str = "\
 Switches on each planted bug by itself and checks that the simulator finds it.
 
-usage: cargo sim --mutants [--quick] [--only NAME] [--seeds N] [--from S] [--seconds T] [--threads N] [--trace] [--list]
+usage: cargo sim --mutants [--quick] [--noted] [--only NAME] [--seeds N] [--from S] [--seconds T] [--threads N]
+                           [--trace] [--list]
 
   --quick        only the bugs that are found within a few seeds
+  --noted        try only the seeds in tests/planted/seeds.txt, and search for no other
   --only NAME    only this bug; may be repeated
   --seeds N      try N seeds for each bug (3000)
   --from S       begin with seed S (1)
@@ -65,6 +67,7 @@ mod hunt {
     /// The hunt that the arguments ask for.
     struct Hunt {
         quick: bool,
+        noted: bool,
         list: bool,
         trace: bool,
         only: Vec<String>,
@@ -121,6 +124,7 @@ mod hunt {
             let threads = std::thread::available_parallelism().map_or(1, |count| count.get());
             let mut hunt = Hunt {
                 quick: false,
+                noted: false,
                 list: false,
                 trace: false,
                 only: Vec::new(),
@@ -135,6 +139,7 @@ mod hunt {
                 let number = |text: &String| text.parse().map_err(|_| format!("{word} needs a number, not {text:?}"));
                 match word.as_str() {
                     "--quick" => hunt.quick = true,
+                    "--noted" => hunt.noted = true,
                     "--list" => hunt.list = true,
                     "--trace" => hunt.trace = true,
                     "--only" => hunt.only.push(text()?.clone()),
@@ -166,8 +171,8 @@ mod hunt {
                 let since = Instant::now();
                 let reached = AtomicU64::new(0);
                 let first = noted.get(bug.name).filter(|seed| (self.from..self.from + self.seeds).contains(seed));
-                let found =
-                    first.and_then(|seed| self.finds(bug, *seed, &reached)).or_else(|| self.find(bug, &reached));
+                let search = || if self.noted { None } else { self.find(bug, &reached) };
+                let found = first.and_then(|seed| self.finds(bug, *seed, &reached)).or_else(search);
                 let took = format!("{:.1} s", since.elapsed().as_secs_f64());
                 match found {
                     Some(Found { seed, by }) => {
@@ -185,7 +190,7 @@ mod hunt {
                     }
                     None => {
                         let reached = reached.into_inner();
-                        let seeds = self.seeds;
+                        let seeds = if self.noted { 1 } else { self.seeds };
                         println!(
                             "{:<36} {:<18} {seeds:>5} {took:>7}  its place was passed {reached} times",
                             bug.name, "NOT CAUGHT"
@@ -200,6 +205,9 @@ mod hunt {
                 return ExitCode::SUCCESS;
             }
             println!("not caught: {}", missed.join(", "));
+            if self.noted {
+                println!("if the deciding code has changed, find new seeds with `UPDATE=1 tests/group planted-bugs`");
+            }
             ExitCode::FAILURE
         }
 
