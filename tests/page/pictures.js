@@ -7,7 +7,7 @@ import { Playground, ROOT, launch, visit } from './support.js';
 const cluster = new Playground();
 const browser = await launch();
 try {
-  await cluster.up();
+  await cluster.up('--profile', 'default');
   await cluster.importSystem();
   const manifest = readFileSync(join(ROOT, 'ctl/src/commands/dev/demo/manifest.toml'), 'utf8');
   for (const [, name, mib] of manifest.matchAll(/name = "(.*)"[^]*?memory_mib = (\d+)/g)) await cluster.runSystem(name, `${mib}MiB`);

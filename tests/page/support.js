@@ -67,7 +67,9 @@ export class Playground {
 
   /** @param {string[]} flags Flags of `dev up`. */
   async up(...flags) {
-    this.servers = (await this.json('dev', 'up', ...flags)).servers;
+    // A browser leaves little of a small machine for heartbeats.
+    const profile = flags.includes('--profile') ? [] : ['--profile', 'relaxed'];
+    this.servers = (await this.json('dev', 'up', ...profile, ...flags)).servers;
     this.token = JSON.parse(readFileSync(join(this.dir, 'dev.json'), 'utf8')).token ?? '';
     // The first token names only the first member.
     if (this.token) this.token = (await this.json('account', 'create', 'tester', '--role', 'admin')).token;

@@ -98,7 +98,7 @@ fn planted(plan: &Plan) -> Option<Failure> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group processes-long"]
 fn a_failing_run_shrinks_to_its_few_causes() {
     let (plan, shrunk) = (1..100)
         .find_map(|seed| {

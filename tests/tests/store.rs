@@ -85,7 +85,7 @@ fn damage_is_named_by_the_member_and_its_data_is_not_used() {
         ("member.toml", |data| fs::remove_file(data.join("member.toml")).expect("removed")),
         ("write-ahead ring", |data| fs::remove_file(data.join("member/guard")).expect("removed")),
     ];
-    let mut cluster = Cluster::start_with("named", 1, "fast", &["--store", "file"]);
+    let mut cluster = Cluster::start_with("named", 1, "relaxed", &["--store", "file"]);
     cluster.furnish();
     cluster.create("ledger", json!({}));
     (1..4).for_each(|value| annotate(&cluster, 0, value, 10));
@@ -157,7 +157,7 @@ fn a_full_disk_stops_one_member(name: &str, store: &str) {
     if !rustix::process::geteuid().is_root() {
         return not_run(name, "it needs root, for a small file system");
     }
-    let mut cluster = Cluster::start_with(name, 3, "fast", &["--store", store]);
+    let mut cluster = Cluster::start_with(name, 3, "relaxed", &["--store", store]);
     cluster.furnish();
     cluster.create("ledger", json!({}));
     let victim = cluster.leader();
@@ -287,7 +287,7 @@ impl Drop for Ending<'_> {
 
 #[test]
 fn member_that_lost_data_rejoins_by_command_while_the_cluster_serves() {
-    let mut cluster = Cluster::start("rejoins", 3, "fast");
+    let mut cluster = Cluster::start("rejoins", 3, "relaxed");
     cluster.furnish();
     (0..WRITERS).for_each(|writer| drop(cluster.create(&format!("ledger-{writer}"), json!({}))));
     let (load, contacts): (_, Vec<String>) =

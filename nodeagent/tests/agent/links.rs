@@ -33,7 +33,7 @@ fn restarted_member_is_heard_again_long_before_the_lease_ends() {
 /// such as a name, leads back: the leader's acknowledgements name the present voters.
 #[test]
 fn node_whose_voters_were_all_replaced_finds_back_by_an_address_it_was_given() {
-    let shared = Shared::new(Profile::Fast.terms());
+    let shared = Shared::new(terms_to_wait_out());
     let old: Vec<Member> = (1..=3).map(|id| Member::start(id, &shared, ANY)).collect();
     agree(&shared, &old.iter().collect::<Vec<_>>());
     // Nothing listens there yet.

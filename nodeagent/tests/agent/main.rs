@@ -48,6 +48,11 @@ fn patient_terms() -> LeaseTerms {
     LeaseTerms { lease: Span::seconds(20), kill: Span::seconds(5), ..Profile::Fast.terms() }
 }
 
+/// For tests in which a lease runs out. A busy machine still does not end it early.
+fn terms_to_wait_out() -> LeaseTerms {
+    LeaseTerms { lease: Span::seconds(8), ..patient_terms() }
+}
+
 #[test]
 fn only_the_thread_of_the_heartbeats_has_real_time_priority() {
     if !Command::new("chrt").args(["--fifo", "1", "true"]).output().is_ok_and(|it| it.status.success()) {
@@ -261,7 +266,7 @@ fn what_ends_with_its_guard_is_not_blamed_for_it() {
 
 #[test]
 fn lease_that_runs_out_ends_stop_spares_keep_and_registers_anew() {
-    let terms = LeaseTerms { lease: Span::millis(2_500), kill: Span::seconds(5), ..Profile::Fast.terms() };
+    let terms = terms_to_wait_out();
     let shared = Shared::new(terms);
     let member = Member::start(1, &shared, ANY);
     agree(&shared, &[&member]);
@@ -283,7 +288,7 @@ fn lease_that_runs_out_ends_stop_spares_keep_and_registers_anew() {
 
 #[test]
 fn frozen_agent_is_ended_by_its_guard_and_knows_it_when_it_wakes() {
-    let terms = LeaseTerms { lease: Span::millis(2_500), kill: Span::seconds(5), ..Profile::Fast.terms() };
+    let terms = terms_to_wait_out();
     let shared = Shared::new(terms);
     let member = Member::start(1, &shared, ANY);
     agree(&shared, &[&member]);
@@ -347,7 +352,7 @@ fn guard_stopped_when_its_agent_was_killed_is_woken_by_the_next() {
 
 #[test]
 fn lease_that_ends_while_the_guard_is_stopped_and_no_agent_runs_is_ended_by_the_next() {
-    let terms = LeaseTerms { lease: Span::millis(2_500), kill: Span::seconds(5), ..Profile::Fast.terms() };
+    let terms = terms_to_wait_out();
     let shared = Shared::new(terms);
     let member = Member::start(1, &shared, ANY);
     agree(&shared, &[&member]);
@@ -374,7 +379,7 @@ fn lease_that_ends_while_the_guard_is_stopped_and_no_agent_runs_is_ended_by_the_
 fn guard_that_cannot_be_woken_is_killed_by_its_agent_when_the_lease_is_over() {
     let hierarchy = guard::cgroup::Hierarchy::find().filter(|_| rustix::process::getuid().is_root());
     let Some(hierarchy) = hierarchy else { return not_run("", "needs root and cgroup2") };
-    let terms = LeaseTerms { lease: Span::millis(2_500), kill: Span::seconds(5), ..Profile::Fast.terms() };
+    let terms = terms_to_wait_out();
     let shared = Shared::new(terms);
     let member = Member::start(1, &shared, ANY);
     agree(&shared, &[&member]);

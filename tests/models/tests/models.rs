@@ -98,7 +98,7 @@ fn a_lease_is_over_before_its_receipt_while_members_change() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group models"]
 fn a_lease_is_over_before_its_receipt_while_members_change_and_restart() {
     holds("lease, members change and restart", Lease { restarts: 1, ..MEMBERS }, Some(lease::alike_but_one));
 }
@@ -111,7 +111,7 @@ fn a_lease_is_over_before_its_receipt_while_terms_change() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group models"]
 fn an_open_fencing_and_a_joint_membership_end() {
     let open = Lease { elections: 1, heartbeats: 0, liveness: true, ..MEMBERS };
     holds("lease ends", open, Some(lease::alike_but_one));
@@ -133,7 +133,7 @@ fn some_rules_of_the_lease_are_held_twice() {
 }
 
 #[test]
-#[ignore = "takes minutes and gigabytes"]
+#[ignore = "tests/group models"]
 fn further_bounds_of_the_lease() {
     let shorter = Lease { change: Change::ShorterTerms, elections: 1, restarts: 1, ..BRIEF };
     holds("lease, shorter terms, one election", shorter, Some(lease::alike));
@@ -141,7 +141,7 @@ fn further_bounds_of_the_lease() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group models"]
 fn each_rule_of_the_lease_is_needed() {
     use lease::Rule::*;
     let without = |rules: &[lease::Rule], bounds: Lease, breaks| {
@@ -224,7 +224,7 @@ fn every_handover_ends() {
 }
 
 #[test]
-#[ignore = "takes minutes and gigabytes"]
+#[ignore = "tests/group models"]
 fn further_bounds_of_the_handover() {
     holds("handover, two faults", Handover { faults: 2, epochs: 2, incarnations: 3, ..MOVE }, None);
     holds("handover, kept, two faults", Handover { faults: 2, keep: true, late_words: false, ..MOVE }, None);
@@ -283,7 +283,7 @@ fn saved_memory_is_resumed_once_and_lost_only_by_a_fault() {
 }
 
 #[test]
-#[ignore = "takes long"]
+#[ignore = "tests/group models"]
 fn further_bounds_of_the_live_move() {
     holds("live move, three faults", Live { attempts: 3, faults: 3, epochs: 5, ..LIVE }, None);
 }

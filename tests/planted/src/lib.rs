@@ -2,7 +2,8 @@
 //! prove nothing.
 //!
 //! Ordinary builds contain none of them: there `planted!` is the literal `false`. Only a build with `--cfg
-//! quorate_mutants`, in a target folder of its own (`cargo sim --mutants`), can switch one on.
+//! quorate_mutants`, in a target folder of its own (`cargo sim --mutants`, `tests/group`), has them, and only its
+//! simulator can switch one on.
 //!
 //! `checked!` switches on the checks that cost too much in production. It is on where this package is built with debug
 //! assertions, which is every build of the tests and of the simulator. Debug assertions of *all* packages would make

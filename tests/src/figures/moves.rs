@@ -20,7 +20,7 @@ pub fn measure(dir: &Path, sizes_mib: &[u64], times: usize) -> Result<Figure> {
     let runtime = namespaces::runtime().context("no runtime is installed")?;
     let playground = dir.join("playground");
     std::fs::create_dir(&playground)?;
-    let lab = Lab::up_for_moves(&playground, runtime);
+    let lab = Lab::up_for_moves(&playground, runtime, "default");
     lab.ctl(&["cluster", "settings", "--pause-max", "60s"]);
     let (mut lines, mut rows) = (Vec::new(), Vec::new());
     for &size in sizes_mib {

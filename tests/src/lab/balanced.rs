@@ -20,6 +20,8 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// Pause between two short connections, and the time limit of each. A gap is measured this precisely.
 const EVERY: Duration = Duration::from_millis(10);
 const SHORT_WITHIN: Duration = Duration::from_millis(50);
+/// TCP repeats a lost first packet after a second. A connection within this time has lost none.
+const BEFORE_RETRANSMISSION: Duration = Duration::from_millis(900);
 
 impl Lab {
     /// Runs `quoratectl` with the words of `line`.
@@ -153,7 +155,7 @@ pub fn datagram(lab: &Lab, to: IpAddr, bytes: usize) -> String {
         let length = socket.recv(&mut answer)?;
         io::Result::Ok(String::from_utf8_lossy(&answer[..length]).split(' ').next().unwrap_or_default().to_owned())
     });
-    asked.unwrap_or_else(|error| panic!("waited in vain for an answer to {bytes} bytes to {to}: {error}"))
+    asked.unwrap_or_else(|error| panic!("a datagram of {bytes} bytes to {to} was lost: {error}"))
 }
 
 /// A client that opens one short connection after another.
@@ -169,13 +171,22 @@ pub struct Knock {
 }
 
 impl Knocker {
+    /// Gives each connection up early, to measure gaps.
     pub fn start(lab: &Lab, to: IpAddr) -> Knocker {
+        Knocker::with_limit(lab, to, SHORT_WITHIN)
+    }
+
+    /// Waits for each connection, so that only a lost one fails.
+    pub fn start_patient(lab: &Lab, to: IpAddr) -> Knocker {
+        Knocker::with_limit(lab, to, BEFORE_RETRANSMISSION)
+    }
+
+    fn with_limit(lab: &Lab, to: IpAddr, limit: Duration) -> Knocker {
         let (enough, told) = channel();
         let knock = move || {
             let mut knocks = Vec::new();
             while told.recv_timeout(EVERY) == Err(RecvTimeoutError::Timeout) {
-                let outcome =
-                    Connection::here((to, PORT).into(), SHORT_WITHIN).map(|it| it.member).map_err(|it| it.kind());
+                let outcome = Connection::here((to, PORT).into(), limit).map(|it| it.member).map_err(|it| it.kind());
                 knocks.push(Knock { ended: Instant::now(), outcome });
             }
             knocks
@@ -187,5 +198,31 @@ impl Knocker {
     pub fn stop(self) -> Vec<Knock> {
         drop(self.enough);
         self.knocks.join().expect("the client does not panic")
+    }
+}
+
+/// Returns the longest time without an answered connection, from the first attempt to the last.
+pub fn longest_silence(knocks: &[Knock]) -> Duration {
+    let answered = knocks.iter().filter(|knock| knock.outcome.is_ok());
+    let moments: Vec<Instant> =
+        knocks.first().into_iter().chain(answered).chain(knocks.last()).map(|it| it.ended).collect();
+    moments.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(Duration::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silence_counts_at_the_start_in_the_middle_and_at_the_end() {
+        let start = Instant::now();
+        for (answers, seconds) in [("++++", 1), ("---++", 3), ("+--++", 3), ("++---", 3), ("-----", 4)] {
+            let knock = |(second, answer)| Knock {
+                ended: start + Duration::from_secs(second),
+                outcome: if answer == '+' { Ok(String::new()) } else { Err(io::ErrorKind::TimedOut) },
+            };
+            let knocks: Vec<Knock> = (0..).zip(answers.chars()).map(knock).collect();
+            assert_eq!(longest_silence(&knocks), Duration::from_secs(seconds), "{answers}");
+        }
     }
 }

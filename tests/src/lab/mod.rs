@@ -33,8 +33,8 @@ pub const DECISION: Duration = Duration::from_millis(3_700);
 pub const LEASE_AND_KILL: Duration = Duration::from_millis(3_300);
 /// W of the default profile.
 pub const WAIT: Duration = Duration::from_millis(3_540);
-/// Allowance for starting everything, on a machine of two cores that does other things at the same time.
-pub const BUSY: Duration = Duration::from_millis(5_000);
+/// Limit from a power loss to a container that runs elsewhere: the decision, and a second for the start.
+pub const FAILOVER: Duration = DECISION.saturating_add(Duration::from_secs(1));
 
 /// A running cluster with three member hosts and several node hosts.
 pub struct Lab {
@@ -93,9 +93,9 @@ impl Lab {
 
     /// Starts two nodes that are also members, `node-1` beside `member-1` and `node-2` beside `member-2`, and a witness,
     /// `member-3`.
-    pub fn up_with_witness(dir: &Path, runtime: &'static str) -> Lab {
+    pub fn up_with_witness(dir: &Path, runtime: &'static str, profile: &str) -> Lab {
         let lab = Lab { dir: dir.to_owned(), switch: 0, runtime, nodes: 2, without_node: 0 };
-        lab.start(&["--witness"], "F1")
+        lab.start(&["--witness", "--profile", profile], "F1")
     }
 
     fn start(mut self, layout: &[&str], class: &str) -> Lab {
@@ -119,7 +119,7 @@ impl Lab {
         self.dev("down", &[]);
         let _ = fs::remove_dir_all(&self.dir);
         fs::create_dir(&self.dir).expect("nothing is left of the old cluster");
-        Lab::up(&self.dir, self.runtime, 3, "default", "F1")
+        Lab::up(&self.dir, self.runtime, 3, "relaxed", "F1")
     }
 
     /// Runs `quoratectl dev VERB …` on this playground.

@@ -49,7 +49,7 @@ pub fn tell(test: &str, story: impl FnOnce(&Lab)) {
         let wrapper = PathBuf::from(ROOM).join("bin/criu");
         fs::create_dir(Path::new(ROOM).join("bin")).and_then(|()| fs::write(&wrapper, script)).expect("a script");
         fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).expect("a program");
-        story(&Lab::up_for_moves(dir, runtime));
+        story(&Lab::up_for_moves(dir, runtime, namespaces::profile(test)));
     });
 }
 
@@ -67,8 +67,8 @@ pub fn await_step(step: &str) {
 impl Lab {
     /// Starts two nodes with the network `lan`, and waits until both have proven their CRIU.
     #[track_caller]
-    pub fn up_for_moves(dir: &Path, runtime: &'static str) -> Lab {
-        let lab = Lab::up(dir, runtime, 2, "default", "F1");
+    pub fn up_for_moves(dir: &Path, runtime: &'static str, profile: &str) -> Lab {
+        let lab = Lab::up(dir, runtime, 2, profile, "F1");
         lab.ctl(&["cluster", "settings", "--prefer-live", "on", "--tolerate", "0"]);
         lab.add_networks();
         lab.await_criu("node-1");

@@ -31,6 +31,12 @@ pub enum End {
     Killed,
 }
 
+/// Returns the lease profile of a test. Only one whose name begins with `timed_` has the short leases of users, because
+/// only those run alone.
+pub fn profile(test: &str) -> &'static str {
+    if test.rsplit("::").next().is_some_and(|name| name.starts_with("timed_")) { "default" } else { "relaxed" }
+}
+
 /// Runs `story` on a lab of its own. `test` is the name of the calling test.
 #[track_caller]
 pub fn tell(test: &str, story: impl FnOnce(&Lab)) {
@@ -57,7 +63,7 @@ pub fn tell_with_reflinks(test: &str, story: impl FnOnce(&Lab)) {
         if !Command::new("sh").args(["-c", &script]).arg(dir.join("xfs")).status().expect("sh runs").success() {
             return crate::processes::not_run(test, "this kernel does not mount XFS");
         }
-        story(&Lab::up(dir, runtime, NODES, "default", "F1"));
+        story(&Lab::up(dir, runtime, NODES, profile(test), "F1"));
     });
 }
 
@@ -77,7 +83,7 @@ pub fn tell_until(test: &str, end: End, story: impl FnOnce(&Lab)) {
 /// Does the same with two nodes that are also members, and a third member that runs no containers.
 #[track_caller]
 pub fn tell_with_witness(test: &str, story: impl FnOnce(&Lab)) {
-    tell_of(test, End::Told, &[], |dir, runtime| story(&Lab::up_with_witness(dir, runtime)));
+    tell_of(test, End::Told, &[], |dir, runtime| story(&Lab::up_with_witness(dir, runtime, profile(test))));
 }
 
 #[track_caller]
@@ -94,7 +100,7 @@ fn tell_in(test: &str, end: End, disk: Option<u64>, switch: Option<&Switch>, sto
             switch.install();
         }
         let class = if switch.is_some() { "F0" } else { "F1" };
-        story(&Lab::up(dir, runtime, NODES, "default", class));
+        story(&Lab::up(dir, runtime, NODES, profile(test), class));
     });
 }
 
@@ -215,9 +221,8 @@ pub fn runtime() -> Option<&'static str> {
 }
 
 pub fn tool(name: &str) -> bool {
-    ["/usr/local/bin", "/usr/bin", "/usr/local/sbin", "/usr/sbin", "/bin", "/sbin"]
-        .iter()
-        .any(|folder| Path::new(folder).join(name).is_file())
+    let path = format!("{}:/usr/local/sbin:/usr/sbin:/sbin", std::env::var("PATH").unwrap_or_default());
+    std::env::split_paths(&path).any(|folder| folder.join(name).is_file())
 }
 
 /// Returns why this machine cannot run a lab, if so.

@@ -150,7 +150,7 @@ impl Member {
             let answer = http::call(&self.api, verb, path, Some(&body)).ok()?;
             (answer.status < 500).then_some(answer)
         });
-        assert!(!answer.body.contains("secret-said"), "too slow: the first answer to {verb} {path} was lost");
+        assert!(!answer.body.contains("secret-said"), "the first answer to {verb} {path} was lost");
         answer.good()
     }
 }

@@ -48,6 +48,12 @@ pub fn until_so(what: &str, mut holds: impl FnMut() -> bool) {
     until(what, || holds().then_some(()));
 }
 
+/// Waits until a node of the profile `relaxed` that renews its lease no more would have been fenced.
+pub fn outlast_a_lease() {
+    let terms = ::cluster::Profile::Relaxed.terms();
+    std::thread::sleep(Duration::from_nanos(2 * terms.lease.0 + terms.kill.0));
+}
+
 fn counted() -> u64 {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     COUNT.fetch_add(1, Ordering::Relaxed)

@@ -11,9 +11,9 @@ pub fn not_run(what: &str, why: &str) {
     let what = if what.is_empty() { thread.name().unwrap_or("a test") } else { what };
     let line = format!("NOT RUN: {what}: {why}\n");
     let _ = std::io::stderr().write_all(line.as_bytes());
-    if let Some(file) = std::env::var_os("QUORATE_NOT_RUN")
-        && let Ok(mut file) = File::options().create(true).append(true).open(file)
-    {
-        let _ = file.write_all(line.as_bytes());
+    if let Some(file) = std::env::var_os("QUORATE_NOT_RUN") {
+        let written =
+            File::options().create(true).append(true).open(file).and_then(|mut it| it.write_all(line.as_bytes()));
+        written.expect("the line is written, or the test would count as passed");
     }
 }

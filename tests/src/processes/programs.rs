@@ -19,7 +19,7 @@ impl Programs {
         Programs(Some(folder.into()))
     }
 
-    /// Today's programs with optimization, from `QUORATE_OPTIMIZED_DIR` or else built now. Emulated machines need them.
+    /// Today's programs with optimization, from `QUORATE_BIN_DIR` or else built now. Emulated machines need them.
     pub fn optimized() -> Programs {
         let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target");
         let built = || {
@@ -33,7 +33,7 @@ impl Programs {
             assert!(out.status.success(), "the programs were not built:\n{}", String::from_utf8_lossy(&out.stderr));
             target.join("release")
         };
-        Programs(Some(std::env::var_os("QUORATE_OPTIMIZED_DIR").map_or_else(built, PathBuf::from)))
+        Programs(Some(std::env::var_os("QUORATE_BIN_DIR").map_or_else(built, PathBuf::from)))
     }
 
     /// The path of the program of that name.

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{Folder, Programs, not_run};
+use super::{Folder, Programs, not_run, number};
 
 /// A released version whose programs run on this machine.
 pub struct Release {
@@ -16,15 +16,24 @@ pub struct Release {
 
 /// Calls `test` with each released version. Reports the test as not run where there is none.
 pub fn each(test: &str, check: impl Fn(&Release)) {
+    newest(usize::MAX, test, check);
+}
+
+/// Like [`each`] with only the last release, unless `QUORATE_ALL_RELEASES` is set. So CI does not grow with each release.
+pub fn last(test: &str, check: impl Fn(&Release)) {
+    newest(if std::env::var_os("QUORATE_ALL_RELEASES").is_some() { usize::MAX } else { 1 }, test, check);
+}
+
+fn newest(count: usize, test: &str, check: impl Fn(&Release)) {
     let Some(all) = std::env::var_os("QUORATE_RELEASED") else {
         return not_run(test, "QUORATE_RELEASED names no folder with released versions");
     };
     let entries = std::fs::read_dir(&all).unwrap_or_else(|error| panic!("QUORATE_RELEASED, {all:?}: {error}"));
     let mut folders: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     folders.retain(|folder| folder.join("programs.tar.zst").is_file());
-    folders.sort();
+    folders.sort_by_cached_key(|folder| (feature_level(folder), folder.clone()));
     assert!(!folders.is_empty(), "QUORATE_RELEASED: {all:?} holds no version");
-    for folder in folders {
+    for folder in folders.into_iter().rev().take(count) {
         let name = folder.file_name().expect("a version").to_string_lossy().into_owned();
         let unpacked = Folder::new(&format!("released-{name}"));
         unpack(&folder.join("programs.tar.zst"), unpacked.path());
@@ -38,6 +47,11 @@ pub fn each(test: &str, check: impl Fn(&Release)) {
         eprintln!("upgrading from {name}");
         check(&Release { name, folder, programs, _unpacked: unpacked });
     }
+}
+
+fn feature_level(release: &Path) -> u64 {
+    let status = std::fs::read(release.join("answers/cluster-status.json")).expect("a release has its answers");
+    number(&serde_json::from_slice::<serde_json::Value>(&status).expect("JSON")["featureLevel"])
 }
 
 #[track_caller]

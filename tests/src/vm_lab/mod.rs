@@ -57,6 +57,28 @@ pub enum Storages {
     /// The storage [`volumes::OWN`], of that kind.
     Mirror,
     Rbd,
+    /// NFS, the mirror [`volumes::OWN`], and [`volumes::CEPH`].
+    All,
+}
+
+impl Storages {
+    fn has_nfs(self) -> bool {
+        matches!(self, Storages::Nfs | Storages::All)
+    }
+
+    /// Returns the name of the storage of kind mirror.
+    fn mirror(self) -> Option<&'static str> {
+        matches!(self, Storages::Mirror | Storages::All).then_some(volumes::OWN)
+    }
+
+    /// Returns the name of the storage of kind rbd.
+    fn rbd(self) -> Option<&'static str> {
+        match self {
+            Storages::Rbd => Some(volumes::OWN),
+            Storages::All => Some(volumes::CEPH),
+            Storages::Nfs | Storages::Mirror => None,
+        }
+    }
 }
 
 /// Optional parts of a lab.
@@ -73,6 +95,13 @@ pub struct Options {
     pub profile: Option<String>,
     /// Memory of each node beyond the usual 2 GiB.
     pub more_memory_mib: u32,
+}
+
+impl Options {
+    /// Long leases, for a test that is not about time.
+    pub fn relaxed() -> Options {
+        Options { profile: Some("relaxed".to_owned()), ..Options::default() }
+    }
 }
 
 /// A cluster with the network `lan`, and on each version of NFS a storage of kind loop: see [`storage`].
@@ -103,13 +132,10 @@ impl VmLab {
         let programs = Programs::optimized();
         let (alone, folder) = (alone(), Folder::new("vm-lab"));
         let srv = folder.path().join("srv");
-        let (storages, has_nfs) = (options.storages, options.storages == Storages::Nfs);
-        let folders = match has_nfs {
-            true => {
-                nfs::VERSIONS.into_iter().rev().chain([nfs::SPARE]).map(|it| srv.join("quorate").join(it)).collect()
-            }
-            false => vec![srv.join(volumes::OWN)],
-        };
+        let (storages, has_nfs) = (options.storages, options.storages.has_nfs());
+        let shares = nfs::VERSIONS.into_iter().rev().chain([nfs::SPARE]).filter(|_| has_nfs);
+        let own = storages.mirror().into_iter().chain(storages.rbd()).map(|name| srv.join(name));
+        let folders: Vec<_> = shares.map(|share| srv.join("quorate").join(share)).chain(own).collect();
         for folder in &folders {
             records::make_template(&folder.join("templates/records"), &root.join("busybox"));
         }
@@ -123,12 +149,18 @@ impl VmLab {
             vm::add_programs(&folder.path().join("opt/released"), released);
         }
         // Making a root needs the network of this machine.
-        let ceph_root = (storages == Storages::Rbd).then(roots::ceph);
+        let ceph_root = storages.rbd().map(|_| roots::ceph());
         network::enter();
         let media = Media::new(root, folder.path(), &programs);
         let server = Vm::new(&media, nfs::SERVER, 1024, Clock::Real, Some(&srv));
         let nodes = [2, 3].map(|number| {
-            Vm::new(&media, number, 2048 + options.more_memory_mib, Clock::Real, (!has_nfs).then_some(&srv))
+            Vm::new(
+                &media,
+                number,
+                2048 + options.more_memory_mib,
+                Clock::Real,
+                (storages != Storages::Nfs).then_some(&srv),
+            )
         });
         nodes.iter().chain((has_nfs || options.has_third).then_some(&server)).for_each(Vm::power_on);
         let members = MEMBERS.map(|host| start_member(&programs, folder.path(), host)).into();
@@ -150,7 +182,7 @@ impl VmLab {
         // Tests cut the power of one node after another under the same container, which is not to blame.
         self.ctl("cluster settings --tolerate 0 --pause-max 2m --carrier-guard off");
         let names: Vec<&str> = NODES.into_iter().chain(options.has_third.then_some(THIRD)).collect();
-        let server = (self.storages == Storages::Nfs).then_some(&self.server);
+        let server = self.storages.has_nfs().then_some(&self.server);
         // A machine that is reset ends with the thread that has done so.
         names.iter().map(|name| self.node(name)).chain(server).for_each(Vm::await_shell);
         std::thread::scope(|scope| {
@@ -171,11 +203,8 @@ impl VmLab {
             self.await_node(name);
         });
         let loops = nfs::VERSIONS.map(|version| format!("{} --loop {}", storage(version), nfs::mount_point(version)));
-        at_once(&if server.is_some() { loops.into() } else { vec![self.own_storage()] }, |place| {
-            // On a busy machine the first probe may be too slow.
-            let added = self.try_ctl(&format!("storage add {place} --size 128MiB"));
-            assert!(added.as_ref().is_ok() || format!("{added:?}").contains("is registered, but"), "{added:?}");
-        });
+        let places: Vec<String> = loops.into_iter().filter(|_| server.is_some()).chain(self.own_storages()).collect();
+        places.iter().for_each(|place| drop(self.ctl(&format!("storage add {place} --size 128MiB"))));
         names.iter().for_each(|name| self.await_node(name));
         self.ctl("template register records --path templates/records");
         if options.postgres {
@@ -198,15 +227,16 @@ impl VmLab {
     }
 
     fn mount_storages(&self, name: &str) {
-        if self.storages == Storages::Nfs {
+        if self.storages.has_nfs() {
             nfs::mount(self.node(name));
             // An emulated machine takes a quarter of an hour to read this template by NFS. Like NFS, an overlay cannot
             // show other owners, so the agent still copies the template into the image.
             let template = format!("{}/templates/postgres", nfs::mount_point("4.2"));
             let mount = format!("mount -t overlay -o lowerdir=/opt/postgres:/media overlay {template}");
             self.node(name).run(&format!("[ ! -d /opt/postgres ] || {mount}"));
-        } else {
-            self.prepare_for_volumes(self.node(name))
+        }
+        if self.storages != Storages::Nfs {
+            self.prepare_for_volumes(self.node(name));
         }
     }
 
@@ -247,9 +277,7 @@ impl VmLab {
     pub fn start_agent(&self, name: &str) {
         let mirrors = format!("QUORATE_AGENT_MIRROR_ADDRESS={}", Network::Storage.address(self.node(name).number));
         let start = format!("{mirrors} setsid quorate-agent run --cpu-millis 16000 >>/var/log/agent 2>&1 &");
-        // The thread of the heartbeats comes first: a few starts keep the one emulated processor busy for a whole lease.
-        let first = "chrt --fifo --reset-on-fork --pid 1 $!";
-        self.node(name).run(&format!("sync --file-system /; PATH=/programs:$PATH; {start} {first}"));
+        self.node(name).run(&format!("sync --file-system /; PATH=/programs:$PATH; {start}"));
     }
 
     /// Replaces the released agent of a node by today's. Its containers run on.

@@ -71,6 +71,11 @@ impl Records {
         })
     }
 
+    /// Judges a writer that still runs. It goes on after the last record that it finds, so a loss repeats a number.
+    pub fn disorder(&self, writer: &str) -> Option<String> {
+        disorder(&self.acks(writer)).map(|fault| format!("{writer}: {fault}"))
+    }
+
     /// Returns what is wrong with the records of `writer`, which lie in `folder` of an image that nobody has mounted.
     pub fn faults(&self, writer: &str, server: &Vm, image: &str, folder: &str) -> Vec<String> {
         let output = server.run(&format!(
@@ -120,10 +125,13 @@ fn judge(acks: &[Ack], output: &str) -> Vec<String> {
     if acks.is_empty() {
         faults.push("no record was acknowledged".to_owned());
     }
-    if let Some(pair) = acks.windows(2).find(|pair| pair[1].number <= pair[0].number) {
-        faults.push(format!("record {} was acknowledged after record {}", pair[1].number, pair[0].number));
-    }
+    faults.extend(disorder(acks));
     faults
+}
+
+fn disorder(acks: &[Ack]) -> Option<String> {
+    let pair = acks.windows(2).find(|pair| pair[1].number <= pair[0].number)?;
+    Some(format!("record {} was acknowledged after record {}", pair[1].number, pair[0].number))
 }
 
 #[cfg(test)]

@@ -8,14 +8,14 @@ use super::{NODES, PATIENCE, VmLab, within};
 
 /// The name of the storage, and of its folder in /srv.
 pub const OWN: &str = "own";
+/// The name of the storage of kind rbd in a lab that also has a mirror.
+pub const CEPH: &str = "ceph";
 
 impl VmLab {
-    /// Returns the words of `storage add`.
-    pub(super) fn own_storage(&self) -> String {
-        match self.ceph {
-            Some(_) => format!("{OWN} --rbd {POOL}"),
-            None => format!("{OWN} --mirror /srv/{OWN} --replace-after 90s"),
-        }
+    /// Returns the words of `storage add` for the mirror and for Ceph, as far as the lab has them.
+    pub(super) fn own_storages(&self) -> impl Iterator<Item = String> {
+        let mirror = self.storages.mirror().map(|name| format!("{name} --mirror /srv/{name} --replace-after 90s"));
+        mirror.into_iter().chain(self.storages.rbd().map(|name| format!("{name} --rbd {POOL}")))
     }
 
     pub(super) fn prepare_for_volumes(&self, node: &Vm) {
@@ -82,7 +82,7 @@ impl VmLab {
     pub fn faults_of_volume(&self, container: &str) -> Vec<String> {
         let (differs, id) = (self.stop_and_compare(container).err(), self.id_of(container));
         let node = self.node(self.usable_copies(container).first().map_or(NODES[0], String::as_str));
-        let image = match self.ceph {
+        let image = match self.storages.rbd().filter(|name| self.container(container)["spec"]["storage"] == *name) {
             None => format!("/srv/{OWN}/copies/*/{id}-*/data"),
             Some(_) => {
                 let rbd = format!("rbd --id quorate --pool {POOL}");

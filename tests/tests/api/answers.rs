@@ -23,7 +23,7 @@ fn batch_says_for_every_item_what_became_of_it() {
 }
 
 #[test]
-fn member_that_is_asked_in_vain_says_so_in_time() {
+fn timed_member_that_is_asked_in_vain_says_so_in_time() {
     let mut cluster = furnished("in-vain", 3);
     let leader = cluster.leader();
     for at in 0..3 {
@@ -60,7 +60,7 @@ fn word_about_a_machine_that_was_never_seen_is_not_needed() {
 
 #[test]
 fn member_is_not_removed_while_another_is_lost_and_nobody_waits_for_that() {
-    let mut cluster = Cluster::start("two-left", 3, "fast");
+    let mut cluster = Cluster::start("two-left", 3, "relaxed");
     let leader = cluster.leader();
     let (lost, wanted) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.members[lost].kill();

@@ -61,7 +61,7 @@ fn every_method_has_a_route_and_a_verb() {
 
 #[test]
 fn openapi_describes_every_route_and_nothing_else() {
-    let cluster = Cluster::start("openapi", 1, "default");
+    let cluster = Cluster::start("openapi", 1, "relaxed");
     let answer = cluster.members[0].get("/openapi.json");
     assert_eq!(answer.header("content-type"), Some("application/json"));
     let document = answer.good();
@@ -106,7 +106,7 @@ fn nameless(template: &str) -> String {
 
 #[test]
 fn plain_doors_say_how_the_member_is() {
-    let mut cluster = Cluster::start("doors", 3, "fast");
+    let mut cluster = Cluster::start("doors", 3, "relaxed");
     let leader = cluster.leader();
     for member in &cluster.members {
         assert_eq!(member.get("/healthz").body, "ok\n");

@@ -12,7 +12,7 @@ fn paced(name: &str, size: usize) -> (Cluster, tests::processes::Folder) {
     let config = folder.path().join("member.conf");
     std::fs::write(&config, format!("[limits]\ncalls_per_second_per_client = {PACE}\n")).expect("written");
     let config = config.display().to_string();
-    (Cluster::start_with(name, size, "default", &["--config", &config]), folder)
+    (Cluster::start_with(name, size, "relaxed", &["--config", &config]), folder)
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn changes_of_one_container_on_a_stream_have_their_effect_in_their_order() {
 
 #[test]
 fn message_above_the_limit_is_refused_alike_at_both_doors_and_on_a_stream() {
-    let cluster = Cluster::start("too-large", 3, "default");
+    let cluster = Cluster::start("too-large", 3, "relaxed");
     let leader = cluster.leader();
     let large = || "x".repeat(2 << 20);
     let body = json!({ "requestId": request_id(), "set": { "a": large() } });

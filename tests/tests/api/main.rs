@@ -37,7 +37,7 @@ fn channel(member: &Member) -> Channel {
 
 /// Starts a cluster with one object of each kind.
 fn furnished(name: &str, size: usize) -> Cluster {
-    let cluster = Cluster::start(name, size, "default");
+    let cluster = Cluster::start(name, size, "relaxed");
     cluster.furnish();
     cluster.members[0].order("POST", "/v1/nodes", json!({ "name": "node-1", "labels": { "rack": "a" } }));
     cluster.members[0].order("POST", "/v1/nodes", json!({ "name": "node-2", "role": "NODE_ROLE_STANDBY" }));

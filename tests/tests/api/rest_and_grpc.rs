@@ -137,7 +137,7 @@ fn what_one_door_changes_the_other_shows() {
 
 #[test]
 fn health_and_reflection_are_served() {
-    let cluster = Cluster::start("reflection", 1, "default");
+    let cluster = Cluster::start("reflection", 1, "relaxed");
     // These services are the ones that every gRPC tool looks for. They are called byte for byte, so that none of our
     // code is needed.
     for path in ["/grpc.health.v1.Health/Check", "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"] {

@@ -53,7 +53,7 @@ fn watch_has_no_gap_and_goes_on_through_another_member() {
 
 #[test]
 fn watch_that_cannot_begin_is_refused_with_a_problem() {
-    let cluster = Cluster::start("unwatched", 1, "default");
+    let cluster = Cluster::start("unwatched", 1, "relaxed");
     let member = &cluster.members[0];
     let (status, _, field) = http::raw(&member.api, "GET", "/v1/events:watch", &[("last-event-id", "yesterday")], b"")
         .expect("answered")

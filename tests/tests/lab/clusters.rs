@@ -7,29 +7,6 @@ use std::time::Instant;
 use super::*;
 use tests::processes::until;
 
-const PACKAGES: &str = "--include=systemd,systemd-sysv,dbus,postgresql,pacemaker,pacemaker-cli-utils,corosync,nftables";
-/// The steps of docs/disks.md.
-const PREPARE: &str = "systemctl disable postgresql corosync pacemaker
-    echo \"listen_addresses = '*'\" >/etc/postgresql/15/main/conf.d/listen.conf
-    echo 'host all all samenet scram-sha-256' >>/etc/postgresql/15/main/pg_hba.conf";
-
-/// Returns the root file system, and makes it first if it is missing.
-fn root() -> PathBuf {
-    let roots = std::env::var_os("QUORATE_ROOTS").map_or_else(|| env!("CARGO_TARGET_TMPDIR").into(), PathBuf::from);
-    let recipe = guard::cgroup::fold([PACKAGES, PREPARE].concat().as_bytes());
-    let (root, fresh) = (roots.join(format!("clusters-{recipe:08x}")), roots.join("clusters.new"));
-    let turn = std::fs::File::create(roots.join("clusters.lock")).expect("a lock file");
-    turn.lock().expect("a lock");
-    if !root.exists() {
-        let _ = std::fs::remove_dir_all(&fresh);
-        let options = ["--quiet", "--variant=minbase", "--dpkgopt=force-unsafe-io", PACKAGES, "bookworm"];
-        run(Command::new("mmdebstrap").args(options).arg(&fresh));
-        run(Command::new("chroot").arg(&fresh).args(["sh", "-ec", PREPARE]));
-        std::fs::rename(&fresh, &root).expect("renamed");
-    }
-    root
-}
-
 #[track_caller]
 fn run(command: &mut Command) {
     let done = command.output().expect("it starts");
@@ -41,7 +18,7 @@ fn with_debian(test: &str, story: impl FnOnce(&Lab)) {
     if namespaces::lacks().is_some() || !namespaces::tool("mmdebstrap") {
         return not_run(test, "it needs the lab and mmdebstrap");
     }
-    let root = root();
+    let root = tests::vm_lab::roots::clusters();
     tell(test, |lab| {
         let (tree, ours) =
             (lab.dir.join("shared/templates/pg"), Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/disks"));
@@ -81,7 +58,7 @@ const CLIENT: &str = "export PGPASSWORD=secret PGCONNECT_TIMEOUT=2
     done";
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn postgresql_loses_no_acknowledged_row_over_ten_power_cuts() {
     with_debian("clusters::postgresql_loses_no_acknowledged_row_over_ten_power_cuts", |lab| {
         // Node after node is lost soon after a member has started there, and that is not the fault of the member.
@@ -207,7 +184,7 @@ impl Drop for LogOnFailure<'_> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn pacemaker_takes_the_reservation_as_its_fence() {
     with_debian("clusters::pacemaker_takes_the_reservation_as_its_fence", |lab| {
         let _log = LogOnFailure(lab);

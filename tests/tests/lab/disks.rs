@@ -53,8 +53,8 @@ fn with_busybox(test: &str, story: impl FnOnce(&Lab)) {
 }
 
 #[test]
-fn one_member_at_a_time_has_the_disk_through_a_move_and_a_power_cut() {
-    with_busybox("disks::one_member_at_a_time_has_the_disk_through_a_move_and_a_power_cut", |lab| {
+fn timed_one_member_at_a_time_has_the_disk_through_a_move_and_a_power_cut() {
+    with_busybox("disks::timed_one_member_at_a_time_has_the_disk_through_a_move_and_a_power_cut", |lab| {
         member(lab, "a", "node-1", "--shared-disk data=/srv --disk-up data=/up");
         lab.await_holder("data", "a");
         member(lab, "b", "node-2", "--shared-disk data=/srv --disk-up data=/up --privileges system");
@@ -72,13 +72,13 @@ fn one_member_at_a_time_has_the_disk_through_a_move_and_a_power_cut() {
         lab.cut_power_of_holder("node-2", "/srv");
         lab.await_holder("data", "a");
         println!("disk on the standby {:.1?} after a power loss", cut.elapsed());
-        assert!(cut.elapsed() <= DECISION + BUSY + Duration::from_secs(2), "too slow: {:?}", cut.elapsed());
+        assert!(cut.elapsed() <= FAILOVER + Duration::from_secs(2), "too slow: {:?}", cut.elapsed());
         assert_eq!(script(lab, "a", "cat /srv/holders").as_deref(), Ok("a starting 1\nb starting 2\na starting 3\n"));
     });
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn programs_inside_ask_for_the_disk_and_a_failed_one_passes_it_on() {
     with_busybox("disks::programs_inside_ask_for_the_disk_and_a_failed_one_passes_it_on", |lab| {
         let ask = |container, word| script(lab, container, &format!("echo {word} >/run/quorate/disks/data/ask"));
@@ -110,7 +110,7 @@ fn programs_inside_ask_for_the_disk_and_a_failed_one_passes_it_on() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn a_disk_is_copied_restored_grown_and_read_by_all() {
     with_busybox("disks::a_disk_is_copied_restored_grown_and_read_by_all", |lab| {
         member(lab, "a", "node-1", "--shared-disk data=/srv");
@@ -153,7 +153,7 @@ fn a_disk_is_copied_restored_grown_and_read_by_all() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn a_snapshot_of_a_disk_in_use_has_all_that_was_synced() {
     let test = "disks::a_snapshot_of_a_disk_in_use_has_all_that_was_synced";
     if !Path::new("/bin/busybox").exists() {

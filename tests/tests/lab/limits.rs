@@ -80,7 +80,7 @@ fn a_full_storage_ends_nothing_and_goes_on_when_there_is_room() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn a_program_that_never_stays_up_is_held_when_its_budgets_are_spent() {
     let test = "limits::a_program_that_never_stays_up_is_held_when_its_budgets_are_spent";
     if !namespaces::tool("busybox") {
@@ -156,7 +156,7 @@ exit 1
 "#;
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn probes_that_flap_cost_nothing_and_those_that_go_on_failing_a_restart() {
     let test = "limits::probes_that_flap_cost_nothing_and_those_that_go_on_failing_a_restart";
     if !namespaces::tool("busybox") {

@@ -22,7 +22,7 @@ done
 const DATABASES: [(&str, &str); 2] = [("numbers", "shared"), ("boxed", "images")];
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn databases_keep_every_row_they_acknowledged_when_their_node_loses_power() {
     let test = "loads::databases_keep_every_row_they_acknowledged_when_their_node_loses_power";
     if !["busybox", "sqlite3", "mkfs.ext4"].iter().all(|tool| namespaces::tool(tool)) {
@@ -114,7 +114,7 @@ pub(super) fn plant(tree: &Path, programs: &[&str]) {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn two_hundred_containers_on_three_nodes_lose_one_of_them() {
     tell("loads::two_hundred_containers_on_three_nodes_lose_one_of_them", |lab| {
         for node in ["node-4", "node-5"] {

@@ -23,12 +23,13 @@ use std::io::{BufRead, BufReader, Read};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 use tests::lab::history::Fault;
 use tests::lab::namespaces::{self, End, tell, tell_until, tell_with_switch};
-use tests::lab::{BUSY, Container, DECISION, LEASE_AND_KILL, Lab, WAIT, figures, longest, now_ns};
+use tests::lab::{Container, FAILOVER, LEASE_AND_KILL, Lab, WAIT, figures, longest, now_ns};
 use tests::nemesis;
 use tests::processes::{not_run, program, until_so};
 
@@ -43,8 +44,8 @@ fn nobody_ran_for(lab: &Lab, containers: &[Container]) -> Vec<u64> {
 }
 
 #[test]
-fn a_node_loses_its_power_and_twenty_containers_come_back_elsewhere() {
-    tell("a_node_loses_its_power_and_twenty_containers_come_back_elsewhere", |lab| {
+fn timed_node_loses_its_power_and_twenty_containers_come_back_elsewhere() {
+    tell("timed_node_loses_its_power_and_twenty_containers_come_back_elsewhere", |lab| {
         let names = lab.run_on("node-1", "c", 20);
         let incarnation = lab.node("node-1").incarnation;
         assert_eq!(lab.witnesses_on("node-1").len(), 20, "each container is a process of its own");
@@ -58,8 +59,12 @@ fn a_node_loses_its_power_and_twenty_containers_come_back_elsewhere() {
         let back = lab.await_elsewhere(&names, "node-1", cut);
         let spans = back_after(lab, &back, cut);
         println!("power loss, {}: failover {}", lab.runtime(), figures(spans.clone()));
-        assert!(longest(&spans) <= DECISION + BUSY, "too slow: the last came back after {:?}", longest(&spans));
         lab.assert_single_runner(&names);
+        let first = Duration::from_nanos(spans.iter().copied().min().expect("twenty"));
+        assert!(first <= FAILOVER, "too slow: the first came back after {first:?}");
+        // All nodes share this machine's processors for the twenty starts.
+        let last = longest(&spans);
+        assert!(last <= FAILOVER + Duration::from_secs(1), "too slow: the last came back after {last:?}");
 
         lab.dev("power-on", &["node-1"]);
         lab.await_health("node-1", "UP");
@@ -71,8 +76,8 @@ fn a_node_loses_its_power_and_twenty_containers_come_back_elsewhere() {
 }
 
 #[test]
-fn a_node_off_the_network_ends_its_containers_before_others_start_them() {
-    tell("a_node_off_the_network_ends_its_containers_before_others_start_them", |lab| {
+fn timed_node_off_the_network_ends_its_containers_before_others_start_them() {
+    tell("timed_node_off_the_network_ends_its_containers_before_others_start_them", |lab| {
         let names = lab.run_on("node-1", "c", 8);
         let incarnation = lab.node("node-1").incarnation;
         let registrations = lab.registrations("node-1");
@@ -86,7 +91,7 @@ fn a_node_off_the_network_ends_its_containers_before_others_start_them() {
         println!("cut off: failover {}", figures(back_after(lab, &back, cut)));
         println!("cut off: nobody ran for {}", figures(nobody_ran_for(lab, &back)));
         // A heartbeat that was under way when the link went down may still have been acknowledged.
-        assert!(longest(&ended) <= LEASE_AND_KILL + BUSY / 10, "one lived for {:?}", longest(&ended));
+        assert!(longest(&ended) <= LEASE_AND_KILL + Duration::from_millis(500), "one lived for {:?}", longest(&ended));
         assert_eq!(lab.witnesses_on("node-1"), [], "the node has power, its containers have not");
         lab.assert_single_runner(&names);
 
@@ -100,8 +105,8 @@ fn a_node_off_the_network_ends_its_containers_before_others_start_them() {
 }
 
 #[test]
-fn one_way_to_the_leader_is_cut_and_nobody_is_fenced() {
-    tell("one_way_to_the_leader_is_cut_and_nobody_is_fenced", |lab| {
+fn timed_one_way_to_the_leader_is_cut_and_nobody_is_fenced() {
+    tell("timed_one_way_to_the_leader_is_cut_and_nobody_is_fenced", |lab| {
         let names = lab.run_on("node-1", "c", 4);
         let leader = lab.leader();
         let cut = now_ns();
@@ -118,8 +123,8 @@ fn one_way_to_the_leader_is_cut_and_nobody_is_fenced() {
 }
 
 #[test]
-fn the_leaders_host_is_cut_off_and_the_cluster_goes_on() {
-    tell("the_leaders_host_is_cut_off_and_the_cluster_goes_on", |lab| {
+fn timed_leaders_host_is_cut_off_and_the_cluster_goes_on() {
+    tell("timed_leaders_host_is_cut_off_and_the_cluster_goes_on", |lab| {
         let names = lab.run_on("node-1", "c", 4);
         let leader = lab.leader();
         let cut = now_ns();
@@ -141,8 +146,8 @@ fn the_leaders_host_is_cut_off_and_the_cluster_goes_on() {
 }
 
 #[test]
-fn an_agent_is_killed_and_its_containers_are_adopted() {
-    tell("an_agent_is_killed_and_its_containers_are_adopted", |lab| {
+fn timed_agent_is_killed_and_its_containers_are_adopted() {
+    tell("timed_agent_is_killed_and_its_containers_are_adopted", |lab| {
         let names = lab.run_on("node-1", "c", 6);
         let before = lab.witnesses_on("node-1");
         let epochs: Vec<u64> = lab.containers(&names).iter().map(|it| it.epoch).collect();
@@ -228,9 +233,9 @@ fn a_frozen_machine_is_the_exposure_of_its_class_and_is_shown() {
 /// A power switch protects where class F1 cannot: a node that is frozen, or whose containers alone go on, is not taken
 /// for dead until the switch has confirmed it, however long that takes.
 #[test]
-#[ignore = "long"]
-fn a_power_switch_proves_what_time_cannot() {
-    tell_with_switch("a_power_switch_proves_what_time_cannot", |lab, switch| {
+#[ignore = "tests/group lab-long"]
+fn timed_power_switch_proves_what_time_cannot() {
+    tell_with_switch("timed_power_switch_proves_what_time_cannot", |lab, switch| {
         for (node, frozen) in [("node-1", "machine"), ("node-2", "watch")] {
             let names = lab.run_on(node, frozen, 6);
             if frozen == "machine" {
@@ -240,7 +245,7 @@ fn a_power_switch_proves_what_time_cannot() {
                 watch.iter().for_each(|pid| lab.signal(*pid, Signal::STOP));
             }
             let asked = switch.is_asked_for(node);
-            let over = now_ns() + (WAIT + BUSY).as_nanos() as u64;
+            let over = now_ns() + (2 * FAILOVER).as_nanos() as u64;
             until_so("time goes by in which F1 would have started them elsewhere", || now_ns() > over);
             assert!(lab.containers(&names).iter().all(|it| it.node == node), "time alone moved a container");
             asked.cut(lab);
@@ -331,7 +336,7 @@ fn a_lab_that_is_killed_leaves_nothing() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn a_nemesis_that_is_interrupted_leaves_nothing() {
     if let Some(reason) = namespaces::lacks() {
         not_run("a_nemesis_that_is_interrupted_leaves_nothing", &reason);

@@ -78,7 +78,7 @@ fn a_connection_counts_on_through_moves_and_their_failures() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn a_hundred_moves_lose_no_byte() {
     tell("moves::a_hundred_moves_lose_no_byte", |lab| {
         let connection = Connection::open(lab, lab.run_counter("web", 10, ""), LOAD);
@@ -97,7 +97,7 @@ fn add_image_storage(lab: &Lab) {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn a_drain_moves_live_from_an_image_storage() {
     tell("moves::a_drain_moves_live_from_an_image_storage", |lab| {
         add_image_storage(lab);
@@ -112,7 +112,7 @@ fn a_drain_moves_live_from_an_image_storage() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn programs_with_users_of_their_own_move_live() {
     tell("moves::programs_with_users_of_their_own_move_live", |lab| {
         add_image_storage(lab);
@@ -134,7 +134,7 @@ fn programs_with_users_of_their_own_move_live() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn a_debian_moves_live_with_its_services_and_its_network() {
     let test = "moves::a_debian_moves_live_with_its_services_and_its_network";
     if !Path::new("/lib/systemd/systemd").is_file() || !namespaces::tool("dpkg-query") || !namespaces::tool("nft") {
@@ -242,9 +242,9 @@ fn an_obstacle_is_named_and_the_system_runs_on() {
 }
 
 #[test]
-#[ignore = "long"]
-fn whatever_is_killed_in_a_move_the_container_runs_once() {
-    tell("moves::whatever_is_killed_in_a_move_the_container_runs_once", |lab| {
+#[ignore = "tests/group lab-long"]
+fn timed_whatever_is_killed_in_a_move_the_container_runs_once() {
+    tell("moves::timed_whatever_is_killed_in_a_move_the_container_runs_once", |lab| {
         let address = lab.run_counter("web", 4, "");
         let connection = Connection::open(lab, address, LOAD);
         for node in ["node-1", "node-2"] {

@@ -6,9 +6,9 @@ use super::*;
 use tests::lab::outside::{self, Client, longest_gap};
 
 #[test]
-#[ignore = "long"]
-fn a_web_server_answers_at_its_addresses_before_and_after_its_node_loses_power() {
-    tell("networks::a_web_server_answers_at_its_addresses_before_and_after_its_node_loses_power", |lab| {
+#[ignore = "tests/group lab-long"]
+fn timed_web_server_answers_at_its_addresses_before_and_after_its_node_loses_power() {
+    tell("networks::timed_web_server_answers_at_its_addresses_before_and_after_its_node_loses_power", |lab| {
         lab.add_networks();
         lab.take_address("fd00:78::fe/64");
         let addresses = lab.run_web("web", "node-1", &["--network", "lan", "--network", "six"]);
@@ -33,7 +33,7 @@ fn a_web_server_answers_at_its_addresses_before_and_after_its_node_loses_power()
                 println!("web server at {address}, {profile}, {runtime}: nobody answered for {} ms", gap.as_millis());
                 assert!(answers.iter().any(|it| it.node == node) && answers.iter().any(|it| it.node != node));
                 assert!(answers.is_sorted_by_key(|it| it.epoch), "an older life answered after a newer: {answers:?}");
-                assert!(gap <= DECISION + BUSY, "too slow: nobody answered for {gap:?}");
+                assert!(gap <= FAILOVER, "too slow: nobody answered for {gap:?}");
             }
         }
         lab.assert_single_runner(&names);
@@ -42,8 +42,8 @@ fn a_web_server_answers_at_its_addresses_before_and_after_its_node_loses_power()
 
 /// Published ports: outsiders know only the nodes, and the node that runs the container forwards to it.
 #[test]
-fn a_port_of_its_node_leads_to_a_web_server_before_and_after_that_node_loses_power() {
-    tell("networks::a_port_of_its_node_leads_to_a_web_server_before_and_after_that_node_loses_power", |lab| {
+fn timed_port_of_its_node_leads_to_a_web_server_before_and_after_that_node_loses_power() {
+    tell("networks::timed_port_of_its_node_leads_to_a_web_server_before_and_after_that_node_loses_power", |lab| {
         lab.add_networks();
         lab.run_web("web", "node-1", &["--network", "lan", "--publish", "8080:80"]);
         let names = ["web".to_owned()];
@@ -71,13 +71,13 @@ fn a_port_of_its_node_leads_to_a_web_server_before_and_after_that_node_loses_pow
         let first =
             answers.iter().flatten().filter(|it| it.node == after).map(|it| it.at_ns).min().expect("it came back");
         println!("port of its node, {}: nobody answered for {} ms", lab.runtime(), (first - cut) / 1_000_000);
-        assert!(Duration::from_nanos(first - cut) <= DECISION + BUSY, "too slow: {} ns", first - cut);
+        assert!(Duration::from_nanos(first - cut) <= FAILOVER, "too slow: {} ns", first - cut);
     });
 }
 
 /// Only the bridge of the node is lost. Containers that need it move, and nothing else does.
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn a_container_whose_bridge_is_gone_answers_at_its_address_from_another_node() {
     tell("networks::a_container_whose_bridge_is_gone_answers_at_its_address_from_another_node", |lab| {
         lab.add_networks();
@@ -170,9 +170,9 @@ fn the_network_settings_of_a_system_outlast_live_moves() {
 
 /// The kernel keeps a network namespace while a connection in it waits for a client that is gone.
 #[test]
-#[ignore = "long"]
-fn a_connection_that_nobody_closes_keeps_no_address_from_its_container() {
-    tell("networks::a_connection_that_nobody_closes_keeps_no_address_from_its_container", |lab| {
+#[ignore = "tests/group lab-long"]
+fn timed_connection_that_nobody_closes_keeps_no_address_from_its_container() {
+    tell("networks::timed_connection_that_nobody_closes_keeps_no_address_from_its_container", |lab| {
         lab.add_networks();
         let addresses = lab.run_web("web", "node-1", &["--network", "lan"]);
         let names = ["web".to_owned()];
@@ -187,7 +187,7 @@ fn a_connection_that_nobody_closes_keeps_no_address_from_its_container() {
         let back = lab.await_elsewhere(&names, "node-1", stopped);
         let spans = back_after(lab, &back, stopped);
         println!("agent stopped, with an open connection: failover {}", figures(spans.clone()));
-        assert!(longest(&spans) <= DECISION + BUSY, "too slow: the old copy was waited for: {:?}", longest(&spans));
+        assert!(longest(&spans) <= FAILOVER, "too slow: the old copy was waited for: {:?}", longest(&spans));
         drop(connection);
         agents.iter().for_each(|agent| lab.signal(*agent, Signal::CONT));
         lab.assert_single_runner(&names);
@@ -220,7 +220,7 @@ fn an_address_that_somebody_else_has_is_taken_by_no_container() {
 
 /// The probe runs in the container's own network: nothing listens on that port anywhere else.
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn a_web_server_that_hangs_is_started_again_by_its_node() {
     tell("networks::a_web_server_that_hangs_is_started_again_by_its_node", |lab| {
         lab.add_networks();

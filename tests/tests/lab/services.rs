@@ -71,8 +71,8 @@ fn both(lab: &Lab, count: usize) -> Vec<Connection> {
 }
 
 #[test]
-fn connections_outlive_a_drain_and_the_node_that_receives_them() {
-    tell("services::connections_outlive_a_drain_and_the_node_that_receives_them", |lab| {
+fn timed_connections_outlive_a_drain_and_the_node_that_receives_them() {
+    tell("services::timed_connections_outlive_a_drain_and_the_node_that_receives_them", |lab| {
         web(lab, "--port 7 --port 7/udp");
         let mut open = both(lab, 50);
         assert_eq!(members(&open), ["web-1", "web-2"]);
@@ -116,7 +116,7 @@ fn connections_outlive_a_drain_and_the_node_that_receives_them() {
         let knocks = knocker.stop();
         let back = knocks.iter().find(|it| it.ended > cut && it.outcome.is_ok()).expect("new connections work again");
         println!("service, power loss of the node that receives it: new connections after {:?}", back.ended - cut);
-        assert!(back.ended - cut <= DECISION + BUSY, "too slow: {:?}", back.ended - cut);
+        assert!(back.ended - cut <= FAILOVER, "too slow: {:?}", back.ended - cut);
         let moved = lab.ctl(&["events", "--kind", "address-moved"]).to_string();
         assert!(moved.contains("a majority of the members does not hear node-1"), "{moved}");
 
@@ -153,11 +153,11 @@ fn a_node_whose_uplink_has_no_carrier_loses_the_address_and_its_share() {
 }
 
 #[test]
-#[ignore = "long"]
-fn members_come_and_go_without_a_lost_connection() {
-    tell("services::members_come_and_go_without_a_lost_connection", |lab| {
+#[ignore = "tests/group lab-long"]
+fn timed_members_come_and_go_without_a_lost_connection() {
+    tell("services::timed_members_come_and_go_without_a_lost_connection", |lab| {
         web(lab, "--port 7");
-        let knocker = Knocker::start(lab, address(FOUR));
+        let knocker = Knocker::start_patient(lab, address(FOUR));
         let mut open = both(lab, 100);
         join(lab, 3);
         lab.await_serving("web", &["web-1", "web-2", "web-3"]);
@@ -201,13 +201,13 @@ fn members_come_and_go_without_a_lost_connection() {
         assert_alive(&mut open, "in the end");
         let knocks = knocker.stop();
         let failed: Vec<_> = knocks.iter().filter_map(|it| it.outcome.as_ref().err()).collect();
-        println!("service: {} of {} short connections were too slow or failed", failed.len(), knocks.len());
-        assert!(failed.iter().all(|kind| **kind == ErrorKind::TimedOut), "{failed:?}");
+        assert!(failed.is_empty(), "of {} short connections these were lost: {failed:?}", knocks.len());
+        assert!(knocks.len() > 100, "only {} short connections were tried", knocks.len());
     });
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn rules_choose_members_by_client_network_and_rank() {
     tell("services::rules_choose_members_by_client_network_and_rank", |lab| {
         web(lab, "--port 7");

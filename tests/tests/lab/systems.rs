@@ -67,7 +67,7 @@ pub(super) fn debian(tree: &Path) {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn a_debian_boots_and_goes_on_elsewhere_as_its_people_left_it() {
     let test = "systems::a_debian_boots_and_goes_on_elsewhere_as_its_people_left_it";
     if !Path::new("/lib/systemd/systemd").is_file() || !namespaces::tool("dpkg-query") || !namespaces::tool("ping") {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::*;
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn a_template_is_imported_once_and_containers_run_from_it_on_every_node() {
     tell("templates::a_template_is_imported_once_and_containers_run_from_it_on_every_node", |lab| {
         let shared = lab.dir.join("shared");

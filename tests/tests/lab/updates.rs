@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use super::*;
-use tests::lab::balanced::Knocker;
+use tests::lab::balanced::{Knocker, longest_silence};
 use tests::lab::namespaces::DISK;
 
 const ADDRESS: &str = "10.78.0.80";
@@ -39,14 +39,15 @@ fn follow(lab: &Lab) -> (Value, Vec<String>) {
 }
 
 #[test]
-fn service_answers_while_its_nodes_reboot() {
+fn timed_service_answers_while_its_nodes_reboot() {
     let path = format!("{DISK}:{}", std::env::var("PATH").unwrap_or_default());
     let environment = [("PATH", path), ("QUORATE_AGENT_UPDATE_PROGRAM", format!("{DISK}/update"))];
-    namespaces::tell_of("updates::service_answers_while_its_nodes_reboot", End::Told, &environment, |dir, runtime| {
+    let test = "updates::timed_service_answers_while_its_nodes_reboot";
+    namespaces::tell_of(test, End::Told, &environment, |dir, runtime| {
         assert!(Command::new("mount").args(["-t", "tmpfs", "disk", DISK]).status().expect("mount runs").success());
         install("systemctl", &format!("[ \"$1\" = reboot ] && touch {DISK}/reboot"));
         install("update", "echo no mirror answers; exit 1");
-        let lab = &Lab::up(dir, runtime, 3, "default", "F1");
+        let lab = &Lab::up(dir, runtime, 3, namespaces::profile(test), "F1");
         lab.add_networks();
         lab.line("cluster settings --tolerate 0");
         lab.line(&format!("service add web --address lan={ADDRESS} --port 7"));
@@ -75,9 +76,8 @@ fn service_answers_while_its_nodes_reboot() {
         assert_eq!(update.to_string().matches("new kernel").count(), 3, "{update}");
         assert_eq!(places(), before, "the containers are back");
         lab.assert_single_runner(&names);
-        let answered: Vec<_> = knocks.iter().filter(|it| it.outcome.is_ok()).map(|it| it.ended).collect();
-        let gap = answered.windows(2).map(|pair| pair[1] - pair[0]).max().expect("it answers");
-        println!("update: {} of {} connections were answered; longest gap {gap:.0?}", answered.len(), knocks.len());
-        assert!(gap < Duration::from_secs(1), "too slow: no answer for {gap:?}");
+        let (answered, gap) = (knocks.iter().filter(|it| it.outcome.is_ok()).count(), longest_silence(&knocks));
+        println!("update: {answered} of {} connections were answered; longest gap {gap:.0?}", knocks.len());
+        assert!(gap < Duration::from_secs(1), "no answer for {gap:?}");
     });
 }

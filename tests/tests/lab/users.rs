@@ -54,7 +54,7 @@ fn a_container_with_users_of_its_own_takes_its_files_along() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn an_image_holds_what_belongs_to_users_of_a_containers_own() {
     tell("users::an_image_holds_what_belongs_to_users_of_a_containers_own", |lab| {
         let images = lab.dir.join("images");

@@ -17,8 +17,8 @@ fn everybody_is_back(lab: &Lab) {
 }
 
 #[test]
-fn any_of_two_nodes_and_a_witness_may_be_lost() {
-    tell_with_witness("witness::any_of_two_nodes_and_a_witness_may_be_lost", |lab| {
+fn timed_any_of_two_nodes_and_a_witness_may_be_lost() {
+    tell_with_witness("witness::timed_any_of_two_nodes_and_a_witness_may_be_lost", |lab| {
         let mut all = [lab.run_on("node-1", "one", 3), lab.run_on("node-2", "two", 3)].concat();
         let quorum = lab.say(&["cluster", "quorum"]).expect("an answer");
         println!("{quorum}");
@@ -53,9 +53,9 @@ fn any_of_two_nodes_and_a_witness_may_be_lost() {
 }
 
 #[test]
-#[ignore = "long"]
-fn any_link_between_two_nodes_and_a_witness_may_be_cut() {
-    tell_with_witness("witness::any_link_between_two_nodes_and_a_witness_may_be_cut", |lab| {
+#[ignore = "tests/group lab-long"]
+fn timed_any_link_between_two_nodes_and_a_witness_may_be_cut() {
+    tell_with_witness("witness::timed_any_link_between_two_nodes_and_a_witness_may_be_cut", |lab| {
         let names = [lab.run_on("node-1", "one", 3), lab.run_on("node-2", "two", 3)].concat();
         for (one, other) in [(0, 1), (0, 2), (1, 2)].map(|(one, other)| (MACHINES[one], MACHINES[other])) {
             let leader = lab.leader();
@@ -79,7 +79,7 @@ const WITNESS_BYTES: u64 = 64 << 20;
 const WITNESS_SYNC_MS: u64 = 100;
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn a_witness_needs_little_memory_and_no_fast_disk() {
     let test = "witness::a_witness_needs_little_memory_and_no_fast_disk";
     if !namespaces::tool("cc") {

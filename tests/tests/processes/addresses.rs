@@ -33,7 +33,7 @@ fn a_cluster_forms_without_a_default_route() {
     enclose("addresses::a_cluster_forms_without_a_default_route", || {
         let folder = Folder::new("no-route");
         let (first, second) = (on_all_addresses(&folder, 1, 7440), on_all_addresses(&folder, 2, 7450));
-        let init = ["cluster", "init", "--identity", &first.identity(), "--no-start"];
+        let init = ["cluster", "init", "--profile", "relaxed", "--identity", &first.identity(), "--no-start"];
         refused(&first.root(&init), 5, "--address");
         ip("address add 10.9.0.1/32 dev lo");
         ip("address add 10.9.0.2/32 dev lo");

@@ -23,7 +23,7 @@ const BUILD: &str = r#"
     protoc -I "$0" --python_out=python "$0"/google/api/*.proto
     protoc -I "$0" --go_out=go/src --go-grpc_out=go/src "$0"/quorate/v1/*.proto
     cp "$0/clients/client.go" go/src/client/
-    GO111MODULE=off GOPATH=$PWD/go:/usr/share/gocode GOCACHE=${QUORATE_CACHE:-$PWD}/go-cache CGO_ENABLED=0 /usr/bin/go build -o client client
+    GO111MODULE=off GOPATH=$PWD/go:/usr/share/gocode GOCACHE=$PWD/go-cache CGO_ENABLED=0 /usr/bin/go build -o client client
 "#;
 
 struct Playground(PathBuf);
@@ -58,7 +58,7 @@ impl Drop for Playground {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group processes-long"]
 fn example_clients_follow_a_container_through_a_change_of_leader() {
     if let Some(missing) = NEEDED.iter().find(|path| !Path::new(path).exists()) {
         return not_run("example clients", &format!("there is no {missing}"));
@@ -68,7 +68,7 @@ fn example_clients_follow_a_container_through_a_change_of_leader() {
     assert!(built.expect("sh runs").success());
 
     let cluster = Playground(folder.path().join("cluster"));
-    let up = cluster.json("dev up --secure --runtime process");
+    let up = cluster.json("dev up --profile relaxed --secure --runtime process");
     let servers =
         up["servers"].as_array().expect("servers").iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",");
     fs::write(cluster.0.join("servers"), &servers).expect("a file");

@@ -53,7 +53,7 @@ fn agent_without_an_identity_says_how_to_get_one() {
 
 /// Called by `refused`, which has the list of bad input.
 pub fn port_or_folder_in_use_is_named() {
-    let cluster = Cluster::start("in-use", 1, "fast");
+    let cluster = Cluster::start("in-use", 1, "relaxed");
     let member = &cluster.members[0];
     let other = cluster.path().join("other").display().to_string();
     let free = member.api.replace(":7440", ":7450");
@@ -79,8 +79,8 @@ pub fn port_or_folder_in_use_is_named() {
 
 /// Called by `refused`, which has the list of bad input.
 pub fn data_folder_of_another_cluster_is_refused() {
-    let mut here = Cluster::start("here", 1, "fast");
-    let mut there = Cluster::start("there", 1, "fast");
+    let mut here = Cluster::start("here", 1, "relaxed");
+    let mut there = Cluster::start("there", 1, "relaxed");
     here.members[0].kill();
     there.members[0].kill();
     let identity = |cluster: &Cluster| cluster.members[0].data_dir.join("member.toml");

@@ -5,7 +5,7 @@ use tests::processes::{Cluster, run, until_so};
 
 #[test]
 fn confirmation_after_a_reboot_frees_only_the_kept_container() {
-    let mut cluster = Cluster::start("confirm-down", 3, "default");
+    let mut cluster = Cluster::start("confirm-down", 3, "relaxed");
     cluster.furnish();
     cluster.join("node-1").start(&[], &[]);
     let before = cluster.until_up("node-1")["incarnation"].take();

@@ -10,13 +10,13 @@ use tests::lab::namespaces;
 use tests::processes::{Folder, not_run, program};
 
 #[test]
-fn readme_runs_as_it_stands() {
-    page_runs("documented::readme_runs_as_it_stands", "README.md");
+fn timed_readme_runs_as_it_stands() {
+    page_runs("documented::timed_readme_runs_as_it_stands", "README.md");
 }
 
 #[test]
-fn getting_started_runs_as_it_stands() {
-    page_runs("documented::getting_started_runs_as_it_stands", "docs/getting-started.md");
+fn timed_getting_started_runs_as_it_stands() {
+    page_runs("documented::timed_getting_started_runs_as_it_stands", "docs/getting-started.md");
 }
 
 /// Runs in namespaces of its own, so that nothing stays behind where a command fails.

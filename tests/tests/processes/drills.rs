@@ -5,7 +5,7 @@ use tests::processes::{Cluster, run};
 
 #[test]
 fn drill_proves_each_possible_owner_and_ends_where_it_began() {
-    let mut cluster = Cluster::start("drill", 1, "fast");
+    let mut cluster = Cluster::start("drill", 1, "relaxed");
     cluster.furnish();
     for node in ["node-1", "node-2", "node-3"] {
         cluster.join(node).start(&["--runtime", "process"], &[]);

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -72,7 +72,17 @@ impl Host {
 
     /// Begins a cluster here, and returns the token for two more machines.
     pub fn begins(&self) -> String {
-        let begun = self.root(&["cluster", "init", "--as", &self.name, "--identity", &self.identity(), "--no-start"]);
+        let begun = self.root(&[
+            "cluster",
+            "init",
+            "--profile",
+            "relaxed",
+            "--as",
+            &self.name,
+            "--identity",
+            &self.identity(),
+            "--no-start",
+        ]);
         assert_eq!(begun.code, Some(0), "{begun:?}");
         token_in(&begun.out)
     }
@@ -128,7 +138,7 @@ fn three_machines_become_an_encrypted_cluster_and_repetitions_change_nothing() {
     let folder = Folder::new("encrypted");
     let hosts: Vec<Host> = (1..=3).map(|number| Host::start(folder.path(), number)).collect();
     let identity = hosts[0].identity();
-    let init = ["cluster", "init", "--as", "m1", "--identity", &identity, "--no-start"];
+    let init = ["cluster", "init", "--profile", "relaxed", "--as", "m1", "--identity", &identity, "--no-start"];
     let begun = hosts[0].root(&init);
     assert_eq!(begun.code, Some(0), "{begun:?}");
     let token = token_in(&begun.out);
@@ -237,8 +247,19 @@ fn people_and_programs_use_tokens_that_end_when_they_are_removed() {
     let folder = Folder::new("accounts");
     let host = Host::start(folder.path(), 1);
     let identity = host.identity();
-    let begun =
-        host.root(&["cluster", "init", "--as", "m1", "--identity", &identity, "--no-start", "--only", "member"]);
+    let begun = host.root(&[
+        "cluster",
+        "init",
+        "--profile",
+        "relaxed",
+        "--as",
+        "m1",
+        "--identity",
+        &identity,
+        "--no-start",
+        "--only",
+        "member",
+    ]);
     assert_eq!(begun.code, Some(0), "{begun:?}");
     let made = good(&host.root(&["account", "create", "alice", "--role", "operator", "-o", "json"]));
     let mailed = made["token"].as_str().expect("a token");
@@ -363,7 +384,11 @@ fn a_certificate_for_browsers_is_read_again_on_sighup_and_never_stops_its_member
 fn the_playground_can_be_encrypted_too() {
     let folder = Folder::new("playground-encrypted");
     let dir = folder.path().join("dev").display().to_string();
-    let up = run("quoratectl", &["dev", "up", "--secure", "--runtime", "process", "--dir", &dir, "-o", "json"], &[]);
+    let up = run(
+        "quoratectl",
+        &["dev", "up", "--profile", "relaxed", "--secure", "--runtime", "process", "--dir", &dir, "-o", "json"],
+        &[],
+    );
     let up = good(&up);
     let servers: Vec<&str> = up["servers"].as_array().expect("members").iter().filter_map(Value::as_str).collect();
     let known = fs::read_to_string(folder.path().join("dev/dev.json")).expect("its description");
@@ -387,7 +412,7 @@ fn finish(ask: impl Fn() -> Ended) {
 /// Members, nodes and clients move one by one. No lease is lost, nothing restarts, and every write is kept.
 #[test]
 fn a_plain_cluster_moves_to_encryption_and_to_a_new_authority_while_it_serves() {
-    let mut cluster = Cluster::start("secured", 3, "default");
+    let mut cluster = Cluster::start("secured", 3, "relaxed");
     cluster.furnish();
     for node in ["node-1", "node-2"] {
         cluster.join(node).start(&[], &[]);
@@ -431,9 +456,7 @@ fn a_plain_cluster_moves_to_encryption_and_to_a_new_authority_while_it_serves() 
         left["members"] == json!([]) && left["nodes"] == json!([])
     });
     finish(|| run("quoratectl", &["cluster", "secure", "--finish", "-o", "json"], &boss));
-    // Leases last three seconds: whoever had lost one would be fenced by now.
-    let finished = Instant::now();
-    until_so("a lease has passed", || finished.elapsed() > Duration::from_secs(4));
+    tests::processes::outlast_a_lease();
     let now = &encrypted(&["container", "show", "ledger"])["container"];
     assert_eq!(
         (&now["epoch"], &now["node"], &now["restarts"]),
@@ -453,7 +476,7 @@ fn a_plain_cluster_moves_to_encryption_and_to_a_new_authority_while_it_serves() 
 /// The member that made the key of the new authority may die before others have got it.
 #[test]
 fn a_move_to_an_authority_whose_key_is_lost_begins_again() {
-    let mut cluster = Cluster::start("lost-key", 1, "default");
+    let mut cluster = Cluster::start("lost-key", 1, "relaxed");
     let server = cluster.members[0].api.clone();
     let secure = |words: &[&str]| {
         run("quoratectl", &[&["--server", &server, "-o", "json", "cluster", "secure"], words].concat(), &[])

@@ -11,7 +11,7 @@ use tests::processes::{Cluster, Ended, not_run, number, program, run, until, unt
 const TALKS: &str = "trap 'echo told to end; exit 0' TERM; echo it runs; while :; do sleep 0.1; done";
 
 fn with_runtime(name: &str, runtime: &str) -> Option<Cluster> {
-    let mut cluster = Cluster::start(name, 3, "default");
+    let mut cluster = Cluster::start(name, 3, "relaxed");
     cluster.furnish();
     cluster.join("node-1").start(&["--runtime", runtime], &[]);
     let seen = until("it is up and knows what it can run", || {

@@ -10,7 +10,7 @@ struct Site(Cluster);
 
 impl Site {
     fn new(name: &str) -> Site {
-        let mut cluster = Cluster::start(name, 1, "default");
+        let mut cluster = Cluster::start(name, 1, "relaxed");
         cluster.furnish();
         cluster.join("node-1").start(&[], &[]);
         cluster.until_up("node-1");

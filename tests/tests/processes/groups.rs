@@ -5,7 +5,7 @@ use serde_json::json;
 use tests::processes::{Cluster, Ended, run, until_so};
 
 fn cluster_of_two(name: &str) -> Cluster {
-    let mut cluster = Cluster::start(name, 1, "fast");
+    let mut cluster = Cluster::start(name, 1, "relaxed");
     cluster.furnish();
     for node in ["node-1", "node-2"] {
         cluster.join(node).start(&[], &[]);

@@ -23,7 +23,7 @@ fn voters(member: &Member) -> Vec<String> {
 /// A learner follows the log without a vote, so changes of members do not wait for it.
 #[test]
 fn learner_that_was_away_while_every_member_was_replaced_follows_on() {
-    let mut cluster = Cluster::start("learner", 1, "default");
+    let mut cluster = Cluster::start("learner", 1, "relaxed");
     let mut learner = cluster.spare();
     enrol(&learner, &admit(&cluster.members[0], &learner, true));
     until_so("the learner follows", || learner.revision() >= cluster.members[0].revision());
@@ -42,7 +42,7 @@ fn learner_that_was_away_while_every_member_was_replaced_follows_on() {
 
 #[test]
 fn member_comes_in_though_everybody_its_admission_names_is_gone() {
-    let mut cluster = Cluster::start("late", 1, "default");
+    let mut cluster = Cluster::start("late", 1, "relaxed");
     let (late, heir) = (cluster.spare(), cluster.spare());
     let admission = admit(&cluster.members[0], &late, false);
     enrol(&heir, &admit(&cluster.members[0], &heir, false));

@@ -54,7 +54,7 @@ fn stale(cluster: &Cluster, member: usize) -> u64 {
 
 #[test]
 fn members_killed_come_back_with_their_data() {
-    let mut cluster = Cluster::start("killed", 3, "fast");
+    let mut cluster = Cluster::start("killed", 3, "relaxed");
     cluster.furnish();
     cluster.create("ledger", json!({}));
     let mut value = 0;
@@ -94,7 +94,7 @@ fn members_killed_come_back_with_their_data() {
 
 #[test]
 fn member_asked_to_stop_ends_well_and_hands_over_leadership() {
-    let mut cluster = Cluster::start("stopped", 3, "fast");
+    let mut cluster = Cluster::start("stopped", 3, "relaxed");
     let leader = cluster.leader();
     let term = number(&cluster.members[leader].status().expect("it answers")["term"]);
     assert_eq!(cluster.members[leader].stop(), Some(0), "{}", cluster.members[leader].log());
@@ -105,7 +105,7 @@ fn member_asked_to_stop_ends_well_and_hands_over_leadership() {
 
 /// Starts a cluster and its nodes. Returns `None`, and reports that, where this machine gives nodes no namespaces.
 fn with_nodes(name: &str, nodes: &[&str]) -> Option<Cluster> {
-    with_nodes_of_profile(name, "fast", nodes)
+    with_nodes_of_profile(name, "relaxed", nodes)
 }
 
 fn with_nodes_of_profile(name: &str, profile: &str, nodes: &[&str]) -> Option<Cluster> {
@@ -130,8 +130,7 @@ fn epoch(container: &Value) -> u64 {
 
 #[test]
 fn agent_killed_alone_loses_no_container() {
-    // A busy machine may need longer than a short lease to start the agent again.
-    let Some(mut cluster) = with_nodes_of_profile("adopted", "relaxed", &["node-1"]) else { return };
+    let Some(mut cluster) = with_nodes("adopted", &["node-1"]) else { return };
     cluster.create("web", json!({}));
     let before = cluster.until_runs("web");
     let living = cluster.living("web");
@@ -180,8 +179,8 @@ fn agent_and_guard_killed_together_end_their_containers_by_the_kernel() {
 }
 
 #[test]
-fn frozen_agent_is_outlived_by_its_guard() {
-    let Some(cluster) = with_nodes("frozen", &["node-1", "node-2"]) else { return };
+fn timed_frozen_agent_is_outlived_by_its_guard() {
+    let Some(cluster) = with_nodes_of_profile("frozen", "fast", &["node-1", "node-2"]) else { return };
     cluster.create("web", json!({ "preferredOwners": [{ "nodes": ["node-1"] }] }));
     let before = cluster.until_runs("web");
     assert_eq!(before["assignment"]["node"], "node-1");

@@ -13,7 +13,7 @@ struct Site {
 
 impl Site {
     fn new(name: &str, size: usize) -> Site {
-        let cluster = Cluster::start(name, size, "default");
+        let cluster = Cluster::start(name, size, "relaxed");
         cluster.furnish();
         let file = cluster.path().join("manifest.yaml");
         Site { cluster, file }
@@ -106,7 +106,7 @@ fn manifests_are_applied_once_whole_or_not_at_all() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group processes-long"]
 fn of_ten_thousand_each_is_told_what_became_of_it_and_the_next_time_takes_up_what_is_left() {
     let site = Site::new("crowd", 1);
     let late = "templates: [{name: late, version: 1}]";

@@ -125,7 +125,7 @@ fn lost_node_gets_one_message_and_its_return_another_through_a_change_of_leader(
 
 #[test]
 fn member_without_a_majority_reports_that_and_sends_no_ping() {
-    let mut cluster = Cluster::start("notify-alone", 3, "fast");
+    let mut cluster = Cluster::start("notify-alone", 3, "relaxed");
     let (hook, watchdog) = (Receiver::start(http), Receiver::start(http));
     ctl(&cluster, &["notify", "set", "hook", &format!("http://{}", hook.address), "--severity", "Critical"]);
     ctl(&cluster, &["notify", "set", "watchdog", &format!("http://{}", watchdog.address), "--ping", "1s"]);
@@ -149,7 +149,7 @@ fn member_without_a_majority_reports_that_and_sends_no_ping() {
 fn test_message_reaches_a_webhook_a_mail_server_and_a_program() {
     let programs = Folder::new("notify-programs");
     let folder = programs.path().display().to_string();
-    let cluster = Cluster::start_with("notify-ways", 1, "fast", &["--notify-programs", &folder]);
+    let cluster = Cluster::start_with("notify-ways", 1, "relaxed", &["--notify-programs", &folder]);
     let test = |address: &str, options: &[&str]| {
         ctl(&cluster, &[&["notify", "set", "ops", address], options].concat());
         try_ctl(&cluster, &["notify", "test", "ops"])

@@ -9,17 +9,9 @@ use super::{annotate, stale};
 
 /// Stops a follower, restores `folder` of its data from before a few more writes, and starts it again. It must take no
 /// part, say so, and return under another id.
-///
-/// Only the leader that was told of the newer data knows of it. If a busy machine elects another one in the meantime,
-/// the test is repeated.
 #[track_caller]
 fn older_data_is_not_voted_with(name: &str, folder: &str) {
-    let told = (0..3).any(|_| older_data_is_noticed_by_its_leader(name, folder));
-    assert!(told, "leadership moved in each of three attempts");
-}
-
-fn older_data_is_noticed_by_its_leader(name: &str, folder: &str) -> bool {
-    let mut cluster = Cluster::start(name, 3, "fast");
+    let mut cluster = Cluster::start(name, 3, "relaxed");
     cluster.furnish();
     cluster.create("ledger", json!({}));
     annotate(&cluster, 0, 1);
@@ -43,13 +35,8 @@ fn older_data_is_noticed_by_its_leader(name: &str, folder: &str) -> bool {
 
     cluster.members[victim].start(&[]);
     let status = until("it says that it is quarantined", || {
-        let status = cluster.members[victim].status()?;
-        let moved = status["standing"] == "MEMBER_STANDING_FOLLOWER" && cluster.leader() != leader;
-        (moved || status["standing"] == "MEMBER_STANDING_QUARANTINED").then_some(status)
+        cluster.members[victim].status().filter(|status| status["standing"] == "MEMBER_STANDING_QUARANTINED")
     });
-    if status["standing"] != "MEMBER_STANDING_QUARANTINED" {
-        return false;
-    }
     assert!(!status["trouble"].as_str().unwrap_or_default().is_empty(), "{status}");
     let answer = cluster.members[victim].get("/readyz");
     assert_eq!((answer.status, answer.body.starts_with("quarantined")), (503, true), "{answer:?}");
@@ -59,7 +46,6 @@ fn older_data_is_noticed_by_its_leader(name: &str, folder: &str) -> bool {
     let reply = cluster.members[victim].call("POST", "/v1/cluster/members:rejoin", &body).good();
     assert!(number(&reply["member"]) > number(&reply["oldMember"]), "{reply}");
     until_so("it follows again", || stale(&cluster, victim) == 20);
-    true
 }
 
 pub fn copy(from: &Path, to: &Path) {

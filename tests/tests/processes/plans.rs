@@ -5,7 +5,7 @@ use tests::processes::{Cluster, run};
 
 #[test]
 fn action_is_taken_as_planned_or_not_at_all() {
-    let mut cluster = Cluster::start("plans", 1, "fast");
+    let mut cluster = Cluster::start("plans", 1, "relaxed");
     cluster.furnish();
     for node in ["node-1", "node-2", "node-3"] {
         cluster.join(node).start(&[], &[]);

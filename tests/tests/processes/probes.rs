@@ -8,7 +8,7 @@ use tests::processes::{Cluster, number, run, until_so};
 
 #[test]
 fn what_fails_its_probes_is_started_again() {
-    let mut cluster = Cluster::start("probes", 3, "default");
+    let mut cluster = Cluster::start("probes", 3, "relaxed");
     cluster.furnish();
     cluster.join("node-1").start(&["--runtime", "process"], &[]);
     cluster.until_up("node-1");

@@ -5,7 +5,7 @@ use tests::processes::{Cluster, run};
 
 #[test]
 fn commands_that_wait_may_be_repeated() {
-    let mut cluster = Cluster::start("repeated", 1, "default");
+    let mut cluster = Cluster::start("repeated", 1, "relaxed");
     cluster.furnish();
     for node in ["node-1", "node-2"] {
         cluster.join(node).start(&[], &[]);

@@ -5,7 +5,7 @@ use tests::processes::{Cluster, number, run, until_so};
 
 #[test]
 fn what_the_loss_of_a_node_would_need_is_refused_until_nobody_asks_for_that() {
-    let mut cluster = Cluster::start("room", 1, "fast");
+    let mut cluster = Cluster::start("room", 1, "relaxed");
     cluster.furnish();
     for node in ["node-1", "node-2", "node-3"] {
         cluster.join(node).start(&["--runtime", "process"], &[]);

@@ -20,7 +20,7 @@ fn good(cluster: &Cluster, words: &[&str]) -> String {
 
 #[test]
 fn what_a_container_has_is_kept_put_back_and_copied() {
-    let mut cluster = Cluster::start("areas", 3, "default");
+    let mut cluster = Cluster::start("areas", 3, "relaxed");
     cluster.furnish();
     cluster.join("node-1").start(&["--runtime", "process"], &[]);
     cluster.until_up("node-1");
@@ -73,7 +73,7 @@ fn what_a_container_has_is_kept_put_back_and_copied() {
 
 #[test]
 fn what_deleted_containers_left_is_found_and_removed_and_nothing_else() {
-    let mut cluster = Cluster::start("leftovers", 1, "fast");
+    let mut cluster = Cluster::start("leftovers", 1, "relaxed");
     cluster.furnish();
     cluster.join("node-1").start(&["--runtime", "process"], &[]);
     cluster.until_up("node-1");

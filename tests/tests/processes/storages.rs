@@ -6,7 +6,7 @@ use tests::processes::{Cluster, request_id, run};
 
 #[test]
 fn path_that_no_node_can_use_is_refused_and_nothing_is_registered() {
-    let mut cluster = Cluster::start("storages", 3, "default");
+    let mut cluster = Cluster::start("storages", 3, "relaxed");
     let place = |name: &str| cluster.share().join(name).display().to_string();
     let (none, link, folder) = (place("none"), place("link"), place("folder"));
     std::fs::create_dir_all(&folder).expect("a folder");
@@ -43,7 +43,7 @@ fn path_that_no_node_can_use_is_refused_and_nothing_is_registered() {
 
 #[test]
 fn one_node_that_can_use_it_is_enough_and_who_is_silent_refuses_nobody() {
-    let mut cluster = Cluster::start("tried", 1, "default");
+    let mut cluster = Cluster::start("tried", 1, "relaxed");
     for node in ["node-1", "node-2"] {
         cluster.join(node).start(&["--runtime", "process"], &[]);
         cluster.until_up(node);
@@ -76,7 +76,7 @@ fn one_node_that_can_use_it_is_enough_and_who_is_silent_refuses_nobody() {
 
 #[test]
 fn log_on_a_missing_storage_is_an_error_and_not_empty() {
-    let mut cluster = Cluster::start("logless", 1, "default");
+    let mut cluster = Cluster::start("logless", 1, "relaxed");
     cluster.join("node-1").start(&["--runtime", "process"], &[]);
     cluster.until_up("node-1");
     let (api, folder) = (cluster.members[0].api.clone(), cluster.share().join("disks"));

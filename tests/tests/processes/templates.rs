@@ -17,7 +17,7 @@ pub(super) fn with_crun(name: &str) -> Option<Cluster> {
         not_run(name, "it needs root and a static busybox");
         return None;
     }
-    let mut cluster = Cluster::start(name, 3, "default");
+    let mut cluster = Cluster::start(name, 3, "relaxed");
     cluster.furnish();
     let nodes = ["node-1", "node-2"];
     for node in nodes {

@@ -1,11 +1,11 @@
 //! Members with addresses on two networks, one of which fails.
 
 use serde_json::json;
-use tests::processes::{Cluster, number, run, until_so};
+use tests::processes::{Cluster, number, outlast_a_lease, run, until_so};
 
 #[test]
 fn a_network_that_fails_costs_nothing_where_there_is_another() {
-    let (mut cluster, relays) = Cluster::start_by_two_ways("ways", 3, "fast");
+    let (mut cluster, relays) = Cluster::start_by_two_ways("ways", 3, "relaxed");
     cluster.furnish();
     for node in ["node-1", "node-2"] {
         cluster.join(node).start(&["--runtime", "process"], &[]);
@@ -16,10 +16,8 @@ fn a_network_that_fails_costs_nothing_where_there_is_another() {
     let revision = cluster.members[0].revision();
 
     relays.iter().for_each(|relay| relay.cut());
-    // A lease with the profile `fast` lasts 1.5 s, so it is now renewed through the other network, and so is the
-    // agreement of the members.
-    let since = std::time::Instant::now();
-    until_so("twice the time it takes to replace a silent node", || since.elapsed().as_secs() >= 6);
+    // Leases are now renewed through the other network, and so is the agreement of the members.
+    outlast_a_lease();
     cluster.create("more", json!({}));
     cluster.until_runs("more");
     let after = cluster.container("web");

@@ -5,7 +5,7 @@ use tests::processes::{Cluster, run};
 
 #[test]
 fn a_member_that_does_not_answer_fails_the_check_and_the_others_are_measured() {
-    let mut cluster = Cluster::start("validation", 3, "default");
+    let mut cluster = Cluster::start("validation", 3, "relaxed");
     let leader = cluster.leader();
     let [lost, there] = [(leader + 1) % 3, (leader + 2) % 3];
     cluster.members[lost].kill();

@@ -40,7 +40,7 @@ fn machines_of_the_playground_can_be_switched_at_the_same_time() {
     let folder = Folder::new("power-on");
     let dir = folder.path().join("dev").display().to_string();
     let dev = |words: &[&str]| run("quoratectl", &[&["dev"], words, &["--dir", &dir, "-o", "json"]].concat(), &[]);
-    good(&dev(&["up", "--runtime", "process"]));
+    good(&dev(&["up", "--profile", "relaxed", "--runtime", "process"]));
     let for_all = |verb: &str| {
         std::thread::scope(|scope| {
             for machine in ["machine-1", "machine-2", "machine-3", "machine-4"] {

@@ -4,6 +4,7 @@
 mod complete;
 mod crates;
 mod unfinished;
+mod tiers;
 mod single_place;
 mod planted_bugs;
 mod references;

@@ -8,17 +8,17 @@ use super::*;
 /// The compiler option that enables planted bugs. Few files may name it.
 const SWITCH: &str = "quorate_mutant\u{73}";
 
-/// Only the simulator's own build, in a folder of its own, contains planted bugs; `cargo sim --mutants` and tests/run
-/// make it. Nothing else sets the option, and no feature does.
+/// Only the builds of `cargo sim --mutants` and tests/group contain planted bugs, each in a folder of its own. Nothing
+/// else sets the option, and no feature does.
 fn planted_elsewhere(tree: &Tree) -> Vec<String> {
     let mut found = Vec::new();
     for (file, text) in tree.files().filter(|(file, _)| !file.ends_with(".md")) {
-        let simulates = file == "tests/run" && text.contains("--target-dir target/mutants -p tests --bin sim");
-        let own = file.starts_with("tests/planted/src/") || file == "tests/src/sim/mutants.rs" || simulates;
+        let own = file.starts_with("tests/planted/src/") || file == "tests/src/sim/mutants.rs";
         for (at, line) in text.lines().enumerate().filter(|(_, line)| line.contains(SWITCH)) {
             let declared = file == "Cargo.toml" && line.contains("check-cfg");
             let leaves_out = matches!(file, "tests/Cargo.toml" | "tests/src/lib.rs") && line.contains("cfg(not(");
-            if !own && !declared && !leaves_out {
+            let is_for_labs = file == "tests/group" && line.contains("--profile lab");
+            if !own && !declared && !leaves_out && !is_for_labs {
                 found.push(format!("{file}:{}: {}", at + 1, line.trim()));
             }
         }

@@ -17,18 +17,13 @@ pub fn delegations_of_the_server_do_not_slow_a_failover(lab: &VmLab) {
     nfs::allow_delegations(&lab.server, false);
     let without = failover::time(lab, "timed");
     nfs::allow_delegations(&lab.server, true);
-    // A slow cut is repeated, because the machines share their processors with everything else.
-    let limit = without + Duration::from_millis(1_500);
-    let with = if first < limit {
-        first
-    } else {
-        lab.ctl("container restart timed --wait");
-        failover::time(lab, "timed")
-    };
+    // The first failover of a lab is slower, so only the next two are compared.
+    lab.ctl("container restart timed --wait");
+    let (with, limit) = (failover::time(lab, "timed"), without + Duration::from_millis(1_500));
     println!("failover on NFS 4.2: {with:.1?} with delegations, {without:.1?} without; the first {first:.1?}");
+    assert_eq!(lab.faults("timed", "4.2"), NO_FAULTS);
     assert!(first < Duration::from_secs(30), "too slow: {first:?}");
     assert!(with < limit, "too slow: {with:?} with delegations, {without:?} without");
-    assert_eq!(lab.faults("timed", "4.2"), NO_FAULTS);
 }
 
 pub fn start_that_waits_for_a_delegation_says_so(lab: &VmLab) {

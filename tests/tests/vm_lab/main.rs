@@ -1,7 +1,8 @@
 //! The promises on real NFS, DRBD and Ceph, between separate kernels. Each test boots a lab of its own, and they run
-//! one at a time. A boot takes longer than most stories, so those on NFS share three labs. Tests that take a quarter of an
-//! hour or more are ignored unless asked for.
+//! one at a time. A boot takes longer than most stories, so those on NFS share three labs. CI runs only
+//! `all_storages`; each other test names its long group.
 
+mod all_storages;
 mod backups;
 mod failover;
 mod late_writes;
@@ -34,14 +35,13 @@ type Story = (&'static str, fn(&VmLab));
 macro_rules! stories {
     ($($story:path),* $(,)?) => { &[$((stringify!($story), $story as fn(&VmLab))),*] };
 }
+use stories;
 
 /// Tells stories one after another in one lab. Only the last may leave a machine off, or a storage unusable.
-/// `QUORATE_STORY` selects those whose name contains it. A second try skips those that have passed.
+/// `QUORATE_STORY` selects those whose name contains it.
 fn tell(options: &Options, stories: &[Story]) {
-    let (word, note) = (std::env::var("QUORATE_STORY").unwrap_or_default(), std::env::var_os("QUORATE_PASSED"));
-    let mut passed = note.as_ref().and_then(|note| std::fs::read_to_string(note).ok()).unwrap_or_default();
-    let wanted: Vec<&Story> =
-        stories.iter().filter(|(name, _)| name.contains(&word) && !passed.contains(name)).collect();
+    let word = std::env::var("QUORATE_STORY").unwrap_or_default();
+    let wanted: Vec<&Story> = stories.iter().filter(|(name, _)| name.contains(&word)).collect();
     if wanted.is_empty() {
         return;
     }
@@ -52,13 +52,12 @@ fn tell(options: &Options, stories: &[Story]) {
             println!("story {name}");
             story(lab);
             println!("story {name}: passed in {:.0?}", began.elapsed());
-            passed.extend([name, "\n"]);
-            note.iter().for_each(|note| std::fs::write(note, &passed).expect("tests/second-try has made it"));
         }
     });
 }
 
 #[test]
+#[ignore = "tests/group nfs-outages"]
 fn outages_and_setup_of_nfs() {
     let stories = stories![
         outages::stall_and_restart_of_the_server_restart_nothing,
@@ -70,6 +69,7 @@ fn outages_and_setup_of_nfs() {
 }
 
 #[test]
+#[ignore = "tests/group nfs-systems"]
 fn systems_and_late_writes_on_nfs() {
     let stories = stories![
         postgres::debian_with_postgres_moves_live,
@@ -82,6 +82,7 @@ fn systems_and_late_writes_on_nfs() {
 }
 
 #[test]
+#[ignore = "tests/group nfs-outages"]
 fn backups_and_failovers_on_nfs() {
     let stories = stories![
         backups::backups_neither_slow_a_failover_nor_cost_a_lease,

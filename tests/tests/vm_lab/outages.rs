@@ -73,8 +73,7 @@ pub fn node_that_loses_the_storage_alone_gives_up_its_containers(lab: &VmLab) {
     lab.node("node-1").run("install -D /bin/busybox /var/tmp/templates/records/bin/busybox");
     let place = "--storage own --possible-owner node-1 --on-quorum-loss stop";
     lab.ctl(&format!("container run local --template records {place} -- /bin/busybox sleep 999"));
-    let fenced = lab.events("fencing-begun");
-    assert!(fenced.is_empty(), "too slow: the agent was not back within its lease: {fenced:?}");
+    assert_eq!(lab.events("fencing-begun"), NO_FAULTS, "the new agent keeps the lease");
 
     lab.node("node-1").cut(&[Network::Heartbeats]);
     within(PATIENCE, "node-1 is fenced", || lab.events("node-fenced").pop());

@@ -4,7 +4,7 @@ use rustix::process::Signal;
 use tests::sim::random::Chance;
 use tests::vm_lab::postgres::Writer;
 use tests::vm_lab::volumes::OWN;
-use tests::vm_lab::{Options, PATIENCE, Storages, VmLab, hold, storage, within};
+use tests::vm_lab::{Options, Storages, VmLab, hold, storage};
 
 use super::*;
 
@@ -35,9 +35,7 @@ pub fn debian_with_postgres_moves_live(lab: &VmLab) {
         let before = started();
         for _ in 0..2 {
             let target = other(lab.node_of("db"));
-            // A message that arrives during the pause fails a move.
-            let moved = || lab.try_ctl("container move db --live").inspect_err(|error| println!("{error}")).ok();
-            within(PATIENCE, "it moves live", moved);
+            lab.ctl("container move db --live");
             assert_eq!(lab.node_of("db"), target);
             writer.await_more(20);
         }
@@ -46,19 +44,19 @@ pub fn debian_with_postgres_moves_live(lab: &VmLab) {
 }
 
 #[test]
-#[ignore = "takes over 20 minutes"]
+#[ignore = "tests/group postgres-nfs"]
 fn postgres_loses_no_row_in_thirty_random_faults() {
     with_lab(&Options { postgres: true, storages: Storages::Nfs, ..Options::default() }, thirty_random_faults);
 }
 
 #[test]
-#[ignore = "takes over 20 minutes"]
+#[ignore = "tests/group postgres-mirror"]
 fn postgres_loses_no_row_in_thirty_random_faults_of_a_mirror() {
     with_lab(&Options { postgres: true, storages: Storages::Mirror, ..Options::default() }, thirty_random_faults);
 }
 
 #[test]
-#[ignore = "takes over 20 minutes"]
+#[ignore = "tests/group postgres-ceph"]
 fn postgres_loses_no_row_in_thirty_random_faults_of_rbd() {
     with_lab(&Options { postgres: true, storages: Storages::Rbd, ..Options::default() }, thirty_random_faults);
 }

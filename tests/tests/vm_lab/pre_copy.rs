@@ -29,7 +29,7 @@ pub fn memory_that_was_copied_ahead_arrives_whole(lab: &VmLab) {
 }
 
 #[test]
-#[ignore = "needs 16 GiB of memory"]
+#[ignore = "tests/group pre-copy"]
 fn pause_with_a_gibibyte_is_a_quarter() {
     with_lab(&Options { more_memory_mib: 6144, ..Options::default() }, |lab| {
         // The root disks are too small for all rounds.

@@ -19,11 +19,13 @@ mod wrong;
 #[path = "../../../record/tests/it/model.rs"]
 #[allow(dead_code)]
 mod model;
+#[path = "../../../../tests/src/processes/not_run.rs"]
+mod not_run;
 
 use super::{Backend, Folder, OpenOutcome, Quarantine};
 use model::{IDENTITY, Model, perform};
+use not_run::not_run;
 use record::{Loaded, RaftDisk, StoreError};
-use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -113,16 +115,4 @@ fn cycles() -> u64 {
 fn scratch() -> TempDir {
     let memory = Path::new("/dev/shm");
     if memory.is_dir() { TempDir::new_in(memory) } else { TempDir::new() }.expect("a folder")
-}
-
-/// Reports that a test was skipped, past the output capture of the test runner and in the file named by
-/// `QUORATE_NOT_RUN`.
-fn not_run(what: &str, why: &str) {
-    let line = format!("NOT RUN: {what}: {why}\n");
-    let _ = std::io::stderr().write_all(line.as_bytes());
-    if let Some(file) = std::env::var_os("QUORATE_NOT_RUN")
-        && let Ok(mut file) = std::fs::File::options().create(true).append(true).open(file)
-    {
-        let _ = file.write_all(line.as_bytes());
-    }
 }

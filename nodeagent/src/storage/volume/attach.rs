@@ -197,7 +197,7 @@ mod tests {
 
     /// The file system itself waits to see whether another node writes to it.
     #[test]
-    #[ignore = "long"]
+    #[ignore = "tests/group processes-long"]
     fn image_with_mmp_is_taken_over_after_a_longer_wait() {
         apart_with(true, |room| {
             let took = taken_over(&room);

@@ -30,7 +30,7 @@ fn follow_manual(lab: &Lab, heading: &str) {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn postgres_comes_back_by_the_manual_after_all_members_and_the_storage_are_destroyed() {
     let test = "backups::clusters::postgres_comes_back_by_the_manual_after_all_members_and_the_storage_are_destroyed";
     if !has_tools(test, &["mmdebstrap"]) {
@@ -141,7 +141,7 @@ fn new_cluster_adopts_what_the_old_one_left() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn groups_disks_and_stopped_containers_come_back_beside_the_old_files() {
     let test = "backups::clusters::groups_disks_and_stopped_containers_come_back_beside_the_old_files";
     if !has_tools(test, &[]) {

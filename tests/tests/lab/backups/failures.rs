@@ -48,7 +48,7 @@ fn assert_sound(lab: &Lab, name: &str, count: usize) {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn power_cut_new_leader_and_dead_agent_cost_nothing() {
     with_vault("backups::failures::power_cut_new_leader_and_dead_agent_cost_nothing", 512, |lab| {
         lab.line("backup schedule --pause-max 2m");
@@ -111,7 +111,7 @@ fn stuck_backup_pauses_no_longer_than_its_limit_and_the_next_node_goes_on_increm
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn live_move_ends_the_pause_and_the_backup_is_made_on_the_new_node() {
     let test = "backups::failures::live_move_ends_the_pause_and_the_backup_is_made_on_the_new_node";
     if !has_tools(test, &[]) {
@@ -134,7 +134,7 @@ fn live_move_ends_the_pause_and_the_backup_is_made_on_the_new_node() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn full_target_fails_the_backup_and_nothing_else() {
     with_vault("backups::failures::full_target_fails_the_backup_and_nothing_else", 64, |lab| {
         run(lab, "web", "");

@@ -62,8 +62,8 @@ fn running_container_is_saved_at_one_moment() {
 }
 
 #[test]
-fn image_on_reflinks_is_paused_for_less_than_a_second() {
-    let test = "backups::moments::image_on_reflinks_is_paused_for_less_than_a_second";
+fn timed_image_on_reflinks_is_paused_for_less_than_a_second() {
+    let test = "backups::moments::timed_image_on_reflinks_is_paused_for_less_than_a_second";
     if !has_tools(test, &[]) {
         return;
     }
@@ -105,6 +105,6 @@ fn programs_run_before_and_after() {
         script(lab, "db", "until [ -e /data/lock ]; do sleep 0.1; done");
         lab.line("container stop db --wait");
         let area = lab.dir.join("shared/containers").join(&lab.containers(&["db".into()])[0].id);
-        assert!(!area.join("lock").exists(), "too slow: the stop has not waited for `after`");
+        assert!(!area.join("lock").exists(), "the stop has not waited for `after`");
     });
 }

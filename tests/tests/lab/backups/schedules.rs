@@ -7,7 +7,7 @@ fn coverage(lab: &Lab, name: &str) -> Value {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn schedule_covers_new_containers_and_raises_an_alarm_when_it_cannot() {
     with_vault("backups::schedules::schedule_covers_new_containers_and_raises_an_alarm_when_it_cannot", 128, |lab| {
         lab.line("backup schedule --every 20s --keep-last 1 --alarm-after 45s");

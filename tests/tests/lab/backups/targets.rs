@@ -85,7 +85,7 @@ fn s3_keeps_backups_and_nobody_but_admins_sees_its_secrets() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group lab-long"]
 fn sftp_and_rest_servers_keep_backups() {
     let test = "backups::targets::sftp_and_rest_servers_keep_backups";
     if !has_tools(test, &["rclone", "ssh-keygen"]) {

@@ -26,7 +26,7 @@ pub struct Fixture {
 
 impl Fixture {
     pub fn new(format: Format) -> Fixture {
-        let mut cluster = Cluster::start(&format!("formats-{}", format.name()), 3, "default");
+        let mut cluster = Cluster::start(&format!("formats-{}", format.name()), 3, "relaxed");
         cluster.furnish();
         for node in ["node-1", "node-2"] {
             cluster.join(node).start(&[], &[]);

@@ -68,13 +68,13 @@ fn every_command_has_a_row() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group processes-long"]
 fn every_command_prints_tables() {
     walk(Format::Table);
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group processes-long"]
 fn every_command_prints_wider_tables() {
     walk(Format::Wide);
 }
@@ -85,7 +85,7 @@ fn every_command_prints_json() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "tests/group processes-long"]
 fn every_command_prints_yaml() {
     walk(Format::Yaml);
 }

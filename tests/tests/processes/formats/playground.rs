@@ -76,7 +76,7 @@ fn the_playground_answers_in_every_format() {
     for format in Format::ALL {
         is_refused(format, "dev status", &playground.ask(format, "dev status"), 4, "not-found");
     }
-    let up = playground.ask(Format::Json, "dev up --runtime process --profile fast");
+    let up = playground.ask(Format::Json, "dev up --runtime process --profile relaxed");
     let up = is_done(Format::Json, "dev up", &["dir", "machines", "servers"], &up);
     assert_eq!(up["machines"].as_array().map(Vec::len), Some(4), "{up}");
     assert_eq!(up["machines"][0]["power"], "on", "{up}");

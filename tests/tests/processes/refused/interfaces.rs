@@ -23,7 +23,7 @@ pub struct Systems {
 
 impl Systems {
     pub fn new() -> Systems {
-        let cluster = Cluster::start("refused", 3, "default");
+        let cluster = Cluster::start("refused", 3, "relaxed");
         cluster.furnish();
         for node in ["node-1", "node-2"] {
             cluster.members[0].order("POST", "/v1/nodes", json!({ "name": node }));

@@ -78,8 +78,6 @@ fn everything_on_the_list_is_refused_in_words_and_changes_nothing() {
             }
         }
     }
-    // tests/second-try judges the first line, so missed deadlines come last.
-    wrong.sort_by_key(|it| it.contains("in vain"));
     assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
 }
 

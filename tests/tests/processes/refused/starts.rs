@@ -77,7 +77,7 @@ pub fn full_disk_at_the_start(_: &Systems) {
 
 /// A member whose disk is full stops and says so, and the others go on. With room again it has all its data.
 pub fn full_disk_while_it_runs(_: &Systems) {
-    let mut cluster = Cluster::start("filled", 3, "default");
+    let mut cluster = Cluster::start("filled", 3, "relaxed");
     cluster.furnish();
     cluster.create("web", json!({}));
     let leader = cluster.leader();
@@ -117,7 +117,7 @@ pub fn full_disk_while_it_runs(_: &Systems) {
 }
 
 pub fn missing_runtime(_: &Systems) {
-    let mut cluster = Cluster::start("missing", 1, "default");
+    let mut cluster = Cluster::start("missing", 1, "relaxed");
     cluster.furnish();
     // A program that exists and does nothing hides every working runtime.
     let folder = cluster.path().join("bin");

@@ -22,7 +22,7 @@ pub struct Speaker {
 
 impl Speaker {
     pub fn new() -> Speaker {
-        let cluster = Cluster::start("speaker", 1, "default");
+        let cluster = Cluster::start("speaker", 1, "relaxed");
         cluster.furnish();
         let joined = cluster.members[0].order("POST", "/v1/nodes", json!({ "name": "node-1" }));
         let other = id_of(&cluster.members[0].order("POST", "/v1/nodes", json!({ "name": "node-2" }))["node"]);
@@ -54,7 +54,7 @@ impl Speaker {
     }
 
     fn registration(&self, node: u64) -> wire::RegisterNode {
-        let terms = wire::LeaseTerms::from(&cluster::Profile::Default.terms());
+        let terms = wire::LeaseTerms::from(&cluster::Profile::Relaxed.terms());
         let facts = wire::NodeFacts {
             class: wire::FencingClass::F1.into(),
             class_reason: String::new(),
@@ -115,7 +115,7 @@ impl Speaker {
             node,
             incarnation: self.incarnation,
             boot: vec![7; 16].into(),
-            terms: Some(wire::LeaseTerms::from(&cluster::Profile::Default.terms())),
+            terms: Some(wire::LeaseTerms::from(&cluster::Profile::Relaxed.terms())),
             seq: 1,
             sent_at_ns: 1,
             generation_id: Default::default(),

@@ -3,12 +3,12 @@
 use serde_json::{Value, json};
 use tests::processes::{Ended, Folder, Machine, Programs, number, until, until_so};
 
-use super::{Release, each};
+use super::{Release, last};
 use crate::encrypted::{Host, good, refused, token_in};
 
 #[test]
 fn accounts_and_containers_survive_a_rolling_upgrade() {
-    each("upgrades::encrypted::accounts_and_containers_survive_a_rolling_upgrade", |release| {
+    last("upgrades::encrypted::accounts_and_containers_survive_a_rolling_upgrade", |release| {
         // The first release has no encryption.
         if release.programs.run("quoratectl", &["login", "--help"], &[]).code != Some(0) {
             return;

@@ -13,4 +13,4 @@ mod manifests;
 mod rolling;
 mod systems;
 
-use tests::processes::releases::{Release, each, unpack};
+use tests::processes::releases::{Release, each, last, unpack};

@@ -9,7 +9,7 @@ use tests::nemesis::clients::{Clients, SHARED, held, keys, object};
 use tests::processes::{Cluster, Machine, Programs, not_run, number, run, until, until_so};
 
 use super::clients::{Interface, answers_hold, changes_are_taken};
-use super::{Release, each, systems};
+use super::{Release, last, systems};
 use crate::epoch;
 
 const TEST: &str = "upgrades::rolling::cluster_is_replaced_program_by_program";
@@ -20,7 +20,7 @@ const HISTORY: Duration = Duration::from_secs(5);
 
 #[test]
 fn cluster_is_replaced_program_by_program() {
-    each(TEST, |release| {
+    last(TEST, |release| {
         let Some(mut cluster) = released_cluster(release) else { return };
         let level = |cluster: &Cluster| number(&cluster.read("/v1/cluster")["featureLevel"]);
         let before = level(&cluster);

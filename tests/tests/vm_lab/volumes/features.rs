@@ -113,43 +113,43 @@ fn moves_between_storages(lab: &VmLab) {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "tests/group mirror-features"]
 fn mirror_has_snapshots_clones_backups_and_growth() {
-    with_own(Storages::Mirror, keeps_files);
+    with_lab(&Options { storages: Storages::Mirror, ..Options::relaxed() }, keeps_files);
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "tests/group mirror-features"]
 fn mirror_takes_and_gives_containers() {
-    with_own(Storages::Mirror, moves_between_storages);
+    with_lab(&Options { storages: Storages::Mirror, ..Options::relaxed() }, moves_between_storages);
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "tests/group mirror-features"]
 fn mirror_has_shared_disks() {
-    with_own(Storages::Mirror, shares_a_disk);
+    with_lab(&Options { storages: Storages::Mirror, ..Options::relaxed() }, shares_a_disk);
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "tests/group ceph-features"]
 fn rbd_has_snapshots_clones_backups_and_growth() {
-    with_own(Storages::Rbd, keeps_files);
+    with_lab(&Options { storages: Storages::Rbd, ..Options::relaxed() }, keeps_files);
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "tests/group ceph-features"]
 fn rbd_takes_and_gives_containers() {
-    with_own(Storages::Rbd, moves_between_storages);
+    with_lab(&Options { storages: Storages::Rbd, ..Options::relaxed() }, moves_between_storages);
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "tests/group ceph-features"]
 fn rbd_has_shared_disks() {
-    with_own(Storages::Rbd, shares_a_disk);
+    with_lab(&Options { storages: Storages::Rbd, ..Options::relaxed() }, shares_a_disk);
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "tests/group ceph-features"]
 fn rbd_is_waited_for_if_all_lose_it_and_given_up_by_a_node_that_loses_it_alone() {
     with_own(Storages::Rbd, |lab| {
         let ceph = lab.ceph.as_ref().expect("it has one");

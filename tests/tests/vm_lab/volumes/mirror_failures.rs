@@ -26,7 +26,7 @@ fn stall(lab: &VmLab, since: Instant) -> Duration {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "tests/group mirror-failures"]
 fn writer_goes_on_without_its_peer_its_link_or_a_member() {
     with_own(Storages::Mirror, |lab| {
         lab.node("node-1")
@@ -63,7 +63,7 @@ fn writer_goes_on_without_its_peer_its_link_or_a_member() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "tests/group mirror-failures"]
 fn writer_freezes_while_no_majority_can_leave_it_alone() {
     with_own(Storages::Mirror, |lab| {
         run_on_first(lab, "--on-quorum-loss keep");
@@ -83,7 +83,7 @@ fn writer_freezes_while_no_majority_can_leave_it_alone() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "tests/group mirror-failures"]
 fn stale_or_unproven_copy_is_promoted_only_by_an_operators_word() {
     with_own(Storages::Mirror, |lab| {
         let cut_both = || NODES.iter().for_each(|node| lab.node(node).power_off());
@@ -125,7 +125,7 @@ fn stale_or_unproven_copy_is_promoted_only_by_an_operators_word() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "tests/group mirror-failures"]
 fn failing_disk_costs_its_copy_and_no_record() {
     with_own(Storages::Mirror, |lab| {
         run_on_first(lab, "");
@@ -143,7 +143,7 @@ fn failing_disk_costs_its_copy_and_no_record() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "tests/group mirror-failures"]
 fn copies_follow_a_move_and_are_made_anew_for_a_node_that_is_gone() {
     with_lab(&Options { storages: Storages::Mirror, has_third: true, ..Options::default() }, |lab| {
         run_on_first(lab, "--preferred-owner node-2");

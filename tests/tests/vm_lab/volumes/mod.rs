@@ -51,11 +51,13 @@ fn loses_nothing(lab: &VmLab) {
 }
 
 #[test]
+#[ignore = "tests/group mirror-features"]
 fn mirror_loses_nothing_in_a_power_cut_a_partition_and_a_live_move() {
     with_own(Storages::Mirror, loses_nothing);
 }
 
 #[test]
+#[ignore = "tests/group ceph-features"]
 fn rbd_loses_nothing_in_a_power_cut_a_partition_and_a_live_move() {
     with_own(Storages::Rbd, |lab| {
         loses_nothing(lab);

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Copies the files of machine-root.sh from the folder $1 to the current one, with the kernel of Debian 12 in place of theirs.
+# Copies the files of machine.sh from the folder $1 to the current one, with the kernel of Debian 12 in place of theirs.
 set -euo pipefail
 mmdebstrap --quiet --variant=extract --include=linux-image-amd64 bookworm tree
 mv tree/boot/vmlinuz-* vmlinuz
