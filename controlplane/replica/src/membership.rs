@@ -10,7 +10,7 @@ use crate::{Answer, Change, Level, ProposeError, Replica, Ticket};
 /// Number of entries that a voter may lag behind during a change: about what is written between two heartbeats.
 const LAG_MAX: u64 = 2_000;
 
-/// How long a transfer is tried. Short, because proposals are refused meanwhile.
+/// Least time for which a transfer is tried. Short, because proposals are refused meanwhile.
 const TRANSFER_WITHIN: Span = Span::millis(600);
 
 pub struct Transfer {
@@ -127,7 +127,9 @@ impl Replica {
             }
             Some(to) => {
                 self.consensus.transfer_leader(to);
-                self.transfer = Some(Transfer { ticket, to, until: self.now + TRANSFER_WITHIN });
+                // One try lasts half a heartbeat, and a member ignores it until it has applied its own promotion.
+                let two_tries = self.state().map_or(TRANSFER_WITHIN, |state| state.settings().terms.heartbeat);
+                self.transfer = Some(Transfer { ticket, to, until: self.now + two_tries.max(TRANSFER_WITHIN) });
             }
             None => self.answer(ticket, refused("there is no other voter".to_owned())),
         }

@@ -54,8 +54,12 @@ pub fn member(id: u64) -> Member {
 
 impl Room {
     pub fn new(ids: &[u64]) -> Room {
+        Room::with_settings(ids, Settings::default())
+    }
+
+    pub fn with_settings(ids: &[u64], settings: Settings) -> Room {
         let members = ids.iter().map(|id| member(*id)).collect();
-        let state = State::bootstrap(Bootstrap { cluster: ClusterId(1), settings: Settings::default(), members });
+        let state = State::bootstrap(Bootstrap { cluster: ClusterId(1), settings, members });
         let mut room = Room {
             now: Moment(1_000_000_000),
             members: BTreeMap::new(),

@@ -110,6 +110,23 @@ fn time_goes_on_where_a_clock_was_ahead() {
     }
 }
 
+/// A member also ignores the order to take over until it has applied its own promotion.
+#[test]
+fn transfer_whose_first_order_is_lost_is_tried_again_in_every_profile() {
+    for profile in Profile::ALL {
+        let mut room = Room::with_settings(&[1, 2], Settings { terms: profile.terms(), ..Settings::default() });
+        room.run(Span::seconds(10));
+        let (leader, ticket) = (room.leader(), Ticket(7_000));
+        let heir = MemberId(3 - leader.0);
+        room.cut.insert(heir);
+        room.input(leader, Input::TransferLeader { ticket, to: Some(heir) });
+        room.cut.clear();
+        room.run(Span::seconds(5));
+        assert!(matches!(room.answers[&ticket], Answer::Done), "{profile:?}: {:?}", room.answers[&ticket]);
+        assert_eq!(room.leader(), heir);
+    }
+}
+
 #[test]
 fn a_cluster_grows_from_one_member_and_sheds_the_first() {
     let mut room = Room::new(&[1]);
