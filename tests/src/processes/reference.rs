@@ -14,6 +14,9 @@ pub fn check(mut program: Command) {
     program.build();
     let mut section = String::new();
     describe(&program, program.get_name(), &mut section);
+    // The default folder of a playground depends on who asks.
+    let playground = std::env::temp_dir().join(format!("quorate-dev-{}", rustix::process::getuid().as_raw()));
+    let section = section.replace(&*playground.to_string_lossy(), "/tmp/quorate-dev-UID");
     // The tests of the programs run side by side.
     let turn = File::open(PAGE).expect("the page");
     turn.lock().expect("a lock");

@@ -5,7 +5,7 @@
 use super::anatomy::Part;
 use super::model::{Model, perform};
 use super::oracle::{Oracle, Verdict, mix};
-use super::{BACKENDS, Backend, HISTORY, copy, create, cycles, files, open, ready, scratch, write};
+use super::{BACKENDS, Backend, HISTORY, Scratch, copy, create, cycles, files, open, ready, scratch, write};
 use crate::store::OpenOutcome;
 use crate::store::ring_file::SHAPE;
 use record::{Found, Ring, Scan, decode};
@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use tempfile::TempDir;
 
 const PAGE: usize = 4096;
 
@@ -64,7 +63,7 @@ impl Fault {
 
 /// The store that is copied and damaged, with its content.
 struct Specimen {
-    folder: TempDir,
+    folder: Scratch,
     backend: Backend,
     clean: bool,
     model: Model,
@@ -141,7 +140,7 @@ impl Specimen {
         files(self.folder.path()).into_iter().map(relative).collect()
     }
 
-    fn copy(&self) -> TempDir {
+    fn copy(&self) -> Scratch {
         let folder = scratch();
         copy(self.folder.path(), folder.path());
         folder

@@ -1,7 +1,7 @@
 //! An ext4 file system on a loop device that can lose power or fail when told to. It does not simulate other file
 //! systems or disks that lie to the kernel.
 
-use super::{not_run, scratch};
+use super::{Scratch, not_run, scratch};
 use rustix::ioctl::{Setter, ioctl, opcode};
 use rustix::mount::{MountPropagationFlags, mount_change};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
@@ -10,7 +10,6 @@ use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use tempfile::TempDir;
 
 /// Backing of the image.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -22,7 +21,7 @@ enum Memory {
 
 /// A mounted file system in a mount namespace of this thread. It disappears with the thread.
 pub(super) struct LoopDisk {
-    home: TempDir,
+    home: Scratch,
     pub mount: PathBuf,
 }
 

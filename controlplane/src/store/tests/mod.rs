@@ -112,7 +112,28 @@ fn cycles() -> u64 {
 }
 
 /// Creates a folder in memory if possible, for tests that do not depend on syncs.
-fn scratch() -> TempDir {
+fn scratch() -> Scratch {
     let memory = Path::new("/dev/shm");
-    if memory.is_dir() { TempDir::new_in(memory) } else { TempDir::new() }.expect("a folder")
+    Scratch(if memory.is_dir() { TempDir::new_in(memory) } else { TempDir::new() }.expect("a folder"))
+}
+
+/// A temporary folder that goes away also if it holds a retired store, which is read-only.
+struct Scratch(TempDir);
+
+impl Scratch {
+    fn path(&self) -> &Path {
+        self.0.path()
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        make_writable(self.path());
+    }
+}
+
+fn make_writable(folder: &Path) {
+    let _ = rustix::fs::chmod(folder, rustix::fs::Mode::RWXU);
+    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    entries.filter(|it| it.file_type().is_ok_and(|kind| kind.is_dir())).for_each(|it| make_writable(&it.path()));
 }

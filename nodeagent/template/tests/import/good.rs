@@ -50,6 +50,7 @@ fn programs_say_for_which_machines_they_are() {
     fs::create_dir(&tree).expect("folder");
     lay_out(&tree);
     assert_eq!(room.import(&tree).expect("imports").architecture, "", "a script runs anywhere");
+    fs::set_permissions(tree.join("usr/bin"), fs::Permissions::from_mode(0o755)).expect("mode");
     // One program for arm64, and then two for this machine.
     let foreign = [b"\x7fELF\x02\x01".as_slice(), &[0; 12], &[183, 0]].concat();
     fs::write(tree.join("usr/bin/a-foreign-one"), foreign).expect("write");

@@ -32,6 +32,13 @@ fn xattr(path: &Path, name: &str) -> Option<Vec<u8>> {
     getxattr(path, name, &mut value).ok().map(|length| value[..length].to_vec())
 }
 
+/// Whether a temporary file takes [`TEXT`]. Otherwise reports that the test was not run.
+fn has_acls() -> bool {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let refused = |error: &_| not_run("", &format!("this file system or user namespace takes no ACL: {error}"));
+    setxattr(file.path(), ACCESS, &binary(), XattrFlags::empty()).inspect_err(refused).is_ok()
+}
+
 fn mode(path: &Path) -> u32 {
     fs::metadata(path).expect("there").mode() & 0o7777
 }
@@ -42,6 +49,9 @@ fn with_secret(records: &[(&str, &[u8])]) -> Vec<u8> {
 
 #[test]
 fn acls_and_attributes_are_kept_in_every_form_and_are_part_of_the_digest() {
+    if !has_acls() {
+        return;
+    }
     let room = Room::new();
     let archive = |access: (&str, &[u8]), default: (&str, &[u8])| {
         let folder = Tar::default().extended(&[default]).folder("srv").file("srv/plain", b"x");
@@ -101,6 +111,9 @@ fn a_storage_without_acls_gets_a_narrower_mode() {
 /// Earlier versions dropped ACLs, and did not look at those that a storage added.
 #[test]
 fn digests_of_earlier_versions_still_hold() {
+    if !has_acls() {
+        return;
+    }
     let earlier = Room::new().import_tar(&with_secret(&[])).expect("imports").digest;
     let room = Room::new();
     let source = room.file("a.tar", &with_secret(&[("SCHILY.acl.access", TEXT)]));
@@ -152,6 +165,9 @@ fn owners_that_no_system_has_are_named() {
 
 #[test]
 fn an_image_or_backup_of_incus_gives_its_root_file_system() {
+    if !has_acls() {
+        return;
+    }
     let system = |tar: Tar, root: &str| {
         let at = |path: &str| format!("{root}{path}");
         let tar = tar.extended(&[("SCHILY.acl.access", TEXT)]).file(&at("a"), b"x").hard_link(&at("b"), &at("a"));
