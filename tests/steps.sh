@@ -28,7 +28,7 @@ required() { # required NAME COMMAND...: a step whose failure ends the run
 
 finish() {
     echo
-    sort -u "$QUORATE_NOT_RUN"
+    [ ! -s "$QUORATE_NOT_RUN" ] || echo "$(sort -u "$QUORATE_NOT_RUN" | wc -l) tests lacked root or a program; see NOT RUN above"
     printf '%s\n' "${times[@]}"
     printf '%6d s  in all\n' $SECONDS
     [ ${#failures[@]} = 0 ] || printf 'FAILED: %s\n' "${failures[@]}"

@@ -45,6 +45,7 @@ impl Drop for Machine {
     fn drop(&mut self) {
         self.cut_power();
         if std::thread::panicking() {
+            eprintln!("agent: {}", fs::read_to_string(self.folder.path().join("agent.log")).unwrap_or_default());
             eprintln!("guard: {}", fs::read_to_string(self.run_dir().join("guard.log")).unwrap_or_default());
         }
         // The slot is in shared memory and has to be removed separately.
@@ -123,7 +124,9 @@ impl Machine {
     }
 
     pub fn start(&mut self, options: &[&str]) {
-        self.agent = Some(self.command(options).spawn().expect("spawn"));
+        let log =
+            fs::File::options().create(true).append(true).open(self.folder.path().join("agent.log")).expect("a log");
+        self.agent = Some(self.command(options).stderr(log).spawn().expect("spawn"));
     }
 
     pub fn agent_pid(&self) -> Pid {

@@ -1,7 +1,7 @@
 //! Tests of the guard as a process: what it kills, what it spares and what it records. Namespaces and kills are real.
 //! Every test has its own folder, slot and control groups, and finds its workloads by a marker in their arguments.
 
-mod pauses;
+mod overdue;
 mod remains;
 mod rig;
 mod stories;
@@ -473,29 +473,6 @@ fn mounts_of_a_namespace_end_with_it() {
     let missing = Action::Unmount { target: rig.folder.join("nowhere") };
     assert!(matches!(client.run(Label::default(), missing, PATIENCE), Err(StarterError::Refused { .. })));
     assert_eq!(client.run(Label::default(), Action::Unmount { target: place }, PATIENCE).expect("unmount"), 0);
-}
-
-#[test]
-fn an_end_that_hangs_past_k_costs_the_class_until_rehearsals_show_it_again() {
-    if !can_freeze() {
-        return skip("needs root and a version 1 freezer hierarchy");
-    }
-    let rig = Rig::new("hangs");
-    rig.incarnation(1);
-    rig.start(&mut rig.client(Policy::Stop, 1), 1, TICKING);
-    until("runs", || processes_with(&rig.marker).len() == 1);
-    let frozen = rig.freeze(processes_with(&rig.marker)[0]);
-    assert!(rig.slot.state().fencing_class().enforced);
-    rig.slot.latch(1).expect("latch");
-    until("overdue", || rig.slot.incarnation(1).expect("known").overdue_at_ns.is_some());
-    let state = rig.slot.incarnation(1).expect("known");
-    assert!(!state.ended && state.dead_at_ns.is_none(), "nothing is said while it lives: {state:?}");
-    assert!(!rig.slot.state().fencing_class().enforced);
-    drop(frozen);
-    until("ended", || rig.slot.incarnation(1).expect("known").ended);
-    until("rehearsed", || rig.slot.state().fencing_class().enforced);
-    let reason = rig.slot.state().fencing_class().reason;
-    assert!(reason.contains("class lost and regained 1×"), "{reason}");
 }
 
 #[test]

@@ -39,7 +39,9 @@ impl Drop for Rig {
             until("its control groups are empty", || guard::cgroup::remove_empty(&root));
         }
         // The files of a failed test are kept for a look.
-        if !std::thread::panicking() {
+        if std::thread::panicking() {
+            eprintln!("{}", std::fs::read_to_string(self.folder.join("guard.log")).unwrap_or_default());
+        } else {
             let _ = std::fs::remove_dir_all(&self.folder);
         }
     }
@@ -207,7 +209,8 @@ pub fn launch(folder: &Path, user: Option<u32>, options: &[&str]) -> (Child, Slo
     command.arg("--slot").arg(folder.join("slot"));
     command.arg("--run-dir").arg(folder.join("run"));
     command.arg("--state-dir").arg(folder.join("state"));
-    command.args(options).stdin(Stdio::null());
+    let log = std::fs::File::options().create(true).append(true).open(folder.join("guard.log")).expect("a log");
+    command.args(options).stdin(Stdio::null()).stderr(log);
     if let Some(user) = user {
         command.uid(user).gid(user);
     }

@@ -1,8 +1,31 @@
-//! Workloads of the policy `pause`, which outlive their incarnation frozen.
+//! An end that takes longer than K costs the fencing class, and nothing else does.
 
 use guard::PauseState;
 
 use super::*;
+
+#[test]
+fn an_end_that_hangs_past_k_costs_the_class_until_rehearsals_show_it_again() {
+    if !can_freeze() {
+        return skip("needs root and a version 1 freezer hierarchy");
+    }
+    let rig = Rig::new("hangs");
+    rig.incarnation(1);
+    rig.start(&mut rig.client(Policy::Stop, 1), 1, TICKING);
+    until("runs", || processes_with(&rig.marker).len() == 1);
+    let frozen = rig.freeze(processes_with(&rig.marker)[0]);
+    assert!(rig.slot.state().fencing_class().enforced);
+    rig.slot.latch(1).expect("latch");
+    until("overdue", || rig.slot.incarnation(1).expect("known").overdue_at_ns.is_some());
+    let state = rig.slot.incarnation(1).expect("known");
+    assert!(!state.ended && state.dead_at_ns.is_none(), "nothing is said while it lives: {state:?}");
+    assert!(!rig.slot.state().fencing_class().enforced);
+    drop(frozen);
+    until("ended", || rig.slot.incarnation(1).expect("known").ended);
+    until("rehearsed", || rig.slot.state().fencing_class().enforced);
+    let reason = rig.slot.state().fencing_class().reason;
+    assert!(reason.contains("class lost and regained 1×"), "{reason}");
+}
 
 #[test]
 fn later_pauses_make_no_earlier_end_overdue() {
