@@ -54,6 +54,12 @@ pub fn with_own_mounts(test: impl FnOnce() + Send + 'static) {
     std::thread::spawn(alone).join().expect("the test does not panic");
 }
 
+/// Whether `tar` can make archives here. Otherwise reports that the test was not run.
+pub fn has_zstd() -> bool {
+    let missing = |error: &_| crate::not_run::not_run("", &format!("archives need zstd: {error}"));
+    std::process::Command::new("zstd").arg("--version").output().inspect_err(missing).is_ok()
+}
+
 /// Returns the kind after `kind`, at the same place. A new kind does not compile until it is in this chain.
 fn next_kind(kind: &StorageKind) -> Option<StorageKind> {
     match kind.clone() {
@@ -309,6 +315,9 @@ fn log_is_found_without_a_claim() {
 
 #[test]
 fn snapshot_is_restored_and_cloned_and_an_archive_unpacked() {
+    if !has_zstd() {
+        return;
+    }
     for_every_kind(|node| {
         let (kept, archive) = (&[Epoch(2)], Name::new("archive").expect("a good name"));
         let from_snapshot = || AreaOperation::Fill { from: ContainerId(7), snapshot: Some(Epoch(2)) };

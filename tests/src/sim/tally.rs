@@ -128,15 +128,14 @@ impl Tally {
 /// Returns the commit of this checkout and the hash of this program: two builds of one commit may differ while somebody
 /// edits the files.
 fn build() -> Result<String, String> {
-    let git = |words: &[&str]| -> Result<String, String> {
-        let output = Command::new("git")
-            .args(words)
-            .current_dir(env!("CARGO_MANIFEST_DIR"))
-            .output()
-            .map_err(|error| format!("git {}: {error}", words.join(" ")))?;
-        Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
-    };
-    let commit = git(&["describe", "--always", "--abbrev=12", "--dirty"])?;
+    // The hash alone tells builds apart, so git may be missing.
+    let described = Command::new("git")
+        .args(["describe", "--always", "--abbrev=12", "--dirty"])
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .output()
+        .ok()
+        .filter(|output| output.status.success());
+    let commit = described.map_or("unknown".into(), |output| String::from_utf8_lossy(&output.stdout).trim().to_owned());
     let program = std::env::current_exe().and_then(std::fs::read).map_err(|error| format!("this program: {error}"))?;
     let print = program
         .iter()

@@ -581,6 +581,7 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     use super::*;
+    use crate::storage::contract::has_zstd;
 
     const WEB: ContainerId = ContainerId(7);
 
@@ -674,6 +675,9 @@ mod tests {
 
     #[test]
     fn notes_of_earlier_starts_come_back_with_the_files() {
+        if !has_zstd() {
+            return;
+        }
         let room = Room::new();
         let notes = room.storage.area(WEB).join(OWN).join(last_start::FOLDER);
         let present = || last_start::FILES.map(|name| notes.join(name).symlink_metadata().is_ok());
@@ -728,6 +732,9 @@ mod tests {
 
     #[test]
     fn archive_holds_all_that_an_area_held() {
+        if !has_zstd() {
+            return;
+        }
         let room = Room::new();
         let archive = || Name::new("web-1").expect("a good name");
         let bytes = room.done(2, Operation::Pack { archive: archive() }, &[]);
@@ -747,6 +754,9 @@ mod tests {
 
     #[test]
     fn archive_of_another_kind_of_area_is_refused_and_changes_nothing() {
+        if !has_zstd() {
+            return;
+        }
         let mut room = Room::new();
         let archive = || Name::new("web-1").expect("a good name");
         let refused = |room: &Room, epoch| match room.does(epoch, Operation::Unpack { archive: archive() }, &[]) {
@@ -799,6 +809,9 @@ mod tests {
 
     #[test]
     fn failed_copy_is_reported_and_changes_nothing() {
+        if !has_zstd() {
+            return;
+        }
         let room = Room::new();
         let archive = || Name::new("web-1").expect("a good name");
         let gone = room.does(2, Operation::Fill { from: 8, snapshot: None }, &[]);

@@ -68,7 +68,9 @@ fn acls_and_attributes_are_kept_in_every_form_and_are_part_of_the_digest() {
 
     // A copy to a storage whose own default ACL must not reach the template.
     let other = Room::new();
-    setxattr(other.storage(), DEFAULT, &binary(), XattrFlags::empty()).expect("set");
+    let mut inherited = binary();
+    inherited[6] = 0o7; // the owner's rights: only root can enter a folder without `x`
+    setxattr(other.storage(), DEFAULT, &inherited, XattrFlags::empty()).expect("set");
     assert_eq!(other.import(&root).expect("imports").digest, imported.digest);
 
     verified(&room, &imported.digest).expect("is whole");
