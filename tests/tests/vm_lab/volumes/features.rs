@@ -78,9 +78,13 @@ fn shares_a_disk(lab: &VmLab) {
     lab.await_whole();
     lab.ctl("disk free shared --now");
     // That has killed the standby's program, and a snapshot needs a member that runs.
-    within(PATIENCE, "a member takes a snapshot", || lab.try_ctl("disk snapshot shared first").ok());
+    within(PATIENCE, "both members run again", || {
+        let runs = |name| lab.container(name)["state"] == "CONTAINER_STATE_RUNNING";
+        (lab.container("standby")["restarts"] == 1 && runs("holder") && runs("standby")).then_some(())
+    });
+    lab.ctl("disk snapshot shared first");
     lab.ctl("disk set shared --mode readers");
-    let _ = lab.try_ctl("disk move shared");
+    lab.ctl("disk move shared");
     for name in ["holder", "standby"] {
         within(PATIENCE, "both read it", || {
             lab.try_ctl(&format!("container exec {name} -- /bin/busybox ls /shared/file-{last}")).ok()
