@@ -89,7 +89,7 @@ row() { # row FUNCTION: stops at its first command that fails
     (set -e; "$1") >"$work/said" 2>&1
     case $? in
         0) printf 'ok       %s: %s (%d s)\n' "$subject" "$name" $((SECONDS - began)); sed -n 's/^note: /             /p' "$work/said" ;;
-        77) printf '%s: %s: %s\n' "$subject" "$name" "$(tail -1 "$work/said")" | tee -a "${QUORATE_NOT_RUN:-/dev/null}" | sed 's/^/not run  /' ;;
+        77) printf 'NOT RUN: %s: %s: %s\n' "$subject" "$name" "$(tail -1 "$work/said")" | tee -a "${QUORATE_NOT_RUN:-/dev/null}" ;;
         *) printf 'FAILED   %s: %s\n' "$subject" "$name"; tail -n 25 "$work/said" | sed 's/^/    /'; failures=$((failures + 1)) ;;
     esac
 }

@@ -121,8 +121,8 @@ fn run_alone(root: PathBuf, tree: &Path, script: &str) -> ExitCode {
     machine.await_boot();
     nfs::serve(&machine);
     machine.run(&nfs::mount_command(&format!("{}/4.2", nfs::EXPORT), "4.2", "/mnt/nfs"));
-    let show = |line: &str| match line.strip_prefix("not run  ").and_then(|line| line.split_once(": ")) {
-        Some((what, why)) => not_run(what, why),
+    let show = |line: &str| match line.strip_prefix("NOT RUN: ").and_then(|line| line.split_once(": ")) {
+        Some((what, why)) => not_run(&format!("in a virtual machine, {what}"), why),
         None => println!("{line}"),
     };
     match machine.follow(&format!("set +e; export PATIENCE=120; {script}"), None, show) {
