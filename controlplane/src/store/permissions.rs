@@ -14,7 +14,8 @@ const STICKY: u32 = 0o1000;
 
 /// Makes each store in `data_dir` private, and the folder itself unless others need it too, as they need /tmp or /srv.
 pub(super) fn make_stores_private(data_dir: &Path) -> Result<(), StoreError> {
-    let mut is_shared = fs::metadata(data_dir).map_err(io("look at", data_dir))?.mode() & STICKY != 0;
+    let mode = fs::metadata(data_dir).map_err(io("look at", data_dir))?.mode();
+    let mut is_shared = mode & STICKY != 0;
     for entry in fs::read_dir(data_dir).map_err(io("list", data_dir))? {
         let path = entry.map_err(io("list", data_dir))?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -26,6 +27,11 @@ pub(super) fn make_stores_private(data_dir: &Path) -> Result<(), StoreError> {
     }
     if !is_shared {
         make_private(data_dir);
+    } else if mode & GROUP_AND_OTHERS != 0 {
+        tracing::warn!(
+            path = %data_dir.display(),
+            "the data folder has other uses, so it stays open to other users; run `chmod go=` on any copy of the store"
+        );
     }
     Ok(())
 }
