@@ -27,11 +27,14 @@ impl Ceph {
         let ceph = Ceph { root, folder: folder.join("ceph"), servers: Mutex::default() };
         fs::create_dir_all(ceph.folder.join("osd")).expect("a folder");
         let address = Network::Storage.address(OUTSIDE);
+        // The read lease outlasts every stall. Ceph 18 needs a second OSD to serve a placement group whose lease has run
+        // out (ceph/ceph-container#1682).
         let config = format!(
             "{}public_addr = {address}\nkeyring = /srv/keyring\nrun_dir = /srv\nlog_file = /srv/$name.log\n\
              mon_cluster_log_file = /dev/null\ncrash_dir = /srv\nmon_data = /srv/mon\nosd_data = /srv/osd\n\
              mon_data_avail_crit = 1\nosd_pool_default_size = 1\nosd_pool_default_pg_autoscale_mode = off\n\
-             bluestore_block_size = 21474836480\nosd_op_queue = wpq\nosd_memory_target = 1073741824\n",
+             bluestore_block_size = 21474836480\nosd_op_queue = wpq\nosd_memory_target = 1073741824\n\
+             osd_pool_default_read_lease_ratio = 30\n",
             Ceph::client_config()
         );
         fs::write(ceph.folder.join("ceph.conf"), config).expect("a file");
