@@ -116,11 +116,15 @@ fn a_drain_moves_live_from_an_image_storage() {
 fn programs_with_users_of_their_own_move_live() {
     tell("moves::programs_with_users_of_their_own_move_live", |lab| {
         add_image_storage(lab);
+        // /run is a tmpfs here, as /tmp is for many playgrounds.
+        std::fs::create_dir("/run/images").expect("a folder");
+        lab.ctl(&["storage", "add", "memory", "--loop", "/run/images", "--size", "64MiB"]);
         let in_image = "--user-namespace --template packed --storage images";
         for (name, rights) in [
             ("mapped", "--user-namespace --storage shared"),
             ("mighty", "--privileges system --storage shared"),
             ("boxed", in_image),
+            ("in-memory", "--user-namespace --template packed --storage memory"),
         ] {
             let connection = Connection::open(lab, lab.run_counter(name, 4, rights), LOAD);
             back_and_forth(lab, name, &connection, 2);

@@ -24,7 +24,7 @@ use super::{adoption, cgroup_mounts, dumpable, mount_flags, programs, routes, sh
 use crate::host::console;
 use crate::host::idmap::lift_shared_limits;
 use crate::network::{pause, plug};
-use crate::storage::OWN;
+use crate::storage::{LOG, OWN};
 
 /// TMPFS_MAGIC of linux/magic.h.
 const TMPFS: rustix::fs::FsWord = 0x0102_1994;
@@ -102,7 +102,8 @@ pub fn run(plan: &Plan) -> anyhow::Result<()> {
         let beside_logs = shifted_outputs(&config)?.into_iter().map(|(log, _)| log.with_file_name(""));
         let data = super::binds(&config)?.into_iter().filter(|(destination, _)| destination == Path::new("/data"));
         for folder in &beside_logs.chain(data.map(|(_, source)| source.join(OWN))).collect::<Vec<_>>() {
-            if rustix::fs::statfs(folder).is_ok_and(|found| found.f_type == TMPFS) {
+            // The storage can be a tmpfs too, but a cover is empty.
+            if rustix::fs::statfs(folder).is_ok_and(|found| found.f_type == TMPFS) && !folder.join(LOG).exists() {
                 let _ = rustix::mount::unmount(folder, rustix::mount::UnmountFlags::DETACH);
             }
         }
