@@ -49,6 +49,7 @@ stories! {
     leader_stalls_and_nobody_is_fenced "leader-stalls-and-nobody-is-fenced.txt"
     fenced_storage_lost_on_one_node_costs_no_node "fenced-storage-lost-on-one-node-costs-no-node.txt"
     storage_that_all_nodes_lose_is_waited_for "storage-that-all-nodes-lose-is-waited-for.txt"
+    storage_is_waited_for_after_an_outage "storage-is-waited-for-after-an-outage.txt"
     drain_goes_on_when_the_other_node_is_back "drain-goes-on-when-the-other-node-is-back.txt"
     cold_start_brings_containers_back_to_their_nodes "cold-start-brings-containers-back-to-their-nodes.txt"
     time_without_a_majority_swaps_no_containers "time-without-a-majority-swaps-no-containers.txt"

@@ -12,11 +12,16 @@ const OTHERS_REPORT_WITHIN: Span = Span::seconds(6);
 /// Time for a node to notice that a storage is back, after another one has. TCP and NFS try again ever more rarely, up to
 /// once a minute.
 const ALL_RETURN_WITHIN: Span = Span::seconds(90);
+/// Time for a node to report a storage that hangs now: the limit of a check, and [`OTHERS_REPORT_WITHIN`].
+const HANG_IS_REPORTED_WITHIN: Span = Span::seconds(16);
 
 #[derive(Default)]
 pub struct Outages {
     /// The time until which each lost storage is waited for, keyed by storage and node. `None` once that has passed.
     losses: BTreeMap<Name, BTreeMap<NodeId, Option<Moment>>>,
+    /// When each node registered, if it brought containers that had outlived its lease. It was cut off until then, and
+    /// its storages return later than its heartbeats. Other nodes may have theirs back before they can report a loss.
+    reconnected: BTreeMap<NodeId, Moment>,
     /// The losses from before this leader are among them.
     has_looked: bool,
 }
@@ -24,6 +29,11 @@ pub struct Outages {
 impl Outages {
     pub fn applied(&mut self, now: Moment, state: &State, event: &Event) {
         match event {
+            Event::NodeRegistered { node, .. } if runs_containers(state, *node) => {
+                self.reconnected.insert(*node, now);
+                let waits = self.losses.values_mut().filter_map(|nodes| nodes.get_mut(node));
+                waits.for_each(|until| *until = Some(now + ALL_RETURN_WITHIN));
+            }
             Event::StorageLost { node, storage, .. } => self.lost(now, *node, storage),
             Event::StorageBack { node, storage, .. } => {
                 let Some(nodes) = self.losses.get_mut(storage) else { return };
@@ -46,6 +56,7 @@ impl Outages {
                 lost.for_each(|(storage, _)| self.lost(now, node, storage));
             }
         }
+        self.reconnected.retain(|_, at| now.since(*at) <= HANG_IS_REPORTED_WITHIN);
         let waits = self.losses.values_mut().flat_map(BTreeMap::values_mut);
         waits.filter_map(|until| until.take_if(|until| *until <= now)).count() > 0
     }
@@ -59,6 +70,13 @@ impl Outages {
     }
 
     fn lost(&mut self, now: Moment, node: NodeId, storage: &Name) {
-        self.losses.entry(storage.clone()).or_default().insert(node, Some(now + OTHERS_REPORT_WITHIN));
+        let until = self.reconnected.get(&node).map_or(now + OTHERS_REPORT_WITHIN, |at| *at + ALL_RETURN_WITHIN);
+        self.losses.entry(storage.clone()).or_default().insert(node, Some(until));
     }
+}
+
+fn runs_containers(state: &State, node: NodeId) -> bool {
+    let incarnation = state.node(node).and_then(|node| node.up());
+    let mut assignments = state.claims(node).filter_map(|(container, _)| container.assignment());
+    assignments.any(|assignment| assignment.node == node && Some(assignment.incarnation) == incarnation)
 }
