@@ -24,9 +24,10 @@ pub fn backups_neither_slow_a_failover_nor_cost_a_lease(lab: &VmLab) {
     let delegations = nfs::delegations(&lab.server);
     assert!(!delegations.concat().contains("area.img"), "{delegations:?}");
 
+    // restic writes a lock under a temporary name first, and ignores such a file if a power cut leaves it behind.
     let in_restic = |node: &str| {
         lab.ctl("backup now web --no-wait");
-        lab.node(node).run("until ls /mnt/vault/backups/locks | grep -q .; do sleep 0.1; done");
+        lab.node(node).run("until ls /mnt/vault/backups/locks | grep -qv tmp; do sleep 0.1; done");
     };
     let epoch = lab.records.more("web", 1).epoch;
     in_restic("node-1");
