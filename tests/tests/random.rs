@@ -90,6 +90,13 @@ fn what_once_failed_holds() {
     assert!(played > 0, "there is nothing in {}", regression::folder().display());
 }
 
+#[test]
+fn mirror_recovers_when_its_container_was_assigned_to_the_stale_copy() {
+    for seed in [19_817, 26_609] {
+        assert_eq!(tests::sim::mirrors::run(seed, false).violation, None, "cargo sim --mirror --seed {seed}");
+    }
+}
+
 /// A forged oracle: it fails when a guard was killed and, at whatever time, a container was displaced.
 fn planted(plan: &Plan) -> Option<Failure> {
     let outcome = play(plan);

@@ -153,6 +153,7 @@ impl World {
             node.works.iter().filter(|(_, work)| work.policy != OnQuorumLoss::Keep).map(|(key, _)| *key).collect();
         let boot = self.machines[&node.site].boot.0;
         let takes = node.hung_until.saturating_sub(self.now).max(MS);
+        self.rules.ended_with_guard.extend(&ends);
         for (container, epoch) in ends {
             self.after(takes, WorldEvent::Hands { node: id, boot, act: Act::End { container, epoch } });
         }
@@ -210,7 +211,8 @@ impl World {
             ToNode::Disk(done) => self.disk_done(id, *done),
             ToNode::Reply(reply) => {
                 if let Answer::Acknowledged(identity) = &reply.answer {
-                    self.checks.heard(self.now, reply.member, &reply.echo, identity);
+                    let now = self.machines[&node.site].clock.lease(self.now);
+                    self.checks.heard(self.now, now, reply.member, &reply.echo, identity);
                 }
                 self.agent_input(id, Input::Reply(reply));
             }

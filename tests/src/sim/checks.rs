@@ -242,16 +242,21 @@ impl Checks {
         self.granted.entry((node, incarnation)).or_default().acknowledged(time, member, heartbeat, identity);
     }
 
-    /// Notes that an acknowledgement has reached the agent.
+    /// Notes that an acknowledgement has reached the agent, at `now` by its clock. None revives a lease that is over *(a2)*.
     pub fn heard(
         &mut self,
         time: SimTime,
+        now: Moment,
         member: MemberId,
         heartbeat: &Heartbeat,
         identity: &Arc<MembershipIdentity>,
     ) {
         let key = (heartbeat.node, heartbeat.incarnation);
-        self.reached.entry(key).or_default().acknowledged(time, member, heartbeat, identity);
+        let reached = self.reached.entry(key).or_default();
+        if reached.lease().is_some_and(|lease| lease.end <= now) && self.deadlines.contains_key(&key) {
+            return;
+        }
+        reached.acknowledged(time, member, heartbeat, identity);
     }
 
     /// Checks LeaseCover at its root: no guard gets a deadline that no majority has granted.

@@ -25,6 +25,8 @@ pub struct Rules {
     proposed: BTreeMap<(NodeId, Incarnation), SimTime>,
     /// The guard under which each incarnation was registered.
     lives: BTreeMap<(NodeId, Incarnation), u32>,
+    /// The epochs that the kernel ended with a guard. A registration that was under way may still adopt them as paused.
+    pub(crate) ended_with_guard: BTreeSet<(ContainerId, Epoch)>,
     /// Recent fencings for silence.
     silenced: Vec<(SimTime, NodeId)>,
     brake_released: Option<SimTime>,
@@ -239,6 +241,7 @@ impl World {
             host.is_some_and(|host| host.guard.is_some() && Some(&host.guard_life) == registered)
         };
         let held = self.newest.container(container).and_then(|it| it.assignment()).filter(|it| guarded(it.incarnation));
+        let held = held.filter(|_| !self.rules.ended_with_guard.contains(&(container, epoch)));
         // A container that goes on without a lease may have been stopping when its node was fenced and came back.
         let held = held.filter(|it| it.on_quorum_loss != OnQuorumLoss::Keep);
         let ordered = held.is_some_and(|it| it.epoch == epoch && it.order == Order::Run);

@@ -266,7 +266,9 @@ impl World {
             .map(|held| held.epoch);
         let order = agent.order.as_ref().filter(|order| order.version == version);
         let is_current = order.and_then(|order| order.own.as_ref()).is_some_and(|own| own.is_current);
-        let has_failed = matches!(turn.state, CopyState::Failed(_));
+        // The real driver refuses a start on a stale copy. This one waits until the faults end, which asks more of the keeper.
+        let is_refused = order.is_some() && !is_current && !agent.is_mounted && self.tick >= FAULTS;
+        let has_failed = is_refused || matches!(turn.state, CopyState::Failed(_));
         if agent.is_mounted && self.chance.one_in(2) {
             self.drbd.write(node);
         }
