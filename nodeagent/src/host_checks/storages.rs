@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::agent::Watch;
-use cluster::{AreaMethod, Name, Revision, Span, Storage, StorageFinding};
+use cluster::{AreaMethod, Name, Revision, Span, Storage, StorageFinding, StorageKind};
 use decide::Input;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -43,6 +43,8 @@ impl Pace {
 
 /// A check that takes this part of `hangs_after` counts as a stall, during which health probes do not count.
 const STALLS_AFTER_PART: u32 = 10;
+/// The first check of a Ceph pool gets this multiple of `hangs_after`: it also creates and maps an image, with large programs.
+const FIRST_RBD_CHECK_FACTOR: u32 = 3;
 /// Number of latencies from which the median is reported. A single slow write is ignored.
 const LATENCIES: usize = 5;
 /// Number of steps in which free space is reported.
@@ -52,6 +54,8 @@ struct Watched {
     storage: Arc<Storage>,
     /// Start of the look that is under way.
     looking: Option<Instant>,
+    /// A look has ended.
+    has_answered: bool,
     due: Instant,
     latencies: VecDeque<Duration>,
     missing_since: MissingSince,
@@ -115,6 +119,7 @@ impl Watched {
         Watched {
             storage,
             looking: None,
+            has_answered: false,
             due: Instant::now(),
             latencies: VecDeque::new(),
             missing_since: MissingSince::default(),
@@ -123,10 +128,12 @@ impl Watched {
     }
 
     fn advance(&mut self, look: &Look, done: &mpsc::UnboundedSender<Looked>, pace: Pace) {
+        let is_first_of_rbd = !self.has_answered && matches!(self.storage.kind, StorageKind::Rbd { .. });
+        let limit = pace.hangs_after * if is_first_of_rbd { FIRST_RBD_CHECK_FACTOR } else { 1 };
         match self.looking {
-            Some(since) if since.elapsed() > pace.hangs_after => {
+            Some(since) if since.elapsed() > limit => {
                 let finding = self.finding.get_or_insert_default();
-                let seconds = pace.hangs_after.as_secs_f32();
+                let seconds = limit.as_secs_f32();
                 finding.fault = format!("it has not answered for more than {seconds} s: its file system hangs").into();
             }
             None if self.due <= Instant::now() => {
@@ -149,7 +156,7 @@ impl Watched {
     }
 
     fn took(&mut self, health: Health, pace: Pace) {
-        self.looking = None;
+        (self.looking, self.has_answered) = (None, true);
         self.due = Instant::now() + pace.every;
         let was_usable = self.finding.as_ref().is_some_and(StorageFinding::is_usable);
         let is_sure = self.missing_since.is_over(health.fault.is_none(), pace.again);
@@ -212,7 +219,7 @@ mod tests {
     use std::sync::Mutex;
     use std::sync::mpsc as std_mpsc;
 
-    use cluster::{NodeReport, StorageKind};
+    use cluster::NodeReport;
 
     use super::*;
 
@@ -295,6 +302,25 @@ mod tests {
         assert_eq!(usable(&report, "shared"), Some(true));
         let report = until(&mut heard, |report| usable(report, "shared").is_some()).await;
         assert_eq!(usable(&report, "shared"), Some(false), "nothing was said of the one in between");
+    }
+
+    #[test]
+    fn only_the_first_check_of_a_ceph_pool_gets_more_time() {
+        let [path, pool, user, config] = ["/srv", "containers", "quorate", "/etc/ceph/ceph.conf"].map(Arc::from);
+        let kind = StorageKind::Rbd { path, bytes: 1 << 30, pool, user, config };
+        let ceph = Arc::new(Storage { kind, ..Storage::clone(&storage("ceph")) });
+        let is_lost_after = |watched: &mut Watched, seconds| {
+            let look: Look = Arc::new(|_: &Storage, _| fine());
+            watched.looking = Some(Instant::now() - Duration::from_secs(seconds));
+            watched.advance(&look, &mpsc::unbounded_channel().0, Pace::USUAL);
+            watched.finding.as_ref().is_some_and(|finding| !finding.is_usable())
+        };
+        assert!(is_lost_after(&mut Watched::new(storage("nfs")), 12));
+        assert!(is_lost_after(&mut Watched::new(ceph.clone()), 31));
+        let mut watched = Watched::new(ceph);
+        assert!(!is_lost_after(&mut watched, 12));
+        watched.took(fine(), Pace::USUAL);
+        assert!(is_lost_after(&mut watched, 12));
     }
 
     #[test]
