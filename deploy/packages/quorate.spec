@@ -2,6 +2,8 @@
 # The module for needrestart is loaded only where needrestart is installed.
 %global __requires_exclude ^perl
 %global __provides_exclude ^perl
+# The example clients add no requirements.
+%global __requires_exclude_from ^/usr/share/quorate/proto/
 
 Name: quorate
 Version: %{version}
