@@ -122,6 +122,7 @@ impl World {
     /// Ends the agent's process. Some of its last writes may not have reached the disk.
     pub(crate) fn stop_agent(&mut self, id: NodeId, power: bool) -> bool {
         self.release_frozen(id, power);
+        self.checks.agent_ends(id);
         let Some(node) = self.nodes.get_mut(&id) else { return false };
         let ran = node.agent.take().is_some();
         node.life += 1;
@@ -473,6 +474,11 @@ impl World {
             Effect::Watch(watch) => {
                 process.watch = watch;
                 self.looks_around(id, LOOK);
+                // An agent that has started during a loss also sees its end.
+                let (node, now) = (&self.nodes[&id], self.now);
+                for until in [node.storage_lost_until, node.network_lost_until].into_iter().filter(|it| *it > now) {
+                    self.looks_around(id, until - now + LOOK);
+                }
             }
             Effect::Farewell => {
                 node.left = !self.healed;

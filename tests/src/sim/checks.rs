@@ -259,6 +259,11 @@ impl Checks {
         reached.acknowledged(time, member, heartbeat, identity);
     }
 
+    /// The next agent knows the end of the lease, but not the single acknowledgements.
+    pub fn agent_ends(&mut self, node: NodeId) {
+        self.reached.iter_mut().filter(|((of, _), _)| *of == node).for_each(|(_, reached)| reached.forget_sends());
+    }
+
     /// Checks LeaseCover at its root: no guard gets a deadline that no majority has granted.
     pub fn deadline(&mut self, time: SimTime, node: NodeId, incarnation: Incarnation, at: Moment) {
         self.deadlines.insert((node, incarnation), at);

@@ -206,6 +206,8 @@ pub enum ToGuard {
     },
     /// The agent, if one runs, checks whether the guard still ticks.
     LookedAt,
+    /// Its process was continued while its machine stood still.
+    Resumed,
 }
 
 #[derive(Clone, Debug)]

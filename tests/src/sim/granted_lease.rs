@@ -62,6 +62,10 @@ impl Granted {
         }
     }
 
+    pub fn forget_sends(&mut self) {
+        self.sends.clear();
+    }
+
     pub fn lease(&self) -> Option<Lease> {
         let Granted { boot, renewed_at, .. } = *self;
         self.end.map(|(end, terms)| Lease { end, terms, boot, renewed_at })

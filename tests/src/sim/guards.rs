@@ -33,6 +33,7 @@ impl World {
         self.counts.handled += 1;
         match what {
             ToGuard::LookedAt => self.look_at_guard(id),
+            ToGuard::Resumed => self.guard_input(id, GuardInput::Tick),
             ToGuard::Wake { number } => match node.guard_alarm.rings(number, self.now) {
                 Ring::Now => self.guard_input(id, GuardInput::Tick),
                 Ring::Later(at) => self.at(at, WorldEvent::Guard { node: id, life, what: ToGuard::Wake { number } }),
@@ -85,7 +86,7 @@ impl World {
                 }
                 GuardEffect::Freeze => self.freeze_paused(id),
                 GuardEffect::Thaw => self.thaw_paused(id),
-                GuardEffect::KillFrozen => self.kill_paused(id, &[]),
+                GuardEffect::KillFrozen => self.kill_frozen(id),
                 GuardEffect::Show(slot) => self.show_slot(id, slot),
                 GuardEffect::Wake { at } => {
                     let Some(node) = self.nodes.get_mut(&id) else { return };
@@ -136,9 +137,14 @@ impl World {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.guard_paused.is_some()) else { return false };
         node.guard_paused = None;
         let (slot, waiting) = (node.slot, std::mem::take(&mut node.guard_waiting));
+        let (life, machine_runs) = (node.guard_life, self.machines[&node.site].lives());
         self.deliver_late(waiting);
         self.show_slot(id, slot);
-        self.guard_input(id, GuardInput::Tick);
+        if machine_runs {
+            self.guard_input(id, GuardInput::Tick);
+        } else {
+            self.after(0, WorldEvent::Guard { node: id, life, what: ToGuard::Resumed });
+        }
         true
     }
 

@@ -33,6 +33,13 @@ impl World {
         }
     }
 
+    /// The guard ends a pause that has reached its limit.
+    pub(crate) fn kill_frozen(&mut self, id: NodeId) {
+        let frozen = self.pause_works(id, |phase| phase == WorkPhase::Paused);
+        self.rules.ended_with_guard.extend(frozen);
+        self.kill_paused(id, &[]);
+    }
+
     pub(crate) fn kill_paused(&mut self, id: NodeId, spared: &[Key]) {
         let doomed = self.pause_works(id, |phase| phase != WorkPhase::Remains);
         for key @ (container, epoch) in doomed.into_iter().filter(|key| !spared.contains(key)) {

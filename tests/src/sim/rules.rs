@@ -25,7 +25,7 @@ pub struct Rules {
     proposed: BTreeMap<(NodeId, Incarnation), SimTime>,
     /// The guard under which each incarnation was registered.
     lives: BTreeMap<(NodeId, Incarnation), u32>,
-    /// The epochs that the kernel ended with a guard. A registration that was under way may still adopt them as paused.
+    /// The epochs that ended with a guard, or at its limit for pauses. A registration that was under way may still adopt them.
     pub(crate) ended_with_guard: BTreeSet<(ContainerId, Epoch)>,
     /// Recent fencings for silence.
     silenced: Vec<(SimTime, NodeId)>,
@@ -497,14 +497,22 @@ impl World {
         let Some(process) = self.process(member).filter(|process| process.replica.is_leader()) else { return };
         let woke = self.wall().0 - (self.now - until) / MS;
         let status = process.replica.status();
-        // A node that is really off is suspected rightly, on the word of the others.
-        let is_on = |node: &NodeId| self.machines[&self.node_site(*node)].powered;
+        // A node that is really off, or has ended its incarnation, is suspected rightly, on the word of the others.
+        let serves = |node: NodeId, incarnation: Incarnation| {
+            let slot = self.nodes[&node].slot;
+            let has_ended = slot.incarnation > incarnation || slot.incarnation == incarnation && slot.latched;
+            self.machines[&self.node_site(node)].powered && !has_ended
+        };
         let blamed = status
             .transitions
             .iter()
             // A later date was seen earlier, by a clock that has been set back since.
             .filter(|seen| (woke..=self.wall().0).contains(&seen.at.0))
-            .find(|seen| seen.what == replica::Seen::Suspected && is_on(&seen.node) && !unheard.contains(&seen.node));
+            .find(|seen| {
+                seen.what == replica::Seen::Suspected
+                    && serves(seen.node, seen.incarnation)
+                    && !unheard.contains(&seen.node)
+            });
         if let Some(seen) = blamed {
             let node = seen.node;
             let (from, to, at) = (since / MS, until / MS, seen.at.0 - woke);
