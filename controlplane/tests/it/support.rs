@@ -152,7 +152,7 @@ pub async fn single(dir: &Path) -> TestMember {
     let request = v1::InitRequest {
         request_id: id(),
         name: "test".into(),
-        lease_profile: 0,
+        lease_profile: v1::LeaseProfile::Relaxed.into(),
         host: String::new(),
         member: String::new(),
     };
