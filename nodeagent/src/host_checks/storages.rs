@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::agent::Watch;
-use cluster::{AreaMethod, Name, Revision, Span, Storage, StorageFinding, StorageKind};
+use cluster::{AreaMethod, Name, Revision, Span, Storage, StorageFinding};
 use decide::Input;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -43,8 +43,9 @@ impl Pace {
 
 /// A check that takes this part of `hangs_after` counts as a stall, during which health probes do not count.
 const STALLS_AFTER_PART: u32 = 10;
-/// The first check of a Ceph pool gets this multiple of `hangs_after`: it also creates and maps an image, with large programs.
-const FIRST_RBD_CHECK_FACTOR: u32 = 3;
+/// The first check of a storage with devices gets this multiple of `hangs_after`. It loads kernel modules, and on Ceph
+/// creates and maps an image.
+const SETUP_FACTOR: u32 = 3;
 /// Number of latencies from which the median is reported. A single slow write is ignored.
 const LATENCIES: usize = 5;
 /// Number of steps in which free space is reported.
@@ -128,8 +129,8 @@ impl Watched {
     }
 
     fn advance(&mut self, look: &Look, done: &mpsc::UnboundedSender<Looked>, pace: Pace) {
-        let is_first_of_rbd = !self.has_answered && matches!(self.storage.kind, StorageKind::Rbd { .. });
-        let limit = pace.hangs_after * if is_first_of_rbd { FIRST_RBD_CHECK_FACTOR } else { 1 };
+        let sets_up = !self.has_answered && self.storage.kind.has_devices();
+        let limit = pace.hangs_after * if sets_up { SETUP_FACTOR } else { 1 };
         match self.looking {
             Some(since) if since.elapsed() > limit => {
                 let finding = self.finding.get_or_insert_default();
@@ -219,7 +220,7 @@ mod tests {
     use std::sync::Mutex;
     use std::sync::mpsc as std_mpsc;
 
-    use cluster::NodeReport;
+    use cluster::{NodeReport, StorageKind};
 
     use super::*;
 
