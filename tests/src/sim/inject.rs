@@ -366,6 +366,7 @@ impl World {
         let Some(machine) = self.machines.get_mut(&site) else { return false };
         let Some(since) = machine.frozen_since.take() else { return false };
         machine.thawed_at = Some(now);
+        self.rules.standstills.insert(site, since..now);
         let member = machine.member;
         if std::mem::replace(&mut machine.clock_stopped, false) {
             machine.clock.stood_still(now, now - since);

@@ -2,7 +2,10 @@
 //! record what they need by the true time. A rule allows what a correct cluster may do: clocks within ε, messages under
 //! way, plans made a moment ago. `docs/design/leases.md` lists the rules by the marks in parentheses.
 
+mod stalls;
+
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use cluster::agent::Heartbeat;
 use cluster::{
@@ -13,6 +16,7 @@ use decide::Life;
 use replica::PeerMessage;
 
 use crate::sim::clock::{MS, SECOND, SimTime};
+use crate::sim::net::Site;
 use crate::sim::world::World;
 
 /// Facts that the rules remember.
@@ -27,6 +31,8 @@ pub struct Rules {
     lives: BTreeMap<(NodeId, Incarnation), u32>,
     /// The epochs that ended with a guard, or at its limit for pauses. A registration that was under way may still adopt them.
     pub(crate) ended_with_guard: BTreeSet<(ContainerId, Epoch)>,
+    /// When each machine last stood still.
+    pub(crate) standstills: BTreeMap<Site, Range<SimTime>>,
     /// Recent fencings for silence.
     silenced: Vec<(SimTime, NodeId)>,
     brake_released: Option<SimTime>,
@@ -446,81 +452,6 @@ impl World {
         self.rules.stood_still.remove(&member);
     }
 
-    pub(crate) fn stands_still(&mut self, member: Option<MemberId>) {
-        let Some(member) = member else { return };
-        let here = self.member_site(member);
-        // A process that is paused on a machine with stopped clocks cannot notice that either.
-        if self.machines[&here].clock_stopped {
-            return;
-        }
-        let is_unheard = |site| {
-            site != here && (self.net.is_cut(site, here) || !self.machines.get(&site).is_some_and(|it| it.lives()))
-        };
-        let unheard =
-            self.newest.nodes().map(|node| node.id).filter(|node| is_unheard(self.node_site(*node))).collect();
-        self.rules.still.entry(member).or_insert(Still { since: self.now, unheard });
-    }
-
-    /// Notes that the member stands still and that its own clocks hide this, so that it cannot be expected to notice.
-    pub(crate) fn cannot_notice(&mut self, member: Option<MemberId>) {
-        self.rules.still.retain(|still, _| Some(*still) != member);
-    }
-
-    /// Notes that a machine or a process goes on. The member goes on when both do.
-    pub(crate) fn goes_on(&mut self, member: Option<MemberId>) {
-        let Some(id) = member else { return };
-        let paused = self.members.get(&id).is_some_and(|member| member.paused);
-        if paused || self.machines[&self.member_site(id)].frozen_since.is_some() {
-            return;
-        }
-        if let Some(still) = self.rules.still.remove(&id) {
-            self.rules.stood_still.insert(id, (still, self.now));
-        }
-    }
-
-    /// *(a2)*: time during which a leader slept is no node's silence.
-    pub(crate) fn judge_suspects(&mut self, member: MemberId) {
-        let Some((Still { since, unheard }, until)) = self.rules.stood_still.get(&member).cloned() else { return };
-        // The member names times by its wall clock, or by the cluster's time where that is ahead.
-        if self.machines[&self.member_site(member)].wall_jumped || self.newest.clock() > self.wall() {
-            return;
-        }
-        let facts = self.newest.nodes().filter_map(|node| node.facts.as_ref()).map(|facts| facts.terms);
-        let terms = facts
-            .fold(self.newest.settings().terms, |least, terms| if terms.lease < least.lease { terms } else { least });
-        let noticed = until - since > terms.heartbeat.0 * 3 / 2;
-        if self.now - until > at_least(terms.suspicion()) || !noticed || !self.newest.settings().terms_fading.is_empty()
-        {
-            self.rules.stood_still.remove(&member);
-            return;
-        }
-        let Some(process) = self.process(member).filter(|process| process.replica.is_leader()) else { return };
-        let woke = self.wall().0 - (self.now - until) / MS;
-        let status = process.replica.status();
-        // A node that is really off, or has ended its incarnation, is suspected rightly, on the word of the others.
-        let serves = |node: NodeId, incarnation: Incarnation| {
-            let slot = self.nodes[&node].slot;
-            let has_ended = slot.incarnation > incarnation || slot.incarnation == incarnation && slot.latched;
-            self.machines[&self.node_site(node)].powered && !has_ended
-        };
-        let blamed = status
-            .transitions
-            .iter()
-            // A later date was seen earlier, by a clock that has been set back since.
-            .filter(|seen| (woke..=self.wall().0).contains(&seen.at.0))
-            .find(|seen| {
-                seen.what == replica::Seen::Suspected
-                    && serves(seen.node, seen.incarnation)
-                    && !unheard.contains(&seen.node)
-            });
-        if let Some(seen) = blamed {
-            let node = seen.node;
-            let (from, to, at) = (since / MS, until / MS, seen.at.0 - woke);
-            let what = format!("{member} stood still from {from} to {to} ms and suspects {node} {at} ms after it");
-            self.breaks("NoBlame", what);
-        }
-    }
-
     pub(crate) fn guard_starts(&mut self, node: NodeId) {
         self.rules.guards.insert(node, self.now);
     }
@@ -530,7 +461,9 @@ impl World {
         let host = &self.nodes[&node];
         let machine = &self.machines[&host.site];
         let young = self.rules.guards.get(&node).is_none_or(|at| self.now - at < 2 * SECOND);
-        let hung = host.hung_until + 2 * SECOND > self.now;
+        // A kill that hung until the machine stood still has had no time to work since.
+        let standstill = self.rules.standstills.get(&host.site).filter(|it| self.now - it.end < 2 * SECOND);
+        let hung = host.hung_until + 2 * SECOND > self.now || standstill.is_some_and(|it| host.hung_until > it.start);
         if !young && !hung && !machine.host_state(self.now).blind {
             self.breaks("NeedlessReboot", format!("{node} is rebooted although every kill works there"));
         }
