@@ -90,9 +90,10 @@ fn what_once_failed_holds() {
     assert!(played > 0, "there is nothing in {}", regression::folder().display());
 }
 
+/// In the first two the container is assigned to the stale copy. In the others that copy is lost while the pair opens.
 #[test]
-fn mirror_recovers_when_its_container_was_assigned_to_the_stale_copy() {
-    for seed in [19_817, 26_609] {
+fn mirror_recovers_in_the_seeds_that_once_failed() {
+    for seed in [19_817, 26_609, 29_839, 44_604] {
         assert_eq!(tests::sim::mirrors::run(seed, false).violation, None, "cargo sim --mirror --seed {seed}");
     }
 }

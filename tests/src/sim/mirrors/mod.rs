@@ -58,6 +58,10 @@ struct World {
     reports: Vec<(usize, Incarnation, MirrorFinding)>,
     /// An order, a report or a step takes this many ticks on average.
     delays: [u64; 3],
+    /// The last version in which a copy reached its peer's port. From then on the pair may open.
+    knocked: Option<u64>,
+    /// The node whose disk was emptied in such a version, and that version.
+    emptied: Option<(usize, u64)>,
     trace: Option<Vec<String>>,
 }
 
@@ -65,8 +69,18 @@ pub fn run(seed: u64, is_traced: bool) -> Outcome {
     let mut chance = Chance::new(seed, "mirror");
     let (delays, fault_every) = ([0; 3].map(|_| *chance.pick(&[1, 2, 5, 15])), *chance.pick(&[10, 30, 80]));
     let (log, reports, trace) = (Log::new(), Vec::new(), is_traced.then(Vec::new));
-    let mut world =
-        World { chance, tick: 0, log, drbd: Drbd::default(), agents: Default::default(), reports, delays, trace };
+    let mut world = World {
+        chance,
+        tick: 0,
+        log,
+        drbd: Drbd::default(),
+        agents: Default::default(),
+        reports,
+        delays,
+        knocked: None,
+        emptied: None,
+        trace,
+    };
     world.drbd.nodes.resize_with(NODES, Default::default);
     (0..NODES).for_each(|node| world.repair(node));
     let broken = loop {
@@ -75,6 +89,9 @@ pub fn run(seed: u64, is_traced: bool) -> Outcome {
         } else if world.tick >= FAULTS && world.tick.is_multiple_of(100) {
             (0..NODES).for_each(|node| world.repair(node));
             world.operate(0);
+        }
+        if world.tick == FAULTS + RECOVERY / 2 {
+            world.promote_last_copy();
         }
         world.advance();
         match world.broken() {
@@ -128,6 +145,8 @@ impl World {
             }
             9 if !self.agents[node].has_power && self.is_spare(node) => {
                 self.drbd.nodes[node].files = None;
+                let version = self.log.mirror().map(|mirror| mirror.version);
+                self.emptied = self.knocked.filter(|it| Some(*it) == version).map(|version| (node, version));
                 "gets an empty disk"
             }
             7 | 8 => {
@@ -143,9 +162,20 @@ impl World {
         self.note(node, |_| what.to_owned());
     }
 
-    /// Whether the other copy is the only current one, and will stay so.
+    /// Whether the other copy is the only current one.
     fn is_spare(&self, node: usize) -> bool {
         self.log.mirror().is_some_and(|it| !it.is_open && it.copy_on(id_of(node)).is_some_and(|copy| !copy.is_current))
+    }
+
+    /// A pair has opened just as its stale copy was lost. If the other one is attached anew then, nothing can prove it, and
+    /// an operator has to promote it. NoLostWrite holds all the same.
+    fn promote_last_copy(&mut self) {
+        let (Some((emptied, version)), Some(mirror)) = (self.emptied, self.log.mirror()) else { return };
+        if let Some(last) = mirror.peer_of(id_of(emptied)).filter(|_| mirror.is_open && mirror.version == version + 1) {
+            let (volume, storage) = (mirror.volume, mirror.storage.clone());
+            let command = MirrorCommand::AcceptLoss { node: last.node };
+            let _ = self.log.commit(Command::Mirror { volume, storage, command });
+        }
     }
 
     fn operate(&mut self, choice: u64) {
@@ -218,6 +248,9 @@ impl World {
         let (now, agent) = (Moment(0) + Span::millis(self.tick * TICK_MS), &mut self.agents[node]);
         if let Some((action, order)) = agent.step.take_if(|_| self.chance.one_in(self.delays[2])) {
             let result = self.drbd.carry_out(node, action, &order);
+            if action == Action::Knock && result.is_ok() {
+                self.knocked = Some(order.version);
+            }
             agent.keeper.done(
                 now,
                 action,
