@@ -72,7 +72,7 @@ fn what_a_container_has_is_kept_put_back_and_copied() {
 }
 
 #[test]
-fn what_deleted_containers_left_is_found_and_removed_and_nothing_else() {
+fn timed_what_deleted_containers_left_is_found_and_removed_and_nothing_else() {
     let mut cluster = Cluster::start("leftovers", 1, "relaxed");
     cluster.furnish();
     cluster.join("node-1").start(&["--runtime", "process"], &[]);
