@@ -98,8 +98,11 @@ pub const NETWORK_CHANGES: u32 = 15;
 /// Containers are renamed and know the revision of their last change. Results say whether anything changed.
 pub const REVISIONS: u32 = 15;
 
+/// The cluster shuts down and resumes, and mirrors record that their copies are equal. A network can be the default.
+pub const SHUTDOWN: u32 = 16;
+
 /// The highest level that this build reads.
-pub const NEWEST: u32 = 15;
+pub const NEWEST: u32 = 16;
 
 /// A value that is stored or sent.
 pub trait Level {
