@@ -1,5 +1,6 @@
 //! `node`: manages the machines that run containers.
 
+mod bridge;
 mod drain;
 mod report;
 
@@ -24,6 +25,8 @@ const IDENTITY: &str = "/var/lib/quorate/agent/identity.json";
 pub enum Node {
     /// Registers a node, and writes the identity file that its agent needs
     Join(Join),
+    /// Prints the configuration that puts this machine's network card into a bridge for containers, or applies it
+    Bridge(bridge::Bridge),
     /// Lists the nodes
     #[command(visible_alias = "ls")]
     List(List),
@@ -161,6 +164,7 @@ pub async fn run(session: &Session, command: Node) -> Result<()> {
     let request_id = String::new();
     match command {
         Node::Join(asked) => join(session, asked).await,
+        Node::Bridge(asked) => bridge::run(session.format, &asked),
         Node::List(asked) => list(session, asked).await,
         Node::Show { node, stale } => {
             let request = v1::GetNodeRequest { node: node.clone(), stale, ..Default::default() };
@@ -237,7 +241,7 @@ async fn join(session: &Session, asked: Join) -> Result<()> {
     // The secret is in the file only.
     let told = v1::JoinReply { secret: String::new(), ..reply };
     session.print("JoinReply", &told, || {
-        format!("{name} is node {}; its identity is in {}\nnext: start quorate-agent there", told.node, path.display())
+        format!("{name} is node @{}; its identity is in {}\nnext: start quorate-agent there", told.node, path.display())
     });
     Ok(())
 }
@@ -384,7 +388,7 @@ fn shown(node: &v1::Node) -> String {
         )
     });
     facts(&[
-        ("name", format!("{} ({})", node.name, node.id)),
+        ("name", format!("{} (@{})", node.name, node.id)),
         ("role", word(node.role().as_str_name(), "NODE_ROLE_")),
         ("health", format!("{}{silent}{cause}", health(node))),
         ("not fenced yet", node.fencing_held_back.clone()),
