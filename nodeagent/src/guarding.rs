@@ -142,7 +142,7 @@ impl Guarding {
     }
 
     /// Ticks, looks after the guard, and returns the content of the slot if that changed. Needed at least every 100
-    /// ms.
+    /// ms, or every 400 ms while `is_idle`.
     pub fn look(&mut self) -> Option<GuardSays> {
         let alive = self.link.tick();
         self.carry_out_pending();
@@ -159,6 +159,11 @@ impl Guarding {
         }
         self.said = Some(says);
         self.said
+    }
+
+    /// Whether the guard was well at the last look, and nothing is expected from it soon.
+    pub fn is_idle(&self) -> bool {
+        self.said.is_some_and(|says| says.alive) && self.pending.is_empty() && self.link.slot().is_idle()
     }
 
     pub fn deadline(&mut self, incarnation: Incarnation, at: Option<Moment>) {

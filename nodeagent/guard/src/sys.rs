@@ -28,6 +28,7 @@ pub const SIGQUIT: c_int = 3;
 pub const SIGUSR1: c_int = 10;
 pub const SIGUSR2: c_int = 12;
 pub const SIGTERM: c_int = 15;
+pub const SIGURG: c_int = rustix::process::Signal::URG.as_raw();
 const SIG_DFL: usize = 0;
 const SIGCHLD: u64 = 17;
 
@@ -88,6 +89,7 @@ pub unsafe fn fork_into(flags: u64, cgroup: Option<BorrowedFd<'_>>) -> io::Resul
         0 => {
             // A child of the guard has no watchdog to stop, and must end by this signal as usual.
             on_signal(SIGTERM, SIG_DFL);
+            on_signal(SIGURG, SIG_DFL);
             Ok(Fork::Child)
         }
         // SAFETY: the kernel stored a fresh descriptor owned by nobody else.

@@ -27,6 +27,12 @@ const TRY_AGAIN: Duration = Duration::from_millis(200);
 const ANNOUNCE_AGAIN: Duration = Duration::from_secs(1);
 
 impl Containers {
+    /// Returns the incarnation that the guard knows and has not latched.
+    pub fn open_incarnation(&self) -> Option<Incarnation> {
+        let says = self.link.says();
+        (says.incarnation != Incarnation(0) && !says.latched).then_some(says.incarnation)
+    }
+
     pub fn can_pause(&self) -> bool {
         self.link.slot().can_pause()
     }
@@ -53,7 +59,7 @@ impl Containers {
             let _thawing = self.thawing.lock().unwrap_or_else(PoisonError::into_inner);
             // A later incarnation may have started containers while this thread waited.
             match if slot.may_start(incarnation.0) { self.kill_all_but(spared) } else { return } {
-                Ok(()) => slot.want_thaw(incarnation.0),
+                Ok(()) => self.link.want_thaw(incarnation),
                 Err(error) => {
                     tracing::warn!(
                         error = chain(&error),

@@ -74,6 +74,18 @@ impl GuardLink {
         let milliseconds = |span: Span| u32::try_from(span.as_millis()).unwrap_or(u32::MAX);
         let terms = Terms { lease_ms: milliseconds(lease), kill_ms: milliseconds(kill) };
         self.slot.want_terms(terms, milliseconds(margin));
+        self.wake();
+    }
+
+    /// Lets `incarnation` run the containers of policy `pause`.
+    pub fn want_thaw(&self, incarnation: Incarnation) {
+        self.slot.want_thaw(incarnation.0);
+        self.wake();
+    }
+
+    /// Ends the sleep of an idle guard. Older guards ignore the signal, and need none.
+    fn wake(&self) {
+        self.signal(Signal::URG);
     }
 
     /// Latches `incarnation`, and opens it first if needed.
@@ -81,7 +93,7 @@ impl GuardLink {
         match self.slot.open_incarnation(incarnation.0) {
             // It is older than the newest: it ended long ago, and its entry was used again.
             Err(SlotError::Reused { .. }) => Ok(()),
-            other => other.and_then(|()| self.slot.latch(incarnation.0)),
+            other => other.and_then(|()| self.slot.latch(incarnation.0)).map(|()| self.wake()),
         }
     }
 

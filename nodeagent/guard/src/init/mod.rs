@@ -39,7 +39,10 @@ const INHERIT_NS: u64 = 2_000_000_000;
 /// Time for a helper in a container's group, such as its console, to write the last output before it is killed.
 const FAREWELL_NS: u64 = 200_000_000;
 /// Interval at which orphans are reaped and latches noticed when nothing else happens.
-const IDLE_MS: i64 = 200;
+const LOOK_MS: i64 = 200;
+/// The same once such an interval has passed without an event, while nothing starts and the slot is idle. It is shorter
+/// than every lease, so a freeze that becomes due meanwhile is seen in time.
+const IDLE_MS: i64 = 1_000;
 /// Interval of looks at a killed group until it is empty.
 const BUSY_MS: i64 = 5;
 
@@ -84,6 +87,7 @@ pub(crate) fn live(birth: Birth, slot: &Slot) -> ! {
         listener: Some(birth.listener),
         groups: birth.groups,
         overdue_since: None,
+        was_quiet: false,
         connections: BTreeMap::new(),
         entries: BTreeMap::new(),
         orphans: VecDeque::new(),
@@ -107,6 +111,8 @@ struct Init<'a> {
     groups: Groups,
     /// Since when this init has seen that the guard is late with a freeze.
     overdue_since: Option<u64>,
+    /// The last wait ended without an event.
+    was_quiet: bool,
     connections: BTreeMap<u64, Connection>,
     entries: BTreeMap<u64, Entry>,
     orphans: VecDeque<(i32, i32)>,
@@ -143,7 +149,9 @@ impl Init<'_> {
             let out = if connection.output.is_empty() { PollFlags::empty() } else { PollFlags::OUT };
             set.push(PollFd::new(&connection.stream, PollFlags::IN | out));
         }
-        let mut timeout_ms = self.until_freeze_ms().min(IDLE_MS);
+        let is_starting = self.entries.values().any(|entry| entry.task.state == TaskState::Starting);
+        let is_idle = self.was_quiet && !is_starting && self.slot.is_idle();
+        let mut timeout_ms = self.until_freeze_ms().min(if is_idle { IDLE_MS } else { LOOK_MS });
         for entry in self.entries.values() {
             match (&entry.pidfd, entry.ended) {
                 (Some(pidfd), None) => set.push(PollFd::new(pidfd, PollFlags::IN)),
@@ -152,7 +160,8 @@ impl Init<'_> {
             }
             set.extend(entry.failure.iter().map(|pipe| PollFd::new(pipe, PollFlags::IN)));
         }
-        let _ = poll(&mut set, Some(&Timespec { tv_sec: 0, tv_nsec: timeout_ms * 1_000_000 }));
+        let timeout = Timespec { tv_sec: timeout_ms / 1_000, tv_nsec: timeout_ms % 1_000 * 1_000_000 };
+        self.was_quiet = poll(&mut set, Some(&timeout)) == Ok(0);
     }
 
     fn number(&mut self) -> u64 {

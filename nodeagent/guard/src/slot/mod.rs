@@ -9,7 +9,7 @@
 //! | 0 | magic | guard | "QRTGUARD" |
 //! | 1 | version | guard | 1 |
 //! | 2 | guard pid | guard | |
-//! | 3 | guard tick | guard | boot time in ns, at least every 20 ms |
+//! | 3 | guard tick | guard | boot time in ns, at least every 20 ms unless word 22 excuses it |
 //! | 4 | facts | guard | bits, see `facts` |
 //! | 5 | terms in force | guard | lease ms << 32, K ms |
 //! | 6 | lateness | guard | the latest it ever woke after a deadline or tick, ns |
@@ -21,6 +21,8 @@
 //! | 12 | highest opened | agent | no incarnation at or below it is ever opened again |
 //! | 13 | re-execution wanted | agent | counts up |
 //! | 14 | re-execution done | guard | follows word 13; the high bit says that the self-test refused |
+//! | 21 | idling allowed | agent | a copy of word 9, from agents that read word 22 and send SIGURG after a request |
+//! | 22 | excused until | guard | boot time in ns up to which an idle guard leaves out ticks |
 //!
 //! Words 15 to 20 are described in `pause`. From word 64 on eight entries of 16 words, one per incarnation: see `entry`.
 
@@ -48,6 +50,10 @@ pub const SLOT_VERSION: u64 = 1;
 /// waits for the disk.
 pub const ENTRIES: usize = 8;
 
+/// Time before a deadline from which guard and agent look at full pace. It exceeds the longest sleep of either plus the
+/// silence that marks a stopped guard, so idling never delays what is due at a deadline.
+const ALERT_NS: u64 = 750_000_000;
+
 const MAGIC: u64 = u64::from_be_bytes(*b"QRTGUARD");
 const ENTRY_BASE: usize = 64;
 const ENTRY_WORDS: usize = 16;
@@ -69,6 +75,8 @@ mod header {
     pub const HIGHEST: usize = 12;
     pub const REEXEC_WANTED: usize = 13;
     pub const REEXEC_DONE: usize = 14;
+    pub const IDLING_ALLOWED: usize = 21;
+    pub const EXCUSED_UNTIL: usize = 22;
 }
 
 /// Words of one entry. Where there is one word per policy, the policy's number is added.
@@ -201,10 +209,30 @@ impl Slot {
 
     // ---- the agent's side ----
 
-    /// Shows that the agent lives. Needed at least every 100 ms, so that a stopped agent is noticed.
+    /// Shows that the agent lives. Needed more than once a second, or the guard logs its silence.
     pub fn agent_tick(&self) {
         self.write(header::AGENT_PID, u64::from(std::process::id()));
-        self.write(header::AGENT_TICK, boottime_ns());
+        let now = boottime_ns();
+        self.write(header::AGENT_TICK, now);
+        self.write(header::IDLING_ALLOWED, now);
+    }
+
+    /// Whether an incarnation holds a lease that is far from its end, and nothing is asked of the guard.
+    pub fn is_idle(&self) -> bool {
+        let (newest, far) = (self.read(header::HIGHEST), boottime_ns() + ALERT_NS);
+        let is_settled = |it: IncarnationState| match it.incarnation == newest {
+            true => it.latched.is_none() && it.deadline_ns > far && it.namespace == [NamespaceState::Ready; 2],
+            false => it.ended,
+        };
+        let are_pauses_settled = match self.pause_state() {
+            PauseState::Nothing => self.thaw_wanted() != newest || !self.can_pause(),
+            PauseState::Runs { incarnation } => incarnation == newest,
+            PauseState::Frozen { .. } => false,
+        };
+        self.find(newest).is_some()
+            && entries().filter_map(|at| self.entry_state(at)).all(is_settled)
+            && are_pauses_settled
+            && self.terms_wanted().is_none_or(|terms| terms == self.terms_in_force())
     }
 
     /// Makes an entry for `incarnation` and asks for the namespaces of both policies. Nothing can be started in it
@@ -308,9 +336,10 @@ impl Slot {
         self.read(header::FACTS)
     }
 
-    /// Time since the guard's last tick, in ns. Above 200 ms the guard is stopped, starved or dead.
+    /// Time since the guard's last tick, in ns, without the ticks that it leaves out while idle.
+    /// Above 200 ms the guard is stopped, starved or dead.
     pub fn guard_silence_ns(&self) -> u64 {
-        boottime_ns().saturating_sub(self.read(header::GUARD_TICK))
+        boottime_ns().saturating_sub(self.read(header::GUARD_TICK).max(self.read(header::EXCUSED_UNTIL)))
     }
 
     /// Asks the guard to replace itself by its newer binary. `reexec_outcome` tells whether it did.
@@ -339,6 +368,17 @@ impl Slot {
 
     pub(crate) fn guard_tick(&self, now_ns: u64) {
         self.write(header::GUARD_TICK, now_ns);
+        self.excuse_until(0);
+    }
+
+    /// False under an older agent, which takes missing ticks for a stopped guard.
+    pub(crate) fn allows_idling(&self) -> bool {
+        let tick = self.read(header::AGENT_TICK);
+        tick != 0 && tick == self.read(header::IDLING_ALLOWED)
+    }
+
+    pub(crate) fn excuse_until(&self, until_ns: u64) {
+        self.write(header::EXCUSED_UNTIL, until_ns);
     }
 
     pub(crate) fn note_lateness(&self, late_ns: u64) {
@@ -557,6 +597,38 @@ mod tests {
         let fresh = slot.incarnation(100).expect("known");
         assert_eq!((fresh.latched, fresh.ended, fresh.deadline_ns), (None, false, 0));
         assert!(matches!(slot.open_incarnation(3), Err(SlotError::Reused { incarnation: 3, highest: 100 })));
+    }
+
+    #[test]
+    fn only_a_far_deadline_without_requests_is_idle() {
+        let is_idle_after = |change: &dyn Fn(&Slot, usize)| {
+            let (_folder, slot) = slot();
+            slot.guard_begins(facts::PAUSE);
+            assert!(!slot.is_idle(), "a registration is to come");
+            slot.open_incarnation(5).expect("open");
+            slot.set_deadline(5, u64::MAX).expect("set");
+            let at = slot.find(5).expect("entry");
+            (0..2).for_each(|policy| slot.write(at + entry::NAMESPACE + policy, NamespaceState::Ready as u64));
+            change(&slot, at);
+            slot.is_idle()
+        };
+        assert!(is_idle_after(&|_, _| ()));
+        assert!(!is_idle_after(&|slot, at| slot.write(at + entry::DEADLINE, boottime_ns() + ALERT_NS)));
+        assert!(!is_idle_after(&|slot, at| slot.write(at + entry::NAMESPACE, NamespaceState::Lost as u64)));
+        assert!(!is_idle_after(&|slot, _| slot.latch(5).expect("latch")));
+        assert!(!is_idle_after(&|slot, _| slot.open_incarnation(6).expect("open")));
+        assert!(!is_idle_after(&|slot, _| slot.want_thaw(5)));
+        assert!(!is_idle_after(&|slot, _| slot.want_terms(Terms { lease_ms: 60_000, kill_ms: 1 }, 1)));
+    }
+
+    #[test]
+    fn older_agent_gets_every_tick() {
+        let (_folder, slot) = slot();
+        assert!(!slot.allows_idling());
+        slot.agent_tick();
+        assert!(slot.allows_idling());
+        slot.write(header::AGENT_TICK, boottime_ns() + 1);
+        assert!(!slot.allows_idling());
     }
 
     #[test]

@@ -18,6 +18,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use rustix::event::{PollFd, PollFlags, poll};
 use rustix::mm::MlockAllFlags;
 use rustix::process::{PidfdFlags, Signal, WaitOptions};
 use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
@@ -41,6 +42,9 @@ const MILLISECOND: u64 = 1_000_000;
 const PRIORITY: i32 = 50;
 /// Interval of ticks in the slot, and the longest time until a latch or a request is noticed.
 const TICK_NS: u64 = 20 * MILLISECOND;
+/// The same while the slot is idle. It stays below the 200 ms after which an older agent that takes over would find the
+/// guard stopped. The timer of a deadline does not depend on it.
+const IDLE_TICK_NS: u64 = 150 * MILLISECOND;
 /// Time that a guard gives its kills after it stood still beyond K itself, for example with its whole machine.
 /// Everything may die at once then, and that is no reason to reboot.
 const A_KILL_TAKES_NS: u64 = 100 * MILLISECOND;
@@ -65,9 +69,13 @@ extern "C" fn ask_to_end(_: std::ffi::c_int) {
     END.store(true, Ordering::Relaxed);
 }
 
+/// SIGURG only interrupts the sleep. If it comes just before one, the request waits for the next tick.
+extern "C" fn wake(_: std::ffi::c_int) {}
+
 /// Runs the guard in this process, which must have one thread. Returns only if it cannot start.
 pub fn run_guard(config: Config) -> Result<std::convert::Infallible, GuardError> {
     let mut switch = Switch::start(config)?;
+    sys::on_signal(sys::SIGURG, wake as *const () as usize);
     loop {
         if END.load(Ordering::Relaxed) {
             switch.end_in_order();
@@ -314,7 +322,7 @@ impl Switch {
         self.slot.guard_tick(now);
         self.take_terms();
         self.reap();
-        let mut wake_at = now + TICK_NS;
+        let mut wake_at = now + IDLE_TICK_NS;
         for (index, at) in entries().enumerate() {
             wake_at = wake_at.min(self.look_at(index, at));
         }
@@ -325,6 +333,10 @@ impl Switch {
         if self.slot.reexec_asked() {
             self.reexec();
         }
+        if !(self.slot.allows_idling() && self.slot.is_idle()) {
+            return wake_at.min(now + TICK_NS);
+        }
+        self.slot.excuse_until(wake_at.saturating_sub(TICK_NS));
         wake_at
     }
 
@@ -334,8 +346,8 @@ impl Switch {
             it_value: Timespec { tv_sec: (wake_at / 1_000_000_000) as i64, tv_nsec: (wake_at % 1_000_000_000) as i64 },
         };
         if rustix::time::timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &spec).is_ok() {
-            let mut expirations = [0u8; 8];
-            let _ = rustix::io::read(&self.timer, &mut expirations);
+            // Unlike a read, a poll ends with a signal. Setting the timer clears its last expiry.
+            let _ = poll(&mut [PollFd::new(&self.timer, PollFlags::IN)], None);
         }
         self.slot.note_lateness(boottime_ns().saturating_sub(wake_at));
     }
