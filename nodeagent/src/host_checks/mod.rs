@@ -4,6 +4,7 @@
 //! Absent: when the report is sent, and what follows from it.
 
 mod devices;
+mod first_report;
 mod folders;
 mod live;
 mod machine;
@@ -24,6 +25,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use self::first_report::FirstReport;
 use crate::containers::Containers;
 use crate::link::path_health::PathHealth;
 use crate::network;
@@ -57,7 +59,8 @@ impl HostChecks {
         let (watch, watched) = watch::channel(Arc::default());
         let (feature_level, agent_version) = (proto::FEATURE_LEVEL, env!("CARGO_PKG_VERSION").into());
         let nothing = NodeReport { feature_level, agent_version, can_pause: containers.can_pause(), ..abilities };
-        let findings = Findings { report: Arc::new(Mutex::new(nothing)), inputs };
+        let draft = Draft { report: nothing, held: FirstReport::hold(&containers) };
+        let findings = Findings { report: Arc::new(Mutex::new(draft)), inputs };
         let drivers = containers.storages().clone();
         let look: storages::Look = Arc::new(move |storage, areas| {
             let root = containers.newest_root();
@@ -101,6 +104,9 @@ impl HostChecks {
 
     /// Replaces the list of what to watch.
     pub fn watch(&self, watch: Arc<Watch>) {
+        if let Some(held) = &mut self.findings.report.lock().unwrap_or_else(PoisonError::into_inner).held {
+            held.watch(watch.clone());
+        }
         self.watch.send_replace(watch);
     }
 }
@@ -123,17 +129,25 @@ impl MissingSince {
 /// Collects the parts of the report.
 #[derive(Clone)]
 struct Findings {
-    report: Arc<Mutex<NodeReport>>,
+    report: Arc<Mutex<Draft>>,
     inputs: mpsc::UnboundedSender<Input>,
+}
+
+#[derive(Default)]
+struct Draft {
+    report: NodeReport,
+    held: Option<FirstReport>,
 }
 
 impl Findings {
     /// Changes one part and sends the report to the core if that made a difference.
     fn note(&self, change: impl FnOnce(&mut NodeReport)) {
-        let mut report = self.report.lock().unwrap_or_else(PoisonError::into_inner);
+        let Draft { report, held } = &mut *self.report.lock().unwrap_or_else(PoisonError::into_inner);
         let before = report.clone();
-        change(&mut report);
-        if *report != before {
+        change(report);
+        // The check of mounts comes here every second, so the wait needs no timer.
+        let is_released = held.take_if(|held| held.is_due(report)).is_some();
+        if is_released || held.is_none() && *report != before {
             // Sent under the lock, so that reports arrive in the order of the findings.
             let _ = self.inputs.send(Input::Finds(Arc::new(report.clone())));
         }
