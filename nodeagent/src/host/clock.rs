@@ -2,10 +2,12 @@
 //! `CLOCK_BOOTTIME` continues while the machine sleeps, so a lease cannot outlive a suspend.
 
 use std::io;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use cluster::{BootId, Moment, Span};
 use rustix::time::{ClockId, clock_gettime};
+use tokio::time::Instant;
 
 /// Current time of the lease clock.
 pub fn now() -> Moment {
@@ -22,6 +24,14 @@ pub fn wall_unix_ms() -> i64 {
 /// Time to sleep until `at`; zero if that has passed. Timers only wake a task, which then has to read `now` again.
 pub fn until(at: Moment) -> Duration {
     duration(at.since(now()))
+}
+
+/// Returns the next multiple of `every`, counted from a moment that all callers share. Routine checks wait for it, so
+/// that one wake-up serves them all.
+pub fn next_round(every: Duration) -> Instant {
+    static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    let rounds = ORIGIN.elapsed().as_nanos() / every.as_nanos() + 1;
+    *ORIGIN + Duration::from_nanos((rounds * every.as_nanos()) as u64)
 }
 
 pub fn duration(span: Span) -> Duration {

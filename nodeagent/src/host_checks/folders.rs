@@ -9,9 +9,10 @@ use cluster::Name;
 use cluster::agent::Watch;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Findings;
+use crate::host::clock::next_round;
 use crate::host::folders::check;
 
 const EVERY: Duration = Duration::from_secs(2);
@@ -43,7 +44,7 @@ pub async fn attend(mut watch: watch::Receiver<Arc<Watch>>, findings: Findings) 
         findings.note(|report| report.folders = Arc::new(faults));
         tokio::select! {
             changed = watch.changed() => if changed.is_err() { return },
-            () = sleep(EVERY), if !folders.is_empty() => {}
+            () = sleep_until(next_round(EVERY)), if !folders.is_empty() => {}
         }
     }
 }

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::storages::Pace;
 use super::{Findings, MissingSince};
+use crate::host::clock::next_round;
 use crate::network::Fault;
 
 /// Faults of each network and of published ports, and the addresses of this node.
@@ -47,7 +48,7 @@ pub async fn attend(
         }
         let watched = watch.borrow_and_update().clone();
         let (looked, forwarding, addresses) = look(&watched.networks);
-        due = Instant::now() + pace.every;
+        due = next_round(pace.every);
         suspicions.retain(|network, _| looked.contains_key(network));
         let (mut networks, mut lost) = (BTreeMap::new(), BTreeSet::new());
         for (network, Fault { mut why, is_loss }) in looked {

@@ -4,19 +4,19 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::sleep_until;
 
 use super::Findings;
+use crate::host::clock::next_round;
 use crate::link::path_health::PathHealth;
 
 const EVERY: Duration = Duration::from_secs(1);
 
 pub async fn attend(paths: PathHealth, findings: Findings) {
-    let mut tick = interval(EVERY);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        tick.tick().await;
         let found = Arc::new(paths.found(Instant::now()));
+        let every = if found.is_empty() { EVERY * 2 } else { EVERY };
         findings.note(|report| report.paths = found);
+        sleep_until(next_round(every)).await;
     }
 }

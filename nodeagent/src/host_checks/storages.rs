@@ -11,9 +11,10 @@ use cluster::agent::Watch;
 use cluster::{AreaMethod, Name, Revision, Span, Storage, StorageFinding};
 use decide::Input;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, sleep_until};
 
 use super::{Findings, MissingSince};
+use crate::host::clock::next_round;
 use crate::storage::Health;
 
 /// Checks one storage. Gets the known method for private areas there. May block for ever.
@@ -21,14 +22,14 @@ pub type Look = Arc<dyn Fn(&Storage, AreaMethod) -> Health + Send + Sync>;
 
 #[derive(Clone, Copy)]
 pub struct Pace {
-    /// Time from the end of one look to the next.
+    /// Longest time from the end of one look to the next.
     pub every: Duration,
     /// The same after a look that found a fault. Containers are moved because of it, so a second look has to confirm
     /// it.
     pub again: Duration,
     /// Time after which a look counts as hanging.
     pub hangs_after: Duration,
-    /// Precision of these times.
+    /// Interval at which a look that is under way is checked for that.
     pub tick: Duration,
 }
 
@@ -71,9 +72,8 @@ pub async fn attend(mut watch: watch::Receiver<Arc<Watch>>, findings: Findings, 
     let (done, mut looked) = mpsc::unbounded_channel::<Looked>();
     let mut all: BTreeMap<Name, Watched> = BTreeMap::new();
     let mut stalled = BTreeSet::new();
-    let mut tick = interval(pace.tick);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
+        let due = all.values().map(|it| if it.looking.is_some() { Instant::now() + pace.tick } else { it.due }).min();
         tokio::select! {
             changed = watch.changed() => match changed {
                 Ok(()) => follow(&mut all, &watch.borrow_and_update().clone()),
@@ -85,7 +85,7 @@ pub async fn attend(mut watch: watch::Receiver<Arc<Watch>>, findings: Findings, 
                     watched.took(health, pace);
                 }
             }
-            _ = tick.tick() => {}
+            () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
         }
         for watched in all.values_mut() {
             watched.advance(&look, &done, pace);
@@ -158,7 +158,7 @@ impl Watched {
 
     fn took(&mut self, health: Health, pace: Pace) {
         (self.looking, self.has_answered) = (None, true);
-        self.due = Instant::now() + pace.every;
+        self.due = next_round(pace.every);
         let was_usable = self.finding.as_ref().is_some_and(StorageFinding::is_usable);
         let is_sure = self.missing_since.is_over(health.fault.is_none(), pace.again);
         if was_usable && !is_sure {

@@ -11,7 +11,7 @@ use cluster::agent::{Watch, WatchedTemplate};
 use cluster::{Inventory, Name, Revision, Storage, StorageTemplates};
 use proto::wire::{TemplatePlace, TemplatePresence};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, sleep_until};
 
 use super::Findings;
 use super::storages::Pace;
@@ -81,9 +81,8 @@ pub async fn attend(
     let (done, mut looked) = mpsc::unbounded_channel::<Looked>();
     let mut all: BTreeMap<Name, Watched> = BTreeMap::new();
     let mut wanted: Arc<Watch> = Arc::default();
-    let mut tick = interval(pace.tick);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
+        let due = all.values().map(|it| if it.looking.is_some() { Instant::now() + pace.tick } else { it.due }).min();
         tokio::select! {
             changed = watch.changed() => match changed {
                 Ok(()) => {
@@ -99,7 +98,7 @@ pub async fn attend(
                     watched.took(seen, found, pace);
                 }
             }
-            _ = tick.tick() => {}
+            () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
         }
         for watched in all.values_mut() {
             watched.advance(&wanted, &look, &done, pace);

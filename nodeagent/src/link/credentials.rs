@@ -10,6 +10,7 @@ use tls::{Connector, PublicKey, Trust};
 use tokio::sync::{Mutex as Turn, MutexGuard};
 
 use super::{CONNECT_WITHIN, hello};
+use crate::host::clock::next_round;
 use crate::identity::Identity;
 
 /// Interval at which each connection is checked.
@@ -71,7 +72,7 @@ impl Credentials {
     /// moved until the returned value is dropped.
     pub async fn move_on(&self, connector: &Connector, address: &str) -> MutexGuard<'_, ()> {
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep_until(next_round(LOOK)).await;
             if connector.is_behind(address) {
                 return self.turn.lock().await;
             }

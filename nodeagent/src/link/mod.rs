@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 use proto::convert::ConvertError;
 use proto::wire;
 use tls::Connector;
+use tokio::sync::Notify;
+use tokio::task::AbortHandle;
 use tonic::transport::{Channel, Endpoint};
 
 pub use credentials::Credentials;
@@ -80,23 +82,48 @@ pub(crate) fn endpoint(address: &str) -> Result<Endpoint, LinkError> {
 /// Time since which an answer to a heartbeat is missing, by address. The session with the leader learns from this that the
 /// leader has fallen silent, without waiting for its connection to break.
 #[derive(Clone, Default)]
-pub struct HeartbeatAge(Arc<Mutex<BTreeMap<String, Instant>>>);
+pub struct HeartbeatAge {
+    /// Each with the timer that tells `overdue`.
+    owed: Arc<Mutex<BTreeMap<String, (Instant, AbortHandle)>>>,
+    overdue: Arc<Notify>,
+}
 
 impl HeartbeatAge {
+    /// Time for which an answer to a heartbeat may be missing before the other members are asked for the leader.
+    pub const DOUBT_AFTER: Duration = Duration::from_millis(400);
+
     fn owes(&self, address: &str, since: Instant) {
-        self.lock().entry(address.to_owned()).or_insert(since);
+        let overdue = self.overdue.clone();
+        let timer = async move {
+            tokio::time::sleep_until((since + Self::DOUBT_AFTER).into()).await;
+            overdue.notify_waiters();
+        };
+        self.lock().entry(address.to_owned()).or_insert_with(|| (since, tokio::spawn(timer).abort_handle()));
     }
 
     fn answered(&self, address: &str) {
-        self.lock().remove(address);
+        if let Some((_, timer)) = self.lock().remove(address) {
+            timer.abort();
+        }
+    }
+
+    /// Waits until an answer of `address` has been missing for `DOUBT_AFTER`. Answers in time do not wake the caller.
+    pub async fn doubted(&self, address: &str) {
+        loop {
+            let overdue = self.overdue.notified();
+            if self.silence(address) >= Self::DOUBT_AFTER {
+                return;
+            }
+            overdue.await;
+        }
     }
 
     /// How long an answer of `address` has been missing; zero if none is.
     pub(crate) fn silence(&self, address: &str) -> Duration {
-        self.lock().get(address).map_or(Duration::ZERO, Instant::elapsed)
+        self.lock().get(address).map_or(Duration::ZERO, |(since, _)| since.elapsed())
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Instant>> {
-        self.0.lock().expect("nothing panics while it holds the pulse")
+    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, (Instant, AbortHandle)>> {
+        self.owed.lock().expect("nothing panics while it holds the pulse")
     }
 }
