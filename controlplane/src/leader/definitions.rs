@@ -9,9 +9,10 @@ use cluster::{Container, ContainerId, Desired, Name, NodeId, Revision, State};
 use proto::convert::view::definitions;
 use proto::wire::errand_word::Word;
 use proto::wire::{self, errand};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::backups::text_of;
+use super::rounds::Rounds;
 use crate::member::ActiveMember;
 
 /// Interval of looks. It grows with the cluster, because each look covers every container.
@@ -38,11 +39,12 @@ struct Written {
 
 /// Runs until the task is dropped together with the member.
 pub async fn run(active: Arc<ActiveMember>) {
+    let mut rounds = Rounds::new(&active.handle);
     let mut written = Written::default();
     loop {
         let count = active.handle.view().state.as_ref().map_or(0, State::container_count);
-        sleep(EVERY * (1 + count as u32 / CONTAINERS_A_LOOK)).await;
-        let view = active.handle.view();
+        let pause = EVERY * (1 + count as u32 / CONTAINERS_A_LOOK);
+        let view = rounds.next(pause, |state| state.revision() != written.complete).await;
         match view.state.as_ref().filter(|_| view.leads) {
             Some(state) if state.revision() != written.complete => written.update(&active, state).await,
             Some(_) => {}

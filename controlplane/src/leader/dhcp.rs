@@ -13,8 +13,9 @@ use futures_util::future::join_all;
 use proto::wire::errand_word::Word;
 use proto::wire::{self, errand};
 use proto::{Problem, v1};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
+use super::rounds::Rounds;
 use crate::agents::tasks;
 use crate::member::ActiveMember;
 
@@ -36,12 +37,13 @@ type Schedule = BTreeMap<(ContainerId, HardwareAddress), (Instant, Option<String
 
 /// Runs until the task is dropped together with the member.
 pub async fn run(active: Arc<ActiveMember>) {
+    let mut rounds = Rounds::new(&active.handle);
     let mut schedule = Schedule::new();
     loop {
         let count = active.handle.view().state.as_ref().map_or(0, State::container_count);
-        sleep(EVERY * (1 + count as u32 / CONTAINERS_A_LOOK)).await;
-        let view = active.handle.view();
-        match view.state.as_ref().filter(|state| view.leads && state.networks().any(|it| asks_dhcp(state, &it.name))) {
+        let is_used = |state: &State| state.networks().any(|it| asks_dhcp(state, &it.name));
+        let view = rounds.next(EVERY * (1 + count as u32 / CONTAINERS_A_LOOK), is_used).await;
+        match view.state.as_ref().filter(|state| view.leads && is_used(state)) {
             Some(state) => renew_due(&active, state, &mut schedule).await,
             None => schedule.clear(),
         }

@@ -1,5 +1,6 @@
 //! Work that only the leader does beside the replica, because it needs the agents or takes long.
 
+mod rounds;
 pub(crate) mod voter_promotion;
 pub(crate) mod idle_groups;
 pub(crate) mod usage_sampling;

@@ -9,6 +9,7 @@ use cluster::{MemberId, State};
 use replica::{Change, ProposeError, Status};
 use tracing::{debug, info};
 
+use super::rounds::Rounds;
 use crate::member::ActiveMember;
 
 /// Interval between two checks. A change of membership waits for two heartbeats anyway.
@@ -18,9 +19,9 @@ const LAG: u64 = 64;
 
 /// Runs until the task is dropped together with the member.
 pub async fn run(active: Arc<ActiveMember>) {
+    let mut rounds = Rounds::new(&active.handle);
     loop {
-        tokio::time::sleep(LOOK).await;
-        let view = active.handle.view();
+        let view = rounds.next(LOOK, |state| state.members().any(|it| !state.membership().votes(it.id))).await;
         let Some(state) = view.state.as_ref().filter(|_| view.leads) else { continue };
         let Some(change) = wanted(&active, state, &active.handle.status()) else { continue };
         let (Change::AddLearner(member) | Change::Promote(member) | Change::Remove(member)) = change;

@@ -36,14 +36,19 @@ struct Leading {
 /// Runs until the task is dropped together with the member.
 pub async fn run(active: Arc<ActiveMember>) {
     let (mut leading, mut outage) = (Leading::default(), Outage::default());
+    let mut views = active.handle.views();
     loop {
         sleep(LOOK_EVERY).await;
-        let view = active.handle.view();
+        let view = Arc::clone(&views.borrow_and_update());
         let is_used = |it: &&State| !it.notifications().targets.is_empty() || !it.notifications().incidents.is_empty();
         outage.step(&active, &view);
         match view.state.as_ref().filter(|_| view.leads).filter(is_used) {
             Some(state) => leading.step(&active, state).await,
             None => leading = Leading::default(),
+        }
+        let has_timers = view.has_lost_majority || view.leads && view.state.as_ref().is_some_and(|it| is_used(&it));
+        if !has_timers && views.changed().await.is_err() {
+            return;
         }
     }
 }

@@ -55,12 +55,12 @@ impl HeartbeatReader {
         self.due
     }
 
-    /// Takes all waiting heartbeats if they are due. While each round finds some, no wake-up is needed.
+    /// Takes all waiting heartbeats if they are due. While they keep coming, no wake-up is needed.
     pub fn take(&mut self, now: Moment) -> std::vec::Drain<'_, Input> {
         if self.due.is_some_and(|due| due <= now) {
             let mut waiting = self.beats.0.lock().unwrap_or_else(PoisonError::into_inner);
             std::mem::swap(&mut waiting.beats, &mut self.spare);
-            waiting.expected = !self.spare.is_empty();
+            waiting.expected = self.spare.len() > 1;
             self.last = now;
             self.due = waiting.expected.then_some(now + EVERY);
         }
@@ -95,10 +95,13 @@ mod tests {
         assert!(beats.put(beat(1)), "it has to be called");
         pulse.called(start);
         assert_eq!(taken(&mut pulse, start), [1]);
-        let next = pulse.due().expect("it looks again by itself");
-        assert!((2..5).all(|number| !beats.put(beat(number))), "nobody has to call");
+        assert!(pulse.due().is_none() && beats.put(beat(2)), "a single one is no reason to look again");
+        pulse.called(start);
+        let next = pulse.due().expect("it waits for company");
+        assert!((3..5).all(|number| !beats.put(beat(number))), "nobody has to call");
         assert!(taken(&mut pulse, next - Span(1)).is_empty(), "not yet");
         assert_eq!(taken(&mut pulse, next), [2, 3, 4]);
+        assert_eq!(pulse.due(), Some(next + EVERY), "it looks again by itself");
         assert!(taken(&mut pulse, next + EVERY).is_empty() && pulse.due().is_none(), "silence");
         assert!(beats.put(beat(5)));
         pulse.called(next + EVERY);

@@ -52,7 +52,8 @@ pub async fn run(active: Arc<ActiveMember>) {
         }
         // A busy log must not keep this task busy too.
         tokio::time::sleep(STEP_MIN.max(began.elapsed().min(STEP_MAX))).await;
-        let _ = timeout(STEP_MAX, views.changed()).await;
+        let has_timers = view.leads && view.state.as_ref().is_some_and(|state| is_used(&state));
+        let _ = timeout(if has_timers { STEP_MAX } else { Duration::MAX }, views.changed()).await;
     }
 }
 
