@@ -26,8 +26,8 @@ use crate::tasks::{SessionTasks, Tasks};
 
 /// Time from the greeting to the welcome.
 const WELCOME_WITHIN: Duration = Duration::from_millis(1_000);
-/// Time for which an answer to a heartbeat may be missing before the other members are asked.
-const DOUBT_AFTER: Duration = Duration::from_millis(400);
+const DOUBT_AFTER: Duration = HeartbeatAge::DOUBT_AFTER;
+/// Interval of looks at whether a doubt is over.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Pause between rounds of questions while there is no leader. An election takes a few hundred milliseconds, and a
 /// longer pause would delay every failover.
@@ -180,7 +180,15 @@ async fn hold(
     let own = session.address.clone();
     let moved = seeker.credentials.move_on(&seeker.credentials.to_leader, &own);
     tokio::pin!(moved);
+    // Connections to the other members would only exchange keep-alives.
+    seeker.lines().clear();
     let error = loop {
+        let next_look = async {
+            if !in_doubt {
+                seeker.heartbeat_age.doubted(&own).await;
+            }
+            look.tick().await
+        };
         tokio::select! {
             message = session.incoming.message() => match hear(&session.address, message) {
                 Ok(Heard::Core(input)) => drop(inputs.send(*input)),
@@ -209,7 +217,7 @@ async fn hold(
             // The session is opened anew after the heartbeats: they hold the lease.
             _ = &mut moved => return Next::Seek,
             other = &mut others, if in_doubt => return Next::Move(other),
-            _ = look.tick() => in_doubt = seeker.heartbeat_age.silence(&session.address) > DOUBT_AFTER,
+            _ = next_look => in_doubt = seeker.heartbeat_age.silence(&session.address) > DOUBT_AFTER,
         }
     };
     tracing::warn!(member = %session.member, error = %crate::chain(&error), "the connection to the leader has ended");

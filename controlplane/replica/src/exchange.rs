@@ -56,7 +56,8 @@ pub struct Start {
 /// Something that happened outside.
 #[derive(Debug)]
 pub enum Input {
-    /// Comes at least every [`Replica::tick_every`]. `monotonic` is the clock that does not count suspend.
+    /// Comes at least every [`Replica::tick_every`], or at [`Replica::idle_until`].
+    /// `monotonic` is the clock that does not count suspend.
     Tick {
         monotonic: Moment,
         wall: WallTime,

@@ -28,6 +28,8 @@ use crate::message::RaftMessage;
 pub const ELECTION_TICKS: usize = 12;
 /// Raft ticks between a leader's heartbeats.
 pub const HEARTBEAT_TICKS: usize = 4;
+/// Raft ticks without a heartbeat after which a follower needs every tick again.
+const QUIET_TICKS: usize = ELECTION_TICKS - 2;
 /// Maximum size of one append message: large enough for a full disk group, small enough not to delay heartbeats.
 const MESSAGE_BYTES: u64 = 1 << 20;
 /// Maximum number of append messages under way per follower.
@@ -150,6 +152,15 @@ impl Consensus {
 
     pub fn transferring(&self) -> bool {
         self.node.raft.lead_transferee.is_some()
+    }
+
+    /// Returns the number of ticks until a leader's next heartbeat, or until shortly before a follower may campaign.
+    pub fn quiet_ticks(&self) -> usize {
+        match self.role() {
+            Role::Leader if !self.transferring() => HEARTBEAT_TICKS.saturating_sub(self.node.raft.heartbeat_elapsed()),
+            Role::Follower if self.leader().is_some() => QUIET_TICKS.saturating_sub(self.node.raft.election_elapsed),
+            _ => 0,
+        }
     }
 
     pub fn tick(&mut self) {

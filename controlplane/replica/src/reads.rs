@@ -44,6 +44,10 @@ impl Reads {
         !self.waiting.is_empty()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.rounds.is_empty()
+    }
+
     pub fn flush(&mut self, consensus: &mut Consensus, now: Moment) {
         if self.waiting.is_empty() || consensus.leader().is_none() {
             return;

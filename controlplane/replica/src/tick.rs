@@ -84,6 +84,22 @@ impl Replica {
         }
     }
 
+    /// Returns when the next `Tick` is needed, if nothing is under way and ticks may be left out. Ask again after every turn.
+    /// An input that comes before needs a `Tick` first, or Raft would count the time before it as time after it.
+    /// The time without ticks counts towards a stall *(a2)*, and is less than half of one.
+    pub fn idle_until(&self) -> Option<Moment> {
+        // A tick has sent this hash, so the duties have seen the last entry.
+        let is_settled = self.clock.gossiped.1.0 == self.consensus.tail().last().index && self.writing.is_empty();
+        let has_requests = !self.reads.is_empty() || self.changing.is_some() || self.transfer.is_some();
+        if !is_settled || has_requests || self.clock.stalled || self.halted {
+            return None;
+        }
+        let quiet = self.tick_every() * self.consensus.quiet_ticks() as u64;
+        let until = self.clock.last + quiet.saturating_sub(self.clock.owed);
+        let until = if self.leading { self.leadership.idle_until(until)? } else { until };
+        (until > self.clock.last).then_some(until)
+    }
+
     /// Whether this member has known no leader for longer than elections take: it is cut off from the majority, or there is none.
     pub fn has_lost_majority(&self) -> bool {
         self.consensus.leader().is_none() && self.clock.leaderless >= MAJORITY_LOST_TICKS

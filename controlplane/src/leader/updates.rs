@@ -9,6 +9,7 @@ use cluster::{Command, NodeId, Revision, State, UpdateCommand};
 use proto::wire::errand::What;
 use proto::wire::errand_word::Word;
 
+use super::rounds::Rounds;
 use crate::clock;
 use crate::member::ActiveMember;
 
@@ -20,9 +21,10 @@ const LAG: u64 = 64;
 
 /// Runs until the task is dropped together with the member.
 pub async fn run(active: Arc<ActiveMember>) {
+    let mut rounds = Rounds::new(&active.handle);
     loop {
-        tokio::time::sleep(LOOK).await;
-        let view = active.handle.view();
+        let view =
+            rounds.next(LOOK, |state| state.updates().current.as_ref().is_some_and(|it| it.status.is_active())).await;
         let Some(state) = view.state.as_ref().filter(|_| view.leads) else { continue };
         let command = match next(&active, state) {
             None | Some(Next::Wait(_)) => None,

@@ -16,6 +16,7 @@ use tokio::sync::{mpsc as streams, oneshot, watch};
 use super::admission_check::{AdmissionCheck, Place};
 use super::agent_queue::QueueSender;
 use super::heartbeats::Beats;
+use super::task::FastPath;
 use crate::acting;
 use crate::events::Events;
 
@@ -54,6 +55,8 @@ pub(super) enum Message {
     },
     /// Heartbeats wait in [`Beats`].
     Beats,
+    /// The next turn is due sooner than the replica's thread knows.
+    Wake,
     CloseLink {
         link: Link,
     },
@@ -129,6 +132,7 @@ pub struct Handle {
     pub planner_has_failed: Arc<AtomicBool>,
     pub loads: crate::usage_history::Loads,
     messages: mpsc::Sender<Message>,
+    pub(super) fast_path: FastPath,
     waiting: Arc<AtomicUsize>,
     view: watch::Receiver<Arc<View>>,
     status: watch::Receiver<Arc<Status>>,
@@ -149,6 +153,7 @@ cluster::shareable!(Handle {
     planner_has_failed,
     loads,
     messages,
+    fast_path,
     waiting,
     view,
     status,
@@ -268,6 +273,7 @@ impl Handle {
             planner_has_failed: Arc::default(),
             loads: Default::default(),
             messages,
+            fast_path: FastPath::default(),
             waiting,
             view,
             status,
@@ -486,6 +492,7 @@ impl Handle {
 
     /// Sends a message. If the thread has ended, the reply channel inside is dropped, and the caller notices that.
     fn post(&self, message: Message) {
+        let Some(message) = self.fast_path.offer(message) else { return };
         self.waiting.fetch_add(1, Ordering::Relaxed);
         if self.messages.send(message).is_err() {
             self.waiting.fetch_sub(1, Ordering::Relaxed);

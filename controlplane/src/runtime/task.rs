@@ -1,11 +1,14 @@
 //! The thread that owns the replica. It takes all waiting messages, lets the replica speak once, and carries out its
 //! orders in their order. It decides nothing and does nothing that could wait for long. When it ends, this member no
 //! longer takes part in the cluster.
+//!
+//! While the replica is idle the thread sleeps through ticks, and the thread that receives a heartbeat takes that turn
+//! itself. Handing it over and back would cost two more wake-ups.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -33,7 +36,7 @@ use crate::events::{Batch, Events, KEPT};
 /// Maximum number of messages taken before the replica speaks: enough for a full group of writes, few enough that no
 /// tick is late.
 const BATCH: usize = 8_192;
-/// Maximum age of the published `Status` while nothing important changes.
+/// Age of the published `Status` at which a turn replaces it, although nothing important has changed.
 const STATUS_EVERY: Duration = Duration::from_millis(100);
 
 /// Everything that a member needs to start.
@@ -116,9 +119,8 @@ impl Runtime {
             handle.loads.clone(),
         );
 
-        let mut task = Task {
+        let task = Task {
             replica,
-            inbox,
             waiting,
             disk,
             disk_error,
@@ -133,6 +135,9 @@ impl Runtime {
             has_lost_majority,
             status_at: Instant::now(),
             next_tick: Moment::default(),
+            idle_until: None,
+            sleeps_until: Moment::default(),
+            over: None,
             tickets: HashMap::new(),
             last_ticket: 0,
             links: HashMap::new(),
@@ -141,11 +146,13 @@ impl Runtime {
             syncing: None,
             gathered: Vec::new(),
         };
+        let (disk, task) = (task.disk.clone(), Arc::new(Mutex::new(task)));
+        handle.fast_path.0.get_or_init(|| Arc::downgrade(&task));
         let (end, ended) = oneshot::channel();
         let run = move || {
-            let reason = task.run();
-            let _ = task.disk.send(disk::Job::Close);
-            drop(task);
+            let reason = run(&task, inbox);
+            let _ = disk.send(disk::Job::Close);
+            drop((disk, task));
             // If the store could not be closed, the next start checks it.
             let _ = disk_thread.join();
             let _ = end.send(reason);
@@ -165,9 +172,57 @@ impl Runtime {
     }
 }
 
+/// Lets other threads take a turn of an idle replica.
+#[derive(Clone, Default)]
+pub(super) struct FastPath(Arc<OnceLock<Weak<Mutex<Task>>>>);
+
+impl FastPath {
+    /// Takes the turn for a heartbeat if the replica is idle and no other message waits. Never blocks. Returns what
+    /// the replica's thread must still be sent.
+    pub fn offer(&self, message: Message) -> Option<Message> {
+        let from_peer = match &message {
+            Message::Beats => false,
+            Message::Fact(Input::Peer { message: PeerMessage::Raft(it), .. })
+                if it.is_heartbeat() || it.is_heartbeat_answer() =>
+            {
+                true
+            }
+            _ => return Some(message),
+        };
+        let Some(task) = self.0.get().and_then(Weak::upgrade) else { return Some(message) };
+        let Ok(mut task) = task.try_lock() else { return Some(message) };
+        let is_idle = task.idle_until.is_some_and(|until| clock::lease_clock() < until);
+        if !is_idle || task.waiting.compare_exchange(0, 1, Ordering::Relaxed, Ordering::Relaxed).is_err() {
+            return Some(message);
+        }
+        task.over = task.turn(std::iter::once(message)).err();
+        if from_peer {
+            // The state is known to be fresh, and the next turn may be far.
+            task.publish_status();
+        }
+        (task.over.is_some() || task.due() < task.sleeps_until).then_some(Message::Wake)
+    }
+}
+
+/// Takes turns until the member ends.
+fn run(task: &Mutex<Task>, inbox: Receiver<Message>) -> Ended {
+    let mut first = None;
+    loop {
+        let Ok(mut task) = task.lock() else { return Ended::Panicked };
+        let batch = first.into_iter().chain(inbox.try_iter()).take(BATCH);
+        if let Some(Over(reason)) = task.over.take().or_else(|| task.turn(batch).err()) {
+            return reason;
+        }
+        task.sleeps_until = task.due();
+        let Span(nanos) = task.sleeps_until.since(clock::lease_clock());
+        drop(task);
+        // The task holds a sender, so the only error is the timeout.
+        first = inbox.recv_timeout(Duration::from_nanos(nanos)).ok();
+    }
+}
+
 struct Task {
     replica: Replica,
-    inbox: Receiver<Message>,
     waiting: Arc<AtomicUsize>,
     disk: Sender<disk::Job>,
     disk_error: Receiver<StoreError>,
@@ -182,6 +237,12 @@ struct Task {
     has_lost_majority: watch::Sender<bool>,
     status_at: Instant,
     next_tick: Moment,
+    /// Takes the place of `next_tick` while the replica is idle.
+    idle_until: Option<Moment>,
+    /// When the replica's thread wakes without a message.
+    sleeps_until: Moment,
+    /// The end, if a turn of another thread has met it.
+    over: Option<Over>,
     tickets: HashMap<Ticket, Waiting>,
     last_ticket: u64,
     links: HashMap<Link, Out>,
@@ -208,16 +269,15 @@ enum Out {
 struct Over(Ended);
 
 impl Task {
-    fn run(&mut self) -> Ended {
-        loop {
-            if let Err(Over(reason)) = self.turn() {
-                return reason;
-            }
-        }
+    /// Returns when the next turn is due without a message.
+    fn due(&self) -> Moment {
+        let tick = self.idle_until.unwrap_or(self.next_tick);
+        [self.beats.due(), self.notices.due()].into_iter().flatten().fold(tick, Moment::min)
     }
 
-    fn turn(&mut self) -> Result<(), Over> {
-        self.take_in()?;
+    fn turn(&mut self, messages: impl Iterator<Item = Message>) -> Result<(), Over> {
+        self.catch_up();
+        self.take_in(messages)?;
         let now = clock::lease_clock();
         let ticks = now >= self.next_tick;
         // The majority does not need this disk, so the log continues at each tick even while the disk stalls.
@@ -227,9 +287,7 @@ impl Task {
             }
         }
         if ticks {
-            let (now, monotonic) = clock::lease_and_monotonic();
-            self.replica.handle(now, Input::Tick { monotonic, wall: clock::wall() });
-            self.next_tick = now + self.replica.tick_every();
+            self.tick();
         }
         let effects = self.replica.turn(now);
         self.publish(&effects);
@@ -237,23 +295,31 @@ impl Task {
         while let Some(notice) = self.notices.take_due(now) {
             self.send(notice.to, PeerMessage::Raft(notice));
         }
-        Ok(())
-    }
-
-    /// Waits for a message or the next tick, then takes all messages that are there.
-    fn take_in(&mut self) -> Result<(), Over> {
         for fact in std::mem::take(&mut self.overdue) {
             self.replica.handle(clock::lease_clock(), fact);
         }
-        let wake = [self.beats.due(), self.notices.due()].into_iter().flatten().fold(self.next_tick, Moment::min);
-        let Span(nanos) = wake.since(clock::lease_clock());
-        match self.inbox.recv_timeout(Duration::from_nanos(nanos)) {
-            Ok(message) => self.read(message)?,
-            Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => return Err(Over(Ended::Stopped)),
+        self.idle_until = self.replica.idle_until();
+        Ok(())
+    }
+
+    /// Tells an idle replica of the ticks that were left out.
+    fn catch_up(&mut self) {
+        let Some(until) = self.idle_until.take() else { return };
+        self.next_tick = self.next_tick.min(until);
+        // A leader that is late reads the answers of its followers first, or it might step down for want of them.
+        if !self.replica.is_leader() || (self.next_tick..until).contains(&clock::lease_clock()) {
+            self.tick();
         }
-        for _ in 1..BATCH {
-            let Ok(message) = self.inbox.try_recv() else { break };
+    }
+
+    fn tick(&mut self) {
+        let (now, monotonic) = clock::lease_and_monotonic();
+        self.replica.handle(now, Input::Tick { monotonic, wall: clock::wall() });
+        self.next_tick = now + self.replica.tick_every();
+    }
+
+    fn take_in(&mut self, messages: impl Iterator<Item = Message>) -> Result<(), Over> {
+        for message in messages {
             self.read(message)?;
         }
         let now = clock::lease_clock();
@@ -307,6 +373,7 @@ impl Task {
                 self.beats.called(clock::lease_clock());
                 return Ok(());
             }
+            Message::Wake => return Ok(()),
             Message::Durable { reply } => {
                 // The caller may be gone.
                 let _ = reply.send(self.replica.status().durable);
@@ -347,9 +414,13 @@ impl Task {
             self.has_lost_majority.send_replace(!before.has_lost_majority);
         }
         if changed || self.status_at.elapsed() >= STATUS_EVERY {
-            self.status.send_replace(Arc::new(self.replica.status()));
-            self.status_at = Instant::now();
+            self.publish_status();
         }
+    }
+
+    fn publish_status(&mut self) {
+        self.status.send_replace(Arc::new(self.replica.status()));
+        self.status_at = Instant::now();
     }
 
     fn carry_out(&mut self, effects: Vec<Effect>) -> Result<(), Over> {

@@ -49,6 +49,10 @@ const HEARTBEAT_PRIORITY: i32 = 1;
 /// Interval of looks at the guard's slot, while nothing is expected from the guard and while something is.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LOOK_SOON: Duration = Duration::from_millis(4);
+/// Interval of looks on an idle node. Each heartbeat brings a look too, so by default one more falls between two of them.
+const LOOK_IDLE: Duration = Duration::from_millis(320);
+/// Time without news of containers or of the journal after which the node counts as idle.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// Time after a request to the guard in which its answer is looked for at the shorter interval.
 const LOOK_SOON_FOR: Duration = Duration::from_secs(1);
 /// Interval at which firewall rules and bridges that others have removed are restored. Ports may lead nowhere for so
@@ -208,6 +212,7 @@ struct AgentLoop {
     wake: Instant,
     look: Instant,
     look_soon_until: Instant,
+    busy_until: Instant,
     /// Shortest time that was left of a lease when it was renewed.
     least_left: Option<Duration>,
     /// Facts in the slot when the core was last told the fencing class.
@@ -319,6 +324,7 @@ impl AgentLoop {
             wake: now + FIRST_WAKE,
             look: now,
             look_soon_until: now,
+            busy_until: now,
             least_left: None,
             guard_facts,
             farewell: false,
@@ -335,16 +341,15 @@ impl AgentLoop {
         self.look
     }
 
-    /// Looks at the slot if that is due, and tells the core the time.
+    /// Looks at the slot, and tells the core the time if that is due.
     fn take_time(&mut self) {
         let now = Instant::now();
-        if now >= self.look {
-            self.look = now + if now < self.look_soon_until { LOOK_SOON } else { LOOK_EVERY };
-            if let Some(says) = self.guarding.look() {
-                self.take(Input::Guard(says));
-            }
-            self.look_at_class();
+        if let Some(says) = self.guarding.look() {
+            self.tell_core(Input::Guard(says));
         }
+        self.look_at_class();
+        let every = if now >= self.busy_until && self.guarding.is_idle() { LOOK_IDLE } else { LOOK_EVERY };
+        self.look = now + if now < self.look_soon_until { LOOK_SOON } else { every };
         if now >= self.wake {
             // The core replaces this if it wants to wake earlier.
             self.wake = now + Duration::from_secs(3_600);
@@ -353,6 +358,10 @@ impl AgentLoop {
     }
 
     fn take(&mut self, input: Input) {
+        if matches!(input, Input::Happened { .. } | Input::JournalDurable { .. }) {
+            let now = Instant::now();
+            (self.busy_until, self.look) = (now + IDLE_AFTER, self.look.min(now + LOOK_SOON));
+        }
         match input {
             Input::Facts(proven) => return self.take_proven(*proven),
             Input::LeaderConnected { member } => {

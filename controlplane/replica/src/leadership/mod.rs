@@ -209,6 +209,13 @@ impl Leadership {
         self.plan(draft);
     }
 
+    /// Returns when to run the duties again, at the latest at `limit`. `None` while a node is silent or being fenced, or a
+    /// decision is under way. The other duties count in seconds.
+    pub fn idle_until(&self, limit: Moment) -> Option<Moment> {
+        let is_idle = self.settled && self.duties.is_empty() && self.pending_keys.is_empty() && !self.planning.wanted;
+        self.silence.idle_until(limit).filter(|_| is_idle)
+    }
+
     /// Entries were applied: updates plans, agents and duties.
     pub fn applied(&mut self, draft: &mut Draft<'_>, events: &[Event], outcome: &Outcome) {
         for event in events {

@@ -11,6 +11,8 @@ use planted::planted;
 
 use super::{ASK_EVERY, Draft, NodeView, Seen, TRANSITIONS, Transition};
 use crate::message::{NodeAge, PeerMessage};
+use crate::raft::HEARTBEAT_TICKS;
+use crate::tick::raft_tick;
 
 #[derive(Default)]
 pub struct Silence {
@@ -22,7 +24,7 @@ pub struct Silence {
     silent: BTreeMap<NodeId, Silent>,
     /// Keyed by member: whether it started with a log, how long it was up, and when it said so.
     starts: BTreeMap<MemberId, (bool, Span, Moment)>,
-    /// Nodes that are not silent, by the earliest moment at which they can be. No node is checked before.
+    /// Nodes that are not silent, by the earliest moment at which they can be.
     due: BTreeSet<(Moment, NodeId)>,
     /// Keyed by node: which of its entries in `due` counts.
     next: BTreeMap<NodeId, Moment>,
@@ -64,6 +66,11 @@ impl Silence {
             silent.reported.clear();
             silent.majority_age = None;
         }
+    }
+
+    /// Returns the first moment at which a node can be suspect, at the latest `limit`. `None` if one may be already.
+    pub fn idle_until(&self, limit: Moment) -> Option<Moment> {
+        (self.silent.is_empty() && !self.all).then(|| self.due.first().map_or(limit, |(at, _)| limit.min(*at)))
     }
 
     pub fn suspects(&self) -> BTreeSet<NodeId> {
@@ -115,14 +122,16 @@ impl Silence {
     }
 
     /// Finds silent nodes by this member's own acknowledgements. A node that was heard cannot be silent before its
-    /// suspicion time is over, so it is not checked before.
+    /// suspicion time is over, so it is checked only shortly before.
     fn look(&mut self, draft: &mut Draft<'_>, transitions: &mut VecDeque<Transition>) {
         if std::mem::take(&mut self.all) {
             self.due.clear();
             self.next = draft.state.nodes().map(|node| (node.id, draft.now)).collect();
             self.due.extend(self.next.iter().map(|(node, at)| (*at, *node)));
         }
-        let later = self.due.split_off(&(draft.now + Span(1), NodeId(0)));
+        // Looking ahead to the next Raft heartbeat spares an idle leader a wake-up for each healthy node.
+        let ahead = raft_tick(Some(draft.state)) * HEARTBEAT_TICKS as u64;
+        let later = self.due.split_off(&(draft.now + ahead, NodeId(0)));
         let due = std::mem::replace(&mut self.due, later);
         let current = due.into_iter().filter(|(at, node)| self.next.get(node) == Some(at)).map(|(_, node)| node);
         let nodes: BTreeSet<NodeId> = current.chain(self.silent.keys().copied()).collect();

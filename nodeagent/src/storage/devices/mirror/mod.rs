@@ -35,6 +35,8 @@ use crate::storage::error::{Result, StorageError};
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Interval at which reports are repeated.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
+/// Interval at which the thread of a node without mirrors checks whether the agent has ended.
+const UNUSED_EVERY: Duration = Duration::from_secs(30);
 /// Time for which a start waits for its copy, with the log's answer.
 const PROMOTED_WITHIN: Duration = Duration::from_secs(90);
 /// Time for which a removal waits until the copy is detached, and a reader until it is attached.
@@ -177,7 +179,17 @@ impl Mirrors {
         let (mut own, mut reported, mut report_at) = (None, Vec::new(), Instant::now());
         loop {
             let is_idle = self.lock().copies.is_empty();
-            self.until(if is_idle { REPORT_EVERY } else { LOOK_EVERY }, |shared| shared.is_stirred.then_some(()));
+            let is_unused = is_idle && self.lock().orders.as_ref().is_none_or(BTreeMap::is_empty);
+            self.until(
+                if is_unused {
+                    UNUSED_EVERY
+                } else if is_idle {
+                    REPORT_EVERY
+                } else {
+                    LOOK_EVERY
+                },
+                |shared| shared.is_stirred.then_some(()),
+            );
             let has_orders = self.lock().orders.as_ref().is_some_and(|orders| !orders.is_empty());
             if has_orders && (own.is_none() || report_at <= Instant::now()) {
                 let is_still_own = |it: &IpAddr| !it.is_loopback() && UdpSocket::bind((*it, 0)).is_ok();
