@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-const PUBLIC: [&str; 21] = [
+const PUBLIC: [&str; 22] = [
     "common",
     "access",
     "cluster",
@@ -21,18 +21,20 @@ const PUBLIC: [&str; 21] = [
     "manifests",
     "validation",
     "plans",
+    "shutdown",
     "upkeep",
     "backup_targets",
     "backups",
     "notifications",
 ];
-const WIRE: [&str; 12] = [
+const WIRE: [&str; 13] = [
     "model",
     "services",
     "disks",
     "backups",
     "volumes",
     "notifications",
+    "shutdown",
     "upkeep",
     "log",
     "snapshot",

@@ -18,7 +18,8 @@ async function choices() {
   ]);
   const names = (/** @type {{name: string}[]} */ all) => all.map((it) => it.name);
   const shared = storages.toSorted((one, other) => Number(Boolean(one.local)) - Number(Boolean(other.local)));
-  return { template: names(templates), storage: names(shared), network: [...names(networks), ''] };
+  const usual = networks.toSorted((one, other) => Number(other.isDefault) - Number(one.isDefault));
+  return { template: names(templates), storage: names(shared), network: [...names(usual), ''] };
 }
 
 export async function create() {

@@ -189,11 +189,11 @@ export const KINDS = {
     all: () => pages((page) => call('GET /v1/networks', page), (reply) => reply.networks),
     state: (/** @type {Api.Network} */ it) => unlessOn(it.findings.filter((found) => found.fault).length, 'lost', 'usable'),
     columns: { Subnet: (it) => it.subnet, Bridge: (it) => it.bridge, 'Addresses in use': (it) => it.addresses },
-    facts: (it) => [['Role', word(it.role)], ['Gateway', it.gateway], ['Pool', it.pool], ['Members', links('members', it.members)]],
+    facts: (it) => [['Role', word(it.role)], ['Default', it.isDefault && 'for new containers'], ['Gateway', it.gateway], ['Pool', it.pool], ['Members', links('members', it.members)]],
     cards: ({ findings }) => [['Faults', table(['Node', 'Fault'],
       findings.filter((it) => it.fault).slice(0, 50).map((it) => [link('nodes', it.node), it.fault]))]],
     events: ['network-registered', 'network-lost', 'network-back'],
-    spec: ({ registeredRevision, addresses, findings, members, ...given }) => given,
+    spec: ({ registeredRevision, addresses, findings, members, isDefault, ...given }) => given,
   }),
   templates: kind({
     one: 'template',

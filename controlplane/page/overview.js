@@ -5,6 +5,7 @@ import { h } from './dom.js';
 import { lazily, live } from './live.js';
 import { degradedCard, degradedOf, withCopies } from './mirrors.js';
 import { address, badge, card, link, mark, memoryBar, prose, quiet, timeline } from './parts.js';
+import { shutdownActions } from './shutdown.js';
 import { judge } from './verdict.js';
 import { bytes, capital, containerState, count, memberState, nodeState, some } from './words.js';
 /** @import { Cluster } from './live.js' */
@@ -25,6 +26,7 @@ export function overview() {
     const recent = call('GET /v1/events', { last: 10 }).catch(() => undefined);
     const cluster = await picture;
     const { tone, headline, detail, findings } = judge(cluster);
+    const actions = shutdownActions(cluster);
     return [
       h(`section.verdict.${tone}`, {},
         h('header', {}, mark(tone), h('div', {}, h('h1', {}, headline), h('p', {}, detail))),
@@ -32,7 +34,7 @@ export function overview() {
       h('div.columns', {},
         h('div', {}, nodes(cluster), degradedCard(),
           card('Latest events', timeline((await recent)?.events ?? []), h('a.more', { href: '#/events' }, 'All events'))),
-        h('div', {}, nextNodeLoss(cluster, capacity()), nextMemberLoss(cluster))),
+        h('div', {}, nextNodeLoss(cluster, capacity()), nextMemberLoss(cluster), actions && card('The whole cluster', actions))),
     ];
   };
 }

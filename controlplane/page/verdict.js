@@ -2,12 +2,14 @@
 
 import { COPY_ALARM } from './mirrors.js';
 import { address } from './parts.js';
-import { containerState, count, nodeState, sentence, some, span } from './words.js';
+import { capital, containerState, count, nodeState, sentence, some, span } from './words.js';
 /** @import { Cluster } from './live.js' */
 /** @import { Tone } from './words.js' */
 
 /** @typedef {{tone: Tone, title: string, text: string, href?: string}} Finding */
 /** @typedef {{tone: Tone, headline: string, detail: string, findings: Finding[]}} Verdict */
+
+export const SHUTDOWN_ALARM = /^the cluster (is shut|shuts) down/;
 
 /** @type {Tone[]} */
 const WORST_FIRST = ['bad', 'warn', 'busy', 'idle'];
@@ -40,6 +42,8 @@ export function judge(cluster) {
   const lost = cluster.nodes.filter((node) => /SUSPECT|FENCING/.test(node.health) && node.containerCount);
   const worst = findings[0];
   if (cluster.noMajority) return { ...verdict('bad', 'The members have no majority'), detail: `Last known: ${detail}` };
+  const shutdown = status.alarms.map((alarm) => SHUTDOWN_ALARM.exec(alarm)).find(Boolean);
+  if (shutdown) return { ...verdict(shutdown[1] === 'shuts' ? 'busy' : 'idle', capital(shutdown[0])), findings: status.alarms.map(ofAlarm) };
   if (status.alarms.some((alarm) => ofAlarm(alarm).tone === 'bad')) return verdict('bad', 'The cluster needs you');
   if (lost.length) {
     const isFencing = lost.some((node) => node.health === 'NODE_HEALTH_FENCING');
@@ -58,6 +62,7 @@ export function judge(cluster) {
 
 /** @param {string} text @returns {Finding} */
 function ofAlarm(text) {
+  if (SHUTDOWN_ALARM.test(text)) return { tone: 'idle', title: text.split('; ')[0], text: sentence(text.split('; ')[1]) };
   const [, disk, volume] = COPY_ALARM.exec(text) ?? [];
   // The states of the other copies stand in brackets, and have colons of their own.
   const [title, ...rest] = (volume ? text.replace(/ \((.*)\)/, ': $1') : text).split(': ');

@@ -45,6 +45,7 @@ pub fn all(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     let away = state.members().filter(|member| !active.handle.reaches(member.id));
     let away = away.map(|it| (it.name.to_string(), format!("member {} cannot be reached", it.name)));
     alarms.extend(named(AlarmKind::MEMBER_UNREACHABLE, away));
+    alarms.retain(|alarm| !cluster::shutdown::explains(state, alarm.kind));
     alarms.sort_by_key(|alarm| alarm.kind.rank());
     alarms
 }
@@ -100,6 +101,8 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     }));
     let no_room = |gap| format!("there is not enough room for the loss of a node: {gap}");
     alarms.extend(active.handle.gap().map(|gap| AlarmKind::NO_RESERVE.in_general(no_room(gap))));
+    alarms.extend(cluster::shutdown::alarm(state));
+    alarms.retain(|alarm| !cluster::shutdown::explains(state, alarm.kind));
     alarms
 }
 

@@ -9,7 +9,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use controlplane::config::{Config, Layer, LogFormat, OneOrMore};
 use controlplane::identity_file::Admission;
 use controlplane::recovery::{self, Plan};
-use controlplane::server::Server;
+use controlplane::server::{Server, leaving};
 use controlplane::store::Backend;
 use controlplane::telemetry;
 use tokio::signal::unix::{SignalKind, signal};
@@ -254,9 +254,21 @@ fn serve(config: Config) -> anyhow::Result<()> {
         });
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
+        // The unit quorate-leave sends this before the node leaves. Older versions ignore it.
+        let (mut notice, role) = (signal(SignalKind::window_change())?, server.role());
+        tokio::spawn(async move {
+            while notice.recv().await.is_some() {
+                leaving::announce(&role).await;
+            }
+        });
+        let role = server.role();
+        let terminated = async {
+            terminate.recv().await;
+            leaving::stay_while_needed(&role).await;
+        };
         let shutdown = async {
             tokio::select! {
-                _ = terminate.recv() => {}
+                () = terminated => {}
                 _ = interrupt.recv() => {}
             }
         };

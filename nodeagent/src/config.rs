@@ -15,7 +15,7 @@ use crate::host::clock;
 use crate::identity;
 use crate::runtime::check::RuntimeChoice;
 
-const STATE_DIR: &str = "/var/lib/quorate/agent";
+pub const STATE_DIR: &str = "/var/lib/quorate/agent";
 const RUN_DIR: &str = "/run/quorate/agent";
 
 /// All settings that can be given as option, variable or key of the file.

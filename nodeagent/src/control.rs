@@ -18,6 +18,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 const SOCKET: &str = "agent.sock";
 /// File that exists from the moment at which the node has left until the next agent starts.
 const LEFT: &str = "left";
+/// The answer of an agent that should have left by now.
+const HANGS: &str = "hangs";
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 /// Status of the agent.
@@ -68,9 +70,20 @@ pub struct ContainerStatus {
 /// A request to the agent.
 pub enum Request {
     Status(oneshot::Sender<Status>),
-    Leave,
+    /// The answer is the time after which something must be hanging.
+    Leave(oneshot::Sender<Duration>),
     /// Tells the leader. The sender is dropped if there is no leader that understands this.
     ShuttingDown(proto::wire::ShuttingDown, oneshot::Sender<()>),
+    Prospect(oneshot::Sender<Prospect>),
+}
+
+/// Whether a node whose machine goes down can count on a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Prospect {
+    HasLeader,
+    SeeksLeader,
+    /// The leader has let it go, or there is no majority.
+    Leaves,
 }
 
 /// The listening socket. Dropping it removes the file.
@@ -140,10 +153,19 @@ async fn serve(
                 writer.write_all(text.as_bytes()).await?;
             }
             "leave" => {
-                let _ = requests.send(Request::Leave);
-                if left.wait_for(|left| *left).await.is_ok() {
-                    writer.write_all(b"left\n").await?;
-                }
+                let (answer, within) = oneshot::channel();
+                let _ = requests.send(Request::Leave(answer));
+                let hangs = async {
+                    match within.await {
+                        Ok(within) => tokio::time::sleep(within).await,
+                        Err(_) => std::future::pending().await,
+                    }
+                };
+                let answer = tokio::select! {
+                    has_left = left.wait_for(|left| *left) => if has_left.is_ok() { "left" } else { "" },
+                    () = hangs => HANGS,
+                };
+                writer.write_all(format!("{answer}\n").as_bytes()).await?;
                 return Ok(());
             }
             other => writer.write_all(format!("error: unknown request {other:?}\n").as_bytes()).await?,
@@ -152,13 +174,11 @@ async fn serve(
     Ok(())
 }
 
-/// Reads `shutdown WITHIN BACK_WITHIN`, both in milliseconds.
-fn shutdown(line: &str) -> Option<(Duration, proto::wire::ShuttingDown)> {
-    let (within, back_within) = line.strip_prefix("shutdown ")?.split_once(' ')?;
-    Some((
-        Duration::from_millis(within.parse().ok()?),
-        proto::wire::ShuttingDown { back_within_ms: back_within.parse().ok()? },
-    ))
+/// Reads `shutdown WITHIN BACK_WITHIN [DRAIN_WITHIN]`, all in milliseconds.
+fn shutdown(line: &str) -> Option<(Duration, wire::ShuttingDown)> {
+    let mut times = line.strip_prefix("shutdown ")?.split(' ').map(|time| time.parse::<u64>().ok());
+    let (within, back_within_ms, drain_within_ms) = (times.next()??, times.next()??, times.next().unwrap_or(Some(0))?);
+    Some((Duration::from_millis(within), wire::ShuttingDown { back_within_ms, drain_within_ms, at_once: false }))
 }
 
 /// Asks the agent of `run_dir` for its status. Fails with `NotFound` or `ConnectionRefused` if none runs.
@@ -169,28 +189,38 @@ pub fn status(run_dir: &Path) -> io::Result<Status> {
 /// Makes that agent leave and returns when it has, also if it had left already. Fails if the agent ended without
 /// leaving, because its containers may still run.
 pub fn leave(run_dir: &Path, within: Duration) -> io::Result<()> {
-    let answer = ask(run_dir, "leave", Some(within));
-    if run_dir.join(LEFT).exists() {
-        return Ok(());
-    }
-    match answer?.trim() {
-        "left" => Ok(()),
-        other => Err(io::Error::other(format!("the agent ended without having left {other}"))),
-    }
+    ask_to_leave(run_dir, &["leave"], within)
 }
 
-/// As [`leave`], but tells the leader first, which has two thirds of the time to drain the node. With `back_within` the
-/// containers wait that long for the node instead.
-pub fn shut_down(run_dir: &Path, within: Duration, back_within: Option<Duration>) -> io::Result<()> {
-    let request = format!("shutdown {} {}", (within / 3 * 2).as_millis(), back_within.unwrap_or_default().as_millis());
-    let answer = ask(run_dir, &request, Some(within));
-    if run_dir.join(LEFT).exists() {
-        return Ok(());
-    }
-    match answer?.trim() {
-        "left" => Ok(()),
-        // An agent from before an upgrade does not know this request.
-        _ => leave(run_dir, within),
+/// As [`leave`], but tells the leader first, and waits two thirds of the time for its word. It drains the node, for at
+/// most `drain_within`. With `back_within` the containers wait that long for the node instead.
+pub fn shut_down(
+    run_dir: &Path,
+    within: Duration,
+    drain_within: Option<Duration>,
+    back_within: Option<Duration>,
+) -> io::Result<()> {
+    let (word, back) = ((within / 3 * 2).as_millis(), back_within.unwrap_or_default().as_millis());
+    let drain = drain_within.map_or(word, |it| it.as_millis().min(word));
+    ask_to_leave(
+        run_dir,
+        &[&format!("shutdown {word} {back} {drain}"), &format!("shutdown {drain} {back}"), "leave"],
+        within,
+    )
+}
+
+/// Sends the first of `requests` that the agent knows. It may be one from before an upgrade.
+fn ask_to_leave(run_dir: &Path, requests: &[&str], within: Duration) -> io::Result<()> {
+    let mut answers = requests.iter().map(|request| ask(run_dir, request, Some(within)));
+    let answer = answers.find(|answer| !answer.as_ref().is_ok_and(|it| it.starts_with("error:")));
+    let late = || io::Error::other("the node has not left in time; `quorate-agent status` shows what still runs");
+    match answer.unwrap_or(Ok(String::new())) {
+        _ if run_dir.join(LEFT).exists() => Ok(()),
+        Ok(answer) if answer.trim() == "left" => Ok(()),
+        Ok(answer) if answer.trim() == HANGS => Err(late()),
+        Ok(_) => Err(io::Error::other("the agent ended without having left")),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(late()),
+        Err(error) => Err(error),
     }
 }
 
@@ -218,8 +248,9 @@ const LOOK: Duration = Duration::from_millis(250);
 /// election and a new connection take less.
 const LEADERLESS_MAX: u32 = 20;
 
-/// Tells the leader that the machine goes down; the agent repeats that to each later one. Returns when the node has left
-/// on the leader's word, has nothing left to move, or has no leader that could move anything.
+/// Tells the leader that the machine goes down; the agent repeats that to each later one. Returns when the node leaves
+/// on the leader's word, or has no leader that could move anything. A node without containers waits too: its last reports
+/// may be under way, and others may need its copies to shut down.
 pub(crate) async fn announce(
     asked: wire::ShuttingDown,
     requests: &mpsc::UnboundedSender<Request>,
@@ -235,12 +266,12 @@ pub(crate) async fn announce(
         if tokio::time::timeout(LOOK, left.changed()).await.is_ok() {
             return;
         }
-        let (answer, status) = oneshot::channel();
-        let _ = requests.send(Request::Status(answer));
-        match status.await {
-            Ok(status) if status.containers.is_empty() && status.busy == 0 => return,
-            Ok(status) => leaderless = if is_told && status.leader.is_some() { 0 } else { leaderless + 1 },
-            Err(_) => return,
+        let (answer, prospect) = oneshot::channel();
+        let _ = requests.send(Request::Prospect(answer));
+        match prospect.await {
+            Ok(Prospect::HasLeader) if is_told => leaderless = 0,
+            Ok(Prospect::HasLeader | Prospect::SeeksLeader) => leaderless += 1,
+            Ok(Prospect::Leaves) | Err(_) => return,
         }
     }
 }
@@ -253,8 +284,9 @@ mod tests {
     async fn leaving_succeeds_without_an_agent_only_if_the_last_one_has_left() {
         let folder = tempfile::tempdir().expect("temporary folder");
         let listen = || Control::listen(folder.path(), mpsc::unbounded_channel().0).expect("it listens");
-        let succeed =
-            || [leave(folder.path(), ANSWER_WITHIN).is_ok(), shut_down(folder.path(), ANSWER_WITHIN, None).is_ok()];
+        let succeed = || {
+            [leave(folder.path(), ANSWER_WITHIN).is_ok(), shut_down(folder.path(), ANSWER_WITHIN, None, None).is_ok()]
+        };
         assert_eq!(succeed(), [false; 2], "no agent has run here");
         listen().say_left().await;
         assert_eq!(succeed(), [true; 2]);

@@ -64,6 +64,16 @@ enum Order {
         #[arg(long, value_name = "HOST:PORT")]
         member: Vec<String>,
     },
+    /// Accept the disk that is now at the path of a mirror, after the old one was replaced. The copies that it lacks are
+    /// made anew from the other nodes.
+    NewDisk {
+        /// Name of the storage
+        #[arg(value_parser = |name: &str| cluster::Name::new(name))]
+        storage: cluster::Name,
+        /// State folder of the agent, as given to `run`
+        #[arg(long, env = "QUORATE_AGENT_STATE_DIR", value_name = "DIR", default_value = config::STATE_DIR)]
+        state_dir: PathBuf,
+    },
     /// Mount the private area of a container (used by the agent itself)
     #[command(hide = true)]
     Attach { plan: String },
@@ -151,6 +161,9 @@ enum Order {
         /// Longest time that stopping may take
         #[arg(long, default_value_t = 90, value_name = "SECONDS")]
         within: u64,
+        /// Longest time that moving the containers to other nodes may take [default: two thirds of --within]
+        #[arg(long, env = "QUORATE_DRAIN_WITHIN_SECONDS", value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=604_800))]
+        drain_within: Option<u64>,
         /// Treatment of the containers; the unit quorate-leave sets this to drain
         #[arg(long, value_enum, env = "QUORATE_ON_OS_SHUTDOWN", default_value = "leave", value_name = "HOW")]
         containers: OnOsShutdown,
@@ -217,6 +230,14 @@ fn carry_out(order: Order) -> anyhow::Result<()> {
             println!("{}: generation {} -> {generation}; restart the agent", told.name, before.generation);
             Ok(())
         }
+        Order::NewDisk { storage, state_dir } => {
+            let is_known = nodeagent::storage::forget_disk(&state_dir, &storage).context("forget the old disk")?;
+            anyhow::ensure!(is_known, "the agent of {} has used no mirror named {storage}", state_dir.display());
+            println!(
+                "this node takes the disk that is there now; `quoratectl storage show {storage}` shows its copies"
+            );
+            Ok(())
+        }
         Order::Attach { plan } => Ok(attach::run(&serde_json::from_str(&plan)?)?),
         Order::Disk { plan } => Ok(nodeagent::storage::disks::program::run(&serde_json::from_str(&plan)?)?),
         Order::Plug { plan } => plug::run(&serde_json::from_str(&plan)?),
@@ -246,11 +267,14 @@ fn carry_out(order: Order) -> anyhow::Result<()> {
         Order::Manual { folder } => {
             clap_mangen::generate_to(Arguments::command(), folder).context("write the manual pages")
         }
-        Order::Leave { place, within, containers, back_within } => {
+        Order::Leave { place, within, drain_within, containers, back_within } => {
             let (run_dir, within) = (place.run_dir(), Duration::from_secs(within));
+            let drain_within = drain_within.map(Duration::from_secs);
             let left = match containers {
-                OnOsShutdown::Drain => control::shut_down(&run_dir, within, None),
-                OnOsShutdown::Stay => control::shut_down(&run_dir, within, Some(Duration::from_secs(back_within))),
+                OnOsShutdown::Drain => control::shut_down(&run_dir, within, drain_within, None),
+                OnOsShutdown::Stay => {
+                    control::shut_down(&run_dir, within, drain_within, Some(Duration::from_secs(back_within)))
+                }
                 OnOsShutdown::Leave => control::leave(&run_dir, within),
             };
             left.map_err(|error| nobody(error, &run_dir))

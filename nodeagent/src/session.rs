@@ -202,7 +202,8 @@ async fn hold(
                 Some(Order::Seek) => {}
                 Some(Order::Announce(asked, sent)) => {
                     let word = wire::FromAgent { message: Some(from_agent::Message::ShuttingDown(asked)) };
-                    if session.level >= proto::level::DRAINS && session.words.try_send(word).is_ok() {
+                    let level = if asked.at_once { cluster::level::SHUTDOWN } else { proto::level::DRAINS };
+                    if session.level >= level && session.words.try_send(word).is_ok() {
                         let _ = sent.send(());
                     }
                 }

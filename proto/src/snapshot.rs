@@ -62,6 +62,7 @@ fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
         .chain(notification_records(&persistent.notifications))
         .chain(rebalancing.map(|rebalancing| Record::Rebalancing(rebalancing.into())))
         .chain((persistent.site != cluster::Site::default()).then(|| Record::Site((&persistent.site).into())))
+        .chain((persistent.power != cluster::Power::default()).then(|| Record::Power((&persistent.power).into())))
         .chain(persistent.updates.current.iter().map(|update| Record::Update((&**update).into())))
         .chain(persistent.updates.nodes.values().map(|update| Record::NodeUpdate((&**update).into())))
         .chain(persistent.mirrors.values().map(|mirror| Record::Mirror((&**mirror).into())))
@@ -128,6 +129,7 @@ fn header(persistent: &PersistentState) -> wire::SnapshotHeader {
         notifications: _,
         rebalancing: _,
         site: _,
+        power: _,
         updates: _,
         mirrors: _,
         accounts: _,
@@ -324,6 +326,10 @@ impl Reader {
                 let before = std::mem::replace(&mut persistent.site, part("site", Some(it))?);
                 once(Some(before).filter(|it| *it != cluster::Site::default()), "site")
             }
+            Record::Power(it) => {
+                let before = std::mem::replace(&mut persistent.power, part("power", Some(it))?);
+                once(Some(before).filter(|it| *it != cluster::Power::default()), "power")
+            }
             Record::Rebalancing(it) => {
                 let before = std::mem::replace(&mut persistent.rebalancing, part("rebalancing", Some(it))?);
                 once(Some(before).filter(|it| *it != cluster::Rebalancing::default()), "rebalancing")
@@ -419,6 +425,7 @@ impl Reader {
             notifications: Default::default(),
             rebalancing: Default::default(),
             site: Default::default(),
+            power: Default::default(),
             updates: Default::default(),
             mirrors: Default::default(),
             accounts: Default::default(),

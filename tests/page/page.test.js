@@ -212,6 +212,17 @@ test('a node is drained and returned', async () => {
   await page.locator('.named').getByText('standby').waitFor();
 });
 
+test('the cluster is shut down by its plan, and resumed', async () => {
+  await go('');
+  await button('Shut down').click();
+  await page.getByRole('dialog').getByRole('cell', { name: 'web', exact: true }).first().waitFor();
+  await button('Shut the cluster down').click();
+  await page.getByRole('heading', { name: 'The cluster is shut down' }).waitFor({ timeout: 60_000 });
+  await button('Resume').click();
+  await button('Resume the cluster').click();
+  await page.getByRole('heading', { name: 'Everything is well' }).waitFor({ timeout: 60_000 });
+});
+
 test('console, shell and log show what is typed', { skip: !runsSystems && notRun('console of the web page', 'it needs root, crun and busybox') }, async () => {
   await cluster.importSystem();
   await cluster.runSystem('system');

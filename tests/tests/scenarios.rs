@@ -40,6 +40,9 @@ macro_rules! stories {
 }
 
 stories! {
+    node_that_leaves_finishes_a_live_migration "node-that-leaves-finishes-a-live-migration.txt"
+    poweroff_that_costs_the_majority_stops_containers_elsewhere "poweroff-that-costs-the-majority-stops-containers-elsewhere.txt"
+    poweroff_of_all_stops_containers_in_order "poweroff-of-all-stops-containers-in-order.txt"
     node_loses_power "node-loses-power.txt"
     node_and_leader_lose_power_together "node-and-leader-lose-power-together.txt"
     node_is_cut_off_and_comes_back "node-is-cut-off-and-comes-back.txt"

@@ -103,9 +103,9 @@ pub fn recover(state: &State, recovery: &Recovery) -> Result<State, CannotRecove
         disks: persistent.disks.iter().map(|(name, disk)| (name.clone(), Arc::new(raised(disk, jump)))).collect(),
         notifications: persistent.notifications.clone(),
         site: persistent.site.clone(),
-        // Both were planned for nodes as they were then.
+        // These were planned for machines as they were then.
         rebalancing: Default::default(),
-
+        power: Default::default(),
         updates: Default::default(),
         // Snapshots are named by the numbers of runs.
         backups: match persistent.backups.last_run {
@@ -167,7 +167,8 @@ fn in_doubt(mirror: &Mirror, logs: LogsRead, revision: Revision) -> Mirror {
     if logs == LogsRead::Majority {
         return mirror.clone();
     }
-    let doubted = |copy: &MirrorCopy| MirrorCopy { is_current: true, is_blank: false, ..copy.clone() };
+    let doubted =
+        |copy: &MirrorCopy| MirrorCopy { is_current: true, is_blank: false, is_sealed: false, ..copy.clone() };
     let (copies, version) = (mirror.copies.iter().map(doubted).collect(), revision.0);
     Mirror {
         version,

@@ -76,6 +76,7 @@ pub struct PersistentState {
     pub notifications: Notifications,
     pub rebalancing: Rebalancing,
     pub site: crate::Site,
+    pub power: crate::Power,
     pub updates: Updates,
     /// By volume and storage.
     pub mirrors: OrdMap<(VolumeId, Name), Arc<Mirror>>,
@@ -207,6 +208,7 @@ impl State {
             notifications: Notifications::default(),
             rebalancing: Rebalancing::default(),
             site: crate::Site::default(),
+            power: crate::Power::default(),
             updates: Updates::default(),
             mirrors: OrdMap::new(),
             accounts: OrdMap::new(),
@@ -343,6 +345,7 @@ impl State {
         !self.derived.timed.is_empty()
             || !self.derived.failing_back.is_empty()
             || self.mirrors().any(|it| !it.is_whole())
+            || self.is_going_off()
             || self.rebalancing().pass.is_some()
             || self.node_update().is_some_and(|it| it.step == crate::UpdateStep::Returning)
     }

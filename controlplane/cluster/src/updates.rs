@@ -66,6 +66,9 @@ impl Next {
 /// Returns the next step; `None` if no update takes steps.
 pub fn next(state: &State, view: &LeaderView, now: WallTime) -> Option<Next> {
     let update = state.updates().current.as_ref()?;
+    if state.shutdown().is_some_and(|it| it.cause != crate::ShutdownCause::AllNodesLeave) {
+        return update.status.is_active().then(|| Next::Wait("the cluster to resume".to_owned()));
+    }
     let leads = |part: &NodeUpdate| state.node(part.node).is_some_and(|node| Some(&node.name) == view.leader.as_ref());
     let waiting = state.updates().nodes.values().filter(|it| it.step == UpdateStep::Waiting);
     // A node that has failed before comes first, because its containers may be elsewhere.

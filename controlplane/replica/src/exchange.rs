@@ -128,6 +128,10 @@ pub enum Input {
     AgentClosed {
         link: Link,
     },
+    /// The machine of this member goes off. [`Status::may_end`] says when the member may.
+    Leave {
+        action: cluster::PowerAction,
+    },
     Planned {
         plan: Box<Plan>,
     },
@@ -299,6 +303,8 @@ pub struct Status {
     pub transitions: Vec<Transition>,
     /// Leader only: containers that their nodes should have stopped by now.
     pub overdue_stops: Vec<cluster::ContainerId>,
+    /// Its machine goes off, and nobody needs it any longer.
+    pub may_end: bool,
 }
 
 impl Halt {

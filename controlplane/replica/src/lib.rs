@@ -21,6 +21,7 @@ mod membership;
 mod reads;
 mod freshness;
 mod snapshots;
+mod leaving;
 mod tick;
 pub mod recovery;
 
@@ -57,6 +58,7 @@ pub struct Replica {
     machine: Machine,
     leases: Leases,
     leadership: Leadership,
+    leaving: leaving::Leaving,
     proposals: Vec<Proposal>,
     /// Keyed by index: the origin of each entry whose outcome is awaited.
     open: BTreeMap<u64, Origin>,
@@ -112,6 +114,7 @@ impl Replica {
             machine,
             leases,
             leadership: Leadership::default(),
+            leaving: leaving::Leaving::default(),
             proposals: Vec::new(),
             open: BTreeMap::new(),
             reads: Reads::new(config.id, config.started),
@@ -181,6 +184,7 @@ impl Replica {
             nodes: self.leadership.views(self.wall),
             transitions: self.leadership.transitions(),
             overdue_stops: self.leadership.overdue_stops(),
+            may_end: self.may_end(),
         }
     }
 
@@ -220,6 +224,7 @@ impl Replica {
             Input::AgentSaid { link, message } => {
                 self.duty(|leadership, draft| leadership.agent_said(link, message, draft));
             }
+            Input::Leave { action } => self.leave(action),
             Input::AgentClosed { link } => self.leadership.agent_closed(link),
             Input::Planned { plan } => {
                 if self.is_leader() {
@@ -362,6 +367,7 @@ impl Replica {
             return;
         }
         self.forget_hearing();
+        self.leaving.listens_since = self.now;
         self.leading = leads;
         let term = self.consensus.term();
         self.say(Level::Info, if leads { format!("leads term {term}") } else { format!("follows in term {term}") });

@@ -50,6 +50,10 @@ pub enum PeerMessage {
         revision: Revision,
         hash: StateHash,
     },
+    /// To the leader: what the machine of the sender is about to do; `None` if it stays.
+    Leaves {
+        action: Option<cluster::PowerAction>,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,6 +18,7 @@ pub(crate) struct LostLog {
 
 impl Replica {
     pub(crate) fn peer(&mut self, from: MemberId, message: PeerMessage) {
+        self.leaving.heard.insert(from, self.now);
         match message {
             PeerMessage::Raft(message) => self.raft_message(from, *message),
             PeerMessage::Hello { durable } => self.hello(from, durable),
@@ -56,6 +57,7 @@ impl Replica {
                 let of = (node, incarnation, fencing, round);
                 self.leadership.remaining(self.now, from, of, remaining, drift);
             }
+            PeerMessage::Leaves { action } => self.note_member(from, action),
             PeerMessage::StateHash { revision, hash } => {
                 let tail = self.consensus.tail();
                 if let Some(reason) = self.comparison.heard(from, revision, hash, &self.machine, tail) {

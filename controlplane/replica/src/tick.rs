@@ -77,6 +77,7 @@ impl Replica {
         self.listen_to_majority();
         self.duty(Leadership::tick);
         self.move_for_disk();
+        self.tell_leaving();
         let (told_at, told) = self.clock.gossiped;
         let is_news = self.machine.applied() != told.0;
         if self.now.since(told_at) >= if is_news { GOSSIP_EVERY } else { GOSSIP_AGAIN } {
@@ -127,6 +128,7 @@ impl Replica {
     fn stalled(&mut self, gap: Span) {
         self.leases.stalled(self.now, gap);
         self.leadership.stalled();
+        self.leaving.listens_since = self.now;
         self.say(
             Level::Warn,
             format!("this member or its clock stood still for {gap}; no node is suspected for that time"),

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::command::{Command, WorkCommand};
-use cluster::planner::drain_blockers;
-use cluster::{Intent, NodeId, Span, State};
+use cluster::planner::{self, Leave};
+use cluster::{NodeId, Span, State};
 use proto::convert::request;
 use proto::wire::errand_word::Word;
 use proto::wire::{self, errand};
@@ -13,6 +12,7 @@ use proto::{Problem, v1};
 use tonic::Code;
 
 use super::tasks;
+use crate::clock;
 use crate::member::ActiveMember;
 use crate::rpc::gateway::Failure;
 
@@ -38,38 +38,31 @@ pub async fn reboot(active: Arc<ActiveMember>, asked: v1::RebootRequest) -> Resu
     }
 }
 
-/// Drains `node` or keeps its places, as its agent asks, and then tells it to leave. It is also told if that is refused:
-/// a shutdown does not wait. After a change of leader the agent asks the next one.
+/// Notes that `node` leaves, drains it or keeps its places, as its agent asks, and tells it when to go. It is also told if
+/// that is refused: a shutdown does not wait. After a change of leader the agent asks the next one.
 pub async fn shutting_down(active: Arc<ActiveMember>, node: NodeId, asked: wire::ShuttingDown) {
-    let holds = |is: fn(&State, NodeId) -> bool| {
-        let view = active.handle.view();
-        view.leads && view.state.as_ref().is_some_and(|state| is(state, node))
+    let (began, view) = (clock::lease_clock(), active.handle.view());
+    let is_ours = || active.sessions.has(node) && active.handle.view().leads;
+    let millis = |millis: u64| (millis > 0).then_some(Span(millis.saturating_mul(1_000_000)));
+    let leave = match millis(asked.back_within_ms) {
+        _ if asked.at_once => Leave::AtOnce,
+        Some(within) => Leave::Stay { within },
+        None => Leave::Drain,
     };
-    if !holds(|state, node| state.node(node).is_some_and(|node| node.work.reboot_until.is_some())) {
-        let command = match asked.back_within_ms {
-            0 => WorkCommand::DrainForShutdown { node },
-            within => WorkCommand::ExpectReboot { node, within: Span::millis(within) },
-        };
-        let propose = || active.handle.propose(None, Command::Work(command.clone()));
-        let mut outcome = propose().await;
+    for command in view.state.iter().flat_map(|state| planner::begin_leaving(state, node, leave)).collect::<Vec<_>>() {
         // A leader takes no proposals while it hands its leadership over, and that may fail.
-        while outcome.is_err() && active.sessions.has(node) && active.handle.view().leads {
-            tokio::time::sleep(LOOK).await;
-            outcome = propose().await;
-        }
-        let outcome = outcome.map(|applied| applied.outcome);
-        tracing::info!(%node, ?outcome, "a node is being shut down");
-        while active.sessions.has(node) && holds(can_move_more) {
+        while active.handle.propose(None, command.clone()).await.is_err() && is_ours() {
             tokio::time::sleep(LOOK).await;
         }
     }
-    if active.handle.view().leads {
-        active.sessions.ask_to_leave(node);
+    tracing::info!(%node, ?leave, "a node is being shut down");
+    let drain_max = millis(asked.drain_within_ms).unwrap_or(Span(u64::MAX));
+    while is_ours() && !asked.at_once {
+        let (view, waited) = (active.handle.view(), clock::lease_clock().since(began));
+        let may_leave = |it: &State| planner::may_leave(it, node, (waited, drain_max), clock::wall().max(it.clock()));
+        if view.state.as_ref().is_none_or(may_leave) && active.sessions.ask_to_leave(node) {
+            return;
+        }
+        tokio::time::sleep(LOOK).await;
     }
-}
-
-fn can_move_more(state: &State, node: NodeId) -> bool {
-    let drains =
-        state.node(node).is_some_and(|node| node.up().is_some() && matches!(node.intent, Intent::Draining { .. }));
-    drains && state.claim_count(node) > drain_blockers(state, node).len()
 }

@@ -196,6 +196,24 @@ impl ClusterService for ClusterApi {
         self.0.mutate(call, methods::cluster::ABORT_REBALANCE, change).await
     }
 
+    async fn shut_down(&self, call: Request<v1::ShutDownRequest>) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, methods::cluster::SHUT_DOWN, change).await
+    }
+
+    async fn resume(&self, call: Request<v1::ResumeClusterRequest>) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, methods::cluster::RESUME, change).await
+    }
+
+    async fn get_shutdown(
+        &self,
+        call: Request<v1::GetShutdownRequest>,
+    ) -> Result<Response<v1::GetShutdownReply>, Status> {
+        let progress = self.0.look(call, methods::cluster::GET_SHUTDOWN, |_, state, _| {
+            Ok(proto::convert::shutdown::progress(state, crate::clock::wall().max(state.clock())))
+        });
+        progress.await
+    }
+
     async fn get_rebalance(
         &self,
         call: Request<v1::GetRebalanceRequest>,

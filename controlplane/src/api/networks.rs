@@ -24,6 +24,10 @@ impl NetworkService for Networks {
         self.0.mutate(call, methods::network::REMOVE, change).await
     }
 
+    async fn set_default(&self, call: Request<v1::SetDefaultNetworkRequest>) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, methods::network::SET_DEFAULT, change).await
+    }
+
     async fn discover(
         &self,
         call: Request<v1::DiscoverNetworkRequest>,

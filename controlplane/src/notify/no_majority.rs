@@ -31,6 +31,9 @@ impl Outage {
         let Some(state) = view.state.as_ref().filter(|_| view.has_lost_majority && self.lasts.is_none()) else {
             return;
         };
+        if cluster::shutdown::explains(state, AlarmKind::NO_MAJORITY) {
+            return;
+        }
         let (now, own) = (clock::lease_clock(), active.handle.id);
         let has_lasted = now.since(*self.since.get_or_insert(now)) >= AlarmKind::NO_MAJORITY.delay;
         // Members that reach each other leave the report to the first of them.

@@ -55,6 +55,7 @@ macro_rules! reads {
 
 reads! {
     GetSettingsRequest -> GetSettingsReply,
+    GetShutdownRequest -> GetShutdownReply,
     GetRebalanceRequest -> GetRebalanceReply,
     GetUpdateRequest -> GetUpdateReply,
     ListNodesRequest -> ListNodesReply,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cluster::{Incarnation, MemberId, NodeId, Revision, Span, StateHash};
-use proto::convert::ConvertError;
+use proto::convert::{ConvertError, shutdown};
 use proto::wire::{self, peer_message::Message as Wire};
 use record::{Entry, LogPoint, SnapshotMeta};
 use replica::{NodeAge, PeerMessage, RaftMessage, decode_membership};
@@ -45,6 +45,7 @@ pub fn into_wire(message: PeerMessage) -> wire::PeerMessage {
             fencing: Some(point_into_wire(fencing)),
             remaining_ns: remaining.0,
         }),
+        PeerMessage::Leaves { action } => Wire::Leaves(shutdown::write_action(action)),
         PeerMessage::StateHash { revision, hash } => Wire::StateHash(wire::StateHash {
             revision: revision.0,
             hash: Bytes::copy_from_slice(&hash.0.to_be_bytes()),
@@ -92,6 +93,7 @@ pub fn from_wire(from: MemberId, message: wire::PeerMessage) -> Result<PeerMessa
         Wire::StateHash(wire::StateHash { revision, hash }) => {
             PeerMessage::StateHash { revision: Revision(revision), hash: StateHash(wide("state_hash.hash", &hash)?) }
         }
+        Wire::Leaves(action) => PeerMessage::Leaves { action: shutdown::read_action(action)? },
         Wire::Hello(_) => return Err(ConvertError::invalid("hello", "was sent twice")),
         Wire::Refused(refused) => return Err(ConvertError::invalid("", format!("refused: {}", refused.text))),
     })
@@ -267,6 +269,8 @@ mod tests {
                 remaining: Span(6),
             },
             PeerMessage::StateHash { revision: Revision(3), hash: StateHash(u128::MAX - 1) },
+            PeerMessage::Leaves { action: Some(cluster::PowerAction::PowerOff) },
+            PeerMessage::Leaves { action: None },
         ];
         for message in all {
             assert_eq!(from_wire(MemberId(1), into_wire(message.clone())), Ok(message));

@@ -5,6 +5,7 @@
 mod acceptor;
 mod address;
 mod creation;
+pub mod leaving;
 mod ports;
 mod rejoining;
 

@@ -20,6 +20,14 @@ pub enum Network {
         #[command(flatten)]
         plan: Plan,
     },
+    /// Changes whether a network is the default
+    Set {
+        /// Name of the network
+        name: String,
+        /// Give it to new containers that name no network, in place of the earlier default
+        #[arg(long, required = true, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
+        default: bool,
+    },
     /// Shows a network, and what each node reports about it
     Show {
         /// Name of the network
@@ -80,6 +88,9 @@ pub struct Plan {
     /// MTU of the network, in bytes; nodes whose bridge has another one are not used [default: any]
     #[arg(long, value_name = "BYTES")]
     mtu: Option<u32>,
+    /// Give it to new containers that name no network, in place of the earlier default
+    #[arg(long, conflicts_with = "private")]
+    default: bool,
 }
 
 impl Plan {
@@ -106,6 +117,7 @@ impl Plan {
 pub async fn run(session: &Session, command: Network) -> Result<()> {
     match command {
         Network::Add { name, plan } => add(session, &name, plan).await,
+        Network::Set { name, default } => set(session, &name, default).await,
         Network::Show { name, stale } => {
             let request = v1::GetNetworkRequest { network: name.clone(), stale, ..Default::default() };
             let reply = session.client.ask(request).await.with_context(|| format!("show network {name}"))?;
@@ -124,6 +136,24 @@ pub async fn run(session: &Session, command: Network) -> Result<()> {
             session.change(request, &format!("remove network {name}"), &format!("network {name} is removed")).await
         }
     }
+}
+
+async fn set(session: &Session, name: &str, is_default: bool) -> Result<()> {
+    let doing = format!("change network {name}");
+    let mut request = v1::SetDefaultNetworkRequest { request_id: String::new(), network: name.to_owned() };
+    if !is_default {
+        let exists = v1::GetNetworkRequest { network: name.to_owned(), ..Default::default() };
+        session.client.ask(exists).await.context(doing.clone())?;
+        request.network = default_network(session).await?.filter(|other| other != name).unwrap_or_default();
+    }
+    let done = format!("network {name} is {}the default", if is_default { "" } else { "not " });
+    session.change(request, &doing, &done).await
+}
+
+/// Returns the name of the network that new containers get.
+pub async fn default_network(session: &Session) -> Result<Option<String>> {
+    let listed = session.client.ask_all(v1::ListNetworksRequest::default()).await.context("list the networks")?;
+    Ok(listed.networks.into_iter().find(|network| network.is_default).map(|network| network.name))
 }
 
 /// Whether `address` is in the subnet of `network`.
@@ -172,7 +202,7 @@ pub async fn why_no_node_has(session: &Session, name: &str) -> Result<Option<Str
 
 /// A node without the bridge is no error: it takes no containers of this network until the bridge exists.
 async fn add(session: &Session, name: &str, plan: Plan) -> Result<()> {
-    let mut network = plan.network(name);
+    let (is_default, mut network) = (plan.default, plan.network(name));
     let (is_strict, vlan, request_id) = (network.strict, network.vlan, session.client.request_id());
     if network.subnet.is_empty() {
         let request = v1::DiscoverNetworkRequest { bridge: network.bridge.clone(), vlan };
@@ -192,6 +222,10 @@ async fn add(session: &Session, name: &str, plan: Plan) -> Result<()> {
     }
     let request = v1::RegisterNetworkRequest { request_id, network: Some(network) };
     let change = session.order(request, &format!("register network {name}")).await?;
+    if is_default {
+        let request = v1::SetDefaultNetworkRequest { request_id: String::new(), network: name.to_owned() };
+        session.order(request, &format!("network {name} is registered; make it the default")).await?;
+    }
     let awaited = Awaited {
         what: format!("waiting until every node has checked network {name}"),
         next: format!("`quoratectl network show {name}` shows which nodes have; nodes that are not up do not matter"),
@@ -273,6 +307,7 @@ fn shown(network: &v1::Network) -> String {
     facts(&[
         ("name", network.name.clone()),
         ("role", role(network)),
+        ("default", if network.is_default { "for new containers".to_owned() } else { String::new() }),
         ("subnet", network.subnet.clone()),
         ("bridge", bridge(network)),
         ("gateway", dash(&network.gateway)),

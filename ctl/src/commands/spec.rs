@@ -18,6 +18,9 @@ pub struct Spec {
     name: String,
     #[command(flatten)]
     options: Options,
+    /// Attach it to no network, not even the default one
+    #[arg(long, conflicts_with = "networks")]
+    pub no_network: bool,
 }
 
 #[derive(Args, Debug)]
@@ -32,7 +35,7 @@ pub struct Options {
     #[arg(long, value_name = "NAME")]
     storage: Option<String>,
     /// Network to attach it to, optionally with a fixed address or MAC address, for example lan, lan=10.0.0.5 or
-    /// lan,mac=02:00:5e:10:00:01; may be repeated [default: no network]
+    /// lan,mac=02:00:5e:10:00:01; may be repeated [default: the default network, if there is one]
     #[arg(long = "network", value_name = "NAME[=ADDRESS]", value_parser = args::attachment)]
     networks: Vec<v1::NetworkAttachment>,
     /// Open a port on the node that runs the container, for example 8080:80 (node 8080 to container 80) or 53:53/udp;

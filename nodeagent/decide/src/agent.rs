@@ -33,8 +33,9 @@ pub struct Agent {
     pub(crate) durable: u64,
     pub(crate) guard: Option<GuardSays>,
     pub(crate) phase: AgentPhase,
-    /// The node was told to leave. There is no way back.
+    /// The node has begun to leave. There is no way back.
     pub(crate) leaving: bool,
+    pub(crate) leave: crate::leaving::Leave,
     pub(crate) lease: Lease,
     pub(crate) terms: Terms,
     pub(crate) class: ClassMessage,
@@ -80,6 +81,7 @@ impl Agent {
             guard: None,
             phase: AgentPhase::Waking,
             leaving: false,
+            leave: Default::default(),
             lease: Lease::none(terms.lease),
             terms: Terms::new(terms),
             class: ClassMessage::default(),
@@ -155,7 +157,7 @@ impl Agent {
             Input::Balanced { service, what } => self.services.found(service, what),
             Input::Disk { container, epoch, disk, what } => self.disk_happened(now, ((container, epoch), disk), what),
             Input::Mirrors { findings, frozen } => (self.findings.mirrors, self.outages.frozen) = (findings, frozen),
-            Input::Leave => self.leave(),
+            Input::Leave => self.ask_to_leave(now),
         }
     }
 
@@ -235,6 +237,7 @@ impl Agent {
         });
         let lease = self.lease.end().filter(|_| matches!(self.phase, AgentPhase::Serving { .. }));
         let stops = stops.chain(self.next_muting(now)).chain(self.next_release(now)).chain(self.outages.next());
+        let stops = stops.chain(self.next_leaving(now));
         let due = stops.chain(lease).chain(self.next_probe()).chain(self.next_beat()).chain(self.next_words()).min();
         if let Some(due) = due {
             self.out.push(Effect::Wake { at: due.max(now + Agent::TURN) });

@@ -33,6 +33,10 @@ impl Findings {
         self.owed = self.report.as_ref().map(|_| Repeat::at_once(now));
     }
 
+    pub fn mirror_orders(&self) -> impl Iterator<Item = &cluster::volumes::MirrorOrder> {
+        self.watch.iter().flat_map(|watch| &watch.volumes).filter_map(|volume| volume.mirror.as_ref())
+    }
+
     fn take(&mut self, now: Moment, report: Arc<NodeReport>) {
         if self.report.as_ref() == Some(&report) {
             return;

@@ -25,7 +25,7 @@ pub(crate) enum AgentPhase {
     /// Nothing of the last incarnation is left. Asks for the next one, again at the given time. `asked`: a request is
     /// unanswered, and the cluster may have the next incarnation already.
     Registering { again: Moment, asked: bool },
-    /// The node has left. Repeats that until the leader knows. `None`: it knows.
+    /// The node has left. Repeats that until the leader knows. `None`: it knows, or has had its time.
     Left { again: Option<Moment> },
 }
 
@@ -77,19 +77,16 @@ impl Agent {
         }
         match &mut self.phase {
             AgentPhase::Serving { .. } => self.end("the cluster has it as ended", true),
-            AgentPhase::Left { again: again @ Some(_) } => {
-                *again = None;
-                self.out.push(Effect::Farewell);
+            AgentPhase::Left { again: Some(_) } => {
+                self.say_farewell();
                 self.say(format!("left: the cluster has {incarnation} as ended"));
             }
             _ => {}
         }
     }
 
-    pub(crate) fn leave(&mut self) {
-        if std::mem::replace(&mut self.leaving, true) {
-            return;
-        }
+    pub(crate) fn begin_leaving(&mut self) {
+        self.leaving = true;
         self.say(format!("leaving: {} ends everything it runs", self.journal.incarnation));
         if let AgentPhase::Ending(ending) = &mut self.phase {
             *ending = Ending { everything: true, look: None, over: None, ..ending.clone() };
@@ -133,15 +130,14 @@ impl Agent {
         if let (AgentPhase::Waking, Some(guard), 1..) = (&self.phase, self.guard, self.seen) {
             self.wake_up(now, guard);
         }
-        if self.leaving && matches!(self.phase, AgentPhase::Serving { .. }) && self.actual.is_empty() {
-            self.end("everything is stopped", true);
-        }
+        self.advance_leaving(now);
         self.advance_ending(now);
         if self.leaving
             && let AgentPhase::Registering { asked, .. } = self.phase
         {
             self.leave_unregistered(now, asked);
         }
+        self.leave_unheard(now);
     }
 
     /// Decides once whether the incarnation in the journal goes on. It does if the boot is the same, it is not latched, and the
@@ -458,10 +454,7 @@ impl Agent {
     fn depart(&mut self, now: Moment) {
         match self.ended() {
             Some(_) => self.phase = AgentPhase::Left { again: Some(now) },
-            None => {
-                self.phase = AgentPhase::Left { again: None };
-                self.out.push(Effect::Farewell);
-            }
+            None => self.say_farewell(),
         }
     }
 

@@ -340,7 +340,9 @@ pub enum Effect {
         disk: Arc<cluster::disks::WantedDisk>,
         step: crate::DiskStep,
     },
-    /// The node has left, and the leader knows, or there was nothing to leave. The agent may exit.
+    /// The node leaves, and its copies of mirrors enter this stage.
+    Mirrors(crate::mirror::Stage),
+    /// The node has left. The agent may exit once its devices are down.
     Farewell,
     /// Send `Tick` at this time. Replaces the last `Wake`.
     Wake {

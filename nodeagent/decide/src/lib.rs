@@ -20,6 +20,7 @@ pub mod desired;
 mod actual;
 mod reports;
 mod incarnation;
+mod leaving;
 mod terms;
 mod fencing_class;
 mod findings;

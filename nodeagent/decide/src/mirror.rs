@@ -17,6 +17,19 @@ const DISK_AGAIN: Span = Span::seconds(10);
 const DISK_AGAIN_MAX: Span = Span::seconds(600);
 /// Time after which a pair that does not connect is closed again, so that its current copy can outlive a reboot.
 const CONNECTS_WITHIN: Span = Span::seconds(15);
+/// Time for which a sealed copy that nobody needs waits for its peer's node. Machines take different times to boot.
+const BOOTS_WITHIN: Span = Span::seconds(300);
+
+/// How far the node is with leaving.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Stage {
+    #[default]
+    Staying,
+    /// Its containers have ended. Its copies are sealed, or their pairs closed.
+    Leaving,
+    /// It no longer speaks to the leader. Its devices go down.
+    TakingDown,
+}
 
 /// A DRBD device, as the kernel shows it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -79,6 +92,8 @@ pub enum Action {
     },
     /// Without telling the peer, which would mark one of the copies as outdated.
     Disconnect,
+    /// Marks the peer as outdated and disconnects, so that writes go on without a freeze.
+    OutdatePeer,
     Promote {
         is_alone: bool,
     },
@@ -107,7 +122,7 @@ pub struct Notes {
     pub version: u64,
     /// It has been found up to date since it was attached, whatever DRBD concludes from its metadata.
     pub is_proven: bool,
-    /// The version for which it has asked to be alone. That request may arrive at any time.
+    /// The version for which it has asked to be alone or sealed. That request may arrive at any time.
     pub asked_alone: Option<u64>,
     /// The secret and the addresses with which it listens.
     pub listens_with: (u128, [String; 2]),
@@ -129,6 +144,7 @@ pub struct Turn {
 #[derive(Clone, Debug, Default)]
 pub struct Keeper {
     pub notes: Notes,
+    pub stage: Stage,
     /// Why its disk cannot be used, and the time of the next try.
     fault: Option<(Arc<str>, Moment)>,
     disk_pause: Span,
@@ -138,6 +154,8 @@ pub struct Keeper {
     /// The versions for which the peer's port has answered, and for which dropped files were removed.
     reached: Option<u64>,
     removed: Option<u64>,
+    /// The version in which it has tried to outdate its peer.
+    outdated: Option<u64>,
     /// [`MirrorCopy::born`] of files that are missing or damaged.
     lost: Option<u64>,
     /// It has been primary since the pair was closed. So it has a newer generation in DRBD's metadata than its peer.
@@ -151,6 +169,8 @@ pub struct Fault {
     pub text: Arc<str>,
     /// The files of the copy are missing or damaged.
     pub has_lost_files: bool,
+    /// Its disk is not mounted, so nothing was tried.
+    pub lacks_disk: bool,
 }
 
 /// Everything that one look knows about an attached copy.
@@ -184,12 +204,16 @@ impl Keeper {
         device: Option<&Device>,
         is_wanted: bool,
     ) -> Option<Turn> {
+        let order = order.filter(|_| self.stage != Stage::TakingDown);
         if order.is_some_and(|order| order.version < self.notes.version) {
             return None;
         }
         self.notes.version = order.map_or(self.notes.version, |order| order.version);
         let own = order.and_then(|order| Some((order, order.own.as_ref()?)));
         let mut turn = match (own, device) {
+            _ if self.stage == Stage::TakingDown => {
+                Turn { action: device.and_then(|device| take_down(device, is_wanted)), ..Turn::default() }
+            }
             (Some((order, own)), Some(device)) if own.born == self.notes.born => {
                 self.look_at_copy(Sight { now, order, own, device, is_wanted })
             }
@@ -205,7 +229,8 @@ impl Keeper {
             turn.action.filter(|action| self.rests.is_none_or(|(last, until)| last != *action || until <= now));
         match (turn.action, own) {
             (Some(Action::Up { .. }), Some((order, own))) => {
-                self.notes = Notes { born: own.born, bytes: order.bytes, version: order.version, ..Notes::default() };
+                let Notes { version, asked_alone, .. } = self.notes;
+                self.notes = Notes { born: own.born, bytes: order.bytes, version, asked_alone, ..Notes::default() };
                 self.notes.is_proven = planted!("attached-copy-is-trusted");
             }
             (Some(Action::Connect { .. }), Some((order, _))) => self.notes.listens_with = listening(order),
@@ -225,12 +250,16 @@ impl Keeper {
             (Action::Up { .. }, Ok(())) => {
                 (self.fault, self.lost, self.has_led, self.writes_through) = Default::default()
             }
+            (Action::Up { .. }, Err(fault)) if fault.lacks_disk => {
+                (self.lost, self.fault) = (None, Some((fault.text, now + AGAIN)))
+            }
             (Action::Up { .. }, Err(fault)) => {
                 self.lost = order.own.as_ref().map(|own| own.born).filter(|_| fault.has_lost_files);
                 self.fail(now, fault.text);
             }
             (Action::WriteThrough(is_on), _) => self.writes_through = Some(is_on),
             (Action::Enlarge, Ok(())) => self.notes.bytes = order.bytes,
+            (Action::OutdatePeer, _) => self.outdated = Some(order.version),
             (Action::Knock, Ok(())) => self.reached = Some(order.version),
             (Action::RemoveDropped, Ok(())) => self.removed = Some(order.version),
             _ => {}
@@ -277,7 +306,9 @@ impl Keeper {
         if device.disk == Disk::Missing || device.is_primary && !own.is_current {
             return Turn { action: self.leave(device, is_wanted), state: self.failure(), ..Turn::default() };
         }
+        let is_left_behind = order.is_held_elsewhere || device.is_peer_primary || !own.is_current;
         let state = match device.disk {
+            _ if self.stage == Stage::Leaving && order.can_seal && is_left_behind => CopyState::Leaving,
             _ if self.notes.is_proven => CopyState::Ready,
             Disk::Inconsistent if device.is_connected() => CopyState::Syncing(device.percent / 10 * 10),
             Disk::Inconsistent | Disk::Unknown => CopyState::Unknown,
@@ -317,6 +348,7 @@ impl Keeper {
             Disk::Missing | Disk::Unknown | Disk::Inconsistent => false,
             _ if !order.is_open && !device.is_connected() => own.is_current,
             Disk::Outdated => false,
+            _ if own.is_sealed => true,
             Disk::UpToDate if is_compared => true,
             Disk::Consistent | Disk::UpToDate => self.notes.is_proven,
         };
@@ -327,8 +359,14 @@ impl Keeper {
         }
     }
 
+    /// Whether nobody uses the volume, and the copy is to be left so that it can start alone after a reboot.
+    fn comes_to_rest(&self, Sight { order, device, is_wanted, .. }: Sight<'_>) -> bool {
+        let is_used = is_wanted || device.is_primary || device.is_peer_primary;
+        order.can_seal && (order.seals || self.stage == Stage::Leaving) && !is_used
+    }
+
     /// The next step of the only current copy, while nothing may be connected to it.
-    fn closed(&self, Sight { order, own, device, is_wanted, .. }: Sight<'_>) -> Next {
+    fn closed(&self, sight @ Sight { order, own, device, is_wanted, .. }: Sight<'_>) -> Next {
         let action = match () {
             () if device.link != Link::StandAlone => Action::Disconnect,
             () if device.is_frozen => Action::Resume,
@@ -341,6 +379,7 @@ impl Keeper {
             {
                 Action::Promote { is_alone: true }
             }
+            () if self.comes_to_rest(sight) => return (None, None),
             () if !order.peer.as_ref().is_some_and(|peer| can_listen(order, peer)) => return (None, None),
             () if planted!("connects-while-closed") => {
                 return (Some(Action::Connect { discards: false }), Some(MirrorAsk::Open));
@@ -353,15 +392,26 @@ impl Keeper {
 
     /// The next step of a current copy while the copies may be connected.
     fn open(&mut self, sight: Sight<'_>) -> Next {
-        let Sight { order, device, is_wanted, .. } = sight;
+        let Sight { order, own, device, is_wanted, .. } = sight;
         let may_be_alone =
             (self.notes.is_proven || planted!("unproven-copy-goes-on-alone")) && !order.is_held_elsewhere;
-        if may_be_alone && self.needs_to_be_alone(sight) {
+        let (rests, is_peer_current) = (self.comes_to_rest(sight), order.peer.as_ref().is_some_and(|it| it.is_current));
+        let disconnects = may_be_alone && (rests || self.needs_to_be_alone(sight));
+        if disconnects {
             self.notes.asked_alone = Some(order.version);
         }
-        if self.notes.asked_alone == Some(order.version) {
+        if self.notes.asked_alone == Some(order.version) || own.is_sealed && !planted!("sealed-copy-connects") {
+            // Writes may go on without a peer that the log has as stale.
+            let may_outdate = order.is_peer_leaving && !is_peer_current && self.outdated != Some(order.version);
             return match device.link {
                 _ if device.is_frozen && planted!("frozen-primary-does-not-wait") => (Some(Action::Resume), None),
+                Link::Connected if device.is_primary && may_outdate => (Some(Action::OutdatePeer), None),
+                Link::StandAlone if may_be_alone && rests && is_peer_current => {
+                    (None, (!own.is_sealed).then_some(MirrorAsk::Seal))
+                }
+                Link::StandAlone if own.is_sealed && !disconnects => {
+                    (None, order.is_peer_up.then_some(MirrorAsk::Open))
+                }
                 Link::StandAlone if may_be_alone => (None, Some(MirrorAsk::Alone)),
                 // A new version makes the request void.
                 Link::StandAlone => (None, Some(MirrorAsk::Open)),
@@ -369,7 +419,8 @@ impl Keeper {
             };
         }
         let is_equal = device.link == Link::Connected && [device.disk, device.peer_disk] == [Disk::UpToDate; 2];
-        let ask = (is_equal && order.peer.as_ref().is_some_and(|peer| !peer.is_current)).then_some(MirrorAsk::Rejoined);
+        let ask = (is_equal && order.peer.is_some() && !is_peer_current && !order.is_peer_leaving)
+            .then_some(MirrorAsk::Rejoined);
         let action = match () {
             () if is_wanted && !device.is_primary && may_be_alone && device.disk == Disk::UpToDate => {
                 Some(Action::Promote { is_alone: false })
@@ -386,16 +437,17 @@ impl Keeper {
         (action, ask)
     }
 
-    fn needs_to_be_alone(&self, Sight { now, order, device, is_wanted, .. }: Sight<'_>) -> bool {
+    fn needs_to_be_alone(&self, Sight { now, order, own, device, is_wanted, .. }: Sight<'_>) -> bool {
         let Some(peer) = order.peer.as_ref().filter(|_| !order.peer_leaves) else { return true };
         let writes = device.is_primary || is_wanted;
         if device.is_connected() {
             let is_behind = peer.is_current && device.peer_disk != Disk::UpToDate;
             return device.peer_disk == Disk::Missing || writes && (is_behind || device.is_peer_primary);
         }
-        let is_late = self.listens_since.is_some_and(|since| now.since(since) >= CONNECTS_WITHIN);
+        let waited = self.listens_since.map_or(Span::ZERO, |since| now.since(since));
+        let may_boot = own.is_sealed && !order.is_peer_up && waited < BOOTS_WITHIN;
         let must_write = device.is_frozen || writes && (peer.is_current || !device.is_primary);
-        must_write || !can_listen(order, peer) || is_late && !peer.is_current
+        must_write || !can_listen(order, peer) && !may_boot || waited >= CONNECTS_WITHIN && !peer.is_current
     }
 
     fn connect(&self, Sight { order, device, .. }: Sight<'_>, discards: bool) -> Option<Action> {
@@ -406,6 +458,27 @@ impl Keeper {
             }
             _ => (self.notes.listens_with != wanted).then_some(Action::Disconnect),
         }
+    }
+}
+
+/// Whether a node that leaves has nothing more to wait for from the log about this mirror.
+pub fn is_released(order: &MirrorOrder) -> bool {
+    let Some(own) = order.own.as_ref().filter(|own| order.can_seal && order.is_open && !own.is_sealed) else {
+        return true;
+    };
+    let can_close = |copy: &MirrorCopy| copy.is_current && copy.state == CopyState::Ready;
+    let can_peer_close = order.is_peer_up && order.peer.as_ref().is_some_and(|peer| can_close(peer) && !peer.is_sealed);
+    !can_peer_close && (!can_close(own) || order.is_held_elsewhere)
+}
+
+/// Returns the next step to take down the device of a node that has left. `Down` alone would tell a connected primary to
+/// write on, while the log may have this copy as current.
+fn take_down(device: &Device, is_wanted: bool) -> Option<Action> {
+    match device.link {
+        _ if device.is_frozen && device.is_primary => Some(Action::FailWrites),
+        _ if device.is_primary => (!is_wanted).then_some(Action::Demote),
+        Link::StandAlone => Some(Action::Down),
+        Link::Listening | Link::Syncing | Link::Connected => Some(Action::Disconnect),
     }
 }
 

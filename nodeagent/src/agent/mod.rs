@@ -3,6 +3,7 @@
 //! Everything that may have to wait (disk, containers, connection to the leader) is on other threads.
 //! Absent: choices. `link`, `work`, `guarding` and `journal` know how to carry out an effect.
 
+mod leaving;
 mod status;
 
 use std::io;
@@ -154,11 +155,15 @@ async fn live(
             Some(input) = arrived.recv() => agent.take(input),
             Some(request) = requests.recv() => match request {
                 Request::Status(answer) => drop(answer.send(agent.status())),
-                Request::Leave => agent.take(Input::Leave),
+                Request::Leave(within) => {
+                    agent.leave();
+                    let _ = within.send(clock::duration(agent.core.leaves_within()) + leaving::DOWN_WITHIN);
+                }
                 Request::ShuttingDown(asked, sent) => {
                     agent.shutdown = Some(asked);
                     agent.leader.announce(asked, sent);
                 }
+                Request::Prospect(answer) => drop(answer.send(agent.prospect())),
             },
             () = sleep_until(next) => agent.take_time(),
             () = sleep_until(leave_by.unwrap_or(next)), if leave_by.is_some() => {
@@ -173,9 +178,10 @@ async fn live(
         }
         if leave {
             leave_by = Some(Instant::now() + config.leave_within);
-            agent.take(Input::Leave);
+            agent.leave();
         }
         if agent.farewell {
+            agent.clear_kernel(&config.run_dir).await;
             tracing::info!("left");
             agent.end().dismiss();
             control.say_left().await;
@@ -217,6 +223,7 @@ struct AgentLoop {
     least_left: Option<Duration>,
     /// Facts in the slot when the core was last told the fencing class.
     guard_facts: u64,
+    is_leaving: bool,
     farewell: bool,
 }
 
@@ -233,7 +240,8 @@ impl AgentLoop {
         let guard_facts = guarding.link().slot().facts();
         let facts = facts_without_runtimes(config, &guarding, keeper.sum());
         let inventory = TemplateInventory::default();
-        let storages = Storages::new(identity.cluster, identity.generation, identity.node, &config.run_dir);
+        let storages = Storages::new(identity.cluster, identity.generation, identity.node, &config.run_dir)
+            .with_disk_marks(&config.state_dir);
         let containers = Arc::new(Containers::new(config, &identity, &guarding, storages.clone(), inventory.clone()));
         let work = Work::new(containers.clone(), inputs.clone(), config.workers, threads.clone());
         let prober = Prober::new(containers.clone(), inputs.clone(), threads.clone());
@@ -327,6 +335,7 @@ impl AgentLoop {
             busy_until: now,
             least_left: None,
             guard_facts,
+            is_leaving: false,
             farewell: false,
         };
         agent.take(Input::Tick);
@@ -375,7 +384,7 @@ impl AgentLoop {
                 }
             }
             Input::LeaderLost => self.session = None,
-            Input::Leave => self.shutdown = None,
+            Input::Leave => (self.shutdown, self.is_leaving) = (None, true),
             Input::Reply(_) => self.heard = Instant::now(),
             _ => {}
         }
@@ -477,6 +486,7 @@ impl AgentLoop {
                 self.host_checks.watch(watch);
             }
             Effect::Balance(order) => self.balancer.order(order),
+            Effect::Mirrors(stage) => self.containers.storages().leave_mirrors(stage),
             Effect::Farewell => self.farewell = true,
             Effect::Wake { at } => self.wake = Instant::now() + clock::until(at),
             Effect::Say(line) => tracing::info!(node = %self.identity.node, "{line}"),

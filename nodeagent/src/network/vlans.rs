@@ -41,6 +41,12 @@ pub fn remove_unused(bridge: &str) -> io::Result<()> {
     Ok(())
 }
 
+/// Removes every bridge that was made here and has nothing plugged into it.
+pub fn remove_all_unused() -> io::Result<()> {
+    let links = Netlink::open()?.links()?;
+    links.iter().filter(|link| trunk_of(link).is_some()).try_for_each(|bridge| remove_unused(&bridge.name))
+}
+
 /// Returns the trunk and the VLAN of a bridge that was made here.
 pub(super) fn trunk_of(bridge: &Link) -> Option<(&str, u16)> {
     let trunk = bridge.alias.strip_prefix(MARK)?;

@@ -162,6 +162,11 @@ impl Storages {
         }
     }
 
+    /// Makes the node remember in `state_dir` on which disks its mirrors are.
+    pub fn with_disk_marks(self, state_dir: &Path) -> Storages {
+        Storages { mirrors: Arc::new(Mirrors::new(state_dir)), ..self }
+    }
+
     pub fn driver(&self, storage: &Storage) -> Box<dyn StorageDriver> {
         let (path, is_shared, images) = match &storage.kind {
             StorageKind::Directory { path } => (path, true, Images::WhereNeeded),
@@ -206,6 +211,24 @@ impl Storages {
     /// Keeps the copies of mirrors until `report` returns false. Needs a thread of its own.
     pub fn keep_mirrors(&self, host: &Arc<dyn super::MirrorHost>, report: impl Fn(decide::Input) -> bool) {
         self.mirrors.attend(self, host, report);
+    }
+
+    /// Tells the copies of mirrors how far the node is with leaving. Does not block.
+    pub fn leave_mirrors(&self, stage: decide::mirror::Stage) {
+        self.mirrors.enter(stage);
+    }
+
+    /// Ends the mounts and devices of a node that has left. Returns whether they were gone within `limit`.
+    pub fn take_down(&self, limit: std::time::Duration) -> bool {
+        let began = std::time::Instant::now();
+        Rbd::end_probes(self.cluster, self.node, Default::default());
+        while !self.mounts.end_all(self) {
+            if began.elapsed() >= limit {
+                return false;
+            }
+            std::thread::sleep(std::time::Duration::from_millis(50));
+        }
+        self.mirrors.are_down(limit.saturating_sub(began.elapsed()))
     }
 
     /// Grows the mounted volumes, and ends those without a user. Needed every second or so, and does not block.

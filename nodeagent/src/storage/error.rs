@@ -122,8 +122,17 @@ pub enum StorageError {
         "the superblock of its volume is damaged; restore a backup into a new container, or repair it with `e2fsck -b 32768`"
     )]
     SuperblockDamaged,
-    #[error("{} is missing or damaged; is its disk mounted?", .0.display())]
+    #[error("{} is missing or damaged", .0.display())]
     CopyMissing(PathBuf),
+    #[error(
+        "{} is in use, but was deleted or is hidden by a mount; unmount what hides it, or else reboot this node", .0.display()
+    )]
+    CopyHidden(PathBuf),
+    #[error(
+        "{} is not on its usual disk; mount that there, or if it was replaced run `quorate-agent new-disk {storage}` on this node",
+        folder.display()
+    )]
+    OtherDisk { folder: PathBuf, storage: cluster::Name },
     #[error("its copy on this node is not up to date")]
     CopyStale,
     #[error("its copy on this node has failed: {0}")]

@@ -18,6 +18,7 @@ pub mod backup;
 #[cfg(test)]
 mod contract;
 
+pub use self::devices::mirror::disk_mark::forget as forget_disk;
 pub use devices::mirror::Host as MirrorHost;
 pub use devices::mounts::Borrowed;
 pub use driver::{Health, StorageDriver, Storages, VolumeSpec, template_folder};

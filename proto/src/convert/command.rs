@@ -178,6 +178,7 @@ impl From<&Command> for log_entry::Command {
                 node: node.0,
                 upload: upload.to_string(),
             }),
+            Command::Power(command) => Said::Power(command.into()),
             Command::Site(command) => Said::Site(command.into()),
             Command::SetOnQuorumLoss { container, on_quorum_loss } => Said::SetOnQuorumLoss(wire::SetOnQuorumLoss {
                 container: container.0,
@@ -436,6 +437,7 @@ impl TryFrom<log_entry::Command> for Command {
                 node: NodeId(said.node),
                 upload: name("upload", &said.upload)?,
             },
+            Said::Power(said) => Command::Power(said.try_into()?),
             Said::Site(said) => Command::Site(said.try_into()?),
             Said::SetOnQuorumLoss(said) => Command::SetOnQuorumLoss {
                 container: ContainerId(said.container),

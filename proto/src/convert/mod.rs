@@ -30,6 +30,7 @@ mod object;
 mod outcome;
 mod drains_and_groups;
 pub mod groups;
+pub mod shutdown;
 pub mod upkeep;
 pub mod site;
 pub mod hidden;

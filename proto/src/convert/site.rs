@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use cluster::{Command, Folder, FolderFaults, FolderUse, Site, SiteCommand, State};
 
-use super::fields::same_fields;
+use super::fields::{empty_is_none, same_fields, under};
 use super::{ConvertError, Result, name, part, required};
 use crate::v1;
 use crate::wire::{self, site_command};
 
 same_fields! {
-    Site = wire::Site { catalogue, folders }
+    Site = wire::Site { catalogue, folders, default_network with empty_is_none }
     Folder = wire::Folder { name, path, mount_point, read_only }
     FolderUse = wire::FolderUse { folder, path, read_only }
 }
@@ -23,6 +23,9 @@ impl From<&SiteCommand> for wire::SiteCommand {
             SiteCommand::SetCatalogue { url } => site_command::Command::SetCatalogue(url.to_string()),
             SiteCommand::RegisterFolder(folder) => site_command::Command::RegisterFolder(folder.into()),
             SiteCommand::RemoveFolder { name } => site_command::Command::RemoveFolder(name.to_string()),
+            SiteCommand::SetDefaultNetwork { name } => {
+                site_command::Command::SetDefaultNetwork(empty_is_none::write(name))
+            }
         };
         wire::SiteCommand { command: Some(command) }
     }
@@ -37,6 +40,7 @@ impl TryFrom<wire::SiteCommand> for SiteCommand {
             site_command::Command::RegisterFolder(it) => {
                 SiteCommand::RegisterFolder(part("register_folder", Some(it))?)
             }
+            site_command::Command::SetDefaultNetwork(it) => set_default_network(it)?,
             site_command::Command::RemoveFolder(it) => SiteCommand::RemoveFolder { name: name("remove_folder", &it)? },
         })
     }
@@ -51,6 +55,10 @@ pub(super) fn faults(said: BTreeMap<String, String>) -> Result<Arc<FolderFaults>
 pub(super) fn set_catalogue(url: &str) -> Command {
     let url = url.trim().trim_end_matches("/streams/v1/index.json").trim_end_matches('/');
     Command::Site(SiteCommand::SetCatalogue { url: url.into() })
+}
+
+pub(super) fn set_default_network(name: String) -> Result<SiteCommand> {
+    Ok(SiteCommand::SetDefaultNetwork { name: under("network", empty_is_none::read(name))? })
 }
 
 pub(super) fn register_folder(folder: v1::Folder) -> Result<Command> {

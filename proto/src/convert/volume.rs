@@ -10,20 +10,21 @@ use super::fields::{empty_is_none, nested, number, same_fields};
 use super::{ConvertError, NOTHING, Result, name, part, required, same_variants, text};
 use crate::wire::{self, copy_state, mirror_command};
 
-same_variants! { MirrorAsk = wire::MirrorAsk { Alone, Open, Rejoined, Renew } }
+same_variants! { MirrorAsk = wire::MirrorAsk { Alone, Open, Rejoined, Renew, Seal } }
 
 same_fields! {
     Mirror = wire::Mirror {
         volume, storage, port, bytes, version, term, is_open, copies, is_new, swap, dropped,
         behind_since: behind_since_unix_ms,
     }
-    MirrorCopy = wire::MirrorCopy { node, born, is_current, is_blank, reported, state, address }
+    MirrorCopy = wire::MirrorCopy { node, born, is_current, is_blank, reported, state, address, is_sealed }
     Swap = wire::MirrorSwap { leaves, comes }
     DroppedCopy = wire::DroppedCopy { node, born }
     MirrorFinding = wire::MirrorFinding { volume, storage, version, state, address, ask with empty_is_none, has_removed }
     WatchedVolume = wire::WatchedVolume { volume, storage, bytes, mirror }
     MirrorOrder = wire::MirrorOrder {
         port, bytes, version, is_open, secret, own, peer, is_peer_up, peer_leaves, is_held_elsewhere, removes, is_fresh,
+        can_seal, seals, is_peer_leaving,
     }
     Loan = wire::Loan { volume, storage, after, bytes }
 }
@@ -36,6 +37,7 @@ impl From<&CopyState> for wire::CopyState {
             CopyState::Unknown => copy_state::State::Unknown(NOTHING),
             CopyState::Unproven => copy_state::State::Unproven(NOTHING),
             CopyState::Syncing(percent) => copy_state::State::Syncing((*percent).into()),
+            CopyState::Leaving => copy_state::State::Leaving(NOTHING),
             CopyState::Ready => copy_state::State::Ready(NOTHING),
             CopyState::Failed(fault) => copy_state::State::Failed(text(fault)),
         };
@@ -51,6 +53,7 @@ impl TryFrom<wire::CopyState> for CopyState {
             copy_state::State::Unknown(_) => CopyState::Unknown,
             copy_state::State::Unproven(_) => CopyState::Unproven,
             copy_state::State::Syncing(percent) => CopyState::Syncing(number::read(percent)?),
+            copy_state::State::Leaving(_) => CopyState::Leaving,
             copy_state::State::Ready(_) => CopyState::Ready,
             copy_state::State::Failed(fault) => CopyState::Failed(fault.into()),
         })

@@ -7,6 +7,8 @@
 //! - `Alone` makes its sender the only current copy, and closes the pair. A node needs it to write without its peer.
 //! - `Open` opens the pair. A current copy needs it before it connects.
 //! - `Rejoined` makes both copies current.
+//! - `Seal` records that its sender has every write, so that it can send `Alone` even after a reboot.
+//! - `Release` makes the copy of a node that leaves stale while the pair is connected.
 //!
 //! DRBD acknowledges a write that either disk has taken, and a disk that fails calls no handler. So while the pair is open,
 //! even the only current copy may be stale.
@@ -37,6 +39,10 @@ pub enum Rule {
     LoserFailsItsWrites,
     /// Only a copy outside `current` connects with `--discard-my-data`.
     OnlyStaleDiscards,
+    /// `Open` ends the seal of its sender.
+    SealEndsBeforeConnect,
+    /// A primary disconnects without a freeze only from a stale peer, and only if no `Rejoined` can count any more.
+    ReleasedBeforeParting,
 }
 
 impl Rules for Rule {
@@ -52,6 +58,8 @@ impl Rules for Rule {
         Rule::RejoinedChecksVersion,
         Rule::LoserFailsItsWrites,
         Rule::OnlyStaleDiscards,
+        Rule::SealEndsBeforeConnect,
+        Rule::ReleasedBeforeParting,
     ];
 
     fn bit(self) -> u32 {
@@ -71,6 +79,7 @@ pub struct State {
     is_connected: bool,
     current: [bool; 2],
     is_open: bool,
+    sealed: [bool; 2],
     /// The node of the open epoch.
     holder: Option<usize>,
     /// The `Alone` of each node that is under way.
@@ -130,6 +139,12 @@ pub enum Step {
     PromoteConnected(usize),
     SendAlone(usize),
     AloneArrives(usize),
+    /// An idle secondary sends what `Alone` sends. Any such request may arrive as a `Seal`.
+    SendSeal(usize),
+    SealArrives(usize),
+    Release(usize),
+    /// The primary disconnects and writes on.
+    Part(usize),
     GoOnWithoutAsking(usize),
     Write(usize),
     /// A frozen primary's own disk takes a write that is not acknowledged.
@@ -232,9 +247,9 @@ impl Mirror {
         let is_accepted = self.unless(Rule::OnlyCurrentIsPromoted, state.current[node])
             && self.unless(Rule::AloneOnlyInOpenEpoch, alone.has_epoch)
             && self.unless(Rule::AloneChecksVersion, alone.has_version)
-            && self.unless(Rule::UpToDateWhileOpen, alone.is_up_to_date || !state.is_open);
+            && self.unless(Rule::UpToDateWhileOpen, alone.is_up_to_date || !state.is_open || state.sealed[node]);
         if is_accepted {
-            (state.current, state.is_open) = ([node == 0, node == 1], false);
+            (state.current, state.is_open, state.sealed) = ([node == 0, node == 1], false, [false; 2]);
             state.raise_version();
             state.nodes.iter_mut().for_each(|it| it.has_old_secret = self.rules.has(Rule::NewSecretAfterAlone));
             let own = &mut state.nodes[node];
@@ -263,9 +278,19 @@ impl Model for Mirror {
             has_old_secret: false,
             discards: false,
         };
-        let (holder, alone, rejoined, has_disk_failed) = Default::default();
+        let (holder, alone, rejoined, has_disk_failed, sealed) = Default::default();
         let (nodes, current) = ([node; 2], [true; 2]);
-        vec![State { nodes, is_connected: true, current, is_open: true, holder, alone, rejoined, has_disk_failed }]
+        vec![State {
+            nodes,
+            is_connected: true,
+            current,
+            is_open: true,
+            sealed,
+            holder,
+            alone,
+            rejoined,
+            has_disk_failed,
+        }]
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
@@ -288,11 +313,17 @@ impl Model for Mirror {
             let has_files = own.is_attached && own.disk != Disk::Inconsistent;
             let may_listen = self.unless(Rule::NewSecretAfterAlone, is_secondary || state.current[node]);
             let may_join = state.is_connected && own.has(Disk::UpToDate) && both(&|it| it.role == Role::Secondary);
+            let is_released = !state.current[1 - node] && state.rejoined != Some(true);
+            let may_part = own.role == Role::Primary && self.unless(Rule::ReleasedBeforeParting, is_released);
             possible.extend([
                 (Step::Assign(node), state.holder.is_none() && is_secondary && is_idle && may_hold),
                 (Step::PromoteConnected(node), holds && may_join),
                 (Step::SendAlone(node), is_idle && has_files && (is_frozen || holds && is_secondary)),
                 (Step::AloneArrives(node), true),
+                (Step::SendSeal(node), is_idle && is_secondary && has_files && state.alone[node].is_none()),
+                (Step::SealArrives(node), true),
+                (Step::Release(node), state.holder == Some(1 - node) && state.current[1 - node]),
+                (Step::Part(node), state.is_connected && own.has(Disk::UpToDate) && may_part),
                 (Step::GoOnWithoutAsking(node), is_frozen && !self.rules.has(Rule::WaitsForAlone)),
                 (Step::Write(node), own.role == Role::Primary && state.source_of(node).is_some()),
                 (Step::StrayWrite(node), is_frozen && own.has(Disk::UpToDate)),
@@ -316,7 +347,7 @@ impl Model for Mirror {
                 next.alone.iter_mut().flatten().for_each(|alone| alone.has_epoch = false);
             }
             Step::PromoteConnected(node) | Step::GoOnWithoutAsking(node) => next.nodes[node].role = Role::Primary,
-            Step::SendAlone(node) => {
+            Step::SendAlone(node) | Step::SendSeal(node) => {
                 if self.rules.has(Rule::DisconnectsBeforeAlone) {
                     next.break_link();
                     next.nodes[node].listens = false;
@@ -325,6 +356,15 @@ impl Model for Mirror {
                 next.alone[node] = Some(Alone { has_version: true, has_epoch, is_up_to_date, is_awaited: true });
             }
             Step::AloneArrives(node) => self.alone_arrives(&mut next, node)?,
+            Step::SealArrives(node) => {
+                let seal = next.alone[node].take()?;
+                next.sealed[node] |= state.is_open && state.current[node] && seal.has_version && seal.is_up_to_date;
+            }
+            Step::Release(node) => {
+                (next.current[node], next.sealed) = (false, [false; 2]);
+                next.raise_version();
+            }
+            Step::Part(node) => (next.is_connected, next.nodes[node].listens) = (false, false),
             Step::Write(node) => next.write(node),
             Step::StrayWrite(node) => next.nodes[node].is_ahead = true,
             Step::Demote(node) => {
@@ -340,6 +380,7 @@ impl Model for Mirror {
             Step::Listen(node) => {
                 if state.current[node] && self.rules.has(Rule::OpenedBeforeConnect) {
                     next.is_open = true;
+                    next.sealed[node] &= !self.rules.has(Rule::SealEndsBeforeConnect);
                     next.raise_version();
                 }
                 let own = &mut next.nodes[node];
@@ -393,6 +434,9 @@ impl Model for Mirror {
             }),
             Property::sometimes("taken over beside a frozen primary", |_, state: &State| {
                 serves(state, 1) && state.nodes[0].role == Role::Frozen
+            }),
+            Property::sometimes("either copy may start alone after a power cut", |_, state: &State| {
+                state.sealed == [true; 2] && state.nodes.iter().all(|it| !it.has_power)
             }),
             Property::sometimes("a stray write is discarded", |_, state: &State| {
                 state.nodes[0].discards && state.nodes.iter().all(|it| it.is_ahead && it.listens)

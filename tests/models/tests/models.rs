@@ -371,5 +371,7 @@ fn each_rule_of_the_mirror_is_needed() {
         without(RejoinedChecksVersion, "NoStalePrimary"),
         without(LoserFailsItsWrites, "NoStalePrimary"),
         without(OnlyStaleDiscards, "OneCopyHasAll"),
+        without(SealEndsBeforeConnect, "NoStalePrimary"),
+        without(ReleasedBeforeParting, "NoStalePrimary"),
     ]);
 }

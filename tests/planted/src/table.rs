@@ -57,6 +57,7 @@ pub const TABLE: &[Bug] = &[
     bug("group-or-read-as-and", "a member waits for ever", "a member waits for all of its alternatives"),
     bug("reboot-waits-for-ever", "a reboot has a time limit", "containers go on waiting for a node that is not back in time"),
     // Planned work and returning nodes:
+    bug("members-count-on-each-other", "an orderly stop that needs a majority", "machines go off while containers still shut down"),
     bug("cold-start-piles-up", "containers move without a cause", "the first node that is back gets the containers of all"),
     bug("groups-drain-together", "a drain takes a whole service down", "only the first member of a group waits for its siblings"),
     bug("drain-is-not-resumed", "a drain that could end does not", "the report of a node that is back leads to no plan"),
@@ -135,6 +136,7 @@ pub const TABLE: &[Bug] = &[
     bug("stale-copy-is-promoted", MIRROR, "a copy that is complete counts as current"),
     bug("mirror-ignores-versions", MIRROR, "a late request of a copy counts"),
     bug("unproven-copy-goes-on-alone", MIRROR, "a current copy of an open pair need not be compared first"),
+    bug("sealed-copy-connects", MIRROR, "a copy connects and takes writes while the log still has it as sealed"),
     bug("attached-copy-is-trusted", MIRROR, "a copy counts as proven as soon as it is attached"),
     bug("deposed-primary-resumes", MIRROR, "a frozen primary that has lost its epoch acknowledges its writes"),
     bug("connects-while-closed", MIRROR, "the only current copy connects before the log knows"),

@@ -223,6 +223,8 @@ pub enum Action {
     /// Leaves in good order: everything stops, the incarnation is latched, the agent says so and ends. It returns with
     /// the next power-on.
     Leave(Site),
+    /// The machine runs `poweroff` or `reboot`.
+    OsShutdown(Site, cluster::PowerAction),
     /// Removes the node there from the cluster.
     RemoveNode(Site),
     /// Makes its machine serve as a new node.

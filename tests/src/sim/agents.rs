@@ -496,7 +496,7 @@ impl World {
                 }
             }
             Effect::Say(text) => self.say_agent(id, || text.clone()),
-            Effect::Deadline { .. } | Effect::GuardTerms { .. } | Effect::Latch { .. } => {}
+            Effect::Deadline { .. } | Effect::GuardTerms { .. } | Effect::Latch { .. } | Effect::Mirrors(_) => {}
         }
     }
 

@@ -36,6 +36,8 @@ pub enum Planned {
     Drain { at: Site, within: SimTime, stops: bool },
     Reboot { at: Site, within: SimTime },
     Rehearse(Arc<str>),
+    ShutDown,
+    Resume,
 }
 
 impl Planned {
@@ -72,6 +74,8 @@ impl World {
                 let spec = Arc::new(ContainerSpec { group, ..spec(name, *memory_mib, OnQuorumLoss::Stop, None)? });
                 Command::CreateContainer { spec, annotations: Arc::default(), desired: Desired::Running }
             }
+            Planned::ShutDown => Command::Power(cluster::PowerCommand::ShutDown { within: None }),
+            Planned::Resume => Command::Power(cluster::PowerCommand::Resume),
             Planned::StartGroup => Command::Group(GroupCommand::Start { group }),
             Planned::StopGroup => Command::Group(GroupCommand::Stop { group }),
             Planned::MoveGroup(to) => Command::Group(GroupCommand::Move { group, target: to.as_ref().and_then(node) }),
@@ -151,6 +155,8 @@ impl fmt::Display for Planned {
             }
             Planned::AddMember { name, .. } => write!(f, "create {name} in group {}", self.group()),
             Planned::Rehearse(name) => write!(f, "rehearse a move of {name}"),
+            Planned::ShutDown => f.write_str("shut the cluster down"),
+            Planned::Resume => f.write_str("resume the cluster"),
             Planned::StartGroup => write!(f, "start group {SHOP}"),
             Planned::StopGroup => write!(f, "stop group {SHOP}"),
             Planned::MoveGroup(_) => write!(f, "move group {SHOP}"),

@@ -1,7 +1,7 @@
 //! Draws the plans in which `harm` looks for damage that breaks no promise of safety. A cluster with groups, a service, a
 //! disk and anti-affinity is otherwise quiet, and one thing happens to it at a time, so that every effect has a known cause.
 
-use cluster::{OnQuorumLoss, Profile, Role};
+use cluster::{OnQuorumLoss, PowerAction, Profile, Role};
 
 use super::actions::{Action, Ask, Care, Layout, Machine, Plan, Timed};
 use super::clock::{MS, SECOND, SimTime};
@@ -34,6 +34,7 @@ pub(crate) fn plan(seed: u64, length: u64) -> Plan {
         script.episode();
         episodes += 1;
     }
+    script.switch_off();
     Plan { seed, layout: script.layout, schedule: script.schedule, faults_until: script.now }
 }
 
@@ -143,13 +144,35 @@ impl Script {
 
     /// All machines go away together and come back within seconds, in any order.
     fn all_away(&mut self, away: fn(Site) -> Action, back: fn(Site) -> Action) {
-        let mut sites: Vec<Site> = self.layout.sites().collect();
-        sites.iter().for_each(|site| self.action(away(*site)));
+        self.layout.sites().collect::<Vec<_>>().into_iter().for_each(|site| self.action(away(site)));
         self.now += self.chance.within(5 * SECOND..=8 * SECOND);
+        self.in_any_order(back, 1_500 * MS);
+    }
+
+    /// All machines are switched off in order, together or one after another, and on again.
+    fn switch_off(&mut self) {
+        for at in self.layout.nodes() {
+            self.action(Action::SlowStops { at, length: 3 * REST, stop: 1_800 * MS });
+        }
+        if self.chance.one_in(3) {
+            self.ask(Ask::Planned(Planned::ShutDown));
+            self.now += self.chance.below(REST / 2);
+        }
+        let apart = *self.chance.pick(&[10 * MS, SECOND, 10 * SECOND]);
+        self.in_any_order(|site| Action::OsShutdown(site, PowerAction::PowerOff), apart);
+        self.now += REST;
+        self.in_any_order(Action::PowerOn, 4 * SECOND);
+        self.now += REST;
+        self.rest();
+    }
+
+    /// Does `action` to each machine, with pauses below `apart`.
+    fn in_any_order(&mut self, action: fn(Site) -> Action, apart: u64) {
+        let mut sites: Vec<Site> = self.layout.sites().collect();
         while !sites.is_empty() {
             let site = sites.swap_remove(self.chance.below(sites.len() as u64) as usize);
-            self.action(back(site));
-            self.now += self.chance.below(1_500 * MS);
+            self.action(action(site));
+            self.now += self.chance.below(apart);
         }
     }
 

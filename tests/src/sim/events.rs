@@ -58,6 +58,10 @@ pub enum WorldEvent {
         node: NodeId,
         life: u32,
     },
+    /// The next step of a machine that runs `poweroff` or `reboot`.
+    GoesOff {
+        site: Site,
+    },
     StartGuard {
         node: NodeId,
         life: u32,
@@ -283,6 +287,7 @@ impl WorldEvent {
             WorldEvent::StartGuard { .. } => 11,
             WorldEvent::SessionEnds { .. } => 12,
             WorldEvent::Operator => 13,
+            WorldEvent::GoesOff { .. } => 16,
             WorldEvent::Booted { .. } => 15,
             WorldEvent::Switch { node, .. } | WorldEvent::SwitchOn { node } => 14 ^ (node.0 << 4),
         }

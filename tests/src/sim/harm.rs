@@ -36,6 +36,8 @@ pub struct Episode {
     away: BTreeSet<Site>,
     /// Something has failed, or a deadline may stop everything.
     has_fault: bool,
+    /// Machines are switched off in order.
+    is_orderly: bool,
     /// The node for each container by the plan of a drain, if that was the first deed.
     planned: Option<BTreeMap<Name, Option<NodeId>>>,
 }
@@ -65,6 +67,13 @@ impl World {
                 episode.touched.extend(node(at));
                 episode.has_fault = true;
             }
+            Action::OsShutdown(..) | Action::Ask { ask: Ask::Planned(Planned::ShutDown), .. } => {
+                episode.touched.extend(episode.before.nodes().map(|node| node.id));
+                (episode.has_fault, episode.is_orderly) = (true, true);
+            }
+            Action::PowerOn(site) if self.going_off.contains_key(site) => {
+                self.checks.violate(self.now, "OrderlyEnd", format!("{site} is still not off"));
+            }
             Action::Ask { ask: Ask::Rebalance | Ask::AllowRebalancing, .. } => {
                 episode.touched.extend(episode.before.nodes().map(|node| node.id));
             }
@@ -79,6 +88,10 @@ impl World {
         let after = self.episode.as_ref().and_then(|_| self.process(member)?.replica.state().cloned());
         let (Some(episode), Some(after)) = (&mut self.episode, &after) else { return };
         episode.last_entry = self.now;
+        let is_cut_short = |it: &&Event| matches!(it, Event::ContainerDisplaced { .. }) && after.shutdown().is_some();
+        if let Some(event) = events.iter().filter(|_| episode.is_orderly).find(is_cut_short) {
+            self.checks.violate(self.now, "OrderlyEnd", format!("the shutdown has not stopped it: {event}"));
+        }
         let ready = |state: &State, name: &Name| {
             let is_ready = |it: &&Arc<Container>| {
                 state.service(name).is_some_and(|service| backend_status(state, service, it) == BackendStatus::Ready)
@@ -93,6 +106,14 @@ impl World {
         }
     }
 
+    /// Checks OrderlyEnd after a machine has gone off in order: when the last has, the log has seen every container end.
+    pub(crate) fn judge_power_off(&mut self) {
+        let is_last = self.episode.is_some() && self.machines.values().all(|machine| !machine.powered);
+        if let Some(container) = self.newest.containers().find(|it| is_last && it.assignment().is_some()) {
+            self.checks.violate(self.now, "OrderlyEnd", format!("{} has not had its shutdown", container.spec.name));
+        }
+    }
+
     /// Judges the episode that ends now, and begins the next.
     pub(crate) fn judge_episode(&mut self) {
         let state = self.newest.clone();
@@ -100,6 +121,7 @@ impl World {
             let was_all_away = episode.away.len() == self.layout.machines.len();
             growth(&episode, &state, self.now)
                 .or_else(|| stays_down(&state).map(|what| ("StaysDown", what)))
+                .or_else(|| state.is_going_off().then(|| ("StaysDown", "the cluster has not resumed".to_owned())))
                 .or_else(|| stuck_drain(&state))
                 .or_else(|| state.containers().find_map(|it| without_cause(&episode, was_all_away, it)))
                 .or_else(|| unplanned(&episode, &state))
@@ -110,8 +132,16 @@ impl World {
         // A drain that had to wait goes on when another node returns.
         let is_draining = |node: &&Arc<Node>| matches!(node.intent, Intent::Draining { .. });
         let (touched, away) = (state.nodes().filter(is_draining).map(|node| node.id).collect(), BTreeSet::new());
-        self.episode =
-            Some(Episode { before: state, last_entry: 0, actions: 0, touched, away, has_fault: false, planned: None });
+        self.episode = Some(Episode {
+            before: state,
+            last_entry: 0,
+            actions: 0,
+            touched,
+            away,
+            has_fault: false,
+            is_orderly: false,
+            planned: None,
+        });
     }
 }
 

@@ -262,6 +262,7 @@ impl World {
                 }
                 asked
             }),
+            Action::OsShutdown(at, action) => self.begin_os_shutdown(at, action),
             Action::RemoveNode(at) => self.remove_node(at),
             Action::JoinNode(at) => self.join_node(at),
             Action::ConfirmDown(at) => self.confirm_down(at),
@@ -309,6 +310,7 @@ impl World {
         if !std::mem::replace(&mut machine.powered, false) {
             return false;
         }
+        self.going_off.remove(&site);
         machine.frozen_since = None;
         machine.suspended = false;
         machine.clock_stopped = false;
@@ -536,10 +538,14 @@ impl World {
     }
 
     /// Lets the operator look at machines that may still run a container, as far as the cluster knows, and confirm
-    /// those that do not.
+    /// those that do not. The operator also ends a shutdown that was asked for.
     pub fn operator_looks(&mut self) {
         if self.clients[self.layout.clients as usize].is_busy() {
             return;
+        }
+        if self.newest.shutdown().is_some_and(|it| it.cause == cluster::ShutdownCause::Operator) {
+            let command = cluster::Command::Power(cluster::PowerCommand::Resume);
+            return self.operator_asks(Wish::Propose { sequence: 0, command });
         }
         let runs_on = |container: &cluster::Container, node: NodeId| {
             self.checks.runners(container.id).iter().any(|runner| runner.node == node)

@@ -22,6 +22,7 @@ pub mod disk;
 pub mod actions;
 mod swarm;
 mod operator_schedule;
+mod os_shutdown;
 mod pauses;
 mod episodes;
 mod action_text;

@@ -28,7 +28,7 @@ at T VERB …   with VERB one of
   annotate NAME KEY=VALUE | policy NAME stop|keep | look NAME [stale] | cordon, uncordon, drain, maintain, return nK | role nK active|standby | profile NAME | read
   group, second-group prefer nK failback WHEN | member NAME MIB [after CONDITION] (…-b is in the second group, optional… is optional)
   start-group, stop-group | move-group [to nK]
-  drain nK within T pause|stop | reboot nK within T
+  drain nK within T pause|stop | reboot nK within T | shut-down, resume (the cluster) | os-poweroff, os-reboot TARGET
   add-network (`lan`: a container called lan-… has an address there) | add-service (`web`: its members are called lan-web-…)
   add-disk (`data`: its members are called db-…) | move-disk [to NAME] | free-disk, snapshot-disk, restore-disk
   power-off, power-on, freeze, suspend, thaw, isolate, rejoin TARGET | cut, mend TARGET TARGET | slow TARGET TARGET T
@@ -268,6 +268,8 @@ fn step(world: &mut World, words: &[&str]) -> Result<(), String> {
         ["transfer-leader", to] => Action::TransferLeader(Some(site(to)?)),
         ["add-member", "machine", at] => Action::AddMember(Site(number(at)? as u32)),
         ["remove-member", at] => Action::RemoveMember(site(at)?),
+        ["os-poweroff", at] => Action::OsShutdown(site(at)?, cluster::PowerAction::PowerOff),
+        ["os-reboot", at] => Action::OsShutdown(site(at)?, cluster::PowerAction::Reboot),
         ["leave", at] => Action::Leave(site(at)?),
         ["remove-node", at] => Action::RemoveNode(site(at)?),
         ["join-node", at] => Action::JoinNode(site(at)?),
@@ -326,6 +328,8 @@ fn ask(world: &World, words: &[&str]) -> Result<Ask, String> {
             Ask::Planned(Planned::AddMember { name: name(member), after, memory_mib: number(mib)? })
         }
         ["rehearse", container] => Ask::Planned(Planned::Rehearse(name(container))),
+        ["shut-down"] => Ask::Planned(Planned::ShutDown),
+        ["resume"] => Ask::Planned(Planned::Resume),
         ["start-group"] => Ask::Planned(Planned::StartGroup),
         ["stop-group"] => Ask::Planned(Planned::StopGroup),
         ["move-group"] => Ask::Planned(Planned::MoveGroup(None)),

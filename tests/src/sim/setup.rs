@@ -64,6 +64,7 @@ impl World {
             histories: Histories::default(),
             rules: Rules::default(),
             episode: None,
+            going_off: Default::default(),
             transcript,
             counts: Counts::default(),
             cluster,

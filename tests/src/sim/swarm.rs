@@ -72,6 +72,7 @@ impl Plan {
         replacements(&mut Chance::new(seed, "replacements"), &layout, length, &mut schedule);
         super::services::services(&mut Chance::new(seed, "services"), &layout, length, &mut schedule);
         super::disks::disks(&mut Chance::new(seed, "disks"), &layout, length, &mut schedule);
+        super::os_shutdown::shutdowns(&mut Chance::new(seed, "shutdowns"), &layout, length, &mut schedule);
         schedule.sort_by_key(|timed| timed.at);
         Plan { seed, layout, schedule, faults_until: length }
     }

@@ -61,6 +61,7 @@ pub struct World {
     pub(crate) histories: Histories,
     pub(crate) rules: Rules,
     pub(crate) episode: Option<crate::sim::harm::Episode>,
+    pub(crate) going_off: BTreeMap<Site, crate::sim::os_shutdown::GoingOff>,
     pub transcript: Transcript,
     pub counts: Counts,
     pub(crate) cluster: ClusterId,
@@ -210,6 +211,7 @@ impl World {
             WorldEvent::SessionEnds { link, end } => self.session_ends(link, end),
             WorldEvent::Switch { member, life, node, incarnation } => self.switch_off(member, life, node, incarnation),
             WorldEvent::SwitchOn { node } => self.switch_on(node),
+            WorldEvent::GoesOff { site } => self.continue_os_shutdown(site),
             WorldEvent::Booted { site } => {
                 self.counts.handled += 1;
                 self.power_on(site);
@@ -243,6 +245,7 @@ impl World {
             | WorldEvent::SessionEnds { .. }
             | WorldEvent::Switch { .. }
             | WorldEvent::SwitchOn { .. }
+            | WorldEvent::GoesOff { .. }
             | WorldEvent::Booted { .. }
             | WorldEvent::Operator => None,
         }

@@ -4,6 +4,7 @@
 
 mod addresses;
 mod snapshots;
+mod default_network;
 mod documented;
 mod drills;
 mod encrypted;

@@ -1,4 +1,7 @@
-//! The shutdown of a machine drains its node even if the leader goes down with it.
+//! The shutdown of a machine drains its node even if the leader goes down with it. The members of machines that
+//! are powered off stay until the containers have shut down.
+
+use std::os::unix::fs::PermissionsExt as _;
 
 use rustix::process::Signal;
 use serde_json::json;
@@ -29,4 +32,30 @@ fn a_node_is_drained_although_the_leader_ends_during_its_shutdown() {
     let events = cluster.events_since(before);
     assert!(events.contains(&"handoff-begun".to_owned()), "{events:?}");
     assert_eq!(leave().code, Some(0), "the node has left already");
+}
+
+#[test]
+fn members_that_are_powered_off_stay_until_a_container_has_shut_down_and_start_it_again() {
+    let mut cluster = Cluster::start("poweroff", 3, "relaxed");
+    let systemctl = cluster.path().join("systemctl");
+    std::fs::write(&systemctl, "#!/bin/sh\necho 7 poweroff.target start waiting\n").expect("a file");
+    std::fs::set_permissions(&systemctl, std::fs::Permissions::from_mode(0o755)).expect("a file");
+    let path = cluster.path().display().to_string();
+    for member in &mut cluster.members[1..] {
+        member.stop();
+        member.environment.extend([("PATH", &*path), ("INVOCATION_ID", "1")].map(|(key, it)| (key, it.into())));
+        member.start(&[]);
+    }
+    cluster.furnish();
+    cluster.join("node-1").start(&[], &[]);
+    let journal = cluster.share().join("journal");
+    let script = "trap 'sleep 5; echo closed >>$0; exit' TERM; echo opened >>$0; while :; do sleep 0.2; done";
+    cluster.create("db", json!({ "command": ["/bin/sh", "-c", script, journal], "stopGraceMs": 30_000 }));
+    let written = || std::fs::read_to_string(&journal).unwrap_or_default();
+    until_so("it runs", || written() == "opened\n");
+
+    assert_eq!((cluster.members[2].stop(), &*written()), (Some(0), "opened\n"));
+    assert_eq!((cluster.members[1].stop(), &*written()), (Some(0), "opened\nclosed\n"));
+    cluster.members[2].start(&[]);
+    until_so("it runs again", || written() == "opened\nclosed\nopened\n");
 }

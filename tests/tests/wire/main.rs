@@ -123,7 +123,7 @@ fn beats_down() -> Vec<heartbeat_down::Message> {
 
 fn agent_says() -> Vec<from_agent::Message> {
     let mut all = vec![from_agent::Message::Hello(agent_hello())];
-    all.push(from_agent::Message::ShuttingDown(wire::ShuttingDown { back_within_ms: 300 }));
+    all.push(from_agent::Message::ShuttingDown(wire::ShuttingDown { back_within_ms: 300, ..Default::default() }));
     all.extend(samples::to_leader().iter().filter_map(|said| wire::FromAgent::from(said).message));
     let word = |word| from_agent::Message::Errand(wire::ErrandWord { errand: 7, word: Some(word) });
     let progress =

@@ -32,10 +32,11 @@ pub(crate) fn check_ask(
         MirrorAsk::Alone if volumes::holder(state, mirror).is_some_and(|it| it != copy.node) => {
             Err("another node holds it")
         }
-        MirrorAsk::Alone if !is_proven => Err("its copy has not been compared with the other"),
+        MirrorAsk::Seal if copy.is_sealed || !mirror.is_open => Err("the log proves it already"),
+        MirrorAsk::Alone | MirrorAsk::Seal if !is_proven => Err("its copy has not been compared with the other"),
         MirrorAsk::Open | MirrorAsk::Rejoined if mirror.copies.len() < 2 => Err("there is no other copy"),
         MirrorAsk::Rejoined if !mirror.is_open || mirror.is_whole() => Err("no copy is catching up"),
-        MirrorAsk::Alone | MirrorAsk::Open | MirrorAsk::Rejoined => Ok(()),
+        MirrorAsk::Alone | MirrorAsk::Seal | MirrorAsk::Open | MirrorAsk::Rejoined => Ok(()),
     }
 }
 
@@ -93,9 +94,18 @@ impl Step<'_> {
         if let (CopyState::Failed(fault), false) = (&copy.state, matches!(before, CopyState::Failed(_))) {
             self.tell_of_copy(mirror, MirrorNews::CopyFailed, node, &format!("has failed: {fault}"));
         }
+        if copy.state == CopyState::Leaving && before != CopyState::Leaving {
+            self.release_copy(mirror, node);
+            return Ok(());
+        }
+        let own = mirror.copies.iter().position(|it| it.node == node).expect("it was found above");
         match finding.ask.filter(|ask| check_ask(self.state, mirror, &copy, *ask, &copy.state).is_ok()) {
             Some(MirrorAsk::Alone) => self.leave_alone(mirror, node),
-            Some(MirrorAsk::Open) => (mirror.is_open, mirror.version) = (true, mirror.version + 1),
+            Some(MirrorAsk::Seal) => mirror.copies[own].is_sealed = true,
+            Some(MirrorAsk::Open) => {
+                (mirror.is_open, mirror.version) = (true, mirror.version + 1);
+                mirror.copies[own].is_sealed = false;
+            }
             Some(MirrorAsk::Rejoined) => {
                 mirror.copies.iter_mut().for_each(|copy| copy.is_current = true);
                 let peer = mirror.peer_of(node).map_or(node, |peer| peer.node);
@@ -110,13 +120,27 @@ impl Step<'_> {
         Ok(())
     }
 
-    /// Makes the copy on `node` the only current one, and closes the pair.
-    fn leave_alone(&mut self, mirror: &mut Mirror, node: NodeId) {
+    /// Makes the copy of a node that leaves stale while it is still connected, so that the holder can disconnect without
+    /// freezing its writes. The new version makes a `Rejoined` void that is under way.
+    fn release_copy(&mut self, mirror: &mut Mirror, node: NodeId) {
+        let is_good = |it: &NodeId| *it != node && volumes::reach(self.state, mirror, *it) == Reach::Here;
+        if let Some(holder) = volumes::holder(self.state, mirror).filter(is_good) {
+            self.make_only_current(mirror, holder);
+        }
+        mirror.version += 1;
+    }
+
+    fn make_only_current(&mut self, mirror: &mut Mirror, node: NodeId) {
         if mirror.peer_of(node).is_some_and(|peer| peer.is_current) {
             mirror.behind_since = self.state.clock();
             self.tell_of_copy(mirror, MirrorNews::Degraded, node, "is the only current one now");
         }
-        mirror.copies.iter_mut().for_each(|copy| copy.is_current = copy.node == node);
+        mirror.copies.iter_mut().for_each(|copy| (copy.is_current, copy.is_sealed) = (copy.node == node, false));
+    }
+
+    /// Makes the copy on `node` the only current one, and closes the pair.
+    fn leave_alone(&mut self, mirror: &mut Mirror, node: NodeId) {
+        self.make_only_current(mirror, node);
         mirror.version += 1;
         (mirror.is_open, mirror.term) = (false, mirror.version);
         if let Some(Swap { leaves, comes }) = mirror.swap.take().filter(|swap| swap.leaves != node) {

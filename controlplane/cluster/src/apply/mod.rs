@@ -10,6 +10,7 @@ mod objects;
 mod networks;
 mod links;
 mod site;
+mod shutdown;
 mod services;
 mod disks;
 mod reservations;
@@ -344,6 +345,7 @@ impl<'a> Step<'a> {
 
     fn dispatch(&mut self, command: &Command) -> Outcome {
         use Command::*;
+        self.refuse_new_work(command)?;
         match command {
             Settle => Ok(Done::Nothing),
 
@@ -451,6 +453,7 @@ impl<'a> Step<'a> {
             Work(command) => self.planned_work(command),
             Group(command) => self.group_command(command),
             Rebalance(command) => self.rebalance(command),
+            Power(command) => self.change_power(command),
             Update(command) => self.update(command),
 
             BeginJob { container, job } => self.begin_job(*container, job),

@@ -48,6 +48,9 @@ impl Step<'_> {
             let by = format!("service {}", service.name).into();
             return Err(Rejected::InUse { kind: Kind::Network, what: name.as_str().into(), by });
         }
+        if self.state.site().default_network.as_ref() == Some(name) {
+            self.change_site(&crate::SiteCommand::SetDefaultNetwork { name: None })?;
+        }
         self.state.drop_network(name);
         self.events.push(Event::NetworkRemoved { name: name.clone() });
         Ok(Done::Nothing)

@@ -112,6 +112,9 @@ impl Step<'_> {
         self.settle_terms();
         self.events.push(Event::NodeRegistered { node: *id, name, incarnation, boot: *boot });
         self.events.extend(class);
+        if !same_boot && current != Incarnation(0) {
+            self.note_boot(*id);
+        }
         Ok(Done::Registered(incarnation))
     }
 

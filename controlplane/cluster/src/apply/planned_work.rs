@@ -112,6 +112,10 @@ impl Step<'_> {
                 container.displacements = container.displacements.saturating_sub(1);
                 self.unplace(container, Unplaced::AwaitsNode { node: from, until });
             }
+            // It is treated like those that the shutdown has stopped.
+            None if self.state.shutdown().is_some() && !container.stays_with_its_node() => {
+                self.unplace(container, Unplaced::Moving { from })
+            }
             None => self.unplace(container, Unplaced::Displaced { from }),
         }
     }
@@ -134,7 +138,7 @@ impl Step<'_> {
         );
     }
 
-    fn group_has_left(&self, member: &Container, node: NodeId) -> bool {
+    pub(super) fn group_has_left(&self, member: &Container, node: NodeId) -> bool {
         self.state.shared_group_of(member).is_some_and(|group| group.node != Some(node))
     }
 

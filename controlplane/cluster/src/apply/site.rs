@@ -1,4 +1,4 @@
-//! The catalogue of templates, and folders of the nodes. A folder is removed only if no container mounts it.
+//! The catalogue of templates, the default network, and folders of the nodes. A folder is removed only if no container mounts it.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ const URL_MAX: usize = 2_048;
 
 impl Step<'_> {
     pub(super) fn change_site(&mut self, command: &SiteCommand) -> Outcome {
-        let Site { mut catalogue, folders } = self.state.site().clone();
+        let Site { mut catalogue, folders, mut default_network } = self.state.site().clone();
         let mut folders = folders.to_vec();
         let event = match command {
             SiteCommand::SetCatalogue { url } if *url == catalogue => return Ok(Done::Nothing),
@@ -23,6 +23,16 @@ impl Step<'_> {
                 check_url(url)?;
                 catalogue = url.clone();
                 SiteEvent::CatalogueSet { url: url.clone() }
+            }
+            SiteCommand::SetDefaultNetwork { name } if *name == default_network => return Ok(Done::Nothing),
+            SiteCommand::SetDefaultNetwork { name } => {
+                if let Some(name) = name {
+                    let network = self.state.network(name).ok_or_else(|| not_found(Kind::Network, name))?;
+                    let private = || invalid("network", format!("{name} is private, so containers cannot use it"));
+                    network.plan.access().ok_or_else(private)?;
+                }
+                default_network = name.clone();
+                SiteEvent::DefaultNetworkSet { name: name.clone() }
             }
             SiteCommand::RegisterFolder(folder) => {
                 check_folder(self.state.site(), folder)?;
@@ -42,7 +52,7 @@ impl Step<'_> {
                 SiteEvent::FolderRemoved { name: name.clone() }
             }
         };
-        self.state.set_site(Site { catalogue, folders: folders.into() });
+        self.state.set_site(Site { catalogue, folders: folders.into(), default_network });
         self.events.push(Event::Site(event));
         Ok(Done::Nothing)
     }

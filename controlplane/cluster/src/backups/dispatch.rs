@@ -49,6 +49,9 @@ pub fn steps(state: &State, now: WallTime) -> Steps {
             Some(_) if run.copy.is_some() => drills::step(state, run, now),
             Some(attempt) => loss(state, work, attempt)
                 .map(|reason| Command::Backup(BackupCommand::Lose { run: number, losses, reason: reason.into() })),
+            None if state.is_going_off() => {
+                steps.queued.insert(number, "the cluster is shut down".to_owned()).and(None)
+            }
             None => match load.admit(state, work) {
                 Ok((node, epoch)) => Some(Command::Backup(BackupCommand::Begin { run: number, losses, node, epoch })),
                 Err(Wait::Never(fault)) => Some(run.ending(fault)),

@@ -35,7 +35,7 @@ pub fn subjects(state: &State) -> impl Iterator<Item = Subject> {
 /// Returns the work that is due and can begin now, and the first backup of everything that is new.
 pub fn due(state: &State, now: WallTime) -> Vec<Work> {
     let (mut load, mut works) = (Load::of(state, now), Vec::new());
-    for target in state.backups().targets.values() {
+    for target in state.backups().targets.values().filter(|_| !state.is_going_off()) {
         let open = || state.backups().runs.values().filter(|run| run.work.target() == Some(&target.name));
         if open().any(|run| run.is_scheduled && matches!(run.work, Work::Tidy { .. })) {
             continue;

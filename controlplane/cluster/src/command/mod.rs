@@ -290,6 +290,7 @@ pub enum Command {
     },
     /// Changes the catalogue or a folder.
     Site(crate::SiteCommand),
+    Power(crate::PowerCommand),
     /// Changes a balanced service.
     Service {
         service: Name,

@@ -80,6 +80,8 @@ pub(crate) enum Table {
     NodeUpdate,
     /// Absent while it has its default.
     Site,
+    /// Absent while it has its default.
+    Power,
 }
 
 /// The fields that exist once.

@@ -4,6 +4,7 @@
 mod subjects;
 mod text;
 mod drains_and_groups;
+mod shutdown;
 mod site;
 
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use crate::model::node::Role;
 use crate::model::time::Span;
 
 pub use drains_and_groups::PlannedEvent;
+pub use shutdown::ShutdownEvent;
 pub use site::SiteEvent;
 pub use text::confirm_down;
 
@@ -454,4 +456,5 @@ pub enum Event {
         took: crate::Span,
     },
     Site(SiteEvent),
+    Shutdown(ShutdownEvent),
 }

@@ -16,6 +16,7 @@ pub enum SiteEvent {
     FolderRemoved { name: Name },
     Renamed { container: ContainerId, name: Name, former: Name },
     Leased { container: ContainerId, name: Name, network: Name, address: Address, former: Option<Address> },
+    DefaultNetworkSet { name: Option<Name> },
 }
 
 use SiteEvent::*;
@@ -28,13 +29,14 @@ impl SiteEvent {
             FolderRemoved { .. } => "folder-removed",
             Renamed { .. } => "container-renamed",
             Leased { .. } => "address-leased",
+            DefaultNetworkSet { .. } => "default-network-set",
         }
     }
 
     pub(super) fn container(&self) -> Option<ContainerId> {
         match self {
             Renamed { container, .. } | Leased { container, .. } => Some(*container),
-            CatalogueSet { .. } | FolderRegistered { .. } | FolderRemoved { .. } => None,
+            CatalogueSet { .. } | FolderRegistered { .. } | FolderRemoved { .. } | DefaultNetworkSet { .. } => None,
         }
     }
 }
@@ -46,6 +48,8 @@ impl fmt::Display for SiteEvent {
             CatalogueSet { url } => write!(f, "the catalogue of templates is {url}"),
             FolderRegistered { name } => write!(f, "folder {name} registered"),
             FolderRemoved { name } => write!(f, "folder {name} removed"),
+            DefaultNetworkSet { name: Some(name) } => write!(f, "the default network is {name}"),
+            DefaultNetworkSet { name: None } => f.write_str("no network is the default any more"),
             Renamed { name, former, .. } => write!(f, "{former} renamed to {name}"),
             Leased { name, network, address, former: None, .. } => {
                 write!(f, "{name} got {address} in {network} by DHCP")

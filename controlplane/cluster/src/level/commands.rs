@@ -5,7 +5,10 @@ use super::{
     table::of_addresses,
 };
 use crate::command::{Command, GroupCommand};
+use crate::model::mirror::{CopyState, MirrorAsk};
+use crate::model::site::SiteCommand;
 use crate::model::template::TemplateDefaults;
+use crate::volumes::MirrorCommand;
 
 impl Level for Command {
     fn level(&self) -> u32 {
@@ -41,6 +44,7 @@ impl Level for Command {
             | Command::AnnotateContainer { if_revision: Some(_), .. }
             | Command::RenameContainer { container: _, name: _ } => super::REVISIONS,
             Command::LeaseAddress { container: _, hardware: _, address: _ } => super::NETWORK_CHANGES,
+            Command::Power(_) | Command::Site(SiteCommand::SetDefaultNetwork { name: _ }) => super::SHUTDOWN,
             Command::Site(_) | Command::MoveIn { .. } => super::SITE,
             Command::ApplyContainer { spec, annotations: _, desired: _, change: _, if_revision: None }
             | Command::ImportContainer { spec, annotations: _, archive: _ } => spec.level().max(SYSTEM),
@@ -82,6 +86,11 @@ impl Level for Command {
             Command::Disk { disk: _, command: _ } => super::DISKS,
             Command::Notification(_) => super::NOTIFICATIONS,
             Command::Backup(_) => super::BACKUPS,
+            Command::Mirror { command: MirrorCommand::Report { finding, .. }, .. }
+                if finding.ask == Some(MirrorAsk::Seal) || finding.state == CopyState::Leaving =>
+            {
+                super::SHUTDOWN
+            }
             Command::Mirror { .. } => super::VOLUMES,
 
             Command::ResetBudget { container: _ }

@@ -98,7 +98,7 @@ pub const NETWORK_CHANGES: u32 = 15;
 /// Containers are renamed and know the revision of their last change. Results say whether anything changed.
 pub const REVISIONS: u32 = 15;
 
-/// The cluster shuts down and resumes, and mirrors record that their copies are equal. A network can be the default.
+/// The cluster shuts down and resumes, and copies of mirrors leave and are sealed. A network can be the default.
 pub const SHUTDOWN: u32 = 16;
 
 /// The highest level that this build reads.

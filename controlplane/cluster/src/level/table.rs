@@ -7,7 +7,7 @@
 use super::{
     ACCESS, BACKUPS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DISKS, DRAINS, FILTERS, FIRST, GROUPS, LATE_WRITES, Level,
     MIGRATION, NETWORK_CHANGES, NETWORK_LOSS, NOTIFICATIONS, PAUSES, PORTS_AND_USERS, PRIVILEGES, REBALANCE, RECOVERY,
-    REHEARSALS, REVISIONS, SITE, SYSTEM, TEMPLATE_REPLICATION, TEMPLATES, UPDATES, VOLUMES, newest,
+    REHEARSALS, REVISIONS, SHUTDOWN, SITE, SYSTEM, TEMPLATE_REPLICATION, TEMPLATES, UPDATES, VOLUMES, newest,
 };
 use crate::command::{HealthChange, Registration, Report};
 use crate::model::container::{Assignment, Container, ContainerSpec, RestartPolicy, Status};
@@ -19,6 +19,7 @@ use crate::model::member::{Member, addresses};
 use crate::model::network::{Access, Attachment, Network, NetworkPlan};
 use crate::model::node::{Node, NodeFacts};
 use crate::model::report::{KeptReport, NodeReport, StorageFinding};
+use crate::model::site::Site;
 use crate::model::storage::Storage;
 use crate::model::template::Template;
 use crate::placement::Score;
@@ -342,6 +343,12 @@ since! {
         folders: SITE,
     }
 
+    Site {
+        catalogue: SITE,
+        folders: SITE,
+        default_network: SHUTDOWN,
+    }
+
     StorageFinding {
         fault: SYSTEM,
         bytes_total: SYSTEM,
@@ -379,7 +386,8 @@ since! {
         mirrors: VOLUMES,
         notifications: NOTIFICATIONS,
         rebalancing: REBALANCE,
-        site: SITE,
+        site: inside,
+        power: SHUTDOWN,
         updates: UPDATES,
         join_tokens: ACCESS,
         authorities: ACCESS,

@@ -61,6 +61,7 @@ kinds! {
     MEMBER_UNREACHABLE: "member-unreachable", Warning, 300;
     NODE_FAULT: "node-fault", Warning, 60;
     NODE_OFF: "node-off", Warning, 900;
+    SHUT_DOWN: "cluster-shut-down", Warning, 900;
     NO_RESERVE: "no-reserve", Warning, 300;
     MISPLACED: "misplaced", Warning, 3600;
     UPDATE_FAILED: "update-failed", Warning, 10;

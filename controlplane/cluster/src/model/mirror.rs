@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use super::container::added;
 use super::ids::{Incarnation, Name, NodeId, VolumeId};
 use super::time::WallTime;
-use crate::digest::StableHash;
+use crate::digest::{StableHash, Stream};
 
 /// Number of ports that a storage of kind mirror uses at most, one for each volume.
 pub const MIRROR_PORTS: u32 = 4_000;
@@ -37,7 +38,7 @@ pub struct Mirror {
     pub behind_since: WallTime,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MirrorCopy {
     pub node: NodeId,
     /// The version that added it. Its files are named after that, so those of an earlier copy are never taken for it.
@@ -50,6 +51,18 @@ pub struct MirrorCopy {
     pub state: CopyState,
     /// The IP address at which its DRBD listens.
     pub address: Arc<str>,
+    /// It had every acknowledged write when it disconnected, and does not connect while this is set. So it is proven even
+    /// after a reboot.
+    pub is_sealed: bool,
+}
+
+impl StableHash for MirrorCopy {
+    fn feed(&self, stream: &mut Stream) {
+        let MirrorCopy { node, born, is_current, is_blank, reported, state, address, is_sealed } = self;
+        (node, born, is_current, is_blank).feed(stream);
+        (reported, state, address).feed(stream);
+        added(8, is_sealed, stream);
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, StableHash)]
@@ -63,6 +76,8 @@ pub enum CopyState {
     Syncing(u8),
     Ready,
     Failed(Arc<str>),
+    /// Its node leaves, and waits for the other copy to go on alone.
+    Leaving,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, StableHash)]
@@ -96,7 +111,9 @@ pub struct MirrorFinding {
 pub enum MirrorAsk {
     /// It is disconnected, and wants to be the only current copy.
     Alone,
-    /// It wants to connect.
+    /// It is disconnected and proven, and wants that recorded.
+    Seal,
+    /// It wants to connect. That ends its seal.
     Open,
     /// It sees both copies connected and up to date.
     Rejoined,

@@ -30,6 +30,7 @@ pub mod alarm;
 pub mod notification;
 pub mod rebalancing;
 pub mod site;
+pub mod shutdown;
 pub mod update;
 pub mod inventory;
 pub mod machine;

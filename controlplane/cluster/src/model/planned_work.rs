@@ -77,6 +77,12 @@ impl Drain {
 }
 
 impl Node {
+    /// Whether containers may return to it, now or once the drain of its shutdown has ended.
+    pub fn keeps_containers(&self) -> bool {
+        let intent = self.work.drain.and_then(|drain| drain.afterwards).unwrap_or(self.intent);
+        matches!(intent, Intent::Schedulable | Intent::Cordoned)
+    }
+
     /// Returns the deadline of its drain while that is still to be acted on.
     pub fn drain_deadline(&self) -> Option<WallTime> {
         let drain = self.work.drain.filter(|drain| !drain.overdue && matches!(self.intent, Intent::Draining { .. }));

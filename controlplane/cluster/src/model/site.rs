@@ -1,24 +1,36 @@
-//! Things outside the cluster that an admin has named: the catalogue of templates, and folders of the nodes.
+//! Things outside the cluster that an admin has named: the catalogue of templates, folders of the nodes, and the default
+//! network.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::container::added;
 use super::ids::Name;
-use crate::digest::StableHash;
+use crate::digest::{StableHash, Stream};
 
 /// Maximum number of folders of the cluster. Every node checks and reports each.
 pub const FOLDERS_MAX: usize = 64;
 /// Maximum number of folders of a container.
 pub const FOLDER_USES_MAX: usize = 16;
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Site {
     /// URL of a simplestreams server; empty for none.
     pub catalogue: Arc<str>,
     /// Ordered by name.
     pub folders: Arc<[Folder]>,
+    /// The network that clients offer to a new container.
+    pub default_network: Option<Name>,
+}
+
+impl StableHash for Site {
+    fn feed(&self, stream: &mut Stream) {
+        let Site { catalogue, folders, default_network } = self;
+        (catalogue, folders).feed(stream);
+        added(3, default_network, stream);
+    }
 }
 
 /// A folder that nodes have at the same path, such as a mounted NAS share.
@@ -52,6 +64,9 @@ pub enum SiteCommand {
     RegisterFolder(Folder),
     RemoveFolder {
         name: Name,
+    },
+    SetDefaultNetwork {
+        name: Option<Name>,
     },
 }
 

@@ -19,6 +19,7 @@ mod template_replication;
 mod services;
 mod disks;
 mod mirrors;
+mod shutdown;
 mod whatif;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,7 @@ pub use losses::loss;
 pub use place::explain;
 pub use rebalance::misplaced;
 pub use services::{may_direct, services_wait};
+pub use shutdown::{Leave, begin_leaving, may_leave};
 pub use template_replication::{MissingTemplate, missing_templates};
 pub use updates::next_return;
 pub use whatif::{ADDED_MAX, Forecast, Method, Move, Question, Refusal, foresee, stranded};
@@ -103,7 +105,7 @@ pub struct Plan {
 /// Returns the next steps, in this order: raise the feature level, balance services, reserve disks, act on time limits, continue handovers,
 /// forgive failures that a loss explains, place waiting containers, move containers that have lost a storage or
 /// network, empty draining nodes, bring groups home, return containers after an update, rebalance, stop members of groups, add and replace copies of mirrors.
-/// Empty if there is nothing to do; at most [`COMMANDS_MAX`] commands.
+/// A cluster that is going off gets only its stops after the disks. Empty if there is nothing to do; at most [`COMMANDS_MAX`] commands.
 pub fn plan(state: &State, observed: &Observed, now: WallTime) -> Plan {
     if state.awaited_from_before().is_some() {
         return Plan { based_on: state.revision(), commands: Vec::new() };
@@ -114,6 +116,10 @@ pub fn plan(state: &State, observed: &Observed, now: WallTime) -> Plan {
     }
     services::balance(&mut draft);
     disks::reserve(&mut draft);
+    if state.is_going_off() {
+        shutdown::wind_down(&mut draft);
+        return Plan { based_on: state.revision(), commands: draft.commands };
+    }
     drain::expire(&mut draft);
     handover::carry_on(&mut draft);
     losses::excuse_failures(&mut draft);

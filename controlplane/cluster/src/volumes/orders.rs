@@ -7,7 +7,7 @@ use planted::planted;
 use super::{Owner, bytes, holder, volumes_of};
 use crate::digest::{self, StableHash};
 use crate::model::ids::{Incarnation, Name, NodeId, VolumeId};
-use crate::model::mirror::{Mirror, MirrorCopy, MirrorFinding};
+use crate::model::mirror::{CopyState, Mirror, MirrorCopy, MirrorFinding};
 use crate::model::storage::Storage;
 use crate::state::{Claim, State};
 
@@ -36,11 +36,17 @@ pub struct MirrorOrder {
     pub is_fresh: bool,
     pub peer: Option<MirrorCopy>,
     pub is_peer_up: bool,
-    /// The peer's copy is to be replaced by one on another node.
+    /// The peer's copy is to be replaced by one on another node, or its node leaves.
     pub peer_leaves: bool,
     pub is_held_elsewhere: bool,
     /// The files of earlier copies on this node are to be removed.
     pub removes: bool,
+    /// The members read [`CopyState::Leaving`] and the request for a seal.
+    pub can_seal: bool,
+    /// The cluster is shut down and nobody holds the volume, so its copies are to be sealed.
+    pub seals: bool,
+    /// The peer's node leaves, and waits for this copy to go on alone.
+    pub is_peer_leaving: bool,
 }
 
 /// Leave to open a volume without an epoch: for a backup, a clone or a log.
@@ -90,6 +96,13 @@ fn order(state: &State, mirror: &Mirror, node: NodeId) -> MirrorOrder {
     let peer = own.as_ref().and(mirror.peer_of(node));
     // The hashes of the nodes' secrets never leave the members, so nobody else can compute it.
     let hashes: Vec<_> = mirror.copies.iter().filter_map(|copy| Some(state.node(copy.node)?.secret)).collect();
+    // Older agents do not read that state. The other fields make them go on alone too.
+    let is_peer_leaving = peer.is_some_and(|peer| peer.state == CopyState::Leaving);
+    let shown = |peer: &MirrorCopy| MirrorCopy {
+        state: if is_peer_leaving { CopyState::Unknown } else { peer.state.clone() },
+        ..peer.clone()
+    };
+    let is_up = |peer: &MirrorCopy| state.node(peer.node).is_some_and(|node| node.up().is_some());
     MirrorOrder {
         port: mirror.port,
         bytes: mirror.bytes,
@@ -98,12 +111,15 @@ fn order(state: &State, mirror: &Mirror, node: NodeId) -> MirrorOrder {
         secret: peer.map_or(0, |_| digest::of(&(hashes, mirror.volume, mirror.port, mirror.term))),
         is_fresh: !mirror.is_open && own.as_ref().is_some_and(|own| !own.is_current && own.born > mirror.term),
         own,
-        peer: peer.cloned(),
-        is_peer_up: peer.is_some_and(|peer| state.node(peer.node).is_some_and(|node| node.up().is_some())),
-        peer_leaves: mirror.swap.is_some_and(|swap| swap.leaves != node),
+        peer: peer.map(shown),
+        is_peer_up: peer.is_some_and(is_up) && !is_peer_leaving,
+        peer_leaves: is_peer_leaving || mirror.swap.is_some_and(|swap| swap.leaves != node),
         is_held_elsewhere: holder(state, mirror).is_some_and(|holder| holder != node),
         // Until the new copy is complete, the files of the old one are all that a second failure would leave.
         removes: mirror.is_whole() && mirror.dropped.iter().any(|copy| copy.node == node),
+        can_seal: state.has_level(crate::level::SHUTDOWN),
+        seals: state.shutdown().is_some() && holder(state, mirror).is_none(),
+        is_peer_leaving,
     }
 }
 

@@ -32,7 +32,7 @@ fn is_good(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> bool {
     let is_proven = match state_of(state, copy) {
         CopyState::Ready => true,
         CopyState::Unknown | CopyState::Unproven => !mirror.is_open && is_up,
-        CopyState::Syncing(_) | CopyState::Failed(_) => false,
+        CopyState::Syncing(_) | CopyState::Failed(_) | CopyState::Leaving => false,
     };
     is_proven && (copy.is_current || planted!("stale-copy-is-promoted"))
 }

@@ -1,4 +1,4 @@
-//! Writes to the state of rebalancing and of the update.
+//! Writes to the state of rebalancing, of the update and of the shutdown.
 
 use std::sync::Arc;
 
@@ -6,6 +6,7 @@ use super::backups::set;
 use crate::digest::{StateHash, Table};
 use crate::model::ids::NodeId;
 use crate::model::rebalancing::Rebalancing;
+use crate::model::shutdown::Power;
 use crate::model::update::{NodeUpdate, Update};
 use crate::state::{PersistentState, State};
 
@@ -16,6 +17,14 @@ impl State {
             self.derived.hash.remove(Table::Rebalancing, &(), &old);
         }
         hash_rebalancing(&self.persistent.rebalancing, &mut self.derived.hash);
+    }
+
+    pub(crate) fn set_power(&mut self, power: Power) {
+        let old = std::mem::replace(&mut self.persistent.power, power);
+        if old != Power::default() {
+            self.derived.hash.remove(Table::Power, &(), &old);
+        }
+        hash_power(&self.persistent.power, &mut self.derived.hash);
     }
 
     pub(crate) fn set_update(&mut self, update: Update) {
@@ -32,6 +41,7 @@ impl State {
 
 pub(super) fn hash_into(persistent: &PersistentState, hash: &mut StateHash) {
     hash_rebalancing(&persistent.rebalancing, hash);
+    hash_power(&persistent.power, hash);
     super::site::hash_into(&persistent.site, hash);
     persistent.updates.current.iter().for_each(|update| hash.add(Table::Update, &(), update));
     persistent.updates.nodes.iter().for_each(|(node, update)| hash.add(Table::NodeUpdate, node, update));
@@ -40,5 +50,11 @@ pub(super) fn hash_into(persistent: &PersistentState, hash: &mut StateHash) {
 fn hash_rebalancing(rebalancing: &Rebalancing, hash: &mut StateHash) {
     if *rebalancing != Rebalancing::default() {
         hash.add(Table::Rebalancing, &(), rebalancing);
+    }
+}
+
+fn hash_power(power: &Power, hash: &mut StateHash) {
+    if *power != Power::default() {
+        hash.add(Table::Power, &(), power);
     }
 }

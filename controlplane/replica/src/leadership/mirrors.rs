@@ -24,6 +24,7 @@ pub fn nodes_concerned(state: &State, events: &[Event], outcome: &Outcome) -> BT
         match event {
             // Nothing names the nodes of a mirror that is gone, or the disk of a run.
             Event::ContainerDeleted { .. } | Event::Backup(_) => return state.nodes().map(|node| node.id).collect(),
+            Event::Shutdown(_) | Event::LevelRaised { .. } => volumes.extend(state.mirrors().map(|it| it.volume)),
             Event::NodeRegistered { node, .. } | Event::FencingBegun { node, .. } | Event::NodeFenced { node, .. } => {
                 volumes.extend(state.mirrors().filter(|it| it.copy_on(*node).is_some()).map(|it| it.volume))
             }

@@ -244,6 +244,7 @@ impl Leadership {
         self.planning.wanted |=
             self.is_settled() && self.returns.watch(draft.now, draft.state) && !planted!("drain-is-not-resumed");
         self.planning.wanted |= services::are_concerned(draft.state, events, outcome);
+        self.planning.wanted |= draft.state.is_going_off() && outcome.is_ok();
         self.planning.wanted |= disks::are_concerned(draft.state, outcome);
         self.planning.wanted |= mirrors::are_concerned(draft.state, outcome);
         self.sessions.applied(draft.state, events, outcome);

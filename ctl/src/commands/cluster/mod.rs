@@ -3,6 +3,7 @@
 mod capacity;
 mod entry;
 mod rebalance;
+mod shutdown;
 mod settings;
 mod update;
 
@@ -103,6 +104,10 @@ pub enum Cluster {
     /// Updates the nodes one after another: runs each one's update program, and reboots it if that is due
     #[command(after_help = "Each agent needs `--update-program`. The update goes on when this command is interrupted.")]
     Update(update::Update),
+    /// Stops all containers in order, so that the machines can be switched off. They start again at power-on
+    Shutdown(shutdown::Shutdown),
+    /// Ends a shutdown without a reboot, and starts the containers that it has stopped
+    Resume,
     /// Resumes automatic fencing after the brake stopped it because many nodes fell silent at once
     ReleaseBrake,
 }
@@ -157,6 +162,8 @@ pub async fn run(session: &Session, command: Cluster) -> Result<()> {
             Ok(())
         }
         Cluster::Whatif(asked) => what_if(session, asked).await,
+        Cluster::Shutdown(asked) => shutdown::run(session, asked).await,
+        Cluster::Resume => shutdown::resume(session).await,
         Cluster::Rebalance(asked) => rebalance::run(session, asked).await,
         Cluster::Update(asked) => update::run(session, asked).await,
         Cluster::ReleaseBrake => {

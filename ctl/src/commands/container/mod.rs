@@ -373,7 +373,7 @@ pub async fn run(session: &Session, command: Container) -> Result<()> {
 }
 
 async fn create(session: &Session, spec: Spec, desired: v1::DesiredState, wait: bool) -> Result<()> {
-    let (name, left_out) = (spec.name().to_owned(), spec.left_out());
+    let (name, left_out, wants_network) = (spec.name().to_owned(), spec.left_out(), !spec.no_network);
     // `--request-id` is for the creation, not for the template.
     let request_id = session.client.request_id();
     let spec = Some(whole(session, spec).await?);
@@ -381,6 +381,12 @@ async fn create(session: &Session, spec: Spec, desired: v1::DesiredState, wait: 
     let reply = session.client.ask(request).await.with_context(|| format!("create {name}"))?;
     if let Some(spec) = &reply.spec {
         template::warn_of_ssh(session, spec).await;
+        if wants_network && spec.networks.is_empty() && spec.privileges() == v1::Privileges::System {
+            eprintln!(
+                "note: {name} has no network. Add one with `quoratectl container set {name} --add-network NETWORK`; \
+                 `quoratectl network set NETWORK --default` gives it to new containers"
+            );
+        }
     }
     if wait {
         let reference = format!("@{}", reply.container);
@@ -398,7 +404,11 @@ async fn create(session: &Session, spec: Spec, desired: v1::DesiredState, wait: 
 
 /// Returns the spec that the options describe, with the only template if none is named. Fetches one of the catalogue.
 async fn whole(session: &Session, spec: Spec) -> Result<v1::ContainerSpec> {
-    let mut spec = spec.message()?;
+    let (wants_network, mut spec) = (!spec.no_network, spec.message()?);
+    if wants_network && spec.networks.is_empty() {
+        let network = super::network::default_network(session).await?;
+        spec.networks.extend(network.map(|network| v1::NetworkAttachment { network, ..Default::default() }));
+    }
     if spec.template.is_empty() {
         spec.template = template::only(session, Vec::new()).await.with_context(|| format!("create {}", spec.name))?;
     }

@@ -437,6 +437,7 @@ pub fn line(effect: &Effect) -> String {
         Effect::Disk { container, epoch, step, .. } => format!("disk {container} {epoch} {step:?}"),
         Effect::KillPaused { .. } => "kill paused".to_owned(),
         Effect::Thaw { .. } => "thaw".to_owned(),
+        Effect::Mirrors(stage) => format!("mirrors {stage:?}"),
         Effect::Farewell => "farewell".to_owned(),
         Effect::Wake { .. } => "wake".to_owned(),
         Effect::Say(text) => format!("say {text}"),

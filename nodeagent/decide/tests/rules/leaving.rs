@@ -48,11 +48,11 @@ fn node_that_never_registered_leaves_at_once() {
     let mut bench = Bench::fresh();
     bench.start();
     bench.take();
-    assert_eq!(lines(&bench.send(Input::Leave)), ["farewell"]);
+    assert_eq!(lines(&bench.send(Input::Leave)), ["mirrors TakingDown", "farewell"]);
 
     let mut bench = Bench::connected();
     bench.take();
-    assert_eq!(lines(&bench.send(Input::Leave)), Vec::<String>::new(), "it has asked to be");
+    assert_eq!(lines(&bench.send(Input::Leave)), ["mirrors TakingDown"], "it has asked to be");
     let refusal = ToAgent::NotRegistered { current: Incarnation(0), reason: "no".into() };
     assert_eq!(lines(&bench.send(Input::FromLeader(refusal))), ["farewell"]);
 }
@@ -108,7 +108,7 @@ fn leaving_node_stops_kept_containers_first() {
         }
         bench.take();
         bench.send(Input::Leave);
-        in_order(&bench.take(), &["journal stopping c1 e7", "stop c1 e7 0", "journal closed c1 e7"]);
+        in_order(&bench.take(), &["journal stopping c1 e7", "stop c1 e7 10000", "journal closed c1 e7"]);
         assert!(bench.tree.is_empty(), "whether anybody answers or not");
         let refusal = ToAgent::NotRegistered { current: Incarnation(5), reason: "fencing".into() };
         if connected {
@@ -138,4 +138,40 @@ fn node_that_leaves_after_a_reboot_claims_only_what_the_guard_recorded() {
     bench.run(100);
     let orders = bench.take();
     assert!(!has(&orders, "ended i5 left") && !has(&orders, "journal over i5 left"), "{:?}", lines(&orders));
+}
+
+#[test]
+fn node_without_a_leader_ends_once_its_own_journal_has_its_end() {
+    for (has_session, millis) in [(false, 0), (false, 4_000), (true, 4_000)] {
+        let mut bench = Bench::running();
+        if !has_session {
+            bench.send(Input::LeaderLost);
+        }
+        bench.run(millis);
+        bench.send(Input::Leave);
+        bench.run(4_500);
+        in_order(&bench.take(), &["journal over i5", "farewell"]);
+    }
+}
+
+#[test]
+fn leaving_node_waits_for_the_seal_of_its_copy_but_not_for_ever() {
+    for is_answered in [true, false] {
+        let mut bench = Bench::leased();
+        let order = |bench: &mut Bench, revision, is_sealed| {
+            let own = Some(MirrorCopy { is_current: true, state: CopyState::Ready, is_sealed, ..Default::default() });
+            let mirror = Some(volumes::MirrorOrder { is_open: true, can_seal: true, own, ..Default::default() });
+            let storage = Name::new("own").expect("a good name");
+            let volumes = vec![volumes::WatchedVolume { volume: VolumeId(1), storage, bytes: 0, mirror }];
+            bench.push(DesiredSet { watch: Watch { volumes, ..Watch::default() }.into(), ..bench.set(revision, &[]) });
+        };
+        order(&mut bench, 11, false);
+        bench.send(Input::Leave);
+        bench.run_leased(7_000);
+        let orders = bench.take();
+        assert!(has(&orders, "mirrors Leaving") && !has(&orders, "latch"), "{:?}", lines(&orders));
+        order(&mut bench, 12, is_answered);
+        bench.run_leased(if is_answered { 500 } else { 1_500 });
+        in_order(&bench.take(), &["latch i5", "mirrors TakingDown", "ended i5 left"]);
+    }
 }

@@ -47,6 +47,11 @@ pub trait Engine: Send + Sync {
         self.check()
     }
 
+    /// Errs if the storage's folder is not the one that this node has used. Nothing is written there before.
+    fn check_folder(&self, _storage: &Storage) -> Result<()> {
+        Ok(())
+    }
+
     /// Adds to what the probe of the storage's folder has found.
     fn probe(&self, _health: &mut Health) -> Result<()> {
         Ok(())
@@ -124,6 +129,7 @@ impl Devices {
     }
 
     fn prepare_folder(&self) -> Result<()> {
+        self.engine.check_folder(&self.storage)?;
         let folder = template_folder(&self.storage);
         Ok(make_folder(folder, 0o700).step(format_args!("make {}", folder.display()))?)
     }

@@ -402,6 +402,15 @@ impl Mounts {
         }
     }
 
+    /// Ends every user, for a node that has left. Returns whether no volume is mounted any more.
+    pub fn end_all(&self, storages: &Storages) -> bool {
+        for user in entries(&self.folder).flat_map(|mount| users(&mount)) {
+            let _ = fs::rename(&user, user.with_extension(LEFT));
+        }
+        self.keep_up(storages);
+        entries(&self.folder).next().is_none()
+    }
+
     /// Returns the control groups of the workloads that use one volume.
     pub fn workloads_of(&self, key: &Key) -> Vec<String> {
         users(&self.folder_of(key))

@@ -283,6 +283,12 @@ mutations! {
     UpdateSettingsRequest, said, _state => super::settings::change(said);
     ReleaseBrakeRequest, _said, _state => Ok(Command::ReleaseBrake);
     RebalanceRequest, said, _state => Ok(Command::Rebalance(RebalanceCommand::Begin { live_only: said.live_only }));
+    ShutDownRequest, said, _state => {
+        let within = (said.within_ms > 0).then_some(cluster::Span(said.within_ms.saturating_mul(1_000_000)));
+        Ok(Command::Power(cluster::PowerCommand::ShutDown { within }))
+    };
+    ResumeClusterRequest, _said, _state => Ok(Command::Power(cluster::PowerCommand::Resume));
+    SetDefaultNetworkRequest, said, _state => super::site::set_default_network(said.network).map(Command::Site);
     AbortRebalanceRequest, _said, _state => Ok(Command::Rebalance(RebalanceCommand::End { outcome: "it was aborted".into() }));
     BeginUpdateRequest, said, state => super::upkeep::begin_update(&said, state);
     ControlUpdateRequest, said, _state => super::upkeep::control_update(&said);

@@ -8,6 +8,7 @@ pub mod services;
 pub mod backups;
 pub mod notifications;
 pub mod updates;
+mod shutdown;
 pub mod site;
 pub mod volumes;
 pub mod disks;
@@ -405,6 +406,7 @@ pub fn commands() -> Vec<(String, Command)> {
         ("rename_container", vec![Command::RenameContainer { container, name: name("shop") }]),
         ("lease_address", vec![site::lease(container)]),
         ("move_in", vec![site::move_in(node)]),
+        ("power", shutdown::commands(node, container)),
         (
             "note_template_brought",
             [None, Some("no room".into())]

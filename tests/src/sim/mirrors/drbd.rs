@@ -39,6 +39,7 @@ pub struct Files {
     has_crashed: bool,
     /// It counts as up to date as soon as it is attached.
     is_peer_outdated: bool,
+    is_outdated: bool,
 }
 
 #[derive(Default)]
@@ -195,11 +196,12 @@ impl Drbd {
             if target == Some(side) {
                 self.kernel(side).disk = Disk::Inconsistent;
                 (self.files(side).is_consistent, self.files(side).is_ahead) = (false, false);
-            } else if self.disk(side) == Disk::Consistent {
+            } else if self.disk(side) == Disk::Consistent || self.disk(side) == Disk::Outdated && is_compared {
                 self.kernel(side).disk = Disk::UpToDate;
             }
             if is_compared {
                 let files = self.files(side);
+                files.is_outdated = false;
                 (files.has_crashed, files.is_peer_outdated) = (is_primary, target.is_some_and(|it| it != side));
             }
             self.kernel(side).discards = false;
@@ -264,6 +266,14 @@ impl Drbd {
                 self.break_link(node);
                 self.kernel(node).listens = None;
             }
+            Action::OutdatePeer => {
+                let peer =
+                    self.peer_of(node).filter(|peer| [node, *peer].map(|it| self.disk(it)) == [Disk::UpToDate; 2]);
+                let peer = peer.ok_or("its peer does not agree")?;
+                (self.link, self.kernel(node).listens, self.kernel(peer).disk) = (None, None, Disk::Outdated);
+                (self.files(peer).is_outdated, self.files(node).is_peer_outdated) = (true, true);
+                self.files(node).is_ahead = true;
+            }
             Action::Promote { is_alone } => return self.promote(node, is_alone),
             Action::Demote if self.kernel(node).is_frozen => return Err("its writes are frozen"),
             Action::Demote => {
@@ -290,10 +300,19 @@ impl Drbd {
         } else if side.files.as_ref().is_none_or(|files| files.born != born) {
             let is_consistent = creates.ok_or(MISSING)? == Content::Zeros;
             let (writes, is_ahead, has_crashed, is_peer_outdated) = Default::default();
-            side.files = Some(Files { born, writes, is_consistent, is_ahead, has_crashed, is_peer_outdated });
+            side.files = Some(Files {
+                born,
+                writes,
+                is_consistent,
+                is_ahead,
+                has_crashed,
+                is_peer_outdated,
+                is_outdated: false,
+            });
         }
         let disk = match self.files(node) {
             Files { is_consistent: false, .. } => Disk::Inconsistent,
+            Files { is_outdated: true, .. } => Disk::Outdated,
             Files { is_peer_outdated: true, .. } => Disk::UpToDate,
             _ => Disk::Consistent,
         };
@@ -313,6 +332,7 @@ impl Drbd {
             self.kernel(node).disk = Disk::UpToDate;
             let files = self.files(node);
             (files.is_consistent, files.is_ahead, files.is_peer_outdated) = (true, true, true);
+            files.is_outdated = false;
         }
         Ok(())
     }

@@ -57,6 +57,7 @@ impl Log {
             secret: SecretHash(node as u128 + 10),
         };
         let objects = [
+            Command::RaiseLevel { level: level::NEWEST },
             Command::RegisterStorage { name: storage, kind },
             Command::RegisterTemplate {
                 name: template,
@@ -134,7 +135,7 @@ impl Log {
             paused_for: Default::default(),
         })));
         let storages = Arc::new([(name("own"), StorageFinding::default())].into());
-        let report = Arc::new(NodeReport { storages, feature_level: level::VOLUMES, ..NodeReport::default() });
+        let report = Arc::new(NodeReport { storages, feature_level: level::NEWEST, ..NodeReport::default() });
         let _ = self.commit(Command::ReportNode {
             node: id,
             incarnation: self.incarnation(node).unwrap_or_default(),

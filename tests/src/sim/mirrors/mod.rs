@@ -4,13 +4,14 @@
 //! equal copies (MirrorRecovers).
 
 mod drbd;
+mod leaving;
 mod log;
 
 use cluster::volumes::{self, MirrorCommand, MirrorOrder};
 use cluster::{
     Command, CopyState, Desired, End, Epoch, Incarnation, MirrorFinding, Moment, Observed, Order, Reported, Span,
 };
-use decide::mirror::{Action, Fault, Keeper, Turn};
+use decide::mirror::{Action, Fault, Keeper, Stage, Turn};
 
 use self::drbd::{Drbd, address_of};
 use self::log::{Log, WEB, id_of};
@@ -46,6 +47,8 @@ struct Agent {
     /// The epoch that waits for the device, or has it mounted.
     epoch: Option<Epoch>,
     is_mounted: bool,
+    /// The tick since which it leaves.
+    leaves_since: Option<u64>,
 }
 
 struct World {
@@ -83,7 +86,12 @@ pub fn run(seed: u64, is_traced: bool) -> Outcome {
     };
     world.drbd.nodes.resize_with(NODES, Default::default);
     (0..NODES).for_each(|node| world.repair(node));
+    // A stream of its own leaves the course of the other seeds as it is.
+    let mut shutdowns = Some(Chance::new(seed, "shutdowns")).filter(|_| seed.is_multiple_of(3));
     let broken = loop {
+        if let Some(chance) = &mut shutdowns {
+            world.switch_off_at_times(chance);
+        }
         if world.tick < FAULTS && world.chance.one_in(fault_every) {
             world.disturb();
         } else if world.tick >= FAULTS && world.tick.is_multiple_of(100) {
@@ -96,6 +104,7 @@ pub fn run(seed: u64, is_traced: bool) -> Outcome {
         world.advance();
         match world.broken() {
             None if world.tick < FAULTS || !world.has_recovered() => {}
+            None => break shutdowns.and_then(|mut chance| world.end_in_order(&mut chance)),
             broken => break broken,
         }
     };
@@ -113,8 +122,7 @@ impl World {
         let (node, kind) = (self.chance.below(NODES as u64) as usize, self.chance.below(16));
         let what = match kind {
             0 => {
-                self.drbd.power_off(node);
-                self.agents[node] = Agent { silent_since: Some(self.tick), ..Agent::default() };
+                self.power_off(node);
                 "loses its power"
             }
             1 | 2 => {
@@ -140,7 +148,7 @@ impl World {
             6 => {
                 let agent = &mut self.agents[node];
                 (agent.keeper, agent.order, agent.step) = (Keeper::new(agent.keeper.notes.clone()), None, None);
-                agent.turn = Default::default();
+                (agent.turn, agent.leaves_since) = Default::default();
                 "restarts its agent"
             }
             9 if !self.agents[node].has_power && self.is_spare(node) => {
@@ -160,6 +168,11 @@ impl World {
             }
         };
         self.note(node, |_| what.to_owned());
+    }
+
+    fn power_off(&mut self, node: usize) {
+        self.drbd.power_off(node);
+        self.agents[node] = Agent { silent_since: Some(self.tick), ..Agent::default() };
     }
 
     /// Whether the other copy is the only current one.
@@ -206,11 +219,13 @@ impl World {
             match self.agents[node].silent_since {
                 Some(since) if self.tick - since >= LEASE => self.log.fence(node),
                 Some(_) => {}
+                None if self.agents[node].keeper.stage == Stage::TakingDown => {}
                 None => self.hear_leader(node),
             }
             if self.agents[node].has_power {
                 self.keep_copy(node);
                 self.run_container(node);
+                self.continue_leaving(node);
             }
             if self.chance.one_in(3) {
                 self.drbd.meet([node, (node + 1) % NODES]);
@@ -255,17 +270,22 @@ impl World {
                 now,
                 action,
                 &order,
-                result.map_err(|text| Fault { text: text.into(), has_lost_files: text == drbd::MISSING }),
+                result.map_err(|text| Fault {
+                    text: text.into(),
+                    has_lost_files: text == drbd::MISSING,
+                    lacks_disk: false,
+                }),
             );
             self.note(node, |world| format!("{action:?} {result:?}: {:?}", world.drbd.device(node)));
         }
         let (agent, device) = (&mut self.agents[node], self.drbd.device(node));
         // An agent does nothing before its first orders.
-        if agent.step.is_some() || agent.order.is_none() && agent.silent_since.is_some() {
+        let awaits_order = agent.order.is_none() && agent.keeper.stage != Stage::TakingDown;
+        if agent.step.is_some() || awaits_order && agent.silent_since.is_some() {
             return;
         }
         let has_order = volumes::watched(&self.log.state, id_of(node)).pop().is_some();
-        if agent.order.is_none() && has_order {
+        if awaits_order && has_order {
             return;
         }
         let Some(turn) = agent.keeper.look(now, agent.order.as_ref(), device.as_ref(), agent.epoch.is_some()) else {
@@ -293,6 +313,7 @@ impl World {
             self.log.report(node, held.epoch, Reported::Prepared);
         }
         let own = held.filter(|held| held.node == id_of(node) && Some(held.incarnation) == self.log.incarnation(node));
+        let own = own.filter(|_| agent.leaves_since.is_none());
         let runs = own
             .as_ref()
             .filter(|held| !matches!(held.order, Order::Stop { .. } | Order::Handoff { .. }))

@@ -8,6 +8,7 @@ mod changes;
 mod handover;
 mod requests;
 mod returns;
+mod shutdown;
 mod findings;
 mod inventory;
 mod networks;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -24,6 +25,8 @@ use crate::storage::error::{Result, StorageError};
 
 const PACKAGE: &str = "drbd-utils";
 const STATE: &str = "/proc/drbd";
+/// File in the room of a copy with the path and the inode of the data that is attached.
+const ATTACHED: &str = "attached";
 const WITHIN: Duration = Duration::from_secs(120);
 const KNOCK_WITHIN: Duration = Duration::from_secs(2);
 /// Room for the bitmap of the largest volume, and for the activity log.
@@ -137,6 +140,21 @@ pub fn data_of(copies: &Path, volume: VolumeId, born: u64) -> PathBuf {
     copies.join(format!("{}-{born}", volume.0)).join("data")
 }
 
+/// Errs if the copy of `room` belongs below `copies`, and its attached file is no longer the one at its path.
+pub fn check_attached(room: &Path, copies: &Path) -> Result<()> {
+    let note = fs::read(room.join(ATTACHED)).unwrap_or_default();
+    match serde_json::from_slice::<(PathBuf, (u64, u64))>(&note) {
+        Ok((data, inode)) if data.starts_with(copies) && inode_of(&data).ok() != Some(inode) => {
+            Err(StorageError::CopyHidden(data))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn inode_of(file: &Path) -> io::Result<(u64, u64)> {
+    file.metadata().map(|it| (it.dev(), it.ino()))
+}
+
 impl Resource {
     fn name(&self) -> String {
         format!("quorate-{}", self.minor)
@@ -174,17 +192,20 @@ impl Resource {
             }
             Action::Knock => Ok(TcpStream::connect_timeout(&self.ends()?[1], KNOCK_WITHIN).map(drop)?),
             Action::Connect { discards } => self.connect(discards),
-            Action::Disconnect => {
-                let ends = fs::read_to_string(self.room.join("ends"))?;
-                let arguments: Vec<&str> =
-                    ["disconnect"].into_iter().chain(ends.split(' ')).chain(["--force"]).collect();
-                run("drbdsetup", PACKAGE, &arguments, WITHIN).map(drop)
-            }
+            Action::Disconnect => self.disconnect(&["--force"]),
+            // A primary with a fencing policy has its peer outdate itself first (`conn_try_disconnect` in drbd_nl.c).
+            Action::OutdatePeer => self.disconnect(&[]),
             Action::Promote { is_alone } => self.setup("primary", if is_alone { "--force" } else { "" }),
             Action::Demote => self.setup("secondary", ""),
             Action::Resume => self.setup("resume-io", ""),
             Action::FailWrites => self.fail_writes(),
         }
+    }
+
+    fn disconnect(&self, options: &[&str]) -> Result<()> {
+        let ends = fs::read_to_string(self.room.join("ends"))?;
+        let arguments = ["disconnect"].into_iter().chain(ends.split(' ')).chain(options.iter().copied());
+        run("drbdsetup", PACKAGE, &arguments.collect::<Vec<_>>(), WITHIN).map(drop)
     }
 
     fn fail_writes(&self) -> Result<()> {
@@ -195,6 +216,7 @@ impl Resource {
     }
 
     fn down(&self) -> Result<()> {
+        let _ = fs::remove_file(self.room.join(ATTACHED));
         run("drbdsetup", PACKAGE, &["down", &self.name()], WITHIN).map(drop)
     }
 
@@ -243,6 +265,7 @@ impl Resource {
         let (_metadata, metadata_device) = attach(&metadata)?;
         missing_is_fine(fs::remove_file(self.room.join("data")))?;
         std::os::unix::fs::symlink(&data_device, self.room.join("data"))?;
+        fs::write(self.room.join(ATTACHED), serde_json::to_vec(&(&data, inode_of(&data)?)).map_err(io::Error::from)?)?;
         // The kernel calls drbdadm, which must find the resource. It gets its addresses when it connects. The handler leaves
         // writes frozen: the agent lets them go on, once the log allows that.
         let (name, minor, host) = (self.name(), self.minor, rustix::system::uname());

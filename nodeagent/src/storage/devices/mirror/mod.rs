@@ -2,6 +2,7 @@
 //! leader. It touches no disk: each step has a thread of its own, because a disk or a frozen device may hold it for ever.
 //! The notes of each copy lie in the run folder, so they last as long as its device does.
 
+pub mod disk_mark;
 mod drbd;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,9 +15,9 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use cluster::agent::Watch;
 use cluster::volumes::MirrorOrder;
-use cluster::{CopyState, Generation, MirrorFinding, Name, VolumeId};
+use cluster::{CopyState, Generation, MirrorFinding, Name, Storage, VolumeId};
 use decide::Input;
-use decide::mirror::{Action, Device, Fault, Keeper, Notes, Turn};
+use decide::mirror::{Action, Device, Fault, Keeper, Notes, Stage, Turn};
 use proto::wire::AreaFound;
 use serde::{Deserialize, Serialize};
 
@@ -61,18 +62,21 @@ pub trait Host: Send + Sync {
 pub struct Mirrors {
     shared: Mutex<Shared>,
     changed: Condvar,
+    /// Where the marks of disks are remembered. Without it none are checked.
+    state_dir: Option<PathBuf>,
 }
 
 #[derive(Default)]
 struct Shared {
-    /// The newest orders, each with the folder of its storage. `None` before the first.
-    orders: Option<BTreeMap<Id, (MirrorOrder, PathBuf)>>,
+    /// The newest orders, each with its storage. `None` before the first.
+    orders: Option<BTreeMap<Id, (MirrorOrder, Arc<Storage>)>>,
     /// By port, which is also the number of the device.
     copies: BTreeMap<u32, Kept>,
     /// The volumes that somebody waits for.
     wanted: BTreeSet<Id>,
     /// The thread has something new to look at, and to report.
     is_stirred: bool,
+    stage: Stage,
 }
 
 struct Kept {
@@ -141,6 +145,28 @@ impl Kept {
 }
 
 impl Mirrors {
+    pub fn new(state_dir: &Path) -> Mirrors {
+        Mirrors { state_dir: Some(state_dir.to_owned()), ..Mirrors::default() }
+    }
+
+    pub fn enter(&self, stage: Stage) {
+        self.stir(|shared| {
+            shared.stage = stage;
+            if stage == Stage::TakingDown {
+                (shared.orders, shared.wanted) = (Some(BTreeMap::new()), BTreeSet::new());
+            }
+        });
+    }
+
+    /// Waits for at most `limit` until no device is left, and returns whether that is so.
+    pub fn are_down(&self, limit: Duration) -> bool {
+        self.until(limit, |shared| shared.copies.is_empty().then_some(())).is_some()
+    }
+
+    fn check_disk(&self, storage: &Storage) -> Result<()> {
+        self.state_dir.as_ref().map_or(Ok(()), |state_dir| disk_mark::check(state_dir, storage))
+    }
+
     fn lock(&self) -> MutexGuard<'_, Shared> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -164,13 +190,12 @@ impl Mirrors {
     }
 
     pub fn follow(&self, watch: &Watch) {
-        let folder =
-            |name: &Name| watch.storages.iter().find(|it| it.name == *name).map(|it| template_folder(it).into());
+        let storage = |name: &Name| watch.storages.iter().find(|it| it.name == *name).cloned();
         let orders = watch
             .volumes
             .iter()
-            .filter_map(|it| Some(((it.volume, it.storage.clone()), (it.mirror.clone()?, folder(&it.storage)?))));
-        self.stir(|shared| shared.orders = Some(orders.collect()));
+            .filter_map(|it| Some(((it.volume, it.storage.clone()), (it.mirror.clone()?, storage(&it.storage)?))));
+        self.stir(|shared| shared.orders = Some(orders.filter(|_| shared.stage != Stage::TakingDown).collect()));
     }
 
     /// Keeps the copies until `report` returns false. Needs a thread of its own.
@@ -233,7 +258,7 @@ fn look(
     shared: &mut Shared,
     address: Option<IpAddr>,
 ) -> Vec<MirrorFinding> {
-    let Shared { orders: Some(orders), copies, wanted, .. } = shared else { return Vec::new() };
+    let Shared { orders: Some(orders), copies, wanted, stage, .. } = shared else { return Vec::new() };
     if orders.is_empty() && copies.is_empty() {
         return Vec::new();
     }
@@ -250,6 +275,7 @@ fn look(
         }
         let is_wanted = wanted.contains(&kept.id) || storages.mounts.has(&key_of(&kept.id));
         kept.frozen_since = device.filter(|it| it.is_frozen).map(|_| kept.frozen_since.unwrap_or_else(Instant::now));
+        kept.keeper.stage = *stage;
         if !kept.is_busy {
             step((storages, host), (*port, kept), ordered, (device, is_wanted), address);
         }
@@ -273,7 +299,7 @@ fn look(
 fn step(
     (storages, host): (&Storages, &Arc<dyn Host>),
     (port, kept): (u32, &mut Kept),
-    ordered: Option<&(MirrorOrder, PathBuf)>,
+    ordered: Option<&(MirrorOrder, Arc<Storage>)>,
     (device, is_wanted): (Option<&Device>, bool),
     address: Option<IpAddr>,
 ) {
@@ -296,7 +322,9 @@ fn step(
     let action = turn.action;
     kept.turn = (turn, version);
     let Some(action) = action else { return };
-    let copies = ordered.map(|(_, folder)| copies_in(storages, &kept.id.1, folder)).unwrap_or_default();
+    let copies = ordered.map(|(_, it)| copies_in(storages, &it.name, template_folder(it))).unwrap_or_default();
+    let needs_disk = matches!(action, Action::Up { .. } | Action::RemoveDropped);
+    let storage = ordered.filter(|_| needs_disk).map(|(_, storage)| Arc::clone(storage));
     let (volume, order) = (kept.id.0, order.cloned().unwrap_or_default());
     let (resource, storages) =
         (Resource { minor: port, volume, copies, room: room(storages, port), order, address }, storages.clone());
@@ -306,7 +334,9 @@ fn step(
         // DRBD lets a frozen write succeed if the own disk had taken it.
         let writers = if action == Action::FailWrites { storages.mounts.workloads_of(&key) } else { Vec::new() };
         let killed = writers.iter().try_for_each(|leaf| host.kill(leaf)).step("kill its writers");
-        let result = killed.map_err(StorageError::from).and_then(|()| resource.carry_out(action));
+        let disk = storage.map_or(Ok(()), |storage| storages.mirrors.check_disk(&storage));
+        let lacks_disk = disk.is_err();
+        let result = killed.map_err(StorageError::from).and(disk).and_then(|()| resource.carry_out(action));
         let has_lost_files = matches!(result, Err(StorageError::CopyMissing(_)));
         let result = result.map_err(|error| crate::chain(&error).replace(char::is_control, " "));
         storages.mirrors.stir(|shared| {
@@ -315,8 +345,11 @@ fn step(
             if action != Action::Knock && (trouble.is_empty() || trouble != kept.trouble) {
                 tracing::info!(%volume, port, version, error = result.as_ref().err(), "mirror: {action:?}");
             }
-            let result = result
-                .map_err(|text| Fault { text: text[..text.floor_char_boundary(FAULT_BYTES)].into(), has_lost_files });
+            let result = result.map_err(|text| Fault {
+                text: text[..text.floor_char_boundary(FAULT_BYTES)].into(),
+                has_lost_files,
+                lacks_disk,
+            });
             kept.keeper.done(clock::now(), action, &resource.order, result);
             (kept.is_busy, kept.trouble) = (false, trouble);
         });
@@ -348,6 +381,9 @@ impl Mirrored {
 
     /// Returns the device once it is primary, or the reason why it will not be.
     fn promoted(&self, shared: &Shared, volume: VolumeId) -> Option<Result<PathBuf>> {
+        if shared.stage == Stage::TakingDown {
+            return Some(Err(StorageError::NotPromoted("the node has left".to_owned())));
+        }
         match self.find(shared, volume)? {
             (order, _) if !order.own.as_ref().is_some_and(|own| own.is_current) => Some(Err(StorageError::CopyStale)),
             (order, Some(kept)) if kept.turn.0.is_writable && !kept.is_busy && !order.is_held_elsewhere => {
@@ -364,6 +400,12 @@ impl Mirrored {
 impl Engine for Mirrored {
     fn check(&self) -> Result<()> {
         drbd::check()
+    }
+
+    fn check_folder(&self, storage: &Storage) -> Result<()> {
+        self.storages.mirrors.check_disk(storage)?;
+        let ports: Vec<u32> = self.storages.mirrors.lock().copies.keys().copied().collect();
+        ports.into_iter().try_for_each(|port| drbd::check_attached(&room(&self.storages, port), &self.copies()))
     }
 
     /// The log orders the holders of a mirror, so the turn does not matter.

@@ -1,0 +1,49 @@
+//! The loop's part in leaving: tells the leader, and in the end removes what the node has put into the kernel.
+
+use std::path::Path;
+use std::time::Duration;
+
+use decide::Input;
+use proto::wire::ShuttingDown;
+use tokio::sync::oneshot;
+
+use super::AgentLoop;
+use crate::control::Prospect;
+use crate::host::clock;
+use crate::network::{forwards, vlans};
+
+/// Time for mounts and devices to go down.
+pub const DOWN_WITHIN: Duration = Duration::from_secs(20);
+
+impl AgentLoop {
+    /// Leaves without waiting for the leader. Members that go off too stay until the node has left.
+    pub(super) fn leave(&mut self) {
+        if !self.is_leaving {
+            self.leader.announce(ShuttingDown { at_once: true, ..ShuttingDown::default() }, oneshot::channel().0);
+        }
+        self.take(Input::Leave);
+    }
+
+    pub(super) fn prospect(&self) -> Prospect {
+        match self.session {
+            _ if self.is_leaving => Prospect::Leaves,
+            Some(_) => Prospect::HasLeader,
+            None if self.core.has_majority(clock::now()) || self.core.phase() == "waking" => Prospect::SeeksLeader,
+            None => Prospect::Leaves,
+        }
+    }
+
+    pub(super) async fn clear_kernel(&self, run_dir: &Path) {
+        let (storages, run_dir) = (self.containers.storages().clone(), run_dir.to_owned());
+        let cleared = self.threads.spawn_blocking(move || {
+            forwards::reconcile(&run_dir);
+            if let Err(error) = vlans::remove_all_unused() {
+                tracing::warn!(%error, "cannot remove the bridges of VLANs");
+            }
+            storages.take_down(DOWN_WITHIN)
+        });
+        if !matches!(tokio::time::timeout(DOWN_WITHIN, cleared).await, Ok(Ok(true))) {
+            tracing::error!("a volume is still in use, so its device stays until the next reboot");
+        }
+    }
+}

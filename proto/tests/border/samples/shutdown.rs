@@ -1,0 +1,28 @@
+//! Samples of feature level 16: shutdowns, copies that leave, and the default network.
+
+use cluster::volumes::MirrorCommand;
+use cluster::*;
+
+use super::name;
+
+pub fn commands(node: NodeId, container: ContainerId) -> Vec<Command> {
+    let (member, incarnation, volume) = (MemberId(2), Incarnation(9), VolumeId(4));
+    let power = [
+        PowerCommand::ShutDown { within: Some(Span::seconds(90)) },
+        PowerCommand::ShutDown { within: None },
+        PowerCommand::Resume,
+        PowerCommand::NoteMember { member, action: Some(PowerAction::PowerOff), absent: vec![MemberId(3)] },
+        PowerCommand::NoteMember { member, action: None, absent: Vec::new() },
+        PowerCommand::NoteNode { node, incarnation, waits: true },
+        PowerCommand::StopContainer { container, epoch: Epoch(5) },
+        PowerCommand::Advance,
+    ];
+    let report = |(state, ask)| {
+        let (storage, address) = (name("own"), "10.0.0.1".into());
+        let finding = Box::new(MirrorFinding { volume, storage, version: 7, state, address, ask, has_removed: false });
+        Command::Mirror { volume, storage: name("own"), command: MirrorCommand::Report { node, incarnation, finding } }
+    };
+    let mirrors = [(CopyState::Leaving, None), (CopyState::Ready, Some(MirrorAsk::Seal))].map(report);
+    let defaults = [Some(name("lan")), None].map(|name| Command::Site(SiteCommand::SetDefaultNetwork { name }));
+    power.map(Command::Power).into_iter().chain(mirrors).chain(defaults).collect()
+}
