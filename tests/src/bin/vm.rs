@@ -1,4 +1,4 @@
-//! `vm` starts the virtual machines of the tests by hand: a whole lab, or one throw-away machine.
+//! `vm` starts the virtual machines of the tests by hand: a whole lab, booted machines, or one throw-away machine.
 
 use std::io::BufRead as _;
 use std::path::{Path, PathBuf};
@@ -6,6 +6,7 @@ use std::process::{Command, ExitCode, Stdio};
 
 use clap::Parser;
 use tests::processes::{Folder, Programs, not_run};
+use tests::vm_lab::booted::{Booted, Installed, Third};
 use tests::vm_lab::vm::{Clock, Media, Vm};
 use tests::vm_lab::{self, Network, Options, Storages, VmLab, network, nfs, roots, shell};
 
@@ -17,6 +18,16 @@ Orders, one on each line of the standard input. MACHINE is server, node-1 or nod
   fail-disk NODE                 without NFS: its own disk fails until its next boot
   cut MACHINE NETWORK, heal MACHINE NETWORK      NETWORK is heartbeats, storage or both
   judge CONTAINER [VERSION]      stops a writer of records, on that version of NFS, and checks them";
+
+const BOOTED_ORDERS: &str = "\
+Orders, one on each line of the standard input. MACHINE is m1, m2 and so on.
+  on MACHINE SCRIPT              runs a bash script there; so does the program `on` beside the logs
+  power-off MACHINE              cuts its power
+  boot MACHINE, reboot MACHINE, reinstall MACHINE
+  unplug MACHINE, plug MACHINE   its card loses or gets its carrier
+  cut MACHINE, heal MACHINE      its packets are dropped, or pass again
+  writer NAME [OPTION...]        starts a container that writes records
+  judge NAME                     counts its records and its complete shutdowns";
 
 #[derive(Parser)]
 #[command(about = "Starts virtual machines with Debian's kernel (needs root)", version)]
@@ -33,6 +44,20 @@ enum Cli {
         /// Lease profile
         #[arg(long)]
         profile: Option<String>,
+    },
+    /// Starts Debian servers with systemd and the package, as a cluster with a mirror, and carries out orders until the
+    /// standard input ends
+    #[command(after_help = BOOTED_ORDERS)]
+    Booted {
+        /// Number of machines
+        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
+        machines: u8,
+        /// Make no bridge and no cluster, and only put the package into /root
+        #[arg(long)]
+        bare: bool,
+        /// Let m3 only vote
+        #[arg(long, conflicts_with = "bare")]
+        witness: bool,
     },
     /// Runs a bash script in one throw-away machine, which has tests/systems in /opt/tests and its own NFS share in
     /// /mnt/nfs
@@ -65,15 +90,54 @@ fn main() -> ExitCode {
             };
             let has_third = storages != Storages::Nfs;
             let lab = VmLab::up(&Options { postgres, storages, has_third, profile, ..Options::default() });
-            println!("{ORDERS}\nready; logs are in {}", lab.folder().display());
-            for line in std::io::stdin().lock().lines().map_while(Result::ok) {
-                // An order that fails has said why, and the lab goes on.
-                let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| carry_out(&lab, &line)));
-                println!("{}: {line}", if done.is_ok() { "done" } else { "failed" });
+            take_orders(ORDERS, lab.folder(), |line| carry_out(&lab, line));
+        }
+        Cli::Booted { machines, bare, witness } => {
+            let lab = Booted::up(machines, if bare { Installed::Debian } else { Installed::Today });
+            if !bare {
+                lab.form_cluster(if witness { Third::Witness } else { Third::Node });
             }
+            take_orders(BOOTED_ORDERS, lab.folder(), |line| carry_out_on_booted(&lab, line));
         }
     }
     ExitCode::SUCCESS
+}
+
+fn take_orders(help: &str, folder: &Path, carry_out: impl Fn(&str)) {
+    println!("{help}\nready; logs are in {}", folder.display());
+    for line in std::io::stdin().lock().lines().map_while(Result::ok) {
+        // An order that fails has said why, and the lab goes on.
+        let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| carry_out(&line)));
+        println!("{}: {line}", if done.is_ok() { "done" } else { "failed" });
+    }
+}
+
+fn carry_out_on_booted(lab: &Booted, line: &str) {
+    let (verb, rest) = line.split_once(' ').unwrap_or((line, ""));
+    let (name, more) = rest.split_once(' ').unwrap_or((rest, ""));
+    match verb {
+        "on" => print!("{}", lab.machine(name).run(more)),
+        "power-off" => lab.machine(name).vm.power_off(),
+        "boot" if lab.machine(name).vm.is_on() => panic!("{name} is on"),
+        "boot" => lab.power_on(&[lab.machine(name)]),
+        "reboot" => lab.machine(name).reboot(),
+        "reinstall" => lab.reinstall(lab.machine(name)),
+        "unplug" => lab.machine(name).vm.unplug(Network::Heartbeats),
+        "plug" => lab.machine(name).vm.plug(Network::Heartbeats),
+        "cut" => lab.machine(name).vm.cut(&[Network::Heartbeats]),
+        "heal" => lab.machine(name).vm.heal(&[Network::Heartbeats]),
+        "writer" => lab.run_writer(name, more),
+        "judge" => {
+            let (acks, ends) = (lab.records.acks(name), lab.records.acks(&format!("{name}-end")));
+            let (epoch, fault) = (acks.last().map(|ack| ack.epoch), lab.records.disorder(name));
+            println!(
+                "{} records, {} shutdowns; last start in epoch {epoch:?}; fault: {fault:?}",
+                acks.len(),
+                ends.len()
+            );
+        }
+        _ => panic!("{BOOTED_ORDERS}"),
+    }
 }
 
 fn carry_out(lab: &VmLab, line: &str) {

@@ -1,6 +1,8 @@
 //! The lab of separate kernels: two nodes and an NFS server or a third node as virtual machines, with separate networks for
 //! heartbeats and storage. Three members run outside the machines, in the lab's network namespace. Needs root, and no KVM.
+//! [`booted`] has whole servers instead, with systemd and the package.
 
+pub mod booted;
 pub mod ceph;
 pub mod failover;
 pub mod network;
@@ -427,7 +429,7 @@ fn start_member(programs: &Programs, folder: &Path, host: u8) -> Child {
 }
 
 /// Does `work` for each item, on a thread of its own.
-fn at_once<T: Sync>(items: &[T], work: impl Fn(&T) + Sync) {
+pub fn at_once<T: Sync>(items: &[T], work: impl Fn(&T) + Sync) {
     std::thread::scope(|scope| items.iter().for_each(|item| drop(scope.spawn(|| work(item)))));
 }
 

@@ -13,6 +13,11 @@ pub fn machine_with_debian_12_kernel() -> PathBuf {
     kept("machine-12", Some(&machine()))
 }
 
+/// Returns the folder with the disk of a booted machine, and with a Debian for its containers.
+pub fn server() -> PathBuf {
+    kept("server", Some(&machine()))
+}
+
 /// Returns the root folder of a system that runs PostgreSQL.
 pub fn postgres() -> PathBuf {
     kept("postgres", None).join("tree")

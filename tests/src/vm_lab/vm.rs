@@ -4,6 +4,7 @@
 use std::fs;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,6 +12,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::booted::clock;
 use super::network::{self, Network};
 use super::{PATIENCE, shell, within};
 use crate::processes::{Programs, die_with_test};
@@ -26,10 +28,10 @@ const BOOTS_WITHIN: Duration = Duration::from_secs(60);
 
 /// The files that all machines of a lab share.
 pub struct Media {
-    /// The folder of [`super::roots::machine`].
-    root: PathBuf,
+    /// The folder of [`super::roots::machine`] or [`super::roots::server`].
+    pub(super) root: PathBuf,
     /// The lab's folder, which has the disk that machines mount at /opt.
-    folder: PathBuf,
+    pub(super) folder: PathBuf,
 }
 
 impl Media {
@@ -65,13 +67,17 @@ pub struct Vm {
     /// Last part of each of its addresses, from 1 to 9.
     pub number: u8,
     arguments: Vec<String>,
+    /// The socket of qemu's monitor.
+    monitor: PathBuf,
+    /// A library that is preloaded into qemu.
+    preload: Option<PathBuf>,
     qemu: Mutex<Option<Child>>,
 }
 
 impl Vm {
     /// Makes the disks of a machine that is still off. The files in `srv` become its /srv.
     pub fn new(media: &Media, number: u8, memory_mib: u32, clock: Clock, srv: Option<&Path>) -> Vm {
-        let (root, folder) = (media.root.display(), media.folder.display());
+        let folder = media.folder.display();
         let (disk, srv_disk) = (format!("{folder}/vm{number}.disk"), format!("{folder}/vm{number}-srv.disk"));
         shell(&media.root, r#"cp --sparse=always --reflink=auto disk "$1""#, &[disk.as_ref()]);
         let mut drives = vec![format!("{disk},cache=unsafe"), format!("{folder}/opt.disk,readonly=on")];
@@ -79,37 +85,71 @@ impl Vm {
             shell(srv, r#"mkfs.ext4 -q -d . "$1" 16G"#, &[srv_disk.as_ref()]);
             drives.push(format!("{srv_disk},cache=unsafe"));
         }
+        let mut vm =
+            Vm::assemble(media, number, memory_mib, clock, &drives, &Network::ALL, "panic=-1 quorate.throwaway");
+        vm.arguments.push("-no-reboot".to_owned());
+        vm
+    }
+
+    /// Returns a machine that can reboot, and has no network for storage. The caller makes its disks.
+    pub(super) fn server(media: &Media, number: u8, disks: &[PathBuf]) -> Vm {
+        let drives: Vec<_> =
+            disks.iter().map(|disk| format!("{},cache=unsafe,discard=unmap", disk.display())).collect();
+        let (networks, words) =
+            ([Network::Control, Network::Heartbeats], format!("nokaslr {}", clock::kernel_option()));
+        let mut vm = Vm::assemble(media, number, 3072, Clock::Real, &drives, &networks, &words);
+        vm.arguments.extend(["-device", "virtio-rng-pci"].map(str::to_owned));
+        vm.preload = clock::library(&media.folder);
+        vm
+    }
+
+    /// `words` are added to the kernel's command line.
+    fn assemble(
+        media: &Media,
+        number: u8,
+        memory_mib: u32,
+        clock: Clock,
+        drives: &[String],
+        networks: &[Network],
+        words: &str,
+    ) -> Vm {
+        let (root, folder) = (media.root.display(), media.folder.display());
+        let monitor = media.folder.join(format!("vm{number}.monitor"));
         let processor = match (has_kvm(), clock) {
             (true, _) => "-accel kvm -cpu host -smp 2".to_owned(),
             (false, Clock::Real) => EMULATED.to_owned(),
             (false, Clock::Instructions) => format!("{EMULATED} -icount shift=0,sleep=on"),
         };
-        let fixed = format!("{processor} -m {memory_mib} -nodefaults -display none -no-reboot");
+        let fixed = format!("{processor} -m {memory_mib} -nodefaults -display none");
         let mut arguments: Vec<String> = fixed.split(' ').map(str::to_owned).collect();
         let mut add = |option: &str, value: String| arguments.extend([option.to_owned(), value]);
         add("-kernel", format!("{root}/vmlinuz"));
         add("-initrd", format!("{root}/initrd"));
         // With random addresses the emulator would translate every program again at each of its starts.
         let quick = "mitigations=off norandmaps cryptomgr.notests init_on_alloc=0 tsc=reliable no_timer_check";
-        add("-append", format!("console=ttyS0 loglevel=5 panic=-1 {quick} quorate.throwaway number={number}"));
+        add("-append", format!("console=ttyS0 loglevel=5 {quick} {words} number={number}"));
         add("-chardev", format!("file,id=console,append=on,path={folder}/vm{number}.console"));
         add("-serial", "chardev:console".to_owned());
+        add("-monitor", format!("unix:{},server=on,wait=off", monitor.display()));
         for drive in drives {
             add("-drive", format!("if=virtio,format=raw,file={drive}"));
         }
-        for network in Network::ALL {
-            let (id, tap) = (network as u8, network.tap(number));
+        for network in networks {
+            let (id, slot, tap) = (*network as u8, *network as u8 + 1, network.tap(number));
             add("-netdev", format!("tap,id=net{id},ifname={tap},script=no,downscript=no"));
-            add("-device", format!("virtio-net-pci,netdev=net{id},romfile=,mac=02:00:00:00:0{id}:0{number}"));
+            add(
+                "-device",
+                format!("virtio-net-pci,netdev=net{id},romfile=,addr=0x1{slot},mac=02:00:00:00:0{id}:0{number}"),
+            );
         }
         network::connect(number);
-        Vm { number, arguments, qemu: Mutex::default() }
+        Vm { number, arguments, monitor, preload: None, qemu: Mutex::default() }
     }
 
     /// Switches the machine on, and returns at once.
     pub fn power_on(&self) {
         let mut qemu = Command::new("qemu-system-x86_64");
-        qemu.args(&self.arguments).stdin(Stdio::null());
+        qemu.args(&self.arguments).envs(self.preload.iter().map(|path| ("LD_PRELOAD", path))).stdin(Stdio::null());
         die_with_test(&mut qemu);
         assert!(self.qemu().replace(qemu.spawn().expect("qemu starts")).is_none(), "it was on already");
     }
@@ -150,6 +190,29 @@ impl Vm {
             let _ = qemu.kill();
             let _ = qemu.wait();
         }
+    }
+
+    /// Returns false after a power cut, and once the machine has switched itself off.
+    pub fn is_on(&self) -> bool {
+        let mut qemu = self.qemu();
+        qemu.take_if(|qemu| qemu.try_wait().expect("a child").is_some());
+        qemu.is_some()
+    }
+
+    /// Pulls the cable of a network, so that the machine's card loses its carrier.
+    pub fn unplug(&self, network: Network) {
+        self.tell_qemu(&format!("set_link net{} off", network as u8));
+    }
+
+    pub fn plug(&self, network: Network) {
+        self.tell_qemu(&format!("set_link net{} on", network as u8));
+    }
+
+    fn tell_qemu(&self, command: &str) {
+        let mut monitor = UnixStream::connect(&self.monitor).expect("the machine is on");
+        writeln!(monitor, "{command}\ninfo status").expect("qemu listens");
+        let mut lines = BufReader::new(monitor).lines().map_while(Result::ok);
+        assert!(lines.any(|line| line.starts_with("VM status")), "qemu has ended at `{command}`");
     }
 
     /// Stops the whole machine until [`Vm::resume`]. Its clocks go on.
@@ -215,7 +278,7 @@ impl Drop for Vm {
     }
 }
 
-fn has_kvm() -> bool {
+pub(super) fn has_kvm() -> bool {
     let flags = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let is_able = flags.split_whitespace().any(|flag| matches!(flag, "vmx" | "svm"));
     is_able && fs::File::options().write(true).open("/dev/kvm").is_ok()

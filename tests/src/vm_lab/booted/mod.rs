@@ -1,0 +1,282 @@
+//! Booted machines: Debian 13 servers with systemd, udev and one network card, on which the package runs as it is shipped.
+//! Members are on the machines, and commands are those of root there.
+
+pub mod clock;
+mod machine;
+pub mod site;
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use serde_json::Value;
+
+use self::clock::until;
+pub use self::machine::{CARD, Machine};
+use self::site::{FILES, Server};
+use super::records::Records;
+use super::vm::Media;
+use super::{PATIENCE, at_once, network, roots, shell, within};
+use crate::lab::namespaces::alone;
+use crate::processes::releases::Release;
+use crate::processes::{Folder, number};
+
+/// The folder of the storage `mirrored`.
+pub const MIRROR: &str = "/var/lib/quorate/mirror";
+
+/// What the machines have at their first boot.
+#[derive(Clone, Copy)]
+pub enum Installed<'a> {
+    /// Only Debian. Today's package lies in /root.
+    Debian,
+    /// Today's package, and the bridge br0.
+    Today,
+    /// The package of a release, and the bridge. apt offers today's.
+    Released(&'a Release),
+}
+
+/// The part that the third machine has in a cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Third {
+    Node,
+    Witness,
+}
+
+pub struct Booted {
+    /// `m1` has the address 10.9.1.1, and so on.
+    pub machines: Vec<Machine>,
+    pub records: Records,
+    package: Option<PathBuf>,
+    media: Media,
+    began: Instant,
+    _servers: [Server; 2],
+    folder: Folder,
+    _alone: File,
+}
+
+impl Booted {
+    /// Boots `count` machines, once no other lab runs. The calling thread stays in the lab's network namespace. Only
+    /// that thread may switch machines on, because they end with it.
+    pub fn up(count: u8, installed: Installed<'_>) -> Booted {
+        let (root, alone, folder, began) = (roots::server(), alone(), Folder::new("booted"), Instant::now());
+        let today = site::publish(&root, folder.path());
+        let package = match installed {
+            Installed::Debian => None,
+            Installed::Today => Some(today),
+            Installed::Released(release) => Some(site::package_of(release, folder.path())),
+        };
+        network::enter();
+        let thread = rustix::thread::gettid().as_raw_nonzero().to_string();
+        let script =
+            r#"ssh-keygen -q -t ed25519 -N '' -C admin -f id_ed25519; echo "$1" >thread; echo "$2" >on; chmod +x on"#;
+        shell(folder.path(), script, &[thread.as_ref(), include_str!("on.sh").as_ref()]);
+        let (media, servers) = (Media { root, folder: folder.path().to_owned() }, site::serve(folder.path()));
+        let (machines, records) = ((1..=count).map(|number| Machine::new(&media, number)).collect(), Records::listen());
+        let lab = Booted { machines, records, package, media, began, _servers: servers, folder, _alone: alone };
+        lab.note(&format!("consoles and logs are in {}", lab.folder().display()));
+        lab.machines.iter().for_each(|machine| lab.reinstall(machine));
+        lab.power_on(&lab.all());
+        lab
+    }
+
+    /// Makes a cluster with the storage `mirrored`, the network `lan` and the template `records`.
+    pub fn form_cluster(&self, third: Third) {
+        let token = join_token(&self.machines[0].run("quoratectl cluster init"));
+        for machine in &self.machines[1..] {
+            let only = if machine.name == "m3" && third == Third::Witness { "--only member" } else { "" };
+            machine.run(&format!("quoratectl join {token} {only}"));
+        }
+        self.ctl(&format!("storage add mirrored --mirror {MIRROR} --size 128MiB"));
+        self.ctl("network add lan --bridge br0 --subnet 10.9.1.0/24 --gateway 10.9.1.254 --pool 10.9.1.100-10.9.1.199");
+        self.ctl(&format!("template import records --plain-http --from {FILES}/records.tar"));
+        self.note("the cluster is formed");
+    }
+
+    /// Starts a system that writes records under its name, and one under NAME-end at the end of each shutdown.
+    pub fn run_writer(&self, name: &str, options: &str) {
+        self.ctl(&format!("container run {name} --template records --network lan --memory 64MiB {options}"));
+        self.records.more(name, 1);
+    }
+
+    /// Prints a line with the real time since the lab began.
+    pub fn note(&self, text: &str) {
+        println!("{:>5} s  {text}", self.began.elapsed().as_secs());
+    }
+
+    /// The folder with the consoles of the machines. If a test fails, it is kept and gets their journals.
+    pub fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
+    pub fn all(&self) -> Vec<&Machine> {
+        self.machines.iter().collect()
+    }
+
+    pub fn all_but(&self, machine: &Machine) -> Vec<&Machine> {
+        self.machines.iter().filter(|other| other.name != machine.name).collect()
+    }
+
+    #[track_caller]
+    pub fn machine(&self, name: &str) -> &Machine {
+        self.machines.iter().find(|machine| machine.name == name).expect("a machine of the lab")
+    }
+
+    /// Cuts the power of a machine, and gives it new disks.
+    pub fn reinstall(&self, machine: &Machine) {
+        machine.vm.power_off();
+        machine.install(&self.media, self.package.as_deref());
+    }
+
+    /// Switches machines on together, and waits until they have booted.
+    pub fn power_on(&self, machines: &[&Machine]) {
+        machines.iter().for_each(|machine| machine.vm.power_on());
+        for machine in machines {
+            machine.await_boot();
+            self.note(&format!("{} has booted", machine.name));
+        }
+    }
+
+    /// Runs `poweroff` on machines together, and returns when the last was off.
+    #[track_caller]
+    pub fn poweroff(&self, machines: &[&Machine]) -> Instant {
+        self.note("poweroff");
+        at_once(machines, |machine| machine.begin_poweroff());
+        self.await_off(machines)
+    }
+
+    /// Returns when the last of these machines has switched itself off.
+    #[track_caller]
+    pub fn await_off(&self, machines: &[&Machine]) -> Instant {
+        let mut on = machines.to_vec();
+        within(clock::real(PATIENCE), "the machines switch themselves off", || {
+            on.extract_if(.., |it| !it.vm.is_on()).for_each(|it| self.note(&format!("{} is off", it.name)));
+            on.is_empty().then(Instant::now)
+        })
+    }
+
+    /// Runs `quoratectl` on the first machine that is on. A shell reads the words. Panics if it fails.
+    #[track_caller]
+    pub fn ctl(&self, words: &str) -> String {
+        self.machines.iter().find(|it| it.vm.is_on()).expect("a machine is on").run(&format!("quoratectl {words}"))
+    }
+
+    /// Returns the answer to a command that only reads, from the first machine that gives one.
+    #[track_caller]
+    pub fn json(&self, words: &str) -> Value {
+        let ask =
+            |machine: &Machine| serde_json::from_str(&machine.ask(&format!("quoratectl -o json {words}")).ok()?).ok();
+        until(words, || self.machines.iter().filter(|machine| machine.vm.is_on()).find_map(ask))
+    }
+
+    pub fn container(&self, name: &str) -> Value {
+        self.json(&format!("container show {name}"))["container"].take()
+    }
+
+    /// Returns the machine that a container is assigned to.
+    #[track_caller]
+    pub fn machine_of(&self, container: &str) -> &Machine {
+        self.machine(self.container(container)["assignment"]["node"].as_str().expect("it has a node"))
+    }
+
+    /// Returns the machine that has a copy of a container and does not run it.
+    #[track_caller]
+    pub fn peer_of(&self, container: &str) -> &Machine {
+        let container = self.container(container);
+        let mut nodes = items(&container["mirror"]["copies"]).iter().filter_map(|copy| copy["node"].as_str());
+        self.machine(nodes.find(|node| container["assignment"]["node"] != *node).expect("a second copy"))
+    }
+
+    pub fn revision(&self) -> u64 {
+        number(&self.json("container list")["revision"])
+    }
+
+    /// Returns the texts of the events of that kind after a revision.
+    pub fn events(&self, kind: &str, revision: u64) -> Vec<String> {
+        let reply = self.json(&format!("events --kind {kind}"));
+        let events = items(&reply["events"]).iter().filter(|event| number(&event["revision"]) > revision);
+        events.map(|event| event["text"].to_string()).collect()
+    }
+
+    /// Waits until all members and nodes are up, all that is wanted runs with two current copies, and no alarm is left.
+    #[track_caller]
+    pub fn await_well(&self) {
+        let mut last = String::new();
+        until("the cluster is well", || {
+            let Some(trouble) = self.trouble() else { return Some(()) };
+            if trouble != last {
+                self.note(&format!("waiting: {trouble}"));
+                last = trouble;
+            }
+            None
+        });
+        self.note("the cluster is well");
+    }
+
+    fn trouble(&self) -> Option<String> {
+        let status = self.json("cluster status");
+        if let Some(alarm) = items(&status["alarms"]).first() {
+            return Some(alarm.to_string());
+        }
+        if status["containers"]["running"] != status["containers"]["wanted"] {
+            return Some(format!("containers {}", status["containers"]));
+        }
+        let voters = items(&status["members"]).iter().filter(|member| member["role"] == "MEMBER_ROLE_VOTER");
+        if voters.count() != self.machines.len() {
+            return Some("a machine does not vote".to_owned());
+        }
+        for node in items(&self.json("node list")["nodes"]) {
+            if node["health"] != "NODE_HEALTH_UP" || node["report"]["incarnation"] != node["incarnation"] {
+                return Some(format!("{} is {}, or has not reported", node["name"], node["health"]));
+            }
+        }
+        let storage = self.json("storage show mirrored");
+        let mut alarms = items(&storage["storage"]["mirrors"]).iter().filter_map(|mirror| mirror["alarm"].as_str());
+        alarms.find(|alarm| !alarm.is_empty()).map(str::to_owned)
+    }
+
+    /// Writes the journal of each machine to the lab's folder, and its view of the cluster if it is on.
+    fn save_logs(&self) {
+        at_once(&self.machines, |machine| {
+            let script = "set +e; journalctl --sync; cat /proc/drbd; ip -brief address; systemctl --failed
+                for words in 'cluster status' 'container list' 'storage show mirrored' 'events --stale'; do
+                    quoratectl --timeout 3s $words
+                done";
+            let state = machine.ask(script).unwrap_or_else(|output| output);
+            let _ = fs::write(self.folder().join(format!("{}.state", machine.name)), state);
+        });
+        for machine in &self.machines {
+            machine.vm.power_off();
+            let script = r#"unshare --mount sh -c "mount -o loop,nobarrier vm$1.disk mounted &&
+                journalctl -D mounted/var/log/journal -o short-precise >m$1.journal" || true
+                rm -rf "vm$1"*.disk files"#;
+            shell(self.folder(), script, &[machine.vm.number.to_string().as_ref()]);
+        }
+    }
+}
+
+impl Drop for Booted {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
+        let hold = self.folder().join("hold");
+        if std::env::var_os("QUORATE_HOLD").is_some() && File::create(&hold).is_ok() {
+            self.note(&format!("the machines stay as they are until you delete {}", hold.display()));
+            while hold.exists() {
+                clock::hold(1);
+            }
+        }
+        self.save_logs();
+    }
+}
+
+/// Returns the token in the output of `cluster init` or `cluster join-token`.
+#[track_caller]
+pub fn join_token(output: &str) -> String {
+    output.split_whitespace().find(|word| word.starts_with("qj1_")).expect("it prints a token").to_owned()
+}
+
+/// Returns the items of a JSON array, and none of any other value.
+pub fn items(array: &Value) -> &[Value] {
+    array.as_array().map_or(&[], Vec::as_slice)
+}
