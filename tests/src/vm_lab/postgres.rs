@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, Read as _, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
@@ -13,20 +13,19 @@ const PORT: u16 = 5432;
 const PROTOCOL_3: u32 = 3 << 16;
 /// Silence after which the client connects anew.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
-const PAUSE: Duration = Duration::from_millis(100);
 
 pub struct Writer {
-    server: SocketAddr,
+    server: Ipv4Addr,
     committed: Arc<Mutex<Vec<u64>>>,
 }
 
 impl Writer {
-    /// Waits for the database, makes a table, and inserts rows until it is dropped.
-    pub fn start(address: Ipv4Addr) -> Writer {
-        let writer = Writer { server: (address, PORT).into(), committed: Arc::default() };
+    /// Waits for the database, makes a table, and inserts a row after each `pause` until it is dropped.
+    pub fn start(server: Ipv4Addr, pause: Duration) -> Writer {
+        let writer = Writer { server, committed: Arc::default() };
         writer.ask("create table if not exists acknowledged (number bigint primary key)");
-        let (server, committed) = (writer.server, Arc::downgrade(&writer.committed));
-        std::thread::spawn(move || insert_all(server, &committed));
+        let committed = Arc::downgrade(&writer.committed);
+        std::thread::spawn(move || insert_all(server, pause, &committed));
         writer
     }
 
@@ -48,10 +47,9 @@ impl Writer {
         committed.into_iter().filter(|number| !stored.contains(&number.to_string())).collect()
     }
 
-    /// Runs a statement on a new connection, as often as it takes. Returns the first column.
     #[track_caller]
     pub fn ask(&self, statement: &str) -> Vec<String> {
-        within(PATIENCE, statement, || connect(self.server).and_then(|mut it| query(&mut it, statement)).ok())
+        ask(self.server, statement)
     }
 
     fn committed(&self) -> MutexGuard<'_, Vec<u64>> {
@@ -59,10 +57,16 @@ impl Writer {
     }
 }
 
-fn insert_all(server: SocketAddr, committed: &Weak<Mutex<Vec<u64>>>) {
+/// Runs a statement on a new connection, as often as it takes. Returns the first column.
+#[track_caller]
+pub fn ask(server: Ipv4Addr, statement: &str) -> Vec<String> {
+    within(PATIENCE, statement, || connect(server).and_then(|mut it| query(&mut it, statement)).ok())
+}
+
+fn insert_all(server: Ipv4Addr, pause: Duration, committed: &Weak<Mutex<Vec<u64>>>) {
     let mut connection = None;
     for number in 0.. {
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(pause);
         let Some(committed) = committed.upgrade() else { return };
         let Ok(mut stream) = connection.take().map_or_else(|| connect(server), Ok) else { continue };
         if query(&mut stream, &format!("insert into acknowledged values ({number})")).is_ok() {
@@ -72,8 +76,8 @@ fn insert_all(server: SocketAddr, committed: &Weak<Mutex<Vec<u64>>>) {
     }
 }
 
-fn connect(server: SocketAddr) -> io::Result<TcpStream> {
-    let mut stream = TcpStream::connect_timeout(&server, Duration::from_secs(1))?;
+fn connect(server: Ipv4Addr) -> io::Result<TcpStream> {
+    let mut stream = TcpStream::connect_timeout(&(server, PORT).into(), Duration::from_secs(1))?;
     stream.set_read_timeout(Some(ANSWER_WITHIN))?;
     send(&mut stream, b"", &[&PROTOCOL_3.to_be_bytes()[..], b"user\0postgres\0\0"].concat())?;
     answer(&mut stream).map(|_| stream)

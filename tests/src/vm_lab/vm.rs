@@ -150,6 +150,8 @@ impl Vm {
     pub fn power_on(&self) {
         let mut qemu = Command::new("qemu-system-x86_64");
         qemu.args(&self.arguments).envs(self.preload.iter().map(|path| ("LD_PRELOAD", path))).stdin(Stdio::null());
+        // The emulator spends a third of its time in one large hash table, for which this asks for huge pages.
+        qemu.env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1");
         die_with_test(&mut qemu);
         assert!(self.qemu().replace(qemu.spawn().expect("qemu starts")).is_none(), "it was on already");
     }

@@ -1,9 +1,10 @@
 //! The promises on real NFS, DRBD and Ceph, between separate kernels. Each test boots a lab of its own, and they run
 //! one at a time. A boot takes longer than most stories, so those on NFS share three labs. CI runs only
-//! `all_storages`; each other test names its long group.
+//! `all_storages` and `booted::readme`; each other test names its long group.
 
 mod all_storages;
 mod backups;
+mod booted;
 mod failover;
 mod late_writes;
 mod outages;
@@ -30,18 +31,27 @@ fn with_lab(options: &Options, story: impl FnOnce(&VmLab)) {
 }
 
 /// A name, and the function that tells the story. Containers of stories that share a lab need different names.
-type Story = (&'static str, fn(&VmLab));
+type Story<Lab = VmLab> = (&'static str, fn(&Lab));
 
 macro_rules! stories {
-    ($($story:path),* $(,)?) => { &[$((stringify!($story), $story as fn(&VmLab))),*] };
+    ($($story:path),* $(,)?) => { &[$((stringify!($story), $story as fn(&_))),*] };
 }
 use stories;
 
+/// Returns the stories whose name contains one of the words in `QUORATE_STORY`, which commas separate.
+fn wanted<Lab>(stories: &[Story<Lab>]) -> Vec<&Story<Lab>> {
+    let words = std::env::var("QUORATE_STORY").unwrap_or_default();
+    stories.iter().filter(|(name, _)| words.split(',').any(|word| name.contains(word))).collect()
+}
+
+/// Returns the number in an environment variable.
+fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number")))
+}
+
 /// Tells stories one after another in one lab. Only the last may leave a machine off, or a storage unusable.
-/// `QUORATE_STORY` selects those whose name contains it.
 fn tell(options: &Options, stories: &[Story]) {
-    let word = std::env::var("QUORATE_STORY").unwrap_or_default();
-    let wanted: Vec<&Story> = stories.iter().filter(|(name, _)| name.contains(&word)).collect();
+    let wanted = wanted(stories);
     if wanted.is_empty() {
         return;
     }

@@ -1,5 +1,7 @@
 //! A Debian 13 with PostgreSQL on NFS 4.2, a mirror or Ceph, under a client that writes all the time.
 
+use std::time::Duration;
+
 use rustix::process::Signal;
 use tests::sim::random::Chance;
 use tests::vm_lab::postgres::Writer;
@@ -11,7 +13,7 @@ use super::*;
 const FAULTS: usize = 30;
 
 /// Starts PostgreSQL without systemd, whose boot takes most of a minute in an emulated machine.
-const BARE: &str = "exec setpriv --reuid postgres --regid postgres --clear-groups /usr/lib/postgresql/*/bin/postgres \
+pub const BARE: &str = "exec setpriv --reuid postgres --regid postgres --clear-groups /usr/lib/postgresql/*/bin/postgres \
     -D /etc/postgresql/*/main -c unix_socket_directories= -c external_pid_file=/tmp/pid -c recovery_init_sync_method=syncfs";
 
 fn with_database(lab: &VmLab, story: impl FnOnce(&Writer)) {
@@ -23,7 +25,7 @@ fn with_database(lab: &VmLab, story: impl FnOnce(&Writer)) {
         words.extend(["--privileges", "system", "--", "/bin/sh", "-c", BARE]);
     }
     lab.try_words(&words).expect("it runs");
-    let writer = Writer::start([10, 9, 1, 50].into());
+    let writer = Writer::start([10, 9, 1, 50].into(), Duration::from_millis(100));
     writer.await_more(20);
     story(&writer);
     assert_eq!(writer.lost(), [0; 0], "acknowledged and not there, of {} rows", writer.count());
@@ -62,7 +64,7 @@ fn postgres_loses_no_row_in_thirty_random_faults_of_rbd() {
 }
 
 fn thirty_random_faults(lab: &VmLab) {
-    let seed = std::env::var("QUORATE_SEED").map_or(1, |seed| seed.parse().expect("QUORATE_SEED is a number"));
+    let seed = setting("QUORATE_SEED", 1);
     let (mut random, storages) = (Chance::new(seed, "faults"), lab.storages);
     with_database(lab, |writer| {
         for count in 1..=FAULTS {

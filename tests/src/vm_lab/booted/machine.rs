@@ -69,7 +69,11 @@ impl Machine {
 
     #[track_caller]
     pub fn await_boot(&self) {
-        self.await_success("[ -e /run/dbus/system_bus_socket ] && systemctl is-active multi-user.target");
+        // systemd permits logins at the end of the boot. Asking it earlier would slow the boot.
+        self.await_success(
+            "until [ -L /run/systemd/units/invocation:systemd-user-sessions.service ]; do echo; sleep 1; ((SECONDS < 60)); done
+            systemctl is-active multi-user.target",
+        );
     }
 
     pub fn boot_id(&self) -> String {

@@ -14,7 +14,7 @@ use serde_json::Value;
 use self::clock::until;
 pub use self::machine::{CARD, Machine};
 use self::site::{FILES, Server};
-use super::records::Records;
+use super::records::{Ack, Records};
 use super::vm::Media;
 use super::{PATIENCE, at_once, network, roots, shell, within};
 use crate::lab::namespaces::alone;
@@ -94,8 +94,15 @@ impl Booted {
 
     /// Starts a system that writes records under its name, and one under NAME-end at the end of each shutdown.
     pub fn run_writer(&self, name: &str, options: &str) {
-        self.ctl(&format!("container run {name} --template records --network lan --memory 64MiB {options}"));
-        self.records.more(name, 1);
+        self.ctl(&format!("container run {name} --template records --network lan --cpu 0.1 --memory 64MiB {options}"));
+        self.next_record(name);
+    }
+
+    /// Waits for the next record of a writer.
+    #[track_caller]
+    pub fn next_record(&self, name: &str) -> Ack {
+        let count = self.records.acks(name).len();
+        within(clock::real(PATIENCE), &format!("{name} writes"), || self.records.acks(name).get(count).copied())
     }
 
     /// Prints a line with the real time since the lab began.
@@ -163,8 +170,10 @@ impl Booted {
     /// Returns the answer to a command that only reads, from the first machine that gives one.
     #[track_caller]
     pub fn json(&self, words: &str) -> Value {
-        let ask =
-            |machine: &Machine| serde_json::from_str(&machine.ask(&format!("quoratectl -o json {words}")).ok()?).ok();
+        let ask = |machine: &Machine| {
+            serde_json::from_str(&machine.ask(&format!("quoratectl --consistent --timeout 5s -o json {words}")).ok()?)
+                .ok()
+        };
         until(words, || self.machines.iter().filter(|machine| machine.vm.is_on()).find_map(ask))
     }
 
@@ -210,6 +219,16 @@ impl Booted {
             None
         });
         self.note("the cluster is well");
+    }
+
+    /// Waits until a machine has a template, without which it cannot take over.
+    pub fn await_template(&self, name: &str, machine: &Machine) {
+        until(&format!("{} has the template {name}", machine.name), || {
+            let reply = self.json("template list");
+            let template = items(&reply["templates"]).iter().find(|template| template["name"] == name)?;
+            let mut without = ["missingOn", "unknownOn"].into_iter().flat_map(|key| items(&template[key]));
+            without.all(|node| *node != machine.name).then_some(())
+        });
     }
 
     fn trouble(&self) -> Option<String> {

@@ -11,7 +11,8 @@ for package in "${preinstalled[@]}"; do
         { echo "the machines have $package, which the package does not bring; change tests/roots/server.sh" >&2; exit 1; }
 done
 
-# This system needs longer than a lease for its shutdown. At its end it acknowledges a record under the name HOST-end.
+# This system writes a record a second. Its shutdown takes longer than a lease, and ends with a record of HOST-end.
+sed -i 's/$/ 1/' records/etc/inittab
 echo '::shutdown:/bin/sh /etc/shutdown' >>records/etc/inittab
 cat >records/etc/shutdown <<'END'
 sleep 12

@@ -1,0 +1,63 @@
+//! A machine comes back changed, and the manual's remedy works.
+
+use tests::vm_lab::booted::MIRROR;
+use tests::vm_lab::booted::clock::hold;
+
+use super::*;
+
+pub fn mirror_disk_that_is_not_mounted_is_not_replaced_by_the_root_disk(lab: &Booted) {
+    let machine = lab.peer_of("one");
+    machine.run(&format!(
+        "systemctl stop quorate-leave
+        mkfs.ext4 -q /dev/vdb; mount /dev/vdb /mnt
+        cp -a --sparse=always {MIRROR}/. /mnt; umount /mnt; find {MIRROR} -mindepth 1 -delete"
+    ));
+    let epochs = starts(lab);
+    machine.reboot();
+    assert_refuses_its_folder(lab, machine);
+    machine.run(&format!("mount /dev/vdb {MIRROR}"));
+    lab.await_well();
+
+    machine.run(&format!(
+        "systemctl stop quorate-leave
+        umount {MIRROR}; mkfs.ext4 -qF /dev/vdb
+        echo '/dev/vdb {MIRROR} ext4 nofail' >>/etc/fstab; mount {MIRROR}
+        systemctl start quorate-leave"
+    ));
+    assert_refuses_its_folder(lab, machine);
+    machine.run("quorate-agent new-disk mirrored");
+    lab.await_well();
+    machine.run(&format!("ls {MIRROR}/copies/*/*/data"));
+    assert_eq!(starts(lab), epochs);
+}
+
+fn assert_refuses_its_folder(lab: &Booted, machine: &Machine) {
+    let assert_empty = || assert_eq!(machine.run(&format!("find {MIRROR} -mindepth 1 ! -name lost+found")), "");
+    let has_alarm = || lab.json("cluster status")["alarms"].to_string().contains("new-disk");
+    until("an alarm names the remedy", || {
+        assert_empty();
+        has_alarm().then_some(())
+    });
+    hold(10);
+    assert_empty();
+    assert!(has_alarm());
+}
+
+pub fn member_with_another_address_joins_again(lab: &Booted) {
+    let (other, machine) = (lab.machine("m1"), lab.machine("m2"));
+    machine.run("sed -i s,10.9.1.2/,10.9.1.22/, /etc/network/interfaces");
+    machine.reboot();
+    machine.await_success("journalctl -b -u quorated | grep -Fw 10.9.1.2 | grep -i address");
+    let (epochs, mut output) = (starts(lab), String::new());
+    let steps = code_blocks("docs/security.md", "Let a member join again").concat().replace("node-2", "m2");
+    for line in steps.lines() {
+        if line.contains("quoratectl cluster") {
+            output = other.run(line);
+        } else {
+            machine.run(&line.replace("qj1_…", &join_token(&output)));
+        }
+    }
+    lab.await_well();
+    assert_says(&lab.json("cluster status")["members"].to_string(), "10.9.1.22:");
+    assert_eq!(starts(lab), epochs);
+}

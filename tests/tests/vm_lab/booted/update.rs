@@ -1,0 +1,70 @@
+//! `cluster update` with the manual's program, from the package of the last release to today's.
+
+use tests::processes::{number, releases};
+use tests::vm_lab::at_once;
+use tests::vm_lab::booted::site::VERSION;
+
+use super::*;
+
+#[test]
+#[ignore = "tests/group machines-update"]
+fn update_takes_a_released_cluster_through_packages_and_reboots() {
+    releases::last("", |release| {
+        // A lab keeps its thread in its network namespace.
+        at_once(&[release], |release| with_machines(3, Installed::Released(release), update_all));
+    });
+}
+
+fn update_all(lab: &Booted) {
+    at_once(&lab.machines, set_up_program);
+    lab.form_cluster(Third::Node);
+    run_writers(lab);
+    WRITERS.iter().for_each(|name| await_live_outlook(lab, name));
+    let boots: Vec<String> = lab.machines.iter().map(Machine::boot_id).collect();
+    let (epochs, revision) = (starts(lab), lab.revision());
+
+    update_with_new_kernel(lab);
+    lab.await_well();
+    for (machine, boot) in lab.machines.iter().zip(boots) {
+        assert_eq!(machine.run("dpkg-query --show quorate"), format!("quorate\t{VERSION}\n"));
+        assert_ne!(machine.boot_id(), boot, "{} has not rebooted", machine.name);
+    }
+    assert_eq!(starts(lab), epochs, "a container was restarted");
+    assert_eq!(lab.events("fencing-begun", revision), NO_FAULTS);
+    until("the cluster has today's feature level", || {
+        (number(&lab.json("cluster status")["featureLevel"]) == u64::from(cluster::level::NEWEST)).then_some(())
+    });
+
+    switching_off::poweroff_of_all_together(lab);
+    lab.await_well();
+    starts(lab);
+}
+
+/// Gives a machine the manual's update program. Its agent must not run yet.
+pub fn set_up_program(machine: &Machine) {
+    let [setting, program] = &code_blocks("docs/updates.md", "Set it up")[..] else {
+        panic!("a setting and a program")
+    };
+    machine.run(&format!(
+        "cat >>/etc/default/quorate-agent <<'END'\n{setting}END
+        install /dev/stdin /usr/local/sbin/update-node <<'END'\n{program}END
+        sync"
+    ));
+}
+
+/// Updates all nodes. Each has a fresh file in /boot, for which the program must ask for a reboot.
+pub fn update_with_new_kernel(lab: &Booted) {
+    at_once(&lab.machines, |machine| drop(machine.run("touch /boot/vmlinuz-*")));
+    lab.ctl("cluster update --no-wait");
+    let mut last = String::new();
+    while !last.starts_with("UPDATE_STATUS_DONE") {
+        last = until("the update takes a step", || {
+            let update = lab.json("cluster update --status");
+            assert_ne!(update["status"], "UPDATE_STATUS_FAILED", "{update:#}");
+            let steps = items(&update["nodes"]).iter().map(|node| &node["step"]);
+            let words: Vec<&str> = [&update["status"]].into_iter().chain(steps).filter_map(|it| it.as_str()).collect();
+            Some(words.join(" ")).filter(|now| *now != last)
+        });
+        lab.note(&last);
+    }
+}

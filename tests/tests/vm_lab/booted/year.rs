@@ -1,0 +1,238 @@
+//! A year in an evening: two nodes and a witness keep PostgreSQL on a mirror, a service and scheduled backups through
+//! `QUORATE_EVENTS` events, in the order of `QUORATE_SEED`. After each, no acknowledged row is lost, nothing has restarted
+//! without need, and no alarm is left.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tests::processes::number;
+use tests::sim::random::Chance;
+use tests::vm_lab::booted::clock::{hold, real};
+use tests::vm_lab::booted::site::{FILES, Server};
+use tests::vm_lab::postgres::{Writer, ask};
+use tests::vm_lab::{at_once, roots, shell};
+
+use super::*;
+
+const WITNESS: &str = "m3";
+const SERVICE: &str = "10.9.1.80";
+
+/// Packs only what PostgreSQL needs, because emulated machines import, copy and back up each byte of it.
+const PACK_POSTGRES: &str = r#"cd "$1"
+    programs=$(echo usr/bin/{sh,setpriv} usr/lib/postgresql/*/bin/postgres)
+    libraries=$(chroot . ldd $programs | grep -o '\s/[^ ]*' | cut -c3- | sort -u)
+    tar --numeric-owner --dereference -cf "$OLDPWD/files/postgres.tar" bin/sh $programs $libraries tmp usr/lib/locale \
+        etc/{passwd,group,postgresql} var/lib/postgresql usr/share/{postgresql/*/timezonesets,zoneinfo/Etc}"#;
+
+#[derive(Clone, Copy, Debug)]
+enum Event {
+    Reboot,
+    Poweroff,
+    PowerCut,
+    RebootOfAll,
+    PoweroffOfAll,
+    PowerCutOfAll,
+    ClusterShutdown,
+    Update,
+    Reinstallation,
+    Rename,
+    RestoreAsCopy,
+}
+
+impl Event {
+    const ALL: [Event; 11] = [
+        Event::Reboot,
+        Event::Poweroff,
+        Event::PowerCut,
+        Event::RebootOfAll,
+        Event::PoweroffOfAll,
+        Event::PowerCutOfAll,
+        Event::ClusterShutdown,
+        Event::Update,
+        Event::Reinstallation,
+        Event::Rename,
+        Event::RestoreAsCopy,
+    ];
+}
+
+struct Site<'a> {
+    lab: &'a Booted,
+    writer: Writer,
+    /// The present names of the database and of the two backends, which write records as [`WRITERS`].
+    names: [String; 3],
+    _vault: Server,
+}
+
+#[test]
+#[ignore = "tests/group year"]
+fn year_in_an_evening() {
+    let (seed, events) = (setting("QUORATE_SEED", 1), setting("QUORATE_EVENTS", 40));
+    with_machines(3, Installed::Today, |lab| {
+        let (mut site, mut random, mut left) = (Site::set_up(lab), Chance::new(seed, "year"), Vec::new());
+        for count in 1..=events {
+            // Each kind happens once before any happens again.
+            if left.is_empty() {
+                left.extend(Event::ALL);
+            }
+            let (event, place) = (left.swap_remove(random.below(left.len() as u64) as usize), random.below(3) as usize);
+            lab.note(&format!("event {count} of seed {seed}: {event:?}, {}", place + 1));
+            let before = site.starts();
+            let may_restart = site.undergo(event, place);
+            site.assert_well();
+            for ((name, before), after) in site.names.iter().zip(before).zip(site.starts()) {
+                assert!(before == after || may_restart.contains(name), "{name} has restarted without need");
+            }
+            lab.note(&format!("event {count}: passed, with {} rows", site.writer.count()));
+        }
+        site.await_scheduled_backups();
+    });
+}
+
+impl Site<'_> {
+    fn set_up(lab: &Booted) -> Site<'_> {
+        at_once(&lab.machines, update::set_up_program);
+        lab.form_cluster(Third::Witness);
+        // A year's power cuts come within minutes, and no container is to blame for them.
+        lab.ctl("cluster settings --carrier-guard off");
+        shell(lab.folder(), PACK_POSTGRES, &[roots::postgres().as_os_str()]);
+        lab.ctl(&format!("template import postgres --plain-http --from {FILES}/postgres.tar"));
+        lab.ctl(&format!(
+            "container run db --template postgres --network lan=10.9.1.50 --cpu 0.1 --memory 256MiB --disk 256MiB \
+            --privileges system --stop-grace 5s -- /bin/sh -c '{}'",
+            postgres::BARE
+        ));
+        let writer = Writer::start([10, 9, 1, 50].into(), real(Duration::from_millis(500)));
+        lab.ctl(&format!("service add web --address lan={SERVICE} --port 8080 --drain 2s"));
+        for name in WRITERS {
+            let command = format!("busybox httpd -p 8080 -h /etc; exec records {name} /data 3");
+            lab.run_writer(name, &format!("--service web --apart web --stop-grace 1s -- /bin/sh -c '{command}'"));
+        }
+        let vault = Server::start(lab.folder(), "vault", "rclone serve restic vault --addr 10.9.1.254:8000");
+        lab.ctl("backup target add vault rest:http://10.9.1.254:8000/site");
+        lab.ctl("backup schedule --every 10m --keep-last 3 --alarm-after 1h --pause-max 1m");
+        let site = Site { lab, writer, names: ["db", WRITERS[0], WRITERS[1]].map(str::to_owned), _vault: vault };
+        site.await_scheduled_backups();
+        site.assert_well();
+        site
+    }
+
+    /// Lets an event happen, to the machine or container at `place` if it hits one. Returns the containers that may restart.
+    fn undergo(&mut self, event: Event, place: usize) -> Vec<String> {
+        let (lab, machine) = (self.lab, &self.lab.machines[place]);
+        match event {
+            Event::Reboot => machine.reboot(),
+            Event::Poweroff => {
+                lab.poweroff(&[machine]);
+                self.await_work();
+                lab.power_on(&[machine]);
+            }
+            Event::PowerCut => {
+                let hit = self.cut_power(machine);
+                lab.power_on(&[machine]);
+                return hit;
+            }
+            Event::Reinstallation => {
+                let hit = self.cut_power(machine);
+                let token = forget(lab, machine);
+                lab.reinstall(machine);
+                lab.power_on(&[machine]);
+                update::set_up_program(machine);
+                machine.run(&format!(
+                    "quoratectl join {token} {}",
+                    if machine.name == WITNESS { "--only member" } else { "" }
+                ));
+                return hit;
+            }
+            Event::RebootOfAll => {
+                at_once(&lab.machines, Machine::reboot);
+                return self.names.to_vec();
+            }
+            Event::PoweroffOfAll | Event::ClusterShutdown => {
+                if let Event::ClusterShutdown = event {
+                    lab.ctl("cluster shutdown");
+                }
+                lab.poweroff(&lab.all());
+                lab.power_on(&lab.all());
+                return self.names.to_vec();
+            }
+            Event::PowerCutOfAll => {
+                lab.machines.iter().for_each(|machine| machine.vm.power_off());
+                lab.power_on(&lab.all());
+                return self.names.to_vec();
+            }
+            Event::Update => update::update_with_new_kernel(lab),
+            Event::Rename => return vec![self.rename(place)],
+            Event::RestoreAsCopy => self.restore_as_copy(),
+        }
+        Vec::new()
+    }
+
+    /// Returns the containers that ran on the machine, once they work elsewhere.
+    fn cut_power(&self, machine: &Machine) -> Vec<String> {
+        let hit = self.names.iter().filter(|name| self.lab.machine_of(name).name == machine.name).cloned().collect();
+        machine.vm.power_off();
+        // The cut lasts until the node is fenced, also if it had no container.
+        hold(10);
+        self.await_work();
+        hit
+    }
+
+    /// Returns the new name. The restart gives the container its new host name; before that it cannot migrate live.
+    fn rename(&mut self, place: usize) -> String {
+        let (new, before) = (format!("renamed-{}", self.lab.revision()), self.starts());
+        self.lab.ctl(&format!("container rename {} {new}", self.names[place]));
+        assert_eq!(self.starts(), before);
+        self.lab.ctl(&format!("container restart {new} --wait"));
+        self.names[place].clone_from(&new);
+        new
+    }
+
+    fn restore_as_copy(&self) {
+        let (lab, database, all_rows) = (self.lab, &self.names[0], "select number from acknowledged");
+        let rows = BTreeSet::from_iter(self.writer.ask(all_rows));
+        lab.ctl(&format!("backup now {database}"));
+        lab.ctl(&format!("backup restore {database} --as copy"));
+        lab.ctl("container start copy --wait");
+        let address = lab.container("copy")["addresses"][0]["address"].as_str().and_then(|text| text.parse().ok());
+        let restored = BTreeSet::from_iter(ask(address.expect("the copy has an address"), all_rows));
+        assert_eq!(rows.difference(&restored).count(), 0, "the copy lacks rows from before its backup");
+        lab.ctl("container rm copy --wait");
+    }
+
+    /// Waits until each container has a good backup from the last period of the schedule.
+    fn await_scheduled_backups(&self) {
+        let since: u64 = self.lab.machines[0].run("date -d '10 minutes ago' +%s000").trim().parse().expect("a time");
+        for name in &self.names {
+            until(&format!("the schedule saves {name}"), || {
+                let status = self.lab.json("backup status");
+                let coverage = items(&status["coverage"]).iter().find(|it| it["name"] == *name)?;
+                (number(coverage["good"].get("takenUnixMs")?) >= since).then_some(())
+            });
+        }
+    }
+
+    /// Returns for each container a text that changes when it restarts.
+    fn starts(&self) -> [String; 3] {
+        let [one, two] = starts(self.lab).map(|epoch| epoch.to_string());
+        [self.writer.ask("select pg_postmaster_start_time()").concat(), one, two]
+    }
+
+    fn await_work(&self) {
+        self.writer.await_more(3);
+        starts(self.lab);
+        let fetch = format!(
+            "curl -sf --noproxy '*' -m 10 --retry 20 --retry-delay 3 --retry-all-errors {SERVICE}:8080/inittab"
+        );
+        shell(self.lab.folder(), &fetch, &[]);
+    }
+
+    fn assert_well(&self) {
+        self.lab.await_well();
+        self.await_work();
+        assert_eq!(self.writer.lost(), [0; 0], "acknowledged and not there");
+        for node in &self.lab.machines[..2] {
+            ["postgres", "records"].into_iter().for_each(|template| self.lab.await_template(template, node));
+        }
+        self.names.iter().for_each(|name| await_live_outlook(self.lab, name));
+    }
+}
