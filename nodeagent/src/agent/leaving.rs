@@ -4,16 +4,20 @@ use std::path::Path;
 use std::time::Duration;
 
 use decide::Input;
+use guard::cgroup;
 use proto::wire::ShuttingDown;
 use tokio::sync::oneshot;
 
 use super::AgentLoop;
+use crate::config::{Config, GuardStart};
 use crate::control::Prospect;
 use crate::host::clock;
 use crate::network::{forwards, vlans};
 
 /// Time for mounts and devices to go down.
 pub const DOWN_WITHIN: Duration = Duration::from_secs(20);
+/// Time for the guard and its starters to end.
+const GUARD_ENDS_WITHIN: Duration = Duration::from_secs(2);
 
 impl AgentLoop {
     /// Leaves without waiting for the leader. Members that go off too stay until the node has left.
@@ -45,5 +49,20 @@ impl AgentLoop {
         if !matches!(tokio::time::timeout(DOWN_WITHIN, cleared).await, Ok(Ok(true))) {
             tracing::error!("a volume is still in use, so its device stays until the next reboot");
         }
+    }
+}
+
+/// Removes the cgroups of a guard that was told to end. A root that the operator has chosen stays.
+pub(super) async fn remove_cgroups(config: &Config) {
+    let is_ours = config.guard.start != GuardStart::External && config.guard.cgroup_root.is_none();
+    let root = cgroup::Hierarchy::find().and_then(|it| cgroup::default_root(&it, &config.run_dir).ok());
+    let Some(root) = root.filter(|_| is_ours) else { return };
+    let removed = async {
+        while !cgroup::remove_empty(&root) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    if tokio::time::timeout(GUARD_ENDS_WITHIN, removed).await.is_err() {
+        tracing::warn!(root = %root.display(), "a cgroup is still in use, so it stays");
     }
 }

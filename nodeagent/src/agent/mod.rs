@@ -184,6 +184,7 @@ async fn live(
             agent.clear_kernel(&config.run_dir).await;
             tracing::info!("left");
             agent.end().dismiss();
+            leaving::remove_cgroups(&config).await;
             control.say_left().await;
             return Ok(Ended::Left);
         }

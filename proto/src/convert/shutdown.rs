@@ -52,7 +52,7 @@ impl From<&PowerCommand> for wire::PowerCommand {
             PowerCommand::StopContainer { container, epoch } => {
                 What::StopContainer(power_command::StopContainer { container: container.0, epoch: epoch.0 })
             }
-            PowerCommand::Advance => What::Advance(NOTHING),
+            PowerCommand::Advance { ref silent } => What::Advance(power_command::Advance { silent: silent.write() }),
         };
         wire::PowerCommand { what: Some(what) }
     }
@@ -78,7 +78,7 @@ impl TryFrom<wire::PowerCommand> for PowerCommand {
             What::StopContainer(it) => {
                 PowerCommand::StopContainer { container: ContainerId(it.container), epoch: Epoch(it.epoch) }
             }
-            What::Advance(_) => PowerCommand::Advance,
+            What::Advance(it) => PowerCommand::Advance { silent: it.silent.into_iter().map(NodeId).collect() },
         })
     }
 }

@@ -36,7 +36,7 @@ impl Step<'_> {
             }
             PowerCommand::NoteNode { node, incarnation, waits } => self.note_leaving_node(node, incarnation, waits)?,
             PowerCommand::StopContainer { container, epoch } => return self.stop_for_shutdown(container, epoch),
-            PowerCommand::Advance => self.advance_shutdown()?,
+            PowerCommand::Advance { ref silent } => self.advance_shutdown(silent)?,
         }
         Ok(Done::Nothing)
     }
@@ -118,10 +118,10 @@ impl Step<'_> {
         Ok(Done::Container(id))
     }
 
-    fn advance_shutdown(&mut self) -> Result<(), Rejected> {
+    fn advance_shutdown(&mut self, silent: &[NodeId]) -> Result<(), Rejected> {
         match self.state.shutdown().cloned() {
             Some(it) if shutdown::is_over(self.state, &it) => {
-                self.end_shutdown(ShutdownEvent::Resumed { by_request: false })
+                self.end_shutdown(ShutdownEvent::Resumed { by_request: false }, silent)
             }
             Some(it) if it.stopped.is_none() && shutdown::remaining(self.state, it.cause).next().is_none() => {
                 self.put_shutdown(Some(Shutdown { stopped: Some(self.state.clock()), ..it }));
@@ -147,28 +147,30 @@ impl Step<'_> {
         } else if self.state.shutdown().is_some() {
             // An agent that was restarted while it left has forgotten that.
             self.state.set_power(Power { nodes: Vec::new(), ..self.state.power().clone() });
-            self.end_shutdown(ShutdownEvent::Resumed { by_request: true });
+            self.end_shutdown(ShutdownEvent::Resumed { by_request: true }, &[]);
         }
         Ok(())
     }
 
     /// Lets each container wait for its last node, as after a cold start.
-    fn end_shutdown(&mut self, event: ShutdownEvent) {
+    fn end_shutdown(&mut self, event: ShutdownEvent, silent: &[NodeId]) {
         self.put_shutdown(None);
         self.events.push(Event::Shutdown(event));
         let (now, grace) = (self.state.clock(), self.state.settings().boot_grace.max(REPORT_AWAITED));
-        let mut away = BTreeSet::new();
+        // The time of a reboot may have passed while everything was off.
+        let rebooting = self.state.nodes().filter(|node| node.work.reboot_until.is_some());
+        let mut away: BTreeSet<NodeId> = rebooting.map(|node| node.id).collect();
         for container in self.state.unplaced().cloned().collect::<Vec<_>>() {
             let Placement::Unplaced { reason: Unplaced::Moving { from }, .. } = container.placement else { continue };
             let Some(node) = self.state.node(from).filter(|node| node.keeps_containers()) else { continue };
             if !self.group_has_left(&container, from) {
-                away.extend((node.up().is_none() && node.work.reboot_until.is_none()).then_some(from));
-                let until = node.work.reboot_until.unwrap_or(now.after(grace));
-                self.unplace(Container::clone(&container), Unplaced::AwaitsNode { node: from, until });
+                away.extend((node.up().is_none() || silent.contains(&from)).then_some(from));
+                self.await_return(Container::clone(&container), from);
             }
         }
         for node in away.into_iter().filter_map(|node| self.node(node).ok()).collect::<Vec<_>>() {
-            self.await_node(node, grace);
+            let within = node.work.reboot_until.map_or(grace, |until| until.since(now).max(grace));
+            self.await_node(node, within);
         }
     }
 

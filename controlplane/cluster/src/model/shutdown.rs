@@ -80,6 +80,8 @@ pub enum PowerCommand {
         container: ContainerId,
         epoch: Epoch,
     },
-    /// Notes that all containers have stopped, or ends a shutdown that is over.
-    Advance,
+    /// Notes that all containers have stopped, or ends a shutdown that is over. `silent` nodes count as off then.
+    Advance {
+        silent: Vec<NodeId>,
+    },
 }

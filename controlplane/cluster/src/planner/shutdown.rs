@@ -22,7 +22,8 @@ pub(super) fn wind_down(draft: &mut Draft) {
             draft.propose(Command::AbortHandover { container, epoch, reason }, None);
         }
     }
-    draft.propose(Command::Power(PowerCommand::Advance), None);
+    let silent = draft.observed.suspects.iter().copied().collect();
+    draft.propose(Command::Power(PowerCommand::Advance { silent }), None);
     let (state, now) = (&draft.scratch, draft.now);
     let Some(under_way) = state.shutdown() else { return };
     // Near the deadline its own grace counts for more than the order.

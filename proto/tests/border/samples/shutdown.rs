@@ -15,7 +15,7 @@ pub fn commands(node: NodeId, container: ContainerId) -> Vec<Command> {
         PowerCommand::NoteMember { member, action: None, absent: Vec::new() },
         PowerCommand::NoteNode { node, incarnation, waits: true },
         PowerCommand::StopContainer { container, epoch: Epoch(5) },
-        PowerCommand::Advance,
+        PowerCommand::Advance { silent: vec![node] },
     ];
     let report = |(state, ask)| {
         let (storage, address) = (name("own"), "10.0.0.1".into());
