@@ -40,7 +40,9 @@ impl AgentLoop {
     pub(super) async fn clear_kernel(&self, run_dir: &Path) {
         let (storages, run_dir) = (self.containers.storages().clone(), run_dir.to_owned());
         let cleared = self.threads.spawn_blocking(move || {
-            forwards::reconcile(&run_dir);
+            if let Err(error) = forwards::remove_table(&run_dir) {
+                tracing::warn!(error = crate::chain(&error), "cannot remove the table of published ports");
+            }
             if let Err(error) = vlans::remove_all_unused() {
                 tracing::warn!(%error, "cannot remove the bridges of VLANs");
             }

@@ -225,6 +225,15 @@ pub fn reconcile(run_dir: &Path) {
     }
 }
 
+/// Removes the table of a node that runs nothing any more.
+pub fn remove_table(run_dir: &Path) -> Result<(), PortError> {
+    let (_alone, name) = (alone(), table(run_dir));
+    if program().is_ok() && is_there(&name).unwrap_or(false) {
+        nft(&[json!({"delete": {"table": {"family": "inet", "name": name}}})])?;
+    }
+    Ok(())
+}
+
 fn alone() -> MutexGuard<'static, ()> {
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
 }
