@@ -12,6 +12,7 @@ use super::AgentLoop;
 use crate::config::{Config, GuardStart};
 use crate::control::Prospect;
 use crate::host::clock;
+use crate::network::balance::director;
 use crate::network::{forwards, vlans};
 
 /// Time for mounts and devices to go down.
@@ -43,6 +44,8 @@ impl AgentLoop {
             if let Err(error) = forwards::remove_table(&run_dir) {
                 tracing::warn!(error = crate::chain(&error), "cannot remove the table of published ports");
             }
+            // The threads of the directors may not have got to it yet.
+            director::found(&run_dir).iter().for_each(|path| drop(director::sweep(path)));
             if let Err(error) = vlans::remove_all_unused() {
                 tracing::warn!(%error, "cannot remove the bridges of VLANs");
             }
