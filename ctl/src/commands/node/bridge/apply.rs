@@ -21,6 +21,8 @@ use crate::errors::CliError;
 const FOLDER: &str = "/run/quorate-bridge";
 /// Exists while the running network may differ from the files in `/etc`.
 const ON_TRIAL: &str = "/run/quorate-bridge/on-trial";
+/// Prefix of temporary files. No network manager reads files whose names begin with a dot.
+const TEMPORARY: &str = ".quorate-bridge-";
 pub const BACKUPS: &str = "/var/backups/quorate-bridge";
 /// Time for the network to answer again. A switch with spanning tree blocks a port for up to 50 s after its link is back.
 pub const SETTLE: Duration = Duration::from_secs(60);
@@ -53,12 +55,12 @@ pub fn detached(card: &str, bridge: &str) -> Result<()> {
         .arg(report.path())
         .output()
         .context("run `systemd-run`")?;
-    if ended.status.success() {
-        return Ok(());
+    let mut error = fs::read_to_string(report.path()).context("read the result")?;
+    if !ended.status.success() {
+        error = format!("its service has failed: {}", String::from_utf8_lossy(&ended.stderr).trim());
     }
-    let reported = fs::read_to_string(report.path()).ok().filter(|text| !text.is_empty());
-    let text = reported.unwrap_or_else(|| String::from_utf8_lossy(&ended.stderr).trim().to_owned());
-    bail!("{text}; `journalctl -t quorate-bridge` has the details")
+    ensure!(error.is_empty(), "{error}; `journalctl -t quorate-bridge` has the details");
+    Ok(())
 }
 
 pub fn carry_out(plan: &Plan, card: &Card, bridge: &str) -> Result<()> {
@@ -209,8 +211,15 @@ struct Replacement {
 impl Staged {
     /// Also copies the old files into the folder `backups`.
     pub fn write(files: &[File], backups: &Path) -> Result<Staged> {
+        let real_path = |file: &File| file.path.canonicalize().unwrap_or_else(|_| file.path.clone());
+        // A power cut may have left those of an earlier run.
+        for path in files.iter().flat_map(|file| machine::list(&real_path(file).with_file_name(""))) {
+            if path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(TEMPORARY)) {
+                let _ = fs::remove_file(path);
+            }
+        }
         let stage = |file: &File| {
-            let path = file.path.canonicalize().unwrap_or_else(|_| file.path.clone());
+            let path = real_path(file);
             let mode = path.metadata().map_or(0o644, |it| it.permissions().mode());
             let mut old = None;
             if let Ok(content) = fs::read(&path) {
@@ -241,12 +250,12 @@ impl Staged {
     }
 }
 
-/// Writes a temporary file in the folder of `path`. Its name begins with a dot, so no network manager reads it.
+/// Writes a temporary file in the folder of `path`.
 fn beside(path: &Path, content: &[u8], mode: u32) -> Result<NamedTempFile> {
     let write = || -> io::Result<NamedTempFile> {
         let folder = path.with_file_name("");
         fs::create_dir_all(&folder)?;
-        let temporary = NamedTempFile::with_prefix_in(".quorate-", folder)?;
+        let temporary = NamedTempFile::with_prefix_in(TEMPORARY, folder)?;
         let mut file = temporary.as_file();
         file.write_all(content)?;
         file.set_permissions(Permissions::from_mode(mode))?;

@@ -34,7 +34,7 @@ pub struct Bridge {
     /// Make the change, and roll it back if the machine is cut off; for a plain card under ifupdown or netplan
     #[arg(long)]
     apply: bool,
-    /// Make the change in this process, and write an error to this file too
+    /// Make the change in this process, and write an error to this file instead of failing
     #[arg(long, value_name = "FILE", hide = true, requires = "apply")]
     report_to: Option<PathBuf>,
 }
@@ -55,8 +55,9 @@ fn bridge_name(name: &str) -> Result<String, &'static str> {
 pub fn run(format: Format, asked: &Bridge) -> Result<()> {
     let outcome = print_or_apply(format, asked);
     if let (Err(error), Some(path)) = (&outcome, &asked.report_to) {
-        // The journal gets the error in any case.
-        let _ = std::fs::write(path, format!("{error:#}"));
+        // A service that fails and leaves a DHCP client running would stay in the list of failed units.
+        eprintln!("{error:#}");
+        return Ok(std::fs::write(path, format!("{error:#}"))?);
     }
     outcome
 }

@@ -243,6 +243,7 @@ fn files_are_replaced_together_or_not_at_all() {
         || apply::Staged::write(&[&link, &added, &last].map(|it| File::new(it, "new")), &backups).expect("staged");
     let text = |path: &Path| fs::read_to_string(path).unwrap_or_default();
 
+    std::mem::forget(stage()); // a power cut
     let staged = stage();
     assert_eq!(text(&real), "old");
     fs::create_dir(&last).expect("an obstacle");
