@@ -17,13 +17,15 @@ use proto::wire::{self, UpdateRun};
 use super::failed;
 use crate::host::files::make_folder;
 
-/// The exit code that asks for a reboot, as that of zypper does, and the file that does on Debian.
+/// The exit code that asks for a reboot, as that of zypper does, and the file that does on Ubuntu.
 const REBOOT_DUE: i32 = 102;
 const REBOOT_REQUIRED: &str = "/run/reboot-required";
 /// Time after which a reboot that has not come is asked for again.
 const REBOOT_AGAIN: Duration = Duration::from_secs(60);
-/// Runs `$0` in the folder of the run. Its input is the lock, which ends with this shell.
-const RUNNER: &str = r#"(cd / && exec "$0") >output 2>&1 </dev/null; echo $? >exit.new && mv exit.new exit"#;
+/// Runs `$0` in the folder of the run. Its input is the lock, which ends with this shell. The program must not
+/// inherit the agent's protection from the OOM killer, or containers would be killed in its place.
+const RUNNER: &str = r#"echo 0 >/proc/self/oom_score_adj
+(cd / && exec "$0") >output 2>&1 </dev/null; echo $? >exit.new && mv exit.new exit"#;
 
 #[derive(Clone)]
 pub struct Updater {
@@ -78,9 +80,10 @@ impl Updater {
         }
         // A run that a crash of the machine has cut off must not begin again unseen.
         fs::create_dir(&folder).and_then(|()| File::open(&self.folder)?.sync_all())?;
-        let mut command = Command::new("/bin/sh");
+        let mut command = shell();
         command.args(["-c", RUNNER]).arg(&self.program).current_dir(&folder).process_group(0);
-        let mut runner = command.stdin(lock).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+        let errors = File::create(folder.join("output"))?;
+        let mut runner = command.stdin(lock).stdout(Stdio::null()).stderr(errors).spawn()?;
         tracing::info!(program = %self.program.display(), run, "the update program has begun");
         std::thread::spawn(move || runner.wait());
         Ok(UpdateRun::default())
@@ -99,6 +102,17 @@ impl Updater {
     }
 }
 
+/// Returns a shell outside the agent's systemd service, where a restart of the agent would find it left over.
+fn shell() -> Command {
+    let is_service = std::env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid == std::process::id().to_string());
+    if !is_service || !rustix::process::geteuid().is_root() {
+        return Command::new("/bin/sh");
+    }
+    let mut command = Command::new("systemd-run");
+    command.args(["--scope", "--quiet", "--collect", "--description=Update program of Quorate", "/bin/sh"]);
+    command
+}
+
 /// Returns the end of a file as text that moves no cursor.
 fn tail(path: &Path) -> io::Result<String> {
     let (mut file, mut bytes, most) = (File::open(path)?, Vec::new(), NodeUpdate::OUTPUT_MAX as u64);
@@ -113,6 +127,46 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
+
+    fn outcome_of(script: &str) -> UpdateRun {
+        let folder = tempfile::tempdir().expect("temporary folder");
+        let program = folder.path().join("update");
+        fs::write(&program, script).expect("written");
+        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("executable");
+        let updater = Updater::new(program, folder.path(), BootId(1));
+        std::iter::repeat_with(|| updater.run("1").expect("asked")).find(|found| found.is_over).expect("it ends")
+    }
+
+    #[test]
+    fn the_program_does_not_inherit_the_oom_score_of_the_agent() {
+        // Only root could set a negative one.
+        let score = "/proc/self/oom_score_adj";
+        if fs::write(score, "0").is_err() {
+            return crate::not_run::not_run("", "the OOM score of this process cannot be lowered to 0");
+        }
+        fs::write(score, "7").expect("anybody may raise it");
+        assert_eq!(outcome_of(&format!("#!/bin/sh\ncat {score}")).output, "0\n");
+    }
+
+    #[test]
+    fn the_program_of_the_manual_asks_for_a_reboot_after_a_new_kernel() {
+        let manual =
+            fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/updates.md")).expect("the manual");
+        let example =
+            manual.split("```").find_map(|block| block.strip_prefix("sh\n#!/bin/sh -e\n")).expect("an example");
+        let example = example.replace("apt-get", "true").replace("systemctl", "true").replace("/boot", ".");
+        for (file, booted, code) in [
+            ("vmlinuz-6.12.9", "yesterday", REBOOT_DUE),
+            ("vmlinuz-6.12.9", "tomorrow", 0),
+            ("initrd.img", "yesterday", 0),
+        ] {
+            let boot = tempfile::tempdir().expect("temporary folder");
+            fs::write(boot.path().join(file), "").expect("written");
+            let script = format!("uptime() {{ echo {booted}; }}\n{example}");
+            let ended = Command::new("sh").args(["-ec", &script]).current_dir(&boot).status().expect("it runs");
+            assert_eq!(ended.code(), Some(code), "{file}, booted {booted}");
+        }
+    }
 
     #[test]
     fn each_run_happens_once_and_outlives_its_agent() {
