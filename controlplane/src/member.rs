@@ -1,6 +1,7 @@
 //! The role of this process in a cluster: none yet, member, quarantined or removed. Also the orders that change it.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cluster::{ClusterId, MemberId, Name, Profile};
@@ -9,6 +10,7 @@ use tokio::sync::oneshot;
 use tonic::Code;
 
 use crate::agent_sessions::Sessions;
+use crate::encryption::hosts_of;
 use crate::identity_file::Admission;
 use crate::run_progress::RunProgress;
 use crate::runtime::{Arrivals, Credentials, Handle, StoreMeter};
@@ -160,6 +162,28 @@ pub enum Order {
     },
 }
 
+impl ActiveMember {
+    /// Says so if this member has no majority, and its machine lacks the address at which the others look for it. With a
+    /// majority that is no fault: the address may be forwarded.
+    pub fn lost_address(&self) -> Option<String> {
+        let view = self.handle.view();
+        let own = view.state.as_ref().filter(|_| view.has_lost_majority)?.member(self.handle.id)?;
+        let present: Vec<IpAddr> = if_addrs::get_if_addrs().ok()?.iter().map(if_addrs::Interface::ip).collect();
+        lacks_all(&own.peer_address, &present).then(|| {
+            format!(
+                "the machine of member {0} lacks its registered address {1}: give that address back; or run `quoratectl \
+                 cluster remove-member {0}` on another member, restart `quorated` with an empty data folder, and join again",
+                own.name, own.peer_address
+            )
+        })
+    }
+}
+
+/// Whether none of the `registered` addresses is among `present`. A host name may lead anywhere, so it counts as present.
+fn lacks_all(registered: &str, present: &[IpAddr]) -> bool {
+    hosts_of(registered).all(|host| host.parse().is_ok_and(|ip: IpAddr| !ip.is_loopback() && !present.contains(&ip)))
+}
+
 impl MemberRole {
     /// Returns the error for a call that needs a running member.
     pub fn problem(&self) -> Problem {
@@ -185,6 +209,22 @@ impl MemberRole {
         match self {
             MemberRole::Member(active) => Some(active),
             _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_is_lost_only_if_no_registered_one_can_be_here() {
+        let present = ["10.0.0.9", "fd00::9"].map(|it| it.parse().expect("an address"));
+        for lost in ["10.0.0.2:7441", "[fd00::2]:7441,10.1.0.2:7441"] {
+            assert!(lacks_all(lost, &present), "{lost}");
+        }
+        for kept in ["10.0.0.9:7441", "10.0.0.2:7441,[fd00::9]:7441", "pine.example:7441", "127.0.0.2:7441"] {
+            assert!(!lacks_all(kept, &present), "{kept}");
         }
     }
 }

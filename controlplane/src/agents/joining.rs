@@ -47,11 +47,7 @@ pub async fn enter(active: &ActiveMember, asked: wire::Entering) -> Result<wire:
     if let Err(refusal) = applied.outcome {
         let problem = error::refused(&refusal, said_as, &active.handle.view());
         return Err(Failure::Final(match problem.code {
-            Code::AlreadyExists => problem.hint(format!(
-                "choose another name with `--as`; or, if {0} was reinstalled, remove what is left of it first: `quoratectl \
-                 cluster remove-member {0}`, `quoratectl node remove {0}`",
-                join_request.name
-            )),
+            Code::AlreadyExists => problem.hint(remedy_for_name(active, &join_request)),
             _ => problem,
         }));
     }
@@ -72,6 +68,24 @@ pub async fn enter(active: &ActiveMember, asked: wire::Entering) -> Result<wire:
             .collect(),
         authorities: state.authorities().certificates.iter().map(|it| it.to_vec().into()).collect(),
     })
+}
+
+/// Says what to do about a name that is taken. It never advises removing the node that asks.
+fn remedy_for_name(active: &ActiveMember, asked: &JoinRequest) -> String {
+    let (view, name) = (active.handle.view(), &asked.name);
+    let node = view.state.as_ref().and_then(|state| state.node_named(name));
+    let has_member = view.state.iter().any(|state| state.members().any(|member| member.name == *name));
+    let is_other_node = node.zip(asked.node.as_ref()).is_some_and(|(known, new)| known.secret != new.secret);
+    let removals = [(has_member, "cluster remove-member"), (is_other_node, "node remove")];
+    let removals: Vec<String> =
+        removals.iter().filter(|(is_due, _)| *is_due).map(|(_, verb)| format!("`quoratectl {verb} {name}`")).collect();
+    if removals.is_empty() {
+        return format!("this machine is the node {name} already; join with `--only member`");
+    }
+    format!(
+        "give another name with `--as`; or, if this machine was {name} before, first run {}",
+        removals.join(" and ")
+    )
 }
 
 fn is_loopback(address: &str) -> bool {

@@ -217,8 +217,9 @@ impl Machine {
             }
             None => (self.name(), None),
         };
-        // The first machine of a cluster may have a node of another name.
-        let name = name_in(&self.identity).filter(|_| seated.is_some() || !votes).unwrap_or(name);
+        // A node keeps its name, which may differ from that of its host and from that of the cluster's first member.
+        let is_returning = self.name.is_none() && trusts(&self.identity, token);
+        let name = name_in(&self.identity).filter(|_| seated.is_some() || !votes || is_returning).unwrap_or(name);
         if let (Some(status), false) = (seated, runs) {
             let (cluster, member) = (status.cluster_name.clone(), status.member);
             return Ok(Outcome { name, cluster, member, node: 0, already: true });
@@ -348,6 +349,12 @@ fn without_members(identity: &Path) -> Option<serde_json::Value> {
     let mut read: serde_json::Value = serde_json::from_slice(&fs::read(identity).ok()?).ok()?;
     read.as_object_mut()?.remove("members");
     Some(read)
+}
+
+/// Whether this machine is a node of the cluster that the token is for.
+fn trusts(identity: &Path, token: &Token) -> bool {
+    let authority = hex::encode(token.authority.0).into();
+    without_members(identity).is_some_and(|it| it["authorities"].as_array().is_some_and(|all| all.contains(&authority)))
 }
 
 /// Returns the name of the node that this machine is already.

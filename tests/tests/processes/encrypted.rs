@@ -178,6 +178,30 @@ fn three_machines_become_an_encrypted_cluster_and_repetitions_change_nothing() {
     drop(agents);
 }
 
+/// Follows docs/security.md. The machine's name in the cluster is not its host name.
+#[test]
+fn a_member_with_a_new_address_joins_again_and_keeps_its_node() {
+    let folder = Folder::new("moved");
+    let [first, mut second, third] = [1, 2, 3].map(|number| Host::start(folder.path(), number));
+    let token = first.begins();
+    let before = good(&second.joins(&token, &[]));
+    good(&third.joins(&token, &[]));
+
+    second.member.stop();
+    fs::remove_dir_all(&second.member.data_dir).expect("emptied");
+    let moved = Host::start(folder.path(), 2);
+    let token = token_in(&first.root(&["cluster", "join-token", "--members", "1"]).out);
+    let join = || moved.root(&["join", &token, "--identity", &moved.identity(), "--no-start", "-o", "json"]);
+    let early = join();
+    refused(&early, 5, "cluster remove-member m2");
+    assert!(!early.err.contains("node remove"), "{early:?}");
+
+    good(&first.root(&["cluster", "remove-member", "m2", "-o", "json"]));
+    let after = good(&join());
+    assert_eq!((&after["name"], &after["node"]), (&before["name"], &before["node"]));
+    assert_ne!(after["member"], before["member"]);
+}
+
 /// The same token reaches all machines at the same moment, as from cloud-init or Ansible.
 #[test]
 fn twenty_machines_join_at_once_with_one_token_in_one_file() {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::{Done, Outcome, Rejected, Step, invalid, wrong_state};
 use crate::event::Event;
+use crate::level;
 use crate::model::access::{
     ACCOUNTS_MAX, Account, AccountRole, AccountToken, Authorities, JOIN_TOKENS_MAX, JoinRequest, JoinToken, TOKENS_MAX,
     token_id,
@@ -155,7 +156,10 @@ impl Step<'_> {
         if let Some(member) = &join_request.member {
             outcome = self.add_member(&join_request.name, &member.peer_address, &member.api_address, member.secret);
         }
-        if let (Ok(_), Some(node)) = (&outcome, &join_request.node) {
+        // A machine whose member was removed is still a node, and proves that with its secret.
+        let known = self.state.node_named(&join_request.name).filter(|_| self.state.has_level(level::SHUTDOWN));
+        let new_node = join_request.node.as_ref().filter(|new| known.is_none_or(|known| known.secret != new.secret));
+        if let (Ok(_), Some(node)) = (&outcome, new_node) {
             outcome = self.join_node(&join_request.name, node.role, &node.labels, &node.failure_domain, node.secret);
         }
         if let Err(refusal) = outcome {

@@ -95,6 +95,22 @@ fn a_machine_is_admitted_whole_or_not_at_all() {
 }
 
 #[test]
+fn a_node_that_shows_its_secret_becomes_a_member_and_stays_the_same_node() {
+    let mut story = Story::bare();
+    issue_join_token(&mut story, 2, 1);
+    story.done(join_request("pine", 1, false));
+    let node = story.state.node_named(&name("pine")).cloned();
+    // Older members refuse this entry, and all must agree.
+    story.refused(join_request("pine", 1, true));
+    story.done(Command::RaiseLevel { level: crate::level::SHUTDOWN });
+    assert!(story.refused(join_request("pine", 2, true)).to_string().contains("node pine exists already"));
+    story.done(join_request("pine", 1, true));
+    assert!(story.state.members().any(|member| member.name == name("pine")));
+    assert_eq!(story.state.node_named(&name("pine")).cloned(), node);
+    assert_eq!(story.state.join_token(DOOR).map(|it| it.members), Some(1));
+}
+
+#[test]
 fn an_expired_join_token_admits_nobody() {
     let mut story = Story::bare();
     issue_join_token(&mut story, 1, 0);
