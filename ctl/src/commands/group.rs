@@ -14,7 +14,7 @@ pub enum Group {
     /// Adds a group; containers join it with `container run --group`
     #[command(visible_alias = "create")]
     #[command(
-        after_help = "Example: quoratectl group add shop --prefer n1,n2/n3 --failback window=Sat,02:00-05:00 --failback-by-restart"
+        after_help = "Example: quoratectl group add shop --prefer node-1,node-2/node-3 --failback window=Sat,02:00-05:00 --failback-by-restart"
     )]
     Add(Spec),
     /// Changes a group, effective immediately; omitted options keep their values
@@ -62,7 +62,7 @@ pub struct Spec {
     /// The only nodes that may run it; an empty text allows all [default: all]
     #[arg(long, value_name = "NODE,…")]
     owners: Option<String>,
-    /// Nodes that it prefers, best first: n1,n2/n3 is n1 or n2, then n3, then any other; an empty text prefers none
+    /// Nodes that it prefers, best first: a,b/c is a or b, then c, then any other; an empty text prefers none
     #[arg(long, value_name = "NODE,…/…")]
     prefer: Option<String>,
     /// Limit of moves to another node after a member has spent its restarts [default: that of the member]

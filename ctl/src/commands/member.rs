@@ -49,8 +49,8 @@ pub async fn run(session: &Session, command: Member) -> Result<()> {
             };
             let reply = itself.ask(request).await.context("rejoin")?;
             let v1::RejoinReply { old_member, member: id, learner, revision: admitted } = reply;
-            let done = format!("the member has the new id m{id}; m{old_member} is never used again");
-            let name = format!("m{id}");
+            let done = format!("the member has the new id @m{id}; @m{old_member} is never used again");
+            let name = format!("@m{id}");
             let joining = Joining { name: &name, id, learner, admitted };
             let does = if wait.or(true) {
                 joining.wait(session, itself).await.context(done.clone())?;
@@ -65,7 +65,7 @@ pub async fn run(session: &Session, command: Member) -> Result<()> {
             let admission = Some(read("Admission", &admission)?);
             let request = v1::EnrolRequest { request_id: String::new(), admission };
             let reply = session.client.ask(request).await.context("enrol the member")?;
-            session.print("EnrolReply", &reply, || format!("it is member m{} and is catching up", reply.member));
+            session.print("EnrolReply", &reply, || format!("it is member @m{} and is catching up", reply.member));
         }
     }
     Ok(())

@@ -81,7 +81,7 @@ pub async fn init(
             reply.cluster_id
         ),
         None => format!(
-            "cluster {name} ({}) has its first member m{}\nnext: add two more members with `quoratectl cluster add-member … --enrol`, so that the \
+            "cluster {name} ({}) has its first member @m{}\nnext: add two more members with `quoratectl cluster add-member … --enrol`, so that the \
              cluster survives the loss of one",
             reply.cluster_id, reply.member
         ),
