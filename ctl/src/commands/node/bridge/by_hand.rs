@@ -53,6 +53,7 @@ pub fn network_manager(card: &Card, bridge: &str, connection: &str) -> Plan {
         let (dynamic, fixed): (Vec<_>, Vec<_>) =
             card.addresses().filter(|it| it.local.is_ipv6() == is_ipv6).partition(|it| it.dynamic);
         let method = match (dynamic.is_empty(), fixed.is_empty()) {
+            _ if is_ipv6 && card.routes.iter().any(|it| it.protocol == "ra") => "auto",
             (true, false) => "manual",
             (true, true) if !is_ipv6 => "disabled",
             _ => "auto",

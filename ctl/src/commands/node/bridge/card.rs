@@ -47,6 +47,8 @@ pub struct Address {
     #[serde(default)]
     temporary: bool,
     #[serde(default)]
+    mngtmpaddr: bool,
+    #[serde(default)]
     deprecated: bool,
     #[serde(default)]
     tentative: bool,
@@ -63,7 +65,8 @@ pub struct Route {
     pub table: Option<String>,
     pub flags: Vec<String>,
     dev: String,
-    protocol: String,
+    pub protocol: String,
+    prefsrc: Option<IpAddr>,
 }
 
 /// Returns all interfaces, from the two outputs of `ip` and the text of `resolv.conf`.
@@ -76,6 +79,11 @@ pub fn parse(addresses: &str, routes: &str, resolver: &str) -> serde_json::Resul
     for card in &mut cards {
         card.routes = routes.iter().filter(|it| it.dev == card.name && it.protocol != "kernel").cloned().collect();
         card.name_servers.clone_from(&servers);
+        // The kernel takes an address with an endless lease for a static one.
+        for address in &mut card.addr_info {
+            let is_leased = card.routes.iter().any(|it| it.protocol == "dhcp" && it.prefsrc == Some(address.local));
+            address.dynamic |= is_leased || address.mngtmpaddr;
+        }
     }
     Ok(cards)
 }

@@ -232,6 +232,15 @@ fn other_managers_get_the_static_settings_and_are_never_applied() {
 }
 
 #[test]
+fn an_endless_lease_does_not_become_a_static_address() {
+    let leased = eth0(&[("dynamic", "mngtmpaddr"), (r#""kernel""#, r#""dhcp","prefsrc":"10.0.0.1""#)]);
+    let text = shown(&by_hand::networkd(&leased, "br0", None));
+    assert!(text.contains("DHCP=ipv4") && !text.contains("\nAddress="), "{text}");
+    let text = shown(&by_hand::network_manager(&eth0(&[("dynamic", "noprefixroute")]), "br0", "1"));
+    assert!(text.contains("ipv6.method auto"), "{text}");
+}
+
+#[test]
 fn files_are_replaced_together_or_not_at_all() {
     let folder = tempfile::tempdir().expect("temporary folder");
     let [real, link, added, last, backups] =
