@@ -7,6 +7,7 @@ use crate::model::access::*;
 use crate::model::ids::*;
 use crate::model::node::Role;
 use crate::model::time::{Span, WallTime};
+use crate::state::{PersistentState, State};
 use crate::story::*;
 
 const ALICE: SecretHash = SecretHash(1 << 96);
@@ -97,6 +98,8 @@ fn a_machine_is_admitted_whole_or_not_at_all() {
 #[test]
 fn a_node_that_shows_its_secret_becomes_a_member_and_stays_the_same_node() {
     let mut story = Story::bare();
+    let feature_level = crate::level::SHUTDOWN - 1;
+    story.state = State::restore(PersistentState { feature_level, ..story.state.persistent().clone() });
     issue_join_token(&mut story, 2, 1);
     story.done(join_request("pine", 1, false));
     let node = story.state.node_named(&name("pine")).cloned();
