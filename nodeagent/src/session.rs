@@ -52,7 +52,7 @@ pub struct Leader {
 enum Order {
     Seek,
     Say(Box<wire::FromAgent>),
-    Announce(wire::ShuttingDown, oneshot::Sender<()>),
+    Announce(wire::ShuttingDown, oneshot::Sender<u32>),
 }
 
 impl Leader {
@@ -84,7 +84,7 @@ impl Leader {
     }
 
     /// Tells the leader that the machine goes down. `sent` is dropped unless a leader that knows this message is told.
-    pub fn announce(&self, asked: wire::ShuttingDown, sent: oneshot::Sender<()>) {
+    pub fn announce(&self, asked: wire::ShuttingDown, sent: oneshot::Sender<u32>) {
         let _ = self.orders.send(Order::Announce(asked, sent));
     }
 
@@ -204,7 +204,7 @@ async fn hold(
                     let word = wire::FromAgent { message: Some(from_agent::Message::ShuttingDown(asked)) };
                     let level = if asked.at_once { cluster::level::SHUTDOWN } else { proto::level::DRAINS };
                     if session.level >= level && session.words.try_send(word).is_ok() {
-                        let _ = sent.send(());
+                        let _ = sent.send(session.level);
                     }
                 }
                 // A member that does not know the message would take the agent for broken.

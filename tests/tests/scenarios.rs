@@ -40,6 +40,8 @@ macro_rules! stories {
 }
 
 stories! {
+    member_that_stalls_during_a_poweroff_stops_nothing "member-that-stalls-during-a-poweroff-stops-nothing.txt"
+    shutdown_finishes_a_live_migration "shutdown-finishes-a-live-migration.txt"
     node_that_leaves_finishes_a_live_migration "node-that-leaves-finishes-a-live-migration.txt"
     poweroff_that_costs_the_majority_stops_containers_elsewhere "poweroff-that-costs-the-majority-stops-containers-elsewhere.txt"
     poweroff_of_all_stops_containers_in_order "poweroff-of-all-stops-containers-in-order.txt"

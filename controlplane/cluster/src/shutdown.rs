@@ -87,7 +87,8 @@ pub(crate) fn must_stop(state: &State, container: &Container, cause: ShutdownCau
 /// Returns the members of its group that need `container`, and so stop before it.
 pub fn dependents<'s>(state: &'s State, container: &'s Container) -> impl Iterator<Item = &'s Arc<Container>> {
     let members = state.group_of(container).into_iter().flat_map(|group| state.group_members(&group.name));
-    members.filter(|other| runs_on(other).is_some() && needs(other, container))
+    let cause = state.shutdown().map_or(ShutdownCause::Operator, |it| it.cause);
+    members.filter(move |other| must_stop(state, other, cause) && needs(other, container))
 }
 
 /// Returns the longest time from the order to stop `container` to the report of its end.
@@ -134,9 +135,15 @@ pub fn is_done(state: &State, shutdown: &Shutdown, now: WallTime) -> bool {
     shutdown.stopped.is_some_and(are_mirrors_done) && remaining(state, shutdown.cause).next().is_none()
 }
 
+/// Whether a shutdown begins unless a member is heard again soon.
+pub fn is_pending(state: &State) -> bool {
+    state.power().majority_end == Some(PowerAction::PowerOff) && state.shutdown().is_none()
+}
+
 /// Whether machines that go off must wait for a shutdown.
 pub fn is_awaited(state: &State, now: WallTime) -> bool {
-    state.shutdown().is_some_and(|shutdown| now < shutdown.deadline && !is_done(state, shutdown, now))
+    is_pending(state)
+        || state.shutdown().is_some_and(|shutdown| now < shutdown.deadline && !is_done(state, shutdown, now))
 }
 
 /// Whether a voter may end that has said `waited` ago that its machine goes off. Members that end together must not each

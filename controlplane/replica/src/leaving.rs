@@ -13,6 +13,8 @@ use crate::{Effect, Replica};
 /// Silence after which the leader no longer counts on a voter. Below [`shutdown::TOGETHER_WITHIN`], so that a member which
 /// leaves learns of one that has crashed just before.
 const ABSENT_AFTER: Span = Span::seconds(2);
+/// Containers are stopped only for a voter that has been absent this many times as long. A restart takes less.
+const GONE_AFTER: u64 = 4;
 const REPEAT_EVERY: Span = Span::millis(200);
 /// Longest time that a member stays. `TimeoutStopSec` of its unit lies above it.
 const STAYS_MAX: Span = Span::seconds(400);
@@ -61,13 +63,20 @@ impl Replica {
 
     pub(crate) fn note_member(&mut self, member: MemberId, action: Option<PowerAction>) {
         let Some(state) = self.state().filter(|it| it.has_level(SHUTDOWN) && self.is_leader()) else { return };
-        let is_heard =
-            |voter: &MemberId| self.leaving.heard.get(voter).is_some_and(|at| self.now.since(*at) < ABSENT_AFTER);
-        let voters = state.membership().voters.iter().copied();
-        let absent: Vec<MemberId> = voters.filter(|voter| *voter != self.id && !is_heard(voter)).collect();
-        let is_sure = absent.is_empty() || self.now.since(self.leaving.listens_since) >= ABSENT_AFTER;
-        if is_sure && shutdown::with_member(state, member, action, &absent) != *state.power() {
-            let command = Command::Power(PowerCommand::NoteMember { member, action, absent });
+        let limit = ABSENT_AFTER.max(state.settings().terms.heartbeat);
+        let (heard, listened) = (&self.leaving.heard, self.now.since(self.leaving.listens_since));
+        let silent_for = |time: Span| {
+            let is_silent =
+                |it: &MemberId| *it != self.id && heard.get(it).is_none_or(|at| self.now.since(*at) >= time);
+            state.membership().voters.iter().copied().filter(is_silent).collect::<Vec<_>>()
+        };
+        let absent = silent_for(limit);
+        let gone = if listened >= limit * GONE_AFTER { silent_for(limit * GONE_AFTER) } else { Vec::new() };
+        let is_certain = shutdown::with_member(state, member, action, &gone).majority_end.is_some();
+        let is_news = shutdown::with_member(state, member, action, &absent) != *state.power()
+            || is_certain && shutdown::is_pending(state);
+        if is_news && (absent.is_empty() || listened >= limit) {
+            let command = Command::Power(PowerCommand::NoteMember { member, action, absent, is_certain });
             self.proposals.push(Proposal { origin: Origin::Duty, key: None, request: None, actor: None, command });
         }
     }

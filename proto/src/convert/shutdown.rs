@@ -41,11 +41,14 @@ impl From<&PowerCommand> for wire::PowerCommand {
         let what = match *command {
             PowerCommand::ShutDown { within } => What::ShutDown(power_command::ShutDown { within_ns: within.write() }),
             PowerCommand::Resume => What::Resume(NOTHING),
-            PowerCommand::NoteMember { member, action, ref absent } => What::NoteMember(power_command::NoteMember {
-                member: member.0,
-                action: write_action(action),
-                absent: absent.write(),
-            }),
+            PowerCommand::NoteMember { member, action, ref absent, is_certain } => {
+                What::NoteMember(power_command::NoteMember {
+                    member: member.0,
+                    action: write_action(action),
+                    absent: absent.write(),
+                    is_certain,
+                })
+            }
             PowerCommand::NoteNode { node, incarnation, waits } => {
                 What::NoteNode(power_command::NoteNode { node: node.0, incarnation: incarnation.0, waits })
             }
@@ -69,6 +72,7 @@ impl TryFrom<wire::PowerCommand> for PowerCommand {
                 member: MemberId(it.member),
                 action: read_action(it.action)?,
                 absent: it.absent.into_iter().map(MemberId).collect(),
+                is_certain: it.is_certain,
             },
             What::NoteNode(it) => PowerCommand::NoteNode {
                 node: NodeId(it.node),

@@ -143,8 +143,7 @@ impl Step<'_> {
     /// The source has closed its epoch after `Handoff`. The target gets the container at once, if it still may.
     /// Otherwise an event says why, and the container waits for a place.
     pub(super) fn hand_over(&mut self, container: Container, from: NodeId, target: NodeId, prepared: Incarnation) {
-        let goes_off = self.state.is_going_off().then(|| "the cluster is going off".to_owned());
-        if let Some(why) = goes_off.or_else(|| self.cannot_take(&container, target, prepared)) {
+        if let Some(why) = self.cannot_take(&container, target, prepared) {
             let (name, epoch) = (container.spec.name.clone(), container.epoch);
             let reason = format!("{why}; it goes where there is a place").into();
             self.events.push(Event::HandoverAborted { container: container.id, name, epoch, reason });

@@ -124,7 +124,9 @@ impl Step<'_> {
     /// freezing its writes. The new version makes a `Rejoined` void that is under way.
     fn release_copy(&mut self, mirror: &mut Mirror, node: NodeId) {
         let is_good = |it: &NodeId| *it != node && volumes::reach(self.state, mirror, *it) == Reach::Here;
-        if let Some(holder) = volumes::holder(self.state, mirror).filter(is_good) {
+        // A holder that is sealed has left too, and can no longer close the pair.
+        let writes = |it: &NodeId| mirror.copy_on(*it).is_some_and(|copy| !copy.is_sealed);
+        if let Some(holder) = volumes::holder(self.state, mirror).filter(is_good).filter(writes) {
             self.make_only_current(mirror, holder);
         }
         mirror.version += 1;

@@ -192,6 +192,9 @@ impl Step<'_> {
         if order == IntentOrder::Return && node.work.reboot_until.is_some() {
             self.give_up_reboot(&mut node);
         }
+        if intent == Intent::Schedulable {
+            self.forget_leaving(|it| it == id);
+        }
         if intent != node.intent {
             node.intent = intent;
             // Cordoning pauses a drain. Every other change of the intent ends it.

@@ -187,6 +187,12 @@ impl Step<'_> {
             _ => self.memory_lost(&container, format!("on {}: {end}", self.state.node_name(from)).into()),
         }
         match order {
+            Some(Order::Handoff { .. }) if self.state.is_going_off() => {
+                let (name, epoch, reason) =
+                    (container.spec.name.clone(), container.epoch, "the cluster is going off".into());
+                self.events.push(Event::HandoverAborted { container: container.id, name, epoch, reason });
+                self.unplace(container, Unplaced::Moving { from });
+            }
             Some(Order::Handoff { target, target_incarnation, .. }) => {
                 self.hand_over(container, from, target, target_incarnation);
             }

@@ -13,9 +13,9 @@ use crate::model::container::{Container, Order, Placement, Unplaced};
 use crate::model::ids::{ContainerId, Epoch, Incarnation, NodeId};
 use crate::model::planned_work::REPORT_AWAITED;
 use crate::model::rebalancing::RebalanceCommand;
-use crate::model::shutdown::{LeavingNode, Power, PowerAction, PowerCommand, Shutdown, ShutdownCause};
+use crate::model::shutdown::{LeavingNode, Power, PowerCommand, Shutdown, ShutdownCause};
 use crate::model::time::Span;
-use crate::model::update::UpdateCommand;
+use crate::model::update::{Update, UpdateCommand};
 use crate::shutdown;
 
 const REASON: &str = "the cluster shuts down";
@@ -28,9 +28,9 @@ impl Step<'_> {
         match *command {
             PowerCommand::ShutDown { within } => self.shut_down_on_request(within)?,
             PowerCommand::Resume => self.resume_on_request()?,
-            PowerCommand::NoteMember { member, action, ref absent } => {
+            PowerCommand::NoteMember { member, action, ref absent, is_certain } => {
                 self.state.set_power(shutdown::with_member(self.state, member, action, absent));
-                if self.state.power().majority_end == Some(PowerAction::PowerOff) {
+                if is_certain && shutdown::is_pending(self.state) {
                     self.shut_down_unasked(ShutdownCause::MajorityEnds);
                 }
             }
@@ -144,12 +144,21 @@ impl Step<'_> {
     fn resume_on_request(&mut self) -> Result<(), Rejected> {
         if self.state.power().majority_end.is_some() {
             return Err(wrong_state("the majority of the members is going off; the cluster resumes when it is back"));
-        } else if self.state.shutdown().is_some() {
-            // An agent that was restarted while it left has forgotten that.
-            self.state.set_power(Power { nodes: Vec::new(), ..self.state.power().clone() });
+        }
+        self.forget_leaving(|_| true);
+        if self.state.shutdown().is_some() {
             self.end_shutdown(ShutdownEvent::Resumed { by_request: true }, &[]);
         }
         Ok(())
+    }
+
+    /// An operator wants these nodes to work. An agent that was restarted while it left has forgotten that it did.
+    pub(super) fn forget_leaving(&mut self, is_meant: impl Fn(NodeId) -> bool) {
+        let mut power = self.state.power().clone();
+        power
+            .nodes
+            .retain(|it| !is_meant(it.node) || !self.state.node(it.node).is_some_and(|it| self.state.is_leaving(it)));
+        self.state.set_power(power);
     }
 
     /// Lets each container wait for its last node, as after a cold start.
@@ -157,7 +166,10 @@ impl Step<'_> {
         self.put_shutdown(None);
         self.events.push(Event::Shutdown(event));
         let (now, grace) = (self.state.clock(), self.state.settings().boot_grace.max(REPORT_AWAITED));
-        // The time of a reboot may have passed while everything was off.
+        // The time limits of an update and of reboots may have passed while everything was off.
+        if let Some(update) = self.state.updates().current.as_ref().filter(|it| it.status.is_active()) {
+            self.state.set_update(Update { since: now, ..Update::clone(update) });
+        }
         let rebooting = self.state.nodes().filter(|node| node.work.reboot_until.is_some());
         let mut away: BTreeSet<NodeId> = rebooting.map(|node| node.id).collect();
         for container in self.state.unplaced().cloned().collect::<Vec<_>>() {

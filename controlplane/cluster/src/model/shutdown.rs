@@ -69,6 +69,8 @@ pub enum PowerCommand {
         member: MemberId,
         action: Option<PowerAction>,
         absent: Vec<MemberId>,
+        /// The majority ends even if those return that fell silent only a moment ago.
+        is_certain: bool,
     },
     /// Notes that a node leaves. One that `waits` keeps its containers running until the leader lets it go.
     NoteNode {

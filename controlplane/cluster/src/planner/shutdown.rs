@@ -70,7 +70,7 @@ pub fn begin_leaving(state: &State, node: NodeId, leave: Leave) -> Vec<Command> 
 /// drain may take `drain_max`.
 pub fn may_leave(state: &State, node: NodeId, (waited, drain_max): (Span, Span), now: WallTime) -> bool {
     let Some(node) = state.node(node).filter(|node| node.up().is_some()) else { return true };
-    if state.shutdown().is_some() {
+    if state.shutdown().is_some() || shutdown::is_pending(state) {
         return !shutdown::is_awaited(state, now) || planted!("members-count-on-each-other");
     }
     let can_move_more = matches!(node.intent, Intent::Draining { .. })

@@ -37,7 +37,7 @@ fn power(story: &mut Story, command: PowerCommand) {
 
 fn note(story: &mut Story, member: u64, action: Option<PowerAction>, absent: &[u64]) {
     let absent = absent.iter().copied().map(MemberId).collect();
-    power(story, PowerCommand::NoteMember { member: MemberId(member), action, absent });
+    power(story, PowerCommand::NoteMember { member: MemberId(member), action, absent, is_certain: true });
 }
 
 fn announce(story: &mut Story, node: NodeId) {
@@ -160,4 +160,14 @@ fn empty_node_stays_for_the_containers_of_others_when_all_nodes_leave() {
     assert!(!leaves(&story));
     stop(&mut story, web);
     assert!(leaves(&story));
+}
+
+#[test]
+fn node_that_is_returned_after_it_began_to_leave_takes_the_containers_of_the_next() {
+    let mut story = cluster();
+    let web = story.run(spec("web"));
+    announce(&mut story, NodeId(2));
+    story.done(Command::SetNodeIntent { node: NodeId(2), intent: IntentOrder::Return });
+    [NodeId(3), N1].into_iter().for_each(|node| announce(&mut story, node));
+    assert!(matches!(story.order(web), Order::Prepare { target: NodeId(2), .. }));
 }
