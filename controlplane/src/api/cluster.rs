@@ -315,6 +315,7 @@ pub(super) fn member_status(active: &ActiveMember) -> v1::StatusReply {
     reply.containers = Some(view::container_counts(state, |node| sight(node).suspect));
     reply.brake = view::brake(state.brake());
     reply.alarms = crate::alarms::of_status(active, state).into_iter().map(|alarm| alarm.text).collect();
+    reply.alarms.extend(active.lost_address());
     reply
 }
 

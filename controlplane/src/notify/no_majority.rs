@@ -34,6 +34,11 @@ impl Outage {
         if cluster::shutdown::explains(state, AlarmKind::NO_MAJORITY) {
             return;
         }
+        if self.since.is_none()
+            && let Some(text) = active.lost_address()
+        {
+            tracing::warn!("{text}");
+        }
         let (now, own) = (clock::lease_clock(), active.handle.id);
         let has_lasted = now.since(*self.since.get_or_insert(now)) >= AlarmKind::NO_MAJORITY.delay;
         // Members that reach each other leave the report to the first of them.

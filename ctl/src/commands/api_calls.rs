@@ -260,7 +260,8 @@ mod tests {
     use crate::{Cli, mock};
 
     /// Commands that call no API, or only that of a playground.
-    const ASK_NOBODY: [&str; 8] = ["dev", "completion", "manual", "schema", "verbs", "join", "login", "logout"];
+    const ASK_NOBODY: [&str; 9] =
+        ["node bridge", "dev", "completion", "manual", "schema", "verbs", "join", "login", "logout"];
 
     type Seen = watch::Sender<BTreeSet<String>>;
 

@@ -20,8 +20,8 @@ impl Tell for Event {
     fn tell(&self, names: &impl Names, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         use Event::*;
         match self {
-            MemberAdded { member, name } => write!(f, "member {name} ({member}) added"),
-            MemberRemoved { member, name } => write!(f, "member {name} ({member}) removed"),
+            MemberAdded { member, name } => write!(f, "member {name} (@{member}) added"),
+            MemberRemoved { member, name } => write!(f, "member {name} (@{member}) removed"),
             MembershipChanged { voters, outgoing, learners } => {
                 write!(f, "membership: voters {}", list(voters, names))?;
                 if !outgoing.is_empty() {
@@ -58,7 +58,7 @@ impl Tell for Event {
             Planned(event) => event.tell(names, f),
             Site(event) => write!(f, "{event}"),
             Shutdown(event) => write!(f, "{event}"),
-            NodeJoined { node, name, role } => write!(f, "{name} ({node}) joined as {role}"),
+            NodeJoined { node, name, role } => write!(f, "{name} (@{node}) joined as {role}"),
             NodeRegistered { name, incarnation, .. } => write!(f, "{name} is up, as incarnation {}", incarnation.0),
             NodeRoleChanged { name, role, .. } => write!(f, "{name} is now {role}"),
             NodeIntentChanged { name, intent, .. } => write!(f, "{name} is now {intent}"),

@@ -147,7 +147,7 @@ pub async fn run(session: &Session, command: Cluster) -> Result<()> {
             let known = session.client.ask(v1::StatusRequest {}).await.unwrap_or_default();
             let name = known.members.iter().find(|member| member.id == reply.leader).map(|member| &*member.name);
             let leader =
-                name.map_or_else(|| format!("m{}", reply.leader), |name| format!("{name} (m{})", reply.leader));
+                name.map_or_else(|| format!("@m{}", reply.leader), |name| format!("{name} (@m{})", reply.leader));
             session.print("TransferLeaderReply", &reply, || format!("{leader} leads, in term {}", reply.term));
             Ok(())
         }
@@ -194,11 +194,11 @@ async fn add_member(
     let newcomer = session.only(&api);
     let request = v1::EnrolRequest { request_id: newcomer.request_id(), admission: Some(admission) };
     newcomer.ask(request).await.with_context(|| {
-        format!("enrol {name} at {api} (it is admitted as m{id}; `cluster remove-member @m{id}` removes it again)")
+        format!("enrol {name} at {api} (it is admitted as @m{id}; `cluster remove-member @m{id}` removes it again)")
     })?;
     let joining = Joining { name, id, learner, admitted: reply.revision };
     let member = joining.wait(session, &newcomer).await?;
-    session.print("Member", &member, || format!("{name} is member m{id} and {}", joining.goal()));
+    session.print("Member", &member, || format!("{name} is member @m{id} and {}", joining.goal()));
     Ok(())
 }
 
@@ -255,9 +255,9 @@ impl Joining<'_> {
 
 fn status(status: &v1::StatusReply) -> String {
     let name = |id: u64| match status.members.iter().find(|member| member.id == id) {
-        Some(member) => format!("{} (m{id})", member.name),
+        Some(member) => format!("{} (@m{id})", member.name),
         None if id == 0 => "none".to_owned(),
-        None => format!("m{id}"),
+        None => format!("@m{id}"),
     };
     use v1::MemberStanding::{Empty, Quarantined, Removed, Unspecified};
     let cluster = match status.standing() {
@@ -439,8 +439,8 @@ mod tests {
             lines,
             [
                 "cluster        demo (00ff), generation 1",
-                "answered by    member-1 (m1), follower, version 0.1.0",
-                "leader         member-2 (m2), term 5",
+                "answered by    member-1 (@m1), follower, version 0.1.0",
+                "leader         member-2 (@m2), term 5",
                 "revision       8 of 9 committed",
                 "feature level  1",
                 "nodes          2 up",

@@ -63,6 +63,7 @@ pub const ROWS: &[Row] = &[
     row("cluster remove-member other", CHANGE),
     row("member rejoin --server DAMAGED", Message("RejoinReply")),
     row("node join far --identity NEW-FILE --role standby --label rack=a", Message("JoinReply")),
+    row("node bridge --card lo", Refused("refused")),
     row("node list", Message("ListNodesReply")),
     row("node show node-1", Message("GetNodeReply")),
     row("node set-role far active", CHANGE),
