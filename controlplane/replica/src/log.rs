@@ -8,9 +8,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cluster::{Command, Incarnation, MemberId, Membership, NodeId};
 use planted::checked;
-use record::{Entry, HardState, LogPoint, SnapshotMeta};
+use record::{Entry, Group, HardState, LogPoint, SnapshotMeta};
 
 use crate::codec::{self, MembershipChange};
+
+/// One write of the store. Report it by its number, in order.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Write {
+    pub number: u64,
+    pub group: Group,
+    /// Received from the leader. Save it before the group.
+    pub snapshot: Option<SnapshotMeta>,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EntryPayload {

@@ -20,6 +20,7 @@ use raft::{GetEntriesContext, ProgressState, RaftState, RawNode, SnapshotStatus,
 use record::{Entry, Group, HardState, LogPoint, SnapshotMeta};
 
 use crate::codec::{self, MembershipChange, Step};
+pub use crate::log::Write;
 use crate::log::{Encoded, Tail};
 use crate::message::RaftMessage;
 
@@ -63,15 +64,6 @@ pub struct Turn {
     pub committed: Range<u64>,
     /// Reads, by their context, that are confirmed once this index is applied.
     pub reads: Vec<(u64, u64)>,
-}
-
-/// One write of the store. Report it by its number, in order.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Write {
-    pub number: u64,
-    pub group: Group,
-    /// Received from the leader. Save it before the group.
-    pub snapshot: Option<SnapshotMeta>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -107,6 +107,11 @@ enum What {
         #[arg(long, default_value = "sled", value_parser = ["sled", "file"])]
         store: String,
     },
+    /// Counts how often member, agent and guard of an idle machine wake
+    Idle {
+        #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..))]
+        seconds: u64,
+    },
     /// Measures what a member needs to answer the heartbeats of many nodes
     Heartbeats {
         #[arg(long, default_value = "1000", value_parser = at_least_one)]
@@ -200,6 +205,7 @@ fn measured(cli: &Cli, runtime: &tokio::runtime::Runtime) -> Result<Figure> {
             *times,
             *containers,
         ),
+        What::Idle { seconds } => tests::figures::idle::measure(&dir, *seconds),
         What::Moves { sizes, times } => moves::measure(&dir, sizes, *times),
         What::Backups { files, mib, times, stopped } => backups::measure(&dir, *files, *mib, *times, *stopped),
         What::Services { cuts, profile } => services::measure(&dir, *cuts, profile),

@@ -10,6 +10,7 @@ pub mod failover;
 mod etcd;
 pub mod heartbeats;
 mod heartbeat_stream;
+pub mod idle;
 pub mod members;
 pub mod moves;
 mod nodes;

@@ -14,6 +14,8 @@ mod configuration;
 mod confirm_down;
 mod exec;
 mod first_hour;
+mod idle;
+mod restarted_agents;
 mod clients;
 mod manifests;
 mod monitoring;

@@ -335,3 +335,56 @@ fn member_counts_the_majority_as_lost_when_it_is_and_not_during_an_election() {
     room.run(Span::millis(1_250));
     assert!(room.members.values().all(Replica::has_lost_majority), "none hears another");
 }
+
+/// Runs until `is_over` with ticks only where members ask for them. Returns the number of the leader's ticks.
+fn run_sleeping(room: &mut Room, is_over: impl Fn(&Room) -> bool) -> usize {
+    let (began, mut ticks) = (room.now, 0);
+    while !is_over(room) {
+        assert!(room.now.since(began) < Span::seconds(30), "it never happened");
+        room.now = room.now + Span::millis(25);
+        let is_due = |it: &Replica| it.idle_until().is_none_or(|until| until <= room.now);
+        let leader_ticks = room.members.values().any(|it| it.is_leader() && is_due(it));
+        // A follower gets a tick before a message of the leader.
+        let due = room.members.iter().filter(|(_, it)| leader_ticks || is_due(it));
+        for (_, id) in due.map(|(id, it)| (it.is_leader(), *id)).collect::<BTreeSet<_>>() {
+            room.input(id, Input::Tick { monotonic: room.now, wall: WallTime(room.now.0 / 1_000_000) });
+        }
+        ticks += usize::from(leader_ticks);
+    }
+    ticks
+}
+
+#[test]
+fn members_that_sleep_suspect_fence_and_elect_as_soon_as_those_that_do_not() {
+    for phase in 0..4 {
+        let times = [true, false].map(|sleeps| {
+            let mut room = Room::new(&[1, 2, 3]);
+            let (leader, (node, incarnation)) = (room.leader(), room.join("node", 1));
+            let boot = room.health(node).boot().expect("it is up").0;
+            for round in 0..20 {
+                room.beat(node, incarnation, boot);
+                let until = room.now + Span::millis(600);
+                let ticks = run_sleeping(&mut room, |room| room.now >= until);
+                assert!(round < 10 || ticks == 6, "one tick for each Raft heartbeat, not {ticks}");
+            }
+            room.run(Span::millis(25) * phase);
+            room.beat(node, incarnation, boot);
+            let time = |room: &mut Room, is_over: &dyn Fn(&Room) -> bool| {
+                let began = room.now;
+                while !sleeps && !is_over(room) {
+                    room.run(Span::millis(25));
+                }
+                run_sleeping(room, is_over);
+                room.now.since(began)
+            };
+            let suspected = time(&mut room, &|room| room.members[&leader].status().nodes.contains_key(&node));
+            let fenced = time(&mut room, &|room| {
+                matches!(room.members[&leader].state().unwrap().node(node).unwrap().health, Health::Fenced { .. })
+            });
+            room.run(Span::seconds(2));
+            room.members.remove(&leader);
+            (suspected, fenced, time(&mut room, &|room| room.members.values().any(Replica::is_leader)))
+        });
+        assert_eq!(times[0], times[1]);
+    }
+}

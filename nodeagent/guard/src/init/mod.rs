@@ -40,8 +40,8 @@ const INHERIT_NS: u64 = 2_000_000_000;
 const FAREWELL_NS: u64 = 200_000_000;
 /// Interval at which orphans are reaped and latches noticed when nothing else happens.
 const LOOK_MS: i64 = 200;
-/// The same once such an interval has passed without an event, while nothing starts and the slot is idle. It is shorter
-/// than every lease, so a freeze that becomes due meanwhile is seen in time.
+/// The same while the slot is idle and nothing starts, if nothing runs or one interval has passed without an event.
+/// It is shorter than every lease, so a freeze that becomes due meanwhile is seen in time.
 const IDLE_MS: i64 = 1_000;
 /// Interval of looks at a killed group until it is empty.
 const BUSY_MS: i64 = 5;
@@ -150,7 +150,7 @@ impl Init<'_> {
             set.push(PollFd::new(&connection.stream, PollFlags::IN | out));
         }
         let is_starting = self.entries.values().any(|entry| entry.task.state == TaskState::Starting);
-        let is_idle = self.was_quiet && !is_starting && self.slot.is_idle();
+        let is_idle = (self.was_quiet || self.entries.is_empty()) && !is_starting && self.slot.is_idle();
         let mut timeout_ms = self.until_freeze_ms().min(if is_idle { IDLE_MS } else { LOOK_MS });
         for entry in self.entries.values() {
             match (&entry.pidfd, entry.ended) {

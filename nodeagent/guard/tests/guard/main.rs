@@ -445,6 +445,25 @@ fn a_stopped_guard_is_seen_and_killing_it_is_the_agents_last_resort() {
 }
 
 #[test]
+fn an_idle_guard_leaves_out_ticks_and_still_keeps_its_deadline() {
+    let rig = Rig::new("idle");
+    rig.incarnation(1);
+    rig.slot.agent_tick();
+    until("ticks are left out, and that is no silence", || {
+        let tick = rig.slot.state().guard_tick_ns;
+        boottime_ns() > tick + 60_000_000 && rig.slot.guard_silence_ns() == 0
+    });
+    rig.slot.want_terms(guard::Terms { lease_ms: 1_500, kill_ms: 5_000 }, 100);
+    let state = || rig.slot.incarnation(1).expect("known");
+    until("the deadline is near", || boottime_ns() + 500_000_000 > state().deadline_ns);
+    until("the lease has ended", || {
+        // One read can meet a tick.
+        assert!((0..2).any(|_| rig.slot.guard_silence_ns() > 0), "no tick is excused now");
+        state().latched.is_some()
+    });
+}
+
+#[test]
 fn mounts_of_a_namespace_end_with_it() {
     if !root() {
         return skip("mounts need root");
