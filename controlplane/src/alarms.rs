@@ -68,7 +68,7 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     }
     alarms.extend(waiting_for_you(state));
     alarms.extend(view::storage_outages(state));
-    alarms.extend(cluster::volumes::alarms(state));
+    alarms.extend(cluster::volumes::alarms(state, &|node| status.nodes.get(&node).is_some_and(|it| it.suspect)));
     alarms.extend(cluster::backups::alarms(state, clock::wall()));
     alarms.extend(cluster::notifications::alarms(state));
     alarms.extend(cluster::updates::alarm(state));

@@ -11,7 +11,7 @@ use proto::{methods, v1};
 use tonic::{Request, Response, Status};
 
 use super::change;
-use crate::rpc::gateway::Gateway;
+use crate::rpc::gateway::{Gateway, sight};
 use crate::rpc::pagination::Page;
 
 type Answer<T> = Result<Response<T>, Status>;
@@ -55,8 +55,11 @@ impl DiskService for Disks {
 
     async fn get(&self, call: Request<v1::GetDiskRequest>) -> Answer<v1::GetDiskReply> {
         self.0
-            .look(call, methods::disk::GET, |_, state, asked| {
-                let disk = Some(view::disk(state, request::disk(state, "disk", &asked.disk)?));
+            .look(call, methods::disk::GET, |active, state, asked| {
+                let (disk, sight) = (request::disk(state, "disk", &asked.disk)?, sight(&active.handle));
+                let mirror = state.mirrors_of(disk.id.into()).next();
+                let mirror = mirror.map(|it| view::mirror(state, it, &|node| sight(node).suspect));
+                let disk = Some(v1::Disk { mirror, ..view::disk(state, disk) });
                 Ok(v1::GetDiskReply { disk, revision: state.revision().0, no_majority: None })
             })
             .await

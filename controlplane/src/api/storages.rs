@@ -20,7 +20,7 @@ use tonic::{Code, Request, Response, Status};
 use super::{change, leftovers, manifests};
 use crate::agents::tasks;
 use crate::member::ActiveMember;
-use crate::rpc::gateway::Gateway;
+use crate::rpc::gateway::{Gateway, sight};
 use crate::rpc::pagination::Page;
 
 /// Time limit for a node to try a storage. It is below the time that a client gives its first attempt.
@@ -51,12 +51,13 @@ impl StorageService for Storages {
 
     async fn get(&self, call: Request<v1::GetStorageRequest>) -> Result<Response<v1::GetStorageReply>, Status> {
         self.0
-            .look(call, methods::storage::GET, |_, state, asked| {
+            .look(call, methods::storage::GET, |active, state, asked| {
                 let storage = request::storage(state, "storage", &asked.storage)?;
                 let findings = view::storage_findings(state, &storage.name);
                 let checks = checks(validation::shared_storage(state, storage));
                 let mirrors = state.mirrors().filter(|mirror| mirror.storage == storage.name);
-                let mirrors = mirrors.map(|mirror| view::mirror(state, mirror)).collect();
+                let sight = sight(&active.handle);
+                let mirrors = mirrors.map(|mirror| view::mirror(state, mirror, &|node| sight(node).suspect)).collect();
                 let storage = v1::Storage { findings, checks, mirrors, ..view::storage(state, storage) };
                 Ok(v1::GetStorageReply { storage: Some(storage), revision: state.revision().0, no_majority: None })
             })

@@ -142,9 +142,8 @@ pub fn why(state: &State, group: &Group, now: WallTime) -> Vec<String> {
             state.node_name(node),
             made.trigger.told(state)
         ));
-        for count in made.rejections.iter() {
-            let examples: Vec<String> = count.examples.iter().map(|node| state.node_name(*node)).collect();
-            lines.push(format!("{} refused the group: {}", examples.join(", "), count.reason));
+        for (reason, nodes) in made.rejections.iter().flat_map(|count| count.grouped(state, made)) {
+            lines.push(format!("{nodes} refused the group: {reason}"));
         }
     }
     if let Some(home) = group.home.filter(|home| group.node.is_some_and(|node| node != *home)) {

@@ -6,6 +6,7 @@ mod rules;
 mod ranking;
 mod common_failure;
 mod remedy;
+mod explanations;
 mod groups;
 
 use std::collections::BTreeSet;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use common_failure::{CommonFailure, common_failure};
+pub use explanations::after_return;
 pub use groups::{Piece, feasible_with_group};
 pub use ranking::{NodeLoad, Ranking, Unplaceable};
 pub use score::Score;

@@ -2,6 +2,7 @@
 
 use super::{Owner, Reach, is_nearly_full, offers, reach, state_of};
 use crate::model::alarm::{Alarm, AlarmKind};
+use crate::model::ids::NodeId;
 use crate::model::mirror::{CopyState, Mirror, MirrorCopy};
 use crate::model::storage::StorageKind;
 use crate::names::Names as _;
@@ -10,15 +11,24 @@ use crate::state::State;
 /// Maximum number of mirrors that get an alarm of their own.
 const NAMED_MAX: usize = 5;
 
-pub fn alarms(state: &State) -> Vec<Alarm> {
-    let mut troubled: Vec<_> = state.mirrors().filter(|mirror| good_copies(state, mirror) < 2).collect();
-    troubled.sort_by_key(|mirror| good_copies(state, mirror));
-    let kind = |mirror: &Mirror| match good_copies(state, mirror) {
+/// Tells whether the leader hears nothing from a node. The state has such a node as up until it is fenced, which takes a
+/// minute after a start of the whole cluster.
+pub type IsSilent<'a> = &'a dyn Fn(NodeId) -> bool;
+
+pub fn alarms(state: &State, is_silent: IsSilent) -> Vec<Alarm> {
+    let good_copies =
+        |mirror: &Mirror| mirror.copies.iter().filter(|it| is_usable(state, mirror, it, is_silent)).count();
+    let mut troubled: Vec<_> = state.mirrors().filter(|mirror| good_copies(mirror) < 2).collect();
+    troubled.sort_by_key(|mirror| good_copies(mirror));
+    let kind = |mirror: &Mirror| match good_copies(mirror) {
         0 => AlarmKind::MIRROR_UNUSABLE,
         _ => AlarmKind::MIRROR_DEGRADED,
     };
     let alarm = |mirror: &Mirror| {
-        Some(kind(mirror).about(state.volume_name(mirror.volume).replace(' ', "/"), trouble(state, mirror)?))
+        Some(
+            kind(mirror)
+                .about(state.volume_name(mirror.volume).replace(' ', "/"), trouble_seen(state, mirror, is_silent)?),
+        )
     };
     let mut alarms: Vec<Alarm> = troubled.iter().take(NAMED_MAX).filter_map(|it| alarm(it)).collect();
     if let Some(worst) = troubled.get(NAMED_MAX) {
@@ -38,8 +48,17 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
     alarms
 }
 
-fn good_copies(state: &State, mirror: &Mirror) -> usize {
-    mirror.copies.iter().filter(|copy| reach(state, mirror, copy.node) == Reach::Here).count()
+pub fn is_usable(state: &State, mirror: &Mirror, copy: &MirrorCopy, is_silent: IsSilent) -> bool {
+    reach(state, mirror, copy.node) == Reach::Here && !is_silent(copy.node)
+}
+
+/// As [`copy_text`], with what the leader sees.
+pub fn copy_text_seen(state: &State, mirror: &Mirror, copy: &MirrorCopy, is_silent: IsSilent) -> String {
+    match (is_silent(copy.node), copy.is_current) {
+        (true, true) => "was current when its node fell silent".to_owned(),
+        (true, false) => "stale, and its node is silent".to_owned(),
+        (false, _) => copy_text(state, mirror, copy),
+    }
 }
 
 /// Returns the state of a copy in words.
@@ -58,12 +77,23 @@ pub fn copy_text(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> String {
 
 /// Returns the alarm for a mirror that lacks a copy.
 pub fn trouble(state: &State, mirror: &Mirror) -> Option<String> {
+    trouble_seen(state, mirror, &|_| false)
+}
+
+/// The same with what the leader sees.
+pub fn trouble_seen(state: &State, mirror: &Mirror, is_silent: IsSilent) -> Option<String> {
     let name = state.volume_name(mirror.volume);
     let (good, bad): (Vec<_>, Vec<_>) =
-        mirror.copies.iter().partition(|copy| reach(state, mirror, copy.node) == Reach::Here);
-    let told = |copy: &&MirrorCopy| format!("on {}: {}", state.node_name(copy.node), copy_text(state, mirror, copy));
+        mirror.copies.iter().partition(|copy| is_usable(state, mirror, copy, is_silent));
+    let told = |copy: &&MirrorCopy| {
+        format!("on {}: {}", state.node_name(copy.node), copy_text_seen(state, mirror, copy, is_silent))
+    };
     let others = bad.iter().map(told).collect::<Vec<_>>().join("; ");
     Some(match (&good[..], &bad[..]) {
+        // A silent node may be booting. It is too early for the last resort.
+        ([], _) if bad.iter().any(|copy| is_silent(copy.node)) => {
+            format!("{name} has no copy that is known to be up to date ({others}); check the silent machine")
+        }
         ([], _) => {
             format!("{name} has no copy that is known to be up to date ({others}); {}", last_resort(state, mirror))
         }
@@ -73,7 +103,8 @@ pub fn trouble(state: &State, mirror: &Mirror) -> Option<String> {
             mirror.storage
         ),
         ([only], [other]) => {
-            let (node, repair) = (state.node_name(only.node), repair(state, mirror, other));
+            let node = state.node_name(only.node);
+            let repair = if is_silent(other.node) { String::new() } else { repair(state, mirror, other) };
             format!("{name} has only one current copy, on {node} ({others}){repair}")
         }
         _ => return None,

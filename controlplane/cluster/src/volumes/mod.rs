@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::alarms::{alarms, copy_text, trouble};
+pub use self::alarms::{IsSilent, alarms, copy_text, copy_text_seen, is_usable, trouble, trouble_seen};
 pub use self::orders::{Loan, MirrorOrder, WatchedVolume, is_news, loan, watched};
 pub use self::reach::{Reach, awaited_copies, reach, state_of, wanted_node};
 use crate::digest::StableHash;

@@ -79,8 +79,26 @@ fn run_whole(story: &mut Story, text: &str) -> ContainerId {
 
 #[track_caller]
 fn assert_alarm(story: &Story, words: &str) {
-    let all = alarms(&story.state);
+    let all = alarms(&story.state, &|_| false);
     assert!(matches!(&all[..], [only] if only.text.contains(words)), "{all:?}");
+}
+
+#[test]
+fn copy_on_a_silent_node_is_not_called_current_and_no_port_is_blamed() {
+    let mut story = cluster(&["a", "b"]);
+    let web = run_whole(&mut story, "web");
+    says(&mut story, web, N[2], CopyState::Unproven, None);
+    assert_alarm(&story, "open TCP port 20000");
+    let told = |silent| alarms(&story.state, &|node| node == silent)[0].text.to_string();
+    assert_eq!(
+        told(N[1]),
+        "web has no copy that is known to be up to date (on node-1: was current when its node fell silent; \
+         on node-2: waits to be compared with the other copy); check the silent machine"
+    );
+    assert_eq!(
+        told(N[2]),
+        "web has only one current copy, on node-1 (on node-2: was current when its node fell silent)"
+    );
 }
 
 #[test]
@@ -90,7 +108,7 @@ fn second_copy_goes_to_another_failure_domain_and_takes_over() {
     says(&mut story, web, N[3], CopyState::Syncing(40), None);
     assert_alarm(&story, "web has only one current copy, on node-1 (on node-3: catching up, 40 % done)");
     sync(&mut story, web);
-    assert_eq!((current(&story, web), alarms(&story.state)), (vec![N[1], N[3]], vec![]));
+    assert_eq!((current(&story, web), alarms(&story.state, &|_| false)), (vec![N[1], N[3]], vec![]));
 
     let question = Question { lose: [N[1]].into(), ..Question::default() };
     let forecast = planner::foresee(&story.state, &planner::Observed::default(), story.now, &question).unwrap();
@@ -254,7 +272,7 @@ fn copy_of_a_node_that_stays_away_is_made_anew_where_there_is_room() {
     assert_eq!(nodes_after(&mut story, Span::seconds(599)), [N[1], N[2]]);
     has_free(&mut story, N[3], 4);
     assert_eq!(nodes_after(&mut story, REPLACE_AFTER), [N[1], N[2]]);
-    assert!(alarms(&story.state)[1].text.contains("the disk of node-3 for storage own is over 95 % full"));
+    assert!(alarms(&story.state, &|_| false)[1].text.contains("the disk of node-3 for storage own is over 95 % full"));
     has_free(&mut story, N[3], 6);
     assert_eq!(nodes_after(&mut story, Span::ZERO), [N[1], N[3]]);
 }

@@ -33,7 +33,7 @@ pub fn disk(state: &State, disk: &Disk) -> v1::Disk {
         job_fault: disk.job_fault.as_deref().unwrap_or_default().to_owned(),
         folder: disk.storage().and_then(|name| state.storage(name)).and_then(|it| folder(it)).unwrap_or_default(),
         untouched: disk.is_untouched(),
-        mirror: state.mirrors_of(disk.id.into()).next().map(|it| super::mirror(state, it)),
+        mirror: state.mirrors_of(disk.id.into()).next().map(|it| super::mirror(state, it, &|_| false)),
     }
 }
 

@@ -1,8 +1,7 @@
 //! Shows the objects of the state in the form of the public API, with names instead of ids. Adds what only the leader
 //! knows. Nothing here can fail.
 
-use cluster::apply::plain_words;
-use cluster::placement::Score;
+use cluster::placement::{Score, after_return};
 use cluster::{
     Assignment, Container, Decision, End, Event, Exit, Health, Intent, Member, Membership, Names as _, Node, NodeId,
     Observed, Order, Placement, Proof, Receipt, ReceiptScope, Revision, Span, State, Status, Tell as _, Template,
@@ -180,7 +179,7 @@ fn rejections_in_words(decision: &Decision) -> String {
 /// `suspect` says whether the leader considers a node silent.
 pub fn container(state: &State, container: &Container, suspect: impl Fn(NodeId) -> bool) -> v1::Container {
     let status = state.status(container.id).map(|status| &**status);
-    let (state_of, since, text) = state_of(state, container, status, suspect);
+    let (state_of, since, text) = state_of(state, container, status, &suspect);
     let text = match super::groups::waits(state, container) {
         Some(waits) if text.is_empty() && state_of == v1::ContainerState::Running => waits,
         Some(waits) if container.assignment().is_none() => format!("{text}; {waits}"),
@@ -204,7 +203,7 @@ pub fn container(state: &State, container: &Container, suspect: impl Fn(NodeId) 
         last_end: last_end(container, status),
         displacements: container.displacements,
         home: container.home.map_or_else(String::new, |home| state.node_name(home)),
-        mirror: state.mirror(container.id.into(), &container.spec.storage).map(|it| mirror(state, it)),
+        mirror: state.mirror(container.id.into(), &container.spec.storage).map(|it| mirror(state, it, &suspect)),
         created_revision: container.created.0,
         since_revision: since.0,
         unready: unready(container, status).to_owned(),
@@ -253,7 +252,10 @@ fn state_of(
                 Unplaced::Stopped if shown == Shown::Stopped => String::new(),
                 // The state before the text says already that it is held.
                 Unplaced::Held { reason } => format!("{reason}{}", failures::next(state, container)),
-                reason => format!("{}{}", reason.told(state), failures::next(state, container)),
+                reason => {
+                    after_return(state, container, suspect).unwrap_or_else(|| reason.told(state).to_string())
+                        + &failures::next(state, container)
+                }
             };
             return (shown, *since, text);
         }
@@ -348,10 +350,10 @@ pub fn decision(state: &State, at: Revision, decision: &Decision) -> v1::Decisio
         }
     };
     let examples = decision.rejections.iter().flat_map(|count| {
-        count.examples.iter().map(|node| v1::RejectionExample {
-            node: state.node_name(*node),
+        count.reasons(state, decision).into_iter().map(|(node, text)| v1::RejectionExample {
+            node: state.node_name(node),
             rule: count.reason.code().to_owned(),
-            text: plain_words(&count.reason.to_string()).into_owned(),
+            text,
         })
     });
     v1::Decision {
@@ -422,13 +424,9 @@ pub fn why(state: &State, of: &Container, suspect: impl Fn(NodeId) -> bool) -> v
             lines.push(format!("{} would also have been possible: {score}", state.node_name(*node)));
         }
         for count in made.rejections.iter() {
-            let examples: Vec<String> = count.examples.iter().map(|node| state.node_name(*node)).collect();
+            let reasons = count.grouped(state, made).into_iter().map(|(reason, nodes)| format!("{reason} ({nodes})"));
             let refused = if count.nodes == 1 { "1 node".to_owned() } else { format!("{} nodes", count.nodes) };
-            lines.push(format!(
-                "{refused} refused: {} ({})",
-                plain_words(&count.reason.to_string()),
-                examples.join(", ")
-            ));
+            lines.push(format!("{refused} refused: {}", reasons.collect::<Vec<_>>().join("; ")));
         }
     } else if let Some((at, None)) = recorded {
         lines.push(format!("the decision of {at} is no longer kept"));

@@ -222,16 +222,16 @@ pub fn storage(state: &State, storage: &Storage) -> v1::Storage {
     }
 }
 
-pub fn mirror(state: &State, mirror: &cluster::Mirror) -> v1::Mirror {
+pub fn mirror(state: &State, mirror: &cluster::Mirror, is_silent: volumes::IsSilent) -> v1::Mirror {
     let copy = |copy: &cluster::MirrorCopy| v1::MirrorCopy {
         node: state.node_name(copy.node),
         current: copy.is_current,
-        usable: volumes::reach(state, mirror, copy.node) == volumes::Reach::Here,
+        usable: volumes::is_usable(state, mirror, copy, is_silent),
         sync_percent: match volumes::state_of(state, copy) {
             cluster::CopyState::Syncing(percent) => Some((*percent).into()),
             _ => None,
         },
-        text: volumes::copy_text(state, mirror, copy),
+        text: volumes::copy_text_seen(state, mirror, copy, is_silent),
     };
     let (container, disk) = match state.owner_of(mirror.volume) {
         Some(volumes::Owner::Disk(disk)) => (String::new(), disk.name.to_string()),
@@ -244,7 +244,7 @@ pub fn mirror(state: &State, mirror: &cluster::Mirror) -> v1::Mirror {
         port: mirror.port,
         size_bytes: mirror.bytes,
         copies: mirror.copies.iter().map(copy).collect(),
-        alarm: volumes::trouble(state, mirror).unwrap_or_default(),
+        alarm: volumes::trouble_seen(state, mirror, is_silent).unwrap_or_default(),
     }
 }
 
