@@ -68,6 +68,7 @@ pub fn copy_text(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> String {
         _ if reach(state, mirror, copy.node) == Reach::Here => "current".to_owned(),
         (_, true) if !is_up => "was current when its node went down".to_owned(),
         (_, false) if !is_up => "stale, and its node is down".to_owned(),
+        (CopyState::Leaving, _) => "its node leaves".to_owned(),
         (CopyState::Failed(fault), _) => format!("failed: {fault}"),
         (CopyState::Syncing(percent), _) => format!("catching up, {percent} % done"),
         (_, true) => "waits to be compared with the other copy".to_owned(),

@@ -20,6 +20,7 @@ impl<'s> Glance<'s> {
         let status = state.status(container.id).map(|status| &**status);
         let (shown, _, text) = state_of(state, container, status, suspect);
         let troubled = match shown {
+            Shown::Unplaced if state.shutdown().is_some_and(|it| it.cause == cluster::ShutdownCause::Operator) => false,
             Shown::Unplaced | Shown::Recovering | Shown::Held | Shown::Unmonitored => {
                 container.desired == Desired::Running
             }

@@ -252,6 +252,9 @@ fn state_of(
                 Unplaced::Stopped if shown == Shown::Stopped => String::new(),
                 // The state before the text says already that it is held.
                 Unplaced::Held { reason } => format!("{reason}{}", failures::next(state, container)),
+                _ if shown == Shown::Unplaced && state.shutdown().is_some() => {
+                    "waits for the cluster to resume".to_owned()
+                }
                 reason => {
                     after_return(state, container, suspect).unwrap_or_else(|| reason.told(state).to_string())
                         + &failures::next(state, container)
