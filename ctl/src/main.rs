@@ -185,7 +185,7 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Disk(command) => commands::disk::run(&session, command).await,
         Command::Folder(command) => commands::folder::run(&session, command).await,
         Command::Status => commands::status::run(&session).await,
-        Command::Container(command) => container::run(&session, command).await,
+        Command::Container(command) => Box::pin(container::run(&session, command)).await,
         Command::Group(command) => group::run(&session, command).await,
         Command::Alarms => commands::notify::alarms(&session).await,
         Command::Notify(command) => commands::notify::run(&session, command).await,

@@ -110,10 +110,13 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("disk restore d s --no-wait", &["DiskService.Restore"]),
     ("disk remove-snapshot d s --no-wait", &["DiskService.RemoveSnapshot"]),
     ("disk remove d", &["DiskService.Get", "DiskService.Remove"]),
-    ("container create c --template t --storage s --memory 1MiB --cpu 1", &["ContainerService.Create"]),
+    (
+        "container create c --template t --storage s --memory 1MiB --cpu 1",
+        &["NetworkService.List", "ContainerService.Create"],
+    ),
     (
         "container run c --template t --storage s --memory 1MiB --cpu 1",
-        &["ContainerService.Create", "ContainerService.Get", WATCH],
+        &["NetworkService.List", "ContainerService.Create", "ContainerService.Get", WATCH],
     ),
     ("container batch-create EMPTY-ITEMS", &["ContainerService.BatchCreate"]),
     ("container list", &["ContainerService.List"]),
@@ -139,7 +142,7 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("container rename c d", &["ContainerService.Rename"]),
     ("container wait c", &["ContainerService.Wait"]),
     ("container cp EMPTY c:/", &[EXEC]),
-    ("container create c --template debian/13", &["TemplateService.Fetch"]),
+    ("container create c --template debian/13", &["NetworkService.List", "TemplateService.Fetch"]),
     ("container hold c --reason r", &["ContainerService.Hold"]),
     ("container unhold c", &["ContainerService.Unhold"]),
     ("container failover c", &["ContainerService.Get", "ContainerService.FailOver", WATCH]),
@@ -151,7 +154,7 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("container export c a --no-wait", &["ContainerService.Export"]),
     (
         "container import c --archive a --template t --storage s --memory 1MiB --cpu 1 --no-wait",
-        &["ContainerService.Import"],
+        &["NetworkService.List", "ContainerService.Import"],
     ),
     ("container batch-annotate EMPTY-ITEMS", &["ContainerService.BatchAnnotate"]),
     ("group add g", &["GroupService.Add"]),
@@ -306,7 +309,7 @@ mod tests {
         };
         // The reaction of a command to an empty message does not matter here.
         let _ = tokio::time::timeout(Duration::from_secs(60), async {
-            tokio::select! { ended = crate::run(cli) => drop(ended), () = all => {} }
+            tokio::select! { ended = Box::pin(crate::run(cli)) => drop(ended), () = all => {} }
         })
         .await;
         seen.borrow().clone()

@@ -222,13 +222,7 @@ impl Storages {
     pub fn take_down(&self, limit: std::time::Duration) -> bool {
         let began = std::time::Instant::now();
         Rbd::end_probes(self.cluster, self.node, Default::default());
-        while !self.mounts.end_all(self) {
-            if began.elapsed() >= limit {
-                return false;
-            }
-            std::thread::sleep(std::time::Duration::from_millis(50));
-        }
-        self.mirrors.are_down(limit.saturating_sub(began.elapsed()))
+        self.mounts.end_all(self, began + limit) && self.mirrors.are_down(limit.saturating_sub(began.elapsed()))
     }
 
     /// Grows the mounted volumes, and ends those without a user. Needed every second or so, and does not block.

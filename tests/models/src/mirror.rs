@@ -313,6 +313,7 @@ impl Model for Mirror {
             let has_files = own.is_attached && own.disk != Disk::Inconsistent;
             let may_listen = self.unless(Rule::NewSecretAfterAlone, is_secondary || state.current[node]);
             let may_join = state.is_connected && own.has(Disk::UpToDate) && both(&|it| it.role == Role::Secondary);
+            let may_seal = own.has(Disk::UpToDate) && state.current == [true; 2] && !state.sealed[node];
             let is_released = !state.current[1 - node] && state.rejoined != Some(true);
             let may_part = own.role == Role::Primary && self.unless(Rule::ReleasedBeforeParting, is_released);
             possible.extend([
@@ -320,9 +321,9 @@ impl Model for Mirror {
                 (Step::PromoteConnected(node), holds && may_join),
                 (Step::SendAlone(node), is_idle && has_files && (is_frozen || holds && is_secondary)),
                 (Step::AloneArrives(node), true),
-                (Step::SendSeal(node), is_idle && is_secondary && has_files && state.alone[node].is_none()),
+                (Step::SendSeal(node), is_idle && is_secondary && may_seal && state.alone[node].is_none()),
                 (Step::SealArrives(node), true),
-                (Step::Release(node), state.holder == Some(1 - node) && state.current[1 - node]),
+                (Step::Release(node), state.holder == Some(1 - node) && state.current == [true; 2]),
                 (Step::Part(node), state.is_connected && own.has(Disk::UpToDate) && may_part),
                 (Step::GoOnWithoutAsking(node), is_frozen && !self.rules.has(Rule::WaitsForAlone)),
                 (Step::Write(node), own.role == Role::Primary && state.source_of(node).is_some()),

@@ -294,6 +294,7 @@ fn peers_say() -> Vec<peer_message::Message> {
             remaining_ns: 3_000_000_019,
         }),
         Peer::StateHash(wire::StateHash { revision: 300, hash: of(&[0x4a; 16]) }),
+        Peer::Leaves(wire::PowerAction::PowerOff.into()),
         Peer::Refused(refused()),
         Peer::Hello(wire::PeerHello { generation: 2, generation_id: drawn(), ..peer_hello() }),
     ]
@@ -347,6 +348,7 @@ kinds! {
     peer_message::Message {
         Hello => "hello", Raft => "raft", YouLostData => "you_lost_data", AskAges => "ask_ages", Ages => "ages",
         AskRemaining => "ask_remaining", Remaining => "remaining", StateHash => "state_hash", Refused => "refused",
+        Leaves => "leaves",
     }
     snapshot_chunk::Message { Hello => "hello", Head => "head", Data => "data", Hash => "hash" }
 }

@@ -402,12 +402,15 @@ impl Mounts {
         }
     }
 
-    /// Ends every user, for a node that has left. Returns whether no volume is mounted any more.
-    pub fn end_all(&self, storages: &Storages) -> bool {
+    /// Ends every user, for a node that has left. Returns whether all volumes were unmounted by `until`.
+    pub fn end_all(&self, storages: &Storages, until: Instant) -> bool {
         for user in entries(&self.folder).flat_map(|mount| users(&mount)) {
             let _ = fs::rename(&user, user.with_extension(LEFT));
         }
-        self.keep_up(storages);
+        while entries(&self.folder).next().is_some() && Instant::now() < until {
+            self.keep_up(storages);
+            std::thread::sleep(LOOK * 10);
+        }
         entries(&self.folder).next().is_none()
     }
 

@@ -238,6 +238,7 @@ pub fn state() -> State {
         rebalancing: Default::default(),
         updates: Default::default(),
         site: Default::default(),
+        power: Default::default(),
     })
 }
 

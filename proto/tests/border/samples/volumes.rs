@@ -35,6 +35,7 @@ pub fn mirror() -> Mirror {
         born: 4,
         is_current: true,
         is_blank: true,
+        is_sealed: false,
         reported,
         state: CopyState::Ready,
         address,
@@ -60,6 +61,9 @@ pub fn watched() -> WatchedVolume {
     let [is_open, is_fresh, is_peer_up, peer_leaves, is_held_elsewhere, removes] = [true; 6];
     let (peer, own, secret) = (copies.pop(), copies.pop(), u128::MAX - 1);
     let order = MirrorOrder {
+        can_seal: false,
+        seals: false,
+        is_peer_leaving: false,
         port,
         bytes,
         version,

@@ -13,7 +13,6 @@ const STOPS: Order = Order::Stop { then: AfterStop::Restart };
 
 fn cluster() -> Story {
     let mut story = Story::with_nodes(2);
-    story.done(Command::RaiseLevel { level: level::NEWEST });
     for node in (1..=3).map(NodeId) {
         let report = Arc::new(NodeReport { feature_level: level::NEWEST, ..NodeReport::default() });
         story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
@@ -41,7 +40,9 @@ fn note(story: &mut Story, member: u64, action: Option<PowerAction>, absent: &[u
 }
 
 fn announce(story: &mut Story, node: NodeId) {
-    begin_leaving(&story.state, node, Leave::Drain).into_iter().for_each(|command| drop(story.done(command)));
+    for command in begin_leaving(&story.state, node, Leave::Drain) {
+        story.done(command);
+    }
     story.plan();
 }
 
