@@ -69,7 +69,7 @@ pub struct Vm {
     arguments: Vec<String>,
     /// The socket of qemu's monitor.
     monitor: PathBuf,
-    /// A library that is preloaded into qemu.
+    /// The library that gives qemu the common clock of booted machines.
     preload: Option<PathBuf>,
     qemu: Mutex<Option<Child>>,
 }
@@ -85,8 +85,15 @@ impl Vm {
             shell(srv, r#"mkfs.ext4 -q -d . "$1" 16G"#, &[srv_disk.as_ref()]);
             drives.push(format!("{srv_disk},cache=unsafe"));
         }
-        let mut vm =
-            Vm::assemble(media, number, memory_mib, clock, &drives, &Network::ALL, "panic=-1 quorate.throwaway");
+        let mut vm = Vm::assemble(
+            media,
+            number,
+            memory_mib,
+            clock,
+            &drives,
+            &Network::ALL,
+            "panic=-1 tsc=reliable quorate.throwaway",
+        );
         vm.arguments.push("-no-reboot".to_owned());
         vm
     }
@@ -95,9 +102,12 @@ impl Vm {
     pub(super) fn server(media: &Media, number: u8, disks: &[PathBuf]) -> Vm {
         let drives: Vec<_> =
             disks.iter().map(|disk| format!("{},cache=unsafe,discard=unmap", disk.display())).collect();
-        let (networks, words) =
-            ([Network::Control, Network::Heartbeats], format!("nokaslr {}", clock::kernel_option()));
-        let mut vm = Vm::assemble(media, number, 3072, Clock::Real, &drives, &networks, &words);
+        // With the security module for BPF, the kernel would spend seconds of each boot on its type information.
+        let (networks, words) = (
+            [Network::Control, Network::Heartbeats],
+            format!("nokaslr lsm=landlock,yama,apparmor {}", clock::KERNEL_OPTION),
+        );
+        let mut vm = Vm::assemble(media, number, 1536, Clock::Real, &drives, &networks, &words);
         vm.arguments.extend(["-device", "virtio-rng-pci"].map(str::to_owned));
         vm.preload = clock::library(&media.folder);
         vm
@@ -126,7 +136,7 @@ impl Vm {
         add("-kernel", format!("{root}/vmlinuz"));
         add("-initrd", format!("{root}/initrd"));
         // With random addresses the emulator would translate every program again at each of its starts.
-        let quick = "mitigations=off norandmaps cryptomgr.notests init_on_alloc=0 tsc=reliable no_timer_check";
+        let quick = "mitigations=off norandmaps cryptomgr.notests init_on_alloc=0 no_timer_check";
         add("-append", format!("console=ttyS0 loglevel=5 {quick} {words} number={number}"));
         add("-chardev", format!("file,id=console,append=on,path={folder}/vm{number}.console"));
         add("-serial", "chardev:console".to_owned());
@@ -153,7 +163,11 @@ impl Vm {
         // The emulator spends a third of its time in one large hash table, for which this asks for huge pages.
         qemu.env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1");
         die_with_test(&mut qemu);
-        assert!(self.qemu().replace(qemu.spawn().expect("qemu starts")).is_none(), "it was on already");
+        let qemu = qemu.spawn().expect("qemu starts");
+        if self.preload.is_some() {
+            clock::watch(qemu.id());
+        }
+        assert!(self.qemu().replace(qemu).is_none(), "it was on already");
     }
 
     pub fn await_boot(&self) {

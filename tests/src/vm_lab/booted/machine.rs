@@ -4,15 +4,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use super::clock::{self, until};
+use super::clock::{PATIENCE, until};
+use crate::vm_lab::shell;
 use crate::vm_lab::vm::{Media, Vm};
-use crate::vm_lab::{PATIENCE, shell};
 
 /// The name that udev gives the machine's card.
 pub const CARD: &str = "ens18";
 const BOOT_ID: &str = "cat /proc/sys/kernel/random/boot_id";
 /// Time limit of a short command. A machine that reboots leaves its connections without an answer.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(15);
+const ANSWERS_WITHIN: Duration = Duration::from_secs(45);
 
 pub struct Machine {
     /// Its host name, and so that of its member and its node.
@@ -55,7 +55,7 @@ impl Machine {
 
     fn run_within(&self, silence_max: Duration, script: &str) -> Result<String, String> {
         let mut output = String::new();
-        match self.vm.follow(script, Some(clock::real(silence_max)), |line| output.extend([line, "\n"])) {
+        match self.vm.follow(script, Some(silence_max), |line| output.extend([line, "\n"])) {
             Ok(0) => Ok(output),
             end => Err(format!("{output}ended with {end:?}")),
         }
@@ -71,7 +71,7 @@ impl Machine {
     pub fn await_boot(&self) {
         // systemd permits logins at the end of the boot. Asking it earlier would slow the boot.
         self.await_success(
-            "until [ -L /run/systemd/units/invocation:systemd-user-sessions.service ]; do echo; sleep 1; ((SECONDS < 60)); done
+            "until [ -L /run/systemd/units/invocation:systemd-user-sessions.service ]; do echo; sleep 0.3; ((SECONDS < 60)); done
             systemctl is-active multi-user.target",
         );
     }

@@ -11,12 +11,12 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use self::clock::until;
+use self::clock::{PATIENCE, until};
 pub use self::machine::{CARD, Machine};
 use self::site::{FILES, Server};
 use super::records::{Ack, Records};
 use super::vm::Media;
-use super::{PATIENCE, at_once, network, roots, shell, within};
+use super::{at_once, network, roots, shell, within};
 use crate::lab::namespaces::alone;
 use crate::processes::releases::Release;
 use crate::processes::{Folder, number};
@@ -102,7 +102,7 @@ impl Booted {
     #[track_caller]
     pub fn next_record(&self, name: &str) -> Ack {
         let count = self.records.acks(name).len();
-        within(clock::real(PATIENCE), &format!("{name} writes"), || self.records.acks(name).get(count).copied())
+        within(PATIENCE, &format!("{name} writes"), || self.records.acks(name).get(count).copied())
     }
 
     /// Prints a line with the real time since the lab began.
@@ -155,7 +155,7 @@ impl Booted {
     #[track_caller]
     pub fn await_off(&self, machines: &[&Machine]) -> Instant {
         let mut on = machines.to_vec();
-        within(clock::real(PATIENCE), "the machines switch themselves off", || {
+        within(PATIENCE, "the machines switch themselves off", || {
             on.extract_if(.., |it| !it.vm.is_on()).for_each(|it| self.note(&format!("{} is off", it.name)));
             on.is_empty().then(Instant::now)
         })
@@ -243,12 +243,13 @@ impl Booted {
         if voters.count() != self.machines.len() {
             return Some("a machine does not vote".to_owned());
         }
+        let storage = self.json("storage show mirrored");
         for node in items(&self.json("node list")["nodes"]) {
-            if node["health"] != "NODE_HEALTH_UP" || node["report"]["incarnation"] != node["incarnation"] {
-                return Some(format!("{} is {}, or has not reported", node["name"], node["health"]));
+            let finding = items(&storage["storage"]["findings"]).iter().find(|it| it["node"] == node["name"]);
+            if node["health"] != "NODE_HEALTH_UP" || finding.is_none_or(|it| it["usable"] != true) {
+                return Some(format!("{} is {}, and finds {finding:?}", node["name"], node["health"]));
             }
         }
-        let storage = self.json("storage show mirrored");
         let mut alarms = items(&storage["storage"]["mirrors"]).iter().filter_map(|mirror| mirror["alarm"].as_str());
         alarms.find(|alarm| !alarm.is_empty()).map(str::to_owned)
     }

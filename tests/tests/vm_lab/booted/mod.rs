@@ -9,6 +9,7 @@ mod switching_off;
 mod update;
 mod year;
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use tests::vm_lab::booted::clock::until;
@@ -62,7 +63,7 @@ fn with_machines(count: u8, installed: Installed<'_>, story: impl FnOnce(&Booted
     }
 }
 
-/// Tells the wanted stories one after another, in one cluster.
+/// Tells the wanted stories one after another, in one cluster. After one that fails it goes on if the cluster recovers.
 fn tell(third: Third, stories: &[Story<Booted>]) {
     let stories = wanted(stories);
     if stories.is_empty() {
@@ -71,13 +72,19 @@ fn tell(third: Third, stories: &[Story<Booted>]) {
     with_machines(3, Installed::Today, |lab| {
         lab.form_cluster(third);
         run_writers(lab);
+        let mut failed = Vec::new();
         for (name, story) in stories {
             lab.note(&format!("story {name}"));
-            story(lab);
+            let has_passed = catch_unwind(AssertUnwindSafe(|| story(lab))).is_ok();
+            if !has_passed {
+                failed.push(*name);
+                lab.power_on(&lab.machines.iter().filter(|machine| !machine.vm.is_on()).collect::<Vec<_>>());
+            }
             lab.await_well();
             starts(lab);
-            lab.note(&format!("story {name}: passed"));
+            lab.note(&format!("story {name}: {}", if has_passed { "passed" } else { "FAILED" }));
         }
+        assert_eq!(failed, NO_FAULTS);
     });
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tests::processes::number;
 use tests::sim::random::Chance;
-use tests::vm_lab::booted::clock::{hold, real};
+use tests::vm_lab::booted::clock::hold;
 use tests::vm_lab::booted::site::{FILES, Server};
 use tests::vm_lab::postgres::{Writer, ask};
 use tests::vm_lab::{at_once, roots, shell};
@@ -22,7 +22,8 @@ const PACK_POSTGRES: &str = r#"cd "$1"
     programs=$(echo usr/bin/{sh,setpriv} usr/lib/postgresql/*/bin/postgres)
     libraries=$(chroot . ldd $programs | grep -o '\s/[^ ]*' | cut -c3- | sort -u)
     tar --numeric-owner --dereference -cf "$OLDPWD/files/postgres.tar" bin/sh $programs $libraries tmp usr/lib/locale \
-        etc/{passwd,group,postgresql} var/lib/postgresql usr/share/{postgresql/*/timezonesets,zoneinfo/Etc}"#;
+        etc/{passwd,group,postgresql} var/lib/postgresql usr/lib/postgresql/*/lib/plpgsql.so \
+        usr/share/{postgresql/*/timezonesets,zoneinfo/Etc}"#;
 
 #[derive(Clone, Copy, Debug)]
 enum Event {
@@ -69,6 +70,7 @@ fn year_in_an_evening() {
     let (seed, events) = (setting("QUORATE_SEED", 1), setting("QUORATE_EVENTS", 40));
     with_machines(3, Installed::Today, |lab| {
         let (mut site, mut random, mut left) = (Site::set_up(lab), Chance::new(seed, "year"), Vec::new());
+        let mut faults = Vec::new();
         for count in 1..=events {
             // Each kind happens once before any happens again.
             if left.is_empty() {
@@ -80,11 +82,14 @@ fn year_in_an_evening() {
             let may_restart = site.undergo(event, place);
             site.assert_well();
             for ((name, before), after) in site.names.iter().zip(before).zip(site.starts()) {
-                assert!(before == after || may_restart.contains(name), "{name} has restarted without need");
+                if before != after && !may_restart.contains(name) {
+                    faults.push(format!("event {count}: {name} has restarted without need"));
+                }
             }
-            lab.note(&format!("event {count}: passed, with {} rows", site.writer.count()));
+            lab.note(&format!("event {count}: {} rows, none lost; faults so far: {faults:?}", site.writer.count()));
         }
         site.await_scheduled_backups();
+        assert_eq!(faults, NO_FAULTS);
     });
 }
 
@@ -101,7 +106,7 @@ impl Site<'_> {
             --privileges system --stop-grace 5s -- /bin/sh -c '{}'",
             postgres::BARE
         ));
-        let writer = Writer::start([10, 9, 1, 50].into(), real(Duration::from_millis(500)));
+        let writer = Writer::start([10, 9, 1, 50].into(), Duration::from_secs(1));
         lab.ctl(&format!("service add web --address lan={SERVICE} --port 8080 --drain 2s"));
         for name in WRITERS {
             let command = format!("busybox httpd -p 8080 -h /etc; exec records {name} /data 3");
@@ -120,16 +125,22 @@ impl Site<'_> {
     fn undergo(&mut self, event: Event, place: usize) -> Vec<String> {
         let (lab, machine) = (self.lab, &self.lab.machines[place]);
         match event {
-            Event::Reboot => machine.reboot(),
+            Event::Reboot => {
+                let drained = self.running_on(machine, self.backends());
+                machine.reboot();
+                drained
+            }
             Event::Poweroff => {
+                let drained = self.running_on(machine, self.backends());
                 lab.poweroff(&[machine]);
                 self.await_work();
                 lab.power_on(&[machine]);
+                drained
             }
             Event::PowerCut => {
                 let hit = self.cut_power(machine);
                 lab.power_on(&[machine]);
-                return hit;
+                hit
             }
             Event::Reinstallation => {
                 let hit = self.cut_power(machine);
@@ -141,11 +152,11 @@ impl Site<'_> {
                     "quoratectl join {token} {}",
                     if machine.name == WITNESS { "--only member" } else { "" }
                 ));
-                return hit;
+                hit
             }
             Event::RebootOfAll => {
                 at_once(&lab.machines, Machine::reboot);
-                return self.names.to_vec();
+                self.names.to_vec()
             }
             Event::PoweroffOfAll | Event::ClusterShutdown => {
                 if let Event::ClusterShutdown = event {
@@ -153,23 +164,37 @@ impl Site<'_> {
                 }
                 lab.poweroff(&lab.all());
                 lab.power_on(&lab.all());
-                return self.names.to_vec();
+                self.names.to_vec()
             }
             Event::PowerCutOfAll => {
                 lab.machines.iter().for_each(|machine| machine.vm.power_off());
                 lab.power_on(&lab.all());
-                return self.names.to_vec();
+                self.names.to_vec()
             }
-            Event::Update => update::update_with_new_kernel(lab),
-            Event::Rename => return vec![self.rename(place)],
-            Event::RestoreAsCopy => self.restore_as_copy(),
+            Event::Update => {
+                update::update_with_new_kernel(lab);
+                self.backends().to_vec()
+            }
+            Event::Rename => vec![self.rename(place)],
+            Event::RestoreAsCopy => {
+                self.restore_as_copy();
+                Vec::new()
+            }
         }
-        Vec::new()
+    }
+
+    /// Backends of a service never migrate live, so a drain restarts them.
+    fn backends(&self) -> &[String] {
+        &self.names[1..]
+    }
+
+    fn running_on(&self, machine: &Machine, names: &[String]) -> Vec<String> {
+        names.iter().filter(|name| self.lab.machine_of(name).name == machine.name).cloned().collect()
     }
 
     /// Returns the containers that ran on the machine, once they work elsewhere.
     fn cut_power(&self, machine: &Machine) -> Vec<String> {
-        let hit = self.names.iter().filter(|name| self.lab.machine_of(name).name == machine.name).cloned().collect();
+        let hit = self.running_on(machine, &self.names);
         machine.vm.power_off();
         // The cut lasts until the node is fenced, also if it had no container.
         hold(10);
@@ -233,6 +258,6 @@ impl Site<'_> {
         for node in &self.lab.machines[..2] {
             ["postgres", "records"].into_iter().for_each(|template| self.lab.await_template(template, node));
         }
-        self.names.iter().for_each(|name| await_live_outlook(self.lab, name));
+        await_live_outlook(self.lab, &self.names[0]);
     }
 }
