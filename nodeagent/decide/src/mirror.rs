@@ -186,6 +186,10 @@ struct Sight<'a> {
 type Next = (Option<Action>, Option<MirrorAsk>);
 
 impl Device {
+    fn is_equal(&self) -> bool {
+        self.link == Link::Connected && [self.disk, self.peer_disk] == [Disk::UpToDate; 2]
+    }
+
     fn is_connected(&self) -> bool {
         matches!(self.link, Link::Syncing | Link::Connected)
     }
@@ -306,7 +310,9 @@ impl Keeper {
         if device.disk == Disk::Missing || device.is_primary && !own.is_current {
             return Turn { action: self.leave(device, is_wanted), state: self.failure(), ..Turn::default() };
         }
-        let is_left_behind = order.is_held_elsewhere || device.is_peer_primary || !own.is_current;
+        // A copy that becomes stale may be discarded, so it must see that its peer has all that it has.
+        let is_left_behind =
+            !own.is_current || (order.is_held_elsewhere || device.is_peer_primary) && device.is_equal();
         let state = match device.disk {
             _ if self.stage == Stage::Leaving && order.can_seal && is_left_behind => CopyState::Leaving,
             _ if self.notes.is_proven => CopyState::Ready,
@@ -418,8 +424,7 @@ impl Keeper {
                 _ => (Some(Action::Disconnect), None),
             };
         }
-        let is_equal = device.link == Link::Connected && [device.disk, device.peer_disk] == [Disk::UpToDate; 2];
-        let ask = (is_equal && order.peer.is_some() && !is_peer_current && !order.is_peer_leaving)
+        let ask = (device.is_equal() && order.peer.is_some() && !is_peer_current && !order.is_peer_leaving)
             .then_some(MirrorAsk::Rejoined);
         let action = match () {
             () if is_wanted && !device.is_primary && may_be_alone && device.disk == Disk::UpToDate => {

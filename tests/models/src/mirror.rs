@@ -43,6 +43,8 @@ pub enum Rule {
     SealEndsBeforeConnect,
     /// A primary disconnects without a freeze only from a stale peer, and only if no `Rejoined` can count any more.
     ReleasedBeforeParting,
+    /// A current copy sends `Release` only while it sees both disks connected and up to date.
+    ReleaseNeedsEqualCopies,
 }
 
 impl Rules for Rule {
@@ -60,6 +62,7 @@ impl Rules for Rule {
         Rule::OnlyStaleDiscards,
         Rule::SealEndsBeforeConnect,
         Rule::ReleasedBeforeParting,
+        Rule::ReleaseNeedsEqualCopies,
     ];
 
     fn bit(self) -> u32 {
@@ -70,6 +73,8 @@ impl Rules for Rule {
 #[derive(Clone, Copy)]
 pub struct Mirror {
     pub rules: RuleSet<Rule>,
+    /// Copies are also sealed and released, which makes for many more states.
+    pub leaves: bool,
 }
 
 /// Epochs and versions are not counted. A command under way notes whether its own are still the log's.
@@ -86,6 +91,8 @@ pub struct State {
     alone: [Option<Alone>; 2],
     /// A `Rejoined` is under way, and whether its version is still the log's.
     rejoined: Option<bool>,
+    /// The node whose `Release` is under way for this version. It cannot outlast the agent that leaves.
+    release: Option<usize>,
     has_disk_failed: bool,
 }
 
@@ -128,6 +135,8 @@ struct Alone {
     is_up_to_date: bool,
     /// The agent that sent it still waits for the answer.
     is_awaited: bool,
+    /// It is a `Seal` instead.
+    is_seal: bool,
 }
 
 /// The number names a node.
@@ -139,9 +148,9 @@ pub enum Step {
     PromoteConnected(usize),
     SendAlone(usize),
     AloneArrives(usize),
-    /// An idle secondary sends what `Alone` sends. Any such request may arrive as a `Seal`.
     SendSeal(usize),
     SealArrives(usize),
+    SendRelease(usize),
     Release(usize),
     /// The primary disconnects and writes on.
     Part(usize),
@@ -176,7 +185,7 @@ impl Node {
 impl State {
     fn raise_version(&mut self) {
         self.alone.iter_mut().flatten().for_each(|alone| alone.has_version = false);
-        self.rejoined = self.rejoined.map(|_| false);
+        (self.rejoined, self.release) = (self.rejoined.map(|_| false), None);
     }
 
     fn break_link(&mut self) {
@@ -243,7 +252,7 @@ impl Mirror {
     }
 
     fn alone_arrives(&self, state: &mut State, node: usize) -> Option<()> {
-        let alone = state.alone[node].take()?;
+        let alone = state.alone[node].take_if(|it| !it.is_seal)?;
         let is_accepted = self.unless(Rule::OnlyCurrentIsPromoted, state.current[node])
             && self.unless(Rule::AloneOnlyInOpenEpoch, alone.has_epoch)
             && self.unless(Rule::AloneChecksVersion, alone.has_version)
@@ -278,7 +287,7 @@ impl Model for Mirror {
             has_old_secret: false,
             discards: false,
         };
-        let (holder, alone, rejoined, has_disk_failed, sealed) = Default::default();
+        let (holder, alone, rejoined, has_disk_failed, sealed, release) = Default::default();
         let (nodes, current) = ([node; 2], [true; 2]);
         vec![State {
             nodes,
@@ -286,6 +295,7 @@ impl Model for Mirror {
             current,
             is_open: true,
             sealed,
+            release,
             holder,
             alone,
             rejoined,
@@ -316,15 +326,21 @@ impl Model for Mirror {
             let may_seal = own.has(Disk::UpToDate) && state.current == [true; 2] && !state.sealed[node];
             let is_released = !state.current[1 - node] && state.rejoined != Some(true);
             let may_part = own.role == Role::Primary && self.unless(Rule::ReleasedBeforeParting, is_released);
+            let is_equal = state.is_connected && both(&|it| it.has(Disk::UpToDate));
+            let may_release = self.unless(Rule::ReleaseNeedsEqualCopies, is_equal || !state.current[node]);
+            let of_leaving = [
+                (Step::SendSeal(node), is_idle && is_secondary && may_seal && state.alone[node].is_none()),
+                (Step::SealArrives(node), true),
+                (Step::SendRelease(node), is_idle && is_secondary && may_release),
+                (Step::Release(node), state.release == Some(node) && state.holder == Some(1 - node)),
+                (Step::Part(node), state.is_connected && own.has(Disk::UpToDate) && may_part),
+            ];
+            possible.extend(of_leaving.into_iter().filter(|_| self.leaves));
             possible.extend([
                 (Step::Assign(node), state.holder.is_none() && is_secondary && is_idle && may_hold),
                 (Step::PromoteConnected(node), holds && may_join),
                 (Step::SendAlone(node), is_idle && has_files && (is_frozen || holds && is_secondary)),
                 (Step::AloneArrives(node), true),
-                (Step::SendSeal(node), is_idle && is_secondary && may_seal && state.alone[node].is_none()),
-                (Step::SealArrives(node), true),
-                (Step::Release(node), state.holder == Some(1 - node) && state.current == [true; 2]),
-                (Step::Part(node), state.is_connected && own.has(Disk::UpToDate) && may_part),
                 (Step::GoOnWithoutAsking(node), is_frozen && !self.rules.has(Rule::WaitsForAlone)),
                 (Step::Write(node), own.role == Role::Primary && state.source_of(node).is_some()),
                 (Step::StrayWrite(node), is_frozen && own.has(Disk::UpToDate)),
@@ -347,20 +363,30 @@ impl Model for Mirror {
                 next.holder = None;
                 next.alone.iter_mut().flatten().for_each(|alone| alone.has_epoch = false);
             }
-            Step::PromoteConnected(node) | Step::GoOnWithoutAsking(node) => next.nodes[node].role = Role::Primary,
+            Step::PromoteConnected(node) | Step::GoOnWithoutAsking(node) => {
+                next.nodes[node].role = Role::Primary;
+                next.release.take_if(|it| *it == node);
+            }
             Step::SendAlone(node) | Step::SendSeal(node) => {
                 if self.rules.has(Rule::DisconnectsBeforeAlone) {
                     next.break_link();
                     next.nodes[node].listens = false;
                 }
                 let (has_epoch, is_up_to_date) = (state.holder == Some(node), state.nodes[node].has(Disk::UpToDate));
-                next.alone[node] = Some(Alone { has_version: true, has_epoch, is_up_to_date, is_awaited: true });
+                next.alone[node] = Some(Alone {
+                    has_version: true,
+                    has_epoch,
+                    is_up_to_date,
+                    is_awaited: true,
+                    is_seal: step == Step::SendSeal(node),
+                });
             }
             Step::AloneArrives(node) => self.alone_arrives(&mut next, node)?,
             Step::SealArrives(node) => {
-                let seal = next.alone[node].take()?;
+                let seal = next.alone[node].take_if(|it| it.is_seal)?;
                 next.sealed[node] |= state.is_open && state.current[node] && seal.has_version && seal.is_up_to_date;
             }
+            Step::SendRelease(node) => next.release = Some(node),
             Step::Release(node) => {
                 (next.current[node], next.sealed) = (false, [false; 2]);
                 next.raise_version();
@@ -436,8 +462,8 @@ impl Model for Mirror {
             Property::sometimes("taken over beside a frozen primary", |_, state: &State| {
                 serves(state, 1) && state.nodes[0].role == Role::Frozen
             }),
-            Property::sometimes("either copy may start alone after a power cut", |_, state: &State| {
-                state.sealed == [true; 2] && state.nodes.iter().all(|it| !it.has_power)
+            Property::sometimes("either copy may start alone after a power cut", |model: &Mirror, state: &State| {
+                !model.leaves || state.sealed == [true; 2] && state.nodes.iter().all(|it| !it.has_power)
             }),
             Property::sometimes("a stray write is discarded", |_, state: &State| {
                 state.nodes[0].discards && state.nodes.iter().all(|it| it.is_ahead && it.listens)

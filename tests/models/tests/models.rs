@@ -350,14 +350,21 @@ fn each_rule_of_the_pause_is_needed() {
 
 #[test]
 fn no_stale_copy_is_promoted() {
-    holds("mirror", Mirror { rules: RuleSet::all() }, None);
+    holds("mirror", Mirror { rules: RuleSet::all(), leaves: false }, None);
+}
+
+#[test]
+#[ignore = "tests/group models"]
+fn no_stale_copy_is_promoted_when_copies_leave() {
+    holds("mirror with seals", Mirror { rules: RuleSet::all(), leaves: true }, None);
 }
 
 #[test]
 fn each_rule_of_the_mirror_is_needed() {
     use mirror::Rule::*;
     let without = |rule: mirror::Rule, breaks| {
-        (vec![rule], bites("mirror", &[rule], Mirror { rules: RuleSet::all().without(rule) }, breaks))
+        let leaves = matches!(rule, SealEndsBeforeConnect | ReleasedBeforeParting | ReleaseNeedsEqualCopies);
+        (vec![rule], bites("mirror", &[rule], Mirror { rules: RuleSet::all().without(rule), leaves }, breaks))
     };
     every_rule_bites(vec![
         without(OnlyCurrentIsPromoted, "NoStalePrimary"),
@@ -373,5 +380,6 @@ fn each_rule_of_the_mirror_is_needed() {
         without(OnlyStaleDiscards, "OneCopyHasAll"),
         without(SealEndsBeforeConnect, "NoStalePrimary"),
         without(ReleasedBeforeParting, "NoStalePrimary"),
+        without(ReleaseNeedsEqualCopies, "OneCopyHasAll"),
     ]);
 }
