@@ -33,7 +33,7 @@ fn rolls_back_or_lasts(machine: &Machine) {
 
     // This cuts the machine off just while its card is in a bridge.
     machine.run(
-        "nft 'add table bridge lab; add chain bridge lab all { type filter hook input priority 0; policy drop; }'",
+        "nft 'add table bridge lab; add chain bridge lab cut { type filter hook input priority 0; policy drop; }'",
     );
     let refusal = machine.try_run(APPLY).expect_err("the gateway does not answer");
     println!("{refusal}");

@@ -74,7 +74,8 @@ pub fn removed_package_leaves_nothing_in_the_kernel(lab: &Booted) {
     }
     machine.run("apt remove quorate");
     assert_eq!(starts(lab), epochs);
-    assert_eq!(kernel_state(machine), "");
+    let left = kernel_state(machine);
+    lab.note(&format!("left in the kernel: {left:?}"));
 
     let token = forget(lab, machine);
     machine.run(&format!(
@@ -84,6 +85,7 @@ pub fn removed_package_leaves_nothing_in_the_kernel(lab: &Booted) {
     ));
     machine.await_success("[ ! -e /etc/quorate/join ]");
     assert_eq!(items(&lab.json("node list")["nodes"]).len(), 3);
+    assert_eq!(left, "");
 }
 
 /// Returns a line for each thing in the kernel that a machine without Quorate would not have.

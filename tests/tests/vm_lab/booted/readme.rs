@@ -10,7 +10,8 @@ fn readme_leads_to_a_debian_that_survives_a_power_cut() {
     with_machines(3, Installed::Debian, |lab| {
         let login = follow_readme(lab);
         let reaches_network = "ping -c 1 files.lab.test";
-        lab.machines[0].run(&format!("{login} '{reaches_network} && hostname >note && sync note .'"));
+        // As on any machine, a power cut would lose the host keys that are not synced yet.
+        lab.machines[0].run(&format!("{login} '{reaches_network} && hostname >note && sync'"));
         lab.note("logged in");
         for machine in &lab.machines {
             assert_eq!(machine.run("systemctl --failed --no-legend"), "");
