@@ -212,15 +212,19 @@ test('a node is drained and returned', async () => {
   await page.locator('.named').getByText('standby').waitFor();
 });
 
-test('the cluster is shut down by its plan, and resumed', async () => {
-  await go('');
-  await button('Shut down').click();
-  await page.getByRole('dialog').getByRole('cell', { name: 'web', exact: true }).first().waitFor();
-  await button('Shut the cluster down').click();
-  await page.getByRole('heading', { name: 'The cluster is shut down' }).waitFor({ timeout: 60_000 });
-  await button('Resume').click();
-  await button('Resume the cluster').click();
-  await page.getByRole('heading', { name: 'Everything is well' }).waitFor({ timeout: 60_000 });
+test('an admin shuts the cluster down by its plan, and resumes it', async () => {
+  const admin = await visit(browser, cluster.url());
+  const click = (/** @type {string} */ name) => admin.page.getByRole('button', { name, exact: true }).click();
+  await logIn(admin.page, await tokenOf('dora', 'admin'));
+  await click('Shut down');
+  await admin.page.getByRole('dialog').getByRole('row', { name: /^web node-/ }).waitFor();
+  await click('Shut the cluster down');
+  await heading('The cluster is shut down', admin.page);
+  await click('Resume');
+  await click('Resume the cluster');
+  await heading('Everything is well', admin.page);
+  assert.deepEqual(admin.faults, []);
+  await admin.page.close();
 });
 
 test('console, shell and log show what is typed', { skip: !runsSystems && notRun('console of the web page', 'it needs root, crun and busybox') }, async () => {

@@ -167,7 +167,7 @@ fn three_machines_become_an_encrypted_cluster_and_repetitions_change_nothing() {
     // The token had two places.
     let fourth = Host::start(folder.path(), 4);
     refused(&fourth.joins(&token, &[]), 5, "used up");
-    let copied = format!("{}x", &token[..token.len() - 1]);
+    let copied = format!("{}{}", &token[..token.len() - 1], if token.ends_with('x') { 'y' } else { 'x' });
     refused(&fourth.joins(&copied, &[]), 2, "damaged");
     let witness = good(&hosts[0].root(&["cluster", "join-token", "--expires", "2m", "-o", "json"]));
     let witness = witness["token"].as_str().expect("a token");

@@ -120,7 +120,8 @@ fn walk(format: Format) {
         };
         is_good(&fixture, &reader, row, &ended);
     }
-    for row in ROWS.iter().filter(|row| !matches!(row.says, Says::Own(_))) {
+    // `node bridge` needs no cluster.
+    for row in ROWS.iter().filter(|row| !matches!(row.says, Says::Own(_)) && !row.line.starts_with("node bridge")) {
         let ended = fixture.run_in_vain(row.line);
         is_refused(format, row.line, &ended, 3, "unavailable");
     }
