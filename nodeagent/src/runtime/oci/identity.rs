@@ -312,7 +312,9 @@ fn write_bytes(root: &Path, folder: &str, name: &str, mode: u32, bytes: &[u8]) -
     let mut file = fs::File::from(openat(&folder, name, flags, Mode::from_raw_mode(mode))?);
     // The umask of the agent is no matter of the container.
     file.set_permissions(fs::Permissions::from_mode(mode))?;
-    file.write_all(bytes)
+    file.write_all(bytes)?;
+    // Most of these files are written only once, so a power cut would leave them empty for good.
+    file.sync_all()
 }
 
 /// At most the first `most` bytes of a file. `None` if there is none, or no text.
