@@ -20,6 +20,8 @@ const SOCKET: &str = "agent.sock";
 const LEFT: &str = "left";
 /// The answer of an agent that should have left by now.
 const HANGS: &str = "hangs";
+/// Time in which an agent that has been started opens its socket.
+const STARTS_WITHIN: Duration = Duration::from_secs(20);
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 /// Status of the agent.
@@ -211,6 +213,7 @@ pub fn shut_down(
 
 /// Sends the first of `requests` that the agent knows. It may be one from before an upgrade.
 fn ask_to_leave(run_dir: &Path, requests: &[&str], within: Duration) -> io::Result<()> {
+    await_agent(run_dir, within.min(STARTS_WITHIN));
     let mut answers = requests.iter().map(|request| ask(run_dir, request, Some(within)));
     let answer = answers.find(|answer| !answer.as_ref().is_ok_and(|it| it.starts_with("error:")));
     let late = || io::Error::other("the node has not left in time; `quorate-agent status` shows what still runs");
@@ -221,6 +224,17 @@ fn ask_to_leave(run_dir: &Path, requests: &[&str], within: Duration) -> io::Resu
         Ok(_) => Err(io::Error::other("the agent ended without having left")),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(late()),
         Err(error) => Err(error),
+    }
+}
+
+/// Waits for an agent that is being restarted, as by an upgrade just before a reboot. Its guard lives on meanwhile.
+fn await_agent(run_dir: &Path, limit: Duration) {
+    let began = std::time::Instant::now();
+    let guard = std::fs::read_to_string(run_dir.join("guard.pid")).ok().and_then(|pid| pid.trim().parse::<u32>().ok());
+    let has_guard = || guard.is_some_and(|pid| Path::new(&format!("/proc/{pid}")).exists());
+    let listens = || by_short_path(&run_dir.join(SOCKET), |path| BlockingStream::connect(path)).is_ok();
+    while has_guard() && !run_dir.join(LEFT).exists() && !listens() && began.elapsed() < limit {
+        std::thread::sleep(LOOK);
     }
 }
 

@@ -257,7 +257,7 @@ impl Guarding {
         is_guard(number).then(|| Pid::from_raw(number)).flatten()
     }
 
-    /// Writes the guard's pid to a file, for tests that cut the power of a machine.
+    /// Writes the guard's pid to a file, for `quorate-agent leave` and for tests that cut the power of a machine.
     fn note_pid(&self) {
         let path = self.places.run_dir.join("guard.pid");
         let _ = fs::write(path, format!("{}\n", self.link.slot().state().guard_pid));

@@ -33,7 +33,7 @@ impl AgentLoop {
         match self.session {
             _ if self.is_leaving => Prospect::Leaves,
             Some(_) => Prospect::HasLeader,
-            None if self.core.has_majority(clock::now()) => Prospect::SeeksLeader,
+            None if self.core.has_majority(clock::now()) || self.core.phase() == "waking" => Prospect::SeeksLeader,
             // Paused containers lose nothing by waiting, and can shut down if the majority was away only for a moment.
             None if self.core.phase() != "serving" && !self.core.journal().begun.is_empty() => Prospect::SeeksLeader,
             None => Prospect::Leaves,

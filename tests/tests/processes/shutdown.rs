@@ -59,3 +59,19 @@ fn members_that_are_powered_off_stay_until_a_container_has_shut_down_and_start_i
     cluster.members[2].start(&[]);
     until_so("it runs again", || written() == "opened\nclosed\nopened\n");
 }
+
+#[test]
+fn a_shutdown_waits_for_an_agent_that_is_being_restarted() {
+    let mut cluster = Cluster::start("restarting", 1, "relaxed");
+    cluster.join("node-1").start(&[], &[]);
+    cluster.until_up("node-1");
+    cluster.machines[0].kill_agent();
+    let state = cluster.machines[0].state_dir().display().to_string();
+    let leave = |within| run("quorate-agent", &["leave", "--state-dir", &state, "--within", within], &[]).code;
+    std::thread::scope(|scope| {
+        let patient = scope.spawn(|| leave("90"));
+        assert_eq!(leave("1"), Some(1));
+        cluster.machines[0].start(&[], &[]);
+        assert_eq!(patient.join().expect("no panic"), Some(0));
+    });
+}
