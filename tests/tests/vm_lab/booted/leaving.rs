@@ -62,10 +62,10 @@ pub fn machine_without_carrier_is_fenced_and_comes_back(lab: &Booted) {
 
 /// Afterwards the machine joins anew, as one from cloud-init does.
 pub fn removed_package_leaves_nothing_in_the_kernel(lab: &Booted) {
-    let machine = lab.machine_of("one");
     // The node needs a table of nftables for a published port.
     lab.machines.iter().for_each(|machine| drop(machine.run("sysctl -w net.ipv4.ip_forward=1")));
-    lab.run_writer("published", &format!("--publish 8080:80 --preferred-owner {}", machine.name));
+    lab.run_writer("published", "--publish 8080:80");
+    let machine = lab.machine_of("published");
     lab.await_well();
     WRITERS.iter().for_each(|name| await_live_outlook(lab, name));
     let (epochs, ours) = (starts(lab), kernel_state(machine));
