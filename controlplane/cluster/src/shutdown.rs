@@ -180,7 +180,7 @@ pub fn explains(state: &State, alarm: AlarmKind) -> bool {
         AlarmKind::MEMBER_UNREACHABLE,
         AlarmKind::NO_RESERVE,
     ];
-    // Whoever powers off one machine may not know that the cluster goes with it.
+    // An operator who powers off one machine may not know that the cluster goes with it.
     state.shutdown().is_some_and(|it| it.cause == ShutdownCause::Operator) && OF_MACHINES.contains(&alarm)
 }
 

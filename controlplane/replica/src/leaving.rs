@@ -21,7 +21,7 @@ const STAYS_MAX: Span = Span::seconds(400);
 
 #[derive(Default)]
 pub(crate) struct Leaving {
-    /// What its machine does, and since when that is known.
+    /// The action of its machine, and the time at which this member learned of it.
     own: Option<(PowerAction, Moment)>,
     repeat_at: Moment,
     /// When each peer last sent anything.

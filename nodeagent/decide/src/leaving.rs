@@ -20,7 +20,7 @@ const SPARE: Span = Span::seconds(30);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Leave {
-    /// What it waits for, and until when.
+    /// The wait that is under way, and its deadline.
     wait: Option<(Wait, Moment)>,
     mirrors: Stage,
 }

@@ -17,7 +17,7 @@ pub struct Power {
     pub shutdown: Option<Shutdown>,
 }
 
-/// What the operating system of a machine is about to do.
+/// The way in which a machine goes off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, StableHash, Serialize, Deserialize)]
 pub enum PowerAction {
     Reboot,

@@ -39,7 +39,7 @@ pub(super) fn wind_down(draft: &mut Draft) {
     }
 }
 
-/// What a node whose machine goes off wants for its containers.
+/// The treatment of the containers of a node whose machine goes off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leave {
     Drain,

@@ -26,7 +26,7 @@ const OF_THE_BRIDGE: [&str; 12] = [
     "routing-policy",
 ];
 
-/// What systemd-networkd and the kernel know beyond the files.
+/// Facts from systemd-networkd and the kernel that the files lack.
 pub struct Context<'a> {
     /// The card's name in netplan.
     pub id: &'a str,
