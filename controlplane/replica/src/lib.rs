@@ -13,6 +13,7 @@ mod log;
 mod machine;
 mod message;
 mod raft;
+mod election;
 mod proposals;
 mod applying;
 mod peers;

@@ -3,8 +3,8 @@
 
 use cluster::{LeaseTerms, Moment, Profile, Revision, Span, State, WallTime};
 
+use crate::election::ELECTION_TICKS;
 use crate::message::PeerMessage;
-use crate::raft::ELECTION_TICKS;
 use crate::{Effect, Leadership, Level, Replica};
 
 /// Shortest and longest time between two state hashes that a member sends. Without changes there is nothing new to
@@ -68,6 +68,9 @@ impl Replica {
         self.clock.owed = if stalled { every } else { self.clock.owed + gap };
         while self.clock.owed >= every {
             self.clock.owed = self.clock.owed.saturating_sub(every);
+            if self.consensus.extends_election() {
+                continue;
+            }
             self.consensus.tick();
             self.clock.leaderless = if self.consensus.leader().is_some() { 0 } else { self.clock.leaderless + 1 };
         }

@@ -65,7 +65,7 @@ fn loud(used: &str) -> Vec<String> {
 
 #[test]
 fn quiet_crates_link_nothing_that_acts() {
-    // raft chooses its election timeouts with `rand`, the only allowed use. raft.rs draws them from the given seed
+    // raft chooses its election timeouts with `rand`, the only allowed use. raft/ draws them from the given seed
     // instead.
     let quiet = ["cluster", "record", "decide", "proto"].map(|name| format!("--package={name}"));
     let mut words = vec!["tree", "--locked", "--edges=normal", "--prefix=none"];

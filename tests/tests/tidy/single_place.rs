@@ -2,12 +2,12 @@
 
 use super::*;
 
-/// Only replica's raft.rs uses the raft crate and only store/sled.rs uses sled, so that each can be replaced by
-/// rewriting one file.
-fn behind_one_file(tree: &Tree) -> Vec<String> {
+/// Only replica's raft/ uses the raft crate and only store/sled.rs uses sled, so that each can be replaced by
+/// rewriting one module.
+fn behind_one_module(tree: &Tree) -> Vec<String> {
     let mut found = Vec::new();
     for (name, home, file_of) in
-        [("raft", "controlplane/replica", "src/raft.rs"), ("sled", "controlplane", "src/store/sled.rs")]
+        [("raft", "controlplane/replica", "src/raft/"), ("sled", "controlplane", "src/store/sled.rs")]
     {
         for (file, text) in tree.files().filter(|(file, _)| file.ends_with("/Cargo.toml")) {
             let sections = toml(text);
@@ -18,7 +18,9 @@ fn behind_one_file(tree: &Tree) -> Vec<String> {
             }
         }
         let only = format!("{home}/{file_of}");
-        for (file, text) in tree.rust().filter(|(file, _)| file.starts_with(&format!("{home}/")) && *file != only) {
+        for (file, text) in
+            tree.rust().filter(|(file, _)| file.starts_with(&format!("{home}/")) && !file.starts_with(&only))
+        {
             let declared = declares(text, name);
             for (line, text) in code(text).filter(|(_, text)| crate_named(text, name, declared)) {
                 found.push(format!("{file}:{line}: {} (only {only} may)", text.trim()));
@@ -54,12 +56,12 @@ fn crate_named(line: &str, name: &str, declared: bool) -> bool {
 }
 
 #[test]
-fn raft_and_sled_stand_behind_one_file_each() {
-    nothing(behind_one_file(Tree::read()));
+fn raft_and_sled_stand_behind_one_module_each() {
+    nothing(behind_one_module(Tree::read()));
     let tree = Tree::forged([
         ("controlplane/replica/Cargo.toml", "[dependencies]\nraft.workspace = true"),
         ("nodeagent/Cargo.toml", "[dependencies]\nsled.workspace = true"),
-        ("controlplane/replica/src/raft.rs", "use raft::RawNode;"),
+        ("controlplane/replica/src/raft/mod.rs", "use raft::RawNode;"),
         (
             "controlplane/replica/src/lib.rs",
             "mod raft;\nuse crate::raft::Turn;\nfn carry(turn: raft::Turn) {}\nuse ::raft::Config;",
@@ -70,7 +72,7 @@ fn raft_and_sled_stand_behind_one_file_each() {
         ("controlplane/src/store/file.rs", "let db = sled::open(path);"),
     ]);
     let what = ["lib.rs:4", "log.rs:1", "tick.rs:1", "nodeagent/Cargo.toml: sled", "file.rs:1"];
-    bites(behind_one_file(&tree), &what);
+    bites(behind_one_module(&tree), &what);
 }
 
 /// HTTP status codes belong to the router and to `proto`, and gRPC codes to code that answers calls or makes

@@ -388,3 +388,27 @@ fn members_that_sleep_suspect_fence_and_elect_as_soon_as_those_that_do_not() {
         assert_eq!(times[0], times[1]);
     }
 }
+
+#[test]
+fn members_with_slow_disks_elect_a_leader_and_never_count_the_majority_as_lost() {
+    for (millis, slow) in
+        [(300, 0..2), (600, 0..2), (1_200, 0..2), (600, 0..1), (600, 1..2), (1_200, 0..1), (1_200, 1..2)]
+    {
+        let sync = Span::millis(millis);
+        let mut room = Room::new(&[1, 2, 3]);
+        let leader = room.leader();
+        room.run(Span::seconds(1));
+        room.members.remove(&leader);
+        room.stalled_disks.extend(room.members.keys().take(slow.end).skip(slow.start));
+        let (limit, mut syncing) = (room.now + Span::seconds(1) + sync * 5, Vec::new());
+        while !room.members.values().any(Replica::is_leader) {
+            assert!(room.now < limit && !room.members.values().any(Replica::has_lost_majority), "{sync} on {slow:?}");
+            room.run(Span::millis(25));
+            let now = room.now;
+            syncing.extend(room.waiting_writes.drain(..).map(|write| (now + sync, write)));
+            for (_, (id, number)) in syncing.extract_if(.., |(end, _)| *end <= now) {
+                room.input(id, Input::Persisted { number });
+            }
+        }
+    }
+}

@@ -1,4 +1,4 @@
-//! Wraps raft-rs; no other file names that crate. Takes ticks, messages, proposals and reports of durable writes, and
+//! Wraps raft-rs; no other module names that crate. Takes ticks, messages, proposals and reports of durable writes, and
 //! returns `Turn`s: what to persist, send and apply, and which reads are confirmed. It has no thread, clock or disk,
 //! and does not forward proposals to the leader.
 //!
@@ -6,6 +6,8 @@
 //! follower; the randomized election timeout is set after every call from the member's rank, so that runs repeat and
 //! surviving members do not tie; local messages and proposals from peers are dropped; conditions on which raft panics
 //! (commit beyond the log, applied beyond commit) are checked before it starts.
+
+mod convert;
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -15,18 +17,20 @@ use bytes::Bytes;
 use cluster::{MemberId, Membership};
 use planted::planted;
 use raft::eraftpb;
-use raft::prelude::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, EntryType, MessageType};
+use raft::prelude::{EntryType, MessageType};
 use raft::{GetEntriesContext, ProgressState, RaftState, RawNode, SnapshotStatus, StateRole, Storage, StorageError};
 use record::{Entry, Group, HardState, LogPoint, SnapshotMeta};
 
-use crate::codec::{self, MembershipChange, Step};
+use self::convert::{
+    conf_change, conf_state, entry_from_raft, entry_into_raft, from_raft, into_raft, membership, range, read,
+    snapshot_into_raft, snapshot_meta,
+};
+use crate::codec::{self, MembershipChange};
+use crate::election::{self, ELECTION_TICKS, Extension};
 pub use crate::log::Write;
 use crate::log::{Encoded, Tail};
 use crate::message::RaftMessage;
 
-/// Minimum number of Raft ticks from silence to candidacy. The randomized timeout lies between this and twice this. The
-/// length of a tick follows the lease profile, so the number of ticks need not.
-pub const ELECTION_TICKS: usize = 12;
 /// Raft ticks between a leader's heartbeats.
 pub const HEARTBEAT_TICKS: usize = 4;
 /// Raft ticks without a heartbeat after which a follower needs every tick again.
@@ -43,6 +47,7 @@ pub struct Consensus {
     /// Raft's `Ready`s that are not reported durable yet, oldest first.
     outstanding: VecDeque<Outstanding>,
     encoded: Encoded,
+    extension: Extension,
 }
 
 struct Outstanding {
@@ -106,7 +111,12 @@ impl Consensus {
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&config, Stored(tail), &logger).map_err(|error| CannotStart(error.to_string()))?;
-        let mut consensus = Consensus { node, outstanding: VecDeque::new(), encoded: Encoded::default() };
+        let mut consensus = Consensus {
+            node,
+            outstanding: VecDeque::new(),
+            encoded: Encoded::default(),
+            extension: Extension::default(),
+        };
         consensus.settle_timeout();
         Ok(consensus)
     }
@@ -152,6 +162,21 @@ impl Consensus {
             Role::Leader if !self.transferring() => HEARTBEAT_TICKS.saturating_sub(self.node.raft.heartbeat_elapsed()),
             Role::Follower if self.leader().is_some() => QUIET_TICKS.saturating_sub(self.node.raft.election_elapsed),
             _ => 0,
+        }
+    }
+
+    /// Returns whether the next tick must be left out, because an election waits for slow disks. Ask once for each tick.
+    pub fn extends_election(&mut self) -> bool {
+        let raft = &self.node.raft;
+        if raft.leader_id != 0 {
+            self.extension = Extension::default();
+        } else if self.outstanding.iter().any(|it| it.votes && !it.done) {
+            self.extension.count_sync();
+        }
+        match raft.state {
+            _ if raft.election_elapsed + 1 < raft.randomized_election_timeout() => false,
+            StateRole::Candidate => self.extension.grant_to_candidate(),
+            _ => self.extension.grant(),
         }
     }
 
@@ -361,13 +386,8 @@ impl Consensus {
         }
     }
 
-    /// Sets a timeout that is distinct for every voter of a term, and repeatable; raft's own choice is random.
     fn settle_timeout(&mut self) {
-        let voters = &self.tail().membership.voters;
-        let count = voters.len().max(1);
-        let rank = voters.iter().position(|id| id.0 == self.node.raft.id).unwrap_or(0);
-        let place = (rank + self.node.raft.term as usize) % count;
-        let timeout = ELECTION_TICKS + place * ELECTION_TICKS / count;
+        let timeout = election::timeout(self.tail().membership.voters.iter(), MemberId(self.node.raft.id), self.term());
         self.node.raft.set_randomized_election_timeout(timeout);
     }
 }
@@ -419,182 +439,4 @@ impl Storage for Stored {
             _ => Err(StorageError::SnapshotTemporarilyUnavailable.into()),
         }
     }
-}
-
-/// Raft's message types by their number. Those that never leave a member are not among them.
-fn message_type(kind: i32) -> Option<MessageType> {
-    use MessageType::*;
-    let known = [
-        MsgAppend,
-        MsgAppendResponse,
-        MsgRequestVote,
-        MsgRequestVoteResponse,
-        MsgSnapshot,
-        MsgHeartbeat,
-        MsgHeartbeatResponse,
-        MsgTransferLeader,
-        MsgTimeoutNow,
-        MsgReadIndex,
-        MsgReadIndexResp,
-        MsgRequestPreVote,
-        MsgRequestPreVoteResponse,
-    ];
-    known.into_iter().find(|known| *known as i32 == kind)
-}
-
-fn range(entries: &[eraftpb::Entry]) -> Range<u64> {
-    match (entries.first(), entries.last()) {
-        (Some(first), Some(last)) => first.index..last.index + 1,
-        _ => 0..0,
-    }
-}
-
-fn read(state: raft::ReadState) -> Option<(u64, u64)> {
-    let context = state.request_ctx.as_slice().try_into().ok()?;
-    Some((u64::from_le_bytes(context), state.index))
-}
-
-fn ids(from: &[MemberId]) -> Vec<u64> {
-    from.iter().map(|id| id.0).collect()
-}
-
-fn members(from: &[u64]) -> std::sync::Arc<[MemberId]> {
-    codec::sorted(from.iter().copied().map(MemberId).collect())
-}
-
-fn conf_state(membership: &Membership) -> ConfState {
-    ConfState {
-        voters: ids(&membership.voters),
-        voters_outgoing: ids(&membership.outgoing),
-        learners: ids(&membership.learners),
-        learners_next: ids(&membership.learners_next),
-        auto_leave: membership.auto_leave,
-        ..ConfState::default()
-    }
-}
-
-/// The order of voters in raft's ConfState is not stable; this one is.
-fn membership(state: &ConfState, at: LogPoint) -> Membership {
-    Membership {
-        term: at.term,
-        index: at.index,
-        voters: members(&state.voters),
-        outgoing: members(&state.voters_outgoing),
-        learners: members(&state.learners),
-        learners_next: members(&state.learners_next),
-        auto_leave: state.auto_leave,
-    }
-}
-
-/// Always explicit, so that raft never leaves the joint configuration by itself and both steps are seen.
-fn conf_change(change: &MembershipChange) -> ConfChangeV2 {
-    let single = |step: &Step| {
-        let (kind, id) = match *step {
-            Step::AddVoter(id) => (ConfChangeType::AddNode, id),
-            Step::AddLearner(id) => (ConfChangeType::AddLearnerNode, id),
-            Step::Remove(id) => (ConfChangeType::RemoveNode, id),
-        };
-        let mut single = ConfChangeSingle::default();
-        single.set_change_type(kind);
-        single.node_id = id.0;
-        single
-    };
-    let mut encoded = ConfChangeV2::default();
-    if !change.steps.is_empty() {
-        encoded.set_transition(eraftpb::ConfChangeTransition::Explicit);
-        encoded.set_changes(change.steps.iter().map(single).collect::<Vec<_>>().into());
-    }
-    encoded
-}
-
-fn entry_into_raft(entry: Entry) -> eraftpb::Entry {
-    let Entry { term, index, kind, data, context } = entry;
-    let mut encoded = eraftpb::Entry { term, index, data, context, ..eraftpb::Entry::default() };
-    encoded.set_entry_type(match kind {
-        codec::CHANGE => EntryType::EntryConfChangeV2,
-        _ => EntryType::EntryNormal,
-    });
-    encoded
-}
-
-fn entry_from_raft(entry: eraftpb::Entry) -> Entry {
-    let kind = entry.get_entry_type() as u32;
-    let eraftpb::Entry { term, index, data, context, .. } = entry;
-    Entry { term, index, kind, data, context }
-}
-
-/// Hash and length travel in raft's snapshot data. The body is elsewhere.
-fn snapshot_into_raft(meta: &SnapshotMeta) -> eraftpb::Snapshot {
-    let mut snapshot = eraftpb::Snapshot::default();
-    let metadata = snapshot.mut_metadata();
-    metadata.index = meta.index;
-    metadata.term = meta.term;
-    let membership = codec::decode_membership(&meta.membership).unwrap_or_default();
-    metadata.set_conf_state(conf_state(&membership));
-    let mut data = meta.hash.to_vec();
-    data.extend(meta.len.to_le_bytes());
-    data.extend(&meta.membership);
-    snapshot.data = data.into();
-    snapshot
-}
-
-fn snapshot_meta(snapshot: &eraftpb::Snapshot) -> Option<SnapshotMeta> {
-    let (hash, rest) = snapshot.data.split_first_chunk::<32>()?;
-    let (len, membership) = rest.split_first_chunk::<8>()?;
-    Some(SnapshotMeta {
-        index: snapshot.get_metadata().index,
-        term: snapshot.get_metadata().term,
-        membership: membership.to_vec(),
-        hash: *hash,
-        len: u64::from_le_bytes(*len),
-    })
-}
-
-fn from_raft(mut message: eraftpb::Message) -> Option<RaftMessage> {
-    let kind = message.get_msg_type();
-    let snapshot = match kind {
-        MessageType::MsgSnapshot => Some(snapshot_meta(message.get_snapshot())?),
-        _ => None,
-    };
-    Some(RaftMessage {
-        kind: kind as i32,
-        to: MemberId(message.to),
-        from: MemberId(message.from),
-        term: message.term,
-        log_term: message.log_term,
-        index: message.index,
-        entries: message.take_entries().into_iter().map(entry_from_raft).collect(),
-        commit: message.commit,
-        commit_term: message.commit_term,
-        snapshot,
-        request_snapshot: message.request_snapshot,
-        reject: message.reject,
-        reject_hint: message.reject_hint,
-        context: message.take_context().into(),
-        priority: message.priority,
-        dates: Vec::new(),
-    })
-}
-
-fn into_raft(message: RaftMessage) -> Option<eraftpb::Message> {
-    let mut encoded = eraftpb::Message::default();
-    encoded.set_msg_type(message_type(message.kind)?);
-    encoded.to = message.to.0;
-    encoded.from = message.from.0;
-    encoded.term = message.term;
-    encoded.log_term = message.log_term;
-    encoded.index = message.index;
-    encoded.entries = message.entries.into_iter().map(entry_into_raft).collect();
-    encoded.commit = message.commit;
-    encoded.commit_term = message.commit_term;
-    if let Some(meta) = &message.snapshot {
-        codec::decode_membership(&meta.membership)?;
-        encoded.set_snapshot(snapshot_into_raft(meta));
-    }
-    encoded.request_snapshot = message.request_snapshot;
-    encoded.reject = message.reject;
-    encoded.reject_hint = message.reject_hint;
-    encoded.context = message.context.into();
-    encoded.priority = message.priority;
-    Some(encoded)
 }
