@@ -62,7 +62,7 @@ export function judge(cluster) {
 
 /** @param {string} text @returns {Finding} */
 function ofAlarm(text) {
-  if (SHUTDOWN_ALARM.test(text)) return { tone: 'idle', title: text.split('; ')[0], text: sentence(text.split('; ')[1]) };
+  if (SHUTDOWN_ALARM.test(text)) return { tone: 'idle', title: text.split('; ')[0], text: sentence(text.split('; ').slice(1).join('; ')) };
   const [, disk, volume] = COPY_ALARM.exec(text) ?? [];
   // The states of the other copies stand in brackets, and have colons of their own.
   const [title, ...rest] = (volume ? text.replace(/ \((.*)\)/, ': $1') : text).split(': ');

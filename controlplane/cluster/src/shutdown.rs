@@ -9,7 +9,7 @@ use planted::planted;
 use crate::groups::{needs, runs_on};
 use crate::level::SHUTDOWN;
 use crate::model::alarm::{Alarm, AlarmKind};
-use crate::model::container::{Container, OnQuorumLoss};
+use crate::model::container::{Container, OnQuorumLoss, Order};
 use crate::model::ids::{ContainerId, MemberId, NodeId};
 use crate::model::mirror::{CopyState, Mirror, MirrorCopy};
 use crate::model::node::Node;
@@ -81,7 +81,12 @@ pub(crate) fn must_stop(state: &State, container: &Container, cause: ShutdownCau
         return false;
     };
     let runs_on = held.on_quorum_loss == OnQuorumLoss::Keep && !state.is_leaving(node);
-    cause == ShutdownCause::Operator || node.up() == Some(held.incarnation) && !runs_on
+    !is_out_of_reach(container) && (cause == ShutdownCause::Operator || node.up() == Some(held.incarnation) && !runs_on)
+}
+
+/// Whether `container` may run on a node that is fenced, where no order arrives.
+fn is_out_of_reach(container: &Container) -> bool {
+    container.assignment().is_some_and(|held| matches!(held.order, Order::AwaitingReceipt { .. }))
 }
 
 /// Returns the members of its group that need `container`, and so stop before it.
@@ -191,5 +196,14 @@ pub fn alarm(state: &State) -> Option<Alarm> {
         ShutdownCause::Operator => "when a node boots, or with `quoratectl cluster resume`",
         ShutdownCause::MajorityEnds | ShutdownCause::AllNodesLeave => "when the machines are back",
     };
-    Some(AlarmKind::SHUT_DOWN.in_general(format!("the cluster {stage} {}; it resumes {remedy}", shutdown.cause)))
+    let mut out_of_reach = state.containers().filter(|it| is_out_of_reach(it)).map(|it| &it.spec.name);
+    let exception = match (out_of_reach.next(), out_of_reach.count()) {
+        (None, _) => String::new(),
+        (Some(name), 0) => format!("; {name} may still run on a node that cannot be reached"),
+        (Some(name), more) => format!("; {name} and {more} more may still run on nodes that cannot be reached"),
+    };
+    Some(
+        AlarmKind::SHUT_DOWN
+            .in_general(format!("the cluster {stage} {}{exception}; it resumes {remedy}", shutdown.cause)),
+    )
 }

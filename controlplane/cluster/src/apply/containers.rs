@@ -118,6 +118,12 @@ impl Step<'_> {
                 None
             }
             Placement::Unplaced { reason: Unplaced::New, .. } if !changed => None,
+            // It returns to its node when the cluster resumes.
+            Placement::Unplaced { reason: Unplaced::Moving { .. }, .. }
+                if !changed && self.state.shutdown().is_some() =>
+            {
+                None
+            }
             Placement::Unplaced { .. } => Some(Unplaced::New),
         };
         match reason {

@@ -6,7 +6,7 @@ use planted::planted;
 use super::{Draft, drain_blockers};
 use crate::command::{Command, WorkCommand};
 use crate::level::SHUTDOWN;
-use crate::model::container::{Container, Order};
+use crate::model::container::{Container, OnQuorumLoss, Order};
 use crate::model::ids::NodeId;
 use crate::model::live::LiveStage;
 use crate::model::node::Intent;
@@ -14,6 +14,9 @@ use crate::model::shutdown::PowerCommand;
 use crate::model::time::{Span, WallTime};
 use crate::shutdown::{self, TOGETHER_WITHIN};
 use crate::state::State;
+
+/// Time in which a node that has registered again gets its lease and thaws its containers, in heartbeats.
+const THAW_HEARTBEATS: u64 = 4;
 
 pub(super) fn wind_down(draft: &mut Draft) {
     for container in draft.scratch.handovers().cloned().collect::<Vec<_>>() {
@@ -31,12 +34,21 @@ pub(super) fn wind_down(draft: &mut Draft) {
         shutdown::dependents(state, it).next().is_none()
             || now.after(shutdown::stop_time(state, it)) >= under_way.deadline
     };
-    let next = shutdown::remaining(state, under_way.cause).filter(|it| is_next(it));
+    let next = shutdown::remaining(state, under_way.cause).filter(|it| is_next(it) && !may_be_paused(draft, it));
     for (container, epoch) in next.map(|it| (it.id, it.epoch)).collect::<Vec<_>>() {
         if !draft.is_full() {
             draft.propose(Command::Power(PowerCommand::StopContainer { container, epoch }), None);
         }
     }
+}
+
+/// Whether an order to stop `container` may find it paused, and so kill it without its grace.
+fn may_be_paused(draft: &Draft, container: &Container) -> bool {
+    let Some(held) = container.assignment().filter(|it| it.on_quorum_loss == OnQuorumLoss::Pause) else { return false };
+    let thaw = draft.scratch.settings().terms.heartbeat * THAW_HEARTBEATS;
+    draft.observed.suspects.contains(&held.node)
+        || draft.scratch.node(held.node).is_some_and(|node| node.up().is_none())
+        || held.last_pause.is_some_and(|pause| draft.now.since(pause.ended) < thaw)
 }
 
 /// The treatment of the containers of a node whose machine goes off.

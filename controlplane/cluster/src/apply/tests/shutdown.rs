@@ -172,3 +172,55 @@ fn node_that_is_returned_after_it_began_to_leave_takes_the_containers_of_the_nex
     [NodeId(3), N1].into_iter().for_each(|node| announce(&mut story, node));
     assert!(matches!(story.order(web), Order::Prepare { target: NodeId(2), .. }));
 }
+
+#[test]
+fn paused_container_is_stopped_only_after_its_thaw() {
+    let mut story = cluster();
+    let web = story.run(ContainerSpec { on_quorum_loss: OnQuorumLoss::Pause, ..spec("web") });
+    story.suspects.insert(N1);
+    power(&mut story, PowerCommand::ShutDown { within: None });
+    story.suspects.clear();
+    story.done(Command::RegisterNode(Box::new(Registration {
+        node: N1,
+        ends: story.incarnation(N1),
+        boot: story.health(N1).boot().expect("it is up"),
+        empty: false,
+        facts: facts(8),
+        run: AgentRun(0),
+        paused: [(web, Epoch(1))].into(),
+        paused_for: Span::seconds(5),
+    })));
+    for (seconds, order) in [(1, Order::Run), (2, STOPS)] {
+        story.pass(Span::seconds(seconds));
+        story.plan();
+        assert_eq!(story.order(web), order);
+    }
+}
+
+#[test]
+fn kept_container_of_a_fenced_node_is_named_and_not_waited_for() {
+    let mut story = cluster();
+    story.run(ContainerSpec { on_quorum_loss: OnQuorumLoss::Keep, ..spec("kept") });
+    story.lose(N1);
+    power(&mut story, PowerCommand::ShutDown { within: None });
+    assert!(!shutdown::is_awaited(&story.state, story.now));
+    assert!(shutdown::alarm(&story.state).is_some_and(|alarm| alarm.text.contains("kept may still run")));
+}
+
+#[test]
+fn start_during_a_shutdown_leaves_a_container_on_its_node() {
+    let mut story = cluster();
+    let web = story.run(spec("web"));
+    power(&mut story, PowerCommand::ShutDown { within: None });
+    stop(&mut story, web);
+    story.done(Command::SetDesired { container: web, desired: Desired::Running });
+    for node in [N1, NodeId(2)] {
+        story.record_fenced(node, Proof::Left).expect("it has left");
+    }
+    boot(&mut story, NodeId(2));
+    assert_eq!(story.on(web), None);
+    boot(&mut story, N1);
+    story.pass(Span::seconds(11));
+    story.plan();
+    assert_eq!(story.on(web), Some(N1));
+}
