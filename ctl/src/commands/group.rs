@@ -139,6 +139,7 @@ pub async fn run(session: &Session, command: Group) -> Result<()> {
         Group::Start(Target { group, planning, wait }) => {
             let request = v1::StartGroupRequest { request_id, group: group.clone() };
             let change = planning.order(session, request, &format!("start group {group}")).await?;
+            super::cluster::shutdown::note_delayed_start(session).await;
             follow(session, &group, change, "starting", wait.or(false)).await.map(drop)
         }
         Group::Stop(Target { group, planning, wait }) => {

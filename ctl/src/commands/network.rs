@@ -156,6 +156,14 @@ pub async fn default_network(session: &Session) -> Result<Option<String>> {
     Ok(listed.networks.into_iter().find(|network| network.is_default).map(|network| network.name))
 }
 
+/// Prints how to give a network to a system that has got none.
+pub fn note_none(container: &str) {
+    eprintln!(
+        "note: {container} has no network. Add one with `quoratectl container set {container} --add-network NETWORK`; \
+         `quoratectl network set NETWORK --default` gives it to new containers"
+    );
+}
+
 /// Whether `address` is in the subnet of `network`.
 pub fn contains(network: &v1::Network, address: &str) -> bool {
     match (network.subnet.parse::<cluster::Subnet>(), address.parse()) {
@@ -272,7 +280,11 @@ fn listed(networks: &[v1::Network]) -> String {
             network.addresses.to_string(),
         ]
     });
-    table(&["name", "role", "subnet", "bridge", "gateway", "pool", "nodes", "addresses"], rows)
+    let rows = table(&["name", "role", "subnet", "bridge", "gateway", "pool", "nodes", "addresses"], rows);
+    match networks.iter().find(|network| network.is_default) {
+        Some(default) => format!("{}\n\n{} is the default for new containers", rows.trim_end(), default.name),
+        None => rows,
+    }
 }
 
 /// Heartbeats use all networks in which members have addresses; a private network has no other purpose.

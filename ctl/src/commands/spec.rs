@@ -151,6 +151,7 @@ pub struct Options {
 pub struct LeftOut {
     pub template: bool,
     pub storage: bool,
+    pub network: bool,
     pub memory: bool,
     pub cpu: bool,
 }
@@ -159,9 +160,11 @@ impl LeftOut {
     /// Names the defaults that `spec` got for them, in a line of its own; empty if nothing was left out.
     pub fn chosen(self, spec: &v1::ContainerSpec) -> String {
         let asks = spec.resources.unwrap_or_default();
+        let network = spec.networks.first().map_or("", |it| &it.network);
         let chosen = [
             (self.template, format!("template {}", spec.template)),
             (self.storage, format!("storage {}", spec.storage)),
+            (self.network && !network.is_empty(), format!("network {network}")),
             (self.memory, format!("{} memory", memory(asks.memory_bytes))),
             (self.cpu, format!("{} cpu", cores(asks.cpu_millis))),
         ];
@@ -258,6 +261,7 @@ impl Spec {
         LeftOut {
             template: self.options.template.is_none(),
             storage: self.options.storage.is_none(),
+            network: self.options.networks.is_empty(),
             memory: self.options.memory.is_none(),
             cpu: self.options.cpu.is_none(),
         }
@@ -423,13 +427,15 @@ mod tests {
     fn a_name_is_enough_and_the_answer_names_what_was_chosen() {
         let spec = Line::try_parse_from(["x", "web", "--memory", "1GiB"]).expect("parsed").spec;
         let left_out = spec.left_out();
-        assert_eq!(left_out, LeftOut { template: true, storage: true, memory: false, cpu: true });
+        assert_eq!(left_out, LeftOut { template: true, storage: true, network: true, memory: false, cpu: true });
         let spec = spec.message().expect("a spec");
         assert_eq!((&*spec.template, &*spec.storage), ("", ""));
         let resources = Some(v1::Resources { cpu_millis: 1_000, memory_bytes: 1 << 30 });
         let filled_in = v1::ContainerSpec { template: "debian".into(), storage: "nfs".into(), resources, ..spec };
         assert_eq!(left_out.chosen(&filled_in), "\nchosen by default: template debian, storage nfs, 1 cpu");
         assert_eq!(LeftOut::default().chosen(&filled_in), "");
+        let networks = vec![v1::NetworkAttachment { network: "lan".into(), ..Default::default() }];
+        assert!(left_out.chosen(&v1::ContainerSpec { networks, ..filled_in }).contains("storage nfs, network lan, "));
     }
 
     #[test]

@@ -73,8 +73,11 @@ fn verdict(overview: &v1::OverviewReply, worst: Option<&Finding>) -> (Tone, Stri
     };
     let lost: Vec<_> = overview.nodes.iter().filter(is_lost).collect();
     let names = some(lost.iter().map(|node| &node.name));
+    let has_alarm = |start: &str| status.alarms.iter().any(|alarm| alarm.starts_with(start));
     match (&overview.troubled[..], worst.filter(|it| it.tone <= Tone::Warn)) {
         _ if overview.no_majority.is_some() => (Tone::Bad, "The members have no majority".into()),
+        _ if has_alarm("the cluster shuts down") => (Tone::Busy, "The cluster shuts down".into()),
+        _ if has_alarm("the cluster is shut down") => (Tone::Idle, "The cluster is shut down".into()),
         _ if status.alarms.iter().any(|alarm| of_alarm(alarm).tone == Tone::Bad) => {
             (Tone::Bad, "The cluster needs you".into())
         }

@@ -3,7 +3,7 @@
 mod capacity;
 mod entry;
 mod rebalance;
-mod shutdown;
+pub(super) mod shutdown;
 mod settings;
 mod update;
 

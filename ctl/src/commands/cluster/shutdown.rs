@@ -75,6 +75,14 @@ pub async fn resume(session: &Session) -> Result<()> {
     Ok(())
 }
 
+/// Prints a note if a start that was just ordered must wait for the end of a shutdown.
+pub async fn note_delayed_start(session: &Session) {
+    // Older members lack this call.
+    if let Some(reply) = progress(session).await.ok().filter(|reply| !reply.text.is_empty()) {
+        eprintln!("note: nothing starts for now: {}", reply.text);
+    }
+}
+
 async fn progress(session: &Session) -> Result<v1::GetShutdownReply> {
     session.client.ask(v1::GetShutdownRequest::default()).await.context("look at the shutdown")
 }
@@ -83,6 +91,7 @@ fn left(reply: &v1::GetShutdownReply) -> String {
     let named: Vec<_> =
         reply.stops.iter().take(NAMED_MAX).map(|it| format!("{} on {}", it.container, it.node)).collect();
     match reply.remaining.saturating_sub(named.len() as u64) {
+        _ if named.is_empty() && reply.unsealed == 0 => "the containers have stopped".to_owned(),
         _ if named.is_empty() => "waiting for the mirrors".to_owned(),
         0 => format!("waiting for {}", named.join(", ")),
         more => format!("waiting for {} and {more} more", named.join(", ")),

@@ -21,6 +21,7 @@ use proto::convert::import::is_alias;
 use proto::{Problem, v1};
 use tonic::Code;
 
+use super::cluster::shutdown::note_delayed_start;
 use super::health::Probes;
 use super::member::read;
 use super::plan::Planning;
@@ -379,13 +380,13 @@ async fn create(session: &Session, spec: Spec, desired: v1::DesiredState, wait: 
     let spec = Some(whole(session, spec).await?);
     let request = v1::CreateContainerRequest { request_id, spec, desired: desired as i32 };
     let reply = session.client.ask(request).await.with_context(|| format!("create {name}"))?;
+    if desired == v1::DesiredState::Running {
+        note_delayed_start(session).await;
+    }
     if let Some(spec) = &reply.spec {
         template::warn_of_ssh(session, spec).await;
         if wants_network && spec.networks.is_empty() && spec.privileges() == v1::Privileges::System {
-            eprintln!(
-                "note: {name} has no network. Add one with `quoratectl container set {name} --add-network NETWORK`; \
-                 `quoratectl network set NETWORK --default` gives it to new containers"
-            );
+            super::network::note_none(&name);
         }
     }
     if wait {
@@ -422,6 +423,7 @@ async fn whole(session: &Session, spec: Spec) -> Result<v1::ContainerSpec> {
 async fn start(session: &Session, Target { container, wait, planning }: Target) -> Result<()> {
     let request = v1::StartContainerRequest { request_id: String::new(), container: container.clone() };
     let Some(change) = planning.order(session, request, &format!("start {container}")).await? else { return Ok(()) };
+    note_delayed_start(session).await;
     if !wait.or(false) {
         return ordered(session, &change, &format!("{container} is being started"));
     }
@@ -434,6 +436,7 @@ async fn restart(session: &Session, Target { container, wait, planning }: Target
     let before = Before::read(session, &container, wait.or(false)).await?;
     let request = v1::RestartContainerRequest { request_id: String::new(), container: container.clone() };
     let Some(change) = planning.order(session, request, &format!("restart {container}")).await? else { return Ok(()) };
+    note_delayed_start(session).await;
     if !wait.or(false) {
         return ordered(session, &change, &format!("{container} is being restarted"));
     }
