@@ -207,7 +207,7 @@ impl Options {
     }
 
     /// Takes what is missing here from `beneath`.
-    fn over(self, beneath: Options) -> Options {
+    pub fn over(self, beneath: Options) -> Options {
         Options {
             state_dir: self.state_dir.or(beneath.state_dir),
             run_dir: self.run_dir.or(beneath.run_dir),

@@ -6,7 +6,8 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream as BlockingStream;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::process::Command;
+use std::time::{Duration, Instant};
 
 use proto::wire;
 use rustix::fs::{Mode, OFlags};
@@ -15,6 +16,8 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::guarding::GUARD_PID;
+
 const SOCKET: &str = "agent.sock";
 /// File that exists from the moment at which the node has left until the next agent starts.
 const LEFT: &str = "left";
@@ -22,6 +25,8 @@ const LEFT: &str = "left";
 const HANGS: &str = "hangs";
 /// Time in which an agent that has been started opens its socket.
 const STARTS_WITHIN: Duration = Duration::from_secs(20);
+/// Time in which systemd restarts an agent, if it does.
+const RESTARTS_WITHIN: Duration = Duration::from_secs(2);
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 /// Status of the agent.
@@ -211,6 +216,25 @@ pub fn shut_down(
     )
 }
 
+/// Calls `leave`, and runs `agent` for it if the last agent has ended without leaving, before or meanwhile. systemd starts
+/// none while the machine goes off, and a frozen mirror that nobody takes down would block the unmounts for minutes.
+pub fn with_agent(run_dir: &Path, mut agent: Command, leave: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    let lacks_agent = || {
+        await_socket(run_dir, RESTARTS_WITHIN, || true);
+        run_dir.join(GUARD_PID).exists() && !listens_or_has_left(run_dir)
+    };
+    if !lacks_agent() {
+        let left = leave();
+        if left.is_ok() || !lacks_agent() {
+            return left;
+        }
+    }
+    // The lock of the state folder ends this one if another is starting after all.
+    let mut agent = agent.spawn()?;
+    await_socket(run_dir, STARTS_WITHIN, || matches!(agent.try_wait(), Ok(None)));
+    leave()
+}
+
 /// Sends the first of `requests` that the agent knows. It may be one from before an upgrade.
 fn ask_to_leave(run_dir: &Path, requests: &[&str], within: Duration) -> io::Result<()> {
     await_agent(run_dir, within.min(STARTS_WITHIN));
@@ -229,13 +253,19 @@ fn ask_to_leave(run_dir: &Path, requests: &[&str], within: Duration) -> io::Resu
 
 /// Waits for an agent that is being restarted, as by an upgrade just before a reboot. Its guard lives on meanwhile.
 fn await_agent(run_dir: &Path, limit: Duration) {
-    let began = std::time::Instant::now();
-    let guard = std::fs::read_to_string(run_dir.join("guard.pid")).ok().and_then(|pid| pid.trim().parse::<u32>().ok());
-    let has_guard = || guard.is_some_and(|pid| Path::new(&format!("/proc/{pid}")).exists());
-    let listens = || by_short_path(&run_dir.join(SOCKET), |path| BlockingStream::connect(path)).is_ok();
-    while has_guard() && !run_dir.join(LEFT).exists() && !listens() && began.elapsed() < limit {
+    let guard = std::fs::read_to_string(run_dir.join(GUARD_PID)).ok().and_then(|pid| pid.trim().parse::<u32>().ok());
+    await_socket(run_dir, limit, || guard.is_some_and(|pid| Path::new(&format!("/proc/{pid}")).exists()));
+}
+
+fn await_socket(run_dir: &Path, limit: Duration, mut may_come: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while may_come() && !listens_or_has_left(run_dir) && began.elapsed() < limit {
         std::thread::sleep(LOOK);
     }
+}
+
+fn listens_or_has_left(run_dir: &Path) -> bool {
+    run_dir.join(LEFT).exists() || by_short_path(&run_dir.join(SOCKET), |path| BlockingStream::connect(path)).is_ok()
 }
 
 fn ask(run_dir: &Path, word: &str, within: Option<Duration>) -> io::Result<String> {

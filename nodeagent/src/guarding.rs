@@ -23,6 +23,8 @@ use crate::config::{Config, GuardConfig, GuardStart};
 use crate::host::clock;
 use crate::host::guard_link::GuardLink;
 
+/// File in the run folder that exists once an agent has had a guard.
+pub(crate) const GUARD_PID: &str = "guard.pid";
 /// Pause between two attempts to start a guard.
 const START_AGAIN: Duration = Duration::from_millis(300);
 /// Time from the guard's start to its first tick, on a busy machine.
@@ -259,7 +261,7 @@ impl Guarding {
 
     /// Writes the guard's pid to a file, for `quorate-agent leave` and for tests that cut the power of a machine.
     fn note_pid(&self) {
-        let path = self.places.run_dir.join("guard.pid");
+        let path = self.places.run_dir.join(GUARD_PID);
         let _ = fs::write(path, format!("{}\n", self.link.slot().state().guard_pid));
     }
 }

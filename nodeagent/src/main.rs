@@ -170,12 +170,18 @@ enum Order {
         /// Time for which containers that stay wait for this node
         #[arg(long, env = "QUORATE_BACK_WITHIN_SECONDS", default_value_t = 600, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=604_800))]
         back_within: u64,
+        /// Start an agent for this if the last one was stopped or has crashed; its settings come from --config and the environment
+        #[arg(long)]
+        start_agent: bool,
     },
 }
 
 /// Finds the running agent.
 #[derive(clap::Args)]
 struct Place {
+    /// TOML file with the settings of the agent, as given to `run`
+    #[arg(long, env = "QUORATE_AGENT_CONFIG", value_name = "FILE")]
+    config: Option<PathBuf>,
     /// State folder of the agent, as given to `run`
     #[arg(long, env = "QUORATE_AGENT_STATE_DIR", value_name = "DIR")]
     state_dir: Option<PathBuf>,
@@ -185,8 +191,26 @@ struct Place {
 }
 
 impl Place {
-    fn run_dir(self) -> PathBuf {
-        config::run_dir(&Options { state_dir: self.state_dir, run_dir: self.run_dir, ..Options::default() })
+    /// Returns the command that runs an agent in this place.
+    fn run_command(&self) -> io::Result<std::process::Command> {
+        let mut command = std::process::Command::new(std::env::current_exe()?);
+        command.arg("run");
+        for (option, path) in
+            [("--config", &self.config), ("--state-dir", &self.state_dir), ("--run-dir", &self.run_dir)]
+        {
+            if let Some(path) = path {
+                command.arg(option).arg(path);
+            }
+        }
+        Ok(command)
+    }
+
+    fn run_dir(&self) -> PathBuf {
+        // The agent may still run with an earlier version of a file that is broken now.
+        let file =
+            self.config.as_deref().map(Options::read).transpose().inspect_err(|error| eprintln!("warning: {error}"));
+        let given = Options { state_dir: self.state_dir.clone(), run_dir: self.run_dir.clone(), ..Options::default() };
+        config::run_dir(&given.over(file.ok().flatten().unwrap_or_default()))
     }
 }
 
@@ -267,16 +291,17 @@ fn carry_out(order: Order) -> anyhow::Result<()> {
         Order::Manual { folder } => {
             clap_mangen::generate_to(Arguments::command(), folder).context("write the manual pages")
         }
-        Order::Leave { place, within, drain_within, containers, back_within } => {
+        Order::Leave { place, within, drain_within, containers, back_within, start_agent } => {
             let (run_dir, within) = (place.run_dir(), Duration::from_secs(within));
             let drain_within = drain_within.map(Duration::from_secs);
-            let left = match containers {
+            let leave = || match containers {
                 OnOsShutdown::Drain => control::shut_down(&run_dir, within, drain_within, None),
                 OnOsShutdown::Stay => {
                     control::shut_down(&run_dir, within, drain_within, Some(Duration::from_secs(back_within)))
                 }
                 OnOsShutdown::Leave => control::leave(&run_dir, within),
             };
+            let left = if start_agent { control::with_agent(&run_dir, place.run_command()?, leave) } else { leave() };
             left.map_err(|error| nobody(error, &run_dir))
         }
     }

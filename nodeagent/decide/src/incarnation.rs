@@ -138,6 +138,7 @@ impl Agent {
             self.leave_unregistered(now, asked);
         }
         self.leave_unheard(now);
+        self.leave_unrecorded(now);
     }
 
     /// Decides once whether the incarnation in the journal goes on. It does if the boot is the same, it is not latched, and the

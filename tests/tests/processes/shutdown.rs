@@ -75,3 +75,16 @@ fn a_shutdown_waits_for_an_agent_that_is_being_restarted() {
         assert_eq!(patient.join().expect("no panic"), Some(0));
     });
 }
+
+#[test]
+fn a_shutdown_starts_an_agent_in_place_of_one_that_has_crashed() {
+    let mut cluster = Cluster::start("crashed", 1, "relaxed");
+    cluster.join("node-1").start(&[], &[]);
+    cluster.until_up("node-1");
+    cluster.machines[0].kill_agent();
+    let state = cluster.machines[0].state_dir();
+    let config = state.with_file_name("agent.toml").display().to_string();
+    std::fs::write(&config, format!("state-dir = {state:?}\nruntime = 'process'")).expect("a file");
+    let leave = || run("quorate-agent", &["leave", "--start-agent"], &[("QUORATE_AGENT_CONFIG", &config)]).code;
+    assert_eq!([leave(), leave()], [Some(0); 2]);
+}

@@ -175,3 +175,26 @@ fn leaving_node_waits_for_the_seal_of_its_copy_but_not_for_ever() {
         in_order(&bench.take(), &["latch i5", "mirrors TakingDown", "ended i5 left"]);
     }
 }
+
+#[test]
+fn restarted_agent_waits_for_its_orders_before_it_leaves() {
+    let mut bench = Bench::running();
+    bench.restart();
+    assert!(!has(&bench.send(Input::Leave), "stop"));
+    bench.send(Input::LeaderConnected { member: MemberId(1) });
+    assert!(has(&bench.want(11, &[item(1, 7, Wanted::Run)]), "stop c1 e7 10000"));
+}
+
+#[test]
+fn node_whose_journal_cannot_be_written_leaves_and_claims_no_proof() {
+    for leased in [0, 9_000] {
+        let mut bench = Bench::running();
+        bench.answers.disk = false;
+        bench.send(Input::Leave);
+        bench.run_leased(leased);
+        bench.run(11_000 - leased);
+        let orders = bench.take();
+        in_order(&orders, &["stop c1 e7 10000", "latch i5", "mirrors TakingDown", "farewell"]);
+        assert!(!has(&orders, "ended"));
+    }
+}
