@@ -209,9 +209,15 @@ impl Booted {
     /// Waits until all members and nodes are up, all that is wanted runs with two current copies, and no alarm is left.
     #[track_caller]
     pub fn await_well(&self) {
+        self.await_well_except(|_| false);
+    }
+
+    /// Like [`Booted::await_well`], but ignores the alarms whose text is expected.
+    #[track_caller]
+    pub fn await_well_except(&self, is_expected: fn(&str) -> bool) {
         let mut last = String::new();
         until("the cluster is well", || {
-            let Some(trouble) = self.trouble() else { return Some(()) };
+            let Some(trouble) = self.trouble(is_expected) else { return Some(()) };
             if trouble != last {
                 self.note(&format!("waiting: {trouble}"));
                 last = trouble;
@@ -231,10 +237,10 @@ impl Booted {
         });
     }
 
-    fn trouble(&self) -> Option<String> {
+    fn trouble(&self, is_expected: fn(&str) -> bool) -> Option<String> {
         let status = self.json("cluster status");
-        if let Some(alarm) = items(&status["alarms"]).first() {
-            return Some(alarm.to_string());
+        if let Some(alarm) = items(&status["alarms"]).iter().filter_map(Value::as_str).find(|it| !is_expected(it)) {
+            return Some(alarm.to_owned());
         }
         if status["containers"]["running"] != status["containers"]["wanted"] {
             return Some(format!("containers {}", status["containers"]));

@@ -50,14 +50,29 @@ pub fn poweroff_of_the_second_copy_freezes_no_write(lab: &Booted) {
     lab.power_on(&[peer]);
 }
 
+/// Its containers are paused by then, and their mirrors frozen.
+pub fn machine_whose_agent_was_stopped_goes_off_cleanly(lab: &Booted) {
+    let (machine, epoch) = (lab.machine_of("one"), starts(lab)[0]);
+    machine.run("systemctl stop quorate-agent");
+    lab.records.first("one", |ack| ack.epoch > epoch);
+    let span = between(Instant::now(), lab.poweroff(&[machine]));
+    lab.note(&format!("off after {span:.1?}"));
+    assert!(span <= Duration::from_secs(30) && machine.has_clean_root());
+    lab.power_on(&[machine]);
+}
+
+/// The cut comes before the kernel writes back the files that a system has got at its first start.
 pub fn machine_without_carrier_is_fenced_and_comes_back(lab: &Booted) {
-    let (machine, epoch, revision) = (lab.machine_of("one"), starts(lab)[0], lab.revision());
+    lab.run_writer("fresh", "--ssh-key .ssh/id_ed25519.pub");
+    let (machine, epoch, revision) = (lab.machine_of("fresh"), lab.next_record("fresh").epoch, lab.revision());
     machine.vm.unplug(Network::Heartbeats);
     machine.await_success(&format!("ip link show {CARD} | grep NO-CARRIER"));
-    lab.records.first("one", |ack| ack.epoch > epoch);
+    lab.records.first("fresh", |ack| ack.epoch > epoch);
     machine.vm.plug(Network::Heartbeats);
     lab.await_well();
     assert_says(&lab.events("fencing-begun", revision).concat(), &machine.name);
+    assert_says(&lab.ctl("container exec fresh -- busybox cat /root/.ssh/authorized_keys"), "ssh-ed25519");
+    lab.ctl("container rm fresh --wait");
 }
 
 /// Afterwards the machine joins anew, as one from cloud-init does.

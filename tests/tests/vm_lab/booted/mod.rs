@@ -48,6 +48,7 @@ fn nodes_leave_and_are_repaired() {
     let stories = stories![
         leaving::reboot_with_a_slow_disk_loses_no_live_migration,
         leaving::poweroff_of_the_second_copy_freezes_no_write,
+        leaving::machine_whose_agent_was_stopped_goes_off_cleanly,
         leaving::machine_without_carrier_is_fenced_and_comes_back,
         repairs::mirror_disk_that_is_not_mounted_is_not_replaced_by_the_root_disk,
         repairs::member_with_another_address_joins_again,

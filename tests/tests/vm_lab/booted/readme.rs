@@ -20,6 +20,10 @@ fn readme_leads_to_a_debian_that_survives_a_power_cut() {
         let stranger = "curl -sk -o /dev/null -w '%{http_code}' https://10.9.1.1:7440/v1/nodes";
         assert_eq!(lab.machines[1].run(stranger), "401\n");
 
+        // A repetition must not take the bridge from under a container.
+        lab.machine_of("first")
+            .run("before=$(ip link); quoratectl node bridge --apply; [ \"$(ip link)\" = \"$before\" ]");
+
         lab.await_well();
         lab.await_template("debian-13", lab.peer_of("first"));
         let lost = lab.machine_of("first");

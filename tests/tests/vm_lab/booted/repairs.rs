@@ -18,10 +18,11 @@ pub fn mirror_disk_that_is_not_mounted_is_not_replaced_by_the_root_disk(lab: &Bo
     machine.run(&format!("mount /dev/vdb {MIRROR}"));
     lab.await_well();
 
+    let options = &code_blocks("docs/shutdown.md", "Mounts and tunnels")[0];
     machine.run(&format!(
         "systemctl stop quorate-leave
         umount {MIRROR}; mkfs.ext4 -qF /dev/vdb
-        echo '/dev/vdb {MIRROR} ext4 nofail' >>/etc/fstab; mount {MIRROR}
+        echo '/dev/vdb {MIRROR} ext4 {options}' >>/etc/fstab; mount {MIRROR}
         systemctl start quorate-leave"
     ));
     assert_refuses_its_folder(lab, machine);

@@ -48,6 +48,8 @@ pub fn cluster_shutdown_lasts_until_resume(lab: &Booted) {
 
     lab.ctl("cluster shutdown");
     let ended = last_shutdown(lab, before);
+    assert_says(&lab.ctl("status"), "The cluster is shut down");
+    assert_says(&lab.ctl("container start one"), "nothing starts for now");
     hold(10);
     assert_eq!(last_shutdown(lab, before), ended);
     assert_eq!(lab.json("cluster status")["containers"]["running"], 0);

@@ -15,6 +15,7 @@ use tests::vm_lab::{at_once, roots, shell};
 use super::*;
 
 const WITNESS: &str = "m3";
+const REBALANCE: &str = "cluster rebalance";
 const SERVICE: &str = "10.9.1.80";
 
 /// Packs only what PostgreSQL needs, because emulated machines import, copy and back up each byte of it.
@@ -86,6 +87,7 @@ fn year_in_an_evening() {
                     faults.push(format!("event {count}: {name} has restarted without need"));
                 }
             }
+            site.separate_backends();
             lab.note(&format!("event {count}: {} rows, none lost; faults so far: {faults:?}", site.writer.count()));
         }
         site.await_scheduled_backups();
@@ -118,6 +120,7 @@ impl Site<'_> {
         let site = Site { lab, writer, names: ["db", WRITERS[0], WRITERS[1]].map(str::to_owned), _vault: vault };
         site.await_scheduled_backups();
         site.assert_well();
+        site.separate_backends();
         site
     }
 
@@ -251,8 +254,19 @@ impl Site<'_> {
         shell(self.lab.folder(), &fetch, &[]);
     }
 
+    /// Gives the command that the alarm `misplaced` names. The cluster restarts no backend by itself to separate them.
+    fn separate_backends(&self) {
+        if self.lab.json("cluster status")["alarms"].to_string().contains(REBALANCE) {
+            let before = self.starts();
+            self.lab.ctl(&format!("{REBALANCE} --wait"));
+            self.lab.await_well();
+            let after = self.starts();
+            assert!(before[0] == after[0] && (before[1] == after[1] || before[2] == after[2]), "one backend restarts");
+        }
+    }
+
     fn assert_well(&self) {
-        self.lab.await_well();
+        self.lab.await_well_except(|alarm| alarm.contains(REBALANCE));
         self.await_work();
         assert_eq!(self.writer.lost(), [0; 0], "acknowledged and not there");
         for node in &self.lab.machines[..2] {
