@@ -98,10 +98,10 @@ fn run_writers(lab: &Booted) {
 /// migration does not change that.
 #[track_caller]
 fn starts(lab: &Booted) -> [u64; 2] {
+    vm_lab::at_once(&WRITERS, |name| _ = lab.next_record(name));
     WRITERS.map(|name| {
-        let ack = lab.next_record(name);
         assert_eq!(lab.records.disorder(name), None);
-        ack.epoch
+        lab.records.acks(name).last().expect("it has written").epoch
     })
 }
 

@@ -209,6 +209,7 @@ impl Site<'_> {
     fn rename(&mut self, place: usize) -> String {
         let (new, before) = (format!("renamed-{}", self.lab.revision()), self.starts());
         self.lab.ctl(&format!("container rename {} {new}", self.names[place]));
+        self.await_work();
         assert_eq!(self.starts(), before);
         self.lab.ctl(&format!("container restart {new} --wait"));
         self.names[place].clone_from(&new);
@@ -239,15 +240,17 @@ impl Site<'_> {
         }
     }
 
-    /// Returns for each container a text that changes when it restarts.
+    /// Returns for each container a text that changes when it restarts. It is current after [`Site::await_work`].
     fn starts(&self) -> [String; 3] {
-        let [one, two] = starts(self.lab).map(|epoch| epoch.to_string());
+        let [one, two] = WRITERS.map(|name| self.lab.records.acks(name).last().expect("it has run").epoch.to_string());
         [self.writer.ask("select pg_postmaster_start_time()").concat(), one, two]
     }
 
     fn await_work(&self) {
-        self.writer.await_more(3);
-        starts(self.lab);
+        std::thread::scope(|scope| {
+            scope.spawn(|| self.writer.await_more(3));
+            starts(self.lab);
+        });
         let fetch = format!(
             "curl -sf --noproxy '*' -m 10 --retry 20 --retry-delay 3 --retry-all-errors {SERVICE}:8080/inittab"
         );
@@ -260,6 +263,7 @@ impl Site<'_> {
             let before = self.starts();
             self.lab.ctl(&format!("{REBALANCE} --wait"));
             self.lab.await_well();
+            self.await_work();
             let after = self.starts();
             assert!(before[0] == after[0] && (before[1] == after[1] || before[2] == after[2]), "one backend restarts");
         }
