@@ -225,10 +225,12 @@ impl Identity {
 
     /// Adds keys to those that the template brings.
     fn let_in(&self, keys: &[String]) -> io::Result<()> {
-        let home = beneath(&self.root, "root", OFlags::PATH | OFlags::DIRECTORY)?;
-        match mkdirat(&home, ".ssh", Mode::from_raw_mode(0o700)) {
-            Ok(()) | Err(Errno::EXIST) => {}
-            Err(error) => return Err(error.into()),
+        for (parent, name) in [(".", "root"), ("root", ".ssh")] {
+            let parent = beneath(&self.root, parent, OFlags::PATH | OFlags::DIRECTORY)?;
+            match mkdirat(parent, name, Mode::from_raw_mode(0o700)) {
+                Ok(()) | Err(Errno::EXIST) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
         let mut lines = read_whole(&self.root, "root/.ssh/authorized_keys")?;
         for key in keys {
@@ -365,6 +367,14 @@ mod tests {
         incarnation: cluster::Incarnation(1),
         policy: cluster::OnQuorumLoss::Stop,
     };
+
+    #[test]
+    fn keys_are_written_also_if_root_has_no_home() {
+        let root = tempfile::tempdir().expect("temporary folder");
+        let identity = Identity { root: root.path().to_owned(), ..Identity::default() };
+        identity.let_in(&["key".to_owned()]).expect("written");
+        assert_eq!(read(root.path(), "root/.ssh/authorized_keys", 64).as_deref(), Some("key\n"));
+    }
 
     #[test]
     fn a_system_has_an_id_of_its_own_and_keeps_one_that_it_was_given() {
