@@ -262,7 +262,9 @@ impl Guarding {
     /// Writes the guard's pid to a file, for `quorate-agent leave` and for tests that cut the power of a machine.
     fn note_pid(&self) {
         let path = self.places.run_dir.join(GUARD_PID);
-        let _ = fs::write(path, format!("{}\n", self.link.slot().state().guard_pid));
+        // A reader must never find the file empty.
+        let (new, text) = (path.with_extension("new"), format!("{}\n", self.link.slot().state().guard_pid));
+        let _ = fs::write(&new, text).and_then(|()| fs::rename(&new, path));
     }
 }
 
