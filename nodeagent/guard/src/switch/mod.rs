@@ -31,7 +31,6 @@ use crate::slot::{ENTRIES, LatchReason, NamespaceState, Slot, Terms, entries, en
 use crate::sys::{self, boottime_ns};
 use crate::watchdog::Watchdog;
 use crate::{Policy, containment, fuse, network};
-use namespaces::adopt_init;
 use pauses::Pauses;
 use rehearsal::Rehearsal;
 pub(crate) use setup::make_private_folder;
@@ -258,13 +257,7 @@ impl Switch {
             guarded.latch_noted = state.latch_recorded;
             guarded.latched_at = boottime_ns();
             for policy in Policy::PER_INCARNATION {
-                let pid = state.init_pid[policy as usize];
-                let ticks = self.slot.read(at + entry::INIT_TICKS + policy as usize);
-                match adopt_init(pid, ticks, policy) {
-                    Some(init) => guarded.inits[policy as usize] = Some(init),
-                    None if pid != 0 => self.namespace_lost(at, state.incarnation, policy),
-                    None => {}
-                }
+                guarded.inits[policy as usize] = self.inherit_namespace(at, &state, policy);
             }
             self.incarnations[index] = Some(guarded);
         }
@@ -407,10 +400,6 @@ impl Switch {
                 }
             }
         }
-    }
-
-    fn namespace_lost(&self, at: usize, incarnation: u64, policy: Policy) {
-        lost(&self.slot, &self.log_pipe, at, incarnation, policy);
     }
 
     /// Latches, ends or serves one entry. Returns when to look again.

@@ -8,13 +8,13 @@ use std::os::unix::net::UnixListener;
 use rustix::fs::OFlags;
 use rustix::process::{Pid, PidfdFlags, WaitOptions};
 
-use super::{GuardedIncarnation, Init, Switch};
+use super::{GuardedIncarnation, Init, Switch, lost};
 use crate::init::{self, Birth, Groups};
 use crate::record::Note;
 use crate::slot::{NamespaceState, entry, facts};
 use crate::sys::{self, Fork};
 use crate::wire::Greeting;
-use crate::{Policy, cgroup, starter};
+use crate::{IncarnationState, Policy, cgroup, starter};
 
 impl Switch {
     /// Makes the namespace that the agent asked for, and notices when its starter listens.
@@ -53,6 +53,22 @@ impl Switch {
                 self.slot.write(at + entry::NAMESPACE + which, NamespaceState::Failed as u64);
             }
         }
+    }
+
+    /// Returns the init that an earlier guard made, or reports its loss. That guard may have ended at any step of
+    /// [`Switch::serve_namespace`], and the agent asks again only after a loss.
+    pub(super) fn inherit_namespace(&self, at: usize, state: &IncarnationState, policy: Policy) -> Option<Init> {
+        let which = policy as usize;
+        let init = adopt_init(state.init_pid[which], self.slot.read(at + entry::INIT_TICKS + which), policy);
+        let was_being_made =
+            state.namespace[which] == NamespaceState::None && self.slot.read(at + entry::SERVED + which) != 0;
+        if init.is_some() {
+            // The socket was bound before the fork, so a client can connect before the starter accepts.
+            self.slot.write(at + entry::NAMESPACE + which, NamespaceState::Ready as u64);
+        } else if was_being_made || state.init_pid[which] != 0 {
+            lost(&self.slot, &self.log_pipe, at, state.incarnation, policy);
+        }
+        init
     }
 
     /// Forks the init of one policy of an incarnation. Never returns in the child.

@@ -5,6 +5,7 @@ mod overdue;
 mod remains;
 mod rig;
 mod stories;
+mod successors;
 
 use std::ffi::OsString;
 use std::path::Path;
