@@ -229,9 +229,13 @@ impl Server {
         self.encryption.clone()
     }
 
-    /// Transfers leadership and closes the store.
+    /// Lets a change of voters finish, transfers leadership and closes the store.
     async fn stop(mut self) -> Result<(), ServerError> {
         let Some(mut running) = self.running.take() else { return Ok(()) };
+        // A joint configuration also needs a majority of the old voters, which may be gone without this member.
+        let mut views = running.runtime.handle.views();
+        let settled = views.wait_for(|view| view.state.as_ref().is_none_or(|state| !state.membership().is_joint()));
+        drop(tokio::time::timeout(Duration::from_secs(5), settled).await);
         if running.runtime.handle.view().leads {
             // A failed transfer does not prevent the stop: there may be no other member.
             let transfer = running.runtime.handle.transfer_leader(None);

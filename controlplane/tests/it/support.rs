@@ -163,15 +163,25 @@ pub async fn single(dir: &Path) -> TestMember {
 
 /// Starts three voters. The first one has created the cluster.
 pub async fn three(dir: &Path) -> Vec<TestMember> {
+    let members = three_admitted(dir).await;
+    for member in &members {
+        until("three voters", async || {
+            let status = member.status().await;
+            voters(&status) == 3 && !status.joint
+        })
+        .await;
+    }
+    members
+}
+
+/// Starts three members, of which two have yet to become voters.
+pub async fn three_admitted(dir: &Path) -> Vec<TestMember> {
     let first = single(dir).await;
     let mut members = vec![first];
     for name in ["two", "three"] {
         let member = TestMember::start(name, &dir.join(name)).await;
         admit(&members[0], &member).await;
         members.push(member);
-    }
-    for member in &members {
-        until("three voters", async || voters(&member.status().await) == 3).await;
     }
     members
 }

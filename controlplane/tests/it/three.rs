@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proto::v1;
 
-use crate::support::{annotate, create, furnish, id, reason, roles, three, until};
+use crate::support::{annotate, create, furnish, id, reason, roles, three, three_admitted, until, voters};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_reaches_the_leader_through_every_door() {
@@ -78,6 +78,19 @@ async fn the_cluster_goes_on_without_its_leader_and_takes_it_back() {
         reply.survives == 1
     })
     .await;
+}
+
+/// The third voter is shown as soon as the configuration is joint, which still needs both of the old voters.
+#[tokio::test(flavor = "multi_thread")]
+async fn member_that_stops_during_a_change_of_voters_leaves_a_majority() {
+    let stop = async |place: usize| {
+        let dir = tempfile::tempdir().expect("a folder");
+        let mut members = three_admitted(dir.path()).await;
+        until("three voters", async || voters(&members[place].status().await) == 3).await;
+        members[place].stop().await;
+        furnish(&members[2], "web").await;
+    };
+    tokio::join!(stop(0), stop(1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
