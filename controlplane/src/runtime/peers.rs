@@ -222,7 +222,8 @@ impl Peers {
 
     /// Sends `message`. Returns false if it is lost.
     pub fn send(&mut self, to: MemberId, message: PeerMessage) -> bool {
-        let kind = if matches!(message, PeerMessage::Raft(_)) { Kind::Raft } else { Kind::Lease };
+        let kind =
+            if matches!(message, PeerMessage::Raft(_) | PeerMessage::Hello { .. }) { Kind::Raft } else { Kind::Lease };
         let link = &self.links(to)[usize::from(kind == Kind::Lease)];
         let taken = link.up.load(Ordering::Acquire) && link.queue.try_send(into_wire(message)).is_ok();
         // Only Raft needs to know about losses; lease questions are asked again.
@@ -272,6 +273,8 @@ enum LinkError {
     OtherMember(MemberId, MemberId),
     #[error("the stream moves to the newest certificate authority")]
     Moves,
+    #[error("the peer has an outdated hello of this member, so the stream is opened again")]
+    HelloOutdated,
     #[error("this member is stopping")]
     Ending,
 }
@@ -360,7 +363,12 @@ impl Shared {
             tokio::select! {
                 _ = look.tick() => if connector.is_behind(&address) { return Err(LinkError::Moves) },
                 message = messages.recv() => {
-                    out.send(message.ok_or(LinkError::Ending)?).await.map_err(|_| LinkError::Closed)?;
+                    let message = message.ok_or(LinkError::Ending)?;
+                    // A peer takes a hello only at the start of a stream.
+                    if matches!(message.message, Some(Wire::Hello(_))) {
+                        return Err(LinkError::HelloOutdated);
+                    }
+                    out.send(message).await.map_err(|_| LinkError::Closed)?;
                 }
                 answer = answers.message() => match answer?.and_then(|answer| answer.message) {
                     Some(Wire::Refused(refused)) => return Err(LinkError::Refused(refused.text)),

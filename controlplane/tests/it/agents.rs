@@ -1,5 +1,6 @@
 //! The port for agents and members: each proves who it is and speaks only for itself.
 
+use controlplane::identity_file::Admission;
 use controlplane::runtime::STREAM;
 use proto::v1;
 use proto::v1::template_service_client::TemplateServiceClient;
@@ -253,16 +254,44 @@ async fn a_stranger_among_members_is_refused() {
         (wire::PeerHello { generation: 2, ..hello }, "other-generation"),
     ];
     for (hello, reason) in cases {
-        let hello = wire::PeerMessage { message: Some(peer_message::Message::Hello(hello)) };
-        let mut request = tonic::Request::new(tokio_stream::iter([hello]));
-        request.metadata_mut().insert(STREAM, "raft".parse().expect("a word"));
-        let mut answers = PeersClient::new(inner(&member)).exchange(request).await.expect("open").into_inner();
-        let answer = answers.message().await.expect("whole").and_then(|answer| answer.message);
+        let answer = greet(&member, hello).await;
         assert!(
             matches!(&answer, Some(peer_message::Message::Refused(refused)) if refused.reason == reason),
             "{answer:?}"
         );
     }
+}
+
+/// The hello of a member that still had no log can arrive after its promotion. It then looks like a voter that has lost data.
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_whose_hello_was_outdated_still_counts() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let mut members = three(dir.path()).await;
+    let own = Admission::read(&members[2].data_dir).expect("readable").expect("admitted");
+    let outdated = wire::PeerHello {
+        cluster: own.cluster.0.to_be_bytes().to_vec().into(),
+        generation: 1,
+        member: own.member.0,
+        secret: own.secret.bytes().to_vec().into(),
+        feature_level: proto::FEATURE_LEVEL,
+        durable: Some(wire::LogPoint::default()),
+        ..wire::PeerHello::default()
+    };
+    for member in &members[..2] {
+        let answer = greet(member, outdated.clone()).await;
+        assert!(matches!(answer, Some(peer_message::Message::Hello(_))), "{answer:?}");
+    }
+    members[0].stop().await;
+    furnish(&members[1], "web").await;
+}
+
+/// Opens a Raft stream with `hello`, and returns the first answer.
+async fn greet(member: &TestMember, hello: wire::PeerHello) -> Option<peer_message::Message> {
+    let hello = wire::PeerMessage { message: Some(peer_message::Message::Hello(hello)) };
+    let mut request = tonic::Request::new(tokio_stream::iter([hello]));
+    request.metadata_mut().insert(STREAM, "raft".parse().expect("a word"));
+    let mut answers = PeersClient::new(inner(member)).exchange(request).await.expect("open").into_inner();
+    answers.message().await.expect("whole").and_then(|answer| answer.message)
 }
 
 /// In HTTP/2 the receiver limits how much data is under way (RFC 9113, 6.5.2 and 6.9). At a round trip of 20 ms,
