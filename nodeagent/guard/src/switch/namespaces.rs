@@ -5,6 +5,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixListener;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::OFlags;
 use rustix::process::{Pid, PidfdFlags, WaitOptions};
 
@@ -23,6 +24,12 @@ impl Switch {
         let wanted = self.slot.read(at + entry::WANTED + which);
         let Some(guarded) = &mut self.incarnations[index] else { return };
         let incarnation = guarded.incarnation;
+        // An adopted init of policy `keep` may be the child of a dead guard, so that `wait` never returns it.
+        if policy == Policy::Keep
+            && guarded.inits[which].take_if(|init| init.ready.is_none() && has_ended(init)).is_some()
+        {
+            lost(&self.slot, &self.log_pipe, at, incarnation, policy);
+        }
         if let Some(init) = &mut guarded.inits[which] {
             let Some(ready) = &init.ready else { return };
             if rustix::io::read(ready, &mut [0u8; 1]) == Ok(1) {
@@ -149,6 +156,10 @@ impl Switch {
         }
         flags
     }
+}
+
+fn has_ended(init: &Init) -> bool {
+    poll(&mut [PollFd::new(&init.pidfd, PollFlags::IN)], Some(&Timespec::default())) == Ok(1)
 }
 
 /// Finds an init that an earlier guard made, if it is still the same process. After a re-execution it is a child of

@@ -1,8 +1,9 @@
-//! Tests of a guard that takes over from one that was killed in the middle of its work.
+//! Tests of a guard that takes over from one that was killed.
 
 use std::os::unix::fs::FileExt;
 
 use guard::{NamespaceState, Policy};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::rig::{Rig, skip, until};
 
@@ -33,4 +34,18 @@ fn namespaces_that_were_being_made_become_usable() {
     for policy in [Policy::Stop, Policy::Keep] {
         assert_eq!(rig.client(policy, 1).list().expect("list"), []);
     }
+}
+
+#[test]
+fn end_of_an_adopted_init_is_noticed() {
+    let mut rig = Rig::new("adopted");
+    rig.incarnation(1);
+    rig.kill_guard();
+    rig.restart_guard();
+    let (state, keep) = (|| rig.slot.incarnation(1).expect("known"), Policy::Keep as usize);
+    assert_eq!(state().namespace[keep], NamespaceState::Ready);
+    kill_process(Pid::from_raw(state().init_pid[keep]).expect("an init"), Signal::KILL).expect("killed");
+    until("the loss is seen", || state().namespace[keep] == NamespaceState::Lost);
+    rig.slot.ask_namespace(1, Policy::Keep).expect("ask");
+    until("a fresh namespace", || state().namespace[keep] == NamespaceState::Ready);
 }
