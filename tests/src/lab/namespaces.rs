@@ -256,15 +256,17 @@ pub fn remains(dir: &Path, interfaces_before: &BTreeSet<String>) -> Vec<String> 
         .filter(|path| path.exists())
         .map(|path| format!("control group {}", path.display()))
         .collect();
-    let here = dir.display().to_string();
+    // The folder of another lab may have this one's name with one more digit.
+    let paths = ["/", " ", "\0"].map(|end| format!("{}{end}", dir.display()));
+    let names_dir = |text: &[u8]| paths.iter().any(|path| super::contains(text, path.as_bytes()));
     for pid in super::pids() {
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        if super::contains(&line, here.as_bytes()) {
+        if names_dir(&line) {
             found.push(format!("process {pid}: {}", String::from_utf8_lossy(&line).replace('\0', " ")));
         }
     }
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    found.extend(mounts.lines().filter(|line| line.contains(&here)).map(|line| format!("mount {line}")));
+    found.extend(mounts.lines().filter(|line| names_dir(line.as_bytes())).map(|line| format!("mount {line}")));
     found.extend(interfaces().difference(interfaces_before).map(|name| format!("interface {name}")));
     found
 }
