@@ -246,7 +246,7 @@ impl Booted {
             return Some(format!("containers {}", status["containers"]));
         }
         let voters = items(&status["members"]).iter().filter(|member| member["role"] == "MEMBER_ROLE_VOTER");
-        if voters.count() != self.machines.len() {
+        if voters.count() != self.machines.len() || status["joint"] == true {
             return Some("a machine does not vote".to_owned());
         }
         let storage = self.json("storage show mirrored");
