@@ -155,7 +155,10 @@ fn group_on_a_local_storage_comes_back_on_one_node() {
         names.iter().for_each(|name| drop(lab.line(&format!("container delete {name} --wait"))));
         names.iter().for_each(|name| drop(lab.line(&format!("backup restore {name} --no-wait"))));
         until_so("all are restored", || {
-            said(lab, "container list").matches("stopped").count() >= 3 && !said(lab, "container list").contains("busy")
+            let failures = said(lab, "events --kind job-failed");
+            assert!(!failures.contains("failed"), "{failures}");
+            let list = said(lab, "container list");
+            list.matches("stopped").count() >= 3 && !list.contains("busy")
         });
         lab.line("group start shop");
         until_so("all run", || lab.containers(&names).iter().all(|it| it.running));
