@@ -120,8 +120,7 @@ fn walk(format: Format) {
         };
         is_good(&fixture, &reader, row, &ended);
     }
-    // `node bridge` needs no cluster.
-    for row in ROWS.iter().filter(|row| !matches!(row.says, Says::Own(_)) && !row.line.starts_with("node bridge")) {
+    for row in rows_that_ask() {
         let ended = fixture.run_in_vain(row.line);
         is_refused(format, row.line, &ended, 3, "unavailable");
     }
@@ -130,13 +129,18 @@ fn walk(format: Format) {
     }
 }
 
+/// Returns the commands that need a cluster.
+fn rows_that_ask() -> impl Iterator<Item = &'static Row> {
+    ROWS.iter().filter(|row| !matches!(row.says, Says::Own(_)) && !row.line.starts_with("node bridge"))
+}
+
 /// A command that takes longer than a second says so on a terminal. All are run at once, because each waits.
 fn waits_in_sight(fixture: &mut Fixture) {
     if Command::new("script").arg("--version").output().is_err() {
         return not_run("progress on a terminal", "there is no script (util-linux)");
     }
-    let rows = ROWS.iter().filter(|row| !matches!(row.says, Says::Own(_)));
-    let waiting: Vec<_> = rows.map(|row| (row.line, on_a_terminal(&fixture.in_vain(row.line, "4s")))).collect();
+    let waiting: Vec<_> =
+        rows_that_ask().map(|row| (row.line, on_a_terminal(&fixture.in_vain(row.line, "4s")))).collect();
     for (line, child) in waiting {
         let shown = child.wait_with_output().expect("it ends").stdout;
         let shown = String::from_utf8_lossy(&shown);
