@@ -9,7 +9,7 @@ use cluster::placement::{self, NodeLoad};
 use cluster::planner::{Observed, Question, drain_blockers, foresee};
 use cluster::services::{BackendStatus, backend_status};
 use cluster::{
-    Command, Container, ContainerId, Event, Intent, IntentOrder, MemberId, Name, Node, NodeId, State, Trigger,
+    Command, Container, ContainerId, Event, Intent, IntentOrder, MemberId, Name, Node, NodeId, Proof, State, Trigger,
 };
 
 use super::actions::{Action, Ask, Care};
@@ -38,6 +38,8 @@ pub struct Episode {
     has_fault: bool,
     /// Machines are switched off in order.
     is_orderly: bool,
+    /// Nodes that were already stopping their containers by themselves when the shutdown began.
+    left_early: Option<BTreeSet<NodeId>>,
     /// The node for each container by the plan of a drain, if that was the first deed.
     planned: Option<BTreeMap<Name, Option<NodeId>>>,
 }
@@ -88,9 +90,14 @@ impl World {
         let after = self.episode.as_ref().and_then(|_| self.process(member)?.replica.state().cloned());
         let (Some(episode), Some(after)) = (&mut self.episode, &after) else { return };
         episode.last_entry = self.now;
-        let is_cut_short = |it: &&Event| matches!(it, Event::ContainerDisplaced { .. }) && after.shutdown().is_some();
-        if let Some(event) = events.iter().filter(|_| episode.is_orderly).find(is_cut_short) {
-            self.checks.violate(self.now, "OrderlyEnd", format!("the shutdown has not stopped it: {event}"));
+        if episode.is_orderly && after.shutdown().is_some() {
+            let left_early = episode.left_early.get_or_insert_with(|| {
+                let phases = self.nodes.values().filter_map(|node| Some((node.id, node.agent.as_ref()?.agent.phase())));
+                phases.filter(|(_, phase)| ["leaving", "ending", "left"].contains(phase)).map(|(id, _)| id).collect()
+            });
+            if let Some(event) = cut_short(events, left_early) {
+                self.checks.violate(self.now, "OrderlyEnd", format!("the shutdown has not stopped it: {event}"));
+            }
         }
         let ready = |state: &State, name: &Name| {
             let is_ready = |it: &&Arc<Container>| {
@@ -140,6 +147,7 @@ impl World {
             away,
             has_fault: false,
             is_orderly: false,
+            left_early: None,
             planned: None,
         });
     }
@@ -216,4 +224,15 @@ fn unplanned(episode: &Episode, state: &State) -> Verdict {
         (runs_on(it) != expected)
             .then(|| ("PlanKept", format!("{name} is on {:?}, its plan said {expected:?}", runs_on(it))))
     })
+}
+
+/// Returns the event of a container that a shutdown should have stopped. A node that stops its containers by itself
+/// gives each its grace, but reports only its own end, which the log shows as their displacement.
+fn cut_short<'e>(events: &'e [Event], left_early: &BTreeSet<NodeId>) -> Option<&'e Event> {
+    let has_left = |from: &NodeId| {
+        let is_its_end =
+            |event: &Event| matches!(event, Event::NodeFenced { node, proof: Proof::Left, .. } if node == from);
+        left_early.contains(from) && events.iter().any(is_its_end)
+    };
+    events.iter().find(|event| matches!(event, Event::ContainerDisplaced { from, .. } if !has_left(from)))
 }
