@@ -1,19 +1,21 @@
-//! Completes the manifests of the first released `quoratectl`. It sends the whole definition of a container without
-//! the fields that came later, and their absence would remove the container's group, services and disks. This module
-//! fills them in from the cluster before the call goes on.
+//! Keeps `get | apply` of the first two released `quoratectl` harmless. They send whole definitions without the fields
+//! that came later, whose absence would remove a container's group or folders. This module fills those in from the
+//! cluster before the call goes on, and leaves out of lists the values that these clients cannot read back.
 //!
-//! That client does not name its version. It is recognized by what it lacks: encryption, a user agent of its own, and
-//! every later field in the container.
+//! They do not name their version, and are recognized by the user agent of their library. The first has no encryption.
+//! The functions below name what each release had, so a new field of these messages is kept without a change here.
 
 use std::convert::Infallible;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use http::{Extensions, Request, Response, header};
+use http::request::Parts;
+use http::{Request, Response, header};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use prost::Message;
 use proto::v1::container_service_client::ContainerServiceClient;
 use proto::v1::network_service_client::NetworkServiceClient;
+use proto::v1::storage_service_client::StorageServiceClient;
 use proto::{Problem, methods, v1};
 use tls::{Caller, Way};
 use tonic::body::Body;
@@ -26,25 +28,55 @@ use crate::rpc::gateway::MESSAGE_BYTES;
 
 const APPLY: &str = methods::container::APPLY;
 const PLAN: &str = methods::manifest::PLAN;
+const LIST: &str = methods::container::LIST;
+/// The user agent of both releases.
+const RELEASED_AGENT: &str = "tonic/0.14.9";
 /// Bytes before a gRPC message: a flag for compression, and the length.
 const PREFIX: usize = 5;
 /// Maximum number of containers that are looked up at the same time.
 const LOOKUPS: usize = 32;
 
-/// Whether `request` carries a manifest, and may come from that client.
+/// Whether `request` carries a manifest or asks for its content, and may come from such a client.
 pub(super) fn may_have_sent(request: &Request<Body>) -> bool {
-    [APPLY, PLAN].contains(&request.uri().path())
-        && request.headers().get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"tonic/"))
-        && request.extensions().get::<Caller>().is_some_and(|caller| caller.way == Way::Plain)
+    let (path, Some(agent)) = (request.uri().path(), request.headers().get(header::USER_AGENT)) else { return false };
+    let may_be_first = || path != LIST && agent.as_bytes().starts_with(b"tonic/") && is_plain(request.extensions());
+    [APPLY, PLAN, LIST].contains(&path)
+        && (agent == RELEASED_AGENT || may_be_first())
         && !request.headers().contains_key(HOP)
 }
 
-/// Completes `request` and has `api` answer it.
+fn is_plain(extensions: &http::Extensions) -> bool {
+    extensions.get::<Caller>().is_some_and(|caller| caller.way == Way::Plain)
+}
+
+/// Has `api` answer `request`, as such a client needs it.
 pub(super) async fn serve(api: Grpc, request: Request<Body>) -> Result<Response<Body>, Infallible> {
+    if request.uri().path() == LIST {
+        return Ok(readable(api.oneshot(request).await?).await.unwrap_or_else(Status::into_http));
+    }
     match completed(&api, request).await {
         Ok(request) => api.oneshot(request).await,
         Err(status) => Ok(status.into_http()),
     }
+}
+
+/// Leaves out the policy `pause`, which would be printed as a number. A container keeps a policy that is left out.
+async fn readable(answer: Response<Body>) -> Result<Response<Body>, Status> {
+    if answer.headers().contains_key(Status::GRPC_STATUS) {
+        return Ok(answer);
+    }
+    let (head, body) = answer.into_parts();
+    let body = body.collect().await?;
+    let (trailers, mut frame) = (body.trailers().cloned(), body.to_bytes());
+    if let Some(Ok(mut list)) = frame.get(PREFIX..).map(v1::ListContainersReply::decode) {
+        for spec in list.containers.iter_mut().filter_map(|container| container.spec.as_mut()) {
+            if !matches!(spec.on_quorum_loss(), v1::OnQuorumLoss::Stop | v1::OnQuorumLoss::Keep) {
+                spec.set_on_quorum_loss(v1::OnQuorumLoss::Unspecified);
+            }
+        }
+        frame = framed(&list);
+    }
+    Ok(Response::from_parts(head, Body::new(Full::new(frame).with_trailers(std::future::ready(trailers.map(Ok))))))
 }
 
 async fn completed(api: &Grpc, request: Request<Body>) -> Result<Request<Body>, Status> {
@@ -62,21 +94,25 @@ async fn completed(api: &Grpc, request: Request<Body>) -> Result<Request<Body>, 
     // A message that cannot be decoded goes on as it is, and the API says what is wrong with it.
     if head.uri.path() == APPLY {
         if let Ok(mut asked) = v1::ApplyContainerRequest::decode(message)
-            && let Some(spec) = asked.spec.take().filter(lacks_later_fields)
+            && let Some(spec) = asked.spec.take()
         {
-            asked.spec = Some(container(api.clone(), head.extensions.clone(), spec).await?);
+            asked.spec = Some(container(api.clone(), &head, spec).await?);
             frame = framed(&asked);
         }
     } else if let Ok(mut asked) = v1::PlanManifestRequest::decode(message)
         && let Some(manifest) = asked.manifest.as_mut().filter(|_| !asked.delete)
     {
-        let lookups = stream::iter(std::mem::take(&mut manifest.containers))
-            .map(|spec| container(api.clone(), head.extensions.clone(), spec));
+        let lookups =
+            stream::iter(std::mem::take(&mut manifest.containers)).map(|spec| container(api.clone(), &head, spec));
         manifest.containers = lookups.buffered(LOOKUPS).try_collect().await?;
-        for network in manifest.networks.iter_mut().filter(|network| !network.strict) {
-            let get = v1::GetNetworkRequest { network: network.name.clone(), ..Default::default() };
-            let stored = found(NetworkServiceClient::new(api.clone()).get(call(head.extensions.clone(), get)).await)?;
-            network.strict = stored.and_then(|reply| reply.network).is_some_and(|stored| stored.strict);
+        for network in &mut manifest.networks {
+            complete_network(api.clone(), &head, network).await?;
+        }
+        // The kind of a mirror or of Ceph is unknown to them, so they send none.
+        for storage in manifest.storages.iter_mut().filter(|storage| storage.kind.is_none()) {
+            let get = v1::GetStorageRequest { storage: storage.name.clone(), ..Default::default() };
+            let stored = found(StorageServiceClient::new(api.clone()).get(call(&head, get)).await)?;
+            storage.kind = stored.and_then(|reply| reply.storage?.kind);
         }
         frame = framed(&asked);
     }
@@ -84,22 +120,82 @@ async fn completed(api: &Grpc, request: Request<Body>) -> Result<Request<Body>, 
     Ok(Request::from_parts(head, Body::new(Full::new(frame))))
 }
 
-/// Returns `spec` with the later fields of the existing container, unless it sets one of them itself.
-async fn container(api: Grpc, caller: Extensions, spec: v1::ContainerSpec) -> Result<v1::ContainerSpec, Status> {
-    if !lacks_later_fields(&spec) {
-        return Ok(spec);
+async fn complete_network(api: Grpc, head: &Parts, network: &mut v1::Network) -> Result<(), Status> {
+    let of_second = |sent: v1::Network, stored: v1::Network| {
+        let v1::Network { name, subnet, bridge, gateway, pool, role, mtu, name_servers, search_domain, strict, .. } =
+            sent;
+        let strict = strict || stored.strict && is_plain(&head.extensions);
+        v1::Network { name, subnet, bridge, gateway, pool, role, mtu, name_servers, search_domain, strict, ..stored }
+    };
+    if of_second(network.clone(), v1::Network::default()) == *network {
+        let get = v1::GetNetworkRequest { network: network.name.clone(), ..Default::default() };
+        let stored = found(NetworkServiceClient::new(api).get(call(head, get)).await)?;
+        *network = of_second(network.clone(), stored.and_then(|reply| reply.network).unwrap_or_default());
     }
-    let get = v1::GetContainerRequest { container: spec.name.clone(), consistent: true, ..Default::default() };
-    let stored = found(ContainerServiceClient::new(api).get(call(caller, get)).await)?;
-    Ok(with_later_fields(spec, stored.and_then(|reply| reply.container?.spec).unwrap_or_default()))
+    Ok(())
 }
 
-fn lacks_later_fields(spec: &v1::ContainerSpec) -> bool {
-    with_later_fields(spec.clone(), v1::ContainerSpec::default()) == *spec
+/// Returns `spec` with the fields of the existing container that came after the oldest release that can have sent it.
+async fn container(api: Grpc, head: &Parts, spec: v1::ContainerSpec) -> Result<v1::ContainerSpec, Status> {
+    let releases = [
+        (is_plain(&head.extensions), of_first as fn(_, _) -> _),
+        (head.headers[header::USER_AGENT] == RELEASED_AGENT, of_second),
+    ];
+    let fitting =
+        releases.into_iter().find(|(may_be, complete)| *may_be && complete(spec.clone(), Default::default()) == spec);
+    let Some((_, complete)) = fitting else { return Ok(spec) };
+    let get = v1::GetContainerRequest { container: spec.name.clone(), consistent: true, ..Default::default() };
+    let stored = found(ContainerServiceClient::new(api).get(call(head, get)).await)?;
+    Ok(complete(spec, stored.and_then(|reply| reply.container?.spec).unwrap_or_default()))
+}
+
+/// Returns the fields of `spec` that the second release had, and all others of `stored`.
+fn of_second(spec: v1::ContainerSpec, stored: v1::ContainerSpec) -> v1::ContainerSpec {
+    let v1::ContainerSpec {
+        privileges,
+        fuse,
+        ssh_keys,
+        moves,
+        pause_max_ms,
+        group,
+        after,
+        is_optional,
+        services,
+        disks,
+        ..
+    } = spec.clone();
+    v1::ContainerSpec {
+        privileges,
+        fuse,
+        ssh_keys,
+        moves,
+        pause_max_ms,
+        group,
+        after,
+        is_optional,
+        services,
+        disks,
+        ..of_first(spec, stored)
+    }
 }
 
 /// Returns the fields of `spec` that the first release had, and all others of `stored`.
-fn with_later_fields(spec: v1::ContainerSpec, stored: v1::ContainerSpec) -> v1::ContainerSpec {
+fn of_first(mut spec: v1::ContainerSpec, mut stored: v1::ContainerSpec) -> v1::ContainerSpec {
+    // They print `ping` and `boot`, which have no fields, as a probe without a kind.
+    let known = stored.health.iter().flat_map(|health| &health.probes);
+    for (probe, known) in spec.health.iter_mut().flat_map(|health| &mut health.probes).zip(known) {
+        if let (None, Some(v1::probe::What::Ping(_) | v1::probe::What::Boot(_))) = (&probe.what, &known.what) {
+            probe.what.clone_from(&known.what);
+        }
+    }
+    let attachment = |v1::NetworkAttachment { network, address, .. }| {
+        let place = stored.networks.iter().position(|known| known.network == network);
+        v1::NetworkAttachment {
+            network,
+            address,
+            ..place.map(|place| stored.networks.remove(place)).unwrap_or_default()
+        }
+    };
     v1::ContainerSpec {
         name: spec.name,
         template: spec.template,
@@ -116,7 +212,7 @@ fn with_later_fields(spec: v1::ContainerSpec, stored: v1::ContainerSpec) -> v1::
         storage: spec.storage,
         stop_grace_ms: spec.stop_grace_ms,
         application_templates: spec.application_templates,
-        networks: spec.networks,
+        networks: spec.networks.into_iter().map(attachment).collect(),
         failover: spec.failover,
         health: spec.health,
         ports: spec.ports,
@@ -130,8 +226,13 @@ fn with_later_fields(spec: v1::ContainerSpec, stored: v1::ContainerSpec) -> v1::
 }
 
 /// Makes a call in the name of the same client, which passes the same checks and limits.
-fn call<T>(caller: Extensions, message: T) -> tonic::Request<T> {
-    tonic::Request::from_parts(Default::default(), caller, message)
+fn call<T>(head: &Parts, message: T) -> tonic::Request<T> {
+    let token = head.headers.get(header::AUTHORIZATION).map(|token| (header::AUTHORIZATION, token.clone()));
+    tonic::Request::from_parts(
+        tonic::metadata::MetadataMap::from_headers(token.into_iter().collect()),
+        head.extensions.clone(),
+        message,
+    )
 }
 
 /// Returns `None` for an object that does not exist, or whose name is not valid.
