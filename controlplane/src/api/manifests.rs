@@ -27,6 +27,10 @@ use crate::rpc::limits::client_of;
 const OBJECTS_MAX: usize = 1_000;
 /// Maximum size of a text that is read.
 const TEXT_MAX: usize = 256 << 10;
+/// Maximum size of what its aliases stand for. A larger manifest would not fit into the call that plans it.
+const COPIES_MAX: usize = 8 << 20;
+/// Texts are read one at a time, because reading needs several copies.
+static READING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 #[derive(Clone)]
 pub struct Manifests(pub Gateway);
@@ -35,10 +39,14 @@ pub struct Manifests(pub Gateway);
 impl ManifestService for Manifests {
     async fn read(&self, call: Request<v1::ReadManifestRequest>) -> Result<Response<v1::ReadManifestReply>, Status> {
         let text = call.into_inner().text;
-        // Aliases may stand for far more than the text.
-        let manifest = tokio::task::spawn_blocking(move || read(&text))
-            .await
-            .map_err(|_| Status::internal("reading has failed"))?;
+        // The turn lasts as long as the reading, also if the caller gives up.
+        let turn = READING.lock().await;
+        let manifest = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            read(&text)
+        })
+        .await
+        .map_err(|_| Status::internal("reading has failed"))?;
         Ok(Response::new(v1::ReadManifestReply { manifest: Some(manifest.map_err(status)?) }))
     }
 
@@ -97,7 +105,7 @@ fn read(text: &str) -> Result<v1::Manifest, Problem> {
     if text.len() > TEXT_MAX {
         return Err(wrong("is longer than 256 KiB; use `quoratectl apply`".to_owned()));
     }
-    let documents = yaml::documents(text.trim_start_matches('\u{feff}'));
+    let documents = yaml::documents_within(text.trim_start_matches('\u{feff}'), COPIES_MAX);
     let documents =
         documents.map_err(|error| wrong(format!("line {}: this is not valid YAML: {}", error.line, error.problem)))?;
     let [document] = &documents[..] else { return Err(wrong(format!("has {} documents; give one", documents.len()))) };
@@ -490,4 +498,15 @@ fn changed(before: &v1::ContainerSpec, after: &v1::Container) -> Vec<v1::FieldCh
     let waits = |it: &Difference| again.iter().any(|waiting| waiting.field == it.field);
     let now = differs.into_iter().map(|it| change(waits(&it), it));
     now.chain(earlier.into_iter().map(|it| change(true, it))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn text_whose_aliases_stand_for_much_is_refused() {
+        let first = format!("containers:\n- {{name: a, annotations: &a {{note: {}}}}}\n", "x".repeat(60_000));
+        let text = |copies| first.clone() + &"- {name: b, annotations: *a}\n".repeat(copies);
+        assert!(super::read(&text(10)).is_ok());
+        assert!(super::read(&text(999)).is_err_and(|problem| problem.message.contains("more than 8 MiB")));
+    }
 }

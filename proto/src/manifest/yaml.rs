@@ -93,12 +93,18 @@ struct Reader {
     anchors: HashMap<usize, (Node, usize)>,
     /// Memory that further copies may take, in bytes.
     budget: usize,
+    copies_max: usize,
     documents: Vec<Node>,
 }
 
 /// Returns the documents of `text`, without those that are empty.
 pub fn documents(text: &str) -> Result<Vec<Node>, Unreadable> {
-    let mut reader = Reader { budget: COPIES_MAX + COPIES_PER_BYTE * text.len(), ..Reader::default() };
+    documents_within(text, COPIES_MAX)
+}
+
+/// As [`documents`], with `copies_max` bytes for what aliases stand for.
+pub fn documents_within(text: &str, copies_max: usize) -> Result<Vec<Node>, Unreadable> {
+    let mut reader = Reader { copies_max, budget: copies_max + COPIES_PER_BYTE * text.len(), ..Reader::default() };
     for event in Parser::new_from_str(&without_surrogates(text)) {
         let (event, span) = event.map_err(|error| {
             let line = error.marker().line();
@@ -188,7 +194,7 @@ impl Reader {
     /// Takes the memory for a copy from the budget, before the copy is made.
     fn spend(&mut self, bytes: usize) -> Result<(), String> {
         let too_much =
-            || format!("its aliases stand for more than {} MiB; split it into several files", COPIES_MAX >> 20);
+            || format!("its aliases stand for more than {} MiB; split it into several files", self.copies_max >> 20);
         self.budget = self.budget.checked_sub(bytes).ok_or_else(too_much)?;
         Ok(())
     }
