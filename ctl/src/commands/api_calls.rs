@@ -145,7 +145,7 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("container set-health c --probe tcp:80", &["ContainerService.SetHealth"]),
     ("container set c --cpu 2", &["ContainerService.SetResources"]),
     ("container set c --fuse", &["ContainerService.Get", "ContainerService.Apply"]),
-    ("container rename c d", &["ContainerService.Rename"]),
+    ("container rename c d", &["ContainerService.Get", "ContainerService.Rename"]),
     ("container wait c", &["ContainerService.Wait"]),
     ("container cp EMPTY c:/", &[EXEC]),
     ("container create c --template debian/13", &["NetworkService.List", "TemplateService.Fetch"]),

@@ -92,6 +92,8 @@ pub(super) fn order(
 pub(super) fn expectation(state: &State, run: &Run) -> Option<(NodeId, wire::ExpectFiles)> {
     let Work::Move(order) = &run.work else { return None };
     let (moved, epoch) = (order.applied_to(state.container(order.container)?), run.attempt?.epoch.0);
+    // The spec of its running epoch names the storage that it leaves.
+    let moved = Container { begun_as: None, ..moved };
     let loan = volumes::loan(state, Owner::Container(&moved)).map(|loan| Loan { after: Some(epoch), ..loan });
     let (container, loan) = (Some(wanted(state, &moved)?), loan.as_ref().map(Into::into));
     let (run, is_final) = (run.number, order.is_final);

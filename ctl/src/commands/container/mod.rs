@@ -320,12 +320,7 @@ pub async fn run(session: &Session, command: Container) -> Result<()> {
         Container::Failover { target, drill: true, .. } => drill::drill(session, &target.container).await,
         Container::Failover { target, to, drill: false } => fail_over(session, target, to).await,
         Container::Set(asked) => set::run(session, *asked).await,
-        Container::Rename { container, name } => {
-            let (doing, done) = (format!("rename {container}"), format!("{container} is now called {name}"));
-            session
-                .change(v1::RenameContainerRequest { request_id: String::new(), container, name }, &doing, &done)
-                .await
-        }
+        Container::Rename { container, name } => moves::rename(session, container, name).await,
         Container::Wait(asked) => wait::run(session, asked).await,
         Container::Cp(asked) => copy::run(session, asked).await,
         Container::SetHealth { container, probes, no_probes } => {

@@ -87,7 +87,7 @@ pub(super) fn outlook(container: &v1::Container) -> String {
     allowed.into_iter().chain(pause_max).chain(now).collect::<Vec<_>>().join("; ")
 }
 
-/// Moves a container to another storage, and waits until its files are there.
+/// Moves a container to another storage, and waits until its files are there and it runs again.
 pub async fn to_storage(
     session: &Session,
     target: Target,
@@ -96,12 +96,40 @@ pub async fn to_storage(
     disk_bytes: u64,
 ) -> Result<()> {
     let doing = format!("move {} to storage {storage}", target.container);
-    let request =
-        v1::MoveToStorageRequest { request_id: String::new(), container: target.container, storage, node, disk_bytes };
+    let request = v1::MoveToStorageRequest {
+        request_id: String::new(),
+        container: target.container.clone(),
+        storage,
+        node,
+        disk_bytes,
+    };
     crate::commands::backup::runs::order(session, request, &doing, target.wait).await.map_err(|error| match error {
         _ if error.to_string().contains("No space left") => {
             error.context("its files do not fit there; give it more with --disk, or make room on that storage")
         }
         error => error,
-    })
+    })?;
+    if !target.wait.or(true) {
+        return Ok(());
+    }
+    let moved = super::get(session, &target.container).await?;
+    if moved.desired() == v1::DesiredState::Running && moved.state() != v1::ContainerState::Held {
+        super::running(session, &target.container, &format!("@{}", moved.id), (moved.since_revision, moved.epoch))
+            .await?;
+    }
+    Ok(())
+}
+
+/// Renames a container, and says what that means for its next move.
+pub async fn rename(session: &Session, container: String, name: String) -> Result<()> {
+    let request =
+        v1::RenameContainerRequest { request_id: String::new(), container: container.clone(), name: name.clone() };
+    let change = session.order(request, &format!("rename {container}")).await?;
+    super::ordered(session, &change, &format!("{container} is now called {name}"))?;
+    if super::get(session, &name).await.is_ok_and(|renamed| renamed.runs_as.is_some()) {
+        eprintln!(
+            "{name} keeps its old host name until its next start, so it cannot move live: a drain or an update restarts it. `quoratectl container restart {name}` does that now."
+        );
+    }
+    Ok(())
 }

@@ -33,8 +33,8 @@ fn container_arrives_as_it_was_on_every_kind_of_storage() {
         script(lab, "web", FURNISH);
         let saved = script(lab, "web", DESCRIBE);
         for (storage, more) in [("images", ""), ("local", "--to node-2"), ("shared", "")] {
+            lab.line(&format!("container set web -e AWAITS_START={storage}"));
             lab.line(&format!("container move web --storage {storage} {more}"));
-            lab.line("container start web --wait");
             assert_eq!((storage_of(lab, "web"), script(lab, "web", DESCRIBE)), (json!(storage), saved.clone()));
             refused(lab, &format!("container move web --storage {storage}"), "web");
             assert_eq!(left_on(lab, &lab.dir.join(if storage == "images" { "local" } else { "images" })), [""; 0]);
