@@ -209,7 +209,12 @@ impl From<Problem> for Status {
 impl From<&Status> for Problem {
     /// Reads a status. A status of another program gets its code as reason.
     fn from(status: &Status) -> Problem {
-        let mut problem = Problem::new(status.code(), default_reason(status.code()), status.message());
+        let message = match (status.message(), status.code()) {
+            ("", Code::Unimplemented) => "the member runs an older version that lacks this call; upgrade it",
+            ("", code) => code.description(),
+            (message, _) => message,
+        };
+        let mut problem = Problem::new(status.code(), default_reason(status.code()), message);
         let details = rpc::Status::decode(status.details()).map(|whole| whole.details).unwrap_or_default();
         for detail in details {
             match detail.type_url.as_str() {
