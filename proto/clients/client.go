@@ -83,8 +83,8 @@ func main() {
 				watch.FromRevision = reply.Revision + 1
 			}
 			for _, event := range reply.GetEvents() {
-				// Once it is deleted, its earlier events have its id.
-				if event.Container != spec.Name && event.Container != wait.Container {
+				// Its name may change, and pass to another container.
+				if event.ContainerId != created.Container {
 					continue
 				}
 				fmt.Println(event.Revision, event.Kind)

@@ -55,8 +55,8 @@ def main(name, *command):
         try:
             for reply in events_pb2_grpc.EventServiceStub(member).Watch(watch, timeout=60):
                 watch.from_revision = reply.revision + 1
-                # Once it is deleted, its earlier events have its id.
-                for event in (it for it in reply.events if it.container in (name, wait.container)):
+                # Its name may change, and pass to another container.
+                for event in (it for it in reply.events if it.container_id == created.container):
                     print(event.revision, event.kind, flush=True)
                     if event.kind == "container-deleted":
                         return True

@@ -191,8 +191,10 @@ pub struct Watch {
     pub volumes: Vec<WatchedVolume>,
     /// Time after which the guard kills paused containers; 0 for the default.
     pub kill_paused_after: Span,
-    /// Containers that start now are reported as ready when their probes have passed. An update waits for that.
+    /// Containers are reported as ready when their probes have passed. Members of groups always are.
     pub reports_ready: bool,
+    /// When this changes, the node checks its storages, networks and folders anew, and names it in its report.
+    pub recheck: Revision,
     /// By name, ascending.
     pub folders: Arc<[Folder]>,
 }
@@ -245,7 +247,9 @@ impl Watch {
             kill_paused_after: Some(state.settings().kill_paused_after)
                 .filter(|limit| *limit != crate::Settings::default().kill_paused_after)
                 .unwrap_or_default(),
-            reports_ready: state.updates().current.as_ref().is_some_and(|update| update.status.is_open()),
+            recheck: Revision(0),
+            reports_ready: state.has_level(crate::level::READINESS)
+                || state.updates().current.as_ref().is_some_and(|update| update.status.is_open()),
             folders: Arc::clone(&state.site().folders),
         }
     }
@@ -486,7 +490,8 @@ impl WantedSpec {
             let policy = &container.spec.health;
             let runs_init = wanted.command().is_none() && !wanted.template.path.is_empty();
             let probing = if runs_init { policy.with_boot().in_force(settings) } else { policy.in_force(settings) };
-            wanted.health = probing.map(Arc::new);
+            let recheck = container.assignment().filter(|_| claim == Claim::Owner).map_or(Revision(0), |it| it.recheck);
+            wanted.health = probing.map(|probing| Arc::new(Probing { recheck, ..probing }));
         }
         Some(wanted)
     }

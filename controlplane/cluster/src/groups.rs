@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use planted::planted;
 
-use crate::agent::WantedSpec;
 use crate::level::RULES;
-use crate::model::container::{Container, Desired, Observed, Order, Placement, Unplaced};
+use crate::model::container::{Container, Desired, Order, Placement, Unplaced};
 use crate::model::decision::{Decision, Trigger};
 use crate::model::group::Group;
 use crate::model::ids::{ContainerId, Name, NodeId};
@@ -16,7 +15,8 @@ use crate::model::start_condition::After;
 use crate::model::time::WallTime;
 use crate::names::Names;
 use crate::placement::{NodeLoad, Piece};
-use crate::state::{Claim, State};
+use crate::readiness::is_ready;
+use crate::state::State;
 
 impl State {
     /// By name, ascending.
@@ -170,15 +170,4 @@ fn should_run(member: &Container, now: WallTime) -> bool {
         Placement::Unplaced { reason: Unplaced::Held { .. }, .. } => member.wants_place() && member.is_due(now),
         Placement::Unplaced { .. } => member.wants_place(),
     }
-}
-
-/// Whether `member` runs, and every probe that it has has passed in this epoch and does not fail now.
-pub fn is_ready(state: &State, member: &Container) -> bool {
-    let runs = member.assignment().is_some_and(|held| matches!(held.order, Order::Run | Order::Prepare { .. }));
-    let has_no_probes = || WantedSpec::of(state, member, Claim::Owner).is_some_and(|spec| spec.health.is_none());
-    state.status(member.id).filter(|status| runs && status.epoch == member.epoch).is_some_and(|status| {
-        status.observed == Observed::Running
-            && status.unready.is_none()
-            && (status.ready_since != WallTime(0) || has_no_probes())
-    })
 }

@@ -391,7 +391,8 @@ fn sound_change(before: &State, after: &State, old: &Container, new: &Container,
     found.unless(old.epoch <= new.epoch, "EpochMonotone", || format!("{id} went from {} to {}", old.epoch, new.epoch));
     found.unless(old.created == new.created, "IdsAreNew", || format!("{id} is another container now"));
     let Some(was) = old.assignment() else {
-        let anew = new.assignment().is_none_or(|is| is.epoch > old.epoch);
+        let frozen = old.node_history().frozen.as_ref().map(|it| (it.assignment.node, it.assignment.epoch));
+        let anew = new.assignment().is_none_or(|is| is.epoch > old.epoch || frozen == Some((is.node, is.epoch)));
         found.unless(anew, "EpochMonotone", || {
             format!("{id} was free at {} and is given out under it again", old.epoch)
         });
@@ -409,7 +410,10 @@ fn sound_change(before: &State, after: &State, old: &Container, new: &Container,
             });
             // Its resources may change while it runs.
             let resources = old.spec_in_force().resources;
-            let as_before = ContainerSpec { resources, ..(**new.spec_in_force()).clone() };
+            // A change of its networks writes the addresses in use into the spec of the epoch, so those are compared.
+            let links = |it: &Container| it.links(after.cluster(), it.spec_in_force());
+            let networks = Arc::clone(&if links(old) == links(new) { old } else { new }.spec_in_force().networks);
+            let as_before = ContainerSpec { resources, networks, ..(**new.spec_in_force()).clone() };
             found.unless(as_before.runs_like(old.spec_in_force()), "SpecOfTheEpoch", || {
                 format!("{id} {} runs as something else than it was begun as", was.epoch)
             });

@@ -176,7 +176,8 @@ fn live_pause(state: &State, container: &Container, target: Option<NodeId>) -> R
     let used = finding.map_or(0, |finding| finding.memory_bytes).max(LiveReport::SMALL_BYTES);
     let bytes = used.min(container.spec.resources.memory_bytes);
     let receiver = target.and_then(|target| state.node_report(target)).map(|kept| &*kept.report);
-    let rate = if pre_copies(source, receiver) { BYTES_RESTORED_PER_SECOND } else { BYTES_PER_SECOND };
+    let is_pre_copied = pre_copies(source, receiver) && finding.is_none_or(|finding| !finding.skips_pre_copy);
+    let rate = if is_pre_copied { BYTES_RESTORED_PER_SECOND } else { BYTES_PER_SECOND };
     let pause = PAUSE_BASE + Span::millis((bytes.saturating_mul(10) / rate) * 100);
     let allowed = pause_max(state, container);
     if pause > allowed {

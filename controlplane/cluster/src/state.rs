@@ -340,6 +340,13 @@ impl State {
         self.derived.fencing.iter().filter_map(|id| self.node(*id))
     }
 
+    /// Returns this state with its clock at `now`. The clock of a quiet cluster is that of its last entry.
+    pub fn at(&self, now: WallTime) -> State {
+        let mut state = self.clone();
+        state.advance(self.revision(), now);
+        state
+    }
+
     /// Whether the planner may find something to do as time passes, without any further entry.
     pub fn has_timers(&self) -> bool {
         !self.derived.timed.is_empty()

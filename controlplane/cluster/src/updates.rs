@@ -3,15 +3,18 @@
 
 use std::sync::Arc;
 
-use crate::groups::is_ready;
+use planted::planted;
+
+use crate::level::READINESS;
 use crate::model::alarm::{Alarm, AlarmKind};
-use crate::model::container::{Container, Desired, Observed, Order};
+use crate::model::container::{Container, Desired, Observed, Order, Placement, Unplaced};
 use crate::model::ids::{BootId, Name, NodeId, Revision};
 use crate::model::node::{Intent, Node};
 use crate::model::time::{Span, WallTime};
 use crate::model::update::{NodeUpdate, Update, UpdateCommand, UpdateStatus, UpdateStep};
 use crate::names::Names as _;
-use crate::planner::{drain_blockers, next_return};
+use crate::planner::{drain_blockers, next_return, node_failures};
+use crate::readiness::{has_finished, is_ready, rechecks};
 use crate::services::{BackendStatus, backend_status};
 use crate::state::State;
 
@@ -19,6 +22,8 @@ use crate::state::State;
 const BLOCKED_FOR: Span = Span::seconds(10);
 /// Least time after a program or reboot. A program that restarts a service may end before the service does.
 const SETTLES_FOR: Span = Span::seconds(2);
+/// Time for which a container must run after a crash. One without probes counts as ready between any two crashes.
+const STEADY_FOR: Span = Span::seconds(30);
 
 /// Facts about an update that only the leader has.
 #[derive(Clone, Debug, Default)]
@@ -78,6 +83,15 @@ pub fn next(state: &State, view: &LeaderView, now: WallTime) -> Option<Next> {
     let part = state.node_update().or(first)?;
     let next = match state.node(part.node) {
         None => advance(part, UpdateStep::Done),
+        Some(node) if part.step == UpdateStep::Waiting && is_in_repair(node) && state.has_level(READINESS) => {
+            advance(part, UpdateStep::Done)
+        }
+        Some(_)
+            if !matches!(part.step, UpdateStep::Program | UpdateStep::Rebooting)
+                && let Some(fault) = damage(state, update) =>
+        {
+            fail(part, fault)
+        }
         Some(node) => match step(state, update, part, node, view, now) {
             Next::Propose(_) if part.step == UpdateStep::Waiting && leads(part) => Next::HandOverLeadership,
             next => next,
@@ -90,7 +104,7 @@ pub fn next(state: &State, view: &LeaderView, now: WallTime) -> Option<Next> {
 }
 
 fn step(state: &State, update: &Update, part: &NodeUpdate, node: &Node, view: &LeaderView, now: WallTime) -> Next {
-    let when_well = |to| unsettled(state, update, view).map_or_else(|| advance(part, to), Next::Wait);
+    let when_well = |to| unsettled(state, update, view, now).map_or_else(|| advance(part, to), Next::Wait);
     let name = &node.name;
     match part.step {
         UpdateStep::Waiting => when_well(UpdateStep::Program),
@@ -105,6 +119,7 @@ fn step(state: &State, update: &Update, part: &NodeUpdate, node: &Node, view: &L
             _ => Next::Wait(format!("{name} to come back with a new boot id")),
         },
         UpdateStep::Settling if update.since.is_within(SETTLES_FOR, now) => Next::Wait(format!("{name} to settle")),
+        UpdateStep::Settling if let Some(lack) = node_lack(state, part) => Next::Wait(lack),
         UpdateStep::Settling if part.had.is_empty() => when_well(UpdateStep::Done),
         UpdateStep::Settling => when_well(UpdateStep::Returning),
         UpdateStep::Returning | UpdateStep::Done | UpdateStep::Failed => match next_return(state, now) {
@@ -120,9 +135,13 @@ fn drain(state: &State, update: &Update, part: &NodeUpdate, node: &Node, now: Wa
     if matches!(node.intent, Intent::Schedulable | Intent::Cordoned) {
         return Some(fail(part, format!("an operator has ended the drain of {name}")));
     }
-    let blockers: Vec<_> = drain_blockers(state, node.id).into_iter().filter(|it| !it.remedy.is_empty()).collect();
+    let blockers: Vec<_> =
+        drain_blockers(&state.at(now), node.id).into_iter().filter(|it| !it.remedy.is_empty()).collect();
     match blockers.first() {
         _ if left == 0 => None,
+        Some(first) if blockers.iter().all(|it| it.awaits_sibling()) => {
+            Some(Next::Wait(format!("the drain of {name}: {}", first.text)))
+        }
         Some(_)
             if blockers.len() >= left && update.options.stop_blocked && !update.since.is_within(BLOCKED_FOR, now) =>
         {
@@ -137,24 +156,119 @@ fn drain(state: &State, update: &Update, part: &NodeUpdate, node: &Node, now: Wa
 }
 
 /// Returns what the cluster lacks to be as well as before the update, as words after "waits for".
-fn unsettled(state: &State, update: &Update, view: &LeaderView) -> Option<String> {
+fn unsettled(state: &State, update: &Update, view: &LeaderView, now: WallTime) -> Option<String> {
     let member = || view.member_behind.as_ref().map(|member| format!("member {member}"));
     let is_away = |node: &&Arc<Node>| {
         let has_reported = state.node_report(node.id).is_some_and(|kept| node.up() == Some(kept.incarnation));
-        !has_reported || view.suspect == Some(node.id)
+        !is_in_repair(node) && (!has_reported || view.suspect == Some(node.id))
     };
     let nodes = || state.updates().nodes.keys().filter_map(|node| state.node(*node));
     let node = || nodes().find(is_away).map(|node| format!("node {}", node.name));
     let mirror = || state.mirrors().find(|it| !it.is_whole()).map(|it| format!("the copies on storage {}", it.storage));
-    let was_well = |it: &&Arc<Container>| it.created < update.begun && update.unwell.binary_search(&it.id).is_err();
     let container =
-        || state.containers().filter(was_well).find_map(|it| container_fault(state, it, Some(update.begun)));
+        || watched(state, update).find_map(|it| container_fault(state, it).or_else(|| unproven(state, it, now)));
     member().or_else(node).or_else(mirror).or_else(container)
 }
 
-/// Returns what `container` lacks, as words after "waits for". If it was started `after` that revision, its probes must
-/// have passed.
-pub(crate) fn container_fault(state: &State, container: &Container, after: Option<Revision>) -> Option<String> {
+/// Whether `node` is down, and an operator has said that it stays away.
+pub(crate) fn is_in_repair(node: &Node) -> bool {
+    node.up().is_none() && matches!(node.intent, Intent::Maintenance { .. })
+}
+
+/// Returns the containers that were well before the update, and should still be.
+fn watched<'s>(state: &'s State, update: &'s Update) -> impl Iterator<Item = &'s Arc<Container>> {
+    let was_well = |it: &&Arc<Container>| it.created < update.begun && update.unwell.binary_search(&it.id).is_err();
+    state
+        .containers()
+        .filter(was_well)
+        .filter(|it| it.desired == Desired::Running && !it.spec.backup.is_drill && !has_finished(state, it))
+        .filter(|it| !awaits_retry(state, update, it.id))
+}
+
+/// Whether a container has last run on a node whose update has failed and is about to be repeated, which may repair it.
+pub(crate) fn awaits_retry(state: &State, update: &Update, id: crate::ContainerId) -> bool {
+    let part = state.status(id).and_then(|status| state.updates().nodes.get(&status.node));
+    part.is_some_and(|part| part.step == UpdateStep::Waiting && part.entered != update.begun)
+}
+
+/// Returns harm that no wait repairs. A container that has left an updated node is well only until the others are updated.
+fn damage(state: &State, update: &Update) -> Option<String> {
+    let is_updated = |node| state.updates().nodes.get(&node).is_some_and(|it| it.step != UpdateStep::Waiting);
+    watched(state, update).find_map(|container| {
+        let name = &container.spec.name;
+        let what = match &container.placement {
+            Placement::Unplaced { reason: Unplaced::Held { .. }, .. } if container.failure_history().hold.is_none() => {
+                "is held".to_owned()
+            }
+            _ => {
+                let failure = node_failures(state, container)
+                    .find(|it| is_updated(it.node) && !planted!("update-ignores-failovers"))?;
+                format!("has failed on {} after the update program", state.node_name(failure.node))
+            }
+        };
+        Some(format!("{name} {what}; see `quoratectl events --container {name}`"))
+    })
+}
+
+/// Returns the revision after which `node` must check its storages, networks and folders anew; 0 if it need not.
+pub fn recheck(state: &State, node: NodeId) -> Revision {
+    let settling = state.node_update().filter(|it| it.node == node && it.step == UpdateStep::Settling);
+    settling.filter(|_| state.has_level(READINESS)).map_or(Revision(0), |part| part.entered)
+}
+
+/// Returns what the node of `part` could use before its update, and has not shown to work since.
+fn node_lack(state: &State, part: &NodeUpdate) -> Option<String> {
+    let name = state.node_name(part.node);
+    let is_fresh = !rechecks(state, part.node)
+        || state.node_report(part.node).is_some_and(|kept| kept.report.rechecked == part.entered);
+    let mut needed = dependencies(state, part.node)
+        .filter(|(what, _)| part.usable.binary_search(what).is_ok() && !planted!("update-ignores-the-node"));
+    needed.find_map(|(what, fault)| match fault {
+        Some(fault) if !fault.is_empty() => Some(format!("{what} on {name}: {fault}")),
+        Some(_) if is_fresh => None,
+        _ => Some(format!("a new check of {what} on {name}")),
+    })
+}
+
+/// Returns each storage, network and folder, with the fault that `node` reports: empty if it works, `None` if unknown.
+pub(crate) fn dependencies(state: &State, node: NodeId) -> impl Iterator<Item = (Arc<str>, Option<&Arc<str>>)> {
+    let report = state.node_report(node).map(|kept| &kept.report);
+    let storages = state
+        .storages()
+        .map(move |it| ("storage", &it.name, report.and_then(|report| Some(&report.storages.get(&it.name)?.fault))));
+    let networks =
+        state.networks().map(move |it| ("network", &it.name, report.and_then(|report| report.networks.get(&it.name))));
+    let folders = state
+        .site()
+        .folders
+        .iter()
+        .map(move |it| ("folder", &it.name, report.and_then(|report| report.folders.get(&it.name))));
+    storages.chain(networks).chain(folders).map(|(kind, name, fault)| (format!("{kind} {name}").into(), fault))
+}
+
+/// Returns what `container`, which has no known fault, has yet to show.
+pub(crate) fn unproven(state: &State, container: &Container, now: WallTime) -> Option<String> {
+    let name = &container.spec.name;
+    if !is_ready(state, container) {
+        return Some(format!("the probes of {name}"));
+    }
+    let is_young = state.status(container.id)?.started.is_within(STEADY_FOR, now);
+    let trigger = &state.decision(container.decision?)?.trigger;
+    (is_young && matches!(trigger, crate::Trigger::Failed { .. }))
+        .then(|| format!("{name} to keep running after its restart"))
+}
+
+/// Returns a warning if the reboot of a voter's machine would end the majority.
+pub fn majority_warning(state: &State) -> Option<String> {
+    (state.membership().voters.len() < 3).then(|| {
+        "the cluster has fewer than 3 voters, so it has no majority while the machine of one reboots: services do not \
+         answer then, and containers on all nodes pause or stop unless they are set to `keep`; add a witness first"
+            .to_owned()
+    })
+}
+
+/// Returns the known fault of `container`, as words after "waits for".
+pub(crate) fn container_fault(state: &State, container: &Container) -> Option<String> {
     if container.desired != Desired::Running || container.spec.backup.is_drill {
         return None;
     }
@@ -164,12 +278,10 @@ pub(crate) fn container_fault(state: &State, container: &Container, after: Optio
     let is_placed = |held: &&crate::Assignment| {
         held.order == Order::Run && state.shared_group_of(container).is_none_or(|group| group.node == Some(held.node))
     };
-    let Some((held, status)) = container.assignment().filter(is_placed).zip(status) else {
+    let Some(status) = container.assignment().filter(is_placed).and(status) else {
         return Some(format!("{name} to run"));
     };
-    let tells = state.node_report(held.node).is_some_and(|kept| kept.report.feature_level >= crate::level::UPDATES);
-    let is_new = after.is_some_and(|after| held.since > after) && tells;
-    if status.unready.is_some() || is_new && !is_ready(state, container) {
+    if status.unready.is_some() {
         return Some(format!("the probes of {name}"));
     }
     let mut services = container.spec.services.iter().filter_map(|part| state.service(&part.service));

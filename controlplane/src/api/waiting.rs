@@ -8,6 +8,7 @@ use proto::convert::{request, view};
 use proto::{Problem, methods, v1};
 use tonic::{Code, Request};
 
+use crate::member::ActiveMember;
 use crate::rpc::error;
 use crate::rpc::forwarding::CallContext;
 use crate::rpc::gateway::{Gateway, Repeat};
@@ -16,6 +17,8 @@ const TIMEOUT_USUAL: Duration = Duration::from_secs(300);
 const TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 /// Shortest time between two looks, so that many waiting calls cost little while the log is busy.
 const PACE: Duration = Duration::from_millis(10);
+/// Interval at which the leader is asked again about a node that it does not hear.
+const CONTACT_PACE: Duration = Duration::from_millis(100);
 
 pub async fn wait(
     gateway: &Gateway,
@@ -32,15 +35,31 @@ pub async fn wait(
     };
     let (is_passed_on, until) = (context.passed_on, tokio::time::Instant::now() + timeout);
     let _place = gateway.streams().enter()?;
-    let newest =
-        gateway.ask_leader(context, methods::container::WAIT, Repeat::Reads, asked.clone(), async |active, _| {
-            Ok(v1::WaitContainerReply { container: None, revision: active.handle.read().await?.revision().0 })
-        });
-    let newest = newest.await?.into_inner();
-    if is_passed_on {
-        return Ok(newest);
-    }
-
+    let late = |now: &str| Problem::new(Code::DeadlineExceeded, "not-in-time", format!("{}: {now}", asked.container));
+    let newest = loop {
+        let newest = gateway.ask_leader(
+            context.clone(),
+            methods::container::WAIT,
+            Repeat::Reads,
+            asked.clone(),
+            async |active, asked: v1::WaitContainerRequest| {
+                let state = active.handle.read().await?;
+                Ok(v1::WaitContainerReply {
+                    container: out_of_contact(&active, &state, &asked.container),
+                    revision: state.revision().0,
+                })
+            },
+        );
+        let newest = newest.await?.into_inner();
+        match &newest.container {
+            _ if is_passed_on => return Ok(newest),
+            Some(container) if wanted == v1::DesiredState::Running && tokio::time::Instant::now() >= until => {
+                return Err(late(&described(container)));
+            }
+            Some(_) if wanted == v1::DesiredState::Running => tokio::time::sleep(CONTACT_PACE).await,
+            _ => break newest,
+        }
+    };
     let mut views = gateway.active()?.handle.views();
     let (mut id, mut now) = (None, "this member is behind the leader".to_owned());
     loop {
@@ -63,11 +82,20 @@ pub async fn wait(
         match tokio::time::timeout_at(until, views.changed()).await {
             Ok(Ok(())) if tokio::time::Instant::now() < until => {}
             Ok(Err(_)) => return Err(Problem::new(Code::Unavailable, "ending", "this member is being stopped")),
-            _ => {
-                return Err(Problem::new(Code::DeadlineExceeded, "not-in-time", format!("{}: {now}", asked.container)));
-            }
+            _ => return Err(late(&now)),
         }
     }
+}
+
+/// Returns the container if the state calls it ready, but the leader does not hear its node. After a cold start, or just
+/// after a crash, that state describes the past.
+fn out_of_contact(active: &ActiveMember, state: &State, reference: &str) -> Option<v1::Container> {
+    let container =
+        request::container(state, "container", reference).ok().filter(|it| cluster::readiness::is_ready(state, it))?;
+    let node = container.assignment()?.node;
+    let is_silent =
+        !active.sessions.has(node) || active.handle.status().nodes.get(&node).is_some_and(|seen| seen.suspect);
+    is_silent.then(|| view::container(state, container, |_| true))
 }
 
 /// Keeps to the container that was found first, because another may get its name.
@@ -84,7 +112,7 @@ fn is_reached(container: &v1::Container, wanted: v1::DesiredState) -> Result<boo
     let cannot_start = container.upkeep.as_ref().map_or("", |upkeep| &upkeep.cannot_start);
     let obstacle = match (wanted, container.state()) {
         _ if container.desired() != wanted => format!("is wanted {}", word(container.desired().as_str_name())),
-        (v1::DesiredState::Running, v1::ContainerState::Running) => return Ok(container.unready.is_empty()),
+        (v1::DesiredState::Running, v1::ContainerState::Running) => return Ok(container.is_ready),
         (v1::DesiredState::Running, v1::ContainerState::Held) => format!("is held: {}", container.text),
         (v1::DesiredState::Running, _) if !cannot_start.is_empty() => format!("cannot start: {cannot_start}"),
         (wanted, state) => return Ok(wanted == v1::DesiredState::Stopped && state == v1::ContainerState::Stopped),
@@ -94,8 +122,13 @@ fn is_reached(container: &v1::Container, wanted: v1::DesiredState) -> Result<boo
 
 fn described(container: &v1::Container) -> String {
     let state = word(container.state().as_str_name());
-    let remarks = [&container.text, &container.unready].into_iter().filter(|it| !it.is_empty());
-    remarks.fold(format!("it is still {state}"), |text, remark| format!("{text}: {remark}"))
+    match container.text.as_str() {
+        "" if container.state() == v1::ContainerState::Running && !container.is_ready => {
+            "it runs, and its probes have not passed yet".to_owned()
+        }
+        "" => format!("it is still {state}"),
+        text => format!("it is still {state}: {text}"),
+    }
 }
 
 fn word(name: &str) -> String {

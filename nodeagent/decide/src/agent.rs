@@ -131,7 +131,12 @@ impl Agent {
     fn absorb(&mut self, now: Moment, input: Input) {
         self.stirred |= !matches!(
             input,
-            Input::Tick | Input::Reply(_) | Input::Finds(_) | Input::Probed { .. } | Input::Balanced { .. }
+            Input::Tick
+                | Input::Reply(_)
+                | Input::Finds(_)
+                | Input::Probed { .. }
+                | Input::StillBooting { .. }
+                | Input::Balanced { .. }
         );
         match input {
             Input::Tick => {}
@@ -148,6 +153,7 @@ impl Agent {
             Input::Guard(says) => self.hear_guard(now, says),
             Input::Found { ask, workloads } => self.found(now, ask, &workloads),
             Input::Happened { container, epoch, what } => self.happened(now, (container, epoch), what),
+            Input::StillBooting { container, epoch, ask } => self.still_booting(now, (container, epoch), ask),
             Input::Probed { container, epoch, ask, fault } => {
                 self.probed(now, (container, epoch), ask, fault.as_deref())
             }

@@ -2,7 +2,7 @@
 //! often in a row. That requires a lease, because without one nobody could start the container again. The driver makes the
 //! probes, and the leader keeps the restart budgets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster::agent::Wanted;
@@ -20,12 +20,18 @@ use crate::journal::Record;
 const ANSWER_WITHIN: Span = Span::seconds(15);
 /// Time for which a container must pass all probes before it is reported as ready again, so that a flapping one is not.
 const READY_AGAIN_AFTER: Span = Span::seconds(60);
-/// Interval of probes that have not passed yet, while other members of a group may wait for them and failures do not count.
+/// Shortest and longest interval of probes that have not passed yet, while failures do not count. Members of a group
+/// keep the shortest, because others wait to start. For other containers it is a quarter of their age.
 const AWAITED_EVERY: Span = Span::millis(500);
+const AWAITED_EVERY_MAX: Span = Span::seconds(5);
 
 #[derive(Debug, Default)]
 pub struct HealthProbes {
     watched: BTreeMap<Key, Watched>,
+    /// Containers that live on while the node has no lease or no orders. They are not probed, and keep their state.
+    resting: BTreeMap<Key, Watched>,
+    /// Containers that an earlier agent has started, until they are watched.
+    pub adopted: BTreeSet<Key>,
     /// The number of the last probe.
     asked: u64,
     /// As in the newest `Watch`.
@@ -44,8 +50,12 @@ struct Watched {
     /// This agent has seen no failure.
     flawless: bool,
     is_member: bool,
-    /// A group or an update waits for it, and it has yet to be reported as ready.
+    /// The leader takes reports that it is ready.
+    is_reported: bool,
+    /// It has yet to be reported as ready, since its start, a recheck, or a failure during its grace.
     awaited: bool,
+    /// The cluster may take it for ready, so a failure is reported during its grace too.
+    was_ready: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -68,28 +78,26 @@ enum Verdict {
         over: Option<Arc<str>>,
     },
     Ready,
-    /// Every probe of a container that is awaited has passed.
-    FirstReady,
 }
 
 impl Watched {
     fn judge(&mut self, now: Moment, place: usize, fault: Option<&str>) -> Verdict {
         let ready_since = self.ready_since();
-        let Watched { health, since, courses, unready, flawless, awaited, is_member: _ } = self;
+        let Watched { health, since, courses, unready, flawless, awaited, is_member, is_reported, was_ready } = self;
         let (probe_state, probe) = (&mut courses[place], &health.probes[place]);
         probe_state.open = None;
         probe_state.due = now + probe.every;
         let Some(fault) = fault else {
             probe_state.failures = 0;
             probe_state.content.get_or_insert(now);
-            let is_ready = self.ready_since().is_some_and(|since| now.since(since) >= READY_AGAIN_AFTER);
-            let is_again = self.unready && is_ready;
-            self.unready &= !is_ready;
-            if self.awaited && !self.unready && self.ready_since().is_some() {
-                self.awaited = false;
-                return Verdict::FirstReady;
+            let is_ready = self
+                .ready_since()
+                .is_some_and(|since| self.awaited || self.unready && now.since(since) >= READY_AGAIN_AFTER);
+            if !is_ready {
+                return Verdict::Nothing;
             }
-            return if is_again { Verdict::Ready } else { Verdict::Nothing };
+            (self.awaited, self.unready, self.was_ready) = (false, false, true);
+            return Verdict::Ready;
         };
         probe_state.content = None;
         // The cluster was told of every earlier failure, so there is nothing to take back.
@@ -97,13 +105,19 @@ impl Watched {
             true => Span(u64::MAX),
             false => ready_since.map_or(Span::ZERO, |since| now.since(since)),
         };
-        if now.since(*since) < health.grace {
-            if *awaited {
-                probe_state.due = probe_state.due.min(now + AWAITED_EVERY);
-            }
+        let age = now.since(*since);
+        // Probes before the end of the first interval only look for readiness, so a short grace costs no restart.
+        let grace = if *is_member { health.grace } else { health.grace.max(probe.every) };
+        *awaited = *is_reported && age < grace;
+        if *awaited {
+            let every = if *is_member { AWAITED_EVERY } else { awaited_every(age) };
+            probe_state.due = probe_state.due.min(now + every);
+        }
+        if age >= grace {
+            probe_state.failures += 1;
+        } else if !(*awaited && *was_ready) {
             return Verdict::Nothing;
         }
-        probe_state.failures += 1;
         let news = (!std::mem::replace(unready, true))
             .then(|| Reported::Unready { fault: format!("{}: {fault}", probe.what).into(), ready_for });
         let enough = probe_state.failures >= health.failures;
@@ -116,6 +130,10 @@ impl Watched {
         let all = self.courses.iter().map(|probe_state| probe_state.content);
         all.reduce(|one, other| Some(one?.max(other?)))?
     }
+}
+
+fn awaited_every(age: Span) -> Span {
+    Span(age.0 / 4).clamp(AWAITED_EVERY, AWAITED_EVERY_MAX)
 }
 
 impl Agent {
@@ -155,10 +173,13 @@ impl Agent {
         let Some(watched) = self.health.watched.get_mut(&key) else { return };
         let open = |probe_state: &ProbeState| probe_state.open.is_some_and(|(open, _)| open == ask);
         let Some(place) = watched.courses.iter().position(open) else { return };
+        let ready = match watched.is_reported {
+            true => Reported::passed(watched.health.recheck),
+            false => Reported::Observed(Observed::Running),
+        };
         match watched.judge(now, place, fault) {
             Verdict::Nothing => {}
-            Verdict::FirstReady => self.say_of(now, key, Reported::Ready),
-            Verdict::Ready => self.say_of(now, key, Reported::Observed(Observed::Running)),
+            Verdict::Ready => self.say_of(now, key, ready),
             Verdict::Unready { news, over } => {
                 if let Some(news) = news {
                     self.say_of(now, key, news);
@@ -167,6 +188,18 @@ impl Agent {
                     self.end_unhealthy(now, key, why);
                 }
             }
+        }
+    }
+
+    /// A system is not ready while it boots. One unit that hangs keeps systemd `starting` for good, so that ends with the grace.
+    pub(crate) fn still_booting(&mut self, now: Moment, key: Key, ask: u64) {
+        let Some(watched) = self.health.watched.get_mut(&key) else { return };
+        let age = now.since(watched.since);
+        if age >= watched.health.grace {
+            return self.probed(now, key, ask, None);
+        }
+        for probe_state in watched.courses.iter_mut().filter(|it| it.open.is_some_and(|(open, _)| open == ask)) {
+            (probe_state.open, probe_state.due) = (None, now + awaited_every(age));
         }
     }
 
@@ -181,6 +214,7 @@ impl Agent {
     fn watch_health(&mut self, now: Moment) {
         let serves = matches!(self.phase, AgentPhase::Serving { .. }) && !self.leaving;
         let mut before = std::mem::take(&mut self.health.watched);
+        before.append(&mut self.health.resting);
         for item in self.desired.items().filter(|item| serves && item.wanted == Wanted::Run) {
             let key = (item.container, item.epoch);
             let runs = self.actual.get(key).is_some_and(|work| work.phase == Phase::Running);
@@ -191,13 +225,20 @@ impl Agent {
             // The verification of a backup waits for its copy as a group does for its members.
             let is_member =
                 self.desired.spec(item.spec).is_some_and(|it| it.spec.group.is_some() || it.spec.backup.is_drill);
-            let known = before.remove(&key);
-            let watched = match known {
-                Some(watched) if watched.health == health && watched.is_member == is_member => watched,
+            let is_reported = is_member || self.health.reports_ready;
+            let watched = match before.remove(&key) {
+                Some(watched)
+                    if (&watched.health, watched.is_member, watched.is_reported)
+                        == (&health, is_member, is_reported) =>
+                {
+                    watched
+                }
                 known => {
-                    let awaited = is_member || known.as_ref().map_or(self.health.reports_ready, |known| known.awaited);
-                    let known = known.map(|watched| (watched.since, watched.unready, watched.flawless));
-                    let (since, unready, flawless) = known.unwrap_or((now, false, true));
+                    let known =
+                        known.map(|watched| (watched.since, watched.unready, watched.flawless, watched.was_ready));
+                    let (since, unready, flawless, was_ready) =
+                        known.unwrap_or_else(|| (now, false, true, self.health.adopted.remove(&key)));
+                    let awaited = is_reported;
                     let probe_state = |probe: &cluster::PacedProbe| ProbeState {
                         due: if awaited { now } else { now + probe.every },
                         open: None,
@@ -205,14 +246,21 @@ impl Agent {
                         content: None,
                     };
                     let courses = health.probes.iter().map(probe_state).collect();
-                    Watched { health, since, courses, unready, flawless, is_member, awaited }
+                    Watched { health, since, courses, unready, flawless, is_member, is_reported, awaited, was_ready }
                 }
             };
             self.health.watched.insert(key, watched);
         }
-        // Without probes a container counts as ready.
-        for (key, _) in before.into_iter().filter(|(_, watched)| watched.unready) {
-            self.say_of(now, key, Reported::Observed(Observed::Running));
+        self.health.adopted.retain(|key| self.actual.get(*key).is_some());
+        for (key, mut watched) in before {
+            let spec = self.desired.item(key.0).and_then(|item| self.desired.spec(item.spec));
+            if serves && spec.is_some_and(|spec| spec.health.is_none()) {
+                // Without probes a container counts as ready.
+                self.say_of(now, key, Reported::Observed(Observed::Running));
+            } else if self.actual.get(key).is_some_and(|work| work.phase == Phase::Running) {
+                watched.courses.iter_mut().for_each(|probe_state| probe_state.open = None);
+                self.health.resting.insert(key, watched);
+            }
         }
     }
 

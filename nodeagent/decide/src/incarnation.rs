@@ -307,6 +307,7 @@ impl Agent {
         if begun.stopping {
             return self.stop(now, key, End::Stopped, begun.stop_grace);
         }
+        self.health.adopted.insert(key);
         self.run(now, key);
     }
 

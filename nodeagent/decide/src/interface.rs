@@ -67,6 +67,12 @@ pub enum Input {
         /// Why the probe failed.
         fault: Option<Arc<str>>,
     },
+    /// The answer to a boot probe that has neither passed nor failed.
+    StillBooting {
+        container: ContainerId,
+        epoch: Epoch,
+        ask: u64,
+    },
     /// The node's runtimes, resources or class have changed. The class is reported at once, the rest with the next registration.
     Facts(Box<NodeFacts>),
     /// Everything found about the node and what it watches. Sent whenever a part of it changes.

@@ -121,7 +121,10 @@ impl Reports {
 
 impl Word {
     fn is_awaited(&self) -> bool {
-        !matches!(self.what, Reported::Observed(_) | Reported::Unready { .. } | Reported::Ready)
+        !matches!(
+            self.what,
+            Reported::Observed(_) | Reported::Unready { .. } | Reported::Ready | Reported::Rechecked { .. }
+        )
     }
 
     fn is_closing(&self) -> bool {

@@ -67,6 +67,8 @@ enum Fault {
     Its(String),
     /// The node's fault: the probe could not be made, which says nothing about the container.
     Ours(String),
+    /// The system has neither booted nor failed to.
+    StillBooting,
 }
 
 impl Prober {
@@ -98,6 +100,9 @@ impl Prober {
                 // A container that a backup has paused answers no probe. The core hears nothing and asks again.
                 Err(_) if prober.containers.was_paused(key, began) => return,
                 Err(Fault::Its(fault)) => Some(fault.into()),
+                Err(Fault::StillBooting) => {
+                    return drop(prober.inputs.send(Input::StillBooting { container, epoch, ask }));
+                }
                 // The core hears nothing and asks again.
                 Err(Fault::Ours(why)) => return tracing::warn!(%container, probe = %probe.what, why, "could not ask"),
             };
@@ -134,11 +139,12 @@ impl Prober {
         let booting = asked.unwrap_or_else(|_| Err("the agent failed; its log says why".to_owned()));
         let Some(mark) = booting.map_err(Fault::Ours)? else { return Ok(()) };
         let command = ["systemctl".into(), "is-system-running".into()].into();
-        let Ok(answer) = self.run(key, &command, within).await else { return Ok(()) };
-        if has_booted(&answer)? {
-            // If the file stays, the system is asked again.
-            let _ = std::fs::remove_file(mark);
+        let answer = self.run(key, &command, within).await.map_err(|_| Fault::StillBooting)?;
+        if !has_booted(&answer)? {
+            return Err(Fault::StillBooting);
         }
+        // If the file stays, the system is asked again.
+        let _ = std::fs::remove_file(mark);
         Ok(())
     }
 

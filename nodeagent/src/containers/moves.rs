@@ -205,7 +205,7 @@ impl Containers {
         let begun = Sender::connect(self.moves.transfers().0, receiver, pause_max)
             .map_err(|error| error.to_string())
             .and_then(|mut sender| {
-                if !pre_copy_max.is_zero() && pre_copy::pays(&plan) {
+                if !pre_copy_max.is_zero() && pre_copy::pays(&plan.group, plan.pid) {
                     self.pre_copy(key, &mut plan, &mut sender, pre_copy_max)?;
                 }
                 // Their streams lead out of the container.
@@ -344,15 +344,18 @@ impl Containers {
             dump::end_if_orphaned(&sighted.bundle, &sighted.group);
             let finding = LiveFinding { epoch: key.1, ..LiveFinding::default() };
             let mut look = before.remove(&key).unwrap_or(Look { first: now, next: now, finding });
+            let bytes_before = look.finding.memory_bytes;
+            let bytes = hierarchies.held_memory(&sighted.name).unwrap_or(0);
+            look.finding.memory_bytes = rounded(look.finding.memory_bytes, bytes);
             // A user who has removed an obstacle is waiting for this look.
-            if look.next <= now || !look.finding.obstacle.is_empty() {
+            if look.next <= now || !look.finding.obstacle.is_empty() || look.finding.memory_bytes != bytes_before {
                 let pid = self.first_process(&workload, &sighted);
                 let found = pid.and_then(|pid| obstacle(&sighted, pid, &leaf_of(&workload), &bridges));
                 look.finding.obstacle = found.unwrap_or_default().into();
+                look.finding.skips_pre_copy =
+                    look.finding.memory_bytes > 0 && pid.is_some_and(|pid| !pre_copy::pays(&sighted.group, pid));
                 look.next = now + (now - look.first).min(OBSTACLES_EVERY);
             }
-            let bytes = hierarchies.held_memory(&sighted.name).unwrap_or(0);
-            look.finding.memory_bytes = rounded(look.finding.memory_bytes, bytes);
             looks.insert(key, look);
         }
         let told = looks.iter().filter(|(_, look)| look.finding.memory_bytes > 0 || !look.finding.obstacle.is_empty());

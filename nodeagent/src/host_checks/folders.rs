@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::Findings;
+use super::{Check, Findings};
 use crate::host::clock::next_round;
 use crate::host::folders::check;
 
@@ -22,7 +22,8 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 pub async fn attend(mut watch: watch::Receiver<Arc<Watch>>, findings: Findings) {
     let mut hanging: BTreeMap<Name, JoinHandle<std::io::Result<()>>> = BTreeMap::new();
     loop {
-        let folders = Arc::clone(&watch.borrow_and_update().folders);
+        let watched = watch.borrow_and_update().clone();
+        let folders = &watched.folders;
         let mut before = std::mem::take(&mut hanging);
         let looks = folders.iter().map(|folder| {
             let (name, folder) = (folder.name.clone(), folder.clone());
@@ -41,7 +42,7 @@ pub async fn attend(mut watch: watch::Receiver<Arc<Watch>>, findings: Findings) 
             };
             faults.insert(name, fault.into());
         }
-        findings.note(|report| report.folders = Arc::new(faults));
+        findings.note_check(Check::Folders, Some(watched.recheck), |report| report.folders = Arc::new(faults));
         tokio::select! {
             changed = watch.changed() => if changed.is_err() { return },
             () = sleep_until(next_round(EVERY)), if !folders.is_empty() => {}

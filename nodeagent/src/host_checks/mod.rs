@@ -18,8 +18,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster::NodeReport;
 use cluster::agent::{Watch, WatchedNetwork};
+use cluster::{NodeReport, Revision};
 use decide::Input;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
@@ -59,7 +59,7 @@ impl HostChecks {
         let (watch, watched) = watch::channel(Arc::default());
         let (feature_level, agent_version) = (proto::FEATURE_LEVEL, env!("CARGO_PKG_VERSION").into());
         let nothing = NodeReport { feature_level, agent_version, can_pause: containers.can_pause(), ..abilities };
-        let draft = Draft { report: nothing, held: FirstReport::hold(&containers) };
+        let draft = Draft { report: nothing, held: FirstReport::hold(&containers), rechecked: Default::default() };
         let findings = Findings { report: Arc::new(Mutex::new(draft)), inputs };
         let drivers = containers.storages().clone();
         let look: storages::Look = Arc::new(move |storage, areas| {
@@ -137,14 +137,33 @@ struct Findings {
 struct Draft {
     report: NodeReport,
     held: Option<FirstReport>,
+    /// For each [`Check`], the recheck after which it began.
+    rechecked: [Revision; 3],
+}
+
+/// The checks that an update has repeated.
+#[derive(Clone, Copy)]
+enum Check {
+    Storages,
+    Networks,
+    Folders,
 }
 
 impl Findings {
+    /// As [`Findings::note`], for the result of a check that began after the recheck `after`. `None` if it is in doubt.
+    fn note_check(&self, check: Check, after: Option<Revision>, change: impl FnOnce(&mut NodeReport)) {
+        self.note(change);
+        let Some(after) = after else { return };
+        self.report.lock().unwrap_or_else(PoisonError::into_inner).rechecked[check as usize] = after;
+        self.note(|_| ());
+    }
+
     /// Changes one part and sends the report to the core if that made a difference.
     fn note(&self, change: impl FnOnce(&mut NodeReport)) {
-        let Draft { report, held } = &mut *self.report.lock().unwrap_or_else(PoisonError::into_inner);
+        let Draft { report, held, rechecked } = &mut *self.report.lock().unwrap_or_else(PoisonError::into_inner);
         let before = report.clone();
         change(report);
+        report.rechecked = rechecked.iter().copied().min().unwrap_or_default();
         // The check of mounts comes here every second, so the wait needs no timer.
         let is_released = held.take_if(|held| held.is_due(report)).is_some();
         if is_released || held.is_none() && *report != before {

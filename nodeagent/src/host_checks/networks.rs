@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::storages::Pace;
-use super::{Findings, MissingSince};
+use super::{Check, Findings, MissingSince};
 use crate::host::clock::next_round;
 use crate::network::Fault;
 
@@ -51,6 +51,7 @@ pub async fn attend(
         due = next_round(pace.every);
         suspicions.retain(|network, _| looked.contains_key(network));
         let (mut networks, mut lost) = (BTreeMap::new(), BTreeSet::new());
+        let mut after = Some(watched.recheck);
         for (network, Fault { mut why, is_loss }) in looked {
             let suspicion = suspicions.entry(network.clone()).or_default();
             let is_lost = suspicion.lost.is_over(!is_loss, lost_after) && is_loss;
@@ -60,7 +61,7 @@ pub async fn attend(
                 // to leave.
                 if said.get(&network).is_some_and(|fault| fault.is_empty()) {
                     tracing::warn!(%network, %why, "network: there -> in doubt");
-                    why = Arc::default();
+                    (why, after) = (Arc::default(), None);
                 }
             }
             if is_lost && !why.is_empty() {
@@ -69,7 +70,7 @@ pub async fn attend(
             networks.insert(network, why);
         }
         said.clone_from(&networks);
-        findings.note(|report| {
+        findings.note_check(Check::Networks, after, |report| {
             report.networks = Arc::new(networks);
             report.networks_lost = Arc::new(lost);
             report.forwarding = forwarding;

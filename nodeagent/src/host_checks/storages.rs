@@ -13,7 +13,7 @@ use decide::Input;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Findings, MissingSince};
+use super::{Check, Findings, MissingSince};
 use crate::host::clock::next_round;
 use crate::storage::Health;
 
@@ -56,6 +56,9 @@ struct Watched {
     storage: Arc<Storage>,
     /// Start of the look that is under way.
     looking: Option<Instant>,
+    /// The recheck after which the newest look began, and the same for the look behind `finding`.
+    looks_after: Revision,
+    found_after: Revision,
     /// A look has ended.
     has_answered: bool,
     due: Instant,
@@ -87,7 +90,11 @@ pub async fn attend(mut watch: watch::Receiver<Arc<Watch>>, findings: Findings, 
             }
             () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
         }
+        let recheck = watch.borrow().recheck;
         for watched in all.values_mut() {
+            if watched.looking.is_none() && watched.looks_after != recheck {
+                (watched.looks_after, watched.due) = (recheck, Instant::now());
+            }
             watched.advance(&look, &done, pace);
         }
         let stalls =
@@ -100,7 +107,12 @@ pub async fn attend(mut watch: watch::Receiver<Arc<Watch>>, findings: Findings, 
         }
         let found = all.iter().filter_map(|(name, watched)| Some((name.clone(), watched.finding.clone()?)));
         let found: BTreeMap<_, _> = found.collect();
-        findings.note(|report| report.storages = Arc::new(found));
+        // A storage that hangs has its verdict without an answer.
+        let has_verdict =
+            |it: &Watched| it.found_after == recheck || it.finding.as_ref().is_some_and(|it| !it.is_usable());
+        findings.note_check(Check::Storages, all.values().all(has_verdict).then_some(recheck), |report| {
+            report.storages = Arc::new(found)
+        });
     }
 }
 
@@ -120,6 +132,8 @@ impl Watched {
         Watched {
             storage,
             looking: None,
+            looks_after: Revision(0),
+            found_after: Revision(0),
             has_answered: false,
             due: Instant::now(),
             latencies: VecDeque::new(),
@@ -166,6 +180,7 @@ impl Watched {
             self.due = Instant::now() + pace.again;
             return;
         }
+        self.found_after = self.looks_after;
         let before = self.finding.clone().unwrap_or_default();
         let Health { fault, bytes_total, bytes_free, latency, areas, mark, late_writes, nfs } = health;
         if let Some(latency) = latency {

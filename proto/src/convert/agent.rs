@@ -286,7 +286,7 @@ impl TryFrom<wire::ToAgent> for ToAgent {
 
 same_fields! {
     DesiredItem = wire::DesiredItem { container, epoch, on_quorum_loss, wanted, spec }
-    Watch = wire::Watch { storages, templates with unindexed, networks, nodes, devices, takeovers_fence, volumes, kill_paused_after: kill_paused_after_ns, reports_ready, folders }
+    Watch = wire::Watch { storages, templates with unindexed, networks, nodes, devices, takeovers_fence, volumes, kill_paused_after: kill_paused_after_ns, reports_ready, recheck, folders }
 }
 
 field_types! {
@@ -326,6 +326,7 @@ impl From<&WantedSpec> for wire::WantedSpec {
             disks: disks.iter().map(|disk| (&**disk).into()).collect(),
             folders: folders.iter().map(Into::into).collect(),
             digest: Default::default(),
+            recheck: health.as_ref().map_or(0, |health| health.recheck.0),
             container: container.0,
             spec: Some((&**spec).into()),
             template: Some((&**template).into()),
@@ -352,7 +353,8 @@ impl TryFrom<wire::WantedSpec> for WantedSpec {
             template: Arc::new(part("template", wanted.template)?),
             storage: Arc::new(part("storage", wanted.storage)?),
             applications: applications.into_iter().map(Arc::new).collect(),
-            health: maybe("health", wanted.health)?.map(Arc::new),
+            health: maybe("health", wanted.health)?
+                .map(|health| Arc::new(cluster::Probing { recheck: cluster::Revision(wanted.recheck), ..health })),
             interfaces: each::<_, Interface, _>("interfaces", wanted.interfaces)?,
             job: maybe("job", wanted.job)?.map(Arc::new),
             live: maybe("live", wanted.live)?.map(Arc::new),

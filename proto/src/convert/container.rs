@@ -1,8 +1,9 @@
 //! Containers: desired state, placement and status.
 
 use cluster::{
-    AfterStop, Assignment, Class, Container, Desired, End, Exit, Incarnation, LastPause, NodeId, Observed,
-    OnQuorumLoss, Order, Placement, RestartCondition, Revision, StartFailure, Status, Unplaced, WallTime,
+    AfterStop, Assignment, Class, Container, Desired, End, Exit, FrozenEpoch, Incarnation, LastPause, NodeFailure,
+    NodeHistory, NodeId, Observed, OnQuorumLoss, Order, Placement, RestartCondition, Revision, StartFailure, Status,
+    Unplaced, WallTime,
 };
 
 use super::fields::{empty_is_none, nested, same_fields, unindexed};
@@ -117,12 +118,16 @@ same_fields! {
         node, epoch, observed, since, started: started_unix_ms, unready with empty_is_none,
         ready_since: ready_since_unix_ms,
     }
-    Assignment = wire::Assignment { node, incarnation, epoch, on_quorum_loss, order, since, live, last_pause }
+    Assignment = wire::Assignment { node, incarnation, epoch, on_quorum_loss, order, since, live, last_pause, recheck }
+    NodeHistory = wire::NodeHistory { requested, planned, failures, frozen }
+    FrozenEpoch = wire::FrozenEpoch { assignment, name }
+    NodeFailure = wire::NodeFailure { node, boot, at: at_unix_ms, has_run, reason }
     LastPause = wire::LastPause { ended: ended_unix_ms, took: took_ns }
     StartFailure = wire::StartFailure { node, at: at_unix_ms, reason }
     Container = wire::Container {
         hardware,
         revised,
+        node_history,
         id,
         spec,
         begun_as,

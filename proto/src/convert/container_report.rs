@@ -17,6 +17,7 @@ impl From<&Report> for wire::Report {
             Reported::Observed(observed) => report::What::Observed(observed.into()),
             Reported::Unready { .. } => report::What::Observed((&cluster::Observed::Running).into()),
             Reported::Ready => report::What::Ready(NOTHING),
+            Reported::Rechecked { after } => report::What::Rechecked(after.0),
             Reported::Prepared => report::What::Prepared(NOTHING),
             Reported::CannotPrepare { reason } => report::What::CannotPrepare(text(reason)),
             Reported::Receiving { attempt, receiver } => {
@@ -43,6 +44,7 @@ impl TryFrom<wire::Report> for Report {
             }
             report::What::Observed(observed) => Reported::Observed(part("observed", Some(observed))?),
             report::What::Ready(_) => Reported::Ready,
+            report::What::Rechecked(after) => Reported::Rechecked { after: Revision(after) },
             report::What::Prepared(_) => Reported::Prepared,
             report::What::CannotPrepare(reason) => Reported::CannotPrepare { reason: reason.into() },
             report::What::Receiving(wire::Receiving { attempt, receiver }) => {

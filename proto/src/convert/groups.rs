@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use cluster::groups::{Members, is_optional, is_ready, needs, runs_on};
+use cluster::groups::{Members, is_optional, needs, runs_on};
 use cluster::planner::why_no_failback;
+use cluster::readiness::is_ready;
 use cluster::{
     Container, Desired, Failback, Group, GroupMember, GroupSpec, Name, Names as _, NodeId, Placement, Span, State,
     Tell as _, Unplaced, WallTime,

@@ -78,7 +78,7 @@ nested! { HealthPolicy = wire::HealthPolicy }
 /// A complete set of probes.
 impl From<&Probing> for wire::HealthPolicy {
     fn from(health: &Probing) -> wire::HealthPolicy {
-        let Probing { probes, grace, failures } = health;
+        let Probing { probes, grace, failures, recheck: _ } = health;
         let probe = |probe: &PacedProbe| wire_probe(&probe.what, Some(probe.every), Some(probe.timeout));
         let (later, probes) = probes.iter().map(probe).partition(|it| matches!(it.what, Some(probe::What::Boot(_))));
         wire::HealthPolicy { probes, grace_ns: Some(grace.0), failures: Some(*failures), later }
@@ -99,6 +99,8 @@ impl TryFrom<wire::HealthPolicy> for Probing {
             probes: probes.into_iter().chain(later).map(paced).collect::<Result<_>>()?,
             grace: Span(required("grace", health.grace_ns)?),
             failures: required("failures", health.failures)?,
+            // It travels in the spec.
+            recheck: cluster::Revision(0),
         })
     }
 }

@@ -120,9 +120,15 @@ impl TryFrom<wire::LiveOrder> for LiveOrder {
 impl From<&LiveReport> for wire::LiveReport {
     fn from(LiveReport { works, cpu_flags, findings, own_users, pre_copies }: &LiveReport) -> wire::LiveReport {
         let finding = |(container, finding): (&ContainerId, &LiveFinding)| {
-            let LiveFinding { epoch, memory_bytes, obstacle } = finding;
+            let LiveFinding { epoch, memory_bytes, obstacle, skips_pre_copy } = finding;
             let (container, epoch) = (container.0, epoch.0);
-            live_report::Finding { container, epoch, memory_bytes: *memory_bytes, obstacle: text(obstacle) }
+            live_report::Finding {
+                container,
+                epoch,
+                memory_bytes: *memory_bytes,
+                obstacle: text(obstacle),
+                skips_pre_copy: *skips_pre_copy,
+            }
         };
         wire::LiveReport {
             works: *works,
@@ -136,8 +142,11 @@ impl From<&LiveReport> for wire::LiveReport {
 
 pub(super) fn live_report(report: Option<wire::LiveReport>) -> Arc<LiveReport> {
     let wire::LiveReport { works, cpu_flags, findings, own_users, pre_copies } = report.unwrap_or_default();
-    let finding = |live_report::Finding { container, epoch, memory_bytes, obstacle }| {
-        (ContainerId(container), LiveFinding { epoch: Epoch(epoch), memory_bytes, obstacle: obstacle.into() })
+    let finding = |live_report::Finding { container, epoch, memory_bytes, obstacle, skips_pre_copy }| {
+        (
+            ContainerId(container),
+            LiveFinding { epoch: Epoch(epoch), memory_bytes, obstacle: obstacle.into(), skips_pre_copy },
+        )
     };
     Arc::new(LiveReport {
         works,

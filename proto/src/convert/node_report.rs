@@ -38,6 +38,7 @@ impl From<&NodeReport> for wire::NodeReport {
             agent_version,
             can_pause,
             has_update_program,
+            rechecked,
         } = report;
         let path = |(address, path): (&Arc<str>, &PathFinding)| {
             let PathFinding { member, works } = *path;
@@ -88,6 +89,7 @@ impl From<&NodeReport> for wire::NodeReport {
             agent_version: text(agent_version),
             can_pause: *can_pause,
             has_update_program: *has_update_program,
+            rechecked: rechecked.0,
         }
     }
 }
@@ -120,6 +122,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
             agent_version,
             can_pause,
             has_update_program,
+            rechecked,
         } = report;
         let path =
             |it: wire::PathFinding| (it.address.into(), PathFinding { member: MemberId(it.member), works: it.works });
@@ -169,6 +172,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
             agent_version: agent_version.into(),
             can_pause,
             has_update_program,
+            rechecked: cluster::Revision(rechecked),
         })
     }
 }

@@ -41,6 +41,7 @@ impl From<&PowerCommand> for wire::PowerCommand {
         let what = match *command {
             PowerCommand::ShutDown { within } => What::ShutDown(power_command::ShutDown { within_ns: within.write() }),
             PowerCommand::Resume => What::Resume(NOTHING),
+            PowerCommand::NotePowerCut { node } => What::NotePowerCut(node.0),
             PowerCommand::NoteMember { member, action, ref absent, is_certain } => {
                 What::NoteMember(power_command::NoteMember {
                     member: member.0,
@@ -68,6 +69,7 @@ impl TryFrom<wire::PowerCommand> for PowerCommand {
         Ok(match required("what", message.what)? {
             What::ShutDown(it) => PowerCommand::ShutDown { within: it.within_ns.map(Span) },
             What::Resume(_) => PowerCommand::Resume,
+            What::NotePowerCut(node) => PowerCommand::NotePowerCut { node: NodeId(node) },
             What::NoteMember(it) => PowerCommand::NoteMember {
                 member: MemberId(it.member),
                 action: read_action(it.action)?,

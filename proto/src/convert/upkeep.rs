@@ -23,7 +23,7 @@ same_fields! {
     RebalanceMove = rebalancing::Move { container, to, begun: begun_unix_ms }
     UpdateOptions = wire::UpdateOptions { step_max: step_max_ns, always_reboot, stop_blocked }
     Update = wire::Update { begun, begun_at: begun_unix_ms, options, status, since: since_unix_ms, fault, unwell }
-    NodeUpdate = wire::NodeUpdate { node, step, entered, output, boot, intent, had }
+    NodeUpdate = wire::NodeUpdate { node, step, entered, output, boot, intent, had, usable }
 }
 
 impl From<&RebalanceCommand> for wire::RebalanceCommand {

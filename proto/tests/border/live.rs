@@ -99,7 +99,12 @@ fn entries_of_live_moves_have_the_bytes_they_always_had() {
 
 #[test]
 fn older_members_learn_of_no_node_that_moves_live() {
-    let finding = LiveFinding { epoch: Epoch(2), memory_bytes: 1 << 30, obstacle: "it uses io_uring".into() };
+    let finding = LiveFinding {
+        epoch: Epoch(2),
+        memory_bytes: 1 << 30,
+        obstacle: "it uses io_uring".into(),
+        skips_pre_copy: false,
+    };
     let live = LiveReport {
         works: true,
         cpu_flags: "avx sse2".into(),

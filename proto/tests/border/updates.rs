@@ -21,7 +21,16 @@ fn snapshot_holds_an_update_and_a_pass() {
         unwell: [container].into(),
     }));
     let (step, entered, output, had) = (UpdateStep::Rebooting, Revision(8), "new kernel".into(), [container].into());
-    let part = NodeUpdate { node, step, entered, output, boot: Some(BootId(9)), intent: Some(Intent::Cordoned), had };
+    let part = NodeUpdate {
+        node,
+        step,
+        entered,
+        output,
+        boot: Some(BootId(9)),
+        intent: Some(Intent::Cordoned),
+        had,
+        usable: ["storage nas".into()].into(),
+    };
     persistent.updates.nodes.insert(node, Arc::new(part));
     persistent.rebalancing = Rebalancing {
         pass: Some(Pass { begun: Revision(10), live_only: true, moves: 2 }),

@@ -279,7 +279,7 @@ fn what_a_system_is_asked_comes_back_and_older_agents_see_the_rest() {
     use cluster::{PacedProbe, ProbeKind, Span};
     let paced = |what| PacedProbe { what, every: Span::seconds(1), timeout: Span::seconds(1) };
     let probes = [paced(ProbeKind::Ping), paced(ProbeKind::Boot)].into();
-    let health = cluster::Probing { probes, grace: Span::seconds(9), failures: 2 };
+    let health = cluster::Probing { probes, grace: Span::seconds(9), failures: 2, recheck: Default::default() };
     let said = wire::HealthPolicy::from(&health);
     assert_eq!((said.probes.len(), said.later.len()), (1, 1));
     assert_eq!(cluster::Probing::try_from(said).expect("reads"), health);
@@ -387,6 +387,7 @@ fn entries_and_snapshots_ask_for_no_higher_level_than_they_need() {
     let level_of = |entry: &cluster::Entry| wire::LogEntry::from(entry).feature_level;
     for (name, mut entry) in samples::entries() {
         let since = match entry.command {
+            _ if name.starts_with("power") => cluster::level::SHUTDOWN,
             cluster::Command::ReportNode { .. }
             | cluster::Command::RegisterNetwork { .. }
             | cluster::Command::RemoveNetwork { .. } => proto::level::SYSTEM,
@@ -402,7 +403,6 @@ fn entries_and_snapshots_ask_for_no_higher_level_than_they_need() {
             cluster::Command::Work(_) | cluster::Command::Group(_) => cluster::level::GROUPS,
             cluster::Command::Service { .. } => proto::level::BALANCE,
             cluster::Command::Disk { .. } => cluster::level::DISKS,
-            _ if name.starts_with("power") => cluster::level::SHUTDOWN,
             cluster::Command::Mirror { .. } => cluster::level::VOLUMES,
             cluster::Command::Notification(_) => cluster::level::NOTIFICATIONS,
             cluster::Command::Rebalance(_) | cluster::Command::Update(_) => cluster::level::REBALANCE,

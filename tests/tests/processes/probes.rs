@@ -61,13 +61,13 @@ fn what_fails_its_probes_is_started_again() {
     let hangs = ["--probe", "exec:sleep 86399", "--probe-every", "200ms", "--probe-timeout", "300ms"];
     let asked = ask(&[&["container", "set-health", "web"], &hangs[..]].concat());
     assert_eq!(asked.code, Some(0), "{asked:?}");
-    until_so("it is started again", || number(&cluster.container("web")["epoch"]) > third);
+    until_so("it is ended", || cluster.container("web")["state"] == "CONTAINER_STATE_UNPLACED");
     let events = ask(&["events", "-o", "json"]);
     assert!(events.out.contains("exec:sleep 86399 failed 2 times in a row: no end within 300 ms"), "{}", events.out);
 
     let asked = ask(&none);
     assert_eq!(asked.code, Some(0), "{asked:?}");
-    until_so("it runs", runs);
+    until_so("it is started again", || number(&cluster.container("web")["epoch"]) > third && runs());
 
     // A failed probe is reported before it ends the container.
     let closed = ["--probe", &format!("tcp:{port}"), "--probe-every", "200ms", "--probe-failures", "100"];

@@ -53,3 +53,25 @@ fn machines_of_the_playground_can_be_switched_at_the_same_time() {
     good(&dev(&["down"]));
     assert_eq!(powered, [0, 4]);
 }
+
+#[test]
+fn wait_ends_only_after_the_present_probes_have_passed() {
+    let mut cluster = Cluster::start("wait-ready", 1, "relaxed");
+    cluster.furnish();
+    cluster.join("node-1").start(&["--runtime", "process"], &[]);
+    cluster.until_up("node-1");
+    let well = cluster.path().join("well");
+    let probes = json!([{ "exec": { "command": ["test", "-f", well] } }]);
+    cluster.create("web", json!({ "command": ["/bin/sleep", "1000"], "health": { "probes": probes } }));
+    tests::processes::until_so("it runs", || cluster.container("web")["state"] == "CONTAINER_STATE_RUNNING");
+    refused(&ask(&cluster, "--timeout 2s container wait web"), 6, "its probes have not passed yet");
+    std::fs::write(&well, "").expect("written");
+    assert_eq!(good(&ask(&cluster, "container wait web -o json"))["container"]["isReady"], true);
+    cluster.machines[0].kill_agent();
+    tests::processes::until_so("an old report ends no wait", || {
+        ask(&cluster, "--timeout 1s container wait web").code == Some(6)
+    });
+    good(&ask(&cluster, "container set-health web --probe exec:false -o json"));
+    assert_eq!(cluster.container("web")["isReady"], false);
+    assert!(ask(&cluster, "container rename web www").err.contains("it cannot move live"));
+}

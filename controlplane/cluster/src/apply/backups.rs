@@ -50,6 +50,9 @@ impl Step<'_> {
                     return Err(wrong_state(format!("{} cannot begin: {why}", run.text)));
                 }
                 let run = Run { attempt: Some(attempt), ..run };
+                if let Some(container) = run.work.container().filter(|_| !matches!(run.work, Work::Verify { .. })) {
+                    self.forget_frozen(container);
+                }
                 let owner = crate::volumes::opened_by(self.state, &run.work);
                 if let Some((volume, storage)) =
                     owner.and_then(|it| Some((it.volume(), it.storage(self.state)?.clone())))

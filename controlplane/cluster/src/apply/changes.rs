@@ -183,10 +183,17 @@ impl Step<'_> {
 }
 
 /// Errs if `container` has changed after the revision `seen`, or has come or gone since.
-pub(super) fn is_unchanged(container: Option<&Arc<Container>>, seen: Option<Revision>) -> Result<(), Rejected> {
+pub(super) fn is_unchanged(
+    state: &crate::State,
+    container: Option<&Arc<Container>>,
+    seen: Option<Revision>,
+) -> Result<(), Rejected> {
     let problem = match (container, seen) {
         (_, None) | (None, Some(Revision(0))) => return Ok(()),
         (None, Some(_)) => "the container does not exist".to_owned(),
+        (_, Some(seen)) if seen > state.revision() && state.has_level(crate::level::READINESS) => {
+            format!("the cluster has not reached revision {}; read the container again", seen.0)
+        }
         (Some(there), Some(seen)) if there.created.max(there.revised) <= seen => return Ok(()),
         (Some(there), Some(Revision(0))) => format!("{} exists already", there.spec.name),
         (Some(there), Some(seen)) => {

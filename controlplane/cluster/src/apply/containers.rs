@@ -61,6 +61,7 @@ impl Step<'_> {
             job: None,
             hardware: Arc::default(),
             revised: crate::Revision(0),
+            node_history: None,
         });
         self.events.push(Event::ContainerCreated { container: id, name: spec.name.clone() });
         Ok(Done::Container(id))
@@ -446,6 +447,7 @@ impl Step<'_> {
                 failure_history.on_trial = was_held;
             });
         }
+        container = self.with_arrival(container, node, &trigger);
         container.epoch = epoch;
         // Its ports lead nowhere while there is work on its private area, or while that is being cancelled.
         let quiet = container.job.is_some() && !container.spec.ports.is_empty();
@@ -462,6 +464,7 @@ impl Step<'_> {
             since: self.index,
             live: None,
             last_pause: None,
+            recheck: crate::Revision(0),
         });
         let (id, name) = (container.id, container.spec.name.clone());
         self.follow_member(&container, node, &trigger);

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::node_history::Failed;
 use super::{Done, Outcome, Step, valid, wrong_state};
 use crate::command::HealthChange;
 use crate::event::Event;
@@ -138,7 +139,9 @@ impl Step<'_> {
         let mut made: Vec<Failover> = made.copied().collect();
         let used = made.len() as u32 + by_others;
         let max = allowed.max.unwrap_or((used + decision.feasible).clamp(1, FAILOVERS_USUAL));
-        if used >= max {
+        // The cluster has sent it here, so the way back is free.
+        let is_free = container.node_history().planned == Some(on);
+        if used >= max && !is_free {
             let why = format!("{spent}; so are {max} failovers in {}", allowed.period);
             return self.hold(container, why.into(), Retry::Later);
         }
@@ -146,7 +149,7 @@ impl Step<'_> {
             let why = format!("{spent}; no other node may take it: {}", nowhere.summary());
             return self.hold(container, why.into(), Retry::Later);
         }
-        made.push(Failover { from: on, at: now });
+        made.extend((!is_free).then_some(Failover { from: on, at: now }));
         let mut container = container.with_failure_history(|failure_history| {
             failure_history.failovers = made;
             failure_history.failures = 0;
@@ -154,6 +157,7 @@ impl Step<'_> {
         container.restarts = Arc::default();
         let (id, name, reason): (_, _, Arc<str>) = (container.id, container.spec.name.clone(), spent.into());
         self.events.push(Event::ContainerGivenUp { container: id, name, on, reason: Arc::clone(&reason) });
+        let container = self.with_node_failure(container, on, &reason, Failed::ToKeepRunning);
         self.unplace(container, Unplaced::GivenUp { on, reason });
     }
 
@@ -165,6 +169,8 @@ impl Step<'_> {
             failure_history.not_before = not_before;
             failure_history.on_trial = false;
         });
+        // No node has done better, so the nodes are not the cause.
+        let container = container.with_node_history(|history| history.failures.clear());
         let (id, name) = (container.id, container.spec.name.clone());
         self.events.push(Event::ContainerHeld { container: id, name, reason: Arc::clone(&reason) });
         self.unplace(container, Unplaced::Held { reason });
@@ -213,7 +219,8 @@ impl Step<'_> {
             failure_history.start_retries = 0;
             failure_history.not_before = WallTime(0);
         });
-        let container = Container { restarts, start_failures, ..container };
+        let container = Container { restarts, start_failures, ..container }
+            .with_node_history(|history| history.failures.retain(|it| it.node != node || !unnoticed(it.at)));
         // The move has an event of its own.
         if container != before {
             let name = container.spec.name.clone();
@@ -228,7 +235,7 @@ impl Step<'_> {
     }
 
     pub(super) fn reset_budget(&mut self, id: ContainerId) -> Outcome {
-        let container = self.container(id)?;
+        let container = self.container(id)?.with_node_history(|history| history.failures.clear());
         let (had_failed, name) = (container.has_failed(), container.spec.name.clone());
         self.events.push(Event::ContainerBudgetReset { container: id, name });
         // A container that ended as it should has nothing to be forgiven and does not run again.
@@ -305,6 +312,17 @@ impl Step<'_> {
             self.put(
                 Container::clone(only).with_failure_history(|failure_history| failure_history.lost_nodes.push(lost)),
             );
+        }
+    }
+
+    /// No container of `lost` has caused its loss.
+    pub(super) fn clear_blame(&mut self, lost: NodeId) {
+        let blamed = self
+            .state
+            .claims(lost)
+            .filter(|(it, claim)| *claim == Claim::Owner && it.failure_history().lost_nodes.contains(&lost));
+        for container in blamed.map(|(it, _)| Container::clone(it)).collect::<Vec<_>>() {
+            self.put(container.with_failure_history(|history| history.lost_nodes.retain(|node| *node != lost)));
         }
     }
 

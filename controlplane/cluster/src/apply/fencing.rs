@@ -7,14 +7,14 @@ use planted::planted;
 
 use super::failures::Retry;
 use super::{Done, Outcome, Rejected, Step, valid, wrong_state};
-use crate::command::Registration;
+
 use crate::event::Event;
-use crate::model::container::{Container, LastPause, OnQuorumLoss, Order, Placement};
+use crate::model::container::{Container, OnQuorumLoss, Order, Placement};
 use crate::model::fence::{FenceCause, Proof, Receipt, ReceiptScope};
 use crate::model::ids::{Incarnation, NodeId};
 use crate::model::node::{Health, Node};
 use crate::model::planned_work::RETURN_AWAITED;
-use crate::model::time::Span;
+
 use crate::names::Names;
 use crate::state::{Brake, Claim};
 
@@ -152,7 +152,14 @@ impl Step<'_> {
         }
         let name = node.name.clone();
         self.events.push(Event::NodeFenced { node: node.id, name, incarnation, proof: proof.clone() });
+        let was_silent = matches!(node.health, Health::Fencing { cause: FenceCause::Silence, .. });
+        // A node that proves its own end has not crashed.
+        if was_silent && matches!(proof, Proof::Guard | Proof::Empty) && self.state.has_level(crate::level::READINESS) {
+            self.clear_blame(node.id);
+        }
+        let frozen = self.frozen_on(node, &proof);
         self.release_covered(node.id, incarnation, &proof);
+        self.note_frozen(frozen);
     }
 
     /// Whether the incarnation ends because `node` is back, and the node may have its containers again.
@@ -207,34 +214,6 @@ impl Step<'_> {
                 }
                 assignment.order = order;
                 self.put(container);
-            }
-        }
-    }
-
-    /// Gives the new incarnation the frozen containers whose epoch is still open on the node. A fencing that somebody
-    /// wanted for more than silence frees them all.
-    pub(super) fn adopt_paused(&mut self, node: &Node, registration: &Registration) {
-        if !matches!(node.health, Health::Up { .. } | Health::Fencing { cause: FenceCause::Silence, .. }) {
-            return;
-        }
-        let took = Span::millis(registration.paused_for.as_millis());
-        for (id, epoch) in registration.paused.iter() {
-            let Ok(mut container) = self.container(*id) else { continue };
-            let Placement::Assigned(held) = &mut container.placement else { continue };
-            let is_open = (held.node, held.incarnation, held.epoch) == (node.id, registration.ends, *epoch);
-            let may_run_on = matches!(held.order, Order::Run | Order::Prepare { .. } | Order::Stop { .. });
-            if !is_open || !may_run_on || held.on_quorum_loss != OnQuorumLoss::Pause {
-                continue;
-            }
-            held.incarnation = Incarnation(self.index.0);
-            held.last_pause = Some(LastPause { ended: self.state.clock(), took });
-            let (order, name) = (held.order.clone(), container.spec.name.clone());
-            if !matches!(order, Order::Stop { .. }) {
-                self.events.push(Event::ContainerThawed { container: *id, name, node: node.id, took });
-            }
-            match order {
-                Order::Prepare { .. } => self.back_to_run(container, "its node had no lease for a time".into()),
-                _ => self.put(container),
             }
         }
     }

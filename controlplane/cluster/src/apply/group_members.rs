@@ -9,15 +9,13 @@ use super::containers::doing;
 use super::{Rejected, Step, invalid, wrong_state};
 use crate::event::{Event, PlannedEvent};
 use crate::groups::{is_optional, needs, runs_on};
-use crate::model::container::{
-    AfterStop, AntiAffinity, Container, ContainerSpec, Desired, Observed, Order, Placement, Status,
-};
+use crate::model::container::{AfterStop, AntiAffinity, Container, ContainerSpec, Desired, Order, Placement};
 use crate::model::decision::Trigger;
 use crate::model::failback::Failback;
 use crate::model::failures::Limit;
 use crate::model::group::{FailedFailback, GROUP_MEMBERS_MAX, Group, GroupSpec};
 use crate::model::ids::{ContainerId, Name, NodeId};
-use crate::model::time::WallTime;
+
 use crate::names::Names;
 
 impl Step<'_> {
@@ -170,24 +168,6 @@ impl Step<'_> {
         let (name, node) = (container.spec.name.clone(), held.node);
         self.events.push(Event::Planned(PlannedEvent::StopOrdered { container: container.id, name, node, reason }));
         self.put(container);
-    }
-
-    /// Its probes pass. The report that it runs may have been lost.
-    pub(super) fn member_ready(&mut self, container: Container) {
-        let (id, name) = (container.id, container.spec.name.clone());
-        let is_alone = container.spec.backup.is_drill
-            || container.spec.group.is_none() && self.state.has_level(crate::level::UPDATES);
-        self.observe(container, &Observed::Running);
-        let is_news = |status: &&Arc<Status>| status.observed == Observed::Running && status.ready_since == WallTime(0);
-        if let Some(status) = self.state.status(id).filter(is_news) {
-            let status = Status { ready_since: self.state.clock(), ..Status::clone(status) };
-            let node = status.node;
-            self.events.push(match is_alone {
-                true => Event::ContainerReady { container: id, name, node },
-                false => Event::Planned(PlannedEvent::MemberReady { container: id, name, node }),
-            });
-            self.state.put_status(id, status);
-        }
     }
 
     /// Returns the budget for failovers of `container`, and how much of it the other members of its group have used.

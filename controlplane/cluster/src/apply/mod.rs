@@ -16,12 +16,15 @@ mod disks;
 mod reservations;
 mod nodes;
 mod fencing;
+mod pauses;
 mod containers;
 mod changes;
 mod handover;
 mod live;
 mod reports;
 mod failures;
+mod readiness;
+mod node_history;
 mod jobs;
 mod backups;
 mod mirrors;
@@ -383,7 +386,7 @@ impl<'a> Step<'a> {
 
             CreateContainer { spec, annotations, desired } => self.create_container(spec, annotations, *desired),
             ApplyContainer { spec, annotations, desired, change, if_revision } => {
-                changes::is_unchanged(self.state.container_named(&spec.name), *if_revision)?;
+                changes::is_unchanged(self.state, self.state.container_named(&spec.name), *if_revision)?;
                 self.apply_container(spec, annotations, *desired, *change)
             }
             SetDesired { container, desired } => self.set_desired(*container, *desired),
@@ -391,7 +394,7 @@ impl<'a> Step<'a> {
             MoveContainer { container, target } => self.move_container(*container, *target),
             MoveBy { container, target, method } => self.move_by(*container, *target, *method),
             AnnotateContainer { container, changes, if_revision } => {
-                changes::is_unchanged(self.state.container(*container), *if_revision)?;
+                changes::is_unchanged(self.state, self.state.container(*container), *if_revision)?;
                 self.annotate_container(*container, changes)
             }
             RenameContainer { container, name } => self.rename_container(*container, name),
@@ -489,6 +492,12 @@ impl<'a> Step<'a> {
         };
         if self.state.has_level(REVISIONS) && self.state.container(container.id).is_some_and(differs) {
             container.revised = self.index;
+        }
+        if let Some(old) = self.state.container(container.id) {
+            container = node_history::without_outdated(old, container);
+            if readiness::has_new_probes(old, &container) {
+                container = self.recheck(container);
+            }
         }
         self.state.put_container(container);
     }

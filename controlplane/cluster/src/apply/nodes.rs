@@ -86,6 +86,7 @@ impl Step<'_> {
                     self.fence(&node, Proof::Empty);
                 } else if same_boot {
                     self.adopt_kept(*id, current);
+                    self.adopt_untaken(&node, registration);
                 }
             }
             Health::Fenced { .. } => {}

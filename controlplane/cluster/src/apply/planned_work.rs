@@ -166,6 +166,20 @@ impl Step<'_> {
 
     /// Ends the reboot of `node` and the drain of its shutdown, and calls its containers back. The caller writes the node.
     pub(super) fn end_work_by_registration(&mut self, node: &mut Node) {
+        self.call_back_from_reboot(node);
+        if let Some(intent) = node.work.drain.and_then(|drain| drain.afterwards) {
+            (node.intent, node.work.drain) = (intent, None);
+            self.events.push(intent_changed(node));
+        }
+        if self.takes_back(node) {
+            for container in self.state.displaced_from(node.id).cloned().collect::<Vec<_>>() {
+                self.await_return(Container::clone(&container), node.id);
+            }
+        }
+    }
+
+    /// Ends the reboot of `node`, and lets the containers that wait for it start there. The caller writes the node.
+    pub(super) fn call_back_from_reboot(&mut self, node: &mut Node) {
         if node.work.reboot_until.take().is_some() {
             let until = self.state.clock().after(REPORT_AWAITED);
             for container in self.awaiting(node.id) {
@@ -174,15 +188,6 @@ impl Step<'_> {
                     false => Unplaced::AwaitsNode { node: node.id, until },
                 };
                 self.unplace(container, reason);
-            }
-        }
-        if let Some(intent) = node.work.drain.and_then(|drain| drain.afterwards) {
-            (node.intent, node.work.drain) = (intent, None);
-            self.events.push(intent_changed(node));
-        }
-        if self.takes_back(node) {
-            for container in self.state.displaced_from(node.id).cloned().collect::<Vec<_>>() {
-                self.await_return(Container::clone(&container), node.id);
             }
         }
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use planted::planted;
 
 use super::failures::Retry;
+use super::node_history::Failed;
 use super::{Done, Outcome, Rejected, Step, invalid};
 use crate::command::{Report, Reported};
 use crate::event::Event;
@@ -35,7 +36,9 @@ impl Step<'_> {
                 }
                 // A live move needs a receiver too.
                 Reported::Prepared if container.assignment().is_some_and(|held| held.leaving().is_some()) => {}
-                Reported::Ready if owns(&container, node, incarnation, *epoch) => self.member_ready(container),
+                Reported::Ready | Reported::Rechecked { .. } if owns(&container, node, incarnation, *epoch) => {
+                    self.probes_passed(container, what);
+                }
                 Reported::Prepared if is_target(&container, node, incarnation, *epoch) => self.prepared(container),
                 Reported::Receiving { attempt, receiver } if is_target(&container, node, incarnation, *epoch) => {
                     self.receiving(container, *attempt, receiver);
@@ -113,7 +116,7 @@ impl Step<'_> {
             }
             Observed::Stopping => {
                 self.events.push(Event::ContainerStopping { container: id, name, node, epoch });
-                if ran_well && container.has_failed() {
+                if ran_well && (container.has_failed() || container.node_history().planned.is_some()) {
                     self.put(container.forgiven());
                 }
             }
@@ -142,7 +145,7 @@ impl Step<'_> {
         let status = Status { unready: Some(Arc::clone(fault)), ..Status::clone(status) };
         self.state.put_status(id, status);
         self.events.push(Event::ContainerUnready { container: id, name, node, fault: Arc::clone(fault) });
-        if forgives && container.has_failed() {
+        if forgives && (container.has_failed() || container.node_history().planned.is_some()) {
             self.put(container.forgiven());
         }
     }
@@ -226,6 +229,7 @@ impl Step<'_> {
             | End::Failed { reason }
             | End::NotResumed { reason } => {
                 self.note_failed_start(&container, reason);
+                let container = self.with_node_failure(container, on, reason, Failed::ToStart);
                 let container = self.penalised(container, on, reason);
                 if container.start_failures.len() >= StartFailure::KEPT {
                     let failures = container.start_failures.iter();

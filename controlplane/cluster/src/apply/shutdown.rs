@@ -28,6 +28,7 @@ impl Step<'_> {
         match *command {
             PowerCommand::ShutDown { within } => self.shut_down_on_request(within)?,
             PowerCommand::Resume => self.resume_on_request()?,
+            PowerCommand::NotePowerCut { node } => self.clear_blame(node),
             PowerCommand::NoteMember { member, action, ref absent, is_certain } => {
                 self.state.set_power(shutdown::with_member(self.state, member, action, absent));
                 if is_certain && shutdown::is_pending(self.state) {

@@ -1,18 +1,23 @@
 //! Takes an update through its steps, with the drain and the reboot that belong to them. `crate::updates` says when.
 //! Rule: at most one node is under way, and every end of an update gives that node its intent back.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+
+use planted::planted;
 
 use super::nodes::intent_changed;
 use super::planned_work::time_limit;
 use super::{Done, Outcome, Rejected, Step, invalid, valid, wrong_state};
 use crate::event::{Event, PlannedEvent};
+use crate::level::READINESS;
+use crate::model::container::Container;
 use crate::model::ids::{ContainerId, NodeId, Revision};
 use crate::model::node::{Intent, Node};
 use crate::model::planned_work::DrainOptions;
 use crate::model::update::{NodeUpdate, Update, UpdateCommand, UpdateOptions, UpdateStatus, UpdateStep};
 use crate::state::Claim;
-use crate::updates::container_fault;
+use crate::updates::{awaits_retry, container_fault, dependencies, is_in_repair, unproven};
 
 impl Step<'_> {
     pub(super) fn update(&mut self, command: &UpdateCommand) -> Outcome {
@@ -47,6 +52,7 @@ impl Step<'_> {
             UpdateCommand::Abort => {
                 let update = update()?;
                 if let Some(mut present) = self.state.node_update().map(|it| NodeUpdate::clone(it)) {
+                    self.end_reboot(&present);
                     self.restore_intent(&mut present);
                     self.state.set_node_update(present.node, Some(present));
                 }
@@ -66,9 +72,8 @@ impl Step<'_> {
             return Err(wrong_state("an update is under way; see `quoratectl cluster update --status`"));
         }
         self.is_not_rebalancing()?;
-        let is_away = |node: &Node| node.up().is_none() && matches!(node.intent, Intent::Maintenance { .. });
         let nodes: Vec<Node> = match named {
-            [] => self.state.nodes().filter(|node| !is_away(node)).map(|node| Node::clone(node)).collect(),
+            [] => self.state.nodes().filter(|node| !is_in_repair(node)).map(|node| Node::clone(node)).collect(),
             named => named.iter().map(|id| self.node(*id)).collect::<Result<_, _>>()?,
         };
         if nodes.is_empty() {
@@ -81,13 +86,16 @@ impl Step<'_> {
             // Containers that a failed drain moved away still belong on this node.
             let had = earlier.get(&node).filter(|it| it.step == UpdateStep::Failed).map(|it| it.had.clone());
             let (step, entered, had) = (UpdateStep::Waiting, self.index, had.unwrap_or_default());
-            let (output, boot, intent) = Default::default();
-            self.state.set_node_update(node, Some(NodeUpdate { node, step, entered, output, boot, intent, had }));
+            let (output, boot, intent, usable) = Default::default();
+            self.state
+                .set_node_update(node, Some(NodeUpdate { node, step, entered, output, boot, intent, had, usable }));
         }
         let (begun, now, status) = (self.index, self.state.clock(), UpdateStatus::Running);
         let (fault, unwell) = (Arc::default(), self.unwell());
         self.state.set_update(Update { begun, begun_at: now, options, status, since: now, fault, unwell });
         let text = format!("of {} nodes has begun", self.state.updates().nodes.len()).replace(" 1 nodes", " 1 node");
+        let warning = crate::updates::majority_warning(self.state).filter(|_| self.state.has_level(READINESS));
+        let text = warning.into_iter().fold(text, |text, warning| format!("{text}; {warning}"));
         self.events.push(Event::Planned(PlannedEvent::UpdateChanged { text: text.into() }));
         Ok(())
     }
@@ -110,7 +118,20 @@ impl Step<'_> {
     }
 
     fn unwell(&self) -> Arc<[ContainerId]> {
-        self.state.containers().filter(|it| container_fault(self.state, it, None).is_some()).map(|it| it.id).collect()
+        let is_done = |node| self.state.updates().nodes.get(&node).is_some_and(|it| it.step == UpdateStep::Done);
+        // A container that fails again and again has no known fault for most of the time.
+        let relapses = |it: &Container| {
+            self.state.has_level(READINESS)
+                && it.failure_history().failures > 0
+                && unproven(self.state, it, self.state.clock()).is_some()
+        };
+        // An operator who resumes has accepted the failures on nodes that are not updated again.
+        let is_unwell = |it: &&Arc<Container>| {
+            container_fault(self.state, it).is_some()
+                || relapses(it)
+                || it.node_history().failures.iter().any(|it| is_done(it.node))
+        };
+        self.state.containers().filter(is_unwell).map(|it| it.id).collect()
     }
 
     /// Returns the part of `node` with `output`, if the update takes steps and the node is still in that step.
@@ -125,6 +146,16 @@ impl Step<'_> {
     }
 
     fn advance_update(&mut self, update: Update, mut part: NodeUpdate, to: UpdateStep) -> Result<(), Rejected> {
+        if (part.step, to) == (UpdateStep::Waiting, UpdateStep::Done)
+            && self.state.has_level(READINESS)
+            && self.state.node(part.node).is_some_and(|node| is_in_repair(node))
+        {
+            let text = "is left out, because it is down for maintenance".into();
+            self.events.push(Event::Planned(PlannedEvent::UpdateStep { node: part.node, text }));
+            self.state.set_node_update(part.node, None);
+            self.end_step(update);
+            return Ok(());
+        }
         let is_removed = self.state.node(part.node).is_none() && to == UpdateStep::Done;
         if !part.step.leads_to(to) && !is_removed || to == UpdateStep::Program && update.status != UpdateStatus::Running
         {
@@ -134,12 +165,41 @@ impl Step<'_> {
             UpdateStep::Draining => {
                 let node = self.node(part.node)?;
                 let owned = self.state.claims(node.id).filter(|(_, claim)| *claim == Claim::Owner).map(|(it, _)| it.id);
-                let had: std::collections::BTreeSet<_> = owned.chain(part.had.iter().copied()).collect();
+                let had: BTreeSet<_> = owned.chain(part.had.iter().copied()).collect();
                 if matches!(node.intent, Intent::Schedulable | Intent::Cordoned) {
                     self.begin_drain(node.id, DrainOptions::default(), None)?;
                     (part.intent, part.had) = (Some(node.intent), had.into_iter().collect());
                 }
                 part.boot = node.health.boot();
+            }
+            UpdateStep::Program if self.state.has_level(READINESS) => {
+                let works =
+                    dependencies(self.state, part.node).filter(|(_, fault)| fault.is_some_and(|it| it.is_empty()));
+                // What a failed attempt has broken must work again too.
+                let usable: BTreeSet<_> = works.map(|(what, _)| what).chain(part.usable.iter().cloned()).collect();
+                part.usable = usable.into_iter().collect();
+                // The containers that it has failed must return, and show that it works now.
+                let has_failed = |it: &&Arc<Container>| {
+                    it.node_history().failures.iter().any(|it| it.node == part.node && it.at >= update.begun_at)
+                };
+                let had: BTreeSet<_> = self
+                    .state
+                    .containers()
+                    .filter(has_failed)
+                    .map(|it| it.id)
+                    .chain(part.had.iter().copied())
+                    .collect();
+                part.had = had.into_iter().collect();
+                self.forget_failures_of(part.node);
+            }
+            UpdateStep::Settling => {
+                self.end_reboot(&part);
+                self.restore_intent(&mut part);
+                self.recheck_containers(part.node);
+            }
+            UpdateStep::Done => {
+                part.usable = Arc::default();
+                self.restore_intent(&mut part);
             }
             UpdateStep::Rebooting => drop(self.expect_reboot(part.node, update.options.step_max)?),
             _ => self.restore_intent(&mut part),
@@ -147,13 +207,44 @@ impl Step<'_> {
         let text = to.to_string().into();
         self.events.push(Event::Planned(PlannedEvent::UpdateStep { node: part.node, text }));
         self.enter(part, to);
+        self.end_step(update);
+        Ok(())
+    }
+
+    /// Stops expecting the reboot of a node that is up: it has rebooted earlier, or gets no order any more. An agent announces
+    /// a reboot that is under way by itself.
+    fn end_reboot(&mut self, part: &NodeUpdate) {
+        let is_expected = part.step == UpdateStep::Rebooting && self.state.has_level(READINESS);
+        if let Ok(mut node) = self.node(part.node)
+            && is_expected
+            && node.up().is_some()
+            && node.work.reboot_until.is_some()
+            && !planted!("update-expects-a-past-reboot")
+        {
+            self.call_back_from_reboot(&mut node);
+            self.state.put_node(node);
+        }
+    }
+
+    fn recheck_containers(&mut self, node: NodeId) {
+        let owned = self
+            .state
+            .claims(node)
+            .filter(|(_, claim)| *claim == Claim::Owner && !planted!("update-trusts-old-probes"));
+        let probed = owned.filter(|(it, _)| crate::readiness::has_probes(self.state, it));
+        for container in probed.map(|(it, _)| Container::clone(it)).collect::<Vec<_>>() {
+            let container = self.recheck(container);
+            self.put(container);
+        }
+    }
+
+    fn end_step(&mut self, update: Update) {
         let update = Update { since: self.state.clock(), ..update };
         if self.state.updates().nodes.values().all(|it| it.step == UpdateStep::Done) {
             self.set_status(update, UpdateStatus::Done, "is done");
         } else {
             self.state.set_update(update);
         }
-        Ok(())
     }
 
     fn resume_update(&mut self, mut update: Update) -> Result<(), Rejected> {
@@ -162,7 +253,14 @@ impl Step<'_> {
             self.enter(NodeUpdate::clone(failed), UpdateStep::Waiting);
         }
         if self.state.node_update().is_none() && update.status != UpdateStatus::Running {
-            (update.since, update.unwell) = (self.state.clock(), self.unwell());
+            // What has become unwell on the node that is tried again must get well with it.
+            let is_victim = |id: &ContainerId| {
+                self.state.has_level(READINESS)
+                    && awaits_retry(self.state, &update, *id)
+                    && update.unwell.binary_search(id).is_err()
+            };
+            let unwell = self.unwell().iter().copied().filter(|id| !is_victim(id)).collect();
+            (update.since, update.unwell) = (self.state.clock(), unwell);
         }
         self.set_status(Update { fault: Arc::default(), ..update }, UpdateStatus::Running, "goes on");
         Ok(())

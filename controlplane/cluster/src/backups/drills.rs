@@ -8,6 +8,7 @@ use crate::model::container::{Class, ContainerSpec, Desired, Observed, RestartCo
 use crate::model::ids::Name;
 use crate::model::time::{Span, WallTime};
 use crate::names::Tell as _;
+use crate::readiness::is_ready;
 use crate::state::State;
 
 /// Time for which the copy must run. Without probes of its own nothing else shows that it works.
@@ -57,11 +58,8 @@ pub(super) fn step(state: &State, run: &Run, now: WallTime) -> Option<Command> {
             Some(run.ending(format!("the restored copy did not keep running: {why}")))
         }
         (_, Some(status)) if status.observed == Observed::Running && now.since(since) <= READY_WITHIN => {
-            let (has_passed, steady) = match copy.spec.health.probes.is_empty() {
-                true => (true, STEADY_UNPROBED),
-                false => (status.ready_since != WallTime(0), STEADY),
-            };
-            (has_passed && status.unready.is_none() && now.since(since) >= steady).then(|| run.ending(""))
+            let steady = if copy.spec.health.probes.is_empty() { STEADY_UNPROBED } else { STEADY };
+            (is_ready(state, copy) && now.since(since) >= steady).then(|| run.ending(""))
         }
         _ => (now.since(since) > READY_WITHIN).then(|| {
             let why =

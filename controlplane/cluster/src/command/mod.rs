@@ -461,8 +461,12 @@ pub enum Reported {
         fault: Arc<str>,
         ready_for: Span,
     },
-    /// From the node of a member of a group: it runs, and every probe has passed.
+    /// It runs, and all its probes pass.
     Ready,
+    /// The same for probes that began after a [recheck](crate::Assignment::recheck).
+    Rechecked {
+        after: Revision,
+    },
     /// From the target of a handover: room, template and storage are there; the private area is not mounted *(10)*.
     Prepared,
     /// From the target of a handover: it cannot take the container.
@@ -486,4 +490,11 @@ pub enum Reported {
         attempt: Revision,
         took: Span,
     },
+}
+
+impl Reported {
+    /// Returns the report that all probes have passed since `recheck`.
+    pub fn passed(recheck: Revision) -> Reported {
+        if recheck == Revision(0) { Reported::Ready } else { Reported::Rechecked { after: recheck } }
+    }
 }

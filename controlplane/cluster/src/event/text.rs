@@ -190,7 +190,7 @@ impl Tell for Event {
             ContainerUnready { name, node, fault, .. } => {
                 write!(f, "probes of {name} on {} fail: {fault}", names.node_name(*node))
             }
-            ContainerReady { name, node, .. } => write!(f, "probes of {name} on {} pass again", names.node_name(*node)),
+            ContainerReady { name, node, .. } => write!(f, "probes of {name} on {} pass", names.node_name(*node)),
             ContainerOnHold { name, reason, .. } => {
                 write!(f, "{name} is on hold and is not started again after a failure: {reason}")
             }

@@ -101,6 +101,10 @@ pub const REVISIONS: u32 = 15;
 /// The cluster shuts down and resumes, and copies of mirrors leave and are sealed. A network can be the default.
 pub const SHUTDOWN: u32 = 16;
 
+/// Agents report the readiness of every container, and check again on request. Containers remember the nodes that have
+/// failed them, and a paused one that no other node has taken is thawed.
+pub const READINESS: u32 = 16;
+
 /// The highest level that this build reads.
 pub const NEWEST: u32 = 16;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     CAPACITY, DISKS, FILTERS, LATE_WRITES, Level, MIGRATION, NETWORK_LOSS, PAUSES, PORTS_AND_USERS, PRIVILEGES,
-    REHEARSALS, SYSTEM,
+    READINESS, REHEARSALS, SYSTEM,
 };
 use crate::command::{Command, IntentOrder, Report, Reported, WorkCommand};
 use crate::model::container::{End, Observed};
@@ -39,6 +39,10 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
         return report;
     }
     let mut kept = (*report).clone();
+    if level < READINESS {
+        kept.rechecked = Default::default();
+        Arc::make_mut(&mut kept.live).findings.values_mut().for_each(|finding| finding.skips_pre_copy = false);
+    }
     if level < PAUSES {
         (kept.can_pause, kept.has_update_program) = (false, false);
         kept.folders = Arc::default();

@@ -6,8 +6,8 @@
 
 use super::{
     ACCESS, BACKUPS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DISKS, DRAINS, FILTERS, FIRST, GROUPS, LATE_WRITES, Level,
-    MIGRATION, NETWORK_CHANGES, NETWORK_LOSS, NOTIFICATIONS, PAUSES, PORTS_AND_USERS, PRIVILEGES, REBALANCE, RECOVERY,
-    REHEARSALS, REVISIONS, SHUTDOWN, SITE, SYSTEM, TEMPLATE_REPLICATION, TEMPLATES, UPDATES, VOLUMES, newest,
+    MIGRATION, NETWORK_CHANGES, NETWORK_LOSS, NOTIFICATIONS, PAUSES, PORTS_AND_USERS, PRIVILEGES, READINESS, REBALANCE,
+    RECOVERY, REHEARSALS, REVISIONS, SHUTDOWN, SITE, SYSTEM, TEMPLATE_REPLICATION, TEMPLATES, UPDATES, VOLUMES, newest,
 };
 use crate::command::{HealthChange, Registration, Report};
 use crate::model::container::{Assignment, Container, ContainerSpec, RestartPolicy, Status};
@@ -156,6 +156,7 @@ since! {
         job: SYSTEM inside,
         hardware: NETWORK_CHANGES,
         revised: REVISIONS,
+        node_history: READINESS,
     }
 
     FailureHistory {
@@ -177,6 +178,7 @@ since! {
         since: FIRST,
         live: MIGRATION inside,
         last_pause: PAUSES,
+        recheck: READINESS,
     }
 
     Status {
@@ -340,6 +342,7 @@ since! {
         agent_version: LATE_WRITES,
         can_pause: PAUSES,
         has_update_program: UPDATES,
+        rechecked: READINESS,
         folders: SITE,
     }
 

@@ -2,7 +2,7 @@
 
 use super::{
     ACCESS, CAPACITY, DISKS, DRAINS, FIRST, GROUPS, Level, MIGRATION, NETWORK_LOSS, PAUSES, PORTS_AND_USERS, PRE_COPY,
-    PRIVILEGES, REBALANCE, REHEARSALS, SYSTEM, TEMPLATE_REPLICATION, UPDATES, VOLUMES, newest,
+    PRIVILEGES, READINESS, REBALANCE, REHEARSALS, SYSTEM, TEMPLATE_REPLICATION, UPDATES, VOLUMES, newest,
 };
 use crate::command::Reported;
 use crate::model::container::{End, Exit, Observed, OnQuorumLoss, Order, Placement, Unplaced};
@@ -41,6 +41,7 @@ impl Level for Reported {
             Reported::Observed(observed) => observed.level(),
             Reported::Unready { fault: _, ready_for: _ } => CAPACITY,
             Reported::Ready => GROUPS,
+            Reported::Rechecked { after: _ } => READINESS,
             Reported::Prepared | Reported::CannotPrepare { reason: _ } => FIRST,
             Reported::Receiving { attempt: _, receiver: _ } => MIGRATION,
             Reported::NotLive { attempt: _, reason: _, refused: _ } => MIGRATION,
@@ -210,8 +211,9 @@ impl Level for Live {
 
 impl Level for LiveReport {
     fn level(&self) -> u32 {
-        let LiveReport { works: _, cpu_flags: _, findings: _, own_users, pre_copies } = self;
-        newest([(MIGRATION, true), (REHEARSALS, *own_users), (PRE_COPY, *pre_copies)])
+        let LiveReport { works: _, cpu_flags: _, findings, own_users, pre_copies } = self;
+        let skips = findings.values().any(|finding| finding.skips_pre_copy);
+        newest([(MIGRATION, true), (REHEARSALS, *own_users), (PRE_COPY, *pre_copies), (READINESS, skips)])
     }
 }
 

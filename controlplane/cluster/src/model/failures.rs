@@ -221,9 +221,10 @@ impl Container {
 
     /// Returns the container with new budgets. Holds by operators stay.
     pub fn forgiven(self) -> Container {
-        let container = self.with_failure_history(|failure_history| {
-            *failure_history = FailureHistory { hold: failure_history.hold.take(), ..FailureHistory::default() }
-        });
+        let container =
+            self.with_node_history(|history| history.planned = None).with_failure_history(|failure_history| {
+                *failure_history = FailureHistory { hold: failure_history.hold.take(), ..FailureHistory::default() }
+            });
         Container { restarts: Arc::default(), start_failures: Arc::default(), ..container }
     }
 
@@ -266,10 +267,11 @@ impl Container {
     /// Whether `node` was given up lately because it could not keep this running. Only while the container looks for
     /// another node for that reason; otherwise a node that may fail again is better than none.
     pub fn gave_up(&self, node: NodeId, now: WallTime) -> bool {
-        let seeks = matches!(self.placement, Placement::Unplaced { reason: Unplaced::GivenUp { .. }, .. });
-        let lately =
-            |failover: &Failover| failover.from == node && failover.at.is_within(StartFailure::COUNTS_FOR, now);
-        seeks && self.failure_history().failovers.iter().any(lately)
+        let Placement::Unplaced { reason: Unplaced::GivenUp { on, .. }, .. } = self.placement else { return false };
+        let lately = |from: NodeId, at: WallTime| from == node && at.is_within(StartFailure::COUNTS_FOR, now);
+        // The return from a planned move is not among the failovers.
+        self.failure_history().failovers.iter().any(|failover| lately(failover.from, failover.at))
+            || on == node && self.node_history().failures.iter().any(|failure| lately(failure.node, failure.at))
     }
 
     /// Returns what counts against its budgets now: nothing if it has run well since.

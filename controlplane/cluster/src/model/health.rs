@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::ids::Revision;
 use super::time::Span;
-use crate::digest::StableHash;
+use crate::digest::{StableHash, Stream};
 
 /// Maximum number of probes of a container. Each costs the node a connection or a process every few seconds.
 pub const PROBES_MAX: usize = 8;
@@ -96,11 +97,22 @@ impl HealthSettingsChange {
 }
 
 /// The complete probes of one container, for its node.
-#[derive(Clone, Debug, PartialEq, Eq, StableHash)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Probing {
     pub probes: Arc<[PacedProbe]>,
     pub grace: Span,
     pub failures: u32,
+    /// See [`Assignment::recheck`](crate::Assignment::recheck).
+    pub recheck: Revision,
+}
+
+/// Probes without a recheck keep their digest.
+impl StableHash for Probing {
+    fn feed(&self, stream: &mut Stream) {
+        let Probing { probes, grace, failures, recheck } = self;
+        (probes, grace, failures).feed(stream);
+        super::container::added(4, recheck, stream);
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash)]
@@ -131,6 +143,7 @@ impl HealthPolicy {
             probes,
             grace: self.grace.unwrap_or(settings.grace),
             failures: self.failures.unwrap_or(settings.failures),
+            recheck: Revision(0),
         })
     }
 }

@@ -203,11 +203,23 @@ impl LiveReport {
 }
 
 /// The result of a look at a running container.
-#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LiveFinding {
     pub epoch: Epoch,
     /// Memory that would have to be sent, rounded up to a power of two, because each change is an entry of the log.
     pub memory_bytes: u64,
     /// The reason why it cannot be saved; empty if none is known.
     pub obstacle: Arc<str>,
+    /// A pre-copy would not shorten its pause, so the node makes none.
+    #[serde(default)]
+    pub skips_pre_copy: bool,
+}
+
+/// A later field is hashed only if it is set.
+impl StableHash for LiveFinding {
+    fn feed(&self, stream: &mut Stream) {
+        let LiveFinding { epoch, memory_bytes, obstacle, skips_pre_copy } = self;
+        (epoch, memory_bytes, obstacle).feed(stream);
+        super::container::added(5, skips_pre_copy, stream);
+    }
 }

@@ -13,6 +13,7 @@ pub mod live;
 pub mod privileges;
 pub mod job;
 pub mod failures;
+pub mod node_history;
 pub mod health;
 pub mod start_condition;
 pub mod failback;

@@ -54,6 +54,9 @@ pub struct NodeReport {
     pub has_update_program: bool,
     #[serde(default)]
     pub folders: Arc<super::site::FolderFaults>,
+    /// The [`Watch::recheck`](crate::agent::Watch::recheck) after which all checks of storages, networks and folders began.
+    #[serde(default)]
+    pub rechecked: Revision,
 }
 
 /// News of one start, which includes the mounts of shared disks.
@@ -94,6 +97,7 @@ impl StableHash for NodeReport {
             can_pause,
             has_update_program,
             folders,
+            rechecked,
         } = self;
         (storages, templates).feed(stream);
         if **machine != Machine::default() {
@@ -125,6 +129,7 @@ impl StableHash for NodeReport {
         super::container::added(242, can_pause, stream);
         super::container::added(243, has_update_program, stream);
         super::container::added(244, folders, stream);
+        super::container::added(245, rechecked, stream);
     }
 }
 

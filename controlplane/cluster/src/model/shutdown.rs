@@ -78,6 +78,10 @@ pub enum PowerCommand {
         incarnation: Incarnation,
         waits: bool,
     },
+    /// Notes that a node has lost its power together with all members, so that no container is blamed for its loss.
+    NotePowerCut {
+        node: NodeId,
+    },
     StopContainer {
         container: ContainerId,
         epoch: Epoch,

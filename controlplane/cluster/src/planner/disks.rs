@@ -73,7 +73,8 @@ fn away_from_holder(draft: &Draft, disk: &Disk) -> Option<DiskCommand> {
     let holder = state.container(id)?;
     let node = holder.assignment()?.node;
     holder.spec_in_force().disk(&disk.name).filter(|part| part.claim == DiskClaim::Auto)?;
-    let is_awaited = disk.storage().is_some_and(|storage| draft.observed.awaits(node, storage));
+    let is_awaited =
+        disk.storage().is_some_and(|storage| draft.observed.awaits(node, super::Dependency::Storage(storage.clone())));
     let is_lost = loss_on(state, disk, node).is_some() && !is_awaited;
     let why = if is_lost { "has lost the disk" } else { drains(state, holder).then_some("is being drained")? };
     let fits = |it: &Container, is: &DiskEligibility| {

@@ -7,21 +7,23 @@ use std::sync::Arc;
 
 use planted::planted;
 
-use super::{Draft, Observed, groups, siblings};
+use super::{Draft, Observed, failed_nodes, groups, siblings};
 use crate::command::{Command, WorkCommand};
 use crate::event::confirm_down;
-use crate::model::container::{Class, Container, Desired, Order};
+use crate::model::container::{Class, Container, Desired, Order, StartFailure};
 use crate::model::decision::{Decision, Trigger};
 use crate::model::ids::{Name, NodeId};
 use crate::model::live::Moves;
 use crate::model::node::{Intent, Node};
 use crate::model::planned_work::AtDeadline;
 use crate::moves::{self, Method};
-use crate::placement::Unplaceable;
+use crate::placement::{self, Unplaceable};
 use crate::state::{Claim, State};
 
 /// The reason why a container stays, and its remedy.
 type Obstacle = (String, String);
+
+const REPAIR_SIBLING: &str = "repair or stop the other one";
 
 /// Whether a draining node still has containers. Their obstacles can end with time or with a report, without an event.
 pub fn drains_wait(state: &State) -> bool {
@@ -90,6 +92,7 @@ fn choose(draft: &mut Draft, container: &Container, from: &Node) -> Result<Optio
         None => Some(draft.decide(container, |_, _| trigger)),
     };
     let Some(decision) = decision else { return Ok(None) };
+    let decision = avoid_failed_nodes(draft, container, from, decision)?;
     let Some(target) = decision.chosen else {
         let nowhere = Unplaceable { container: container.id, rejections: decision.rejections };
         let whom = group.map_or("it".to_owned(), |group| format!("all of group {}", group.name));
@@ -104,7 +107,54 @@ fn choose(draft: &mut Draft, container: &Container, from: &Node) -> Result<Optio
             return Err((text, format!("`quoratectl group move {}`", group.name)));
         }
     }
-    Ok(Some(decision))
+    match siblings::last_ready(draft, container, target).filter(|_| !is_forced(&draft.scratch, from)) {
+        Some(text) => Err((text, format!("{REPAIR_SIBLING}, or {}", by_hand(container, "")))),
+        None => Ok(Some(decision)),
+    }
+}
+
+/// Whether the containers of `node` must leave now: they would be stopped otherwise, or the deadline says so.
+fn is_forced(state: &State, node: &Node) -> bool {
+    let update = state.updates().current.as_ref().filter(|_| state.node_update().is_some_and(|it| it.node == node.id));
+    is_shutdown(node)
+        || node.work.drain.is_some_and(|drain| drain.has_come_to(AtDeadline::Restart))
+        || update.is_some_and(|update| update.options.stop_blocked)
+}
+
+/// Chooses again if the target has failed the container. Errs if no other is left, and it has just spent its restarts there.
+fn avoid_failed_nodes(
+    draft: &Draft,
+    container: &Container,
+    from: &Node,
+    decision: Decision,
+) -> Result<Decision, Obstacle> {
+    let (state, trigger) = (&draft.scratch, decision.trigger.clone());
+    let all = failed_nodes::of_mover(state, container);
+    let Some(failed) = all.iter().find(|it| Some(it.failure.node) == decision.chosen) else { return Ok(decision) };
+    let may = |node: NodeId| node != from.id && all.iter().all(|it| it.failure.node != node);
+    let other = match state.shared_group_of(container) {
+        Some(group) => groups::decide(draft, group, trigger, may),
+        None => {
+            let candidates = placement::candidates(state, container, Some(from.id), &draft.observed.suspects);
+            let best = candidates.iter().find(|(node, _)| may(*node));
+            best.and_then(|(node, _)| placement::decide_for(state, container, trigger, *node).ok())
+        }
+    };
+    let is_recent = failed.failure.has_run && failed.failure.at.is_within(StartFailure::COUNTS_FOR, draft.now);
+    match other.filter(|other| other.chosen.is_some()) {
+        None if is_recent && !is_forced(state, from) => {
+            Err((format!("{}, and no other node can take it", failed.text(state)), failed.remedy()))
+        }
+        other => Ok(other.unwrap_or(decision)),
+    }
+}
+
+/// Returns the command that moves `container` on request.
+fn by_hand(container: &Container, how: &str) -> String {
+    match &container.spec.group {
+        Some(member) => format!("`quoratectl group move {}`", member.group),
+        None => format!("`quoratectl container move {}{how}`", container.spec.name),
+    }
 }
 
 /// Begins the move of `container`, or of its group.
@@ -119,10 +169,7 @@ fn send(draft: &mut Draft, container: &Container, decision: Decision) {
 
 /// Errs if the spec of `container` or the options of the drain rule out its move by `method`.
 fn permit(container: &Container, method: &Method, from: &Node) -> Result<(), Obstacle> {
-    let by_hand = |how: &str| match &container.spec.group {
-        Some(member) => format!("`quoratectl group move {}`", member.group),
-        None => format!("`quoratectl container move {}{how}`", container.spec.name),
-    };
+    let by_hand = |how| by_hand(container, how);
     let (drain, moves) = (from.work.drain, container.spec.moves);
     match method {
         _ if moves == Moves::Never => Err(("it is defined to move only on request".to_owned(), by_hand(""))),
@@ -167,6 +214,13 @@ pub struct Blocker {
     pub text: String,
     /// The command or step that clears it; empty if it ends by itself.
     pub remedy: String,
+}
+
+impl Blocker {
+    /// Whether it ends as soon as a sibling is ready, which may happen by itself.
+    pub fn awaits_sibling(&self) -> bool {
+        self.remedy.starts_with(REPAIR_SIBLING)
+    }
 }
 
 /// Returns what keeps `node` from being drained: containers that are stuck, then those that wait for their turn, or

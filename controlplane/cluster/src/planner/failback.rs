@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use super::{Draft, Observed, capacity, groups, siblings};
+use super::{Draft, Observed, capacity, failed_nodes, groups, siblings};
 use crate::command::{Command, GroupCommand};
-use crate::groups::{Members, is_optional, is_ready};
+use crate::groups::{Members, is_optional};
 use crate::model::container::Container;
 use crate::model::decision::{Decision, Trigger};
 use crate::model::failback::Failback;
@@ -14,6 +14,7 @@ use crate::model::ids::Incarnation;
 use crate::model::time::{Span, WallTime};
 use crate::names::Names;
 use crate::placement::Unplaceable;
+use crate::readiness::is_ready;
 use crate::state::State;
 
 /// Maximum number of groups that return at the same time, so that a node that comes back is not flooded.
@@ -84,6 +85,7 @@ fn obstacle_in_time(state: &State, group: &Group, now: WallTime) -> Option<Strin
     let home = state.node_name(group.home?);
     let members = Members::of(state, group, now);
     Some(match group.spec.failback {
+        _ if let Some(failed) = failure_at_home(state, &members) => failed.refusal(state),
         _ if group.home_well.is_none() => format!("{home} takes no containers, or does not answer steadily"),
         _ if let Some(failed) = group.failed_failback.as_ref().filter(|_| !has_settled(group, now)) => format!(
             "{} could not start on {home}: {}; the next try is after {}, or with `quoratectl group move {} --to {home}`",
@@ -101,6 +103,12 @@ fn obstacle_in_time(state: &State, group: &Group, now: WallTime) -> Option<Strin
         _ if !is_at_rest(state, &members) => "a member is starting, stopping or moving, or is not ready".to_owned(),
         _ => return None,
     })
+}
+
+/// A failed start is left out, because it only makes the next failback wait longer.
+fn failure_at_home(state: &State, members: &Members) -> Option<failed_nodes::FailedNode> {
+    let mut failures = failed_nodes::of_mover(state, members.wanted.first()?).into_iter();
+    failures.find(|it| it.failure.has_run && Some(it.failure.node) == members.group.home)
 }
 
 fn is_at_rest(state: &State, members: &Members) -> bool {
@@ -149,7 +157,10 @@ fn decide(draft: &Draft, group: &Group) -> Result<Decision, String> {
             return Err(format!("{name} would move {method}; `--failback-by-restart` allows that"));
         }
     }
-    if let Some(wait) = state.container(decision.container).and_then(|member| siblings::wait(draft, member)) {
+    let obstacle = |(member, home): (&Arc<Container>, _)| {
+        siblings::wait(draft, member).or_else(|| siblings::last_ready(draft, member, home))
+    };
+    if let Some(wait) = state.container(decision.container).zip(group.home).and_then(obstacle) {
         return Err(wait);
     }
     match capacity::opened_gap(state, &command(state, group, decision.clone())) {

@@ -4,8 +4,10 @@
 
 use std::sync::Arc;
 
+use planted::planted;
+
 use super::drain::movable;
-use super::{Draft, groups};
+use super::{Dependency, Draft, groups};
 use crate::apply::has_failed_on;
 use crate::command::Command;
 use crate::level::{BUDGETS, LATE_WRITES};
@@ -27,7 +29,16 @@ pub(super) fn shelter_from_losses(draft: &mut Draft) {
             if draft.is_full() {
                 return;
             }
-            let is_awaited = |it: &Trigger| matches!(it, Trigger::StorageLost { storage, .. } if draft.observed.awaits(from, storage));
+            let is_awaited = |loss: &Trigger| match loss {
+                Trigger::StorageLost { storage, .. } => {
+                    draft.observed.awaits(from, Dependency::Storage(storage.clone()))
+                }
+                Trigger::NetworkLost { network, .. } => {
+                    draft.observed.awaits(from, Dependency::Network(network.clone()))
+                        && !planted!("lost-network-is-not-awaited")
+                }
+                _ => false,
+            };
             let Some((lost, _)) = losses_on(&draft.scratch, &container, from).find(|(it, _)| !is_awaited(it)) else {
                 continue;
             };

@@ -9,6 +9,7 @@ mod place;
 mod losses;
 mod drain;
 mod siblings;
+mod failed_nodes;
 mod groups;
 mod failback;
 mod capacity;
@@ -30,6 +31,7 @@ use std::sync::Arc;
 pub use capacity::{Capacity, Gap, Loss, capacity, first_gap, gap, is_weighed, weigh};
 pub use drain::{Blocker, drain_blockers, drains_wait};
 pub use failback::{awaits_idleness, is_idle, why_no_failback};
+pub use failed_nodes::node_failures;
 pub use losses::loss;
 pub use place::explain;
 pub use rebalance::misplaced;
@@ -62,8 +64,8 @@ pub struct Observed {
     pub flapping: BTreeSet<NodeId>,
     /// Nodes that a majority does not hear, or did not hear a moment ago. Services do without them.
     pub unheard: BTreeSet<NodeId>,
-    /// Storages that a node has lost, and that may be about to return: nothing leaves the node because of them.
-    pub awaited_storages: BTreeSet<(NodeId, Name)>,
+    /// Storages and networks that a node has lost, and that may be about to return: nothing leaves the node because of them.
+    pub awaited_losses: BTreeSet<(NodeId, Dependency)>,
     /// Nodes that are away and may be about to register, because all were and the first is back: their containers wait.
     pub awaited_nodes: BTreeSet<NodeId>,
     /// Nodes that have just registered and have yet to report what they can run.
@@ -79,14 +81,21 @@ pub struct Observed {
     pub is_calm: bool,
 }
 
+/// Something that containers need on their node.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Dependency {
+    Storage(Name),
+    Network(Name),
+}
+
 impl Observed {
     /// Whether a majority has not heard `node`, and the leader does not hear it now.
     fn is_silent(&self, node: NodeId) -> bool {
         self.unheard.contains(&node) && self.suspects.contains(&node)
     }
 
-    fn awaits(&self, node: NodeId, storage: &Name) -> bool {
-        self.awaited_storages.contains(&(node, storage.clone()))
+    fn awaits(&self, node: NodeId, lost: Dependency) -> bool {
+        self.awaited_losses.contains(&(node, lost))
     }
 
     fn reads(&self, level: u32) -> bool {
@@ -151,8 +160,7 @@ struct Draft<'a> {
 
 impl<'a> Draft<'a> {
     fn over(state: &State, observed: &'a Observed, now: WallTime) -> Draft<'a> {
-        let mut scratch = state.clone();
-        scratch.advance(state.revision(), now);
+        let scratch = state.at(now);
         // Members must be able to read a decision that mentions it.
         let flapping = if observed.reads(CAPACITY) { &observed.flapping } else { &BTreeSet::new() };
         let rankings = Rankings::over(state, flapping);

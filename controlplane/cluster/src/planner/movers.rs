@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{Draft, groups, siblings};
+use super::{Draft, failed_nodes, groups, siblings};
 use crate::command::{Command, GroupCommand};
 use crate::model::container::{AfterStop, Container, Desired, Order, Placement, Unplaced};
 use crate::model::decision::{Decision, Trigger};
@@ -13,6 +13,7 @@ use crate::model::live::Moves;
 use crate::model::resources::Resources;
 use crate::moves::Method;
 use crate::placement::{self, Unplaceable};
+use crate::readiness::{Readiness, readiness};
 use crate::state::{Claim, State};
 
 #[derive(Clone)]
@@ -66,11 +67,20 @@ impl Mover {
         Some((revision, &state.decision(revision)?.trigger))
     }
 
+    /// Whether an operator has moved it to its node. Of a move below feature level 16 only the decision tells.
+    pub fn is_where_requested(&self, state: &State) -> bool {
+        self.members.iter().any(|it| it.node_history().requested == Some(self.from))
+            || self.last_decision(state).is_some_and(|(_, trigger)| *trigger == Trigger::Moved { by_request: true })
+    }
+
     /// Returns the decision to move it to `target`, or why it may not go there.
     pub fn decide(&self, draft: &Draft, target: NodeId, trigger: Trigger, live_only: bool) -> Result<Decision, String> {
         let state = &draft.scratch;
         if draft.observed.suspects.contains(&target) || draft.observed.suspects.contains(&self.from) {
             return Err("a node is silent".to_owned());
+        }
+        if let Some(failed) = failed_nodes::of_mover(state, self.first()).iter().find(|it| it.failure.node == target) {
+            return Err(failed.refusal(state));
         }
         let decision = match &self.group {
             Some(group) => {
@@ -93,7 +103,7 @@ impl Mover {
                 Method::Restart { .. } => {}
             }
         }
-        Ok(decision)
+        siblings::last_ready(draft, self.first(), target).map_or(Ok(decision), Err)
     }
 
     pub fn command(&self, target: NodeId, decision: Decision) -> Command {
@@ -118,14 +128,15 @@ impl Mover {
     }
 }
 
-/// Whether `container` or a member of its group is between two nodes, or has yet to run on the new one.
+/// Whether `container` or a member of its group is between two nodes, or has yet to run and be probed on the new one.
 pub(super) fn is_on_its_way(draft: &Draft, container: &Container) -> bool {
     let state = &draft.scratch;
     let group = state.shared_group_of(container);
     let moves = |it: &Container| match &it.placement {
         Placement::Assigned(held) if held.order == Order::Run => {
             group.is_some_and(|group| group.node != Some(held.node))
-                || !siblings::is_rehearsal(draft) && !siblings::has_started(state, it)
+                || !siblings::is_rehearsal(draft)
+                    && (!siblings::has_started(state, it) || readiness(state, it) == Readiness::Unknown)
         }
         Placement::Assigned(held) => held.is_handover() || held.order == Order::Stop { then: AfterStop::Restart },
         Placement::Unplaced { reason, .. } => matches!(reason, Unplaced::Moving { .. }) && it.wants_place(),

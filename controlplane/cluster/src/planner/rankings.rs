@@ -137,20 +137,21 @@ impl Shape {
             _ => History::None,
         };
         let counts = container.start_failures.iter().filter(|failure| failure.counts(state.clock()));
-        let given_up = container.failure_history().failovers.iter();
-        let given_up = given_up.filter(|failover| container.gave_up(failover.from, state.clock()));
+        let left = container.failure_history().failovers.iter().map(|failover| failover.from);
+        let left = left.chain(container.node_history().failures.iter().map(|failure| failure.node));
         let reserved = container.assignment().and_then(|held| {
             let room = state.claim(held.node, container.id)?.spec(container).resources;
             Some((held.node, room.cpu_millis, room.memory_bytes))
         });
+        let is_complete = !planted::planted!("ranking-ignores-folders");
         Some(Shape {
             template: template.clone(),
             application_templates: Arc::clone(application_templates),
             storage: storage.clone(),
             networks: networks.iter().map(|it| it.network.clone()).collect(),
-            folders: folders.iter().map(|it| it.folder.clone()).collect(),
+            folders: folders.iter().filter(|_| is_complete).map(|it| it.folder.clone()).collect(),
             privileges: *privileges,
-            agent_level: level::of_agent(state, spec),
+            agent_level: if is_complete { level::of_agent(state, spec) } else { 0 },
             ports: container.published(spec).to_vec(),
             families: container.addresses.iter().map(|address| address.0.is_ipv4()).collect(),
             bound_to: container.home.filter(|_| state.storage(storage).is_some_and(|it| it.kind.is_local())),
@@ -161,7 +162,7 @@ impl Shape {
             preferred_owners: Arc::clone(preferred_owners),
             history,
             failed_on: counts.map(|failure| (failure.node, Arc::clone(&failure.reason))).collect(),
-            given_up_on: given_up.map(|failover| failover.from).collect(),
+            given_up_on: left.filter(|node| container.gave_up(*node, state.clock())).collect(),
             reserved,
         })
     }

@@ -7,15 +7,16 @@ use planted::planted;
 
 use super::Draft;
 use crate::disks::{self, DiskEligibility};
-use crate::groups::is_ready;
 use crate::model::container::{AfterStop, Assignment, Container, Desired, Observed, Order, Placement, Unplaced};
 use crate::model::disk::{Disk, DiskMode, ReservationStage};
+use crate::model::ids::{Name, NodeId};
 use crate::model::time::Span;
 use crate::names::Names as _;
+use crate::readiness::{Readiness, has_finished, is_ready, readiness};
 use crate::services::{self, BackendStatus};
 use crate::state::State;
 
-/// Time for which a sibling that starts is waited for. It may never get ready.
+/// Time for which a sibling that starts is waited for, beside the grace of its probes. It may never get ready.
 const READY_WITHIN: Span = Span::seconds(60);
 
 /// Whether the move of `container` may have to wait.
@@ -48,12 +49,7 @@ fn moving_together<'a>(state: &'a State, container: &'a Container) -> Vec<&'a Co
 fn in_service(draft: &Draft, member: &Container) -> Option<String> {
     let state = &draft.scratch;
     member.spec.services.iter().filter_map(|part| state.service(&part.service)).find_map(|service| {
-        let is_missed = |it: &Container| {
-            matches!(
-                services::backend_status(state, service, it),
-                BackendStatus::NotRunning | BackendStatus::Unready(_)
-            )
-        };
+        let is_missed = |it: &Container| !serves(state, it);
         let away = first_away(draft, member, state.service_members(&service.name), is_missed)?;
         Some(format!("it waits until {} of service {} is ready", away.spec.name, service.name))
     })
@@ -89,12 +85,77 @@ fn disk_under_way(draft: &Draft, disk: &Disk, member: &Container) -> Option<Stri
 fn in_apart(draft: &Draft, member: &Container) -> Option<String> {
     let state = &draft.scratch;
     member.spec.apart.iter().find_map(|apart| {
-        let placed = state.group_counts(&apart.group).flat_map(|(node, _)| state.claims(node)).map(|(it, _)| it);
-        let siblings =
-            placed.chain(state.unplaced()).filter(|it| it.spec.apart.iter().any(|it| it.group == apart.group));
-        let away = first_away(draft, member, siblings, |it| !has_started(state, it))?;
-        Some(format!("it waits until {} of anti-affinity group {} runs", away.spec.name, apart.group))
+        let is_missed = |it: &Container| !serves(state, it) && !planted!("sibling-is-ready-when-it-runs");
+        let away = first_away(draft, member, apart_members(state, &apart.group), is_missed)?;
+        Some(format!("it waits until {} of anti-affinity group {} is ready", away.spec.name, apart.group))
     })
+}
+
+fn apart_members<'s>(state: &'s State, group: &'s Name) -> impl Iterator<Item = &'s Arc<Container>> {
+    let placed = state.group_counts(group).flat_map(|(node, _)| state.claims(node)).map(|(it, _)| it);
+    placed.chain(state.unplaced()).filter(move |it| it.spec.apart.iter().any(|it| it.group == *group))
+}
+
+/// Whether `container` is ready, and answers for its services.
+pub(super) fn serves(state: &State, container: &Container) -> bool {
+    let mut services = container.spec.services.iter().filter_map(|part| state.service(&part.service));
+    is_ready(state, container)
+        && services.all(|it| !matches!(services::backend_status(state, it, container), BackendStatus::Unready(_)))
+}
+
+/// Returns why a move of `container` to `target` would restart the last ready one of several siblings. Siblings that
+/// are on their way count as ready here, because [`wait`] waits for them.
+pub(super) fn last_ready(draft: &Draft, container: &Container, target: NodeId) -> Option<String> {
+    let state = &draft.scratch;
+    if !has_siblings(state, container)
+        || super::groups::method(state, container, target).is_live()
+        || planted!("last-ready-sibling-is-restarted")
+    {
+        return None;
+    }
+    moving_together(state, container).into_iter().find_map(|member| {
+        let text = |of: String, other: &Container| {
+            format!("{} is the last ready member of {of}, because {} is not ready", member.spec.name, other.spec.name)
+        };
+        let of_service =
+            member.spec.services.iter().filter_map(|part| state.service(&part.service)).find_map(|service| {
+                let answers = |it: &Container| {
+                    is_ready(state, it) && services::backend_status(state, service, it) == BackendStatus::Ready
+                };
+                let other = none_stands_in(draft, member, state.service_members(&service.name), answers)?;
+                Some(text(format!("service {}", service.name), other))
+            });
+        of_service.or_else(|| {
+            member.spec.apart.iter().find_map(|apart| {
+                let other = none_stands_in(draft, member, apart_members(state, &apart.group), |it| serves(state, it))?;
+                Some(text(format!("anti-affinity group {}", apart.group), other))
+            })
+        })
+    })
+}
+
+/// Returns one of `siblings` if `member` works, and none of them does or is about to.
+fn none_stands_in<'a>(
+    draft: &Draft,
+    member: &Container,
+    siblings: impl Iterator<Item = &'a Arc<Container>>,
+    works: impl Fn(&Container) -> bool,
+) -> Option<&'a Arc<Container>> {
+    let state = &draft.scratch;
+    let is_up = |it: &Container| served(state, it).is_some_and(|held| !draft.observed.suspects.contains(&held.node));
+    // A hold switches its probes off, so nothing is known of it.
+    let is_unprobed = |it: &Container| it.failure_history().hold.is_some() && !it.spec.health.probes.is_empty();
+    let mut first = None;
+    for sibling in siblings.filter(|it| is_sibling(state, member, it) && !has_finished(state, it)) {
+        if is_up(sibling) && works(sibling) && !is_unprobed(sibling)
+            || is_new(draft, sibling) && !serves(state, sibling)
+            || is_away(draft, sibling, &|_| false)
+        {
+            return None;
+        }
+        first.get_or_insert(sibling);
+    }
+    first.filter(|_| works(member))
 }
 
 /// Returns the first of `siblings` that is moving, or that has just started and `is_missed`.
@@ -104,19 +165,29 @@ fn first_away<'a>(
     siblings: impl Iterator<Item = &'a Arc<Container>>,
     is_missed: impl Fn(&Container) -> bool,
 ) -> Option<&'a Arc<Container>> {
-    let state = &draft.scratch;
+    siblings.filter(|it| is_sibling(&draft.scratch, member, it)).find(|it| is_away(draft, it, &is_missed))
+}
+
+/// Whether `other` should run while `member` moves.
+fn is_sibling(state: &State, member: &Container, other: &Container) -> bool {
     let group = |it: &Container| state.shared_group_of(it).map(|group| &group.name);
-    let is_away = |it: &Container| match &it.placement {
-        Placement::Assigned(_) => leaves(draft, it) || starts(draft, it, &is_missed),
+    other.desired == Desired::Running
+        && other.id != member.id
+        && (group(other).is_none() || group(other) != group(member))
+}
+
+fn is_away(draft: &Draft, container: &Container, is_missed: &dyn Fn(&Container) -> bool) -> bool {
+    let state = &draft.scratch;
+    match &container.placement {
+        Placement::Assigned(_) => leaves(draft, container) || starts(draft, container, is_missed),
         // It starts after other members of its group.
         Placement::Unplaced { reason: Unplaced::Moving { .. }, .. } => {
-            let mut others = group(it).into_iter().flat_map(|name| state.group_members(name));
+            let mut others =
+                state.shared_group_of(container).into_iter().flat_map(|group| state.group_members(&group.name));
             others.any(|it| leaves(draft, it) || starts(draft, it, &|it| !is_ready(state, it)))
         }
         Placement::Unplaced { .. } => false,
-    };
-    let moves_along = |it: &Container| it.id == member.id || group(it).is_some() && group(it) == group(member);
-    siblings.filter(|it| it.desired == Desired::Running && !moves_along(it)).find(|it| is_away(it))
+    }
 }
 
 fn leaves(draft: &Draft, container: &Container) -> bool {
@@ -129,11 +200,20 @@ fn leaves(draft: &Draft, container: &Container) -> bool {
 }
 
 fn starts(draft: &Draft, container: &Container, is_missed: &dyn Fn(&Container) -> bool) -> bool {
+    is_new(draft, container)
+        && (!has_started(&draft.scratch, container) || !is_rehearsal(draft) && is_missed(container))
+}
+
+/// Whether `container` was started so lately that it may still get ready.
+fn is_new(draft: &Draft, container: &Container) -> bool {
     let state = &draft.scratch;
+    let grace = match readiness(state, container) {
+        Readiness::Unknown => container.spec.health.grace.unwrap_or(state.settings().health.grace),
+        _ => Span::ZERO,
+    };
     let status = state.status(container.id).filter(|it| it.epoch == container.epoch);
     served(state, container).is_some_and(|held| held.order == Order::Run)
-        && status.is_none_or(|it| it.started.is_within(READY_WITHIN, draft.now))
-        && (!has_started(state, container) || !is_rehearsal(draft) && is_missed(container))
+        && status.is_none_or(|it| it.started.is_within(READY_WITHIN + grace, draft.now))
 }
 
 /// Returns the assignment of `container` if its node is up.

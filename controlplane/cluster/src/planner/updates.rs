@@ -3,15 +3,27 @@
 
 use super::movers::{Mover, is_on_its_way};
 use super::{Blocker, Draft, Observed, drain_blockers};
+use crate::groups::runs_on;
 use crate::model::decision::{Decision, Trigger};
 use crate::model::time::WallTime;
 use crate::model::update::{NodeUpdate, UpdateStep};
 use crate::names::Names as _;
+use crate::readiness::{Readiness, readiness};
 use crate::state::State;
 
 pub(super) fn bring_back(draft: &mut Draft) {
     let Some(part) = returning(&draft.scratch) else { return };
     let had = || part.had.iter().filter_map(|id| draft.scratch.container(*id));
+    // The update stops at a container that the node has broken, and no further one should meet that fate.
+    let was_well =
+        |id| draft.scratch.updates().current.as_ref().is_some_and(|it| it.unwell.binary_search(&id).is_err());
+    if had().any(|it| {
+        was_well(it.id)
+            && runs_on(it) == Some(part.node)
+            && matches!(readiness(&draft.scratch, it), Readiness::Failed(_))
+    }) {
+        return;
+    }
     let mut under_way = had().filter(|it| is_on_its_way(draft, it)).count() as u32;
     for id in part.had.iter() {
         if under_way >= draft.scratch.settings().handovers_per_node {
@@ -38,9 +50,7 @@ fn decide(draft: &Draft, part: &NodeUpdate, id: crate::ContainerId) -> Option<(M
     let state = &draft.scratch;
     let mover = Mover::of(state, state.container(id)?).filter(|mover| mover.from != part.node)?;
     // An operator who has moved it meanwhile knows better.
-    let is_settled =
-        |(at, trigger): (_, &Trigger)| at > part.entered || *trigger == Trigger::Moved { by_request: true };
-    if mover.last_decision(state).is_some_and(is_settled) {
+    if mover.is_where_requested(state) || mover.last_decision(state).is_some_and(|(at, _)| at > part.entered) {
         return None;
     }
     mover.decide(draft, part.node, Trigger::Updated, false).ok().map(|decision| (mover, decision))
@@ -81,5 +91,5 @@ pub(super) fn outlook(state: &State) -> Vec<String> {
         format!("{} runs its update program, {reboots}: {moves}", state.node_name(*node))
     };
     let order = "the nodes take turns, and that of the leader comes last".to_owned();
-    state.updates().nodes.keys().map(of_node).chain([order]).collect()
+    state.updates().nodes.keys().map(of_node).chain([order]).chain(crate::updates::majority_warning(state)).collect()
 }

@@ -11,7 +11,7 @@ use super::{Observed, explain, plan, rebalance, siblings, updates};
 use crate::apply::{Rejected, apply};
 use crate::command::{Command, Entry, GroupCommand, IntentOrder, Registration, Report, Reported, WorkCommand};
 use crate::digest::StableHash;
-use crate::groups::{Members, is_ready};
+use crate::groups::Members;
 use crate::model::container::{
     self, Assignment, Container, ContainerSpec, Desired, End, OnQuorumLoss, Order, Placement, Unplaced,
 };
@@ -28,6 +28,7 @@ use crate::model::update::UpdateCommand;
 use crate::moves;
 use crate::names::{Names, Tell};
 use crate::placement::Unplaceable;
+use crate::readiness::is_ready;
 use crate::state::State;
 
 /// Maximum number of containers that a question may add: as many as the largest cluster that was measured has.
@@ -234,7 +235,7 @@ impl<'a> Rehearsal<'a> {
                         Reported::Observed(container::Observed::Closed { end: End::Stopped }),
                     );
                 }
-                Order::Run => self.report(&container, held, Reported::Ready),
+                Order::Run => self.report(&container, held, Reported::passed(held.recheck)),
                 _ => continue,
             }
             changed = true;
@@ -277,6 +278,7 @@ impl<'a> Rehearsal<'a> {
             since,
             live: None,
             last_pause: None,
+            recheck: Revision(0),
             ..held.clone()
         };
         match moves::method_on_request(&self.state, container, Some(target)) {

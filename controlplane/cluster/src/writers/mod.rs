@@ -1,6 +1,7 @@
 //! All writes to the state. Each function changes one object and keeps the indexes and the hash up to date. Only
 //! `apply` calls them, and they check no rules.
 
+mod container_hash;
 mod backups;
 mod notifications;
 mod upkeep;
@@ -13,10 +14,11 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use planted::planted;
 
-use crate::digest::{Header, StableHash, StateHash, Stream, Table};
+use self::container_hash::ContainerHashFields;
+use crate::digest::{Header, StateHash, Table};
 use crate::level::RULES;
 use crate::model::access::{Account, Authorities, JoinToken};
-use crate::model::container::{AntiAffinity, Container, Order, Status, added};
+use crate::model::container::{AntiAffinity, Container, Order, Status};
 use crate::model::decision::Decision;
 use crate::model::disk::Disk;
 use crate::model::group::Group;
@@ -517,49 +519,6 @@ fn index_entries(container: &Container) -> IndexEntries {
         displaced: container.displaced_from(),
         copies: container.copies().map(|(source, _)| source),
         runs: container.job.is_none(),
-    }
-}
-
-/// A container without spec and annotations. Taken apart field by field, so that a new field cannot be forgotten.
-struct ContainerHashFields<'a>(&'a Container);
-
-impl StableHash for ContainerHashFields<'_> {
-    fn feed(&self, stream: &mut Stream) {
-        let Container {
-            id,
-            spec: _,
-            begun_as,
-            annotations: _,
-            desired,
-            placement,
-            epoch,
-            home,
-            restarts,
-            start_failures,
-            displacements,
-            decision,
-            created,
-            addresses,
-            failure_history,
-            snapshots,
-            job,
-            hardware,
-            revised,
-        } = self.0;
-        (id, desired, placement, epoch, home, restarts, start_failures, displacements, decision, created).feed(stream);
-        added(25, addresses, stream);
-        added(40, snapshots, stream);
-        added(41, job, stream);
-        added(42, hardware, stream);
-        added(43, revised, stream);
-        // Containers without it keep the hash of older snapshots.
-        if let Some(failure_history) = failure_history {
-            failure_history.feed(stream);
-        }
-        // Added later: states without it keep their hash.
-        if let Some(begun_as) = begun_as {
-            begun_as.feed(stream);
-        }
     }
 }
 

@@ -84,10 +84,22 @@ impl Leadership {
             if held_back.is_none() && self.pending_keys.insert(pending.clone()) {
                 let command = Command::BeginFencing { node, incarnation, cause: FenceCause::Silence };
                 draft.propose.push((Origin::Duty, Some(pending), command));
+                self.note_power_cut(draft, node, incarnation);
                 if planted!("fence-method-before-fencing") {
                     draft.effects.push(Effect::Fence { node, incarnation });
                 }
             }
+        }
+    }
+
+    /// Follows the beginning of a fencing, which blames a container that was started on the node lately.
+    pub(super) fn note_power_cut(&self, draft: &mut Draft<'_>, node: NodeId, incarnation: Incarnation) {
+        let matters = draft.state.has_level(cluster::level::READINESS) && draft.state.claim_count(node) > 0;
+        if matters
+            && self.silence.ended_with_members(draft, node, incarnation)
+            && !planted!("power-cut-blames-a-container")
+        {
+            draft.propose.push((Origin::Duty, None, Command::Power(cluster::PowerCommand::NotePowerCut { node })));
         }
     }
 

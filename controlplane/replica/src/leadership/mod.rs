@@ -12,7 +12,7 @@ mod services;
 mod disks;
 mod mirrors;
 mod silence;
-mod storages;
+mod outages;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -92,7 +92,7 @@ pub struct Leadership {
     overdue: Overdue,
     releases: disks::Releases,
     unheard: services::Unheard,
-    outages: storages::Outages,
+    outages: outages::Outages,
     returns: returns::Returns,
     sessions: Sessions,
     /// Proposals of duties that are under way, so that none is made twice. Removed by the outcome or by the loss of the
@@ -226,7 +226,7 @@ impl Leadership {
                     | Event::ContainerUnready { .. }
                     | Event::ContainerReady { .. }
             );
-            self.outages.applied(draft.now, draft.state, event);
+            self.outages.applied(draft.now, draft.state, &self.silence, event);
             match event {
                 Event::NodeRegistered { node, .. } => {
                     self.stirred = Some(draft.now);
@@ -273,7 +273,7 @@ impl Leadership {
                 suspects,
                 flapping: self.flapping(draft.wall),
                 unheard: self.unheard.nodes(),
-                awaited_storages: self.outages.awaited(),
+                awaited_losses: self.outages.awaited(),
                 awaited_nodes: self.returns.awaited(),
                 unreported: self.returns.unreported(),
                 awaits_proof: self.returns.awaits_proof(),

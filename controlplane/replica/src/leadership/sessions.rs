@@ -13,7 +13,7 @@ use cluster::services::{self, ServiceEvent, WantedService};
 use cluster::{
     Address, Claim, Container, ContainerId, Event, FenceCause, Health, Incarnation, LeaseTerms, LiveStage, Moment,
     NodeId, NodeReport, Observed, OnQuorumLoss, Order, Outcome, Privileges, Proof, ReceiptScope, Rejected, Revision,
-    SiteEvent, Span, State, pauses,
+    SiteEvent, Span, State, pauses, readiness,
 };
 use planted::planted;
 
@@ -42,6 +42,8 @@ pub struct Sessions {
     addresses: Arc<[Address]>,
     takeovers_fence: bool,
     addresses_at: Option<Moment>,
+    /// The feature level of the last sets, on which [`Watch::reports_ready`] depends.
+    level: u32,
 }
 
 struct Session {
@@ -179,6 +181,9 @@ impl Sessions {
                 self.all_dirty();
             }
         }
+        if std::mem::replace(&mut self.level, draft.state.persistent().feature_level) != self.level {
+            self.all_dirty();
+        }
         for link in std::mem::take(&mut self.dirty) {
             let Some(session) = self.open.get_mut(&link) else { continue };
             if session.in_flight.is_some() || session.incarnation.is_none() {
@@ -222,7 +227,8 @@ impl Session {
         let (items, wanted) = desired(draft.state, self.node, incarnation);
         let services = services::wanted_services(draft.state, self.node, incarnation).into();
         let volumes = cluster::volumes::watched(draft.state, self.node);
-        let mut watch = Watch { takeovers_fence, volumes, ..Watch::of(draft.state) };
+        let recheck = cluster::updates::recheck(draft.state, self.node);
+        let mut watch = Watch { takeovers_fence, volumes, recheck, ..Watch::of(draft.state) };
         if wanted.iter().any(|(_, it)| it.spec.privileges == Privileges::System && !it.interfaces.is_empty()) {
             watch.nodes = Arc::clone(addresses);
         }
@@ -428,6 +434,7 @@ impl Leadership {
                     let cause = FenceCause::RebootSeen { boot: registration.boot };
                     let command = Command::BeginFencing { node, incarnation: current, cause };
                     draft.propose.push((Origin::Duty, Some(key), command));
+                    self.note_power_cut(draft, node, current);
                 }
                 draft.effects.push(not_yet("the previous incarnation, from another boot, must be fenced first"));
             }
@@ -499,7 +506,8 @@ fn is_news(state: &State, node: NodeId, report: &Report) -> bool {
             let is_known = status.is_some_and(|it| it.observed > Observed::Running || it.unready.is_some());
             (assignment.node, assignment.epoch) == (node, report.epoch) && !is_known
         }
-        Reported::Ready => {
+        Reported::Ready | Reported::Rechecked { .. } if report.what != Reported::passed(assignment.recheck) => false,
+        Reported::Ready | Reported::Rechecked { .. } => {
             let status = state.status(report.container).filter(|status| status.epoch == report.epoch);
             let is_known = status
                 .is_some_and(|it| it.observed > Observed::Running || it.ready_since.0 != 0 && it.unready.is_none());
@@ -518,7 +526,11 @@ fn is_news(state: &State, node: NodeId, report: &Report) -> bool {
         }
         Reported::Observed(observed) => {
             let status = state.status(report.container).filter(|status| status.epoch == report.epoch);
-            let is_ready_again = |status: &cluster::Status| *observed == Observed::Running && status.unready.is_some();
+            // A new agent reports that a container runs before it has probed it.
+            let needs_probes = || readiness::rechecks(state, node) && readiness::has_probes(state, container);
+            let is_ready_again = |status: &cluster::Status| {
+                *observed == Observed::Running && status.unready.is_some() && !needs_probes()
+            };
             let further = status.is_none_or(|status| status.observed < *observed || is_ready_again(status));
             let current =
                 assignment.node == node && (assignment.epoch == report.epoch || planted!("stale-report-believed"));

@@ -221,6 +221,13 @@ impl Silence {
         }
     }
 
+    /// Whether the members have started after the last heartbeat of this incarnation, as far as they have answered.
+    pub fn ended_with_members(&self, draft: &Draft<'_>, node: NodeId, incarnation: Incarnation) -> bool {
+        draft.cold.is_some()
+            && !draft.leases.has_heard(node, incarnation)
+            && self.silent.get(&node).is_none_or(|silent| !silent.heard)
+    }
+
     /// Whether `node` may still be booting: the whole cluster has just started, and no voter has heard it since.
     pub fn may_be_booting(&self, draft: &Draft<'_>, node: NodeId) -> bool {
         self.silent.get(&node).is_some_and(|silent| !silent.heard)

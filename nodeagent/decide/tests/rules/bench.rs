@@ -507,6 +507,7 @@ fn report(report: &Report) -> String {
         Reported::Rehearsed { attempt, .. } => format!("rehearsed {}", attempt.0),
         Reported::NotLive { attempt, reason, .. } => format!("not live {}, {reason}", attempt.0),
         Reported::Ready => "ready".to_owned(),
+        Reported::Rechecked { after } => format!("ready after {}", after.0),
     };
     format!("{} {} {what}", report.container, report.epoch)
 }

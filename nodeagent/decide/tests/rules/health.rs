@@ -11,7 +11,7 @@ use decide::*;
 /// One probe a second, two failures in a row, ten seconds of grace.
 fn health() -> Probing {
     let probe = PacedProbe { what: ProbeKind::Tcp { port: 80 }, every: Span::seconds(1), timeout: Span::seconds(1) };
-    Probing { probes: [probe].into(), grace: Span::seconds(10), failures: 2 }
+    Probing { probes: [probe].into(), grace: Span::seconds(10), failures: 2, recheck: Default::default() }
 }
 
 /// Wants container 1 at epoch 7 with `health` from `revision` on.
@@ -195,4 +195,88 @@ fn probes_do_not_count_while_the_storage_stalls() {
     assert!(!has(&bench.take(), "stop"), "the failure from before the stall is forgotten");
     answer(&mut bench, 2, Some("timed out"));
     assert!(has(&bench.take(), "stop c1 e7"));
+}
+
+/// Wants container 1 with `health` from a leader that takes reports of readiness.
+fn await_ready(bench: &mut Bench, revision: u64, health: Probing) {
+    let mut set =
+        bench.set(revision, &[DesiredItem { spec: SpecDigest(revision.into()), ..kept(item(1, 7, Wanted::Run)) }]);
+    Arc::make_mut(&mut set.specs[0].1).health = Some(Arc::new(health));
+    Arc::make_mut(&mut set.watch).reports_ready = true;
+    bench.push(set);
+}
+
+/// Answers the probes of `seconds`, and returns the lines of all effects.
+fn exchange(bench: &mut Bench, seconds: u64, answer: fn(u64) -> Input) -> String {
+    let mut all = String::new();
+    for _ in 0..seconds * 10 {
+        bench.run_leased(100);
+        for effect in bench.take() {
+            all += &line(&effect);
+            if let Effect::Probe { ask, .. } = effect {
+                bench.send(answer(ask));
+            }
+        }
+    }
+    all
+}
+
+fn passes(ask: u64) -> Input {
+    Input::Probed { container: ContainerId(1), epoch: Epoch(7), ask, fault: None }
+}
+
+fn fails(ask: u64) -> Input {
+    Input::Probed { container: ContainerId(1), epoch: Epoch(7), ask, fault: Some("refused".into()) }
+}
+
+#[test]
+fn probe_that_began_before_a_recheck_does_not_answer_it() {
+    let mut bench = Bench::leased();
+    await_ready(&mut bench, 10, health());
+    exchange(&mut bench, 1, |_| Input::Tick);
+    await_ready(&mut bench, 11, Probing { recheck: Revision(11), ..health() });
+    assert!(!lines(&bench.send(passes(1))).concat().contains("ready"));
+    assert!(exchange(&mut bench, 2, passes).contains("c1 e7 ready after 11"));
+}
+
+#[test]
+fn system_is_not_ready_while_it_boots_and_is_never_stopped_for_that() {
+    let mut bench = Bench::leased();
+    await_ready(&mut bench, 10, health());
+    let boots = |ask| Input::StillBooting { container: ContainerId(1), epoch: Epoch(7), ask };
+    assert!(!exchange(&mut bench, 9, boots).contains("ready"));
+    let later = exchange(&mut bench, 9, boots);
+    assert!(later.contains("c1 e7 ready") && !later.contains("stop c1"), "{later}");
+}
+
+#[test]
+fn failure_during_the_grace_takes_readiness_back_and_costs_nothing() {
+    let mut bench = Bench::leased();
+    await_ready(&mut bench, 10, health());
+    assert!(exchange(&mut bench, 1, passes).contains("c1 e7 ready"));
+    let failing = exchange(&mut bench, 5, fails);
+    assert!(failing.contains("not well") && !failing.contains("stop c1"), "{failing}");
+    assert!(exchange(&mut bench, 2, passes).contains("c1 e7 ready"));
+}
+
+#[test]
+fn sick_container_stays_so_when_the_lease_ends() {
+    let (mut bench, health) = (Bench::leased(), Probing { failures: 100, ..health() });
+    await_ready(&mut bench, 10, health.clone());
+    assert!(exchange(&mut bench, 13, fails).contains("not well"));
+    bench.run(20_000);
+    bench.register_as(20);
+    bench.grant();
+    await_ready(&mut bench, 21, health);
+    let after = exchange(&mut bench, 3, fails);
+    assert!(after.contains("not well") && !after.contains("c1 e7 running"), "{after}");
+}
+
+#[test]
+fn early_probe_for_readiness_ends_no_container() {
+    let mut bench = Bench::leased();
+    let probes = [PacedProbe { every: Span::seconds(10), ..health().probes[0].clone() }].into();
+    await_ready(&mut bench, 10, Probing { probes, grace: Span::ZERO, failures: 1, ..health() });
+    assert!(!exchange(&mut bench, 9, fails).contains("stop c1"));
+    assert!(exchange(&mut bench, 5, fails).contains("stop c1"));
 }

@@ -25,9 +25,8 @@ const ROUNDS_MAX: u8 = 8;
 const LOOK: Duration = Duration::from_millis(1);
 
 /// Whether rounds would shorten the pause of this container.
-pub fn pays(plan: &Plan) -> bool {
-    let all: Vec<_> =
-        obstacles::processes(&plan.group, plan.pid).into_iter().filter_map(|pid| Mappings::of(pid).ok()).collect();
+pub fn pays(group: &std::path::Path, pid: i32) -> bool {
+    let all: Vec<_> = obstacles::processes(group, pid).into_iter().filter_map(|pid| Mappings::of(pid).ok()).collect();
     let private: u64 = all.iter().map(|it| it.private_bytes).sum();
     let shared = all.iter().map(|it| it.shared_bytes).max().unwrap_or(0);
     private >= 2 * SMALL_BYTES && shared <= private / 4 && !all.iter().any(|it| it.is_untracked)

@@ -26,9 +26,38 @@ pub(super) fn failure_history(state: &State, container: &Container, status: Opti
     }
 }
 
+/// Returns the decision that has found no node for `container` since it last had one.
+fn refusal<'s>(state: &'s State, container: &Container) -> Option<&'s cluster::Decision> {
+    let Placement::Unplaced { since, .. } = container.placement else { return None };
+    let decision = state.decision(container.decision.filter(|at| *at > since && container.wants_place())?)?;
+    decision.chosen.is_none().then_some(decision)
+}
+
+/// Returns why no node takes it, to follow the reason for which it has none. A failed start is its own explanation.
+pub(super) fn no_place(state: &State, container: &Container) -> String {
+    let nowhere = refusal(state, container)
+        .filter(|_| container.start_failures.is_empty())
+        .and_then(cluster::placement::Unplaceable::of);
+    nowhere.map(|nowhere| format!("; no node can take it: {}", nowhere.summary())).unwrap_or_default()
+}
+
+/// Returns a folder of a new container that every node that is up has looked for in vain.
+fn missing_folder(state: &State, container: &Container) -> Option<String> {
+    refusal(state, container).filter(|_| container.epoch.0 == 0)?;
+    container.spec.folders.iter().map(|it| &it.folder).find_map(|folder| {
+        let fault =
+            |node: NodeId| state.node_report(node)?.report.folders.get(folder).filter(|fault| !fault.is_empty());
+        let faults: Vec<_> =
+            state.nodes().filter(|node| node.up().is_some()).map(|node| fault(node.id)).collect::<Option<_>>()?;
+        Some(format!("no node has folder {folder}: {}", faults.first()?))
+    })
+}
+
 /// Returns why no node can start it, and what to do, where all of them failed for the same reason.
 pub(super) fn cannot_start(state: &State, container: &Container) -> Option<String> {
-    let CommonFailure { reason, nodes } = common_failure(state, container)?;
+    let Some(CommonFailure { reason, nodes }) = common_failure(state, container) else {
+        return missing_folder(state, container);
+    };
     let nodes: Vec<String> = nodes.into_iter().map(|node| state.node_name(node)).collect();
     let reason = without_workload(container, &reason);
     let (name, program) = (&container.spec.name, container.spec.command.first());

@@ -207,6 +207,7 @@ pub fn container(state: &State, container: &Container, suspect: impl Fn(NodeId) 
         created_revision: container.created.0,
         since_revision: since.0,
         unready: unready(container, status).to_owned(),
+        is_ready: cluster::readiness::is_ready(state, container),
         addresses: networks::addresses(state, container),
         upkeep: Some(failures::failure_history(state, container, status)),
         snapshots: container.snapshots.iter().map(jobs::snapshot).collect(),
@@ -258,6 +259,7 @@ fn state_of(
                 reason => {
                     after_return(state, container, suspect).unwrap_or_else(|| reason.told(state).to_string())
                         + &failures::next(state, container)
+                        + &failures::no_place(state, container)
                 }
             };
             return (shown, *since, text);
@@ -554,6 +556,7 @@ pub fn event(state: &State, revision: Revision, ordinal: u32, at: WallTime, even
         epoch: epoch(event),
         time_unix_ms: i64::try_from(at.0).unwrap_or(i64::MAX),
         actor: String::new(),
+        container_id: event.container().map(|id| id.to_string()).unwrap_or_default(),
     }
 }
 

@@ -53,6 +53,7 @@ fn placements() -> Vec<Placement> {
             since: Revision(32),
             live: None,
             last_pause: Default::default(),
+            recheck: Default::default(),
         })
     });
     unplaced.chain(assigned).collect()
@@ -81,6 +82,7 @@ fn containers() -> Vec<Container> {
         job: None,
         hardware: Default::default(),
         revised: Default::default(),
+        node_history: None,
     };
     placements().into_iter().enumerate().map(container).collect()
 }

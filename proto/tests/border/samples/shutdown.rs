@@ -1,4 +1,4 @@
-//! Samples of feature level 16: shutdowns, copies that leave, and the default network.
+//! Samples of feature level 16: shutdowns, copies that leave, the default network, and rechecks.
 
 use cluster::volumes::MirrorCommand;
 use cluster::*;
@@ -29,5 +29,17 @@ pub fn commands(node: NodeId, container: ContainerId) -> Vec<Command> {
     };
     let mirrors = [(CopyState::Leaving, None), (CopyState::Ready, Some(MirrorAsk::Seal))].map(report);
     let defaults = [Some(name("lan")), None].map(|name| Command::Site(SiteCommand::SetDefaultNetwork { name }));
-    power.map(Command::Power).into_iter().chain(mirrors).chain(defaults).collect()
+    let reports = vec![Report { container, epoch: Epoch(5), what: Reported::Rechecked { after: Revision(8) } }];
+    let findings = [(container, LiveFinding { skips_pre_copy: true, ..LiveFinding::default() })].into();
+    let live = LiveReport { works: true, findings, ..LiveReport::default() }.into();
+    let readiness = [
+        Command::Power(PowerCommand::NotePowerCut { node }),
+        Command::ReportStatus { node, incarnation, reports },
+        Command::ReportNode {
+            node,
+            incarnation,
+            report: NodeReport { rechecked: Revision(8), live, ..NodeReport::default() }.into(),
+        },
+    ];
+    power.map(Command::Power).into_iter().chain(mirrors).chain(defaults).chain(readiness).collect()
 }

@@ -149,3 +149,17 @@ fn resources_change_while_it_runs_if_its_node_has_room() {
     assert!(container.awaits_start() && container.spec_in_force().pids_max == 0);
     assert_eq!([&container.spec, container.spec_in_force()].map(|spec| spec.resources.memory_bytes), [GIB; 2]);
 }
+
+#[test]
+fn revision_that_the_cluster_has_not_reached_is_a_conflict() {
+    let mut story = Story::with_nodes(1);
+    story.done(Command::RaiseLevel { level: crate::level::NEWEST });
+    let container = story.create(spec("web"));
+    let annotate = |seen| Command::AnnotateContainer {
+        container,
+        changes: [("a".to_owned(), None)].into(),
+        if_revision: Some(seen),
+    };
+    assert!(matches!(story.refused(annotate(crate::Revision(99_999_999))), crate::Rejected::Conflict { .. }));
+    story.done(annotate(story.state.revision()));
+}

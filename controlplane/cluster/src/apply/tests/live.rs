@@ -118,7 +118,11 @@ fn each_obstacle_is_named_beforehand() {
     reports(&mut story, N2, LiveReport::default());
     assert_eq!(reason(&story, web, N2), "node-2 has not reported that it can move containers live");
     let finds = |epoch, memory_bytes, obstacle: &str| LiveReport {
-        findings: [(web, LiveFinding { epoch: Epoch(epoch), memory_bytes, obstacle: obstacle.into() })].into(),
+        findings: [(
+            web,
+            LiveFinding { epoch: Epoch(epoch), memory_bytes, obstacle: obstacle.into(), skips_pre_copy: false },
+        )]
+        .into(),
         ..able("avx sse2")
     };
     reports(&mut story, N1, finds(1, 0, "it uses io_uring"));
@@ -311,4 +315,15 @@ fn a_stop_ends_a_live_handoff_and_voids_the_memory() {
     story.close(web, End::HandedOver { attempt });
     story.plan();
     assert_eq!(order_to(&story, web, Claim::Owner), None);
+}
+
+#[test]
+fn expected_pause_counts_on_a_pre_copy_only_where_the_node_makes_one() {
+    let (mut story, web) = running(Moves::Any);
+    let [with, without] = [false, true].map(|skips_pre_copy| {
+        let finding = LiveFinding { epoch: Epoch(1), memory_bytes: 1 << 30, obstacle: "".into(), skips_pre_copy };
+        reports(&mut story, N1, LiveReport { findings: [(web, finding)].into(), pre_copies: true, ..able("avx sse2") });
+        crate::moves::method_on_request(&story.state, story.container(web), None).to_string()
+    });
+    assert_eq!([with, without], ["live, with a pause of about 1.80 s", "live, with a pause of about 4.50 s"]);
 }

@@ -12,6 +12,7 @@ mod shutdown;
 mod findings;
 mod inventory;
 mod networks;
+mod pauses;
 mod random;
 mod jobs;
 mod live;

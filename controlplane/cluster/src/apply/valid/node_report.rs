@@ -57,6 +57,7 @@ pub(in crate::apply) fn report(report: &NodeReport) -> Result<(), Rejected> {
         agent_version,
         can_pause: _,
         has_update_program: _,
+        rechecked: _,
         folders,
     } = report;
     if folders.len() > crate::FOLDERS_MAX {

@@ -15,6 +15,7 @@ use super::ids::{ContainerId, Epoch, Incarnation, NodeId, Revision};
 use super::job::{Job, Snapshot};
 use super::live::Live;
 use super::network::{Address, HardwareAddress};
+use super::node_history::NodeHistory;
 use super::port::PortForward;
 use super::time::{Span, WallTime};
 use crate::digest::{StableHash, Stream};
@@ -58,6 +59,8 @@ pub struct Container {
     pub hardware: Arc<[HardwareAddress]>,
     /// The revision at which its spec, annotations or desired state last changed; 0 if none has.
     pub revised: Revision,
+    /// `None` for most containers.
+    pub node_history: Option<Arc<NodeHistory>>,
 }
 
 /// Hashes a later field unless it has its default. `number` is the number of the field in the API.
@@ -98,6 +101,8 @@ pub struct Assignment {
     /// `None` unless a live move is under way or has failed.
     pub live: Option<Arc<Live>>,
     pub last_pause: Option<LastPause>,
+    /// Only probes that began after this revision show that it is ready; 0 for all probes of the epoch.
+    pub recheck: Revision,
 }
 
 /// The last time that an epoch was frozen because its node had no lease.
@@ -110,10 +115,11 @@ pub struct LastPause {
 /// Hashed like [`ContainerSpec`].
 impl StableHash for Assignment {
     fn feed(&self, stream: &mut Stream) {
-        let Assignment { node, incarnation, epoch, on_quorum_loss, order, since, live, last_pause } = self;
+        let Assignment { node, incarnation, epoch, on_quorum_loss, order, since, live, last_pause, recheck } = self;
         (node, incarnation, epoch, on_quorum_loss, order, since).feed(stream);
         added(140, live, stream);
         added(242, last_pause, stream);
+        added(243, recheck, stream);
     }
 }
 
@@ -217,7 +223,7 @@ pub struct Status {
     pub started: WallTime,
     /// Why its probes fail, while it runs.
     pub unready: Option<Arc<str>>,
-    /// When its probes last began to pass again; 0 if they never failed.
+    /// When its probes last began to pass; 0 if they have yet to. Ask [`crate::readiness`] instead of reading this.
     pub ready_since: WallTime,
 }
 

@@ -14,7 +14,7 @@ use crate::model::rebalancing::Pass;
 use crate::names::Names as _;
 use crate::placement;
 use crate::planner::movers::Mover;
-use crate::planner::{Blocker, Draft, capacity};
+use crate::planner::{Blocker, Draft, capacity, siblings};
 use crate::state::{Claim, State};
 
 /// Difference between two loads, in thousandths, below which no container moves.
@@ -148,7 +148,8 @@ impl<'a> Search<'a> {
         Search { draft, state, rules, used, targets, rehearsals: 0 }
     }
 
-    /// Returns the movers that should be elsewhere. Those that can move live come first, then the smaller ones.
+    /// Returns the movers that should be elsewhere. Those that can move live come first, then those that are not ready,
+    /// then the smaller ones.
     fn misplaced(&self) -> Vec<(Mover, Why)> {
         let state = self.state;
         let standbys = state.nodes().filter(|node| node.role == Role::Standby);
@@ -162,7 +163,8 @@ impl<'a> Search<'a> {
             all.extend(movers.map(|mover| (mover, Why::Shares(group.clone()))));
         }
         all.sort_by_cached_key(|(mover, why)| {
-            (!matches!(why, Why::Standby), !self.is_live(mover), mover.resources().memory_bytes)
+            let serves = mover.members.iter().all(|member| siblings::serves(state, member));
+            (!matches!(why, Why::Standby), !self.is_live(mover), serves, mover.resources().memory_bytes)
         });
         all
     }
@@ -248,7 +250,7 @@ impl<'a> Search<'a> {
             Some((at, Trigger::Rebalance { .. })) if self.rules.begun.is_some_and(|begun| at > begun) => {
                 return Err("it has moved in this pass".to_owned());
             }
-            Some((_, Trigger::Moved { by_request: true })) if self.rules.begun.is_none() => {
+            _ if self.rules.begun.is_none() && mover.is_where_requested(self.state) => {
                 return Err("an operator has moved it".to_owned());
             }
             _ if group.is_some_and(|group| group.spec.failback != Failback::Prevent) => {

@@ -17,6 +17,7 @@ use crate::model::rebalancing::{Pass, RebalanceCommand, RebalanceMove};
 use crate::model::time::Span;
 use crate::names::Names as _;
 use crate::placement::{self, Rejection};
+use crate::readiness::{Readiness, readiness};
 use crate::state::{Claim, State};
 use crate::updates::one_line;
 
@@ -53,6 +54,9 @@ fn step_of_pass(draft: &mut Draft, pass: Pass, last: Option<RebalanceMove>) -> O
         }
         if moved.assignment().is_none_or(|held| held.node != last.to) {
             return Some(format!("{name} has not arrived on {to}; see `quoratectl container why {name}`"));
+        }
+        if let Readiness::Failed(_) = readiness(state, moved) {
+            return Some(format!("the probes of {name} fail on {to}; see `quoratectl container why {name}`"));
         }
     }
     if pass.moves >= Pass::MOVES_MAX {

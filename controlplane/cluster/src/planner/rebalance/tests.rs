@@ -32,6 +32,7 @@ fn report(story: &mut Story, node: NodeId) {
 /// Three active nodes and a standby, of which only `open` have taken the containers.
 fn crowded(open: NodeId, specs: impl IntoIterator<Item = ContainerSpec>) -> (Story, Vec<ContainerId>) {
     let mut story = Story::with_nodes(3);
+    story.done(Command::RaiseLevel { level: crate::level::NEWEST });
     let order = |story: &mut Story, intent| {
         NODES
             .into_iter()
@@ -242,4 +243,94 @@ fn update_waits_for_a_lost_node_and_can_be_paused_and_aborted() {
     assert!(status(&story).1.ends_with("waits for node node-3"), "{:?}", status(&story));
     story.done(Command::Update(UpdateCommand::Abort));
     assert_eq!(updates::alarm(&story.state), None);
+}
+
+#[test]
+fn update_leaves_out_a_node_in_repair_and_a_job_that_has_finished() {
+    let restart = crate::RestartPolicy { condition: crate::RestartCondition::OnFailure, ..Default::default() };
+    let (mut story, ids) = crowded(NODES[1], [ContainerSpec { restart, ..spec("job") }]);
+    story.done(begin_update(false));
+    story.close(ids[0], End::Exited(crate::Exit::Code(0)));
+    story.lose(NODES[2]);
+    story.done(Command::SetNodeIntent { node: NODES[2], intent: IntentOrder::Maintenance });
+    assert!(!update(&mut story, None).contains(&"run n3".to_owned()));
+    assert_eq!((status(&story).0, story.state.updates().nodes.len()), (UpdateStatus::Done, 3));
+}
+
+fn probed(spec: ContainerSpec) -> ContainerSpec {
+    let probes = [crate::Probe { what: crate::ProbeKind::Ping, every: None, timeout: None }].into();
+    ContainerSpec { health: crate::HealthPolicy { probes, ..Default::default() }, ..spec }
+}
+
+fn tell(story: &mut Story, id: ContainerId, what: Reported) {
+    let held = story.container(id).assignment().expect("it runs").clone();
+    story.report(held.node, held.incarnation, id, held.epoch, what).expect("taken");
+}
+
+fn unready() -> Reported {
+    Reported::Unready { fault: "refused".into(), ready_for: Span::ZERO }
+}
+
+#[test]
+fn update_needs_new_probes_also_when_it_is_resumed() {
+    let (mut story, ids) = crowded(NODES[2], [probed(spec("web"))]);
+    tell(&mut story, ids[0], Reported::Ready);
+    story.done(begin_update(false));
+    assert_eq!(update(&mut story, None), ["run n2", "reboot n2 with 0", "run n3"]);
+    tell(&mut story, ids[0], Reported::Ready);
+    assert!(!crate::readiness::is_ready(&story.state, story.container(ids[0])), "that probe is older than the program");
+    tell(&mut story, ids[0], unready());
+    story.done(Command::Update(UpdateCommand::Resume));
+    assert_eq!(update(&mut story, None), ["run n3"]);
+    assert!(status(&story).1.ends_with("the probes of web"), "{:?}", status(&story));
+}
+
+#[test]
+fn drain_moves_the_sick_replica_and_names_the_last_ready_one() {
+    let (mut story, ids) = crowded(NODES[1], ["a", "b"].map(apart).map(probed));
+    tell(&mut story, ids[0], Reported::Ready);
+    tell(&mut story, ids[1], unready());
+    story.pass(Span::seconds(61));
+    story.done(Command::SetNodeIntent { node: NODES[1], intent: IntentOrder::Drain });
+    assert_eq!(settle(&mut story, &Default::default()).len(), 1);
+    tell(&mut story, ids[1], unready());
+    story.pass(Span::seconds(61));
+    assert_eq!(settle(&mut story, &Default::default()), []);
+    let blockers = planner::drain_blockers(&story.state.at(story.now), NODES[1]);
+    assert_eq!(blockers[0].text, "a is the last ready member of anti-affinity group web, because b is not ready");
+    tell(&mut story, ids[1], Reported::Ready);
+    assert_eq!(settle(&mut story, &Default::default()).len(), 1);
+}
+
+#[test]
+fn return_from_a_node_that_a_drain_chose_is_free_and_the_next_drain_avoids_it() {
+    let none = crate::Budget { max: Some(0), period: None };
+    let restart = crate::RestartPolicy { budget: none, ..Default::default() };
+    let (mut story, ids) = crowded(NODES[1], [ContainerSpec { restart, failover: none, ..spec("web") }]);
+    let drain = |story: &mut Story| {
+        let node = story.on(ids[0]).expect("it runs");
+        story.done(Command::SetNodeIntent { node, intent: IntentOrder::Drain });
+        settle(story, &Default::default());
+        story.done(Command::SetNodeIntent { node, intent: IntentOrder::Return });
+        story.on(ids[0])
+    };
+    let failing = drain(&mut story);
+    story.close(ids[0], End::Exited(crate::Exit::Code(1)));
+    settle(&mut story, &Default::default());
+    assert!((0..3).all(|_| drain(&mut story) != failing));
+}
+
+#[test]
+fn move_on_request_outlasts_a_restart() {
+    let (mut story, ids) = crowded(NODES[1], [spec("web")]);
+    let settings = SettingsChange { prefer_live: Some(true), rebalance_moves: Some(6), ..SettingsChange::default() };
+    story.done(Command::UpdateSettings { settings: Box::new(settings) });
+    let (container, calm) = (ids[0], planner::Observed { is_calm: true, ..Default::default() });
+    for command in
+        [Command::MoveContainer { container, target: Some(NODES[3]) }, Command::RestartContainer { container }]
+    {
+        story.done(command);
+        settle(&mut story, &calm);
+        assert_eq!(story.on(container), Some(NODES[3]));
+    }
 }
