@@ -26,7 +26,7 @@ const FAILOVER_TOLD: Span = Span::seconds(20);
 /// Returns every alarm, worst first.
 pub fn all(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     let mut alarms = of_status(active, state);
-    let failovers = failovers(&active.handle.events.since(clock::wall(), FAILOVER_TOLD));
+    let failovers = failovers(&active.handle.events.since(clock::cluster_time(state), FAILOVER_TOLD));
     let expected = || state.nodes().filter(|node| !matches!(node.intent, Intent::Maintenance { .. }));
     alarms.extend(named(AlarmKind::NODE_DOWN, expected().filter_map(|it| lost(state, it, failovers.get(&it.id)))));
     let off = expected().filter(|node| has_left(node));
@@ -69,11 +69,12 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     alarms.extend(waiting_for_you(state));
     alarms.extend(view::storage_outages(state));
     alarms.extend(cluster::volumes::alarms(state, &|node| status.nodes.get(&node).is_some_and(|it| it.suspect)));
-    alarms.extend(cluster::backups::alarms(state, clock::wall()));
+    alarms.extend(cluster::backups::alarms(state, clock::cluster_time(state)));
     alarms.extend(cluster::notifications::alarms(state));
     alarms.extend(cluster::updates::alarm(state));
     alarms.extend(cluster::planner::misplaced(state));
-    let dhcp = active.dhcp_faults.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+    alarms.extend(cluster::leader::alarms(state, &active.hindrances.all()));
+    let dhcp = active.hindrances.of_leases();
     let dhcp = dhcp.into_iter().filter_map(|(id, fault)| Some((state.container(id)?.spec.name.to_string(), fault)));
     alarms.extend(named(AlarmKind::DHCP_FAILED, dhcp));
     let blocked =

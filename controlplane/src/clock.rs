@@ -1,8 +1,9 @@
 //! The clocks of this machine, read in one place. Timers only wake tasks; every decision reads the lease clock again.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use cluster::{Moment, Span, WallTime};
+use cluster::{Moment, Span, State, WallTime};
 use rustix::time::{ClockId, clock_gettime};
 
 /// Two reads closer than this count as one moment. It is far below what counts as a suspend.
@@ -36,7 +37,25 @@ pub fn lease_and_monotonic() -> (Moment, Moment) {
     (before, monotonic())
 }
 
-/// Reads the wall clock, for people and logs. Nothing is decided by it.
+/// Milliseconds by which the cluster's clock is ahead of the lease clock; 0 until the replica has ticked.
+static CLUSTER_OFFSET_MS: AtomicU64 = AtomicU64::new(0);
+
+/// Notes the cluster's time at a tick of this process's replica.
+pub fn set_cluster_time(time: WallTime, at: Moment) {
+    CLUSTER_OFFSET_MS.store(time.0.saturating_sub(Span(at.0).as_millis()), Ordering::Relaxed);
+}
+
+/// Reads the clock that stamps the entries of the log. It is the only one to compare with a time in `state`: after a
+/// leader's wall clock was ahead, it stays ahead.
+pub fn cluster_time(state: &State) -> WallTime {
+    let time = match CLUSTER_OFFSET_MS.load(Ordering::Relaxed) {
+        0 => wall(),
+        offset => WallTime(offset) + Span(lease_clock().0),
+    };
+    time.max(state.clock())
+}
+
+/// Reads this machine's wall clock, for times that never meet one of the state.
 pub fn wall() -> WallTime {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     WallTime(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))

@@ -41,8 +41,7 @@ pub struct ActiveMember {
     pub sessions: Sessions,
     pub usage: UsageHistory,
     pub runs: RunProgress,
-    /// Why the leader has failed to get or renew the address of a container.
-    pub dhcp_faults: Mutex<std::collections::BTreeMap<cluster::ContainerId, String>>,
+    pub hindrances: crate::hindrances::Hindrances,
     /// Folder of the programs that notification targets may name.
     pub notify_programs: std::path::PathBuf,
     /// Imports hold a read lock while they run, so that no template is discarded that is about to be registered.
@@ -63,7 +62,7 @@ cluster::shareable!(ActiveMember {
     sessions,
     usage,
     runs,
-    dhcp_faults,
+    hindrances,
     notify_programs,
     imports,
     stays_learner,

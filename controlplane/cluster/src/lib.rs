@@ -33,6 +33,7 @@ pub mod moves;
 pub mod apply;
 pub mod planner;
 pub mod updates;
+pub mod leader;
 pub mod recovery;
 pub mod validation;
 mod instructions;

@@ -29,6 +29,8 @@ pub struct TickClock {
     leaderless: usize,
     /// When the last state hash was sent, and of which revision.
     gossiped: (Moment, Revision),
+    /// The cluster's time that no correction of this machine's wall clock takes back.
+    reached: WallTime,
 }
 
 impl TickClock {
@@ -39,6 +41,7 @@ impl TickClock {
             owed: Span::ZERO,
             stalled: false,
             leaderless: 0,
+            reached: WallTime(0),
             gossiped: (now, Revision(0)),
         }
     }
@@ -55,7 +58,7 @@ impl Replica {
     pub(crate) fn tick(&mut self, monotonic: Moment, wall: WallTime) {
         let every = self.tick_every();
         let gap = self.now.since(self.clock.last);
-        self.wall = self.time_of_people(wall, gap);
+        self.advance_cluster_time(wall, gap);
         let awake = self.clock.monotonic.map_or(gap, |before| monotonic.since(before));
         self.clock.last = self.now;
         self.clock.monotonic = Some(monotonic);
@@ -109,11 +112,22 @@ impl Replica {
         self.consensus.leader().is_none() && self.clock.leaderless >= MAJORITY_LOST_TICKS
     }
 
+    /// Returns the cluster's time as of the last tick. It stamps the entries of this member.
+    pub fn cluster_time(&self) -> WallTime {
+        self.wall
+    }
+
     /// The cluster's wall clock never goes back and never stands still. If a leader's clock was ahead once, time goes
     /// on from there. Otherwise no budget would be renewed and no failure forgotten until all clocks had caught up.
-    fn time_of_people(&self, wall: WallTime, since_before: Span) -> WallTime {
-        let reached = self.wall.max(self.state().map(State::clock).unwrap_or_default());
-        if wall >= reached { wall } else { WallTime(reached.0.saturating_add(since_before.as_millis())) }
+    /// A follower's clock has stamped nothing, so its error ends when it is corrected.
+    fn advance_cluster_time(&mut self, wall: WallTime, since_before: Span) {
+        let reached = self.clock.reached.max(self.state().map(State::clock).unwrap_or_default());
+        self.wall = if wall >= reached || planted::planted!("leader-compares-with-its-wall-clock") {
+            wall
+        } else {
+            reached + since_before
+        };
+        self.clock.reached = if self.is_leader() { self.wall } else { self.wall.min(reached + since_before) };
     }
 
     /// The first input after a gap notices it, so that no answer counts the time slept through as time in which this

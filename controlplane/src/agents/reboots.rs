@@ -59,7 +59,7 @@ pub async fn shutting_down(active: Arc<ActiveMember>, node: NodeId, asked: wire:
     let drain_max = millis(asked.drain_within_ms).unwrap_or(Span(u64::MAX));
     while is_ours() && !asked.at_once {
         let (view, waited) = (active.handle.view(), clock::lease_clock().since(began));
-        let may_leave = |it: &State| planner::may_leave(it, node, (waited, drain_max), clock::wall().max(it.clock()));
+        let may_leave = |it: &State| planner::may_leave(it, node, (waited, drain_max), clock::cluster_time(it));
         if view.state.as_ref().is_none_or(may_leave) && active.sessions.ask_to_leave(node) {
             return;
         }

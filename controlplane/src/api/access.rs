@@ -76,8 +76,12 @@ impl AccessService for AccessApi {
                 return Err(problem.hint("make this call with the token that opened the session").into());
             }
             let secret = secret_hash(&asked.secret_hash).map_err(Problem::from)?;
-            let token =
-                AccountToken { secret, label: asked.label.into(), created: now_of(&state), expires: old.expires };
+            let token = AccountToken {
+                secret,
+                label: asked.label.into(),
+                created: clock::cluster_time(&state),
+                expires: old.expires,
+            };
             let command = Command::AddToken { account, token, replaces: Some(old.secret) };
             Ok(v1::Change { revision: propose(&active, id, command).await?, changed: None })
         };
@@ -108,7 +112,7 @@ impl AccessService for AccessApi {
             let token = AccountToken {
                 secret: secret.hash(),
                 label: "first token".into(),
-                created: now_of(&state),
+                created: clock::cluster_time(&state),
                 expires: None,
             };
             let key = authority(&state)?;
@@ -143,8 +147,12 @@ impl AccessService for AccessApi {
             let (key, secret) = (authority(&state)?, active.secrets.for_request(id));
             let expires = (asked.expires_ms > 0).then(|| after(&state, Duration::from_millis(asked.expires_ms)));
             let account = account(&state, "account", &asked.account).map_err(Problem::from)?.name.clone();
-            let token =
-                AccountToken { secret: secret.hash(), label: asked.label.into(), created: now_of(&state), expires };
+            let token = AccountToken {
+                secret: secret.hash(),
+                label: asked.label.into(),
+                created: clock::cluster_time(&state),
+                expires,
+            };
             let command = Command::AddToken { account: account.clone(), token, replaces: None };
             let revision = propose(&active, id, command).await?;
             let view = active.handle.view();
@@ -292,13 +300,8 @@ fn name(field: &str, text: &str) -> Result<cluster::Name, Problem> {
     cluster::Name::new(text).map_err(|error| Problem::invalid(field, error.to_string()))
 }
 
-/// Returns the clock of the cluster, which stands still in the state while nothing changes.
-fn now_of(state: &State) -> WallTime {
-    state.clock().max(clock::wall())
-}
-
 fn after(state: &State, within: Duration) -> WallTime {
-    WallTime(now_of(state).0.saturating_add(u64::try_from(within.as_millis()).unwrap_or(u64::MAX)))
+    WallTime(clock::cluster_time(state).0.saturating_add(u64::try_from(within.as_millis()).unwrap_or(u64::MAX)))
 }
 
 fn unix_ms(time: WallTime) -> i64 {
@@ -351,7 +354,7 @@ async fn secure(
         state.nodes().filter(|node| node.up().is_some() && behind(node.id)).map(|node| node.name.to_string()).collect();
     let waits = !members.is_empty() || !nodes.is_empty();
     if asked.finish && !asked.dry_run && is_moving {
-        let time = now_of(&state);
+        let time = clock::cluster_time(&state);
         let is_good = |token: &AccountToken| !token.has_expired(time);
         let admin = |account: &Arc<Account>| account.role == AccountRole::Admin && account.tokens.iter().any(is_good);
         if !state.accounts().any(admin) {

@@ -42,8 +42,12 @@ impl BackupTargetService for BackupTargets {
     async fn list(&self, call: Request<v1::ListBackupTargetsRequest>) -> Answer<v1::ListBackupTargetsReply> {
         self.0
             .look(call, methods::backup_target::LIST, |_, state, _| {
-                let targets =
-                    state.backups().targets.values().map(|it| view::target(state, it, clock::wall())).collect();
+                let targets = state
+                    .backups()
+                    .targets
+                    .values()
+                    .map(|it| view::target(state, it, clock::cluster_time(state)))
+                    .collect();
                 Ok(v1::ListBackupTargetsReply { targets, revision: state.revision().0, no_majority: None })
             })
             .await
@@ -140,7 +144,7 @@ const METRICS: [Metric; 6] = [
 
 pub(crate) fn register(registry: &mut Registry, state: &State) {
     let families = METRICS.map(|_| Family::<OfSubject, Gauge>::default());
-    let (faults, now) = (Family::<OfTarget, Gauge>::default(), clock::wall());
+    let (faults, now) = (Family::<OfTarget, Gauge>::default(), clock::cluster_time(state));
     for target in state.backups().targets.values() {
         faults
             .get_or_create(&OfTarget { target: target.name.to_string() })

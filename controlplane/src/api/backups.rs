@@ -121,7 +121,7 @@ fn status(state: &State, asked: &v1::BackupStatusRequest) -> Result<v1::BackupSt
     let page = Some(page.cut(&mut found, |it| it.0.clone()));
     let coverage = found
         .into_iter()
-        .map(|(_, target, it)| view::coverage(state, target, it, !scheduled.contains(&it), clock::wall()));
+        .map(|(_, target, it)| view::coverage(state, target, it, !scheduled.contains(&it), clock::cluster_time(state)));
     Ok(v1::BackupStatusReply { coverage: coverage.collect(), page, revision: state.revision().0, no_majority: None })
 }
 
@@ -134,7 +134,7 @@ async fn runs(active: Arc<ActiveMember>, asked: v1::ListRunsRequest) -> Result<v
     found.sort_by_key(|run| run.number);
     found.truncate(page.size + 1);
     let page = Some(page.cut(&mut found, |run| run.number.to_string()));
-    let runs = found.into_iter().map(|run| active.runs.complete(view::run(&state, run))).collect();
+    let runs = found.into_iter().map(|run| active.runs.complete(&active.hindrances, view::run(&state, run))).collect();
     Ok(v1::ListRunsReply { runs, page, revision: state.revision().0 })
 }
 

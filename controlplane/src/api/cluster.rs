@@ -209,7 +209,7 @@ impl ClusterService for ClusterApi {
         call: Request<v1::GetShutdownRequest>,
     ) -> Result<Response<v1::GetShutdownReply>, Status> {
         let progress = self.0.look(call, methods::cluster::GET_SHUTDOWN, |_, state, _| {
-            Ok(proto::convert::shutdown::progress(state, crate::clock::wall().max(state.clock())))
+            Ok(proto::convert::shutdown::progress(state, crate::clock::cluster_time(state)))
         });
         progress.await
     }
@@ -232,7 +232,8 @@ impl ClusterService for ClusterApi {
     async fn get_update(&self, call: Request<v1::GetUpdateRequest>) -> Result<Response<v1::GetUpdateReply>, Status> {
         self.0
             .look(call, methods::cluster::GET_UPDATE, |active, state, _| {
-                let next = crate::leader::updates::next(active, state).filter(|_| active.handle.view().leads);
+                let next = ::cluster::leader::next_of_update(state, active, crate::clock::cluster_time(state))
+                    .filter(|_| active.handle.view().leads);
                 Ok(upkeep::update(state, next.map(|next| next.awaited(state)).unwrap_or_default()))
             })
             .await

@@ -106,9 +106,7 @@ impl ContainerService for Containers {
                 let sight = sight(&active.handle);
                 let mut why = view::why(state, container, |node| sight(node).suspect);
                 why.lines.extend(waits_for_node(&active.handle.status(), state, container));
-                why.lines.extend(
-                    active.dhcp_faults.lock().unwrap_or_else(PoisonError::into_inner).get(&container.id).cloned(),
-                );
+                why.lines.extend(active.hindrances.of_leases().remove(&container.id));
                 if let Some((batch, place)) = active.handle.events.last_asked(container.id) {
                     let (actor, event) = (batch.actor.as_deref().unwrap_or_default(), &batch.events[place]);
                     why.lines.push(format!(

@@ -43,7 +43,7 @@ impl GroupService for Groups {
         self.0
             .look(call, methods::group::GET, |_, state, asked| {
                 let group = groups::named(state, &asked.group)?;
-                let why = groups::why(state, group, clock::wall().max(state.clock()));
+                let why = groups::why(state, group, clock::cluster_time(state));
                 let group = Some(v1::Group { why, ..groups::shown(state, group) });
                 Ok(v1::GetGroupReply { group, revision: state.revision().0, no_majority: None })
             })

@@ -51,7 +51,7 @@ pub async fn log_in(gateway: &Gateway, call: Request<v1::LogInRequest>) -> Resul
 async fn open(active: Arc<ActiveMember>, asked: v1::LogInRequest) -> Result<v1::Change, Failure> {
     let state = active.handle.read().await?;
     let (account, shown) = own_token(&state, &asked.token_id).ok_or_else(without_token)?;
-    let now = state.clock().max(clock::wall());
+    let now = clock::cluster_time(&state);
     let end = WallTime(now.0.saturating_add(LASTS.as_millis() as u64));
     let token = AccountToken {
         secret: secret_hash(&asked.secret_hash).map_err(Problem::from)?,

@@ -58,6 +58,8 @@ impl NodeService for Nodes {
         self.0
             .look(call, methods::node::GET, |active, state, asked| {
                 let node = request::node(state, "node", &asked.node)?;
+                // What a drain waits for depends on the time.
+                let state = &state.at(crate::clock::cluster_time(state));
                 let report = view::node_report(state, node);
                 let containers_bound = view::containers_bound(state, node);
                 let node =

@@ -46,7 +46,11 @@ impl NotificationService for Notifications {
     }
 
     async fn list(&self, call: Request<v1::ListNotificationsRequest>) -> Answer<v1::ListNotificationsReply> {
-        self.0.look(call, methods::notification::LIST, |_, state, _| Ok(notification::list(state, clock::wall()))).await
+        self.0
+            .look(call, methods::notification::LIST, |_, state, _| {
+                Ok(notification::list(state, clock::cluster_time(state)))
+            })
+            .await
     }
 
     async fn test(&self, call: Request<v1::TestNotificationRequest>) -> Answer<v1::TestNotificationReply> {

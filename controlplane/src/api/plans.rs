@@ -72,12 +72,13 @@ async fn forecast(active: Arc<ActiveMember>, asked: v1::ForeseeRequest) -> Resul
         ..Observed::default()
     };
     // A large cluster takes a moment, so the plan gets a thread of its own.
-    let planned = tokio::task::spawn_blocking(move || match foresee(&state, &observed, clock::wall(), &question) {
-        Ok(forecast) => Ok(plans::shown(&state, &asked, forecast)),
-        Err(Refusal::Uncovered(gap)) => Err(error::failed(&ProposeError::Uncovered(gap.to_string()), None)),
-        Err(Refusal::Rejected(refusal)) => {
-            Err(error::refused(&refusal, plans::paths(asked.action.as_ref()), &active.handle.view()))
-        }
-    });
+    let planned =
+        tokio::task::spawn_blocking(move || match foresee(&state, &observed, clock::cluster_time(&state), &question) {
+            Ok(forecast) => Ok(plans::shown(&state, &asked, forecast)),
+            Err(Refusal::Uncovered(gap)) => Err(error::failed(&ProposeError::Uncovered(gap.to_string()), None)),
+            Err(Refusal::Rejected(refusal)) => {
+                Err(error::refused(&refusal, plans::paths(asked.action.as_ref()), &active.handle.view()))
+            }
+        });
     planned.await.map_err(|_| Failure::Unknown)?.map_err(Failure::Final)
 }

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use cluster::notifications::{DELIVERY_ENDS, announcement};
+use cluster::notifications::{DELIVERY_ENDS, RETRY_MAX, RETRY_MIN, announcement};
 use cluster::{AlarmKind, Channel, Incident, Moment, Names as _, Notification, State};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::payload::{Payload, Purpose};
-use super::{RETRY_MAX, RETRY_MIN, send};
+use super::send;
 use crate::clock;
 use crate::member::ActiveMember;
 use crate::runtime::View;
@@ -84,7 +84,7 @@ async fn report(active: Arc<ActiveMember>, channel: Arc<Channel>, begin: Notific
 async fn deliver(active: &ActiveMember, channel: &Channel, payload: &Payload) {
     let (began, mut retry) = (clock::lease_clock(), RETRY_MIN);
     while send(active, channel, payload).await.is_err() && clock::lease_clock().since(began) < DELIVERY_ENDS {
-        tokio::time::sleep(retry).await;
+        tokio::time::sleep(std::time::Duration::from_nanos(retry.0)).await;
         retry = RETRY_MAX.min(retry * 2);
     }
 }

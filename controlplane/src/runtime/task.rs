@@ -315,6 +315,7 @@ impl Task {
     fn tick(&mut self) {
         let (now, monotonic) = clock::lease_and_monotonic();
         self.replica.handle(now, Input::Tick { monotonic, wall: clock::wall() });
+        clock::set_cluster_time(self.replica.cluster_time(), now);
         self.next_tick = now + self.replica.tick_every();
     }
 

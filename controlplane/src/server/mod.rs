@@ -31,7 +31,7 @@ use crate::config::Config;
 use crate::encryption::{Encryption, EncryptionError, HostNames};
 use crate::http::router::{self, Router};
 use crate::identity_file::{Admission, AdmissionError, Seed};
-use crate::leader::{template_replication, usage_sampling, voter_promotion};
+use crate::leader::usage_sampling;
 use crate::member::{ActiveMember, Damaged, MemberRole, Order, PendingChanges};
 use crate::rpc::gateway::Gateway;
 use crate::runtime::fencing::Fences;
@@ -404,21 +404,15 @@ impl Server {
             sessions: Default::default(),
             usage: Default::default(),
             runs: Default::default(),
-            dhcp_faults: Mutex::default(),
+            hindrances: Default::default(),
             notify_programs: self.config.notify_programs.clone(),
             imports: Arc::default(),
             stays_learner: Mutex::new(BTreeSet::new()),
             pending_changes: PendingChanges::default(),
         });
         let tasks = vec![
-            self.streams.spawn(voter_promotion::run(Arc::clone(&active))),
-            self.streams.spawn(template_replication::run(Arc::clone(&active))),
-            self.streams.spawn(crate::leader::idle_groups::run(Arc::clone(&active))),
-            self.streams.spawn(crate::leader::dhcp::run(Arc::clone(&active))),
-            self.streams.spawn(crate::leader::backups::run(Arc::clone(&active))),
-            self.streams.spawn(crate::leader::definitions::run(Arc::clone(&active))),
-            self.streams.spawn(crate::leader::updates::run(Arc::clone(&active))),
-            self.streams.spawn(crate::notify::run(Arc::clone(&active))),
+            self.streams.spawn(crate::loops::run(Arc::clone(&active))),
+            self.streams.spawn(crate::notify::report_outages(Arc::clone(&active))),
             tokio::spawn(crate::ca_sync::run(Arc::clone(&active))),
             tokio::spawn(keep_papers(Arc::clone(&active), self.config.data_dir.clone())),
         ];

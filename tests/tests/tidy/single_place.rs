@@ -147,3 +147,27 @@ fn no_program_starts_a_shell() {
     let tree = Tree::forged([("nodeagent/src/drivers/oci.rs", "Command::new(\"sh\").args([\"-c\", line])")]);
     bites(shells(&tree), &["oci.rs:1"]);
 }
+
+/// Times of the state are compared with `clock::cluster_time` only. These files compare machines, or stamp what is not stored.
+#[test]
+fn few_files_of_a_member_read_the_wall_clock() {
+    let allowed = [
+        "runtime/task",
+        "agents/joining",
+        "api/peer",
+        "api/validation",
+        "leader/usage_sampling",
+        "notify/mod",
+        "notify/no_majority",
+    ];
+    let is_allowed = |file: &str| allowed.iter().any(|name| file == format!("controlplane/src/{name}.rs"));
+    let tree = Tree::read();
+    let reading =
+        tree.rust().filter(|(file, text)| file.starts_with("controlplane/src/") && text.contains("clock::wall"));
+    nothing(
+        reading
+            .filter(|(file, _)| !is_allowed(file))
+            .map(|(file, _)| format!("{file}: use clock::cluster_time"))
+            .collect(),
+    );
+}

@@ -25,7 +25,8 @@ const PER_TARGET: usize = 8;
 /// The next commands, and why the other runs wait.
 #[derive(Debug, Default)]
 pub struct Steps {
-    pub commands: Vec<Command>,
+    /// By run.
+    pub commands: BTreeMap<u64, Command>,
     /// Runs that wait for others.
     pub queued: BTreeMap<u64, String>,
     /// Runs that no node can carry out now. The caller decides for how long they may wait.
@@ -67,7 +68,7 @@ pub fn steps(state: &State, now: WallTime) -> Steps {
                 }
             },
         };
-        steps.commands.extend(command);
+        steps.commands.extend(command.map(|command| (number, command)));
     }
     steps
 }
@@ -323,6 +324,10 @@ pub(crate) fn loss(state: &State, work: &Work, attempt: Attempt) -> Option<Strin
     if state.node(attempt.node).and_then(|node| node.up()).is_none() {
         return Some(format!("{} is down", crate::Names::node_name(state, attempt.node)));
     }
+    // Its node may have got a frozen container back under the same epoch.
+    let thawed =
+        work.container().and_then(|id| state.container(id)?.assignment()).filter(|held| held.last_pause.is_some());
+    let is_elsewhere = thawed.is_some_and(|held| held.node != attempt.node) && state.has_level(crate::level::READINESS);
     let now = match work {
         Work::Verify { .. } => return None,
         Work::Move(order) if state.node(order.node).and_then(|node| node.up()).is_none() => {
@@ -331,5 +336,5 @@ pub(crate) fn loss(state: &State, work: &Work, attempt: Attempt) -> Option<Strin
         Work::Save { subject: Subject::Disk(id), .. } => state.disk_with_id(*id).map(|disk| Epoch(disk.number)),
         _ => state.container(work.container()?).map(|container| container.epoch),
     };
-    (now != Some(attempt.epoch)).then(|| "it was started, moved or deleted meanwhile".to_owned())
+    (now != Some(attempt.epoch) || is_elsewhere).then(|| "it was started, moved or deleted meanwhile".to_owned())
 }

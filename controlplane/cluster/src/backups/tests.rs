@@ -41,7 +41,7 @@ fn save(container: ContainerId) -> Command {
 /// Takes the leader's steps until it has none, and returns the runs that are under way.
 fn lead(story: &mut Story) -> Vec<Arc<Run>> {
     loop {
-        let mut commands = steps(&story.state, story.now).commands;
+        let mut commands: Vec<_> = steps(&story.state, story.now).commands.into_values().collect();
         let works = due(&story.state, story.now);
         if commands.is_empty() && !works.is_empty() {
             commands.push(Command::Backup(BackupCommand::Ask { works, is_scheduled: true }));

@@ -18,6 +18,9 @@ use crate::model::notification::{Channel, Notification, NotificationTarget};
 use crate::model::time::{Span, WallTime};
 use crate::state::State;
 
+/// The wait after a failed delivery doubles from the first of these to the second.
+pub const RETRY_MIN: Span = Span::seconds(1);
+pub const RETRY_MAX: Span = Span::seconds(60);
 /// Age at which a message is given up, so that one that a server never takes does not block the others for good.
 pub const DELIVERY_ENDS: Span = Span::seconds(24 * 60 * 60);
 

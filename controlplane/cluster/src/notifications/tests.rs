@@ -4,7 +4,7 @@ use super::*;
 use crate::apply::Rejected;
 use crate::command::Command;
 use crate::model::notification::MESSAGES_KEPT;
-use crate::model::time::Moment;
+use crate::model::time::WallTime;
 use crate::story::{Story, name};
 
 fn set_target(called: &str, channel: Channel, severity: Severity) -> Command {
@@ -19,14 +19,14 @@ fn at(address: &str) -> Channel {
 struct Leader {
     story: Story,
     watch: AlarmWatch,
-    now: Moment,
+    now: WallTime,
 }
 
 impl Leader {
     fn new() -> Leader {
         let mut story = Story::with_nodes(1);
         story.done(set_target("chat", at("https://chat.example/secret"), Severity::Warning));
-        Leader { story, watch: AlarmWatch::default(), now: Moment(1) }
+        Leader { story, watch: AlarmWatch::default(), now: WallTime(1) }
     }
 
     /// Lets the alarms last, and returns the texts of the messages that are written meanwhile.

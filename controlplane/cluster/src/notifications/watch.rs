@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::NotificationCommand;
 use crate::model::alarm::{Alarm, AlarmKind};
 use crate::model::notification::{INCIDENTS_MAX, Notification};
-use crate::model::time::{Moment, Span};
+use crate::model::time::{Span, WallTime};
 use crate::state::State;
 
 /// Time for which an alarm must stay away to count as ended, so that one that flaps makes one incident.
@@ -22,9 +22,9 @@ const TITLE_CHARS: usize = 150;
 #[derive(Debug, Default)]
 pub struct AlarmWatch {
     /// The alarms that belong to no incident, with the times at which each was first and last seen.
-    unannounced: BTreeMap<String, (Moment, Moment)>,
+    unannounced: BTreeMap<String, (WallTime, WallTime)>,
     /// The alarms of incidents that are gone, with the time since when.
-    gone: BTreeMap<Arc<str>, Moment>,
+    gone: BTreeMap<Arc<str>, WallTime>,
 }
 
 fn kind_of(id: &str) -> &str {
@@ -42,13 +42,13 @@ fn calm(id: &str) -> Span {
 
 impl AlarmWatch {
     /// Returns the commands that are due. They are returned again until the state shows them.
-    pub fn step(&mut self, state: &State, alarms: &[Alarm], now: Moment) -> Vec<NotificationCommand> {
+    pub fn step(&mut self, state: &State, alarms: &[Alarm], now: WallTime) -> Vec<NotificationCommand> {
         let mut commands = self.resolve(state, alarms, now);
         commands.extend(self.announce(state, alarms, now));
         commands
     }
 
-    fn resolve(&mut self, state: &State, alarms: &[Alarm], now: Moment) -> Vec<NotificationCommand> {
+    fn resolve(&mut self, state: &State, alarms: &[Alarm], now: WallTime) -> Vec<NotificationCommand> {
         let mut active: BTreeSet<&str> = alarms.iter().map(|alarm| &*alarm.id).collect();
         // The loss of the last copy takes the place of the milder alarm, and is no end of it.
         if alarms.iter().any(|alarm| alarm.kind == AlarmKind::MIRROR_UNUSABLE) {
@@ -67,7 +67,7 @@ impl AlarmWatch {
         commands
     }
 
-    fn announce(&mut self, state: &State, alarms: &[Alarm], now: Moment) -> Option<NotificationCommand> {
+    fn announce(&mut self, state: &State, alarms: &[Alarm], now: WallTime) -> Option<NotificationCommand> {
         let incidents = &state.notifications().incidents;
         let announced = incidents.values().flat_map(|incident| incident.alarms.iter().map(|id| &**id)).collect();
         let mut new: Vec<&Alarm> = alarms.iter().filter(|alarm| !covers(&announced, &alarm.id)).collect();

@@ -291,7 +291,7 @@ fn lost_files_are_made_anew_only_under_a_new_name() {
 }
 
 fn lead(story: &mut Story) {
-    for command in steps(&story.state, story.now).commands {
+    for command in steps(&story.state, story.now).commands.into_values() {
         story.done(command);
     }
 }
@@ -332,7 +332,7 @@ fn old_files_of_a_move_stay_until_the_new_volume_has_two_copies() {
     story.plan();
     story.observe(web, Observed::Running);
     assert_eq!((story.on(web), story.container(web).spec.storage.as_str()), (Some(N[2]), "own"));
-    assert_eq!((discards(&story), steps(&story.state, story.now).commands), (vec![("shared".to_owned(), 0)], vec![]));
+    assert_eq!((discards(&story), steps(&story.state, story.now).commands.len()), (vec![("shared".to_owned(), 0)], 0));
     sync(&mut story, web);
     assert_eq!(steps(&story.state, story.now).commands.len(), 1);
 }

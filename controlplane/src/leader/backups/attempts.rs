@@ -1,10 +1,10 @@
-//! Follows one attempt of a run: gives the order to its node, again after every break, and records the result.
+//! Follows one attempt of a run: gives the order to its node, again after every break, and returns the result.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::backups::{BackupCommand, RunEnd};
-use cluster::{Command, Job, Run, State, Work};
+use cluster::{Command, Job, NodeId, Run, State, Work};
 use prost::Message as _;
 use proto::convert::request;
 use proto::v1;
@@ -12,30 +12,30 @@ use proto::wire;
 use proto::wire::errand_word::Word;
 use tokio::time::{Instant, sleep};
 
-use super::{Key, orders};
+use super::orders;
 use crate::member::ActiveMember;
 
-/// Pause before an order or a result is sent again.
+/// Pause before an order is sent again.
 const AGAIN: Duration = Duration::from_millis(250);
 /// Time without a session after which the attempt counts as lost. By then its node is ending it.
 const ABSENT_MAX: Duration = Duration::from_secs(30);
 
-/// Returns when the result is recorded. The caller ends this task when the attempt is over otherwise.
-pub(super) async fn follow(active: Arc<ActiveMember>, key: Key, mut is_repeated: bool) {
+/// An attempt, by its run and the number of losses before it.
+type Key = (u64, u32);
+
+/// Returns the command that records the result; `None` if the attempt is over otherwise.
+pub async fn follow(active: &ActiveMember, key: Key, mut is_repeated: bool) -> Option<Command> {
     let mut heard = Instant::now();
-    let mut command = loop {
-        let Some((state, run)) = current(&active, key) else { return };
+    let command = loop {
+        let (state, run) = current(active, key)?;
         let receiver = match orders::expectation(&state, &run).filter(|_| !is_repeated) {
-            Some((node, order)) => match crate::leader::files::expect(&active, &state, node, order).await {
+            Some((node, order)) => match crate::leader::files::expect(active, &state, node, order).await {
                 Ok(receiver) => Some(receiver),
                 Err(problem) => break run.ending(problem.message),
             },
             None => None,
         };
-        let Some((node, order)) = run.attempt.map(|it| (it.node, orders::order(&state, &run, is_repeated, receiver)))
-        else {
-            return;
-        };
+        let (node, order) = (run.attempt?.node, orders::order(&state, &run, is_repeated, receiver));
         let Some((what, planned)) = order else { break run.ending("its container, disk or storage is gone") };
         if let Ok(mut awaited) = active.sessions.send_task(node, what) {
             is_repeated = true;
@@ -49,25 +49,23 @@ pub(super) async fn follow(active: Arc<ActiveMember>, key: Key, mut is_repeated:
             };
             heard = Instant::now();
             if let Some(word) = last {
-                break result(current(&active, key).map_or(state, |(state, _)| state), &run, word, planned);
+                break result(current(active, key).map_or(state, |(state, _)| state), &run, word, planned);
             }
         } else if heard.elapsed() > ABSENT_MAX {
             break lose(&run, "its node is not connected to the leader");
         }
         sleep(AGAIN).await;
     };
-    while let Some((state, run)) = current(&active, key) {
-        match active.handle.propose(None, command.clone()).await.map(|applied| applied.outcome) {
-            Ok(Ok(_)) => return,
-            // Only the creation of a copy can be refused while its run is open.
-            Ok(Err(refusal)) => command = run.ending(cluster::Tell::told(&refusal, &state).to_string()),
-            Err(replica::ProposeError::Uncovered(gap)) => {
-                command = run.ending(format!("its copy would take the room that is kept for failovers: {gap}"))
-            }
-            Err(_) => {}
-        }
-        sleep(AGAIN).await;
-    }
+    Some(command)
+}
+
+/// Tells the node that the attempt is over. Without this order it ends the attempt after 20 s.
+pub fn end(active: &ActiveMember, (run, losses): Key, node: NodeId) {
+    active.runs.forget(run);
+    let what = Some(wire::backup_task::What::End(wire::Nothing {}));
+    let _ = active
+        .sessions
+        .send_task(node, wire::errand::What::Backup(wire::BackupTask { run, losses, what, ..Default::default() }));
 }
 
 fn current(active: &ActiveMember, (number, losses): Key) -> Option<(State, Arc<Run>)> {

@@ -1,0 +1,121 @@
+//! Keeps the definition of each container beside its files, so that a new cluster can adopt them. A new leader sends all
+//! definitions once, and nodes write those that differ.
+
+use std::collections::BTreeMap;
+
+use super::task::{Subject, Task};
+use super::turn::{Ended, Loop, Turn, by_size};
+use crate::command::Command;
+use crate::level::BACKUPS;
+use crate::model::container::{Container, Desired, Observed};
+use crate::model::ids::{ContainerId, Name, NodeId};
+use crate::model::time::{Span, WallTime};
+use crate::state::State;
+
+const EVERY: Span = Span::seconds(2);
+/// Maximum number of definitions in one order, and of orders at a time.
+const BATCH: usize = 50;
+const AT_ONCE: usize = 10;
+const RETRY: Span = Span::seconds(60);
+
+/// A storage, and for a local one its node.
+type Place = (Name, Option<NodeId>);
+
+#[derive(Default)]
+pub(super) struct Definitions {
+    /// The place of each definition, and a hash of what it was made from.
+    written: BTreeMap<ContainerId, (Place, u128)>,
+    /// What the last comparison has left to write, or without a hash to remove.
+    due: BTreeMap<Place, BTreeMap<ContainerId, Option<u128>>>,
+    next_comparison: WallTime,
+}
+
+impl Loop for Definitions {
+    fn interval(&self, _: &State) -> Span {
+        EVERY
+    }
+
+    fn retry_after(&self, _: &Subject, _: u32) -> Span {
+        RETRY
+    }
+
+    fn step(&mut self, turn: &mut Turn<'_>) {
+        if turn.is_due(self.next_comparison) {
+            self.next_comparison = turn.now + by_size(EVERY, turn.state);
+            self.compare(turn.state);
+        }
+        let mut running = turn.running().count();
+        for (place @ (storage, home), due) in self.due.iter().filter(|(_, due)| !due.is_empty()) {
+            let subject = Subject::Definitions(storage.clone(), *home);
+            let Some(node) = writer(turn, place) else {
+                turn.again_in(EVERY * 5);
+                continue;
+            };
+            if turn.keep(&subject) && running < AT_ONCE {
+                let batch = due.iter().take(BATCH).map(|(id, hash)| (*id, *hash)).collect();
+                running +=
+                    usize::from(turn.start(subject, Task::WriteDefinitions { node, storage: storage.clone(), batch }));
+            }
+        }
+    }
+
+    fn finish(&mut self, ended: Ended<'_>) -> Option<Command> {
+        let (Subject::Definitions(storage, home), Task::WriteDefinitions { batch, .. }, Ok(_)) =
+            (ended.subject, ended.task, ended.result)
+        else {
+            return None;
+        };
+        let place = (storage.clone(), *home);
+        for (id, hash) in batch {
+            self.due.entry(place.clone()).or_default().remove(id);
+            match hash {
+                Some(hash) => self.written.insert(*id, (place.clone(), *hash)),
+                None => self.written.remove(id),
+            };
+        }
+        None
+    }
+}
+
+impl Definitions {
+    fn compare(&mut self, state: &State) {
+        self.due.clear();
+        self.written.retain(|_, (place, _)| state.storage(&place.0).is_some());
+        let wanted = state.containers().filter_map(|it| Some((it.id, (place(state, it)?, hash(state, it)))));
+        for (id, (place, hash)) in wanted.filter(|(id, wanted)| self.written.get(id) != Some(wanted)) {
+            self.due.entry(place).or_default().insert(id, Some(hash));
+        }
+        let is_gone = |id: &ContainerId| state.container(*id).is_none_or(|it| it.desired == Desired::Deleted);
+        for (id, (place, _)) in self.written.iter().filter(|(id, _)| is_gone(id)) {
+            self.due.entry(place.clone()).or_default().insert(*id, None);
+        }
+    }
+}
+
+/// Returns `None` for a container that has no files yet, or whose definition nobody needs.
+fn place(state: &State, container: &Container) -> Option<Place> {
+    let has_files = state.status(container.id).is_some_and(|it| it.epoch.0 > 1 || it.observed > Observed::Starting);
+    let is_wanted = container.desired != Desired::Deleted && !container.is_unborn() && !container.spec.backup.is_drill;
+    let is_local = state.storage(&container.spec.storage).filter(|it| !it.kind.has_devices())?.kind.is_local();
+    (has_files && is_wanted).then(|| (container.spec.storage.clone(), container.home.filter(|_| is_local)))
+}
+
+fn hash(state: &State, container: &Container) -> u128 {
+    let spec = &container.spec;
+    let services: Vec<_> =
+        spec.services.iter().filter_map(|it| state.service(&it.service)).map(|it| &it.spec).collect();
+    let disks: Vec<_> =
+        spec.disks.iter().filter_map(|it| state.disk(&it.disk)).map(|it| (&it.spec, it.is_untouched())).collect();
+    let group = state.group_of(container).map(|group| &group.spec);
+    // The first epochs may have failed before there was an area.
+    let has_run = state.status(container.id).is_some_and(|it| it.observed == Observed::Running);
+    crate::digest::of(&(spec, &container.annotations, container.desired, services, disks, group, has_run))
+}
+
+fn writer(turn: &Turn<'_>, (storage, home): &Place) -> Option<NodeId> {
+    turn.state.nodes().map(|node| node.id).filter(|node| home.is_none_or(|home| home == *node)).find(|node| {
+        let report = turn.state.node_report(*node).map(|kept| &kept.report).filter(|it| it.feature_level >= BACKUPS);
+        report.is_some_and(|it| it.storages.get(storage).is_none_or(|found| found.is_usable()))
+            && turn.seen.is_connected(*node)
+    })
+}

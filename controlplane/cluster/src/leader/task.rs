@@ -1,0 +1,194 @@
+//! What a loop of the leader asks for, and what it gets back.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use crate::command::Command;
+use crate::model::alarm::Alarm;
+use crate::model::ids::{BootId, ContainerId, Epoch, MemberId, Name, NodeId, Revision};
+use crate::model::network::{Address, HardwareAddress};
+use crate::model::notification::{Channel, Notification};
+use crate::model::time::Span;
+use crate::names::{Names, Tell};
+use crate::state::State;
+use crate::updates::ProgramEnd;
+
+/// What a task is about. A subject has one task at a time, and a failure delays only the next task of that subject.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Subject {
+    /// A loop as a whole, by its name. It fails if its step panics.
+    Loop(&'static str),
+    Member(MemberId),
+    /// A missing copy of a template; with a node if that needs one of its own.
+    Template {
+        template: Name,
+        storage: Name,
+        node: Option<NodeId>,
+    },
+    Cpu(NodeId),
+    IdleGroup(Name),
+    Lease(ContainerId, HardwareAddress),
+    Run(u64),
+    Attempt {
+        run: u64,
+        losses: u32,
+    },
+    AttemptEnd {
+        run: u64,
+        losses: u32,
+    },
+    Schedules,
+    /// The definitions on a storage; with a node if the storage is local.
+    Definitions(Name, Option<NodeId>),
+    /// The step of an update that began at this revision.
+    Update(Revision),
+    /// An open incident, or with `None` the next one.
+    Incident(Option<u64>),
+    Delivery(Name),
+    DeliveryNote(Name),
+}
+
+/// An action for the driver. All but a proposal are cancelled when their loop no longer names their subject.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Task {
+    Propose(Command),
+    AddLearner(MemberId),
+    Promote(MemberId),
+    HandOverLeadership,
+    CopyTemplate {
+        template: Name,
+        storage: Name,
+        node: NodeId,
+    },
+    MeasureCpu(NodeId),
+    Lease(LeaseRequest),
+    /// Gives the order for an attempt, and waits for its end. Unless it `is_new`, the node may have it already.
+    Attempt {
+        run: u64,
+        losses: u32,
+        node: NodeId,
+        is_new: bool,
+    },
+    /// Tells the node that the log has the end of an attempt.
+    EndAttempt {
+        run: u64,
+        losses: u32,
+        node: NodeId,
+    },
+    /// Writes the definitions that have a hash, and removes the others.
+    WriteDefinitions {
+        node: NodeId,
+        storage: Name,
+        batch: Vec<(ContainerId, Option<u128>)>,
+    },
+    /// Starts this run of the update program if it is new, and waits some seconds for its end.
+    RunProgram {
+        node: NodeId,
+        run: Revision,
+    },
+    Reboot {
+        node: NodeId,
+        boot: BootId,
+    },
+    /// Sends a message, or without one a ping. A majority must confirm the leader first.
+    Deliver {
+        channel: Arc<Channel>,
+        message: Option<Arc<Notification>>,
+    },
+}
+
+/// An exchange with a DHCP server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseRequest {
+    pub node: NodeId,
+    pub bridge: Arc<str>,
+    pub vlan: u16,
+    pub hardware: HardwareAddress,
+    /// The address to renew, or [`Address::PENDING`].
+    pub address: Address,
+    pub host_name: Name,
+    /// The frames have the MAC address of the bridge, because the machine that `hardware` comes from may still run.
+    pub from_bridge: bool,
+}
+
+#[derive(Clone, Debug)]
+pub enum Reply {
+    Done,
+    Applied(Revision),
+    Copied {
+        was_there: bool,
+    },
+    /// The CPU time of each running container since its start.
+    Cpu(BTreeMap<(ContainerId, Epoch), Span>),
+    Lease {
+        address: Address,
+        length: Span,
+    },
+    /// The command that records the end of an attempt.
+    Ended(Box<Command>),
+    ProgramEnded(ProgramEnd),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Failure {
+    /// The state, the reserve for failovers, a node or a server has said no.
+    Refused(String),
+    /// No answer has come, so the outcome is unknown.
+    Unanswered(String),
+}
+
+impl Failure {
+    pub fn reason(&self) -> &str {
+        let (Failure::Refused(reason) | Failure::Unanswered(reason)) = self;
+        reason
+    }
+}
+
+pub type TaskResult = Result<Reply, Failure>;
+
+/// What the leader knows beside the state. No method blocks or changes anything.
+pub trait Observations {
+    fn leader(&self) -> MemberId;
+    /// Returns the number of entries that `member` lacks; `None` if it is out of reach.
+    fn lag(&self, member: MemberId) -> Option<u64>;
+    fn wants_to_vote(&self, member: MemberId) -> bool;
+    fn is_being_removed(&self, member: MemberId) -> bool;
+    /// Whether no member is known to be older than `level`.
+    fn all_read(&self, state: &State, level: u32) -> bool;
+    fn is_connected(&self, node: NodeId) -> bool;
+    fn is_suspect(&self, node: NodeId) -> bool;
+    fn alarms(&self, state: &State) -> Vec<Alarm>;
+
+    /// Whether `member` is within reach and lacks few entries. The replica checks this again before a change of voters.
+    fn is_current(&self, member: MemberId) -> bool {
+        const LAG_MAX: u64 = 64;
+        self.lag(member).is_some_and(|lag| lag <= LAG_MAX)
+    }
+}
+
+/// Words after "the leader cannot".
+impl Tell for Subject {
+    fn tell(&self, names: &impl Names, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Subject::Loop(name) => write!(f, "decide about {name}"),
+            Subject::Member(id) => write!(f, "add member {}", names.member_name(*id)),
+            Subject::Template { template, storage, .. } => write!(f, "copy template {template} to storage {storage}"),
+            Subject::Cpu(node) => write!(f, "measure the CPU use on {}", names.node_name(*node)),
+            Subject::IdleGroup(group) => write!(f, "note that group {group} is idle"),
+            Subject::Lease(id, _) => write!(f, "lease an address for {}", names.container_name(*id)),
+            Subject::Run(run) | Subject::Attempt { run, .. } | Subject::AttemptEnd { run, .. } => {
+                write!(f, "continue run {run}")
+            }
+            Subject::Schedules => f.write_str("begin scheduled backups"),
+            Subject::Definitions(storage, Some(node)) => {
+                write!(f, "write definitions to storage {storage} on {}", names.node_name(*node))
+            }
+            Subject::Definitions(storage, None) => write!(f, "write definitions to storage {storage}"),
+            Subject::Update(_) => f.write_str("continue the update"),
+            Subject::Incident(_) => f.write_str("record a notification"),
+            Subject::Delivery(target) => write!(f, "notify {target}"),
+            Subject::DeliveryNote(target) => write!(f, "record a delivery to {target}"),
+        }
+    }
+}
