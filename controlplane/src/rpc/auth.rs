@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::{AccountRole, MemberId, SecretHash, State, WallTime};
+use cluster::{AccountRole, MemberId, SecretHash, State};
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body::{Frame, SizeHint};
 use proto::convert::redaction::Answers;
@@ -259,14 +259,11 @@ fn account_with(state: &State, secret: SecretHash) -> Result<Actor, Problem> {
         Problem::new(Code::Unauthenticated, "unknown-token", "this token was removed, has expired, or is of another cluster")
             .hint("ask an administrator for another one; root on a member's machine makes one with `quoratectl account token NAME`")
     };
-    let account =
-        state.account_with(secret).filter(|it| !cookies::has_ended(it, secret, now(state))).ok_or_else(ended)?;
+    let account = state
+        .account_with(secret)
+        .filter(|it| !cookies::has_ended(it, secret, clock::cluster_time(state)))
+        .ok_or_else(ended)?;
     Ok(Actor { name: account.name.as_str().into(), role: account.role, token: Some(secret) })
-}
-
-/// Returns the present time. The clock of the cluster stands still in the state while nothing changes.
-fn now(state: &State) -> WallTime {
-    state.clock().max(clock::wall())
 }
 
 fn root_of(active: &ActiveMember) -> Actor {
@@ -400,8 +397,11 @@ impl<F: Future<Output = Result<Response<Body>, Infallible>>> Future for Passing<
             Passing::Called { call, held: None } => call.as_mut().poll(cx),
             Passing::Called { call, held } => {
                 let actor = held.as_ref().and_then(|held| held.actor.clone());
-                let answer = std::task::ready!(poll_as(&actor, || call.as_mut().poll(cx)));
+                let mut answer = std::task::ready!(poll_as(&actor, || call.as_mut().poll(cx)));
                 let held = *held.take().expect("a future is not polled after its end");
+                if let Some(answer) = answer.as_mut().ok().filter(|_| held.redacted.is_some()) {
+                    super::redaction::redact_error(answer.headers_mut());
+                }
                 let checked = |body| {
                     let body = match held.redacted.clone() {
                         Some(answers) => Body::new(Redacted::new(body, answers)),

@@ -30,6 +30,17 @@ impl Answers {
     }
 }
 
+/// Returns an error without the output of a program; `None` if it quotes none.
+pub fn error_without_secrets(status: &tonic::Status) -> Option<tonic::Status> {
+    let (mut problem, mut is_changed) = (crate::Problem::from(status), false);
+    for text in std::iter::once(&mut problem.message).chain(&mut problem.hint) {
+        if let Some(start) = start_of_output(text) {
+            (*text, is_changed) = (format!("{}{HIDDEN}", &text[..start]).into(), true);
+        }
+    }
+    is_changed.then(|| problem.into())
+}
+
 fn hide_in_message(message: &mut DynamicMessage) {
     let is_process = message.descriptor().name() == "ProcessUsage";
     for (field, value) in message.fields_mut() {
