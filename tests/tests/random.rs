@@ -198,3 +198,35 @@ fn a_log() -> String {
     }
     text + &format!("comes-to {}\n", state.hash())
 }
+
+/// A field whose drawn values are all refused would compile, and never be simulated.
+#[test]
+fn every_field_of_a_definition_is_drawn_with_values_that_are_accepted() {
+    use tests::sim::site::SiteAsk;
+    let mut world = World::new(&Plan { schedule: Vec::new(), ..Plan::random(7, SECOND) }, Transcript::default());
+    let others = [Ask::AddNetwork, Ask::AddService, Ask::Disk(tests::sim::disks::AboutDisk::Add)];
+    for ask in SiteAsk::FURNITURE.map(Ask::Site).into_iter().chain(others) {
+        world.act_now(&Action::Ask { client: 0, ask });
+        world.run(world.now + SECOND);
+    }
+    let accepted = (0..300).filter_map(|seed| {
+        let mut state = world.newest.clone();
+        let spec = tests::sim::specs::draw(&state, cluster::Name::new(&format!("c-{seed}")).expect("a name"), seed);
+        let command = cluster::Command::CreateContainer {
+            spec: spec.clone().into(),
+            annotations: Default::default(),
+            desired: Default::default(),
+        };
+        let (index, entry) = (
+            cluster::Revision(state.revision().0 + 1),
+            cluster::Entry { at: world.wall(), request: None, actor: None, command },
+        );
+        cluster::apply(&mut state, index, &entry).outcome.ok().map(|_| serde_json::to_value(spec).expect("JSON"))
+    });
+    let accepted: Vec<_> = accepted.collect();
+    assert!(accepted.len() > 200, "only {} are accepted", accepted.len());
+    assert!(accepted.iter().any(|spec| spec["networks"][0]["network"] == "leased"));
+    for (field, first) in accepted[0].as_object().expect("a struct") {
+        assert!(accepted.iter().any(|spec| spec[field] != *first), "{field} is always {first}");
+    }
+}

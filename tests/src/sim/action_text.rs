@@ -28,6 +28,7 @@ impl Action {
             Action::Recover { .. } => "recover",
             Action::Cross(_) => "cross over",
             Action::Judge => "judge",
+            Action::Trouble(_) => "trouble of programs",
             Action::Thaw(_) => "thaw",
             Action::Cut(..) => "cut",
             Action::Mend(..) => "mend",
@@ -150,6 +151,7 @@ impl fmt::Display for Action {
             Action::Recover { at, with } => {
                 write!(f, "the cluster is recovered from {at}, {} read with it", with.len())
             }
+            Action::Trouble(trouble) => write!(f, "{trouble:?}"),
             Action::Judge => f.write_str("the cluster must be at rest"),
             Action::Cross(site) => write!(f, "the node on {site} is told to cross over"),
             Action::Ask { client, ask } => write!(f, "client {client} asks: {ask}"),
@@ -196,6 +198,7 @@ impl fmt::Display for Ask {
             Ask::Rebalance => f.write_str("rebalance"),
             Ask::AllowRebalancing => f.write_str("allow rebalancing"),
             Ask::PreferLive => f.write_str("prefer live moves"),
+            Ask::Site(ask) => write!(f, "{ask:?}"),
             Ask::AddService => f.write_str("add a service"),
             Ask::Disk(about) => about.fmt(f),
             Ask::ReleaseBrake => f.write_str("release the brake"),

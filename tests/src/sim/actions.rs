@@ -244,6 +244,7 @@ pub enum Action {
     },
     /// Tells the node to serve the newest generation.
     Cross(Site),
+    Trouble(crate::sim::programs::Trouble),
     /// The cluster must be at rest, and unharmed by the deeds since the last such moment.
     Judge,
     Ask {
@@ -316,6 +317,7 @@ pub enum Ask {
     /// Adds `web` in `lan`, whose members are the containers named `lan-web-…`.
     AddService,
     Disk(crate::sim::disks::AboutDisk),
+    Site(crate::sim::site::SiteAsk),
     Read,
     /// Reads one container through any member; with `stale`, whatever that member knows.
     Look {

@@ -281,6 +281,10 @@ impl World {
                 let networks: BTreeMap<_, _> = process.watch.networks.iter().map(found).collect();
                 let lost = networks.iter().filter(|(_, fault)| !fault.is_empty());
                 let networks_lost = Arc::new(lost.map(|(network, _)| network.clone()).collect());
+                let fault: Arc<str> = if self.programs.are_folders_gone { "it is not mounted" } else { "" }.into();
+                let folders =
+                    Arc::new(process.watch.folders.iter().map(|it| (it.name.clone(), fault.clone())).collect());
+                let (templates, rechecked) = (self.site.inventory(id, &process.watch), process.watch.recheck);
                 let (networks, live) = (Arc::new(networks), self.live_report(id));
                 let report = NodeReport {
                     storages,
@@ -289,6 +293,10 @@ impl World {
                     live,
                     feature_level: cluster::level::NEWEST,
                     can_pause: true,
+                    has_update_program: true,
+                    folders,
+                    templates,
+                    rechecked,
                     runs_systems: true,
                     ..NodeReport::default()
                 };
@@ -366,6 +374,7 @@ impl World {
             }
         }
         if let Effect::Stop { container, epoch, grace } = effect {
+            self.judge_stop_of_replica(container);
             self.before_stop(id, (container, epoch), grace);
         }
         if let Some(input) = Guardian::input_of(&effect) {
@@ -445,8 +454,8 @@ impl World {
                 self.after(gone, hands(Act::Gone { container, epoch, tell: true }));
             }
             // Where nothing can be started, every probe fails.
-            Effect::Probe { container, epoch, ask, probe: _ } => {
-                let well = node.fail_starts_until <= self.now;
+            Effect::Probe { container, epoch, ask, probe } => {
+                let well = node.fail_starts_until <= self.now && self.answers(id, (container, epoch), &probe.what);
                 let what = ToNode::Probed { container, epoch, ask, well };
                 self.after(MS, WorldEvent::Node { node: id, life, what });
             }

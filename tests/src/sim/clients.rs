@@ -18,6 +18,7 @@ use super::events::{Answered, Mail, ToClient, Wish, WorldEvent};
 use super::histories::About;
 use super::members::session_of;
 use super::net::Site;
+use super::programs::{FRAGILE_PORT, LATE_PORT, USUAL_PORT};
 use super::random::Chance;
 use super::transcript::{Line, Show};
 use super::world::World;
@@ -111,7 +112,10 @@ impl World {
                 None => return false,
             },
         };
-        let about = |wish: &Wish| ask.name().and_then(|name| About::of(client, name, wish));
+        // The judge of histories knows a container by its first name.
+        let about = |wish: &Wish| {
+            ask.name().and_then(|name| About::of(client, name.trim_end_matches(super::operations::RENAMED), wish))
+        };
         self.begin_question(client, wish, ask.to_string(), about);
         true
     }
@@ -397,6 +401,7 @@ impl World {
             }
             Ask::ReleaseBrake => Command::ReleaseBrake,
             Ask::AddNetwork => lan()?,
+            Ask::Site(ask) => self.site_command(ask)?,
             Ask::AddService => super::services::add_service()?,
             Ask::Disk(about) => self.disk_command(about)?,
             Ask::Read | Ask::Look { .. } => return None,
@@ -404,10 +409,18 @@ impl World {
     }
 }
 
-/// Probes once a second. Two failures in a row count.
-fn probed() -> HealthPolicy {
-    let probe = Probe { what: ProbeKind::Tcp { port: 80 }, every: Some(Span::seconds(1)), timeout: None };
-    HealthPolicy { probes: [probe].into(), grace: Some(Span::ZERO), failures: Some(2) }
+/// Returns the probe that the name of a container stands for.
+fn health(name: &str) -> HealthPolicy {
+    let (port, every, grace, failures) = match name {
+        "c-1" | "c-2" => (USUAL_PORT, 1, 0, 2),
+        _ if name.starts_with("probed") => (USUAL_PORT, 1, 0, 2),
+        _ if name.starts_with("replica") => (LATE_PORT, 5, 6, 100),
+        _ if name.starts_with("fragile-restless") => (FRAGILE_PORT, 1, 0, 2),
+        _ if name.starts_with("fragile") => (FRAGILE_PORT, 60, 0, 3),
+        _ => return HealthPolicy::default(),
+    };
+    let probe = Probe { what: ProbeKind::Tcp { port }, every: Some(Span::seconds(every)), timeout: None };
+    HealthPolicy { probes: [probe].into(), grace: Some(Span::seconds(grace)), failures: Some(failures) }
 }
 
 fn lan() -> Option<Command> {
@@ -434,6 +447,10 @@ pub(crate) fn spec(
 ) -> Option<ContainerSpec> {
     let attachment = Attachment { network: Name::new("lan").ok()?, address: None, hardware: None };
     let pair = AntiAffinity { group: Name::new("pair").ok()?, strictly: false };
+    let is_apart = name.starts_with("replica") || name.starts_with("c-") && name.ends_with(['2', '3', '5']);
+    let media = cluster::FolderUse { folder: Name::new("media").ok()?, path: "/media".into(), read_only: true };
+    // It leaves a node at its first failure.
+    let budget = cluster::Budget { max: name.contains("restless").then_some(0), period: None };
     let (template, storage) = (Name::new("base").ok()?, Name::new("shared").ok()?);
     let resources = Resources { cpu_millis: 100, memory_bytes: memory_mib << 20 };
     Some(ContainerSpec {
@@ -445,8 +462,11 @@ pub(crate) fn spec(
         networks: if name.starts_with("lan-") { [attachment].into() } else { Arc::default() },
         services: super::services::parts_of(name),
         disks: super::disks::parts_of(name),
-        health: if name.starts_with("probed") || matches!(name, "c-1" | "c-2") { probed() } else { Default::default() },
-        apart: if name.starts_with("c-") && name.ends_with(['2', '3', '5']) { [pair].into() } else { Arc::default() },
+        health: health(name),
+        apart: is_apart.then_some(pair).into_iter().collect(),
+        possible_owners: preferred.filter(|_| name == "pinned").into_iter().collect(),
+        folders: (name == "player").then_some(media).into_iter().collect(),
+        restart: cluster::RestartPolicy { budget, ..Default::default() },
         ..ContainerSpec::new(Name::new(name).ok()?, template, storage, resources)
     })
 }

@@ -17,17 +17,15 @@ const REST: u64 = 20 * SECOND;
 const EPISODES_MIN: usize = 3;
 
 /// A schedule in the making.
-struct Script {
-    chance: Chance,
-    layout: Layout,
-    now: SimTime,
+pub(super) struct Script {
+    pub chance: Chance,
+    pub layout: Layout,
+    pub now: SimTime,
     schedule: Vec<Timed>,
 }
 
 pub(crate) fn plan(seed: u64, length: u64) -> Plan {
-    let mut chance = Chance::new(seed, "episodes");
-    let layout = layout(&mut chance);
-    let mut script = Script { chance, layout, now: SECOND, schedule: Vec::new() };
+    let mut script = Script::new(seed);
     script.workload();
     let mut episodes = 0;
     while episodes < EPISODES_MIN || script.now < length {
@@ -35,7 +33,7 @@ pub(crate) fn plan(seed: u64, length: u64) -> Plan {
         episodes += 1;
     }
     script.switch_off();
-    Plan { seed, layout: script.layout, schedule: script.schedule, faults_until: script.now }
+    script.into_plan(seed)
 }
 
 fn layout(chance: &mut Chance) -> Layout {
@@ -58,16 +56,26 @@ fn layout(chance: &mut Chance) -> Layout {
 }
 
 impl Script {
-    fn action(&mut self, action: Action) {
+    pub fn new(seed: u64) -> Script {
+        let mut chance = Chance::new(seed, "episodes");
+        let layout = layout(&mut chance);
+        Script { chance, layout, now: SECOND, schedule: Vec::new() }
+    }
+
+    pub fn into_plan(self, seed: u64) -> Plan {
+        Plan { seed, layout: self.layout, schedule: self.schedule, faults_until: self.now }
+    }
+
+    pub fn action(&mut self, action: Action) {
         self.schedule.push(Timed { at: self.now, action });
     }
 
-    fn ask(&mut self, ask: Ask) {
+    pub fn ask(&mut self, ask: Ask) {
         self.action(Action::Ask { client: 0, ask });
         self.now += 100 * MS;
     }
 
-    fn rest(&mut self) {
+    pub fn rest(&mut self) {
         self.now += REST;
         self.action(Action::Judge);
     }
@@ -143,7 +151,7 @@ impl Script {
     }
 
     /// All machines go away together and come back within seconds, in any order.
-    fn all_away(&mut self, away: fn(Site) -> Action, back: fn(Site) -> Action) {
+    pub fn all_away(&mut self, away: fn(Site) -> Action, back: fn(Site) -> Action) {
         self.layout.sites().collect::<Vec<_>>().into_iter().for_each(|site| self.action(away(site)));
         self.now += self.chance.within(5 * SECOND..=8 * SECOND);
         self.in_any_order(back, 1_500 * MS);

@@ -105,6 +105,7 @@ pub enum ToMember {
     SnapshotSent { peer: MemberId, taken: bool },
     Planned { plan: Box<Planned> },
     Unreachable { peer: MemberId },
+    TaskEnds { term: u64, ticket: Box<cluster::leader::Ticket> },
 }
 
 /// Inputs of a member from others.

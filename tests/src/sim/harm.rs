@@ -16,6 +16,8 @@ use super::actions::{Action, Ask, Care};
 use super::clock::{SECOND, SimTime};
 use super::drains_and_groups::Planned;
 use super::net::Site;
+use super::programs::{Trouble, UpdateEffect};
+use super::site::SiteAsk;
 use super::world::World;
 
 /// Most epochs that one episode may cost a container: a loss, a drain, a failback that fails, and the way back.
@@ -35,7 +37,11 @@ pub struct Episode {
     /// Machines that were switched off or cut off.
     away: BTreeSet<Site>,
     /// Something has failed, or a deadline may stop everything.
-    has_fault: bool,
+    pub has_fault: bool,
+    /// Nothing has happened but that machines were cut off.
+    only_cuts: bool,
+    /// An update has begun, and no trouble excuses its failure.
+    must_update: bool,
     /// Machines are switched off in order.
     is_orderly: bool,
     /// Nodes that were already stopping their containers by themselves when the shutdown began.
@@ -51,7 +57,17 @@ impl World {
         let (wall, node) = (self.wall(), |site: &Site| self.machines.get(site).and_then(|machine| machine.node));
         let Some(episode) = self.episode.as_mut().filter(|_| *action != Action::Judge) else { return };
         episode.actions += 1;
+        episode.only_cuts &= matches!(action, Action::Isolate(_) | Action::Rejoin(_));
         match action {
+            Action::Ask { ask: Ask::Site(SiteAsk::Update { .. }), .. } => {
+                episode.touched.extend(episode.before.nodes().map(|node| node.id));
+                episode.must_update = matches!(self.programs.update, UpdateEffect::None | UpdateEffect::CrashInDrain);
+            }
+            Action::Trouble(Trouble::Crashes(_, site)) => {
+                episode.touched.extend(node(site));
+                episode.has_fault = true;
+            }
+            Action::Ask { ask: Ask::Site(SiteAsk::Rename { .. }), .. } => {}
             Action::PowerOff(site) | Action::Isolate(site) => {
                 episode.away.insert(*site);
                 episode.touched.extend(node(site));
@@ -130,6 +146,7 @@ impl World {
                 .or_else(|| stays_down(&state).map(|what| ("StaysDown", what)))
                 .or_else(|| state.is_going_off().then(|| ("StaysDown", "the cluster has not resumed".to_owned())))
                 .or_else(|| stuck_drain(&state))
+                .or_else(|| unfinished_update(&episode, &state))
                 .or_else(|| state.containers().find_map(|it| without_cause(&episode, was_all_away, it)))
                 .or_else(|| unplanned(&episode, &state))
         });
@@ -146,6 +163,8 @@ impl World {
             touched,
             away,
             has_fault: false,
+            only_cuts: true,
+            must_update: false,
             is_orderly: false,
             left_early: None,
             planned: None,
@@ -193,22 +212,38 @@ fn stuck_drain(state: &State) -> Verdict {
     })
 }
 
+/// An update that breaks nothing ends as done, and every container is back on its node.
+fn unfinished_update(episode: &Episode, state: &State) -> Verdict {
+    let update = state.updates().current.as_ref().filter(|_| episode.must_update)?;
+    let has_moved =
+        |it: &&Arc<Container>| episode.before.container(it.id).is_some_and(|before| runs_on(before) != runs_on(it));
+    let what = match state.containers().find(has_moved) {
+        _ if update.status != cluster::UpdateStatus::Done => {
+            format!("the update is {:?} {}", update.status, update.fault)
+        }
+        moved => format!("{} has not returned after the update", moved?.spec.name),
+    };
+    Some(("UpdateEnds", what))
+}
+
 fn without_cause(episode: &Episode, was_all_away: bool, container: &Container) -> Verdict {
     let before = episode.before.container(container.id)?;
     let (name, from) = (&container.spec.name, runs_on(before)?);
     let home = episode.before.group_of(before).filter(|group| group.spec.failback != cluster::Failback::Prevent);
     let may_fail_back = home.is_some_and(|group| group.home != Some(from));
     let is_left_alone = before.failure_history().hold.is_some() && !episode.has_fault;
-    // The carrier guard cannot tell a power cut of all machines from a crash that the container has caused.
-    let lost_nodes = |it: &Container| it.failure_history().lost_nodes.len();
-    let is_blamed_again = (1..lost_nodes(container)).contains(&lost_nodes(before));
+    let must_thaw = episode.only_cuts
+        && before.spec.possible_owners.len() == 1
+        && before.assignment().is_some_and(|held| {
+            held.on_quorum_loss == cluster::OnQuorumLoss::Pause
+                && cluster::pauses::fallback(&episode.before, &before.spec, held).is_none()
+        });
     let what = match runs_on(container) {
-        None if is_blamed_again && was_all_away => return None,
-
         to if was_all_away && !may_fail_back && to != Some(from) => {
             format!("all machines came back, and {name} went from {from} to {to:?}")
         }
         _ if container.epoch == before.epoch => return None,
+        _ if must_thaw => format!("{name} was restarted although no other node could take it"),
         _ if is_left_alone => format!("{name} was restarted although it is on hold"),
         _ if may_fail_back || episode.touched.contains(&from) => return None,
         _ => format!("{name} was restarted although nothing happened to {from}"),

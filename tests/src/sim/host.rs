@@ -96,6 +96,7 @@ pub struct MemberProcess {
     pub led: Option<u64>,
     pub tickets: BTreeMap<Ticket, Asker>,
     pub next_ticket: u64,
+    pub(crate) leading: Option<Box<super::loops::Leading>>,
     /// The newest stream from each peer.
     pub streams: BTreeMap<MemberId, u64>,
     /// The snapshot that is being built.

@@ -271,6 +271,7 @@ impl World {
             Action::Echo(at) => self.node_at_site(at).is_some_and(|id| self.echoes(id)),
             Action::Recover { at, ref with } => self.recover(at, with),
             Action::Cross(at) => self.node_at_site(at).is_some_and(|id| self.cross(id)),
+            Action::Trouble(ref trouble) => self.cause_trouble(trouble),
             Action::Judge => {
                 self.judge_episode();
                 true
@@ -500,6 +501,7 @@ impl World {
         self.healed = true;
         let now = self.now;
         self.net.heal();
+        self.cause_trouble(&super::programs::Trouble::Over);
         let sites: Vec<Site> = self.machines.keys().copied().collect();
         for site in sites {
             self.thaw(site);
@@ -538,13 +540,17 @@ impl World {
     }
 
     /// Lets the operator look at machines that may still run a container, as far as the cluster knows, and confirm
-    /// those that do not. The operator also ends a shutdown that was asked for.
+    /// those that do not. The operator also ends an update, and a shutdown that was asked for.
     pub fn operator_looks(&mut self) {
         if self.clients[self.layout.clients as usize].is_busy() {
             return;
         }
         if self.newest.shutdown().is_some_and(|it| it.cause == cluster::ShutdownCause::Operator) {
             let command = cluster::Command::Power(cluster::PowerCommand::Resume);
+            return self.operator_asks(Wish::Propose { sequence: 0, command });
+        }
+        if self.newest.updates().current.as_ref().is_some_and(|update| update.status.is_open()) {
+            let command = cluster::Command::Update(cluster::UpdateCommand::Abort);
             return self.operator_asks(Wish::Propose { sequence: 0, command });
         }
         let runs_on = |container: &cluster::Container, node: NodeId| {

@@ -134,17 +134,25 @@ impl World {
     /// Lets some container there end by itself.
     pub(crate) fn exit_one(&mut self, site: Site, code: i32) -> bool {
         let Some(id) = self.machines.get(&site).and_then(|machine| machine.node) else { return false };
-        let now = self.now;
-        let pick = self.runtime_chance.draw() as usize;
-        let node = self.nodes.get_mut(&id).expect("the machine has it");
-        let life = node.life;
+        let (pick, node) = (self.runtime_chance.draw() as usize, &self.nodes[&id]);
         let alive: Vec<_> =
             node.works.iter().filter(|(_, work)| work.phase == WorkPhase::Alive).map(|(key, _)| *key).collect();
-        if alive.is_empty() {
+        !alive.is_empty() && self.exit(id, alive[pick % alive.len()], code)
+    }
+
+    /// Lets this epoch end by itself, if its tasks run.
+    pub(crate) fn exit(
+        &mut self,
+        id: NodeId,
+        (container, epoch): (cluster::ContainerId, cluster::Epoch),
+        code: i32,
+    ) -> bool {
+        let node = self.nodes.get_mut(&id).expect("it runs there");
+        let (now, life, site) = (self.now, node.life, node.site);
+        let Some(work) = node.works.get_mut(&(container, epoch)).filter(|work| work.phase == WorkPhase::Alive) else {
             return false;
-        }
-        let (container, epoch) = alive[pick % alive.len()];
-        node.works.get_mut(&(container, epoch)).expect("just seen").phase = WorkPhase::Remains;
+        };
+        work.phase = WorkPhase::Remains;
         let host_state = self.machines[&site].host_state(now);
         self.checks.ends(now, container, epoch, id, Some(host_state));
         self.note_run(id, container, epoch, "exits");

@@ -82,6 +82,7 @@ impl World {
             led: None,
             tickets: Default::default(),
             next_ticket: 1,
+            leading: None,
             streams: Default::default(),
             building: None,
             must_refuse: Vec::new(),
@@ -170,8 +171,11 @@ impl World {
                 } else {
                     self.judge_suspects(id);
                 }
+                self.step_loops(id);
+                self.crash_drained_node();
             }
             ToMember::Turn => self.turn(id),
+            ToMember::TaskEnds { term, ticket } => self.end_task(id, term, *ticket),
             ToMember::Synced { group, number, planned } => self.synced(id, life, group, number, planned),
             ToMember::SnapshotBuilt(built) => {
                 let Built { meta, body } = *built;

@@ -2,11 +2,12 @@
 //! break. A run is a function of its plan: it uses no threads, clocks, hash maps or files.
 //!
 //! Suggested reading order:
-//! - `actions` describes what is done to a cluster; `swarm`, `operator_schedule` and `episodes` draw that from a seed;
+//! - `actions` describes what is done to a cluster; `swarm`, `operator_schedule`, `episodes`, `operations` and `specs`
+//!   draw that from a seed;
 //! - `clock`, `table`, `net`, `disk`, `host`, `log_mirror` and `snapshot_bodies` are the parts of the world;
 //! - `events`, `queue` and `world` deliver everything in the order of time;
 //! - `setup`, `members`, `replica_effects`, `agents`, `guards`, `kernel`, `moves`, `sessions`, `stray_messages`, `recovery`, `clients`,
-//!   `operator` and `inject` define the behaviour of each part;
+//!   `programs`, `site`, `loops`, `operator` and `inject` define the behaviour of each part;
 //! - `checks`, `rules` and `harm` are the oracles, `histories` records what clients saw for `crate::history`, and `coverage`
 //!   counts transitions;
 //! - `run` runs one seed, `shrink` and `regression` turn a failure into a short file, and `tally` runs many hours in
@@ -25,6 +26,8 @@ mod operator_schedule;
 mod os_shutdown;
 mod pauses;
 mod episodes;
+mod operations;
+pub mod specs;
 mod action_text;
 mod granted_lease;
 mod claims;
@@ -48,6 +51,9 @@ mod agents;
 mod guards;
 mod kernel;
 mod jobs;
+pub mod programs;
+pub mod site;
+mod loops;
 pub mod moves;
 mod drains_and_groups;
 pub mod disks;

@@ -67,6 +67,10 @@ impl Operator {
         }
     }
 
+    pub(crate) fn replaces(&self, member: MemberId) -> bool {
+        self.replaced.contains(&member)
+    }
+
     /// Queues a step. Members go before nodes, because steps about nodes may wait for long.
     pub(crate) fn queue(&mut self, step: Step) {
         let first = usize::from(self.asked.is_some());

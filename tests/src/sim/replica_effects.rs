@@ -298,7 +298,9 @@ impl World {
     }
 
     fn answer(&mut self, id: MemberId, ticket: Ticket, answer: Answer) {
-        let Some(asker) = self.process_mut(id).and_then(|process| process.tickets.remove(&ticket)) else { return };
+        let Some(asker) = self.process_mut(id).and_then(|process| process.tickets.remove(&ticket)) else {
+            return self.answer_loop(id, ticket, answer);
+        };
         let Asker { client, question, .. } = asker;
         let answer = match answer {
             Answer::Applied(applied) => Answered::Applied { revision: applied.revision, outcome: applied.outcome },

@@ -157,7 +157,8 @@ impl World {
         {
             return Some(open);
         }
-        if let Some(open) = self.service_unsettled().or_else(|| self.disk_unsettled()) {
+        if let Some(open) = self.service_unsettled().or_else(|| self.disk_unsettled()).or_else(|| self.loop_unsettled())
+        {
             return Some(open);
         }
         let plan = cluster::planner::plan(state, &Observed::default(), self.wall());

@@ -11,7 +11,7 @@ use cluster::{
 use decide::{GuardSays, Journal};
 use record::{Identity, LogPoint, SnapshotMeta};
 
-use super::actions::{Layout, Plan};
+use super::actions::{Action, Ask, Layout, Plan};
 use super::checks::Checks;
 use super::clients::Client;
 use super::clock::{Clock, MS, SECOND};
@@ -25,6 +25,7 @@ use super::operator::Operator;
 use super::queue::Agenda;
 use super::random::Chance;
 use super::rules::Rules;
+use super::site::SiteAsk;
 use super::swarm::LONG;
 use super::table::Table;
 use super::timer::Alarm;
@@ -37,7 +38,10 @@ impl World {
     pub fn new(plan: &Plan, transcript: Transcript) -> World {
         let Plan { seed, layout, schedule, .. } = plan.clone();
         let cluster = ClusterId(0x5eed_0000_0000_0000_0000_0000_0000_0000 | u128::from(seed));
-        let state = foundation(cluster, &layout);
+        // An update finds the leader's node by its name.
+        let is_updated =
+            schedule.iter().any(|it| matches!(it.action, Action::Ask { ask: Ask::Site(SiteAsk::Update { .. }), .. }));
+        let state = foundation(cluster, &layout, if is_updated { 'n' } else { 'm' });
         let mut world = World {
             now: 0,
             net: Net::new(layout.weather, Chance::new(seed, "net")),
@@ -64,6 +68,8 @@ impl World {
             histories: Histories::default(),
             rules: Rules::default(),
             episode: None,
+            programs: Default::default(),
+            site: Default::default(),
             going_off: Default::default(),
             transcript,
             counts: Counts::default(),
@@ -229,7 +235,7 @@ impl Node {
 }
 
 /// Returns the first state of a cluster with this layout: members, nodes that may register, one template, one storage.
-fn foundation(cluster: ClusterId, layout: &Layout) -> State {
+fn foundation(cluster: ClusterId, layout: &Layout, member_prefix: char) -> State {
     let name = |text: String| Name::new(&text).expect("a name of letters and digits");
     let settings = Settings {
         terms: layout.profile.terms(),
@@ -244,7 +250,7 @@ fn foundation(cluster: ClusterId, layout: &Layout) -> State {
     let members = (1..=layout.members().len() as u64)
         .map(|id| MemberRecord {
             id: MemberId(id),
-            name: name(format!("m{id}")),
+            name: name(format!("{member_prefix}{id}")),
             peer_address: format!("m{id}:7441").into(),
             api_address: format!("m{id}:7440").into(),
             secret: SecretHash(u128::from(id)),

@@ -21,6 +21,8 @@ use super::recovery::recoveries;
 
 /// Every seed that is a multiple of this looks for harm in a quiet cluster instead.
 const EPISODES_EVERY: u64 = 7;
+/// Seeds with this remainder do so for ordinary operation. Their plans have a length of their own.
+const OPERATIONS_AT: u64 = 6;
 
 /// Kinds of faults that a seed has switched on.
 #[derive(Clone, Copy, Debug, Default)]
@@ -52,6 +54,9 @@ impl Plan {
         if seed.is_multiple_of(EPISODES_EVERY) {
             return super::episodes::plan(seed, length);
         }
+        if seed % EPISODES_EVERY == OPERATIONS_AT && length < LONG {
+            return super::operations::plan(seed);
+        }
         let mut chance = Chance::new(seed, "swarm");
         let swarm = Swarm::draw(&mut chance);
         let layout = Layout::draw(&mut chance, &swarm, length);
@@ -73,6 +78,7 @@ impl Plan {
         super::services::services(&mut Chance::new(seed, "services"), &layout, length, &mut schedule);
         super::disks::disks(&mut Chance::new(seed, "disks"), &layout, length, &mut schedule);
         super::os_shutdown::shutdowns(&mut Chance::new(seed, "shutdowns"), &layout, length, &mut schedule);
+        super::site::site_work(&mut Chance::new(seed, "site"), &layout, length, &mut schedule);
         schedule.sort_by_key(|timed| timed.at);
         Plan { seed, layout, schedule, faults_until: length }
     }

@@ -60,6 +60,8 @@ pub struct World {
     pub checks: Checks,
     pub(crate) histories: Histories,
     pub(crate) rules: Rules,
+    pub(crate) programs: crate::sim::programs::Programs,
+    pub(crate) site: crate::sim::site::Servers,
     pub(crate) episode: Option<crate::sim::harm::Episode>,
     pub(crate) going_off: BTreeMap<Site, crate::sim::os_shutdown::GoingOff>,
     pub transcript: Transcript,
@@ -287,6 +289,7 @@ impl World {
             self.look_at_everything();
         }
         self.judge_unheard();
+        self.crash_programs();
     }
 
     /// Checks the whole state at the cost of a look at every object. Each change was checked when it was made.
