@@ -7,6 +7,7 @@ mod readme;
 mod repairs;
 mod switching_off;
 mod update;
+mod planned;
 mod year;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

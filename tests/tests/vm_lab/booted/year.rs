@@ -39,10 +39,11 @@ enum Event {
     Reinstallation,
     Rename,
     RestoreAsCopy,
+    SwitchReboot,
 }
 
 impl Event {
-    const ALL: [Event; 11] = [
+    const ALL: [Event; 12] = [
         Event::Reboot,
         Event::Poweroff,
         Event::PowerCut,
@@ -54,6 +55,7 @@ impl Event {
         Event::Reinstallation,
         Event::Rename,
         Event::RestoreAsCopy,
+        Event::SwitchReboot,
     ];
 }
 
@@ -177,6 +179,10 @@ impl Site<'_> {
             Event::Update => {
                 update::update_with_new_kernel(lab);
                 self.backends().to_vec()
+            }
+            Event::SwitchReboot => {
+                planned::reboot_switch(lab);
+                Vec::new()
             }
             Event::Rename => vec![self.rename(place)],
             Event::RestoreAsCopy => {
