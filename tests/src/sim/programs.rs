@@ -183,6 +183,6 @@ impl World {
     }
 }
 
-fn has_port(container: &Container, port: u16) -> bool {
+pub(crate) fn has_port(container: &Container, port: u16) -> bool {
     container.spec.health.probes.iter().any(|probe| probe.what == ProbeKind::Tcp { port })
 }

@@ -17,6 +17,7 @@ use super::actions::{Action, Ask, Layout, Timed};
 use super::clock::{MS, SECOND, SimTime};
 use super::events::{ToNode, WorldEvent};
 use super::operator_schedule::passes;
+use super::programs::{NEVER_PORT, has_port};
 use super::random::Chance;
 use super::world::World;
 
@@ -168,7 +169,8 @@ impl World {
         let state = &self.newest;
         let service = state.service(&web())?;
         let waits = |it: &&Arc<cluster::Container>| match backend_status(state, service, it) {
-            BackendStatus::Unready(_) => true,
+            // A probe that never passes rightly keeps its container out.
+            BackendStatus::Unready(_) => !has_port(it, NEVER_PORT),
             BackendStatus::Stopping => is_draining(state, it),
             _ => false,
         };
