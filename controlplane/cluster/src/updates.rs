@@ -163,7 +163,14 @@ fn unsettled(state: &State, update: &Update, view: &LeaderView, now: WallTime) -
         !is_in_repair(node) && (!has_reported || view.suspect == Some(node.id))
     };
     let nodes = || state.updates().nodes.keys().filter_map(|node| state.node(*node));
-    let node = || nodes().find(is_away).map(|node| format!("node {}", node.name));
+    let node = || {
+        nodes().find(is_away).map(|node| match node.up() {
+            None if state.node_update().is_none_or(|it| it.node != node.id) && state.has_level(READINESS) => {
+                format!("node {0}, which is down (`quoratectl node maintain {0}` leaves it out)", node.name)
+            }
+            _ => format!("node {}", node.name),
+        })
+    };
     let mirror = || state.mirrors().find(|it| !it.is_whole()).map(|it| format!("the copies on storage {}", it.storage));
     let container =
         || watched(state, update).find_map(|it| container_fault(state, it).or_else(|| unproven(state, it, now)));

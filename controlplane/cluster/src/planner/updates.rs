@@ -35,11 +35,12 @@ pub(super) fn bring_back(draft: &mut Draft) {
     }
 }
 
-/// Returns the name of a container or group that has yet to begin its return.
+/// Returns the name of a container or group that has yet to begin its return, or is between two nodes.
 pub fn next_return(state: &State, now: WallTime) -> Option<String> {
     let (part, calm) = (returning(state)?, Observed::default());
     let draft = Draft::over(state, &calm, now);
-    part.had.iter().find_map(|id| decide(&draft, &part, *id)).map(|(mover, _)| mover.name())
+    let moving = || state.handovers().find(|it| part.had.contains(&it.id)).map(|it| it.spec.name.to_string());
+    part.had.iter().find_map(|id| decide(&draft, &part, *id)).map(|(mover, _)| mover.name()).or_else(moving)
 }
 
 fn returning(state: &State) -> Option<NodeUpdate> {

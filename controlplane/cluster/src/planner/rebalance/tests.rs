@@ -185,6 +185,13 @@ fn update(story: &mut Story, fails_on: Option<NodeId>) -> Vec<String> {
             Next::HandOverLeadership => (view.leader, _) = (Some(name("node-2")), asked.push("hand over".to_owned())),
             Next::Wait(_) => story.pass(Span::seconds(5)),
         }
+        for command in planner::plan(&story.state, &Default::default(), story.now).commands {
+            story.done(command);
+        }
+        if story.state.handovers().next().is_some() {
+            let next = updates::next(&story.state, &view, story.now);
+            assert!(!matches!(next, Some(Next::Propose(UpdateCommand::Advance { .. }))), "it goes on during a move");
+        }
         settle(story, &Default::default());
     }
     asked
@@ -197,6 +204,15 @@ fn begin_update(stop_blocked: bool) -> Command {
 
 fn status(story: &Story) -> (UpdateStatus, &str) {
     story.state.updates().current.as_ref().map(|it| (it.status, &*it.fault)).expect("an update")
+}
+
+#[test]
+fn update_waits_for_the_return_of_a_container_that_is_newer_than_itself() {
+    let (mut story, _) = crowded(NODES[1], []);
+    story.done(begin_update(false));
+    story.run(spec("late"));
+    update(&mut story, None);
+    assert_eq!(status(&story), (UpdateStatus::Done, ""));
 }
 
 #[test]
@@ -240,7 +256,13 @@ fn update_waits_for_a_lost_node_and_can_be_paused_and_aborted() {
     story.done(Command::Update(UpdateCommand::Resume));
     story.lose(NODES[2]);
     assert_eq!(update(&mut story, None), [] as [String; 0]);
-    assert!(status(&story).1.ends_with("waits for node node-3"), "{:?}", status(&story));
+    assert!(
+        status(&story)
+            .1
+            .ends_with("waits for node node-3, which is down (`quoratectl node maintain node-3` leaves it out)"),
+        "{:?}",
+        status(&story)
+    );
     story.done(Command::Update(UpdateCommand::Abort));
     assert_eq!(updates::alarm(&story.state), None);
 }
