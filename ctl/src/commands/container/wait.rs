@@ -64,7 +64,8 @@ pub async fn until(
                 Err(failure) if &*failure.problem().reason != NOT_IN_TIME => bail!(failure),
                 Err(failure) if began.elapsed() >= session.patience().unwrap_or(PATIENCE) => {
                     let next = format!("`quoratectl container why {container}` says what it waits for");
-                    bail!(CliError::late(&*failure.problem().message, next))
+                    let message = &failure.problem().message;
+                    bail!(CliError::late(message.strip_prefix(&format!("{container}: ")).unwrap_or(message), next))
                 }
                 Err(_) => {}
                 Ok(reply) => return Ok(reply),
