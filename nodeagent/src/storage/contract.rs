@@ -175,6 +175,15 @@ fn for_every_kind(test: fn(&Node)) {
     });
 }
 
+/// Unmounts `target`. A child of another test holds copies of this process's open files from its fork to its exec.
+pub(super) fn unmount_when_idle(target: &Path) {
+    let began = std::time::Instant::now();
+    while let Err(error) = unmount(target, UnmountFlags::empty()) {
+        assert!(error == rustix::io::Errno::BUSY && began.elapsed().as_secs() < 10, "unmount: {error}");
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
+}
+
 fn claim(container: u64, epoch: u64) -> Claim {
     let (container, epoch) = (ContainerId(container), Epoch(epoch));
     let (node, incarnation, boot) = (NodeId(3), Incarnation(1), BootId(1));
@@ -202,7 +211,7 @@ impl Node {
         attach::run(&plan).expect("mounted");
         let result = work(&plan.target.join("data"));
         assert!(self.storages.is_held(&leaf), "it is mounted");
-        unmount(&plan.target, UnmountFlags::empty()).expect("unmounted");
+        unmount_when_idle(&plan.target);
         self.storages.release(&leaf).expect("released");
         assert!(!self.storages.is_held(&leaf));
         result

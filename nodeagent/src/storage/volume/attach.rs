@@ -46,13 +46,13 @@ mod tests {
     use std::sync::mpsc::channel;
     use std::time::{Duration, Instant};
 
-    use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_change, unmount};
+    use rustix::mount::{MountPropagationFlags, mount_change};
     use rustix::thread::{UnshareFlags, unshare_unsafe};
 
     use super::*;
     use crate::storage::block::image::{self, WRITTEN_WITHIN, await_unused, possible, real};
     use crate::storage::block::{loop_device, watch};
-    use crate::storage::contract::{storages_in, with_own_mounts};
+    use crate::storage::contract::{storages_in, unmount_when_idle, with_own_mounts};
 
     /// A private area, and the folder to mount its image at. The thread has its own mount namespace.
     struct Room {
@@ -78,7 +78,7 @@ mod tests {
         }
 
         fn unmount(&self) {
-            unmount(self.folder.path().join("mounted"), UnmountFlags::empty()).expect("unmounted");
+            unmount_when_idle(&self.folder.path().join("mounted"));
         }
 
         fn blocks(&self) -> u64 {
