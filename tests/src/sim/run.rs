@@ -90,8 +90,16 @@ fn recover(world: &mut World) -> Option<u64> {
         world.run(world.now + SECOND);
     }
     let recovered = world.now - healed;
-    let settled = world.newest.revision().0;
-    world.run(world.now + CALM);
+    let mut settled;
+    // A drain that has waited for a backend's probes may go on only now. The count begins again after its moves.
+    loop {
+        let to_drain = left_to_drain(&world.newest);
+        settled = world.newest.revision().0;
+        world.run(world.now + CALM);
+        if left_to_drain(&world.newest) >= to_drain {
+            break;
+        }
+    }
     if let Some(entries) = world.newest.revision().0.checked_sub(settled).filter(|entries| *entries > CALM_ENTRIES) {
         world.checks.violate(world.now, "Growth", format!("{entries} entries were written after the recovery"));
     }
@@ -101,6 +109,14 @@ fn recover(world: &mut World) -> Option<u64> {
         world.checks.remembers(world.now, "the state at the end", &state);
     }
     world.checks.first.is_none().then_some(recovered)
+}
+
+fn left_to_drain(state: &cluster::State) -> usize {
+    state
+        .nodes()
+        .filter(|it| matches!(it.intent, cluster::Intent::Draining { .. }))
+        .map(|it| state.claim_count(it.id))
+        .sum()
 }
 
 fn finish(seed: u64, world: World, recovery: Option<u64>) -> Outcome {

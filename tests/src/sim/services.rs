@@ -146,7 +146,12 @@ impl World {
         }
         let running = |member: &WantedMember| {
             let container = state.container(member.container).filter(|it| it.epoch == member.epoch)?;
-            container.assignment().filter(|_| backend_status(state, service, container) != BackendStatus::NotRunning)
+            container.assignment().filter(|_| match backend_status(state, service, container) {
+                BackendStatus::NotRunning => false,
+                // A backend that has lost its storage or network gets no drain time.
+                BackendStatus::Parted => cluster::planner::loss(state, container).is_none(),
+                _ => true,
+            })
         };
         let fault = old.buckets.iter().zip(new.buckets.iter()).find_map(|(before, after)| {
             let (from, to) = (backend(old, before.owner)?, backend(new, after.owner)?);
