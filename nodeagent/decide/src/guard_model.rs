@@ -246,8 +246,6 @@ impl Guardian {
             return;
         }
         let incarnation = self.slot.incarnation;
-        // The real guard looks before it judges. Here the answer to a sweep comes later, and a pause outdates the last one.
-        let has_looked = now.since(self.looked) <= A_KILL_TAKES;
         self.awake = self.awake + now.since(self.looked).min(SWEEP);
         self.looked = now;
         if self.next_sweep <= now {
@@ -263,7 +261,7 @@ impl Guardian {
         }
         // Without an order from the agent the configured K counts.
         let kill = if self.slot.kill == Span::ZERO { KILL_AT_FIRST } else { self.slot.kill };
-        let is_over = self.over_since + kill <= now && self.awake >= A_KILL_TAKES && has_looked;
+        let is_over = self.over_since + kill <= now && self.awake >= A_KILL_TAKES;
         if !self.emptied && !self.overdue_said && is_over {
             self.overdue_said = true;
             effects.push(GuardEffect::Overdue { incarnation });

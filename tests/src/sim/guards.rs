@@ -78,6 +78,9 @@ impl World {
                     let what = ToGuard::Recorded { incarnation };
                     self.after(took, WorldEvent::Guard { node: id, life, what });
                 }
+                // The real guard looks before it judges. The model gets the answer to its sweep a moment later.
+                GuardEffect::Overdue { incarnation }
+                    if !self.nodes[&id].works.values().any(|work| ends_with(work, incarnation)) => {}
                 GuardEffect::Overdue { .. } => {
                     self.judge_reboot(id);
                     *self.counts.transitions.entry("guard rebooted the machine").or_default() += 1;
@@ -180,7 +183,7 @@ impl World {
         let life = node.guard_life;
         let boot = self.machines[&node.site].boot.0;
         let hung = node.hung_until.saturating_sub(self.now);
-        let of_it = |work: &Work| work.policy == OnQuorumLoss::Stop && work.incarnation <= incarnation;
+        let of_it = |work: &Work| ends_with(work, incarnation);
         node.works.retain(|_, work| !(of_it(work) && work.phase == WorkPhase::Starting));
         let left: Vec<_> = node.works.iter().filter(|(_, work)| of_it(work)).map(|(key, _)| *key).collect();
         if left.is_empty() {
@@ -202,4 +205,9 @@ impl World {
         let Some(node) = self.nodes.get(&id).filter(|node| node.agent.is_some()) else { return };
         self.after(MS / 10, WorldEvent::Node { node: id, life: node.life, what: ToNode::Slot(slot) });
     }
+}
+
+/// Whether `work` is in the `stop` tree that the end of `incarnation` empties.
+fn ends_with(work: &Work, incarnation: Incarnation) -> bool {
+    work.policy == OnQuorumLoss::Stop && work.incarnation <= incarnation
 }
