@@ -22,7 +22,13 @@ async fn grpc_and_rest_answer_alike() {
     let member = single(dir.path()).await;
     let container = furnish(&member, "web").await;
     let request = v1::GetContainerRequest { container: "web".into(), ..Default::default() };
-    let grpc = member.containers().get(request).await.expect("there").into_inner();
+    let get = async || member.containers().get(request.clone()).await.expect("there").into_inner();
+    // The planner's verdict is the last change of the container.
+    until("the planner has found no node", async || {
+        get().await.container.is_some_and(|container| container.text.contains("no node can take it"))
+    })
+    .await;
+    let grpc = get().await;
     let (status, json) = member.http("GET", "/v1/containers/web", "").await;
     assert_eq!(status, 200, "{json}");
     let rest: v1::GetContainerReply = proto::rest::from_json("quorate.v1.GetContainerReply", &json).expect("JSON");
