@@ -248,8 +248,7 @@ impl Watch {
                 .filter(|limit| *limit != crate::Settings::default().kill_paused_after)
                 .unwrap_or_default(),
             recheck: Revision(0),
-            reports_ready: state.has_level(crate::level::READINESS)
-                || state.updates().current.as_ref().is_some_and(|update| update.status.is_open()),
+            reports_ready: false,
             folders: Arc::clone(&state.site().folders),
         }
     }

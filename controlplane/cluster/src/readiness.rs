@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use crate::agent::WantedSpec;
+use crate::command::Reported;
 use crate::level::{READINESS, UPDATES};
 use crate::model::container::{Assignment, Container, End, Observed, Order, Placement, RestartCondition, Unplaced};
 use crate::model::ids::NodeId;
@@ -55,6 +56,18 @@ pub fn has_probes(state: &State, container: &Container) -> bool {
 /// Whether the agent of `node` reports the readiness of all its containers, and checks again on request.
 pub fn rechecks(state: &State, node: NodeId) -> bool {
     state.has_level(READINESS) && agent_level(state, node) >= READINESS
+}
+
+/// Whether `report` says that the probes have passed since the last recheck. An older agent knows of none.
+pub fn is_fresh_pass(state: &State, held: &Assignment, report: &Reported) -> bool {
+    *report == Reported::passed(held.recheck) || *report == Reported::Ready && !rechecks(state, held.node)
+}
+
+/// Whether `node` is asked to report passed probes of all its containers. An older agent then counts failures earlier, which
+/// can restart a container that is slow to start, so only an update asks it.
+pub fn must_report(state: &State, node: NodeId) -> bool {
+    let is_older = state.node_report(node).is_some_and(|kept| kept.report.feature_level < READINESS);
+    state.has_level(READINESS) && !is_older || state.updates().current.as_ref().is_some_and(|it| it.status.is_open())
 }
 
 /// An older agent reports passed probes of some containers only. The others count as ready until a probe fails.

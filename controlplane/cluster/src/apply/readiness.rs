@@ -8,12 +8,12 @@ use crate::command::Reported;
 use crate::event::{Event, PlannedEvent};
 use crate::model::container::{Container, Observed, Placement, Status};
 use crate::model::time::WallTime;
-use crate::readiness::rechecks;
+use crate::readiness::{is_fresh_pass, rechecks};
 
 impl Step<'_> {
     /// Its probes pass. The report that it runs may have been lost.
     pub(super) fn probes_passed(&mut self, container: Container, report: &Reported) {
-        if container.assignment().is_none_or(|held| *report != Reported::passed(held.recheck)) {
+        if container.assignment().is_none_or(|held| !is_fresh_pass(self.state, held, report)) {
             return;
         }
         let (id, name) = (container.id, container.spec.name.clone());

@@ -86,6 +86,13 @@ impl Sessions {
         {
             self.mark(assignment.node);
         }
+        // A node's report has no event, and tells that its agent was replaced by one of another version.
+        if let Ok(Done::Node(node)) = outcome
+            && let Some(told) = self.by_node.get(node).and_then(|link| self.open.get(link)?.told.as_ref())
+            && told.watch.reports_ready != readiness::must_report(state, *node)
+        {
+            self.mark(*node);
+        }
         if let Ok(Done::Service(id)) = outcome
             && let Some(service) = state.services().find(|service| service.id == *id)
         {
@@ -228,7 +235,8 @@ impl Session {
         let services = services::wanted_services(draft.state, self.node, incarnation).into();
         let volumes = cluster::volumes::watched(draft.state, self.node);
         let recheck = cluster::updates::recheck(draft.state, self.node);
-        let mut watch = Watch { takeovers_fence, volumes, recheck, ..Watch::of(draft.state) };
+        let reports_ready = readiness::must_report(draft.state, self.node);
+        let mut watch = Watch { takeovers_fence, volumes, recheck, reports_ready, ..Watch::of(draft.state) };
         if wanted.iter().any(|(_, it)| it.spec.privileges == Privileges::System && !it.interfaces.is_empty()) {
             watch.nodes = Arc::clone(addresses);
         }
@@ -506,7 +514,9 @@ fn is_news(state: &State, node: NodeId, report: &Report) -> bool {
             let is_known = status.is_some_and(|it| it.observed > Observed::Running || it.unready.is_some());
             (assignment.node, assignment.epoch) == (node, report.epoch) && !is_known
         }
-        Reported::Ready | Reported::Rechecked { .. } if report.what != Reported::passed(assignment.recheck) => false,
+        Reported::Ready | Reported::Rechecked { .. } if !readiness::is_fresh_pass(state, assignment, &report.what) => {
+            false
+        }
         Reported::Ready | Reported::Rechecked { .. } => {
             let status = state.status(report.container).filter(|status| status.epoch == report.epoch);
             let is_known = status

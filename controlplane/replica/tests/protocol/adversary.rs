@@ -142,6 +142,28 @@ fn an_agent_that_restarted_is_told_that_it_should_run_nothing() {
     assert!(!told(&mut room, 2, held));
 }
 
+/// An agent of 0.4.0 that is asked for readiness restarts containers whose start takes longer than their grace.
+#[test]
+fn only_an_agent_that_can_is_asked_for_readiness() {
+    let mut room = Room::new(&[1, 2, 3]);
+    room.propose(Command::RaiseLevel { level: cluster::level::NEWEST });
+    let (node, incarnation) = room.join("n1", 1);
+    let leader = room.leader();
+    for (feature_level, is_asked) in [(15, false), (16, true), (15, false)] {
+        let revision = room.members[&leader].state().unwrap().revision();
+        let holding = ToLeader::Holding { incarnation, revision, missing: Vec::new() };
+        room.input(leader, Input::AgentSaid { link: Link(1), message: holding });
+        room.to_agents.clear();
+        let report = cluster::NodeReport { feature_level, ..Default::default() }.into();
+        room.propose(Command::ReportNode { node, incarnation, report });
+        let asked = room.to_agents.iter().find_map(|(.., message)| match message {
+            ToAgent::Desired(set) => Some(set.watch.reports_ready),
+            _ => None,
+        });
+        assert_eq!(asked, Some(is_asked), "level {feature_level}");
+    }
+}
+
 /// An agent that was told to leave repeats that its incarnation is over until it hears that this is known. Another
 /// incarnation had been registered since, and the agent got no answer.
 #[test]
