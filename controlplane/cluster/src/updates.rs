@@ -9,6 +9,7 @@ use crate::level::READINESS;
 use crate::model::alarm::{Alarm, AlarmKind};
 use crate::model::container::{Container, Desired, Observed, Order, Placement, Unplaced};
 use crate::model::ids::{BootId, Name, NodeId, Revision};
+use crate::model::mirror::{Mirror, MirrorCopy};
 use crate::model::node::{Intent, Node};
 use crate::model::time::{Span, WallTime};
 use crate::model::update::{NodeUpdate, Update, UpdateCommand, UpdateStatus, UpdateStep};
@@ -171,7 +172,11 @@ fn unsettled(state: &State, update: &Update, view: &LeaderView, now: WallTime) -
             _ => format!("node {}", node.name),
         })
     };
-    let mirror = || state.mirrors().find(|it| !it.is_whole()).map(|it| format!("the copies on storage {}", it.storage));
+    // A copy that is stale already loses nothing by its node's program or reboot, and may need them to catch up.
+    let may_get_repaired = |copy: &MirrorCopy| is_tried_again(state, update, copy.node) || is_drained(state, copy.node);
+    let is_awaited =
+        |it: &&Arc<Mirror>| !it.is_whole() && !it.copies.iter().any(|copy| !copy.is_current && may_get_repaired(copy));
+    let mirror = || state.mirrors().find(is_awaited).map(|it| format!("the copies on storage {}", it.storage));
     let container =
         || watched(state, update).find_map(|it| container_fault(state, it).or_else(|| unproven(state, it, now)));
     member().or_else(node).or_else(mirror).or_else(container)
@@ -183,19 +188,42 @@ pub(crate) fn is_in_repair(node: &Node) -> bool {
 }
 
 /// Returns the containers that were well before the update, and should still be.
-fn watched<'s>(state: &'s State, update: &'s Update) -> impl Iterator<Item = &'s Arc<Container>> {
+pub(crate) fn watched<'s>(state: &'s State, update: &'s Update) -> impl Iterator<Item = &'s Arc<Container>> {
     let was_well = |it: &&Arc<Container>| it.created < update.begun && update.unwell.binary_search(&it.id).is_err();
     state
         .containers()
         .filter(was_well)
         .filter(|it| it.desired == Desired::Running && !it.spec.backup.is_drill && !has_finished(state, it))
-        .filter(|it| !awaits_retry(state, update, it.id))
+        .filter(|it| !awaits_retry(state, update, it.id) && !awaits_reboot(state, it))
 }
 
 /// Whether a container has last run on a node whose update has failed and is about to be repeated, which may repair it.
 pub(crate) fn awaits_retry(state: &State, update: &Update, id: crate::ContainerId) -> bool {
-    let part = state.status(id).and_then(|status| state.updates().nodes.get(&status.node));
-    part.is_some_and(|part| part.step == UpdateStep::Waiting && part.entered != update.begun)
+    state.status(id).is_some_and(|status| is_tried_again(state, update, status.node))
+}
+
+/// Whether a container stays on a node that is about to reboot, which may repair it. It is judged afterwards.
+fn awaits_reboot(state: &State, container: &Container) -> bool {
+    let node = container.assignment().map(|held| held.node).or_else(|| held_on(state, container));
+    node.is_some_and(|node| is_drained(state, node))
+}
+
+fn is_tried_again(state: &State, update: &Update, node: NodeId) -> bool {
+    state.updates().nodes.get(&node).is_some_and(|it| it.step == UpdateStep::Waiting && it.entered != update.begun)
+}
+
+fn is_drained(state: &State, node: NodeId) -> bool {
+    state.updates().nodes.get(&node).is_some_and(|it| it.step == UpdateStep::Draining)
+}
+
+/// Returns the node on which `container` ran last, if it is held because it has failed.
+pub(crate) fn held_on(state: &State, container: &Container) -> Option<NodeId> {
+    state.status(container.id).filter(|_| is_held(container)).map(|status| status.node)
+}
+
+fn is_held(container: &Container) -> bool {
+    matches!(container.placement, Placement::Unplaced { reason: Unplaced::Held { .. }, .. })
+        && container.failure_history().hold.is_none()
 }
 
 /// Returns harm that no wait repairs. A container that has left an updated node is well only until the others are updated.
@@ -203,15 +231,13 @@ fn damage(state: &State, update: &Update) -> Option<String> {
     let is_updated = |node| state.updates().nodes.get(&node).is_some_and(|it| it.step != UpdateStep::Waiting);
     watched(state, update).find_map(|container| {
         let name = &container.spec.name;
-        let what = match &container.placement {
-            Placement::Unplaced { reason: Unplaced::Held { .. }, .. } if container.failure_history().hold.is_none() => {
-                "is held".to_owned()
-            }
-            _ => {
-                let failure = node_failures(state, container)
-                    .find(|it| is_updated(it.node) && !planted!("update-ignores-failovers"))?;
-                format!("has failed on {} after the update program", state.node_name(failure.node))
-            }
+        let is_retried = container.wants_place() && container.is_due(state.clock());
+        let what = if is_held(container) && !is_retried {
+            "is held".to_owned()
+        } else {
+            let failure = node_failures(state, container)
+                .find(|it| is_updated(it.node) && !planted!("update-ignores-failovers"))?;
+            format!("has failed on {} after the update program", state.node_name(failure.node))
         };
         Some(format!("{name} {what}; see `quoratectl events --container {name}`"))
     })
@@ -261,8 +287,8 @@ pub(crate) fn unproven(state: &State, container: &Container, now: WallTime) -> O
     }
     let is_young = state.status(container.id)?.started.is_within(STEADY_FOR, now);
     let trigger = &state.decision(container.decision?)?.trigger;
-    (is_young && matches!(trigger, crate::Trigger::Failed { .. }))
-        .then(|| format!("{name} to keep running after its restart"))
+    let has_crashed = matches!(trigger, crate::Trigger::Failed { .. }) || container.failure_history().on_trial;
+    (is_young && has_crashed).then(|| format!("{name} to keep running after its restart"))
 }
 
 /// Returns a warning if the reboot of a voter's machine would end the majority.

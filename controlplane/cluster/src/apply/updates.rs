@@ -17,7 +17,7 @@ use crate::model::node::{Intent, Node};
 use crate::model::planned_work::DrainOptions;
 use crate::model::update::{NodeUpdate, Update, UpdateCommand, UpdateOptions, UpdateStatus, UpdateStep};
 use crate::state::Claim;
-use crate::updates::{awaits_retry, container_fault, dependencies, is_in_repair, unproven};
+use crate::updates::{awaits_retry, container_fault, dependencies, held_on, is_in_repair, unproven, watched};
 
 impl Step<'_> {
     pub(super) fn update(&mut self, command: &UpdateCommand) -> Outcome {
@@ -196,6 +196,7 @@ impl Step<'_> {
                 self.end_reboot(&part);
                 self.restore_intent(&mut part);
                 self.recheck_containers(part.node);
+                self.retry_held(&update, part.node);
             }
             UpdateStep::Done => {
                 part.usable = Arc::default();
@@ -235,6 +236,18 @@ impl Step<'_> {
         for container in probed.map(|(it, _)| Container::clone(it)).collect::<Vec<_>>() {
             let container = self.recheck(container);
             self.put(container);
+        }
+    }
+
+    /// Brings the next attempt forward for the containers that are held on `node`, which the update may have repaired.
+    fn retry_held(&mut self, update: &Update, node: NodeId) {
+        if !self.state.has_level(READINESS) {
+            return;
+        }
+        let held = watched(self.state, update).filter(|it| it.wants_place() && held_on(self.state, it) == Some(node));
+        let now = self.state.clock();
+        for container in held.map(|it| Container::clone(it)).collect::<Vec<_>>() {
+            self.put(container.with_failure_history(|history| history.not_before = now));
         }
     }
 

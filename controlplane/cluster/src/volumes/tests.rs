@@ -102,6 +102,50 @@ fn copy_on_a_silent_node_is_not_called_current_and_no_port_is_blamed() {
 }
 
 #[test]
+fn update_may_repair_the_node_of_a_stale_copy_and_touches_no_other() {
+    use crate::model::update::{UpdateCommand, UpdateOptions, UpdateStep};
+    use crate::updates::{self, LeaderView, Next};
+
+    let mut story = cluster(&["a", "b"]);
+    let web = run_whole(&mut story, "web");
+    for node in [N[1], N[2]] {
+        let known = NodeReport::clone(&story.state.node_report(node).unwrap().report);
+        let report = Arc::new(NodeReport { has_update_program: true, ..known });
+        story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
+    }
+    says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
+    let next = |story: &Story| updates::next(&story.state, &LeaderView::default(), story.now).unwrap();
+    let entered = |story: &Story, node| story.state.updates().nodes[&node].entered;
+    let advance =
+        |story: &Story, node, to| UpdateCommand::Advance { node, entered: entered(story, node), to, output: None };
+    let waits = Next::Wait("the copies on storage own".to_owned());
+    let retry = |story: &mut Story, node| {
+        let options = UpdateOptions { step_max: Span::seconds(60), always_reboot: false, stop_blocked: false };
+        story.done(Command::Update(UpdateCommand::Begin { nodes: [node].into(), options }));
+        assert_eq!(next(story), waits);
+        let fail = UpdateCommand::Fail { node, entered: entered(story, node), fault: "no DRBD".into(), output: None };
+        story.done(Command::Update(fail));
+        story.done(Command::Update(UpdateCommand::Resume));
+    };
+
+    retry(&mut story, N[1]);
+    assert_eq!(next(&story), waits, "that node has the only current copy");
+    story.done(Command::Update(UpdateCommand::Abort));
+
+    retry(&mut story, N[2]);
+    assert_eq!(next(&story), Next::Propose(advance(&story, N[2], UpdateStep::Program)));
+    for step in [UpdateStep::Program, UpdateStep::Draining] {
+        story.done(Command::Update(advance(&story, N[2], step)));
+    }
+    assert_eq!(next(&story), Next::Propose(advance(&story, N[2], UpdateStep::Rebooting)));
+    for step in [UpdateStep::Rebooting, UpdateStep::Settling] {
+        story.done(Command::Update(advance(&story, N[2], step)));
+    }
+    story.pass(Span::seconds(5));
+    assert_eq!(next(&story), waits);
+}
+
+#[test]
 fn second_copy_goes_to_another_failure_domain_and_takes_over() {
     let mut story = cluster(&["a", "a", "b"]);
     let web = story.run(mirrored("web"));

@@ -1,4 +1,5 @@
-//! Ordinary events that must harm nothing: a switch that reboots, and an update that brings a kernel without DRBD.
+//! Ordinary events that must harm nothing: a switch that reboots, and an update that brings a kernel without DRBD, until
+//! its program is corrected.
 
 use tests::vm_lab::booted::clock::hold;
 use tests::vm_lab::{Network, at_once};
@@ -11,7 +12,7 @@ fn switch_reboots_and_a_kernel_without_drbd_restart_nothing() {
     with_machines(3, Installed::Today, |lab| {
         at_once(&lab.machines, |machine| {
             update::set_up_program(machine);
-            machine.run("printf '#!/bin/sh\\necho install drbd /bin/false >/etc/modprobe.d/broken.conf\\nexit 102\\n' >/usr/local/sbin/update-node");
+            set_program(machine, "echo install drbd /bin/false >/etc/modprobe.d/broken.conf; exit 102");
         });
         lab.form_cluster(Third::Witness);
         run_writers(lab);
@@ -23,17 +24,27 @@ fn switch_reboots_and_a_kernel_without_drbd_restart_nothing() {
         }
 
         WRITERS.iter().for_each(|name| await_live_outlook(lab, name));
-        lab.ctl("cluster update --no-wait");
-        for awaited in ["UPDATE_STEP_REBOOTING", "UPDATE_STEP_SETTLING", "drbd"] {
+        let shows = |awaited: &str| {
             until(&format!("the update shows {awaited}"), || {
                 lab.json("cluster update --status").to_string().contains(awaited).then_some(())
-            });
-        }
-        hold(10);
+            })
+        };
+        lab.ctl("cluster update --no-wait --step-max 90s");
+        ["UPDATE_STEP_REBOOTING", "UPDATE_STEP_SETTLING", "drbd", "UPDATE_STATUS_FAILED"].into_iter().for_each(shows);
         lab.note(&lab.ctl("cluster update --status"));
         let broken = lab.machines.iter().filter(|machine| machine.run("ls /etc/modprobe.d").contains("broken"));
-        assert_eq!((broken.count(), starts(lab)), (1, before));
+        assert_eq!((broken.count(), &starts(lab)), (1, &before));
+
+        at_once(&lab.machines, |machine| set_program(machine, "rm /etc/modprobe.d/broken.conf || exit 0; exit 102"));
+        lab.ctl("cluster update --resume --no-wait");
+        shows("UPDATE_STATUS_DONE");
+        lab.await_well();
+        assert_eq!(starts(lab), before, "the repair has cost a restart");
     });
+}
+
+fn set_program(machine: &Machine, commands: &str) {
+    machine.run(&format!("printf '#!/bin/sh\\n%s\\n' '{commands}' >/usr/local/sbin/update-node; sync"));
 }
 
 /// All links lose their carrier for longer than a node takes to report its network as lost, and return 3 s apart.

@@ -308,6 +308,63 @@ fn update_needs_new_probes_also_when_it_is_resumed() {
 }
 
 #[test]
+fn recheck_does_not_outlast_a_rollback_of_the_agent() {
+    let (mut story, ids) = crowded(NODES[2], [probed(spec("web"))]);
+    tell(&mut story, ids[0], Reported::Ready);
+    story.done(begin_update(false));
+    update(&mut story, None);
+    let (node, report) = (NODES[2], Arc::new(NodeReport { feature_level: 15, ..NodeReport::default() }));
+    story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
+    tell(&mut story, ids[0], Reported::Ready);
+    assert_ne!(story.state.status(ids[0]).expect("it runs").ready_since, crate::WallTime(0));
+}
+
+/// Returns a failed update whose program has left a container held on `node`, the only one that may run it.
+fn held_by_update(node: NodeId) -> (Story, ContainerId) {
+    let restart = crate::RestartPolicy { budget: crate::Budget { max: Some(0), period: None }, ..Default::default() };
+    let (mut story, ids) = crowded(node, [ContainerSpec { restart, possible_owners: [node].into(), ..spec("bound") }]);
+    story.done(begin_update(true));
+    update(&mut story, Some(node));
+    story.close(ids[0], End::Exited(crate::Exit::Code(1)));
+    assert!(matches!(story.reason(ids[0]), crate::Unplaced::Held { .. }));
+    story.done(Command::Update(UpdateCommand::Resume));
+    (story, ids[0])
+}
+
+#[test]
+fn resumed_update_tries_a_held_container_on_the_repaired_node() {
+    // The first of them reboots.
+    for node in [NODES[1], NODES[2]] {
+        let (mut story, id) = held_by_update(node);
+        update(&mut story, None);
+        assert_eq!((status(&story), story.on(id)), ((UpdateStatus::Done, ""), Some(node)));
+    }
+}
+
+#[test]
+fn resumed_update_stops_if_the_held_container_crashes_again() {
+    let (mut story, id) = held_by_update(NODES[2]);
+    let next = |story: &Story| updates::next(&story.state, &LeaderView::default(), story.now).expect("it goes on");
+    for _ in 0..2 {
+        let command = match next(&story) {
+            Next::Propose(command) => command,
+            Next::RunProgram { node, run } => {
+                let end = ProgramEnd { fault: String::new(), output: String::new(), is_reboot_due: false };
+                updates::after_program(&story.state, node, run, &end)
+            }
+            other => panic!("{other:?}"),
+        };
+        story.done(Command::Update(command));
+    }
+    settle(&mut story, &Default::default());
+    story.pass(Span::seconds(10));
+    assert_eq!(next(&story), Next::Wait("bound to keep running after its restart".to_owned()));
+    story.close(id, End::Exited(crate::Exit::Code(1)));
+    assert_eq!(update(&mut story, None), [] as [String; 0]);
+    assert!(status(&story).1.starts_with("bound is held"), "{:?}", status(&story));
+}
+
+#[test]
 fn drain_moves_the_sick_replica_and_names_the_last_ready_one() {
     let (mut story, ids) = crowded(NODES[1], ["a", "b"].map(apart).map(probed));
     tell(&mut story, ids[0], Reported::Ready);
