@@ -70,13 +70,14 @@ impl Agent {
         }
     }
 
-    /// The leader's state has `incarnation` as ended. Everything of it must end, `keep` or not.
+    /// The leader's state has `incarnation` as ended. Everything of it must end, `keep` or not. But an incarnation that
+    /// never got a lease has no other way to end, so it ends like one whose lease is over.
     pub(crate) fn void(&mut self, incarnation: Incarnation) {
         if incarnation != self.journal.incarnation {
             return;
         }
         match &mut self.phase {
-            AgentPhase::Serving { .. } => self.end("the cluster has it as ended", true),
+            AgentPhase::Serving { .. } => self.end("the cluster has it as ended", self.lease.end().is_some()),
             AgentPhase::Left { again: Some(_) } => {
                 self.say_farewell();
                 self.say(format!("left: the cluster has {incarnation} as ended"));

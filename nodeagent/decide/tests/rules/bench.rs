@@ -325,7 +325,7 @@ impl Bench {
             for effect in self.guardian.handle(self.now, input) {
                 match effect {
                     GuardEffect::Sweep { incarnation } if self.answers.sweep => {
-                        self.tree.retain(|_, workload| workload.policy == OnQuorumLoss::Keep);
+                        self.tree.retain(|_, workload| workload.policy != OnQuorumLoss::Stop);
                         queue.push_back(GuardInput::Emptied { incarnation });
                     }
                     GuardEffect::Record { incarnation } => queue.push_back(GuardInput::Recorded { incarnation }),
@@ -354,6 +354,7 @@ impl Bench {
                 self.unwritten.push_back((sequence, record));
                 if self.answers.disk { self.sync() } else { Vec::new() }
             }
+            Effect::Thaw { incarnation, .. } => self.guard_turn(GuardInput::Thaw { incarnation }),
             Effect::Look { ask } => {
                 self.looks.push(ask);
                 if self.answers.look { self.show() } else { Vec::new() }

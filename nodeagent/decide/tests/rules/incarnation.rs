@@ -310,6 +310,28 @@ fn a_void_incarnation_ends_whole_and_the_node_registers_anew() {
     assert!(bench.tree.is_empty());
 }
 
+/// A link that flaps can fail again between a registration and its first lease.
+#[test]
+fn an_incarnation_that_never_had_a_lease_ends_like_one_whose_lease_is_over() {
+    for on_quorum_loss in [OnQuorumLoss::Keep, OnQuorumLoss::Pause] {
+        let mut bench = Bench::running_as(DesiredItem { on_quorum_loss, ..item(1, 7, Wanted::Run) });
+        bench.run(4_000);
+        bench.register_as(9);
+        bench.run(4_000);
+        bench.take();
+        bench.send(Input::FromLeader(ToAgent::Void { incarnation: Incarnation(9) }));
+        bench.run(100);
+        let orders = bench.take();
+        in_order(&orders, &["latch i9", "register ends i9"]);
+        assert!(!has(&orders, "stop") && bench.tree.len() == 1, "{on_quorum_loss:?}: {:?}", lines(&orders));
+        let named = orders.iter().find_map(|order| match order {
+            Effect::ToLeader(ToLeader::Register(registration)) => Some(registration.paused.len()),
+            _ => None,
+        });
+        assert_eq!(named, Some(usize::from(on_quorum_loss == OnQuorumLoss::Pause)));
+    }
+}
+
 #[test]
 fn a_late_answer_to_an_earlier_registration_is_not_taken() {
     let mut bench = Bench::running();
