@@ -77,6 +77,18 @@ impl Unplaceable {
                 "if the machine with its files has joined again, `quoratectl container move {container} --to NODE`; else \
                  `quoratectl container delete {container}`"
             ),
+            Some((Rejection::NotPossibleOwner, node))
+                if let Some(group) = state.container(self.container).and_then(|it| state.group_of(it))
+                    && !group.spec.possible_owners.is_empty()
+                    && !group.spec.possible_owners.contains(&node) =>
+            {
+                format!(
+                    "add {} to the owners of its group with `quoratectl group set {} --owners`, or `quoratectl container \
+                     stop {container}`",
+                    state.node_name(node),
+                    group.name
+                )
+            }
             Some((reason, node)) => reason.remedy(&container, &state.node_name(node)),
             None => format!("add a node, or `quoratectl container stop {container}`"),
         }

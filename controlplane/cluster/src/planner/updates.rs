@@ -3,6 +3,7 @@
 
 use super::movers::{Mover, is_on_its_way};
 use super::{Blocker, Draft, Observed, drain_blockers};
+use crate::command::{Command, IntentOrder};
 use crate::groups::runs_on;
 use crate::model::decision::{Decision, Trigger};
 use crate::model::time::WallTime;
@@ -64,8 +65,12 @@ pub(super) fn blockers(state: &State) -> Vec<Blocker> {
     state.updates().nodes.keys().filter(|_| !stops).flat_map(|node| blocked(state, *node)).map(remedy).collect()
 }
 
+/// Supposes the drain, because `node` itself could take its containers otherwise.
 fn blocked(state: &State, node: crate::NodeId) -> impl Iterator<Item = Blocker> + use<> {
-    drain_blockers(state, node).into_iter().filter(|it| !it.remedy.is_empty())
+    let calm = Observed::default();
+    let mut draft = Draft::over(state, &calm, state.clock());
+    draft.suppose(Command::SetNodeIntent { node, intent: IntentOrder::Drain }, None);
+    drain_blockers(&draft.scratch, node).into_iter().filter(|it| !it.remedy.is_empty())
 }
 
 /// Returns a sentence for each node of the update, and one about their order.

@@ -248,6 +248,27 @@ fn container_that_cannot_leave_fails_the_update_unless_it_may_stop() {
 }
 
 #[test]
+fn plan_of_an_update_names_a_container_that_only_its_own_node_may_run() {
+    let (mut story, _) =
+        crowded(NODES[1], [ContainerSpec { possible_owners: [NODES[1]].into(), ..spec("bound") }, spec("free")]);
+    story.done(begin_update(false));
+    let blockers = planner::updates::blockers(&story.state);
+    assert_eq!(blockers.iter().map(|it| it.container.as_str()).collect::<Vec<_>>(), ["bound"]);
+}
+
+#[test]
+fn remedy_names_the_owners_of_a_group_that_keep_its_members_on_their_node() {
+    let (mut story, _) = crowded(NODES[1], []);
+    let owners = Arc::new(crate::GroupSpec { possible_owners: [NODES[1]].into(), ..Default::default() });
+    story.done(Command::Group(crate::command::GroupCommand::Add { group: name("shop"), spec: owners }));
+    let member = crate::GroupMember { group: name("shop"), after: "".parse().expect("none"), optional: false };
+    story.run(ContainerSpec { group: Some(member.into()), ..spec("web") });
+    story.done(Command::SetNodeIntent { node: NODES[1], intent: IntentOrder::Drain });
+    let remedy = &planner::drain_blockers(&story.state, NODES[1])[0].remedy;
+    assert!(remedy.contains("`quoratectl group set shop --owners"), "{remedy}");
+}
+
+#[test]
 fn update_waits_for_a_lost_node_and_can_be_paused_and_aborted() {
     let (mut story, _) = crowded(NODES[1], [spec("a")]);
     story.done(begin_update(false));
