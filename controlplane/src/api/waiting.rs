@@ -123,10 +123,8 @@ fn is_reached(container: &v1::Container, wanted: v1::DesiredState) -> Result<boo
 fn described(container: &v1::Container) -> String {
     let state = word(container.state().as_str_name());
     match container.text.as_str() {
-        "" if container.state() == v1::ContainerState::Running && !container.is_ready => {
-            "it runs, and its probes have not passed yet".to_owned()
-        }
         "" => format!("it is still {state}"),
+        text if container.state() == v1::ContainerState::Running => format!("it runs, but {text}"),
         text => format!("it is still {state}: {text}"),
     }
 }

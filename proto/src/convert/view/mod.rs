@@ -293,7 +293,8 @@ fn state_of(
             Some((Observed::Starting, since)) => (Shown::Starting, since, String::new()),
             Some((Observed::Running, since)) => {
                 let text = match unready(container, status) {
-                    "" => String::new(),
+                    "" if cluster::readiness::is_ready(state, container) => String::new(),
+                    "" => "its probes have not passed yet".to_owned(),
                     fault => format!("probes fail: {fault}"),
                 };
                 (Shown::Running, since, text)
