@@ -173,7 +173,8 @@ fn unsettled(state: &State, update: &Update, view: &LeaderView, now: WallTime) -
         })
     };
     // A copy that is stale already loses nothing by its node's program or reboot, and may need them to catch up.
-    let may_get_repaired = |copy: &MirrorCopy| is_tried_again(state, update, copy.node) || is_drained(state, copy.node);
+    let may_get_repaired =
+        |copy: &MirrorCopy| is_tried_again(state, update, copy.node) || is_draining(state, copy.node);
     let is_awaited =
         |it: &&Arc<Mirror>| !it.is_whole() && !it.copies.iter().any(|copy| !copy.is_current && may_get_repaired(copy));
     let mirror = || state.mirrors().find(is_awaited).map(|it| format!("the copies on storage {}", it.storage));
@@ -205,14 +206,14 @@ pub(crate) fn awaits_retry(state: &State, update: &Update, id: crate::ContainerI
 /// Whether a container stays on a node that is about to reboot, which may repair it. It is judged afterwards.
 fn awaits_reboot(state: &State, container: &Container) -> bool {
     let node = container.assignment().map(|held| held.node).or_else(|| held_on(state, container));
-    node.is_some_and(|node| is_drained(state, node))
+    node.is_some_and(|node| is_draining(state, node))
 }
 
 fn is_tried_again(state: &State, update: &Update, node: NodeId) -> bool {
     state.updates().nodes.get(&node).is_some_and(|it| it.step == UpdateStep::Waiting && it.entered != update.begun)
 }
 
-fn is_drained(state: &State, node: NodeId) -> bool {
+fn is_draining(state: &State, node: NodeId) -> bool {
     state.updates().nodes.get(&node).is_some_and(|it| it.step == UpdateStep::Draining)
 }
 
