@@ -55,9 +55,10 @@ pub(super) async fn carry_out(active: Arc<ActiveMember>, state: State, task: Tas
         Task::Reboot { node, boot } => {
             ask(&active, node, What::RebootForUpdate(boot.0.to_be_bytes().to_vec().into())).await
         }
-        Task::Deliver { channel, message } => {
+        Task::Deliver { channel, message, may_skip } => {
             active.handle.read().await.map_err(failure)?;
-            notify::deliver(&active, &channel, message.as_deref()).await.map(|()| Reply::Done).map_err(Failure::Refused)
+            let sent = notify::deliver(&active, &channel, message.as_deref(), may_skip).await;
+            sent.map(|()| Reply::Done).map_err(Failure::Refused)
         }
     }
 }

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use self::no_majority::Outage;
 use self::payload::{Payload, Purpose};
+use self::transport::{About, SendError};
 use crate::clock;
 use crate::member::ActiveMember;
 
@@ -33,28 +34,61 @@ pub async fn report_outages(active: Arc<ActiveMember>) {
     }
 }
 
-/// Sends a message of the log, or without one a ping. Errs with the reason.
-pub async fn deliver(active: &ActiveMember, channel: &Channel, message: Option<&Notification>) -> Result<(), String> {
+/// Sends a message of the log, or without one a ping. Errs with the reason. With `may_skip`, a message that the server
+/// refuses for its content counts as sent.
+pub async fn deliver(
+    active: &ActiveMember,
+    channel: &Channel,
+    message: Option<&Notification>,
+    may_skip: bool,
+) -> Result<(), String> {
     let payload = match message {
         Some(message) => Payload::new(active, message, if message.is_end() { Purpose::End } else { Purpose::Begin }),
         None => Payload::new(active, &unnumbered("the cluster has a majority"), Purpose::Ping),
     };
-    send(active, channel, &payload).await
+    match send(active, channel, &payload).await {
+        Err(SendError::Refused { about: About::Message, .. }) if may_skip => {
+            let number = message.map(|it| it.number);
+            tracing::warn!(
+                destination = channel.destination(),
+                number,
+                "notification skipped, so that the next can go"
+            );
+            Ok(())
+        }
+        sent => sent.map_err(|error| error.to_string()),
+    }
 }
 
-/// Sends a test message. Errs with the reason.
+/// Sends a test message. Errs with the reason and the words of the server, which may repeat a secret.
 pub async fn test(active: &ActiveMember, channel: &Channel, member: &str) -> Result<(), String> {
-    let message = unnumbered(&format!("test message from member {member}"));
-    send(active, channel, &Payload::new(active, &message, Purpose::Test)).await
+    let payload = Payload::new(active, &unnumbered(&format!("test message from member {member}")), Purpose::Test);
+    match transport::send(channel, &payload, &active.notify_programs).await {
+        Ok(refused) if refused.is_empty() => Ok(()),
+        Ok(refused) => Err(format!("the mail was sent, but the server refused {}", refused.join("; "))),
+        Err(SendError::Refused { reason, words, .. }) if !words.is_empty() => Err(format!("{reason}: {words}")),
+        Err(error) => Err(error.to_string()),
+    }
 }
 
 fn unnumbered(text: &str) -> Notification {
     Notification { at: clock::wall(), title: text.into(), text: text.into(), ..Notification::default() }
 }
 
-async fn send(active: &ActiveMember, channel: &Channel, payload: &Payload) -> Result<(), String> {
-    let sent = transport::send(channel, payload, &active.notify_programs).await.map_err(|error| error.to_string());
-    sent.inspect_err(|error| tracing::warn!(destination = channel.destination(), error, "notification not delivered"))
+/// Sends the message, and shorter forms of it while the server may be refusing its content.
+async fn send(active: &ActiveMember, channel: &Channel, payload: &Payload) -> Result<(), SendError> {
+    let (destination, programs) = (channel.destination(), &active.notify_programs);
+    let mut sent = transport::send(channel, payload, programs).await;
+    for shorter in payload.shorter_forms() {
+        if matches!(sent, Err(SendError::Refused { about: About::Message | About::Either, .. })) {
+            sent = transport::send(channel, &shorter, programs).await;
+        }
+    }
+    match &sent {
+        Ok(refused) => refused.iter().for_each(|refused| tracing::warn!(destination, refused, "recipient refused")),
+        Err(error) => tracing::warn!(destination, %error, "notification not delivered"),
+    }
+    sent.map(drop)
 }
 
 /// Adds to the message about a lost node that the next loss would find no room. That is no alarm, because the reserve is

@@ -14,6 +14,8 @@ use crate::member::ActiveMember;
 /// Bytes in one encoded word of a header, and in one line of a body. Their lines then have 76 characters at most.
 const WORD_BYTES: usize = 39;
 const LINE_BYTES: usize = 57;
+/// Maximum number of ids of alarms in a short form of a message.
+const ALARMS_MAX: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -27,7 +29,7 @@ pub(super) enum Purpose {
 }
 
 /// The fields of the default JSON. Programs rely on their names.
-#[derive(Serialize)]
+#[derive(Clone, Serialize)]
 pub(super) struct Payload {
     /// The same in each attempt, so that a receiver can drop a repetition.
     id: String,
@@ -73,6 +75,19 @@ impl Payload {
             time: humantime::format_rfc3339_seconds(at).to_string(),
             at,
         }
+    }
+
+    /// Returns the message with only its title, and then with only the kind of its first alarm. A ping has no such forms.
+    pub(super) fn shorter_forms(&self) -> Vec<Payload> {
+        let Some(kind) = self.alarms.first().and_then(|id| id.split('/').next()) else { return Vec::new() };
+        let with_title = |title: String| Payload {
+            text: format!("{title}; see `quoratectl alarms`"),
+            title,
+            alarms: self.alarms.iter().take(ALARMS_MAX).cloned().collect(),
+            ..self.clone()
+        };
+        let start = if self.state == Purpose::End { "resolved" } else { self.severity };
+        vec![with_title(self.title.clone()), with_title(format!("{start}: {kind}"))]
     }
 
     /// Returns the default JSON if `body` is empty, and else `body` with its placeholders replaced.

@@ -56,7 +56,16 @@ fn http(mut stream: &TcpStream, status: u16) -> Option<(String, String)> {
     let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: "))?.parse().ok()?;
     let mut body = String::new();
     reader.take(length).read_to_string(&mut body).ok()?;
-    write!(stream, "HTTP/1.1 {status} Done\r\nContent-Length: 0\r\nConnection: close\r\n\r\n").ok()?;
+    // With the status 0 it is a chat service that takes only short texts, and no ends of incidents.
+    let fits = |it: Value| it["text"].as_str().is_some_and(|text| text.len() < 50) && it["state"] != "resolved";
+    let status = if status > 0 {
+        status
+    } else if serde_json::from_str(&body).is_ok_and(fits) {
+        200
+    } else {
+        400
+    };
+    write!(stream, "HTTP/1.1 {status} Done\r\nContent-Length: 8\r\nConnection: close\r\n\r\nno\r\nroom").ok()?;
     (status == 200).then_some((head, body))
 }
 
@@ -68,7 +77,14 @@ fn smtp(mut stream: &TcpStream, _: u16) -> Option<(String, String)> {
             stream.write_all(b"354 go on\r\n").ok()?;
             mail = Some(lines_until(&mut reader, "."));
         }
-        stream.write_all(b"250 ok\r\n").ok()?;
+        let reply = match commands.lines().last().unwrap_or_default() {
+            line if line.starts_with("EHLO") && !line.contains('.') => "504 need a full name",
+            line if line.starts_with("EHLO") => "250-test\r\n250 8BITMIME",
+            line if line.contains("TO:<gone") => "550-no such\r\n550 user",
+            "DATA" if commands.contains("FROM:<spam") => "554 looks like spam",
+            _ => "250 ok",
+        };
+        write!(stream, "{reply}\r\n").ok()?;
     }
     let _ = stream.write_all(b"221 bye\r\n");
     Some((commands, mail?))
@@ -124,6 +140,23 @@ fn lost_node_gets_one_message_and_its_return_another_through_a_change_of_leader(
 }
 
 #[test]
+fn refused_message_is_shortened_or_skipped_and_holds_up_no_other() {
+    let Some(mut cluster) = with_nodes("notify-refused", &["node-1", "node-2"]) else { return };
+    let hook = Receiver::start(http);
+    hook.status.store(0, Ordering::Relaxed);
+    cluster.create("web", json!({ "preferredOwners": [{ "nodes": ["node-2"] }] }));
+    cluster.until_runs("web");
+    ctl(&cluster, &["notify", "set", "hook", &format!("http://{}", hook.address)]);
+    cluster.machines[1].cut_power();
+    assert_eq!(hook.message(1)["text"], "critical: node-down; see `quoratectl alarms`");
+
+    cluster.machines[1].start(&[], &[]);
+    until_so("the end is refused", || ctl(&cluster, &["notify", "list"]).contains("HTTP status 400"));
+    cluster.machines[0].cut_power();
+    assert_eq!(hook.message(2)["alarms"][0], "node-down/node-1");
+}
+
+#[test]
 fn member_without_a_majority_reports_that_and_sends_no_ping() {
     let mut cluster = Cluster::start("notify-alone", 3, "relaxed");
     let (hook, watchdog) = (Receiver::start(http), Receiver::start(http));
@@ -168,7 +201,7 @@ fn test_message_reaches_a_webhook_a_mail_server_and_a_program() {
         assert!(head.contains(part), "{part}: {head}");
     }
     hook.status.store(302, Ordering::Relaxed);
-    assert!(test(&format!("http://{}", hook.address), &[]).err.contains("HTTP status 302"));
+    assert!(test(&format!("http://{}", hook.address), &[]).err.contains("HTTP status 302: no room"));
 
     let server = Receiver::start(smtp);
     let (address, people) =
@@ -177,6 +210,14 @@ fn test_message_reaches_a_webhook_a_mail_server_and_a_program() {
     let (commands, mail) = until("the mail arrives", || server.taken().pop());
     assert!(commands.contains("FROM:<q@example.org>") && commands.contains("TO:<b@example.org>"), "{commands}");
     assert!(mail.contains("] test message from member "), "{mail}");
+    for (from, to, words) in [
+        ("q", "gone@example.org,a@example.org", "refused gone@example.org: 550-no such 550 user\n"),
+        ("q", "gone@example.org", "550-no such 550 user"),
+        ("spam", "a@example.org", "554 looks like spam"),
+    ] {
+        let refused = test(&address, &["--from", &format!("{from}@example.org"), "--to", to]);
+        assert!(refused.code == Some(1) && refused.err.contains(words), "{refused:?}");
+    }
     let refused = test(&address, &[&people[..], &["--login-file", &login]].concat());
     assert!(refused.err.contains("STARTTLS"), "a password is never sent in the clear: {refused:?}");
 

@@ -108,13 +108,16 @@ impl Loop for Deliveries {
 impl Delivery {
     fn step(&mut self, turn: &mut Turn<'_>, target: &NotificationTarget) {
         let (subject, channel) = (Subject::Delivery(target.name.clone()), Arc::clone(&self.channel));
+        let (state, sent) = (turn.state, self.sent);
+        let mut waiting = undelivered(state, target, turn.now).filter(|it| it.number > sent);
         if self.ping_every != Span::ZERO {
             if turn.keep(&subject) && turn.is_due(self.next_ping) {
                 self.next_ping = turn.now + self.ping_every;
-                turn.start(subject, Task::Deliver { channel, message: None });
+                turn.start(subject, Task::Deliver { channel, message: None, may_skip: false });
             }
-        } else if let Some(message) = undelivered(turn.state, target, turn.now).find(|it| it.number > self.sent) {
-            turn.start(subject, Task::Deliver { channel, message: Some(Arc::clone(message)) });
+        } else if let Some(message) = waiting.next() {
+            let (message, may_skip) = (Some(Arc::clone(message)), waiting.next().is_some());
+            turn.start(subject, Task::Deliver { channel, message, may_skip });
         } else {
             self.fault = Some("".into());
         }

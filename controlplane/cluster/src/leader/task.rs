@@ -95,6 +95,8 @@ pub enum Task {
     Deliver {
         channel: Arc<Channel>,
         message: Option<Arc<Notification>>,
+        /// A later message waits, so this one is given up if the server refuses its content for good.
+        may_skip: bool,
     },
 }
 

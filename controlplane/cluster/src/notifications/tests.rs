@@ -60,9 +60,22 @@ fn alarms_that_begin_together_get_one_message_and_one_at_their_end() {
     let (mut leader, n2, room) = (Leader::new(), down("n2"), AlarmKind::NO_RESERVE.in_general("no room"));
     assert_eq!(leader.sees(&[&n2], 4), NOTHING);
     assert_eq!(leader.sees(&[&room, &n2], 600), ["n2 is down: details\nno room"]);
-    assert_eq!(leader.sees(&[&room], 600), NOTHING);
-    assert_eq!(leader.sees(&[], 600), ["resolved after 20 minutes: n2 is down"]);
+    assert_eq!(leader.sees(&[], 600), ["resolved after 10 minutes: n2 is down"]);
     assert!(leader.story.state.notifications().incidents.is_empty());
+}
+
+#[test]
+fn lasting_warning_holds_back_the_end_of_no_other_alarm() {
+    let firsts = [down("n2"), AlarmKind::BACKUP_OVERDUE.about("web", "web is overdue")];
+    for (first, kind) in firsts.iter().flat_map(|it| [(it, AlarmKind::MISPLACED), (it, AlarmKind::NOTIFICATION_FAILED)])
+    {
+        let (mut leader, warning) = (Leader::new(), kind.in_general("it lasts"));
+        assert_eq!(leader.sees(&[first, &warning], 60).len(), 1);
+        let told = leader.sees(&[&warning], 20);
+        assert!(matches!(&told[..], [end] if end.starts_with("resolved")), "{told:?}");
+        assert_eq!(leader.story.state.notifications().messages[&2].alarms[..], [first.id.as_str().into()]);
+        assert_eq!(leader.sees(&[&warning], 3_700), ["it lasts"]);
+    }
 }
 
 #[test]
@@ -75,10 +88,10 @@ fn short_alarm_is_not_told_and_one_that_flaps_is_told_once() {
 
 #[test]
 fn alarm_that_returns_is_told_again_while_another_keeps_its_incident_open() {
-    let (mut leader, n2, room) = (Leader::new(), down("n2"), AlarmKind::NO_RESERVE.in_general("no room"));
-    leader.sees(&[&n2, &room], 60);
-    leader.sees(&[&room], 60);
-    assert_eq!(leader.sees(&[&n2, &room], 60), ["n2 is down: details"]);
+    let (mut leader, n2, n3) = (Leader::new(), down("n2"), down("n3"));
+    leader.sees(&[&n2, &n3], 60);
+    assert_eq!(leader.sees(&[&n3], 60), NOTHING);
+    assert_eq!(leader.sees(&[&n2, &n3], 60), ["n2 is down: details"]);
 }
 
 #[test]

@@ -1,11 +1,12 @@
-//! Turns alarms into incidents: those that begin together get one message, and one more when the last has ended. The
-//! caller passes the alarms and the time. A new leader begins with a new watch, and finds the open incidents in the state.
+//! Turns alarms into incidents: those that begin together get one message, and one more when the last has ended. A
+//! critical incident ends with its critical alarms, and its warnings begin anew. The caller passes the alarms and the
+//! time. A new leader begins with a new watch, and finds the open incidents in the state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::NotificationCommand;
-use crate::model::alarm::{Alarm, AlarmKind};
+use crate::model::alarm::{Alarm, AlarmKind, Severity};
 use crate::model::notification::{INCIDENTS_MAX, Notification};
 use crate::model::time::{Span, WallTime};
 use crate::state::State;
@@ -14,6 +15,9 @@ use crate::state::State;
 const CALM: Span = Span::seconds(15);
 /// The same for a container, which may run for minutes between two crashes.
 const CALM_OF_CONTAINER: Span = Span::seconds(300);
+/// A warning joins the incident of another one early only if its delay is no longer than this, or than the other's. One
+/// that may last for hours would otherwise hold back the message about the other's end.
+const JOINS_WITHIN: Span = Span::seconds(60);
 /// Maximum number of alarms in the text of a message, and of characters of each. Slack takes 3,000 characters.
 const LINES_MAX: usize = 8;
 const LINE_CHARS: usize = 350;
@@ -40,6 +44,10 @@ fn calm(id: &str) -> Span {
     if kind_of(id) == AlarmKind::CONTAINER_DOWN.name { CALM_OF_CONTAINER } else { CALM }
 }
 
+fn is_critical(id: &str) -> bool {
+    AlarmKind::ALL.iter().any(|kind| kind.name == kind_of(id) && kind.severity == Severity::Critical)
+}
+
 impl AlarmWatch {
     /// Returns the commands that are due. They are returned again until the state shows them.
     pub fn step(&mut self, state: &State, alarms: &[Alarm], now: WallTime) -> Vec<NotificationCommand> {
@@ -59,7 +67,13 @@ impl AlarmWatch {
             let gone = incident.alarms.iter().filter(|id| !covers(&active, id));
             self.gone.extend(gone.map(|id| (Arc::clone(id), before.get(id).copied().unwrap_or(now))));
             let has_ended = |id: &&Arc<str>| self.gone.get(*id).is_some_and(|since| now.since(*since) >= calm(id));
-            let ended: Arc<[Arc<str>]> = incident.alarms.iter().filter(has_ended).cloned().collect();
+            let (critical, warnings): (Vec<_>, Vec<_>) = incident.alarms.iter().partition(|id| is_critical(id));
+            let is_over = incident.severity == Severity::Critical && critical.iter().all(has_ended);
+            // The warnings leave first, so that the message about the end names only alarms that have ended.
+            let ended: Arc<[Arc<str>]> = match is_over && !warnings.is_empty() {
+                true => warnings.into_iter().cloned().collect(),
+                false => incident.alarms.iter().filter(has_ended).cloned().collect(),
+            };
             if !ended.is_empty() {
                 commands.push(NotificationCommand::Resolve { incident: incident.number, alarms: ended });
             }
@@ -76,9 +90,11 @@ impl AlarmWatch {
             self.unannounced.entry(alarm.id.clone()).or_insert((now, now)).1 = now;
         }
         let due = new.iter().filter(|alarm| now.since(self.unannounced[&alarm.id].0) >= alarm.kind.delay);
-        let severity = due.map(|alarm| alarm.kind.severity).max().filter(|_| incidents.len() < INCIDENTS_MAX)?;
+        let worst = due.map(|alarm| (alarm.kind.severity, alarm.kind.delay)).max();
+        let (severity, delay) = worst.filter(|_| incidents.len() < INCIDENTS_MAX)?;
         // An alarm that may yet pass does not make a warning critical.
         new.retain(|alarm| alarm.kind.severity <= severity);
+        new.retain(|alarm| severity == Severity::Critical || alarm.kind.delay <= delay.max(JOINS_WITHIN));
         Some(NotificationCommand::Announce(Arc::new(announcement(new))))
     }
 }
