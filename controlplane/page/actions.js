@@ -89,8 +89,9 @@ async function restoreBackup(target, container) {
   dialog.show(quiet('Reading the repository…'), false);
   try {
     const listed = await call('GET /v1/backups', { target, name: container, clusterId: live.cluster?.status.clusterId }, 120_000);
-    const backups = listed.backups.filter((it) => it.kind === 'BACKUP_KIND_CONTAINER');
-    if (!backups.length) return dialog.show(quiet(`There is no backup under the name ${container}.`), false, 'Close');
+    // Another container may have had its name before. Agents of 0.4.0 do not tell.
+    const backups = listed.backups.filter((it) => it.kind === 'BACKUP_KIND_CONTAINER' && (it.currentName === container || !it.subjectId));
+    if (!backups.length) return dialog.show(quiet(`${container} has no backup.`), false, 'Close');
     const option = (/** @type {Api.Backup} */ it, /** @type {number} */ value) =>
       h('option', { value }, `${clock(it.takenUnixMs)}, ${bytes(it.bytes)}${it.smeared ? ', not of one moment' : ''}`);
     const restore = (/** @type {string} */ requestId, /** @type {string} */ value) => {

@@ -19,16 +19,19 @@ const HEADINGS = ['State', 'Last good', 'Size', 'Pause', 'Verified'];
 export const smearedBadge = () => badge(['not of one moment', 'warn']);
 
 /** @param {Api.BackupCoverage} it @returns {[string, Tone]} */
-function coverageState({ overdue, fault, verifyFault, off, good }) {
+function coverageState({ overdue, fault, verifyFault, targetFault, off, good }) {
   if (overdue) return ['overdue', 'bad'];
   if (verifyFault) return ['verification failed', 'bad'];
   if (fault) return ['last try failed', 'warn'];
+  if (good && targetFault) return ['not confirmed', 'warn'];
+  if (good?.smeared) return ['may be damaged', 'warn'];
+  if (good?.leftOut) return ['incomplete', 'warn'];
   return off ? ['left out', 'idle'] : good ? ['good', 'good'] : ['no backup', 'idle'];
 }
 
 /** Returns the cells for `HEADINGS`. @param {Api.BackupCoverage} it @returns {Children} */
 const coverageCells = (it) => [
-  [badge(coverageState(it)), [it.fault, it.verifyFault].map((text) => text && h('small.fault', {}, prose(text)))],
+  [badge(coverageState(it)), [it.fault, it.verifyFault, it.good?.leftOut, it.verifyNote].map((text) => text && h('small.fault', {}, prose(text)))],
   it.good && [h('div', {}, clock(it.good.takenUnixMs)), it.good.smeared && smearedBadge()],
   it.good && bytes(it.good.bytes),
   it.pauseMs !== '0' && span(it.pauseMs),

@@ -228,7 +228,7 @@ export const KINDS = {
       ['Alarm after', period(it?.alarmAfterMs)],
     ],
     actions: (it) => backupActions(it.name, it.covered + it.overdue > 0),
-    events: ['backup-target-changed', 'backup-target-removed', 'backup-done', 'backup-failed', 'backup-verified', 'backup-verify-failed', 'run-interrupted', 'run-done', 'run-failed'],
+    events: ['backup-target-changed', 'backup-target-removed', 'backup-done', 'backup-failed', 'backup-missing', 'backup-verified', 'backup-verify-failed', 'run-interrupted', 'run-done', 'run-failed'],
     spec: ({ name, address, schedule }) => ({ name, address, schedule }),
   }),
 };

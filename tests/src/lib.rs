@@ -5,8 +5,10 @@
 //! - `vm_lab`: the same on separate kernels, with a real NFS server;
 //! - `nemesis`: the lab under random faults;
 //! - `history`: the judge of what clients saw, used by all of them;
+//! - `backup_histories`: seeded lives of containers and disks, with what a restore must bring back;
 //! - `figures`: the measurements of `docs/performance.md`.
 
+pub mod backup_histories;
 #[cfg(feature = "live")]
 pub mod figures;
 pub mod history;

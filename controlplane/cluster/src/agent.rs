@@ -325,8 +325,15 @@ pub enum AreaOperation {
     Pack { archive: Name },
     /// Replace the area by the content of an archive on its storage.
     Unpack { archive: Name },
-    /// Replace the area by the files of a backup, which has `bytes`.
-    Retrieve { repository: Arc<Repository>, backup: Arc<str>, bytes: u64 },
+    /// Replace the area by the files of a backup, which has `bytes`. With `is_original` a system keeps its host keys and
+    /// machine id, whatever its name is now.
+    Retrieve {
+        repository: Arc<Repository>,
+        backup: Arc<str>,
+        bytes: u64,
+        #[added(4)]
+        is_original: bool,
+    },
     /// Replace the area by that of a container of another cluster.
     Adopt { from: ContainerId },
     /// Replace the area by the root file system in an uploaded archive.
@@ -353,13 +360,14 @@ impl AreaJob {
             Job::Clone { source, snapshot } => AreaOperation::Fill { from: *source, snapshot: *snapshot },
             Job::Export { archive } => AreaOperation::Pack { archive: archive.clone() },
             Job::Import { archive } => AreaOperation::Unpack { archive: archive.clone() },
-            Job::Retrieve { target, backup, bytes, .. } => {
+            Job::Retrieve { target, backup, bytes, origin, .. } => {
                 // The target of a verification may be removed while its copy is still being stopped.
                 let repository = state.backups().targets.get(target).map(|it| Arc::clone(&it.repository));
                 AreaOperation::Retrieve {
                     repository: repository.unwrap_or_default(),
                     backup: Arc::clone(backup),
                     bytes: *bytes,
+                    is_original: !origin.is_empty(),
                 }
             }
             Job::Adopt { from } => AreaOperation::Adopt { from: *from },

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use cluster::backups::{BackupCommand, is_overdue, subjects};
-use cluster::{Command, State};
+use cluster::backups::{BackupCommand, is_overdue, knows_records, subjects};
+use cluster::{Command, Repository, State};
 use futures_util::future::join_all;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
@@ -13,7 +13,7 @@ use proto::convert::request::{self, Mutation as _};
 use proto::convert::view::backups as view;
 use proto::v1::backup_target_service_server::BackupTargetService;
 use proto::wire::backup_task::What;
-use proto::{Problem, methods, v1};
+use proto::{Problem, methods, v1, wire};
 use tonic::{Request, Response, Status};
 
 use super::change;
@@ -22,7 +22,7 @@ use crate::leader::backups::repository::{ask_any, ask_node};
 use crate::member::ActiveMember;
 use crate::rpc::error;
 use crate::rpc::forwarding::CallContext;
-use crate::rpc::gateway::{Gateway, Repeat};
+use crate::rpc::gateway::{Failure, Gateway, Repeat};
 
 type Answer<T> = Result<Response<T>, Status>;
 
@@ -36,7 +36,7 @@ impl BackupTargetService for BackupTargets {
     }
 
     async fn remove(&self, call: Request<v1::RemoveBackupTargetRequest>) -> Answer<v1::Change> {
-        self.0.mutate(call, methods::backup_target::REMOVE, change).await
+        self.0.mutate_if(call, methods::backup_target::REMOVE, change, drop_caches).await
     }
 
     async fn list(&self, call: Request<v1::ListBackupTargetsRequest>) -> Answer<v1::ListBackupTargetsReply> {
@@ -60,7 +60,11 @@ impl BackupTargetService for BackupTargets {
             let nodes: Vec<_> = state.nodes().filter(|node| node.up().is_some()).collect();
             let opened =
                 join_all(nodes.iter().map(|node| ask_node(&active, node, &target.repository, What::Open(false)))).await;
-            let finding = |(node, opened): (&Arc<cluster::Node>, Result<proto::wire::BackupTaskDone, Problem>)| {
+            // The nodes have left for another leader, which repeats the check.
+            if opened.iter().any(Result::is_err) && !active.handle.view().leads {
+                return Err(Failure::Moved);
+            }
+            let finding = |(node, opened): (&Arc<cluster::Node>, Result<wire::BackupTaskDone, Problem>)| {
                 let node = node.name.to_string();
                 let fault =
                     opened.as_ref().err().map(|it| it.message.trim_start_matches(&format!("{node}: ")).to_owned());
@@ -104,10 +108,26 @@ async fn open(active: Arc<ActiveMember>, asked: v1::ApplyBackupTargetRequest) ->
     let Command::Backup(BackupCommand::SetTarget { name, repository, .. }) = asked.command(&state)? else {
         return Ok(());
     };
+    let has_same_secrets =
+        |old: &Repository| *repository == Repository { is_read_only: repository.is_read_only, ..old.clone() };
+    let creates = |old: Option<_>| old.is_none() && !repository.is_read_only;
     match state.backups().targets.get(&name) {
-        Some(old) if old.repository == repository => Ok(()),
-        old => ask_any(&active, &state, &repository, What::Open(old.is_none())).await.map(drop),
+        Some(old) if has_same_secrets(&old.repository) => Ok(()),
+        old => ask_any(&active, &state, &repository, What::Open(creates(old))).await.map(drop),
     }
+}
+
+/// Tells the nodes to remove their caches of the repository. One that misses this removes its cache later.
+async fn drop_caches(active: Arc<ActiveMember>, asked: v1::RemoveBackupTargetRequest) -> Result<(), Problem> {
+    let state = active.handle.read().await.map_err(|refusal| error::failed(&refusal, None))?;
+    super::manifests::tried(&mut state.clone(), asked.clone())?;
+    let Ok(target) = request::backup_target(&state, &asked.target) else { return Ok(()) };
+    let task =
+        wire::BackupTask { what: Some(What::DropCache(target.repository.address.to_string())), ..Default::default() };
+    for node in state.nodes().filter(|node| knows_records(&state, node.id)) {
+        let _ = active.sessions.send_task(node.id, wire::errand::What::Backup(task.clone()));
+    }
+    Ok(())
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]

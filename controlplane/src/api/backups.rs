@@ -4,10 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cluster::backups::{BackupCommand, subjects};
-use cluster::{Command, ContainerId, Desired, State, Subject};
+use cluster::{AccountRole, BackupTarget, Command, ContainerId, Desired, State, Subject};
+use futures_util::future::OptionFuture;
 use prost::Message as _;
 use proto::convert::request;
-use proto::convert::view::backups::{self as view, tags};
+use proto::convert::view::backups as view;
+use proto::repository::choice::{Chosen, Living};
+use proto::repository::{Histories, Series, tags};
 use proto::v1::backup_service_server::BackupService;
 use proto::wire::errand_word::Word;
 use proto::wire::{self, backup_task, errand};
@@ -18,13 +21,14 @@ use super::change;
 use super::containers::created;
 use super::leftovers::Place;
 use crate::agents::tasks;
-use crate::clock;
 use crate::leader::backups::repository::ask_any;
 use crate::member::ActiveMember;
+use crate::rpc::auth::has_role;
 use crate::rpc::error;
 use crate::rpc::forwarding::CallContext;
 use crate::rpc::gateway::{Failure, Gateway, Repeat};
 use crate::rpc::pagination::Page;
+use crate::{acting, clock};
 
 type Answer<T> = Result<Response<T>, Status>;
 
@@ -138,40 +142,100 @@ async fn runs(active: Arc<ActiveMember>, asked: v1::ListRunsRequest) -> Result<v
     Ok(v1::ListRunsReply { runs, page, revision: state.revision().0 })
 }
 
+/// Returns the backups that fit `filter`, newest first, and whether older ones were left out.
+async fn listed(
+    active: &ActiveMember,
+    (state, target): (&State, &BackupTarget),
+    filter: wire::BackupFilter,
+) -> Result<(Vec<v1::Backup>, bool), Problem> {
+    let done = ask_any(active, state, &target.repository, backup_task::What::List(filter)).await?;
+    Ok((done.backups.into_iter().map(tags::read).collect(), done.more))
+}
+
 async fn list(active: Arc<ActiveMember>, asked: v1::ListBackupsRequest) -> Result<v1::ListBackupsReply, Failure> {
     let state = active.handle.read().await?;
     let target = request::backup_target(&state, &asked.target).map_err(Problem::from)?;
-    let tags =
-        (!asked.cluster_id.is_empty()).then(|| format!("{}{}", tags::CLUSTER, asked.cluster_id)).into_iter().collect();
-    let filter = wire::BackupFilter { tags, host: asked.name, is_latest: asked.latest, ..Default::default() };
-    let done = ask_any(&active, &state, &target.repository, backup_task::What::List(filter)).await?;
-    Ok(v1::ListBackupsReply { backups: done.backups.into_iter().map(view::listed).collect(), more: done.more })
+    let living = Living::of(&state, target);
+    let filter = wire::BackupFilter {
+        tags: Vec::from_iter((!asked.cluster_id.is_empty()).then(|| format!("{}{}", tags::CLUSTER, asked.cluster_id))),
+        series: living.series(v1::BackupKind::Container, &asked.name).iter().map(Series::origin).collect(),
+        host: asked.name,
+        has_disks: true,
+        is_latest: asked.latest,
+        ..Default::default()
+    };
+    let (backups, more) = listed(&active, (&state, target), filter).await?;
+    let newest = Histories::of(&backups).newest_ids();
+    let wanted = backups.iter().filter(|it| !asked.latest || newest.contains(it.id.as_str()));
+    Ok(v1::ListBackupsReply { backups: wanted.map(|it| living.named(it.clone())).collect(), more })
 }
 
 async fn get(active: Arc<ActiveMember>, asked: v1::GetBackupRequest) -> Result<v1::GetBackupReply, Failure> {
     let state = active.handle.read().await?;
     let target = request::backup_target(&state, &asked.target).map_err(Problem::from)?;
-    let preferred_tag = format!("{}{}", tags::CLUSTER, state.cluster());
-    let mut filter = wire::BackupFilter { id: asked.backup.clone(), preferred_tag, ..Default::default() };
-    match (asked.kind(), asked.name.as_str(), asked.backup.as_str()) {
-        (v1::BackupKind::Cluster, _, "") => filter.without_tag = std::mem::take(&mut filter.preferred_tag),
-        (_, "", "") => return Err(Problem::invalid("name", "is required without the id of a backup").into()),
-        (_, _, "") => {}
-        (_, _, id) => cluster::apply::check_backup_id(id).map_err(|refusal| error::rejected(&refusal, None))?,
+    let admin = acting::actor().map_or(Ok(()), |actor| has_role(&actor, AccountRole::Admin));
+    if asked.with_secrets {
+        admin.clone()?;
     }
-    match (asked.kind(), asked.name.as_str()) {
-        (v1::BackupKind::Unspecified | v1::BackupKind::Disk, "") => {}
+    let living = Living::of(&state, target);
+    let (mut done, notes) = match asked.backup.as_str() {
+        "" => read_newest(&active, (&state, target), &living, &asked).await?,
+        id => {
+            cluster::apply::check_backup_id(id).map_err(|refusal| error::rejected(&refusal, None))?;
+            (read(&active, (&state, target), id).await?, Vec::new())
+        }
+    };
+    let backup = living.named(done.backups.pop().map(tags::read).unwrap_or_default());
+    if !asked.backup.is_empty() {
+        living.ensure_fits(&backup, asked.kind(), &asked.name)?;
+    }
+    let mut definition = v1::SavedDefinition::decode(done.definition).ok();
+    if let Some(cluster) = definition.as_mut().and_then(|it| it.cluster.as_mut()).filter(|_| !asked.with_secrets) {
+        cluster.notification_targets.iter_mut().for_each(|it| it.channel = None);
+        cluster.accounts.retain(|_| admin.is_ok());
+    }
+    let foreign = backup.cluster_id != state.cluster().to_string();
+    Ok(v1::GetBackupReply { backup: Some(backup), definition, target: target.name.to_string(), foreign, notes })
+}
+
+async fn read(
+    active: &ActiveMember,
+    (state, target): (&State, &BackupTarget),
+    id: &str,
+) -> Result<wire::BackupTaskDone, Problem> {
+    let filter = wire::BackupFilter { id: id.to_owned(), ..Default::default() };
+    ask_any(active, state, &target.repository, backup_task::What::Read(filter)).await
+}
+
+/// Returns the backup that a request without an id stands for, and notes about others.
+async fn read_newest(
+    active: &ActiveMember,
+    (state, target): (&State, &BackupTarget),
+    living: &Living<'_>,
+    asked: &v1::GetBackupRequest,
+) -> Result<(wire::BackupTaskDone, Vec<String>), Problem> {
+    let kind = Some(asked.kind()).filter(|it| *it != v1::BackupKind::Unspecified).unwrap_or(v1::BackupKind::Container);
+    let mut filter = wire::BackupFilter { is_latest: true, ..Default::default() };
+    match (kind, asked.name.as_str()) {
+        (v1::BackupKind::Cluster, _) => filter.tags.push(view::kind_tag(kind).to_owned()),
+        (_, "") => return Err(Problem::invalid("name", "is required without the id of a backup")),
         (v1::BackupKind::Disk, name) => filter.tags.push(format!("{}{name}", tags::DISK)),
-        (kind, name) => (filter.tags, filter.host) = (vec![view::kind_tag(kind).to_owned()], name.to_owned()),
+        (_, name) => {
+            filter.series = living.series(kind, name).iter().map(Series::origin).collect();
+            name.clone_into(&mut filter.host);
+        }
     }
-    let named = request::container(&state, "name", &asked.name).ok();
-    let good = named.and_then(|it| state.coverage(&target.name, Subject::Container(it.id))?.good.as_ref());
-    filter.likely_id = good.map_or_else(String::new, |good| good.id.to_string());
-    let mut done = ask_any(&active, &state, &target.repository, backup_task::What::Read(filter)).await?;
-    let (backup, definition) =
-        (done.backups.pop().map(view::listed), v1::SavedDefinition::decode(done.definition).ok());
-    let foreign = backup.as_ref().is_some_and(|it| it.cluster_id != state.cluster().to_string());
-    Ok(v1::GetBackupReply { backup, definition, target: target.name.to_string(), foreign })
+    // Each start of restic takes half a second, so the likely backup is read beside the list.
+    let named = request::container(state, "name", &asked.name).ok().filter(|_| kind == v1::BackupKind::Container);
+    let likely = named.and_then(|it| state.coverage(&target.name, Subject::Container(it.id))?.good.as_ref());
+    let early = OptionFuture::from(likely.map(|it| read(active, (state, target), &it.id)));
+    let (early, all) = tokio::join!(early, listed(active, (state, target), filter));
+    let (all, _) = all?;
+    let Chosen { backup, notes } = living.choose(&all, kind, &asked.name)?;
+    match early.filter(|_| likely.is_some_and(|it| *it.id == backup.id)) {
+        Some(early) => Ok((early?, notes)),
+        None => Ok((read(active, (state, target), &backup.id).await?, notes)),
+    }
 }
 
 async fn orphans(active: Arc<ActiveMember>, asked: v1::FindOrphansRequest) -> Result<v1::FindOrphansReply, Failure> {

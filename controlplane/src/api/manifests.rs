@@ -331,7 +331,9 @@ fn backup_target(
     let (before, defined) = (there(scratch), |state: &State| there(state).map(|it| view::backups::target_spec(&it)));
     let request = v1::ApplyBackupTargetRequest { target: Some(target), ..Default::default() };
     let mut change = redefined(scratch, change, ("quorate.v1.BackupTarget", defined), (!delete).then_some(request));
-    if before.zip(there(scratch)).is_some_and(|(before, after)| before.repository != after.repository) {
+    let secrets =
+        |it: Arc<::cluster::BackupTarget>| ::cluster::Repository { is_read_only: false, ..(*it.repository).clone() };
+    if before.zip(there(scratch)).is_some_and(|(before, after)| secrets(before) != secrets(after)) {
         let hidden = format!("{:?}", proto::convert::hidden::HIDDEN);
         change.fields.push(v1::FieldChange {
             field: "secrets".into(),

@@ -258,7 +258,7 @@ impl Client {
     where
         Made: Future<Output = Result<Response<R>, Status>>,
     {
-        let began = Instant::now();
+        let (mut began, mut forgiven) = (Instant::now(), Duration::ZERO);
         let mut uncertain = false;
         let mut last = Problem::new(Code::Unavailable, "unreachable", "the time limit is too short to ask anybody");
         let mut has_spoken = false;
@@ -289,7 +289,13 @@ impl Client {
                     _ => left,
                 };
                 let made = call(self.channel(&server)?, left);
+                let sent = Instant::now();
                 let answer = tokio::time::timeout(left, made).await;
+                // The wait for a repository must not use up the time for finding the next leader.
+                let is_slow = matches!(repeat, Repeat::Slow(_)) && !self.waits_for_majority;
+                if is_slow && sent.elapsed() > ATTEMPT_MAX && forgiven + sent.elapsed() < ATTEMPT_SLOW {
+                    (began, forgiven) = (began + sent.elapsed(), forgiven + sent.elapsed());
+                }
                 let status = match answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))) {
                     Ok(reply) if reply.metadata().contains_key(NO_MAJORITY) => {
                         let found = Old { server, reply };

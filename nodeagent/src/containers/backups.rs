@@ -25,7 +25,7 @@ use crate::host::exec::Program;
 use crate::host::starters::{GUEST, exec, label_of, leaf};
 use crate::storage::backup::link::{Cause, Failure, Reply, Request, write_line};
 use crate::storage::backup::relay::Relay;
-use crate::storage::backup::{Live, Operation, Outcome, Plan, Template, Tools};
+use crate::storage::backup::{Live, Operation, Outcome, Plan, Template, Tools, cache};
 use crate::storage::disks::note_of;
 use crate::storage::volume::mount_points;
 use crate::work::{Key, WorkError};
@@ -39,6 +39,8 @@ const HOOK_MAX: Duration = Duration::from_secs(10 * 60);
 const YIELDS_WITHIN: Duration = Duration::from_secs(2);
 /// Maximum number of repeated tries to thaw the containers that an earlier agent may have left paused.
 const THAWS_MAX: u64 = 20;
+/// Interval of looks for caches that are no longer used.
+const CACHES_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
 const LOOK: Duration = Duration::from_millis(10);
 const FOR_EVER: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
@@ -81,6 +83,7 @@ pub(super) struct Backups {
     /// What earlier agents left has been cleared away.
     is_swept: AtomicBool,
     failed_thaws: AtomicU64,
+    caches_swept: Mutex<Option<Instant>>,
     /// Held while the files of a container arrive, or under `None` those of a template.
     receiving: Mutex<BTreeMap<Option<ContainerId>, Arc<super::files::Turns>>>,
 }
@@ -165,6 +168,20 @@ impl Containers {
         let (runs, until) = (self.cancel_backups(key), Instant::now() + YIELDS_WITHIN);
         while runs.iter().any(|run| !run.has_ended.load(Ordering::Relaxed)) && Instant::now() < until {
             std::thread::sleep(LOOK);
+        }
+    }
+
+    pub fn drop_backup_cache(&self, address: &str) {
+        cache::remove(&Tools::folder(&self.state_dir), address);
+    }
+
+    /// Removes the caches of repositories that are no longer used. Call it every few seconds.
+    pub(super) fn sweep_backup_caches(&self) {
+        let mut last = lock(&self.backups.caches_swept);
+        if last.is_none_or(|last| last.elapsed() > CACHES_EVERY) {
+            *last = Some(Instant::now());
+            let folder = Tools::folder(&self.state_dir);
+            std::thread::spawn(move || cache::sweep(&folder));
         }
     }
 

@@ -37,6 +37,7 @@ impl Containers {
         self.refilter();
         self.starters.sweep(self.link.slot());
         self.sweep_backups();
+        self.sweep_backup_caches();
     }
 
     /// Starts the thread that keeps the copies of mirrors. Without `address` they use the one of live moves.

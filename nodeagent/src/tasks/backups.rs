@@ -21,7 +21,8 @@ use crate::containers::backups::{Beside, Control};
 use crate::containers::files::{self, Arrival};
 use crate::storage::backup::link::{Cause, Failure};
 use crate::storage::backup::{
-    DiskPlan, FilesPlan, Filter, Operation, Outcome, Plan, Previous, SavePlan, SnapshotPlan, Source,
+    DiskPlan, Excludes, FilesPlan, Filter, Listed, Operation, Outcome, Plan, Previous, SavePlan, SnapshotPlan, Source,
+    TidyPlan,
 };
 use crate::storage::{Borrowed, StorageError};
 use crate::work::WorkError;
@@ -97,16 +98,20 @@ impl Backups {
             Arc::new(Attempt { control: Arc::default(), wanted: Mutex::new(Instant::now()), result: OnceLock::new() });
         let (containers, own, watched) = (Arc::clone(&self.containers), Arc::clone(&attempt), Arc::clone(&attempt));
         std::thread::spawn(move || {
-            let disks = if let Some(What::Save(order)) = &task.what {
-                order.disks.iter().map(|it| it.id).collect()
-            } else {
-                Vec::new()
+            let disks = match &task.what {
+                Some(What::Save(order)) => order.disks.iter().map(|it| it.id).collect(),
+                Some(What::Read(order)) => order.reads.iter().map(|it| it.id).collect(),
+                _ => Vec::new(),
             };
             let word = borrow(&containers, task.loan.clone()).and_then(|_volume| match task.what {
                 Some(What::ExpectFiles(order)) => expect(&containers, order),
                 Some(What::SendFiles(order)) => send(&containers, order, &own.control).map(|it| done(it, disks)),
                 Some(What::DropTemplate(storage)) => {
                     let _ = std::fs::remove_dir_all(files::incoming(&storage));
+                    Ok(done(Outcome::default(), disks))
+                }
+                Some(What::DropCache(address)) => {
+                    containers.drop_backup_cache(&address);
                     Ok(done(Outcome::default(), disks))
                 }
                 _ => {
@@ -162,7 +167,7 @@ fn follow(attempt: &Attempt, errand: u64, session: &Session, is_run: bool) {
     attempt.control.is_cancelled.fetch_or(!is_run, Ordering::Relaxed);
 }
 
-fn done(Outcome { made, backups, more, definition, version }: Outcome, disks: Vec<u64>) -> Word {
+fn done(Outcome { made, backups, more, definition, version, note, tidied }: Outcome, disks: Vec<u64>) -> Word {
     let read = || proto::rest::from_json::<v1::SavedDefinition>("quorate.v1.SavedDefinition", &definition);
     let definition = match (!definition.is_empty()).then(read).transpose() {
         Ok(saved) if saved.as_ref().is_none_or(|it| it.encoded_len() <= DEFINITION_MAX) => {
@@ -183,23 +188,18 @@ fn done(Outcome { made, backups, more, definition, version }: Outcome, disks: Ve
         added_bytes: it.added_bytes,
         pause_ns: it.pause_ms * 1_000_000,
         is_smeared: it.is_smeared,
-    });
-    let backups = backups.into_iter().map(|it| wire::ListedBackup {
-        at_unix_ms: it.unix_ms(),
-        bytes: it.summary.total_bytes_processed,
-        added_bytes: it.summary.data_added_packed,
-        id: it.id,
-        host: it.hostname,
-        tags: it.tags,
+        left_out: it.left_out,
     });
     Word::Backup(wire::BackupTaskDone {
         made,
-        backups: backups.collect(),
+        backups: backups.iter().map(Listed::message).collect(),
         more,
         definition: definition.into(),
         version,
         disks,
         receiver: None,
+        note,
+        tidied: tidied.map(|(fault, is_busy)| wire::Tidied { fault, is_busy }),
     })
 }
 
@@ -260,14 +260,17 @@ fn send(containers: &Arc<Containers>, order: wire::SendFiles, control: &Arc<Cont
 
 /// May block with a storage.
 fn plan(containers: &Containers, task: wire::BackupTask) -> Result<(Plan, Option<Beside>), Failure> {
-    let filter = |wire::BackupFilter { tags, without_tag, host, id, is_latest, preferred_tag, likely_id }| Filter {
-        likely_id,
-        preferred_tag,
-        tags,
-        without_tag,
-        host,
-        id,
-        is_latest,
+    let filter = |order: wire::BackupFilter| Filter {
+        tags: order.tags,
+        without_tag: order.without_tag,
+        preferred_tag: order.preferred_tag,
+        host: order.host,
+        id: order.id,
+        likely_id: order.likely_id,
+        is_latest: order.is_latest,
+        series: order.series,
+        has_disks: order.has_disks,
+        reads: order.reads.into_iter().map(|it| (it.name, it.backup)).collect(),
     };
     let snapshot = |order: wire::LiveSnapshot| {
         let spec: WantedSpec = field("container", order.container)?;
@@ -276,7 +279,7 @@ fn plan(containers: &Containers, task: wire::BackupTask) -> Result<(Plan, Option
         Ok::<_, Failure>((plan, beside(&spec, order.epoch, order.pause_max_ns)))
     };
     let (operation, beside) = match task.what.ok_or_else(|| ConvertError::missing("what"))? {
-        What::End(_) | What::ExpectFiles(_) | What::SendFiles(_) | What::DropTemplate(_) => {
+        What::End(_) | What::ExpectFiles(_) | What::SendFiles(_) | What::DropTemplate(_) | What::DropCache(_) => {
             unreachable!("these need no plan")
         }
         What::Open(creates) => (Operation::Open { creates }, None),
@@ -323,8 +326,8 @@ fn plan(containers: &Containers, task: wire::BackupTask) -> Result<(Plan, Option
                 None,
             )
         }
-        What::Tidy(wire::TidyRepository { forget, keep, prunes, check }) => {
-            (Operation::Tidy { forget, keep: field("keep", keep)?, prunes, check }, None)
+        What::Tidy(wire::TidyRepository { forget, keep, prunes, check, checks_index, lists }) => {
+            (Operation::Tidy(TidyPlan { forget, keep: field("keep", keep)?, prunes, check, checks_index, lists }), None)
         }
     };
     let repository = task.repository.map(Repository::try_from).transpose()?;
@@ -349,7 +352,11 @@ fn save(containers: &Containers, order: wire::SaveFiles) -> Result<(SavePlan, Op
         };
         disks.push((name, Source { live: live(Some(DiskId(id)))?, ..source }));
     }
-    let wire::SaveFiles { runs, host, series, tags, definition, before, .. } = order;
+    let wire::SaveFiles { runs, host, series, tags, definition, before, at_unix_ms, .. } = order;
+    let excludes = spec.map_or_else(Excludes::default, |WantedSpec { spec, .. }| Excludes {
+        paths: spec.backup.exclude.iter().map(|it| (**it).into()).collect(),
+        disks: spec.disks.iter().map(|it| (it.disk.to_string(), (*it.path).into())).collect(),
+    });
     let pause_max = beside.as_ref().map_or(Duration::ZERO, |it| it.pause_max);
     let before = before.map(|it| Previous { id: it.id, begun: (it.at_unix_ms / 1_000) as i64, bytes: it.bytes });
     Ok((
@@ -365,6 +372,8 @@ fn save(containers: &Containers, order: wire::SaveFiles) -> Result<(SavePlan, Op
             definition,
             pause_max,
             before,
+            at_unix_ms,
+            excludes,
         },
         beside,
     ))

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster::backups::{BackupCommand, Creation, RunEnd};
+use cluster::backups::{BackupCommand, Correction, Creation, RunEnd};
 use cluster::{
     Attempt, Backup, BackupSpec, BackupTarget, ContainerId, Coverage, DiskFill, DiskId, DiskSource, Epoch, FileRestore,
     Keep, NodeId, Repository, Run, Schedule, Span, StorageMove, Subject, Upkeep, Work,
@@ -14,7 +14,7 @@ use crate::wire::{self, backup_command, disk_fill_source, subject, work};
 
 same_fields! {
     BackupTarget = wire::BackupTarget { name, repository, schedule, upkeep }
-    Repository = wire::Repository { address, password, environment, ssh_key, ssh_known_hosts, ca_certificate }
+    Repository = wire::Repository { address, password, environment, ssh_key, ssh_known_hosts, ca_certificate, is_read_only }
     Schedule = wire::Schedule {
         every: every_ns,
         at: at_ns,
@@ -34,6 +34,7 @@ same_fields! {
         unlock_at: unlock_at_unix_ms,
         lost: lost_unix_ms,
         fault,
+        busy_since: busy_since_unix_ms,
     }
     Coverage = wire::Coverage {
         since: since_unix_ms,
@@ -43,16 +44,22 @@ same_fields! {
         fault,
         verified: verified_unix_ms,
         verify_fault,
+        verify_note,
+        outdated,
+        origin,
     }
-    Backup = wire::Backup { id, at: at_unix_ms, bytes, added_bytes, pause: pause_ns, is_smeared }
-    BackupSpec = wire::BackupSpec { is_off, before, after, is_drill }
-    Run = wire::Run { number, work, asked, is_scheduled, losses, attempt, copy, fault, ended: ended_unix_ms, made, text }
+    Backup = wire::Backup { id, at: at_unix_ms, bytes, added_bytes, pause: pause_ns, is_smeared, left_out }
+    BackupSpec = wire::BackupSpec { is_off, before, after, is_drill, exclude, pause_max: pause_max_ns }
+    Run = wire::Run {
+        number, work, asked, is_scheduled, losses, attempt, copy, fault, ended: ended_unix_ms, made, text, note,
+    }
     Attempt = wire::Attempt { node, epoch, begun: begun_unix_ms }
     FileRestore = wire::FileRestore { target, backup, container, path, to, replaces }
     StorageMove = wire::StorageMove { container, storage, node, disk_bytes, is_final, restarts }
     DiskFill = wire::DiskFill { disk, source, snapshot }
-    RunEnd = wire::RunEnd { run, losses, fault, made, disks, has_pruned, has_checked }
-    Creation = wire::Creation { spec, annotations, job, home, run }
+    RunEnd = wire::RunEnd { run, losses, fault, made, disks, has_pruned, has_checked, note, is_busy, corrections }
+    Correction = wire::Correction { subject, good }
+    Creation = wire::Creation { spec, annotations, job, home, run, note }
 }
 
 nested! { Subject = wire::Subject, Work = wire::Work, DiskSource = wire::DiskFillSource }

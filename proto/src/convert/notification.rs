@@ -145,6 +145,27 @@ pub fn alarm(alarm: Alarm) -> v1::Alarm {
     v1::Alarm { id: alarm.id, severity: shown(alarm.kind.severity), text: alarm.text }
 }
 
+/// Returns a target as a request defines it, with its secrets.
+pub fn definition(target: &NotificationTarget) -> v1::NotificationTarget {
+    let Channel { address, headers, body, from, to, login } = &*target.channel;
+    let channel = v1::NotificationChannel {
+        address: address.to_string(),
+        headers: texts(headers),
+        body: body.to_string(),
+        from: from.to_string(),
+        to: texts(to),
+        login: login.to_string(),
+    };
+    v1::NotificationTarget {
+        name: target.name.to_string(),
+        channel: Some(channel),
+        severity: shown(target.severity),
+        ping_every_ms: target.ping_every.as_millis(),
+        destination: target.channel.destination(),
+        ..v1::NotificationTarget::default()
+    }
+}
+
 pub fn list(state: &State, now: WallTime) -> v1::ListNotificationsReply {
     let target = |it: &Arc<NotificationTarget>| v1::NotificationTarget {
         name: it.name.to_string(),

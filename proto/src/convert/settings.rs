@@ -240,6 +240,30 @@ macro_rules! conversions {
             }
         }
 
+        /// Returns the requests that turn the settings `now` into `saved`, each with what it sets. One may be refused
+        /// without the others.
+        pub fn requests(now: &v1::Settings, saved: &v1::Settings) -> Vec<(&'static str, v1::UpdateSettingsRequest)> {
+            let (mut requests, none) = (Vec::new(), v1::UpdateSettingsRequest::default);
+            $(if now.$api != saved.$api {
+                requests.push(($flag, v1::UpdateSettingsRequest { $api: Some(saved.$api), ..none() }));
+            })+
+            if ![now.lease_profile, 0].contains(&saved.lease_profile) {
+                let lease_profile = Some(saved.lease_profile);
+                requests.push(("profile", v1::UpdateSettingsRequest { lease_profile, ..none() }));
+            }
+            if now.brake != saved.brake {
+                requests.push(("brake", v1::UpdateSettingsRequest { brake: saved.brake, ..none() }));
+            }
+            if now.health != saved.health {
+                requests.push(("probes", v1::UpdateSettingsRequest { health: saved.health, ..none() }));
+            }
+            let dropped = now.budgets.iter().filter(|it| saved.budgets.iter().all(|kept| kept.class != it.class));
+            let dropped = dropped.map(|it| v1::Budgets { class: it.class, ..Default::default() });
+            let budgets = saved.budgets.iter().filter(|it| !now.budgets.contains(it)).copied().chain(dropped);
+            requests.extend(budgets.map(|it| ("budgets", v1::UpdateSettingsRequest { budgets: Some(it), ..none() })));
+            requests
+        }
+
         /// Returns the change that a request asks for. Settings that it leaves out stay.
         pub(super) fn change(request: v1::UpdateSettingsRequest) -> Result<Command> {
             let v1::UpdateSettingsRequest { request_id: _, lease_profile, brake, health, budgets, $($api),+ } = request;

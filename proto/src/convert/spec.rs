@@ -203,7 +203,7 @@ pub(super) fn asked(
         ssh_keys: usable_keys(&ssh_keys, &defaults.ssh_keys)?,
         moves: unset_or::<v1::Moves, _>("moves", moves, Moves::Any)?,
         pause_max: millis("pause_max_ms", pause_max_ms)?,
-        backup: backup.map_or_else(|| defaults.backup.clone(), request::backups::wishes),
+        backup: backup.map_or_else(|| Ok(defaults.backup.clone()), request::backups::wishes)?,
         folders: super::site::mounts(state, &folders)?,
     };
     let default_privileges = defaults.privileges.unwrap_or_else(|| super::privileges::of_new(state, &spec));

@@ -11,6 +11,11 @@ use crate::samples::{self, name};
 /// Checks that the changed state survives a snapshot, and needs the level of backups.
 #[track_caller]
 fn check(change: impl FnOnce(&mut PersistentState, &mut Container)) {
+    check_at(level::BACKUPS, change);
+}
+
+#[track_caller]
+fn check_at(needed: u32, change: impl FnOnce(&mut PersistentState, &mut Container)) {
     let mut persistent = samples::state().persistent().clone();
     let mut container = Container::clone(persistent.containers.values().next().expect("a container"));
     change(&mut persistent, &mut container);
@@ -18,7 +23,7 @@ fn check(change: impl FnOnce(&mut PersistentState, &mut Container)) {
     let state = State::restore(persistent);
     let read = snapshot::decode(&snapshot::encode(&state).flatten().collect::<Vec<u8>>()).expect("whole");
     assert_eq!(read.persistent(), state.persistent());
-    assert_eq!(level::Level::level(read.persistent()), level::BACKUPS);
+    assert_eq!(level::Level::level(read.persistent()), needed);
 }
 
 #[test]
@@ -36,20 +41,41 @@ fn snapshot_holds_targets_results_and_runs() {
             held_until: WallTime(8),
             lost: f,
             fault: fault.clone(),
+            busy_since: WallTime(0),
         };
         let target = BackupTarget { name: name("vault"), repository: repository(), schedule: schedule(), upkeep };
         backups.targets.insert(name("vault"), Arc::new(target));
         let (good, verify_fault) = (Some(backup()), "other".into());
-        let coverage =
-            Coverage { since: a, good, tried: b, failures: 3, fault: fault.clone(), verified: c, verify_fault };
+        let coverage = Coverage {
+            since: a,
+            good,
+            tried: b,
+            failures: 3,
+            fault: fault.clone(),
+            verified: c,
+            verify_fault,
+            ..Coverage::default()
+        };
         backups.coverage.insert((name("vault"), Subject::Container(container.id)), Arc::new(coverage));
         let (attempt, copy) = (Some(Attempt { node: NodeId(2), epoch: Epoch(3), begun: d }), Some(container.id));
         for (number, work) in (1..).zip(works()) {
             let (asked, fault, made, text) = (Revision(9), fault.clone(), Some(backup()), "work".into());
             let (list, ended) =
                 if number % 2 == 0 { (&mut backups.runs, WallTime(0)) } else { (&mut backups.history, e) };
-            let run =
-                Run { number, work, asked, is_scheduled: true, losses: 1, attempt, copy, fault, ended, made, text };
+            let run = Run {
+                number,
+                work,
+                asked,
+                is_scheduled: true,
+                losses: 1,
+                attempt,
+                copy,
+                fault,
+                ended,
+                made,
+                text,
+                note: "".into(),
+            };
             list.insert(number, Arc::new(run));
             backups.last_run = number;
         }
@@ -63,4 +89,24 @@ fn snapshot_holds_what_backups_add_to_a_container() {
     let (epoch, templates) = (Epoch(LIVE_SNAPSHOTS + 1), [name("debian")].into());
     let live = Snapshot { name: name("live"), epoch, taken: WallTime(4), templates, bytes: 5, is_smeared: true };
     check(|_, container| container.snapshots = [live].into());
+}
+
+#[test]
+fn snapshot_holds_what_level_16_adds_to_a_record() {
+    let records = [
+        Coverage { verify_note: "note".into(), ..Coverage::default() },
+        Coverage { outdated: Revision(3), ..Coverage::default() },
+        Coverage { origin: "ab/c1".into(), ..Coverage::default() },
+        Coverage { good: Some(Backup { left_out: "left out: /a".into(), ..backup() }), ..Coverage::default() },
+    ];
+    for record in records {
+        check_at(level::BACKUP_RECORDS, |persistent, _| {
+            let (repository, schedule, upkeep) = (repository(), schedule(), Upkeep::default());
+            persistent
+                .backups
+                .targets
+                .insert(name("vault"), Arc::new(BackupTarget { name: name("vault"), repository, schedule, upkeep }));
+            persistent.backups.coverage.insert((name("vault"), Subject::Cluster), Arc::new(record));
+        });
+    }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::backups::{BackupCommand, Creation, RunEnd, drill_spec};
+use cluster::backups::{BackupCommand, Creation, RunEnd, drill_note, drill_spec};
 use cluster::leader::{Failure, Loops, Observations, Order, Reply, Subject, Task, TaskResult, Ticket};
 use cluster::{
     Address, Alarm, AlarmKind, Backup, Command, Job, MemberId, NodeId, PowerAction, Run, Span, State, Work, planner,
@@ -217,7 +217,13 @@ impl World {
                 Command::Backup(BackupCommand::End(Box::new(end)))
             }
             Work::Verify { target, container } if let Some(original) = state.container(*container) => {
-                let job = Job::Retrieve { target: target.clone(), backup: backup.id, bytes: 0, is_new: true };
+                let job = Job::Retrieve {
+                    target: target.clone(),
+                    backup: backup.id,
+                    bytes: 0,
+                    is_new: true,
+                    origin: Arc::default(),
+                };
                 let spec = Arc::new(drill_spec(&original.spec, run.number));
                 Command::Backup(BackupCommand::Create(Box::new(Creation {
                     spec,
@@ -225,6 +231,7 @@ impl World {
                     job,
                     home: None,
                     run: Some(run.number),
+                    note: drill_note(&original.spec, &[]).into(),
                 })))
             }
             _ => run.ending(""),

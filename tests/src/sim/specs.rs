@@ -87,6 +87,8 @@ pub fn draw(state: &State, own: Name, seed: u64) -> ContainerSpec {
             before: words(chance),
             after: rarely(chance, words),
             is_drill: false,
+            exclude: rarely(chance, |_| ["/var/cache/*".into()].into()),
+            pause_max: rarely(chance, |_| Span::seconds(30)),
         }),
         folders: rarely(chance, |chance| {
             [FolderUse { folder: name("media"), path: "/media".into(), read_only: chance.one_in(2) }].into()

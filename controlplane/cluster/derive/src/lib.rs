@@ -1,10 +1,11 @@
 //! Derives `StableHash` inside the crate `cluster`: the place of a variant among several, then the fields in their order.
+//! A field with `#[added(NUMBER)]` came after a release. It counts only where it differs from its default.
 
 use proc_macro::TokenStream;
 use quote::{ToTokens, format_ident, quote};
 use syn::{Data, DeriveInput, Fields, parse_macro_input};
 
-#[proc_macro_derive(StableHash)]
+#[proc_macro_derive(StableHash, attributes(added))]
 pub fn stable_hash(input: TokenStream) -> TokenStream {
     let DeriveInput { ident: name, generics, data, .. } = parse_macro_input!(input);
     let arms: Vec<_> = match &data {
@@ -33,10 +34,19 @@ pub fn stable_hash(input: TokenStream) -> TokenStream {
 fn arm<P: ToTokens>(path: P, place: Option<u64>, fields: &Fields) -> impl ToTokens + use<P> {
     let (members, place) = (fields.members(), place.into_iter());
     let values: Vec<_> = (0..fields.len()).map(|number| format_ident!("field_{number}")).collect();
+    let feeds = fields.iter().zip(&values).map(|(field, value)| {
+        match field.attrs.iter().find(|attribute| attribute.path().is_ident("added")) {
+            Some(attribute) => {
+                let number: syn::LitInt = attribute.parse_args().expect("`added` takes the number of the field");
+                quote!(crate::model::container::added(#number, #value, stream);)
+            }
+            None => quote!(crate::digest::StableHash::feed(#value, stream);),
+        }
+    });
     quote! {
         #path { #(#members: #values),* } => {
             #(crate::digest::StableHash::feed(&#place, stream);)*
-            #(crate::digest::StableHash::feed(#values, stream);)*
+            #(#feeds)*
         }
     }
 }

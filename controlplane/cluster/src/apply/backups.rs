@@ -5,20 +5,24 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, valid, wrong_state};
-use crate::backups::{self, BackupCommand, BackupEvent, BackupNews, Creation, RunEnd};
+use crate::backups::{self, BackupCommand, BackupEvent, BackupNews, Correction, Creation, RunEnd};
+use crate::command::{Command, GroupCommand};
+use crate::disks::DiskCommand;
 use crate::event::Event;
 use crate::model::backup::{
-    Attempt, BACKUP_TARGETS_MAX, Backup, BackupTarget, Coverage, DiskFill, DiskSource, RUNS_MAX, Repository, Run,
-    Schedule, Subject, Upkeep, Work,
+    Attempt, BACKUP_TARGETS_MAX, Backup, BackupTarget, Coverage, DiskFill, DiskSource, NOT_VERIFIED, RUNS_MAX,
+    Repository, Run, Schedule, Subject, Upkeep, Work,
 };
 use crate::model::container::{Container, Desired};
 use crate::model::decision::Trigger;
 use crate::model::disk::{Disk, DiskSnapshot};
-use crate::model::ids::{ContainerId, Name};
+use crate::model::ids::{ContainerId, Name, Revision};
 use crate::model::job::{Job, SNAPSHOTS_MAX, Snapshot};
 use crate::model::time::{Span, WallTime};
 use crate::names::Names as _;
+use crate::notifications::NotificationCommand;
 use crate::placement;
+use crate::services::ServiceCommand;
 
 /// Number of lost attempts after which a run has failed.
 const LOSSES_MAX: u32 = 5;
@@ -26,9 +30,33 @@ const LOSSES_MAX: u32 = 5;
 const ATTEMPT_ENDS: Span = Span::seconds(30);
 /// Wait after an upkeep that has failed.
 const UPKEEP_RETRY: Span = Span::seconds(10 * 60);
+/// Time for which the locks of other programs may keep the upkeep from its work without an alarm.
+const BUSY_MAX: Span = Span::seconds(6 * 60 * 60);
 const CANCELLED: &str = "it was cancelled";
+/// Maximum length of the ids of a cluster and a container.
+const ORIGIN_MAX: usize = 64;
 /// Highest id that another cluster can have given out.
 const ID_MAX: u64 = 1 << 60;
+
+/// Whether the command changes a part of the cluster's manifest other than a container.
+pub(super) fn changes_manifest(command: &Command) -> bool {
+    use Command::*;
+    match command {
+        UpdateSettings { .. } | SetAccount { .. } | RemoveAccount { .. } | SetNodeRole { .. } | Site(_) => true,
+        RegisterTemplate { .. } | RemoveTemplate { .. } | RegisterStorage { .. } | RemoveStorage { .. } => true,
+        RegisterNetwork { .. } | RemoveNetwork { .. } | LeaseAddress { .. } => true,
+        Service { command, .. } => {
+            matches!(command, ServiceCommand::Create(_) | ServiceCommand::Apply(_) | ServiceCommand::Remove)
+        }
+        Disk { command, .. } => {
+            matches!(command, DiskCommand::Create { .. } | DiskCommand::Apply(_) | DiskCommand::Remove)
+        }
+        Group(GroupCommand::Add { .. } | GroupCommand::Apply { .. } | GroupCommand::Remove { .. })
+        | Notification(NotificationCommand::SetTarget { .. } | NotificationCommand::RemoveTarget { .. })
+        | Backup(BackupCommand::SetTarget { .. } | BackupCommand::RemoveTarget { .. }) => true,
+        _ => false,
+    }
+}
 
 impl Step<'_> {
     pub(super) fn change_backups(&mut self, command: &BackupCommand) -> Outcome {
@@ -85,6 +113,12 @@ impl Step<'_> {
     fn set_target(&mut self, name: &Name, repository: &Arc<Repository>, schedule: Schedule) -> Result<(), Rejected> {
         valid::repository(repository)?;
         valid::schedule(&schedule)?;
+        if repository.is_read_only && (schedule.is_on() || schedule.verify_every != Span::ZERO) {
+            return Err(invalid(
+                "schedule",
+                "a read-only target has none; see `quoratectl backup schedule --off` and `backup target set --writable`",
+            ));
+        }
         let targets = &self.state.backups().targets;
         if let Some(other) = targets.values().find(|it| it.name != *name && it.repository.address == repository.address)
         {
@@ -115,6 +149,13 @@ impl Step<'_> {
             schedule,
             upkeep,
         });
+        let writes = |run: &&Arc<Run>| repository.is_read_only && run.work.writes_to() == Some(name);
+        for run in self.state.backups().runs.clone().values().filter(writes) {
+            self.fail(Run::clone(run), "its target was made read-only");
+        }
+        if repository.is_read_only {
+            self.change_upkeep(name, |upkeep| upkeep.fault = Arc::default());
+        }
         let text = format!("backup target {name} {}", if old.is_some() { "changed" } else { "added" });
         self.tell_of_target(BackupNews::TargetChanged, text);
         Ok(())
@@ -151,6 +192,11 @@ impl Step<'_> {
     fn check_work(&self, work: &Work) -> Result<(), Rejected> {
         valid::work(work)?;
         work.target().map(|target| self.target(target)).transpose()?;
+        if let Some(name) = work.writes_to().filter(|it| self.target(it).is_ok_and(|it| it.repository.is_read_only)) {
+            return Err(wrong_state(format!(
+                "backup target {name} is read-only; `quoratectl backup target set {name} --writable` changes that"
+            )));
+        }
         let container = work.container().map(|id| self.container(id)).transpose()?;
         let open = || self.state.backups().runs.values().map(|run| &run.work);
         match (work, container) {
@@ -233,7 +279,7 @@ impl Step<'_> {
             _ => {}
         }
         let (number, text) = (self.state.new_run_number(), self.state.work_text(&work).into());
-        let (attempt, copy, fault, ended, made) = Default::default();
+        let (attempt, copy, fault, ended, made, note) = Default::default();
         let asked = self.index;
         self.state.put_run(Run {
             number,
@@ -247,6 +293,7 @@ impl Step<'_> {
             ended,
             made,
             text,
+            note,
         });
     }
 
@@ -285,8 +332,11 @@ impl Step<'_> {
 
     fn end(&mut self, run: Run, end: &RunEnd) {
         let (now, begun) = (self.state.clock(), run.attempt.map_or(self.state.clock(), |attempt| attempt.begun));
-        let made = end.made.clone().filter(|_| end.fault.is_empty()).map(|made| Backup { at: begun, ..made });
-        let mut run = Run { fault: valid::fault(&end.fault), ended: now, made, ..run };
+        let made = end.made.clone().filter(|_| end.fault.is_empty());
+        let made = made.map(|made| Backup { at: begun, left_out: valid::fault(&made.left_out), ..made });
+        let note = [&end.note, &run.note].into_iter().find(|note| !note.is_empty() && end.fault.is_empty());
+        let note = note.map(|note| valid::fault(note)).unwrap_or_default();
+        let mut run = Run { fault: valid::fault(&end.fault), ended: now, made, note, ..run };
         let mut news = (BackupNews::Done, BackupNews::Failed);
         match run.work.clone() {
             Work::Save { target, subject } => {
@@ -294,11 +344,15 @@ impl Step<'_> {
                 self.saved(&run, &target, subject, end);
             }
             Work::Verify { target, container } => {
-                news = (BackupNews::Verified, BackupNews::NotVerified);
+                let passed = if run.note.starts_with(NOT_VERIFIED) { BackupNews::Done } else { BackupNews::Verified };
+                news = (passed, BackupNews::NotVerified);
                 self.verified(&run, &target, container);
             }
-            Work::Tidy { target, forget } if forget.is_empty() || run.fault.is_empty() => {
-                self.tidied(&run, &target, end)
+            Work::Tidy { target, forget } => {
+                end.corrections.iter().for_each(|correction| self.correct(&target, correction));
+                if forget.is_empty() || run.fault.is_empty() {
+                    self.tidied(&run, &target, end);
+                }
             }
             Work::Snapshot { container, name, .. } if run.fault.is_empty() => {
                 run.fault = self
@@ -316,6 +370,7 @@ impl Step<'_> {
         }
         match (&*run.fault, &run.made) {
             ("", Some(made)) => self.tell_of_run(&run, news.0, &format!("is done: {made}")),
+            ("", None) if !run.note.is_empty() => self.tell_of_run(&run, news.0, &format!("is done: {}", run.note)),
             ("", None) => self.tell_of_run(&run, news.0, "is done"),
             (fault, _) => self.tell_of_run(&run, news.1, &format!("has failed: {fault}")),
         }
@@ -328,6 +383,9 @@ impl Step<'_> {
         for subject in std::iter::once(subject).chain(disks) {
             self.change_coverage(target, subject, |coverage| {
                 coverage.failures = if run.made.is_some() { 0 } else { coverage.failures + 1 };
+                if run.made.is_some() && coverage.outdated < run.asked {
+                    coverage.outdated = Revision(0);
+                }
                 coverage.good = run.made.clone().or(coverage.good.take());
                 (coverage.tried, coverage.fault) = (now, Arc::clone(&run.fault));
             });
@@ -344,6 +402,7 @@ impl Step<'_> {
         if &*run.fault != CANCELLED {
             self.change_coverage(target, Subject::Container(container), |coverage| {
                 (coverage.verified, coverage.verify_fault) = (now, Arc::clone(&run.fault));
+                coverage.verify_note = Arc::clone(&run.note);
             });
         }
         let Some(copy) = run.copy.and_then(|copy| self.container(copy).ok()) else { return };
@@ -376,7 +435,15 @@ impl Step<'_> {
     fn tidied(&mut self, run: &Run, target: &Name, end: &RunEnd) {
         let now = self.state.clock();
         self.change_upkeep(target, |upkeep| {
-            (upkeep.tidied, upkeep.fault) = (now, Arc::clone(&run.fault));
+            upkeep.tidied = now;
+            upkeep.busy_since = match (end.is_busy, upkeep.busy_since) {
+                (true, WallTime(0)) => now,
+                (true, since) => since,
+                (false, _) => WallTime(0),
+            };
+            if !end.is_busy || now.since(upkeep.busy_since) >= BUSY_MAX {
+                upkeep.fault = Arc::clone(&run.fault);
+            }
             // A lock of a run that could still be alive has stayed, or may yet come.
             let is_unlocked = run.attempt.is_some_and(|attempt| attempt.begun >= upkeep.unlock_at);
             upkeep.unlock_at = match run.fault.is_empty() {
@@ -389,6 +456,36 @@ impl Step<'_> {
                 (upkeep.checked, upkeep.checks) = (now, upkeep.checks.wrapping_add(1));
             }
         });
+    }
+
+    /// Replaces a record by the newest backup in the repository. That is a later one if an attempt was lost at its end.
+    fn correct(&mut self, target: &Name, Correction { subject, good }: &Correction) {
+        let Some(recorded) = self.state.coverage(target, *subject).and_then(|it| it.good.clone()) else { return };
+        self.change_coverage(target, *subject, |coverage| coverage.good.clone_from(good));
+        let rest = match good {
+            Some(good) if good.at >= recorded.at => return,
+            Some(good) => format!("its newest backup is now {:.8}", good.id),
+            None => "it has no other".to_owned(),
+        };
+        let outdated = if *subject == Subject::Cluster { self.index } else { Revision(0) };
+        self.change_coverage(target, *subject, |coverage| {
+            (coverage.verified, coverage.verify_fault, coverage.verify_note) = Default::default();
+            coverage.outdated = outdated;
+        });
+        let called = self.state.subject_name(*subject);
+        let text = format!("backup {:.8} of {called} is no longer on {target}; {rest}", recorded.id).into();
+        let container = if let Subject::Container(id) = subject { Some(*id) } else { None };
+        self.events.push(Event::Backup(BackupEvent { what: BackupNews::Missing, text, container, node: None }));
+    }
+
+    /// Notes that the saved manifests lack what this step has changed.
+    pub(super) fn outdate_manifests(&mut self) {
+        let index = self.index;
+        for target in self.state.backups().targets.clone().keys() {
+            if self.state.coverage(target, Subject::Cluster).is_some() {
+                self.change_coverage(target, Subject::Cluster, |coverage| coverage.outdated = index);
+            }
+        }
     }
 
     fn keep_snapshot(&mut self, run: &Run, id: ContainerId, name: Name) -> Result<(), Rejected> {
@@ -418,7 +515,7 @@ impl Step<'_> {
         self.state.put_disk(disk);
     }
 
-    fn create_restored(&mut self, Creation { spec, annotations, job, home, run }: &Creation) -> Outcome {
+    fn create_restored(&mut self, Creation { spec, annotations, job, home, run, note }: &Creation) -> Outcome {
         match job {
             Job::Retrieve { is_new: true, .. } => self.check_retrieve(job)?,
             Job::Adopt { from } if from.0 < self.state.persistent.next_container => {}
@@ -434,9 +531,17 @@ impl Step<'_> {
         let created = self.create_with(spec, annotations, job.clone(), *home)?;
         if let Done::Container(id) = created {
             self.keep_with_group(id);
+            if let Job::Retrieve { target, origin, .. } = job
+                && !origin.is_empty()
+            {
+                self.change_coverage(target, Subject::Container(id), |it| it.origin = Arc::clone(origin));
+            }
         }
         if let (Some(run), Done::Container(copy)) = (run, created) {
-            self.state.put_run(Run { copy: Some(copy), ..run });
+            // Reading the backups of its disks may have taken hours, which do not count for the copy.
+            let begun = |attempt: Attempt| if note.is_empty() { attempt.begun } else { self.state.clock() };
+            let attempt = run.attempt.map(|attempt| Attempt { begun: begun(attempt), ..attempt });
+            self.state.put_run(Run { copy: Some(copy), attempt, note: valid::fault(note), ..run });
         }
         Ok(created)
     }
@@ -453,7 +558,10 @@ impl Step<'_> {
     }
 
     pub(super) fn check_retrieve(&self, job: &Job) -> Result<(), Rejected> {
-        let Job::Retrieve { target, backup, .. } = job else { return Ok(()) };
+        let Job::Retrieve { target, backup, origin, .. } = job else { return Ok(()) };
+        if origin.len() > ORIGIN_MAX || !origin.bytes().all(|it| it.is_ascii_graphic()) {
+            return Err(invalid("origin", "it must be the ids of a cluster and a container, as CLUSTER/c12"));
+        }
         self.target(target).and_then(|_| valid::backup_id(backup))
     }
 

@@ -40,6 +40,7 @@ impl Step<'_> {
         let addresses = self.addresses_for(&spec.networks)?;
         self.note_given(&spec.networks, &addresses);
         let id = self.state.new_container_id();
+        self.redefines |= !spec.backup.is_drill;
         let reason = if desired == Desired::Running { Unplaced::New } else { Unplaced::Stopped };
         self.state.put_container(Container {
             id,

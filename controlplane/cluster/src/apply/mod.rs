@@ -60,7 +60,7 @@ use planted::checked;
 use crate::command::{Command, Entry};
 use crate::digest::StableHash;
 use crate::event::Event;
-use crate::level::{REVISIONS, RULES};
+use crate::level::{BACKUP_RECORDS, REVISIONS, RULES};
 use crate::model::container::Container;
 use crate::model::ids::{ContainerId, Epoch, Incarnation, MemberId, NodeId, Revision};
 use crate::model::member::Membership;
@@ -330,11 +330,13 @@ struct Step<'a> {
     events: Vec<Event>,
     /// Nodes that may have lost their last container in this step.
     touched: BTreeSet<NodeId>,
+    /// A container got another definition or desired state, which the cluster's manifest holds.
+    redefines: bool,
 }
 
 impl<'a> Step<'a> {
     fn begin(state: &'a mut State, index: Revision) -> Step<'a> {
-        Step { state, index, events: Vec::new(), touched: BTreeSet::new() }
+        Step { state, index, events: Vec::new(), touched: BTreeSet::new(), redefines: false }
     }
 
     fn carry_out(mut self, command: &Command) -> Applied {
@@ -342,7 +344,12 @@ impl<'a> Step<'a> {
         let outcome = self.dispatch(command);
         checked!(outcome.is_ok() || self.events.is_empty(), "a refusal left events: {outcome:?}");
         self.note_drained();
-        let changed = tells.then(|| self.state.hash() != before);
+        let is_changed = self.state.hash() != before;
+        if is_changed && (self.redefines || backups::changes_manifest(command)) && self.state.has_level(BACKUP_RECORDS)
+        {
+            self.outdate_manifests();
+        }
+        let changed = tells.then_some(is_changed);
         Applied { revision: self.index, outcome, events: self.events, repeated: false, changed }
     }
 
@@ -493,6 +500,7 @@ impl<'a> Step<'a> {
         if self.state.has_level(REVISIONS) && self.state.container(container.id).is_some_and(differs) {
             container.revised = self.index;
         }
+        self.redefines |= !container.spec.backup.is_drill && self.state.container(container.id).is_some_and(differs);
         if let Some(old) = self.state.container(container.id) {
             container = node_history::without_outdated(old, container);
             if readiness::has_new_probes(old, &container) {

@@ -1,4 +1,6 @@
-//! Tells which backups are missing, have failed their verification, or lie on a target that cannot be tidied.
+//! Tells which backups are missing, are not of one moment, have failed their verification, or lie on a target that cannot be tidied.
+
+use std::collections::BTreeSet;
 
 use super::dispatch::{Load, Wait, venue};
 use super::subjects;
@@ -33,6 +35,18 @@ pub fn alarms(state: &State, now: WallTime) -> Vec<Alarm> {
             |subject| (id(subject), missing(state, target, subject, now)),
             &format!("have no recent backup on {name}"),
         ));
+        // A disk that was saved with its holder gets no alarm of its own.
+        let mut seen = BTreeSet::new();
+        let is_smeared = |subject: &Subject| {
+            let good = state.coverage(name, *subject).and_then(|it| it.good.as_ref());
+            good.is_some_and(|good| good.is_smeared && seen.insert(&good.id))
+        };
+        alarms.extend(named(
+            AlarmKind::BACKUP_INCONSISTENT,
+            subjects(state).filter(is_smeared),
+            |subject| (id(subject), smeared(state, target, subject)),
+            &format!("have a newest backup on {name} that is not of one moment"),
+        ));
         let faults = subjects(state).filter_map(|it| Some((it, &state.coverage(name, it)?.verify_fault)));
         let failed = |(subject, fault): (Subject, _)| {
             let called = state.subject_name(subject);
@@ -66,6 +80,20 @@ fn named<T>(
         (more > 0).then(|| kind.in_general(format!("{more} more {rest}; `quoratectl backup status` lists them"))),
     );
     alarms
+}
+
+fn smeared(state: &State, target: &BackupTarget, subject: Subject) -> String {
+    let paused = match subject {
+        Subject::Disk(id) => state.disk_with_id(id).and_then(|disk| Some(Subject::Container(disk.writer()?.0))),
+        _ => Some(subject),
+    };
+    format!(
+        "the newest backup of {} on {} is not of one moment: a database in it may be damaged; allow a longer pause or \
+         exclude the busy files with `quoratectl backup set {}`",
+        state.subject_name(subject),
+        target.name,
+        paused.map_or("CONTAINER".to_owned(), |paused| state.subject_name(paused)),
+    )
 }
 
 fn missing(state: &State, target: &BackupTarget, subject: Subject, now: WallTime) -> String {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::{BackupCommand, RunEnd, drills};
 use crate::command::Command;
-use crate::level::BACKUPS;
+use crate::level::{BACKUP_RECORDS, BACKUPS};
 use crate::model::backup::{Attempt, Run, StorageMove, Subject, Work};
 use crate::model::container::{Container, Desired, Observed, Order, Placement, Unplaced};
 use crate::model::disk::{Disk, ReservationStage};
@@ -298,6 +298,11 @@ fn able(state: &State, node: NodeId) -> Result<NodeId, Wait> {
     }
 }
 
+/// Whether the node's agent tells containers and disks by their ids in a repository.
+pub fn knows_records(state: &State, node: NodeId) -> bool {
+    state.node_report(node).is_some_and(|kept| kept.report.feature_level >= BACKUP_RECORDS)
+}
+
 fn sees(state: &State, node: &Node, storage: &Name) -> bool {
     state.node_report(node.id).and_then(|kept| kept.report.storages.get(storage)).is_none_or(|found| found.is_usable())
 }
@@ -310,8 +315,10 @@ fn any(state: &State, storage: Option<&Name>, load: &Load) -> Result<NodeId, Wai
             state.backups().history.values().rev().filter(|run| run.attempt.is_some_and(|it| it.node == node));
         there.next().filter(|run| !run.fault.is_empty()).map(|run| run.ended)
     };
-    let rank =
-        |node: &&Arc<Node>| (!node.accepts_new_work(), last_failure(node.id), load.by_node.get(&node.id).copied());
+    let rank = |node: &&Arc<Node>| {
+        let is_old = !knows_records(state, node.id);
+        (!node.accepts_new_work(), last_failure(node.id), is_old, load.by_node.get(&node.id).copied())
+    };
     let none = || match storage {
         Some(storage) => format!("no node is up that can use storage {storage} and has an agent that knows backups"),
         None => "no node is up that has an agent that knows backups".to_owned(),

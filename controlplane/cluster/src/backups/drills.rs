@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use super::{BackupCommand, RunEnd};
 use crate::command::Command;
-use crate::model::backup::{BackupSpec, Run};
+use crate::model::backup::{BackupSpec, NOT_VERIFIED, Run};
 use crate::model::container::{Class, ContainerSpec, Desired, Observed, RestartCondition, RestartPolicy};
 use crate::model::ids::Name;
 use crate::model::time::{Span, WallTime};
@@ -36,6 +37,27 @@ pub fn drill_spec(saved: &ContainerSpec, number: u64) -> ContainerSpec {
     }
 }
 
+/// Returns what the copy of `original` lacks, in words; empty if nothing. `read` names the disks whose backups were read.
+pub fn drill_note(original: &ContainerSpec, read: &[Name]) -> String {
+    let disks = original.disks.iter().map(|it| match read.contains(&it.disk) {
+        true => format!("disk {} (its backup was read without an error)", it.disk),
+        false => format!("disk {}", it.disk),
+    });
+    let folders = original.folders.iter().filter(|it| !it.read_only);
+    let lacks: Vec<String> = disks.chain(folders.map(|it| format!("write access to folder {}", it.folder))).collect();
+    if lacks.is_empty() { String::new() } else { format!("the copy ran without {}", lacks.join(" and ")) }
+}
+
+/// Returns the end of a run whose copy does not work. That proves nothing if the copy lacks something.
+fn failure(run: &Run, fault: String) -> Command {
+    if run.note.is_empty() {
+        return run.ending(fault);
+    }
+    let note = format!("{NOT_VERIFIED}: {}, and {fault}", run.note).into();
+    let end = RunEnd { run: run.number, losses: run.losses, note, ..RunEnd::default() };
+    Command::Backup(BackupCommand::End(Box::new(end)))
+}
+
 /// Returns the next command for a run that has its copy.
 pub(super) fn step(state: &State, run: &Run, now: WallTime) -> Option<Command> {
     let Some(copy) = run.copy.and_then(|id| state.container(id)).filter(|it| it.desired != Desired::Deleted) else {
@@ -55,7 +77,7 @@ pub(super) fn step(state: &State, run: &Run, now: WallTime) -> Option<Command> {
         (crate::Placement::Unplaced { reason, .. }, _) if has_run => {
             let end = status.and_then(|it| if let Observed::Closed { end } = &it.observed { Some(end) } else { None });
             let why = end.map_or_else(|| reason.told(state).to_string(), ToString::to_string);
-            Some(run.ending(format!("the restored copy did not keep running: {why}")))
+            Some(failure(run, format!("the restored copy did not keep running: {why}")))
         }
         (_, Some(status)) if status.observed == Observed::Running && now.since(since) <= READY_WITHIN => {
             let steady = if copy.spec.health.probes.is_empty() { STEADY_UNPROBED } else { STEADY };
@@ -64,7 +86,7 @@ pub(super) fn step(state: &State, run: &Run, now: WallTime) -> Option<Command> {
         _ => (now.since(since) > READY_WITHIN).then(|| {
             let why =
                 status.and_then(|it| it.unready.as_deref()).unwrap_or("it found no node, or its probes did not pass");
-            run.ending(format!("the restored copy was not ready within 10 minutes: {why}"))
+            failure(run, format!("the restored copy was not ready within 10 minutes: {why}"))
         }),
     }
 }

@@ -17,10 +17,10 @@ use serde::{Deserialize, Serialize};
 
 pub use alarms::{alarms, is_overdue};
 pub(crate) use dispatch::loss;
-pub use dispatch::{Steps, is_live, steps};
-pub use drills::drill_spec;
+pub use dispatch::{Steps, is_live, knows_records, steps};
+pub use drills::{drill_note, drill_spec};
 pub(crate) use schedule::LOST_RUN_ENDS;
-pub use schedule::{due, is_check_due, is_prune_due, subjects};
+pub use schedule::{due, is_check_due, is_index_check_due, is_prune_due, records, subjects};
 
 use crate::digest::StableHash;
 use crate::model::backup::{Backup, Repository, Schedule, Subject, Work};
@@ -85,6 +85,18 @@ pub struct RunEnd {
     pub disks: Vec<DiskId>,
     pub has_pruned: bool,
     pub has_checked: bool,
+    /// What the result does not cover.
+    pub note: Arc<str>,
+    /// The fault is only the lock of another program.
+    pub is_busy: bool,
+    pub corrections: Vec<Correction>,
+}
+
+/// The record of `subject` does not name its newest backup in the repository, which is `good`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Correction {
+    pub subject: Subject,
+    pub good: Option<Backup>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,6 +108,8 @@ pub struct Creation {
     pub home: Option<NodeId>,
     /// The run that verifies a backup with it.
     pub run: Option<u64>,
+    /// What that verification does not cover.
+    pub note: Arc<str>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
@@ -119,6 +133,8 @@ pub enum BackupNews {
     Lost,
     Done,
     Failed,
+    /// A backup that counted as good is no longer in its repository.
+    Missing,
 }
 
 impl BackupEvent {
@@ -134,6 +150,7 @@ impl BackupEvent {
             BackupNews::Lost => "run-interrupted",
             BackupNews::Done => "run-done",
             BackupNews::Failed => "run-failed",
+            BackupNews::Missing => "backup-missing",
         }
     }
 }
@@ -199,6 +216,9 @@ impl fmt::Display for Backup {
         }
         if self.is_smeared {
             f.write_str("; not of one moment, because its files could not be read within the longest pause")?;
+        }
+        if !self.left_out.is_empty() {
+            write!(f, "; {}", self.left_out)?;
         }
         Ok(())
     }

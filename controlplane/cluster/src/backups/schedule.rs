@@ -5,9 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::dispatch::Load;
+use crate::level::BACKUP_RECORDS;
 use crate::model::backup::{BackupTarget, Coverage, RUNS_MAX, Run, Subject, Work};
 use crate::model::container::Desired;
 use crate::model::disk::DiskMode;
+use crate::model::ids::Revision;
 use crate::model::time::{Span, WallTime};
 use crate::state::State;
 
@@ -17,6 +19,10 @@ const RETRY_MAX: Span = Span::seconds(60 * 60);
 const DAY: Span = Span::seconds(24 * 60 * 60);
 /// A target that is never idle is tidied after this time all the same. Backups wait meanwhile.
 const TIDY_WITHIN: Span = Span::seconds(7 * 24 * 60 * 60);
+/// Maximum number of manifests within [`MANIFESTS_PERIOD`] after which changes wait, so that a script that changes
+/// definitions all day does not fill the repository.
+const MANIFESTS_MAX: usize = 10;
+const MANIFESTS_PERIOD: Span = Span::seconds(10 * 60);
 /// Time after which restic itself gives up a run that cannot renew its lock, with a margin.
 pub(crate) const LOST_RUN_ENDS: Span = Span::seconds(35 * 60);
 
@@ -35,7 +41,8 @@ pub fn subjects(state: &State) -> impl Iterator<Item = Subject> {
 /// Returns the work that is due and can begin now, and the first backup of everything that is new.
 pub fn due(state: &State, now: WallTime) -> Vec<Work> {
     let (mut load, mut works) = (Load::of(state, now), Vec::new());
-    for target in state.backups().targets.values().filter(|_| !state.is_going_off()) {
+    let is_served = |target: &&Arc<BackupTarget>| !state.is_going_off() && !target.repository.is_read_only;
+    for target in state.backups().targets.values().filter(is_served) {
         let open = || state.backups().runs.values().filter(|run| run.work.target() == Some(&target.name));
         if open().any(|run| run.is_scheduled && matches!(run.work, Work::Tidy { .. })) {
             continue;
@@ -64,7 +71,8 @@ pub fn due(state: &State, now: WallTime) -> Vec<Work> {
                 || !matches!(run.work, Work::Save { subject: Subject::Container(_) | Subject::Disk(_), .. })
         };
         let is_idle = !open().any(|run| is_active(&run)) && works.len() == before;
-        if is_idle && is_manifest_due(state, target, now) {
+        let is_behind = !is_starved && !asked.contains(&Subject::Cluster) && is_manifest_outdated(state, target, now);
+        if is_behind || is_idle && is_manifest_due(state, target, now) {
             works.push(Work::Save { target: target.name.clone(), subject: Subject::Cluster });
         } else if is_starved || is_idle && is_tidy_due(state, target, now) {
             works.push(Work::Tidy { target: target.name.clone(), forget: [].into() });
@@ -76,7 +84,8 @@ pub fn due(state: &State, now: WallTime) -> Vec<Work> {
     works
 }
 
-fn records<'s>(state: &'s State, target: &BackupTarget) -> impl Iterator<Item = (Subject, &'s Coverage)> + use<'s> {
+/// Returns the record of everything that was ever to be saved on `target`, and still exists.
+pub fn records<'s>(state: &'s State, target: &BackupTarget) -> impl Iterator<Item = (Subject, &'s Coverage)> + use<'s> {
     let first = Subject::Container(crate::ContainerId(0));
     let all = state.backups().coverage.range((target.name.clone(), first)..=(target.name.clone(), Subject::Cluster));
     all.map(|((_, subject), coverage)| (*subject, &**coverage))
@@ -127,14 +136,28 @@ fn is_manifest_due(state: &State, target: &BackupTarget, now: WallTime) -> bool 
     (is_due(target, own, now) || records(state, target).any(is_newer)) && may_retry(target, own, now)
 }
 
+/// A change of a definition is saved at once. Without a schedule it is saved after the next backup.
+fn is_manifest_outdated(state: &State, target: &BackupTarget, now: WallTime) -> bool {
+    let own = state.coverage(&target.name, Subject::Cluster).filter(|own| own.outdated != Revision(0));
+    let Some(saved) = own.and_then(|own| own.good.as_ref()) else { return false };
+    let has_newer = || records(state, target).any(|(_, it)| it.good.as_ref().is_some_and(|good| good.at > saved.at));
+    let manifest = Work::Save { target: target.name.clone(), subject: Subject::Cluster };
+    let is_recent = |run: &&Arc<Run>| run.work == manifest && now.since(run.ended) < MANIFESTS_PERIOD;
+    (target.schedule.is_on() || has_newer())
+        && may_retry(target, own, now)
+        && state.backups().history.values().filter(is_recent).count() < MANIFESTS_MAX
+}
+
 fn is_tidy_due(state: &State, target: &BackupTarget, now: WallTime) -> bool {
     let (upkeep, schedule) = (&target.upkeep, &target.schedule);
     if upkeep.unlock_at != WallTime(0) {
         return now >= upkeep.unlock_at.max(upkeep.held_until);
     }
-    let has_grown =
-        || records(state, target).any(|(_, it)| it.good.as_ref().is_some_and(|good| good.at > upkeep.tidied));
-    schedule.is_on() && schedule.has_passed(schedule.every, upkeep.tidied, now) && has_grown()
+    let saved = || records(state, target).filter_map(|(_, it)| Some(it.good.as_ref()?.at));
+    let is_next_period = schedule.is_on() && schedule.has_passed(schedule.every, upkeep.tidied, now);
+    // Others can remove backups too, so the records are compared with the repository once a day.
+    let is_unconfirmed = now.since(upkeep.tidied) >= DAY && state.has_level(BACKUP_RECORDS);
+    is_next_period && saved().any(|at| at > upkeep.tidied) || is_unconfirmed && saved().any(|at| now.since(at) >= DAY)
 }
 
 /// Whether the next upkeep also frees the room of removed backups.
@@ -142,6 +165,14 @@ pub fn is_prune_due(target: &BackupTarget, is_asked: bool, now: WallTime) -> boo
     let is_due =
         target.schedule.keep != Default::default() && target.schedule.has_passed(DAY, target.upkeep.pruned, now);
     (is_asked || is_due) && now.since(target.upkeep.lost) > LOST_RUN_ENDS
+}
+
+/// Whether the next upkeep also checks that the repository has all files that its backups need. Otherwise new backups
+/// would go on relying on a file that was lost.
+pub fn is_index_check_due(target: &BackupTarget, is_asked: bool, now: WallTime) -> bool {
+    let upkeep = &target.upkeep;
+    let has_failed = !upkeep.fault.is_empty() || upkeep.busy_since != WallTime(0);
+    is_asked || has_failed || target.schedule.has_passed(DAY, upkeep.tidied, now)
 }
 
 /// Whether the next upkeep also reads a part of the repository.

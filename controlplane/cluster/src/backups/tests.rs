@@ -207,8 +207,10 @@ fn files_that_a_job_puts_on_a_local_storage_bind_the_container_to_that_node() {
     story.done(Command::RaiseLevel { level: level::BACKUPS });
     story.done(Command::RegisterStorage { name: name("own"), kind: crate::StorageKind::Local { path: "/srv".into() } });
     let local = |called| Arc::new(ContainerSpec { storage: name("own"), class: crate::Class::None, ..spec(called) });
-    let job = Job::Retrieve { target: name("vault"), backup: "1a2b3c4d".into(), bytes: 0, is_new: true };
-    let creation = Creation { spec: local("restored"), annotations: Arc::default(), job, home: None, run: None };
+    let job =
+        Job::Retrieve { target: name("vault"), backup: "1a2b3c4d".into(), bytes: 0, is_new: true, origin: "".into() };
+    let creation =
+        Creation { spec: local("restored"), annotations: Arc::default(), job, home: None, run: None, note: "".into() };
     let import =
         Command::ImportContainer { spec: local("imported"), annotations: Arc::default(), archive: name("old") };
     for command in [Command::Backup(BackupCommand::Create(Box::new(creation))), import] {
@@ -229,6 +231,122 @@ fn cancelled_verification_raises_no_alarm() {
     let run = lead(&mut story)[0].number;
     story.done(Command::Backup(BackupCommand::Cancel { run }));
     assert_eq!(alarms(&story.state, story.now), []);
+}
+
+fn vault(story: &Story, subject: Subject) -> crate::Coverage {
+    story.state.coverage(&name("vault"), subject).cloned().unwrap_or_default()
+}
+
+/// A cluster of the newest level with daily backups, whose container `web` is saved.
+fn saved_cluster() -> (Story, ContainerId) {
+    let mut story = cluster(HOUR * 24);
+    story.done(Command::RaiseLevel { level: level::NEWEST });
+    let web = story.run(spec("web"));
+    story.pass(HOUR * 24);
+    work_off(&mut story, "");
+    story.pass(Span::seconds(1));
+    (story, web)
+}
+
+/// Asks for `work`, and ends its run with `end`.
+fn end_with(story: &mut Story, work: Work, end: RunEnd) {
+    story.done(ask(work));
+    let run = lead(story)[0].number;
+    story.done(Command::Backup(BackupCommand::End(Box::new(RunEnd { run, ..end }))));
+}
+
+fn tidy() -> Work {
+    Work::Tidy { target: name("vault"), forget: [].into() }
+}
+
+#[test]
+fn changed_definition_is_saved_at_once_but_not_without_end() {
+    let (mut story, web) = saved_cluster();
+    let manifest = ["backup of the cluster's manifest to vault"];
+    let rename = |called: &str| Command::RenameContainer { container: web, name: name(called) };
+    let settings = Box::new(crate::SettingsChange { handovers: Some(3), ..Default::default() });
+    for command in [rename("shop"), Command::UpdateSettings { settings }] {
+        story.done(command.clone());
+        assert_eq!(work_off(&mut story, ""), manifest);
+        story.done(command);
+        assert_eq!(work_off(&mut story, ""), [""; 0], "nothing has changed");
+    }
+    story.done(rename("a"));
+    let begun = lead(&mut story).remove(0);
+    story.done(rename("b"));
+    story.done(success(&begun));
+    assert_eq!(work_off(&mut story, ""), manifest, "the run has missed the second change");
+
+    let saves = (0..20).map(|number| {
+        story.done(rename(&format!("web-{number}")));
+        work_off(&mut story, "").len()
+    });
+    assert!(saves.sum::<usize>() < 10);
+    story.pass(Span::seconds(600));
+    assert_eq!(work_off(&mut story, ""), manifest);
+}
+
+#[test]
+fn backup_that_is_gone_no_longer_counts_and_is_made_again() {
+    let (mut story, web) = saved_cluster();
+    let subject = Subject::Container(web);
+    let corrections = vec![Correction { subject, good: None }];
+    end_with(&mut story, tidy(), RunEnd { corrections, fault: "no room".into(), ..RunEnd::default() });
+    assert_eq!(vault(&story, subject).good, None);
+    assert!(story.events.iter().any(|it| it.kind() == "backup-missing"));
+    assert_eq!(work_off(&mut story, "")[0], "backup of web to vault");
+}
+
+#[test]
+fn records_are_compared_daily_without_a_schedule() {
+    let (mut story, _) = saved_cluster();
+    story.done(target("/mnt/backups", Schedule::default()));
+    story.pass(HOUR * 23);
+    assert_eq!(work_off(&mut story, ""), [""; 0]);
+    story.pass(HOUR * 2);
+    assert_eq!(work_off(&mut story, ""), ["upkeep of vault"]);
+}
+
+#[test]
+fn torn_backup_raises_an_alarm_until_the_next_consistent_one() {
+    let (mut story, web) = saved_cluster();
+    for (is_smeared, expected) in [(true, vec!["backup-inconsistent/vault/web"]), (false, vec![])] {
+        let made = Some(Backup { is_smeared, ..Backup::default() });
+        let work = Work::Save { target: name("vault"), subject: Subject::Container(web) };
+        end_with(&mut story, work, RunEnd { made, ..RunEnd::default() });
+        assert_eq!(alarms(&story.state, story.now).iter().map(|it| &it.id).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
+fn lock_of_another_program_raises_an_alarm_only_when_it_lasts() {
+    let (mut story, _) = saved_cluster();
+    for (is_busy, count) in [(true, 0), (true, 0), (true, 1), (false, 0), (true, 0)] {
+        let fault = if is_busy { "locked" } else { "" }.into();
+        end_with(&mut story, tidy(), RunEnd { fault, is_busy, ..RunEnd::default() });
+        assert_eq!(alarms(&story.state, story.now).len(), count);
+        story.pass(if count == 0 && is_busy { HOUR * 3 } else { Span::ZERO });
+    }
+}
+
+#[test]
+fn read_only_target_gets_no_backup_and_no_upkeep() {
+    let (mut story, web) = saved_cluster();
+    story.done(save(web));
+    let repository = Repository::clone(&story.state.backups().targets[&name("vault")].repository);
+    let repository = Arc::new(Repository { is_read_only: true, ..repository });
+    let set = |every| {
+        let (repository, schedule) = (Arc::clone(&repository), Schedule { every, ..Schedule::default() });
+        Command::Backup(BackupCommand::SetTarget { name: name("vault"), repository, schedule })
+    };
+    story.refused(set(HOUR));
+    story.done(set(Span::ZERO));
+    for command in [save(web), ask(tidy())] {
+        assert!(story.refused(command).to_string().contains("read-only"));
+    }
+    story.run(spec("db"));
+    story.pass(HOUR * 100);
+    assert_eq!(work_off(&mut story, ""), [""; 0]);
 }
 
 #[test]

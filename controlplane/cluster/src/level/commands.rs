@@ -85,7 +85,7 @@ impl Level for Command {
             Command::Service { service: _, command: _ } => super::BALANCE,
             Command::Disk { disk: _, command: _ } => super::DISKS,
             Command::Notification(_) => super::NOTIFICATIONS,
-            Command::Backup(_) => super::BACKUPS,
+            Command::Backup(command) => command.level(),
             Command::Mirror { command: MirrorCommand::Report { finding, .. }, .. }
                 if finding.ask == Some(MirrorAsk::Seal) || finding.state == CopyState::Leaving =>
             {

@@ -8,6 +8,7 @@ mod table;
 mod variants;
 mod commands;
 mod jobs;
+mod backups;
 mod reduced;
 
 pub use reduced::{made_plain, of_report, plain, reduced};
@@ -104,6 +105,10 @@ pub const SHUTDOWN: u32 = 16;
 /// Agents report the readiness of every container, and check again on request. Containers remember the nodes that have
 /// failed them, and a paused one that no other node has taken is thawed.
 pub const READINESS: u32 = 16;
+
+/// Records of backups are compared with the repository, and every change of a definition makes a manifest due. Containers
+/// exclude paths from backups, and targets can be read-only.
+pub const BACKUP_RECORDS: u32 = 16;
 
 /// The highest level that this build reads.
 pub const NEWEST: u32 = 16;

@@ -107,7 +107,7 @@ since_for_members_and_agents! {
         moves: MIGRATION, FIRST;
         pause_max: REHEARSALS, FIRST;
         group: GROUPS, GROUPS;
-        backup: BACKUPS, FIRST;
+        backup: BACKUPS inside, FIRST;
         folders: SITE, SITE;
     }
 }
@@ -385,7 +385,7 @@ since! {
         accounts: ACCESS,
         services: BALANCE,
         disks: DISKS,
-        backups: BACKUPS,
+        backups: BACKUPS inside,
         mirrors: VOLUMES,
         notifications: NOTIFICATIONS,
         rebalancing: REBALANCE,

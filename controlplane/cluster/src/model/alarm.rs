@@ -70,6 +70,7 @@ kinds! {
     MIRROR_DEGRADED: "mirror-degraded", Warning, 300;
     MIRROR_DISK_FULL: "mirror-disk-full", Warning, 10;
     BACKUP_OVERDUE: "backup-overdue", Warning, 10;
+    BACKUP_INCONSISTENT: "backup-inconsistent", Warning, 10;
     BACKUP_VERIFY_FAILED: "backup-verify-failed", Warning, 10;
     BACKUP_UPKEEP_FAILED: "backup-upkeep-failed", Warning, 10;
     MEMBER_OUTDATED: "member-outdated", Warning, 3600;

@@ -22,6 +22,8 @@ pub const RUNS_KEPT: usize = 500;
 pub const BACKUP_PAUSE_MAX: Span = Span::seconds(10);
 /// Snapshots of running containers are numbered from here on, by their run. No epoch gets as high.
 pub const LIVE_SNAPSHOTS: u64 = 1 << 62;
+/// Begins the note of a verification whose copy did not work, but lacked a disk or folder.
+pub const NOT_VERIFIED: &str = "not verified";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Backups {
@@ -58,6 +60,9 @@ pub struct Repository {
     pub ssh_known_hosts: Arc<str>,
     /// The certificate of the server's CA, in PEM; empty for the CAs of the node.
     pub ca_certificate: Arc<str>,
+    /// This cluster only restores from it, and writes nothing there.
+    #[added(7)]
+    pub is_read_only: bool,
 }
 
 /// Leaves the secrets out, so that no log has them.
@@ -71,7 +76,7 @@ impl fmt::Debug for Repository {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, StableHash)]
 pub struct Schedule {
     pub every: Span,
-    /// The time of day, in UTC, from which the periods are counted.
+    /// The time from which the periods are counted, after Thursday 00:00 UTC.
     pub at: Span,
     pub keep: Keep,
     pub pause_max: Span,
@@ -108,6 +113,9 @@ pub struct Upkeep {
     pub lost: WallTime,
     /// Why it could not be tidied; empty if it could.
     pub fault: Arc<str>,
+    /// Since when every upkeep has met the lock of another program.
+    #[added(10)]
+    pub busy_since: WallTime,
 }
 
 /// Something that is saved.
@@ -133,6 +141,15 @@ pub struct Coverage {
     /// When a backup was last verified, and why it did not pass.
     pub verified: WallTime,
     pub verify_fault: Arc<str>,
+    /// What the last verification has not covered. Begins with [`NOT_VERIFIED`] if it has proved nothing.
+    #[added(8)]
+    pub verify_note: Arc<str>,
+    /// The last revision that has changed a definition which the saved manifest lacks; 0 if there is none.
+    #[added(9)]
+    pub outdated: Revision,
+    /// The container that this one was restored as, in the form `CLUSTER/ID`. Its backups are this one's too.
+    #[added(10)]
+    pub origin: Arc<str>,
 }
 
 /// A finished backup or snapshot.
@@ -148,6 +165,9 @@ pub struct Backup {
     pub pause: Span,
     /// Files could change while they were read, so it is not of one moment.
     pub is_smeared: bool,
+    /// The files that could not be saved, in words; empty if there are none.
+    #[added(7)]
+    pub left_out: Arc<str>,
 }
 
 /// A container's wishes for its backups and snapshots.
@@ -160,6 +180,14 @@ pub struct BackupSpec {
     pub after: Arc<[Box<str>]>,
     /// It is the copy with which a backup is verified. Its node reports when all its probes have passed.
     pub is_drill: bool,
+    /// Absolute paths that backups leave out. `*` stands for any part of a name.
+    #[added(5)]
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub exclude: Arc<[Box<str>]>,
+    /// Its longest pause; zero for that of the target.
+    #[added(6)]
+    #[serde(default)]
+    pub pause_max: Span,
 }
 
 /// Work beside the epochs of containers, which the leader gives to a node.
@@ -183,6 +211,9 @@ pub struct Run {
     pub made: Option<Backup>,
     /// Its work in words, with the names that things had.
     pub text: Arc<str>,
+    /// What its result does not cover.
+    #[added(12)]
+    pub note: Arc<str>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, StableHash)]
@@ -204,7 +235,8 @@ pub enum Work {
         target: Name,
         container: ContainerId,
     },
-    /// Removes stale locks, the backups with these ids, and those that the schedule does not keep.
+    /// Removes stale locks, the backups with these ids, and those that the schedule does not keep. Then compares the
+    /// records with the repository.
     Tidy {
         target: Name,
         forget: Arc<[Box<str>]>,
@@ -314,6 +346,10 @@ impl Work {
             },
             Work::Snapshot { .. } | Work::RemoveSnapshot { .. } | Work::Discard { .. } | Work::Move(_) => None,
         }
+    }
+
+    pub fn writes_to(&self) -> Option<&Name> {
+        self.target().filter(|_| matches!(self, Work::Save { .. } | Work::Tidy { .. }))
     }
 
     pub fn container(&self) -> Option<ContainerId> {

@@ -73,6 +73,10 @@ pub enum Job {
         bytes: u64,
         /// The container is new, and has no files without this job.
         is_new: bool,
+        /// The saved container as `CLUSTER/ID`, if this one takes its place. Empty for a copy.
+        #[added(5)]
+        #[serde(default, skip_serializing_if = "str::is_empty")]
+        origin: Arc<str>,
     },
     /// Begin the new container with the area that another cluster has left on its storage, under this id.
     Adopt {

@@ -5,8 +5,8 @@ use proto::Problem;
 /// Every result of `cluster::Event::kind`, in alphabetical order.
 const KINDS: &str = "\
     account-changed account-removed address-failed address-leased address-moved backup-done backup-failed \
-    backup-target-changed backup-target-removed backup-verified backup-verify-failed brake-released brake-tripped \
-    catalogue-set cluster-resumed container-annotated container-assigned container-awaits-receipt \
+    backup-missing backup-target-changed backup-target-removed backup-verified backup-verify-failed brake-released \
+    brake-tripped catalogue-set cluster-resumed container-annotated container-assigned container-awaits-receipt \
     container-backs-off container-budget-reset container-changed container-closed container-created \
     container-deleted container-desired container-displaced container-excused container-given-up \
     container-health-changed container-held container-on-hold container-policy-changed container-ready \

@@ -4,6 +4,7 @@
 //!
 //! They do not name their version, and are recognized by the user agent of their library. The first has no encryption.
 //! The functions below name what each release had, so a new field of these messages is kept without a change here.
+//! 0.4.0 names its version, and lacks only two wishes for backups.
 
 use std::convert::Infallible;
 
@@ -41,8 +42,12 @@ pub(super) fn may_have_sent(request: &Request<Body>) -> bool {
     let (path, Some(agent)) = (request.uri().path(), request.headers().get(header::USER_AGENT)) else { return false };
     let may_be_first = || path != LIST && agent.as_bytes().starts_with(b"tonic/") && is_plain(request.extensions());
     [APPLY, PLAN, LIST].contains(&path)
-        && (agent == RELEASED_AGENT || may_be_first())
+        && (agent == RELEASED_AGENT || may_be_first() || path != LIST && is_third(request.headers()))
         && !request.headers().contains_key(HOP)
+}
+
+fn is_third(headers: &http::HeaderMap) -> bool {
+    headers[header::USER_AGENT].as_bytes().starts_with(b"quoratectl/0.4.")
 }
 
 fn is_plain(extensions: &http::Extensions) -> bool {
@@ -105,7 +110,7 @@ async fn completed(api: &Grpc, request: Request<Body>) -> Result<Request<Body>, 
         let lookups =
             stream::iter(std::mem::take(&mut manifest.containers)).map(|spec| container(api.clone(), &head, spec));
         manifest.containers = lookups.buffered(LOOKUPS).try_collect().await?;
-        for network in &mut manifest.networks {
+        for network in manifest.networks.iter_mut().filter(|_| !is_third(&head.headers)) {
             complete_network(api.clone(), &head, network).await?;
         }
         // The kind of a mirror or of Ceph is unknown to them, so they send none.
@@ -138,7 +143,8 @@ async fn complete_network(api: Grpc, head: &Parts, network: &mut v1::Network) ->
 /// Returns `spec` with the fields of the existing container that came after the oldest release that can have sent it.
 async fn container(api: Grpc, head: &Parts, spec: v1::ContainerSpec) -> Result<v1::ContainerSpec, Status> {
     let releases = [
-        (is_plain(&head.extensions), of_first as fn(_, _) -> _),
+        (is_third(&head.headers) && spec.backup.is_some(), of_third as fn(_, _) -> _),
+        (!is_third(&head.headers) && is_plain(&head.extensions), of_first),
         (head.headers[header::USER_AGENT] == RELEASED_AGENT, of_second),
     ];
     let fitting =
@@ -147,6 +153,15 @@ async fn container(api: Grpc, head: &Parts, spec: v1::ContainerSpec) -> Result<v
     let get = v1::GetContainerRequest { container: spec.name.clone(), consistent: true, ..Default::default() };
     let stored = found(ContainerServiceClient::new(api).get(call(head, get)).await)?;
     Ok(complete(spec, stored.and_then(|reply| reply.container?.spec).unwrap_or_default()))
+}
+
+/// Returns `spec` with the excluded paths and the pause of `stored`.
+fn of_third(spec: v1::ContainerSpec, stored: v1::ContainerSpec) -> v1::ContainerSpec {
+    let v1::BackupSpec { off, before, after, .. } = spec.backup.clone().unwrap_or_default();
+    v1::ContainerSpec {
+        backup: Some(v1::BackupSpec { off, before, after, ..stored.backup.unwrap_or_default() }),
+        ..spec
+    }
 }
 
 /// Returns the fields of `spec` that the second release had, and all others of `stored`.

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::backups::{BackupCommand, RunEnd};
+use cluster::backups::{BackupCommand, RunEnd, drill_note};
+use cluster::level::BACKUP_RECORDS;
 use cluster::{Command, Job, NodeId, Run, State, Work};
 use prost::Message as _;
 use proto::convert::request;
+use proto::repository::{corrections, tags};
 use proto::v1;
 use proto::wire;
 use proto::wire::errand_word::Word;
@@ -35,7 +37,8 @@ pub async fn follow(active: &ActiveMember, key: Key, mut is_repeated: bool) -> O
             },
             None => None,
         };
-        let (node, order) = (run.attempt?.node, orders::order(&state, &run, is_repeated, receiver));
+        let node = run.attempt?.node;
+        let order = orders::order((&state, &active.admission.cluster_name), &run, is_repeated, receiver);
         let Some((what, planned)) = order else { break run.ending("its container, disk or storage is gone") };
         if let Ok(mut awaited) = active.sessions.send_task(node, what) {
             is_repeated = true;
@@ -87,10 +90,28 @@ fn result(state: State, run: &Run, word: Word, planned: RunEnd) -> Command {
         (Word::Backup(done), Work::Verify { target, container }) => {
             drill(&state, run, target, *container, done).unwrap_or_else(|why| run.ending(why))
         }
-        (Word::Backup(done), _) => {
+        (Word::Backup(wire::BackupTaskDone { tidied: Some(tidied), backups, more, .. }), Work::Tidy { target, .. }) => {
+            let listed: Vec<_> = backups.into_iter().map(tags::read).collect();
+            let target = state.backups().targets.get(target).filter(|_| !more);
+            let corrections = target.map(|target| corrections(&state, target, &listed)).unwrap_or_default();
+            let RunEnd { has_pruned, has_checked, .. } =
+                if tidied.fault.is_empty() { planned.clone() } else { RunEnd::default() };
+            let (fault, is_busy) = (tidied.fault.into(), tidied.is_busy);
+            end(RunEnd { fault, is_busy, corrections, has_pruned, has_checked, ..planned })
+        }
+        (Word::Backup(mut done), _) => {
+            if !state.has_level(BACKUP_RECORDS) {
+                done.note.clear();
+                done.made.iter_mut().for_each(|made| made.left_out.clear());
+            }
             // A new leader may know of other disks than the one that gave the order.
             let disks = done.disks.into_iter().map(cluster::DiskId).collect();
-            end(RunEnd { made: done.made.and_then(|made| made.try_into().ok()), disks, ..planned })
+            end(RunEnd {
+                made: done.made.and_then(|made| made.try_into().ok()),
+                disks,
+                note: done.note.into(),
+                ..planned
+            })
         }
         (Word::Areas(found), _) => run.ending(found.areas.into_iter().map(|area| area.fault).collect::<String>()),
         _ => run.ending("its node sent an answer that does not fit the task"),
@@ -107,7 +128,10 @@ fn drill(
     let original = state.container(container).ok_or("the container was deleted")?;
     let saved = v1::SavedDefinition::decode(done.definition).ok().and_then(|saved| saved.manifest?.containers.pop());
     let (saved, backup) = saved.zip(done.backups.first()).ok_or("the backup has no definition")?;
-    let job =
-        Job::Retrieve { target: target.clone(), backup: backup.id.as_str().into(), bytes: backup.bytes, is_new: true };
-    request::drill(state, run.number, original, saved, job).map_err(|error| error.to_string())
+    let (target, origin) = (target.clone(), Arc::default());
+    let job = Job::Retrieve { target, backup: backup.id.as_str().into(), bytes: backup.bytes, is_new: true, origin };
+    let read = done.disks.iter().filter_map(|id| Some(state.disk_with_id(cluster::DiskId(*id))?.name.clone()));
+    let note = state.has_level(BACKUP_RECORDS).then(|| drill_note(&original.spec, &read.collect::<Vec<_>>()));
+    request::drill(state, run.number, original, saved, job, &note.unwrap_or_default())
+        .map_err(|error| error.to_string())
 }

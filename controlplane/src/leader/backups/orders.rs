@@ -2,23 +2,26 @@
 
 use cluster::NodeId;
 use cluster::agent::WantedSpec;
-use cluster::backups::{RunEnd, is_check_due, is_prune_due};
+use cluster::backups::{RunEnd, is_check_due, is_index_check_due, is_prune_due, knows_records};
+use cluster::level::BACKUP_RECORDS;
 use cluster::volumes::{self, Loan, Owner};
 use cluster::{
-    Attempt, BackupTarget, Claim, Container, ContainerId, Disk, ReservationStage, Run, Span, State, Subject, Work,
+    Attempt, BackupTarget, Claim, Container, ContainerId, Disk, Keep, ReservationStage, Run, Span, State, Subject, Work,
 };
-use proto::convert::view::backups::{kind_of, kind_tag, name_of, tags};
+use proto::convert::view::backups::name_of;
 use proto::convert::view::definitions;
+use proto::repository::tags;
 use proto::wire::backup_task::What;
 use proto::wire::errand;
 use proto::{v1, wire};
+use serde_json::json;
 
 /// A check reads one of this many parts of the repository, each in its turn.
 const CHECK_PARTS: u32 = 10;
 
 /// Returns the order, and the end of the run if it succeeds. `None` if something that it needs is gone.
 pub(super) fn order(
-    state: &State,
+    (state, cluster_name): (&State, &str),
     run: &Run,
     is_repeated: bool,
     receiver: Option<wire::Receiver>,
@@ -28,15 +31,17 @@ pub(super) fn order(
     let mut end = RunEnd { run: run.number, losses: run.losses, ..RunEnd::default() };
     let snapshot = |id: &ContainerId, pause_max: Span| {
         let container = state.container(*id)?;
+        let pause_max = or(pause_max, container.spec.backup.pause_max);
         let keep = container.snapshots.iter().map(|it| it.epoch.0).collect();
         let (container, epoch, number) = (Some(wanted(state, container)?), attempt.epoch.0, run.snapshot().0);
         Some(wire::LiveSnapshot { container, epoch, number, pause_max_ns: pause_max.0, keep })
     };
     let what = match &run.work {
-        Work::Save { subject, .. } => What::Save(save(state, target?, *subject, attempt)?),
+        Work::Save { subject, .. } => What::Save(save((state, cluster_name), target?, *subject, attempt)?),
         Work::Verify { target, container } => {
             let good = state.coverage(target, Subject::Container(*container))?.good.as_ref()?;
-            What::Read(wire::BackupFilter { id: good.id.to_string(), ..Default::default() })
+            let reads = disks_to_read(state, target, state.container(*container)?);
+            What::Read(wire::BackupFilter { id: good.id.to_string(), reads, ..Default::default() })
         }
         Work::Tidy { forget, .. } => {
             let target = target?;
@@ -45,11 +50,16 @@ pub(super) fn order(
             (end.has_pruned, end.has_checked) =
                 (is_prune_due(target, !run.is_scheduled, now), is_check_due(target, now));
             let check = end.has_checked.then(|| format!("{}/{CHECK_PARTS}", target.upkeep.checks % CHECK_PARTS + 1));
+            // An agent of 0.4.0 would remove the only backup of a disk. Without a schedule only a request removes any.
+            let removes = knows_records(state, attempt.node) && (target.schedule.is_on() || !run.is_scheduled);
+            let keep = if removes { target.schedule.keep } else { Keep::default() };
             What::Tidy(wire::TidyRepository {
                 forget: forget.iter().map(ToString::to_string).collect(),
-                keep: Some((&target.schedule.keep).into()),
+                keep: Some((&keep).into()),
                 prunes: end.has_pruned,
                 check: check.unwrap_or_default(),
+                checks_index: is_index_check_due(target, !run.is_scheduled, now),
+                lists: state.has_level(BACKUP_RECORDS),
             })
         }
         Work::Snapshot { container, pause_max, .. } => What::Snapshot(snapshot(container, *pause_max)?),
@@ -104,12 +114,34 @@ fn wanted(state: &State, container: &Container) -> Option<wire::WantedSpec> {
     Some((&WantedSpec::of(state, container, Claim::Owner)?).into())
 }
 
-fn save(state: &State, target: &BackupTarget, subject: Subject, attempt: Attempt) -> Option<wire::SaveFiles> {
+/// Returns `span`, or `default` if that is zero.
+fn or(span: Span, default: Span) -> Span {
+    if span == Span::ZERO { default } else { span }
+}
+
+/// Returns the last backups of the container's disks, except those that another member holds and verifies.
+fn disks_to_read(state: &State, target: &cluster::Name, container: &Container) -> Vec<wire::DiskInBackup> {
+    let disks = container.spec.disks.iter().filter_map(|part| state.disk(&part.disk));
+    let read = |disk: &std::sync::Arc<Disk>| {
+        let good = state.coverage(target, Subject::Disk(disk.id))?.good.as_ref()?;
+        Some(wire::DiskInBackup { id: disk.id.0, name: disk.name.to_string(), backup: good.id.to_string() })
+    };
+    disks.filter(|disk| disk.writer().is_none_or(|(holder, _)| holder == container.id)).filter_map(read).collect()
+}
+
+fn save(
+    (state, cluster_name): (&State, &str),
+    target: &BackupTarget,
+    subject: Subject,
+    attempt: Attempt,
+) -> Option<wire::SaveFiles> {
+    let pause_max = |container: &Container| or(container.spec.backup.pause_max, target.schedule.pause_max()).0;
     let mut order = wire::SaveFiles {
         epoch: attempt.epoch.0,
         host: name_of(state, subject),
-        tags: vec![kind_tag(kind_of(subject)).to_owned(), format!("{}{}", tags::CLUSTER, state.cluster())],
-        pause_max_ns: target.schedule.pause_max().0,
+        series: tags::series(subject),
+        // The clocks of nodes differ, and must not decide which backup is the newest.
+        at_unix_ms: attempt.begun.0,
         before: state.coverage(&target.name, subject).and_then(|it| it.good.as_ref()).map(Into::into),
         ..wire::SaveFiles::default()
     };
@@ -124,24 +156,23 @@ fn save(state: &State, target: &BackupTarget, subject: Subject, attempt: Attempt
             let spec = container.spec_in_force();
             let disks = spec.disks.iter().filter_map(|part| state.disk(&part.disk).map(|disk| &**disk)).filter(is_held);
             order.runs = container.assignment().is_some_and(|held| held.epoch == attempt.epoch);
-            (order.series, order.container) = (id.to_string(), Some(wanted(state, container)?));
-            (disks.collect(), definitions::of_container(state, container, spec))
+            (order.pause_max_ns, order.container) = (pause_max(container), Some(wanted(state, container)?));
+            (disks.collect(), definitions::for_backup(state, container))
         }
         Subject::Disk(id) => {
             let disk = &**state.disk_with_id(id)?;
             if let Some((holder, held)) = disk.writer() {
-                (order.container, order.epoch) = (Some(wanted(state, state.container(holder)?)?), held.epoch.0);
+                let holder = state.container(holder)?;
+                (order.container, order.epoch) = (Some(wanted(state, holder)?), held.epoch.0);
+                order.pause_max_ns = pause_max(holder);
             }
-            (order.series, order.runs, order.is_disks_only) = (id.to_string(), order.container.is_some(), true);
+            (order.runs, order.is_disks_only) = (order.container.is_some(), true);
             (vec![disk], definitions::of_disks(state, [disk].into_iter()))
         }
-        Subject::Cluster => {
-            order.series = "cluster".to_owned();
-            (Vec::new(), definitions::of_cluster(state))
-        }
+        Subject::Cluster => (Vec::new(), definitions::of_cluster(state)),
     };
+    order.tags = tags::of((state.cluster(), cluster_name), subject, &disks);
     for disk in disks {
-        order.tags.push(format!("{}{}", tags::DISK, disk.name));
         let storage = disk.storage().and_then(|name| state.storage(name)).map(|storage| (&**storage).into());
         order.disks.push(wire::SavedDisk { id: disk.id.0, name: disk.name.to_string(), storage });
     }
@@ -150,5 +181,13 @@ fn save(state: &State, target: &BackupTarget, subject: Subject, attempt: Attempt
 
 /// Returns a definition as people and later versions read it.
 pub fn text_of(definition: &v1::SavedDefinition) -> String {
-    format!("{:#}\n", proto::rest::to_json("quorate.v1.SavedDefinition", definition))
+    let mut json = proto::rest::to_json("quorate.v1.SavedDefinition", definition);
+    // Agents of 0.4.0 refuse keys that they do not know, so those of later versions stand only where they have a value.
+    for (list, parent, key) in [("containers", "/backup", "exclude"), ("networks", "", "isDefault")] {
+        let objects = json["manifest"][list].as_array_mut().into_iter().flatten();
+        for object in objects.filter_map(|it| it.pointer_mut(parent)?.as_object_mut()) {
+            object.retain(|name, value| name != key || *value != json!([]) && *value != json!(false));
+        }
+    }
+    format!("{json:#}\n")
 }

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use proto::v1;
 
-use super::rebuild::{Files, Item, Rebuild, existing, finish, opened, report, unconfirmed};
+use super::rebuild::{Files, Item, Rebuild, existing, finish, opened, report, start, unconfirmed};
 use crate::commands::container::snapshots::until_filled;
 use crate::errors::CliError;
 use crate::session::{Session, UNLIMITED};
@@ -106,7 +106,8 @@ pub async fn adopt(session: &Session, asked: Adopt) -> Result<()> {
         };
         item.result = take_over().await;
     }
-    finish(session, items, rebuild.notes).await
+    start(session, &mut items).await;
+    finish(session, &items, &rebuild)
 }
 
 /// With `is_confirmed`, this cluster gives out none of the ids on the storage from now on.

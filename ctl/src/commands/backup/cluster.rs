@@ -3,25 +3,32 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
+use proto::repository::cluster_plan::{self, Plan, Planned};
+use proto::repository::short;
 use proto::v1::restore_backup_request::Into;
 use proto::v1::{self, BackupKind};
+use tokio::sync::Mutex;
 
-use super::rebuild::{AT_ONCE, Files, Item, Rebuild, existing, finish, opened, report, unconfirmed};
-use super::{On, called, find, latest, short, targets};
-use crate::commands::container::snapshots::until_filled;
+use super::rebuild::{AT_ONCE, Files, Item, Rebuild, existing, finish, opened, report, start, unconfirmed};
+use super::restore::{separate, unless_namesake};
+use super::{On, called, cluster_of, find, latest, settings};
+use crate::commands::container::snapshots::{DONE, until_filled};
 use crate::commands::{apply, storage};
+use crate::errors::CliError;
 use crate::manifest::What;
-use crate::output::count;
 use crate::session::{Session, UNLIMITED};
 
 #[derive(Args)]
-#[command(after_help = "Containers that exist here are left as they are, so the command can be repeated.\n\n\
-    Example: quoratectl backup restore-cluster --old-cluster-is-off")]
+#[command(
+    after_help = "Containers that were restored before are left as they are, so the command can be repeated. It ends \
+    with 1 if a container or disk stays empty.\n\n\
+    Example: quoratectl backup restore-cluster --old-cluster-is-off"
+)]
 pub struct RestoreCluster {
-    /// Id of the backup of the manifest [default: the newest of another cluster]
+    /// Id of the backup of the manifest [default: the newest, if the target has only one other cluster]
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
     backup: String,
     /// Storage for all containers and disks [default: those that they had, at the same paths]
@@ -30,6 +37,10 @@ pub struct RestoreCluster {
     /// Confirm that no machine of the old cluster runs, or will run again
     #[arg(long)]
     old_cluster_is_off: bool,
+    /// Restore a cluster that still runs, into networks and storages of this one's own. The target becomes read-only, and
+    /// nobody is notified
+    #[arg(long, conflicts_with = "old_cluster_is_off")]
+    rehearsal: bool,
     /// Leave all containers stopped
     #[arg(long)]
     stopped: bool,
@@ -40,108 +51,232 @@ pub struct RestoreCluster {
     on: On,
 }
 
+/// The manifest of the old cluster, and the place of its backups.
+struct Source {
+    target: String,
+    backup: v1::Backup,
+    saved: v1::SavedDefinition,
+    manifest: v1::Manifest,
+}
+
 pub async fn restore(session: &Session, asked: RestoreCluster) -> Result<()> {
     // Uses up `--request-id`, because a repetition begins with another change.
     session.client.request_id();
-    let found = find(session, &asked.on.target, BackupKind::Cluster, "", &asked.backup).await?;
-    let (target, whole, saved) = (found.target, found.backup.unwrap_or_default(), found.definition.unwrap_or_default());
-    let manifest = saved.manifest.unwrap_or_default();
-    let (listed, others): (Vec<_>, Vec<_>) =
-        latest(session, &target).await?.into_iter().partition(|it| it.cluster_id == saved.cluster_id);
-    let backups = newest(&manifest, whole.taken_unix_ms, &listed);
-    let planned = |(name, backup): (&String, &Option<&v1::Backup>)| {
-        let starts = backup.is_some() && !asked.stopped && !saved.stopped.contains(name);
-        let would = if starts {
-            "would be restored and started"
-        } else if backup.is_some() {
-            "would be restored"
-        } else {
-            "would be created empty"
-        };
-        Item {
-            name: name.clone(),
-            source: backup.map_or("no backup".to_owned(), called),
-            starts,
-            result: Ok(would.to_owned()),
-        }
+    let is_real = asked.old_cluster_is_off && !asked.plan;
+    let (target, backup) = (asked.on.target.clone(), asked.backup.clone());
+    let request = v1::GetBackupRequest {
+        target,
+        kind: BackupKind::Cluster.into(),
+        backup,
+        with_secrets: is_real,
+        ..Default::default()
     };
-    let mut items: Vec<Item> = backups.iter().map(planned).collect();
-    let first_note = format!("the manifest is that of cluster {}, from {}", short(&whole.cluster_id), called(&whole));
-    if asked.plan || !asked.old_cluster_is_off {
-        let other = |it: &v1::Backup| {
-            format!("the target also has cluster {}, whose manifest is {}", short(&it.cluster_id), called(it))
-        };
-        let needed = |it: &v1::Storage| {
-            let (kind, place) = storage::place(it);
-            let what = if kind == "rbd" { "Ceph pool" } else { "folder" };
-            format!("storage {} needs the {what} {place} on the nodes, unless --storage names another", it.name)
-        };
-        let others = others.iter().filter(|it| it.kind() == BackupKind::Cluster).map(other);
-        let storages = manifest.storages.iter().filter(|_| asked.storage.is_none()).map(needed);
-        report(session, &items, &[first_note].into_iter().chain(others).chain(storages).collect::<Vec<_>>());
+    let found = session.client.ask_slowly(request).await.context("find the manifest of the old cluster")?;
+    let saved = found.definition.unwrap_or_default();
+    let manifest = saved.manifest.clone().unwrap_or_default();
+    let source = Source { target: found.target, backup: found.backup.unwrap_or_default(), saved, manifest };
+    let listed = latest(session, &source.target).await?;
+    let plan = cluster_plan::plan(&source.saved, &source.backup, &listed);
+    let mut items: Vec<Item> = plan.containers.iter().map(|it| item(it, &source, asked.stopped)).collect();
+    if asked.plan || !(asked.old_cluster_is_off || asked.rehearsal) {
+        report(session, &items, &[notes(&source, &plan), needs(&source, &plan, &asked)].concat());
         return if asked.plan { Ok(()) } else { Err(unconfirmed().into()) };
     }
 
     let mut rebuild = Rebuild::new(session, asked.storage).await?;
-    rebuild.note(first_note);
-    prepare(session, &mut rebuild, &manifest).await?;
-    let (files, mut empty_disks) = (Files::Backups { target: &target, backups: &listed }, 0);
-    for disk in &manifest.disks {
-        // Its members try once more, and fail with the reason.
-        if let Err(error) = rebuild.disk(&manifest, disk, &files).await {
-            rebuild.note(format!("disk {} has no files: {error:#}", disk.name));
-            empty_disks += 1;
-        }
+    (rebuild.notes, rebuild.is_rehearsal) = (notes(&source, &plan), asked.rehearsal);
+    if asked.rehearsal {
+        settings::protect_targets(session, &mut rebuild, &source.manifest, &source.target).await?;
     }
-    let (existing, rebuild) = (existing(session).await?, tokio::sync::Mutex::new(rebuild));
-    let bring = async |item: &mut Item| {
-        let Some(backup) = backups[&item.name] else {
-            let spec = manifest.containers.iter().find(|it| it.name == item.name).cloned().unwrap_or_default();
-            let spec = rebuild.lock().await.container(&manifest, spec, &files).await?;
-            apply::make(session, What::Container(spec), v1::DesiredState::Stopped.into(), false).await?;
-            return Ok("created empty, and stopped".to_owned());
+    let (existing, restored) = (existing(session).await?, origins(session, &source.target).await?);
+    prepare(session, &mut rebuild, &source.manifest).await?;
+    // Somebody may have changed settings since an earlier try, to make the containers fit.
+    if !plan.containers.iter().any(|it| restored.contains_key(&it.series.origin())) {
+        settings::restore_settings(session, &mut rebuild, &source.saved).await?;
+    }
+    let disks = restore_disks(session, &mut rebuild, &source, &plan).await?;
+    let (files, rebuild) = (Files::Backups { target: &source.target, backups: &disks }, Mutex::new(rebuild));
+    let restore = async |(item, planned): (&mut Item, &Planned<'_>)| {
+        let origin = planned.series.origin();
+        let own_name = restored.get(&origin).or(planned.backup.map(|it| &it.current_name));
+        let own = own_name.and_then(|name| existing.get_key_value(name));
+        let is_told = planned.backup.is_some_and(|it| !it.subject_id.is_empty()) && found.foreign;
+        item.result = match (own, existing.get_key_value(&item.name)) {
+            (None, Some(_)) if is_told => {
+                Err(anyhow!("another container has its name here; rename or delete that one"))
+            }
+            (Some((name, there)), _) | (None, Some((name, there))) => {
+                item.name.clone_from(name);
+                item.starts &= there.state() == v1::ContainerState::Stopped && there.last_end == DONE;
+                if planned.backup.is_none() && there.epoch == 0 {
+                    rebuild.lock().await.missing.insert(format!("the files of {name}"));
+                }
+                Ok("exists already".to_owned())
+            }
+            (None, None) => bring(session, (&rebuild, &files), (&source, &plan), planned, item).await,
         };
-        let own = find(session, &target, BackupKind::Container, "", &backup.id).await?.definition;
-        let (saved, spec) = opened(own.as_ref())?;
-        if backup.taken_unix_ms > whole.taken_unix_ms {
-            item.starts = !asked.stopped && own.is_some_and(|own| own.stopped.is_empty());
-        }
-        let into = Some(Into::Spec(rebuild.lock().await.container(&saved, spec, &files).await?));
-        let (target, bytes) = (target.clone(), backup.bytes);
-        let request = v1::RestoreBackupRequest { target, backup: backup.id.clone(), bytes, into, ..Default::default() };
-        until_filled(session, &session.client.ask(request).await?, &item.name, &item.source, UNLIMITED).await?;
-        Ok("restored, and stopped".to_owned())
     };
-    let restore = async |item: &mut Item| {
-        item.starts &= existing.get(&item.name).is_none_or(|is_fresh| *is_fresh);
-        item.result =
-            if existing.contains_key(&item.name) { Ok("exists already".to_owned()) } else { bring(item).await };
-    };
-    stream::iter(&mut items).for_each_concurrent(AT_ONCE, restore).await;
-    let mut rebuild = rebuild.into_inner();
-    // A cluster that lacks containers must not save its manifest as the newest one.
-    if items.iter().all(|item| item.result.is_ok()) {
-        resume_schedules(session, &mut rebuild, &manifest, &target).await?;
+    // A container that has lost its name may also have lost its addresses, so it comes last.
+    let (last, first): (Vec<_>, Vec<_>) =
+        items.iter_mut().zip(&plan.containers).partition(|it| it.1.lost_name.is_some());
+    for part in [first, last] {
+        stream::iter(part).for_each_concurrent(AT_ONCE, &restore).await;
     }
-    finish(session, items, rebuild.notes).await?;
-    ensure!(empty_disks == 0, "{} got no files; remove the cause and repeat the command", count(empty_disks, "disk"));
-    Ok(())
+    let mut rebuild = rebuild.into_inner();
+    start(session, &mut items).await;
+    settings::restore_accounts(session, &mut rebuild, &source.saved).await?;
+    if asked.rehearsal {
+        rebuild.note("this is a rehearsal: it has no schedules and no notification targets".to_owned());
+    } else {
+        settings::restore_notifications(session, &mut rebuild, &source.saved).await?;
+        // A cluster that lacks containers must not save a manifest that hides them.
+        if items.iter().all(|item| item.result.is_ok()) {
+            settings::resume_schedules(session, &mut rebuild, &source.manifest, &source.target).await?;
+        }
+    }
+    finish(session, &items, &rebuild)
 }
 
-/// Returns the newest backup of each container in `manifest`, and of those that were saved after it. `listed` has the
-/// newest first.
-fn newest<'b>(
-    manifest: &v1::Manifest,
-    taken: i64,
-    listed: &'b [v1::Backup],
-) -> BTreeMap<String, Option<&'b v1::Backup>> {
-    let mut found: BTreeMap<_, _> = manifest.containers.iter().map(|it| (it.name.clone(), None)).collect();
-    for backup in listed.iter().rev().filter(|it| it.kind() == BackupKind::Container) {
-        if backup.taken_unix_ms > taken || found.contains_key(&backup.name) {
-            found.insert(backup.name.clone(), Some(backup));
+fn item(planned: &Planned<'_>, source: &Source, is_left_stopped: bool) -> Item {
+    let was_stopped = planned.in_manifest.as_ref().is_some_and(|name| source.saved.stopped.contains(name));
+    let starts = planned.backup.is_some() && !is_left_stopped && !was_stopped && planned.lost_name.is_none();
+    let would = match (planned.backup, starts) {
+        (None, _) => "would be created empty",
+        (_, true) if planned.in_manifest.is_none() => "would be restored, and started if it ran",
+        (_, true) => "would be restored and started",
+        (_, false) => "would be restored",
+    };
+    let source = planned.backup.map_or("no backup".to_owned(), called);
+    Item { name: planned.name.clone(), source, starts, result: Ok(would.to_owned()) }
+}
+
+/// Returns what is restored, and what is not.
+fn notes(source: &Source, plan: &Plan<'_>) -> Vec<String> {
+    let mut notes =
+        vec![format!("the manifest is that of {}, from {}", cluster_of(&source.backup), called(&source.backup))];
+    for (planned, lost) in plan.containers.iter().filter_map(|it| Some((it, it.lost_name.as_ref()?))) {
+        notes.push(format!(
+            "{} was called {lost} before another container took that name; it comes back stopped, with new addresses",
+            planned.name
+        ));
+    }
+    let deleted: Vec<String> = plan.deleted.iter().map(|it| format!("{} ({})", it.name, short(&it.id))).collect();
+    if !deleted.is_empty() {
+        notes.push(format!(
+            "left out, because they were deleted: {}; see `quoratectl backup restore`",
+            deleted.join(", ")
+        ));
+    }
+    if source.saved.cluster.is_none() {
+        notes.push("the manifest is from 0.4.0, and has no settings, accounts or notification targets".to_owned());
+    }
+    notes
+}
+
+/// Returns what the nodes must have, and what a restore would do beside containers.
+fn needs(source: &Source, plan: &Plan<'_>, asked: &RestoreCluster) -> Vec<String> {
+    let storage = |it: &v1::Storage| {
+        let (kind, place) = storage::place(it);
+        let what = if kind == "rbd" { "Ceph pool" } else { "folder" };
+        format!("storage {} needs the {what} {place} on the nodes, unless --storage names another", it.name)
+    };
+    let disk = |it: &Planned<'_>| match it.backup {
+        Some(backup) => format!("disk {} would get the files of {}", it.name, called(backup)),
+        None => format!("disk {} has no backup", it.name),
+    };
+    let mut notes: Vec<_> = source.manifest.storages.iter().filter(|_| asked.storage.is_none()).map(storage).collect();
+    notes.extend(source.manifest.folders.iter().map(|it| format!("folder {} needs {} on the nodes", it.name, it.path)));
+    notes.extend(plan.disks.iter().map(disk));
+    notes.extend(settings::planned(&source.saved, asked.rehearsal));
+    notes
+}
+
+/// Returns the names of the containers that were restored from `target`, by the `CLUSTER/ID` that they had.
+async fn origins(session: &Session, target: &str) -> Result<BTreeMap<String, String>> {
+    let request = v1::BackupStatusRequest { target: target.to_owned(), consistent: true, ..Default::default() };
+    let coverage = session.client.ask_all(request).await.context("look at the backups")?.coverage;
+    Ok(coverage.into_iter().filter(|it| !it.origin.is_empty()).map(|it| (it.origin, it.name)).collect())
+}
+
+/// Creates the disks and fills those that are empty. Returns the backup of each, with which its members try once more.
+async fn restore_disks(
+    session: &Session,
+    rebuild: &mut Rebuild<'_>,
+    source: &Source,
+    plan: &Plan<'_>,
+) -> Result<BTreeMap<String, v1::Backup>> {
+    let (target, mut backups) = (&source.target, BTreeMap::new());
+    for planned in &plan.disks {
+        let (name, mut manifest) = (&planned.name, None);
+        let backup = match (planned.backup, &planned.in_manifest) {
+            (Some(backup), None) => {
+                let own = find(session, target, BackupKind::Unspecified, "", &backup.id).await?.definition;
+                manifest = own.and_then(|it| it.manifest);
+                Some(backup)
+            }
+            (backup, _) => unless_namesake(session, target, backup, (&source.saved, name)).await?,
+        };
+        backups.extend(backup.map(|it| (name.clone(), it.clone())));
+        let manifest = manifest.as_ref().unwrap_or(&source.manifest);
+        let disk =
+            manifest.disks.iter().find(|it| it.name == *name).context("a backup lacks the definition of its disk")?;
+        if rebuild.here.disks.iter().any(|it| it.name == *name && !it.untouched) {
+            rebuild.note(format!("disk {name} exists already, and keeps its files"));
+        }
+        if let Err(error) = rebuild.disk(manifest, disk, &Files::Backups { target, backups: &backups }).await {
+            rebuild.note(format!("disk {name} has no files: {error:#}; remove the cause and repeat the command"));
+            rebuild.missing.insert(format!("disk {name}"));
         }
     }
-    found
+    Ok(backups)
+}
+
+/// Creates one container with its newest definition and the files of its backup. Returns the result in words.
+async fn bring(
+    session: &Session,
+    (rebuild, files): (&Mutex<Rebuild<'_>>, &Files<'_>),
+    (source, plan): (&Source, &Plan<'_>),
+    planned: &Planned<'_>,
+    item: &mut Item,
+) -> Result<String> {
+    let name = planned.name.clone();
+    let newest = source.manifest.containers.iter().find(|it| Some(&it.name) == planned.in_manifest.as_ref());
+    let newest = newest.map(|it| v1::ContainerSpec { after: plan.renamed(&source.saved, &it.after), ..it.clone() });
+    let Some(backup) = planned.backup else {
+        let mut rebuild = rebuild.lock().await;
+        let mut spec = v1::ContainerSpec { name: name.clone(), ..newest.unwrap_or_default() };
+        planned.lost_name.iter().for_each(|_| separate(&mut spec));
+        let spec = rebuild.container(&source.manifest, spec, files).await?;
+        apply::make(session, What::Container(spec), v1::DesiredState::Stopped.into(), false).await?;
+        rebuild.missing.insert(format!("the files of {name}"));
+        return Ok("created empty, and stopped".to_owned());
+    };
+    let own = find(session, &source.target, BackupKind::Container, "", &backup.id).await?.definition;
+    let (saved, saved_spec) = opened(own.as_ref())?;
+    let (manifest, mut spec) = match newest {
+        // Its files fit only the templates with which they were saved.
+        Some(newest) => {
+            let v1::ContainerSpec { template, application_templates, .. } = saved_spec;
+            let spec = v1::ContainerSpec { template, application_templates, ..newest };
+            (v1::Manifest { templates: saved.templates, ..source.manifest.clone() }, spec)
+        }
+        None => {
+            item.starts &= own.is_some_and(|own| own.stopped.is_empty());
+            (saved, saved_spec)
+        }
+    };
+    spec.name = name;
+    planned.lost_name.iter().for_each(|_| separate(&mut spec));
+    let request = v1::RestoreBackupRequest {
+        target: source.target.clone(),
+        backup: backup.id.clone(),
+        bytes: backup.bytes,
+        origin: planned.series.origin(),
+        into: Some(Into::Spec(rebuild.lock().await.container(&manifest, spec, files).await?)),
+        request_id: String::new(),
+    };
+    until_filled(session, &session.client.ask(request).await?, &item.name, &item.source, UNLIMITED).await?;
+    Ok("restored, and stopped".to_owned())
 }
 
 /// Creates the objects that containers use, and gives nodes with a saved name their roles.
@@ -152,9 +287,16 @@ async fn prepare(session: &Session, rebuild: &mut Rebuild<'_>, manifest: &v1::Ma
             // The old cluster's files may still lie there, under ids that this one would give out.
             Ok(storage) => {
                 for node in rebuild.nodes_that_see(&storage) {
-                    let (storage, after) = (storage.clone(), u64::MAX);
-                    let request = v1::FindOrphansRequest { storage, node, after, old_cluster_is_off: true };
-                    let _ = session.client.ask_slowly(request).await;
+                    let (after, old_cluster_is_off) = if rebuild.is_rehearsal { (0, false) } else { (u64::MAX, true) };
+                    let request = v1::FindOrphansRequest { storage: storage.clone(), node, after, old_cluster_is_off };
+                    if session.client.ask_slowly(request).await.is_ok_and(|found| !found.orphans.is_empty())
+                        && !old_cluster_is_off
+                    {
+                        bail!(CliError::refused(
+                            format!("storage {storage} has containers of another cluster, which may still run"),
+                            "add an empty storage for the rehearsal, and name it with --storage"
+                        ));
+                    }
                 }
             }
             Err(error) if is_used => return Err(error),
@@ -181,54 +323,4 @@ async fn prepare(session: &Session, rebuild: &mut Rebuild<'_>, manifest: &v1::Ma
         }
     }
     rebuild.shared_objects(manifest, |_| true).await
-}
-
-/// Gives the targets of this cluster the schedules that they had, unless they have one. `source` has the manifest.
-async fn resume_schedules(
-    session: &Session,
-    rebuild: &mut Rebuild<'_>,
-    manifest: &v1::Manifest,
-    source: &str,
-) -> Result<()> {
-    for saved in &manifest.backup_targets {
-        let is_same = |it: &&v1::BackupTarget| {
-            it.address == saved.address || it.name == source && manifest.backup_targets.len() == 1
-        };
-        match (rebuild.here.backup_targets.iter().find(is_same).cloned(), &saved.schedule) {
-            (None, _) => rebuild.note(format!(
-                "backup target {} at {} must be added again with its secrets",
-                saved.name, saved.address
-            )),
-            (Some(own), Some(schedule))
-                if own.schedule.as_ref().is_none_or(|it| it.every_ms == 0) && schedule.every_ms > 0 =>
-            {
-                let note = format!("backups to {} are made {} again", own.name, targets::when(schedule));
-                targets::apply(session, v1::BackupTarget { schedule: Some(schedule.clone()), ..own }).await?;
-                rebuild.note(note);
-            }
-            _ => {}
-        }
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn containers_come_from_the_manifest_and_from_later_backups() {
-        let containers = ["web", "unsaved"].map(|name| v1::ContainerSpec { name: name.into(), ..Default::default() });
-        let manifest = v1::Manifest { containers: containers.into(), ..Default::default() };
-        let backup = |(name, taken_unix_ms): (&str, i64)| v1::Backup {
-            name: name.into(),
-            taken_unix_ms,
-            kind: BackupKind::Container.into(),
-            ..Default::default()
-        };
-        let listed = [("new", 6), ("web", 4), ("deleted", 3), ("web", 2)].map(backup);
-        let found = newest(&manifest, 5, &listed);
-        let times: Vec<_> = found.iter().map(|(name, it)| (name.as_str(), it.map(|it| it.taken_unix_ms))).collect();
-        assert_eq!(times, [("new", Some(6)), ("unsaved", None), ("web", Some(4))]);
-    }
 }

@@ -1,21 +1,24 @@
 //! `backup`: makes, lists and verifies backups. `targets` manages where they go, and `runs` follows the work. `restore`,
-//! `cluster` and `adoption` bring things back, and `rebuild` creates the objects that these need.
+//! `cluster` and `adoption` bring things back. `rebuild` creates the objects that these need, and `settings` restores what a
+//! cluster has beside them.
 
 mod adoption;
 mod cluster;
 mod rebuild;
 mod restore;
 pub mod runs;
+mod settings;
 mod targets;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
+use proto::repository::short;
 use proto::v1;
 
 pub use self::adoption::{Adopt, adopt};
-use crate::manifest;
 use crate::output::{dash, facts, memory, table, time, utc, word};
 use crate::session::{Session, Wait};
+use crate::{args, manifest};
 
 #[derive(Subcommand)]
 pub enum Backup {
@@ -122,6 +125,13 @@ pub struct Set {
     /// Program to run inside afterwards, also after a failure; '' for none
     #[arg(long, value_name = "COMMAND")]
     after: Option<String>,
+    /// Path that backups leave out, in which * stands for any part of a name; may be repeated. Replaces the earlier paths;
+    /// '' for none
+    #[arg(long, value_name = "PATH")]
+    exclude: Vec<String>,
+    /// Longest pause for its backups and snapshots; 0 for that of the target
+    #[arg(long, value_name = "TIME", value_parser = args::millis)]
+    pause_max: Option<u64>,
     /// Leave it out of schedules and alarms
     #[arg(long, overrides_with = "on")]
     off: bool,
@@ -142,12 +152,17 @@ pub struct Wishes {
     /// Program to run inside after a backup or snapshot, also after a failure
     #[arg(long, value_name = "COMMAND")]
     backup_after: Option<String>,
+    /// Path that backups leave out, in which * stands for any part of a name; may be repeated
+    #[arg(long, value_name = "PATH")]
+    backup_exclude: Vec<String>,
 }
 
 impl Wishes {
     pub fn message(self) -> Option<v1::BackupSpec> {
         let [before, after] = [self.backup_before, self.backup_after].map(|it| it.map(words).unwrap_or_default());
-        Some(v1::BackupSpec { off: self.no_backup, before, after }).filter(|it| *it != v1::BackupSpec::default())
+        let (off, exclude) = (self.no_backup, self.backup_exclude);
+        Some(v1::BackupSpec { off, before, after, exclude, pause_max_ms: None })
+            .filter(|it| *it != v1::BackupSpec::default())
     }
 }
 
@@ -159,7 +174,14 @@ fn words(command: String) -> Vec<String> {
 pub fn described(wishes: &v1::BackupSpec) -> String {
     let program = |when, words: &[String]| (!words.is_empty()).then(|| format!("{when}: {}", words.join(" ")));
     let off = wishes.off.then(|| "only on request".to_owned());
-    let lines = [off, program("before", &wishes.before), program("after", &wishes.after)];
+    let pause = wishes.pause_max_ms.map(|millis| format!("longest pause: {}", time(millis)));
+    let lines = [
+        off,
+        program("before", &wishes.before),
+        program("after", &wishes.after),
+        program("excluded", &wishes.exclude),
+        pause,
+    ];
     lines.into_iter().flatten().collect::<Vec<_>>().join("\n")
 }
 
@@ -216,13 +238,18 @@ pub async fn run(session: &Session, command: Backup) -> Result<()> {
     }
 }
 
-async fn set(session: &Session, Set { container, before, after, off, on }: Set) -> Result<()> {
+async fn set(session: &Session, Set { container, before, after, mut exclude, pause_max, off, on }: Set) -> Result<()> {
     let request = v1::GetContainerRequest { container: container.clone(), ..Default::default() };
     let found = session.client.ask(request).await.with_context(|| format!("look at {container}"))?;
     let mut spec = found.container.and_then(|it| it.spec).unwrap_or_default();
     let old = spec.backup.unwrap_or_default();
     let (before, after) = (before.map_or(old.before, words), after.map_or(old.after, words));
-    spec.backup = Some(v1::BackupSpec { off: (old.off || off) && !on, before, after });
+    if exclude.is_empty() {
+        exclude = old.exclude;
+    }
+    exclude.retain(|path| !path.is_empty());
+    let pause_max_ms = pause_max.or(old.pause_max_ms);
+    spec.backup = Some(v1::BackupSpec { off: (old.off || off) && !on, before, after, exclude, pause_max_ms });
     let request = v1::ApplyContainerRequest { spec: Some(spec), ..Default::default() };
     let reply = session.client.ask(request).await.with_context(|| format!("change the backups of {container}"))?;
     let change = v1::Change { revision: reply.revision, changed: None };
@@ -245,7 +272,10 @@ async fn find(
         (name, "") => format!("find a backup of {name}"),
         (_, id) => format!("find backup {id}"),
     };
-    session.client.ask_slowly(v1::GetBackupRequest { target, kind: kind.into(), name, backup }).await.context(doing)
+    let request = v1::GetBackupRequest { target, kind: kind.into(), name, backup, with_secrets: false };
+    let found = session.client.ask_slowly(request).await.context(doing)?;
+    found.notes.iter().for_each(|note| eprintln!("note: {note}"));
+    Ok(found)
 }
 
 /// Returns the newest backup of each container, disk and cluster, newest first.
@@ -256,15 +286,37 @@ async fn latest(session: &Session, target: &str) -> Result<Vec<v1::Backup>> {
     Ok(reply.backups)
 }
 
-/// Returns the id as restic prints it.
-fn short(id: &str) -> &str {
-    id.get(..8).unwrap_or(id)
-}
-
 /// Returns `backup 1a2b3c4d of 2026-…`.
 fn called(backup: &v1::Backup) -> String {
-    let smeared = if backup.smeared { " (not of one moment)" } else { "" };
-    format!("backup {} of {}{smeared}", short(&backup.id), utc(backup.taken_unix_ms))
+    let flaw = flaw(backup).map(|flaw| format!(" ({flaw})")).unwrap_or_default();
+    format!("backup {} of {}{flaw}", short(&backup.id), utc(backup.taken_unix_ms))
+}
+
+/// Returns why a backup may not bring everything back.
+fn flaw(backup: &v1::Backup) -> Option<String> {
+    let flaw = match (backup.repaired, backup.smeared) {
+        (true, _) => "repaired, so files may be missing",
+        (false, true) => "not of one moment",
+        (false, false) => return None,
+    };
+    Some(match short(&backup.consistent_id) {
+        "" => flaw.to_owned(),
+        id => format!("{flaw}; the last consistent one is {id}"),
+    })
+}
+
+/// Returns `cluster prod 1a2b3c4d`.
+fn cluster_of(backup: &v1::Backup) -> String {
+    format!("cluster {}", [&backup.cluster_name, short(&backup.cluster_id)].join(" ").trim())
+}
+
+/// Returns what has become of the container or disk of a backup, unless it still has that name.
+fn fate(backup: &v1::Backup) -> Option<String> {
+    match backup.current_name.as_str() {
+        _ if backup.kind() == v1::BackupKind::Cluster || backup.subject_id.is_empty() => None,
+        "" => Some(format!("{} is gone", backup.subject_id)),
+        name => (name != backup.name).then(|| format!("now {name}")),
+    }
 }
 
 fn kind(kind: v1::BackupKind) -> String {
@@ -276,9 +328,8 @@ fn listed(backups: &[v1::Backup], is_wide: bool) -> String {
     let row = |it: &v1::Backup| {
         let disks = (!it.disks.is_empty() && it.kind() != v1::BackupKind::Disk)
             .then(|| format!("with disk {}", it.disks.join(", ")));
-        let cluster = has_several.then(|| format!("cluster {}", short(&it.cluster_id)));
         let notes: Vec<_> =
-            [cluster, it.smeared.then(|| "not of one moment".to_owned()), disks].into_iter().flatten().collect();
+            [has_several.then(|| cluster_of(it)), fate(it), flaw(it), disks].into_iter().flatten().collect();
         let mut row = vec![short(&it.id).to_owned(), utc(it.taken_unix_ms), kind(it.kind()), it.name.clone()];
         row.extend([memory(it.bytes), memory(it.added_bytes), dash(&notes.join("; "))]);
         row.extend(is_wide.then(|| it.cluster_id.clone()));
@@ -293,9 +344,9 @@ fn shown(reply: &v1::GetBackupReply) -> String {
     let about = facts(&[
         ("id", backup.id.clone()),
         ("of", format!("{} {}", kind(backup.kind()), backup.name)),
-        ("taken", utc(backup.taken_unix_ms) + if backup.smeared { ", not of one moment" } else { "" }),
+        ("taken", utc(backup.taken_unix_ms) + &flaw(&backup).map(|flaw| format!(", {flaw}")).unwrap_or_default()),
         ("size", memory(backup.bytes)),
-        ("cluster", backup.cluster_id),
+        ("cluster", format!("{} {}", backup.cluster_id, backup.cluster_name).trim().to_owned()),
     ]);
     // With the facts as comments, the whole is a manifest.
     let manifest = reply.definition.as_ref().and_then(|it| it.manifest.clone()).unwrap_or_default();
@@ -328,11 +379,22 @@ fn state(coverage: &v1::BackupCoverage) -> String {
         when(coverage.overdue, "overdue"),
         when(coverage.off, "only on request"),
         when(coverage.good.as_ref().is_some_and(|it| it.smeared), "not of one moment"),
+        coverage.good.as_ref().map(|it| it.left_out.clone()).filter(|text| !text.is_empty()),
+        when(
+            coverage.good.is_some() && !coverage.target_fault.is_empty(),
+            "not confirmed, because the upkeep has failed",
+        ),
         fault("last backup", &coverage.fault),
         fault("verification", &coverage.verify_fault),
     ];
-    match remarks.into_iter().flatten().collect::<Vec<_>>() {
-        none if none.is_empty() => if coverage.good.is_some() { "good" } else { "no backup yet" }.to_owned(),
-        remarks => remarks.join("; "),
+    let mut remarks: Vec<String> = remarks.into_iter().flatten().collect();
+    if remarks.is_empty() {
+        remarks.push(if coverage.good.is_some() { "good" } else { "no backup yet" }.to_owned());
     }
+    remarks.extend(match (coverage.verify_note.as_str(), coverage.verified_unix_ms) {
+        ("", _) => None,
+        (note, 0) => Some(note.to_owned()),
+        (note, _) => Some(format!("verified, but {note}")),
+    });
+    remarks.join("; ")
 }

@@ -1,15 +1,14 @@
 //! Creates what a saved definition names and this cluster lacks. Objects that exist are left as they are, so every
 //! restore and adoption can be repeated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use futures_util::{StreamExt as _, stream};
 use proto::v1;
 use serde_json::json;
 
 use super::runs;
-use crate::commands::container::snapshots::DONE;
 use crate::commands::{apply, storage};
 use crate::errors::CliError;
 use crate::manifest::What;
@@ -30,12 +29,16 @@ pub struct Rebuild<'s> {
     pub storages: BTreeMap<String, String>,
     /// The objects that were created, and those that could not be kept.
     pub notes: Vec<String>,
+    /// What has not come back, such as `disk data`.
+    pub missing: BTreeSet<String>,
+    /// New folders are read-only, because the cluster that they belong to may still use them.
+    pub is_rehearsal: bool,
 }
 
 /// The place where a new disk gets its files.
 pub enum Files<'a> {
-    /// The first of these backups that has the disk.
-    Backups { target: &'a str, backups: &'a [v1::Backup] },
+    /// These backups, by the name of the disk.
+    Backups { target: &'a str, backups: &'a BTreeMap<String, v1::Backup> },
     /// The images that another cluster has left, by the name of the disk.
     Orphans(&'a BTreeMap<String, u64>),
 }
@@ -46,13 +49,25 @@ impl<'s> Rebuild<'s> {
         if let Some(name) = storage.as_ref().filter(|name| !here.storages.iter().any(|it| it.name == **name)) {
             bail!(CliError::missing(format!("there is no storage {name}"), "`quoratectl storage list` shows them"));
         }
-        Ok(Rebuild { session, here, storage, storages: BTreeMap::new(), notes: Vec::new() })
+        let (storages, notes, missing) = Default::default();
+        Ok(Rebuild { session, here, storage, storages, notes, missing, is_rehearsal: false })
     }
 
     pub fn note(&mut self, note: String) {
         if !self.notes.contains(&note) {
             self.notes.push(note);
         }
+    }
+
+    /// Errs if something has not come back.
+    pub fn ensure_whole(&self) -> Result<()> {
+        let missing: Vec<&str> = self.missing.iter().map(String::as_str).collect();
+        ensure!(
+            missing.is_empty(),
+            "the restore is incomplete, because this did not come back: {}",
+            missing.join(", ")
+        );
+        Ok(())
     }
 
     pub async fn create(&mut self, what: What) -> Result<()> {
@@ -130,6 +145,12 @@ impl<'s> Rebuild<'s> {
             if let What::Group(group) = &mut what {
                 self.keep_known_nodes(&group.name, &mut group.possible_owners, &mut group.preferred_owners);
             }
+            if let What::Folder(folder) = &mut what
+                && self.is_rehearsal
+            {
+                folder.read_only = true;
+                self.note(format!("folder {} is read-only in this rehearsal", folder.name));
+            }
             self.create(what.clone()).await?;
             match what {
                 What::Network(network) => self.here.networks.push(network),
@@ -179,7 +200,7 @@ impl<'s> Rebuild<'s> {
     }
 
     /// Gives an empty disk its files, and returns the result in words. `disk` may be older than its first files.
-    async fn fill(&self, disk: &v1::Disk, files: &Files<'_>) -> Result<String> {
+    async fn fill(&mut self, disk: &v1::Disk, files: &Files<'_>) -> Result<String> {
         let (name, session) = (&disk.name, self.session);
         let kept_free = format!("disk {name} is empty; no member gets it before `quoratectl disk move {name}`");
         let mut request = v1::FillDiskRequest { disk: name.clone(), ..Default::default() };
@@ -189,12 +210,14 @@ impl<'s> Rebuild<'s> {
                 "the old cluster".to_owned()
             }
             Files::Backups { target, backups } => {
-                let Some(backup) = backups.iter().find(|backup| backup.disks.contains(name)) else {
+                let Some(backup) = backups.get(name) else {
                     session
                         .order(v1::FreeDiskRequest { disk: name.clone(), ..Default::default() }, "keep it free")
                         .await?;
+                    self.missing.extend((!disk.untouched).then(|| format!("disk {name}")));
                     return Ok(format!(
-                        "{kept_free}. It is in no newest backup; `backup restore-disk` finds older ones"
+                        "{kept_free}. {}",
+                        if disk.untouched { "It was never used" } else { "It has no backup" }
                     ));
                 };
                 (request.target, request.backup) = ((*target).to_owned(), backup.id.clone());
@@ -253,19 +276,17 @@ pub struct Item {
     pub result: Result<String>,
 }
 
-/// Returns the containers of this cluster by name, each with whether it got its files and has not been started since. Waits
-/// for the restores of an earlier command.
-pub async fn existing(session: &Session) -> Result<BTreeMap<String, bool>> {
+/// Returns the containers of this cluster by name. Waits for the restores of an earlier command.
+pub async fn existing(session: &Session) -> Result<BTreeMap<String, v1::Container>> {
     let mut progress = None;
     loop {
         let listed =
             session.client.ask_all(v1::ListContainersRequest::default()).await.context("list the containers")?;
         if !listed.containers.iter().any(|it| it.state() == v1::ContainerState::Busy) {
-            let is_fresh = |it: &v1::Container| it.state() == v1::ContainerState::Stopped && it.last_end == DONE;
             return Ok(listed
                 .containers
-                .iter()
-                .map(|it| (it.spec.clone().unwrap_or_default().name, is_fresh(it)))
+                .into_iter()
+                .map(|it| (it.spec.clone().unwrap_or_default().name, it))
                 .collect());
         }
         progress.get_or_insert_with(|| Progress::new(session.format, "waiting until no container is busy"));
@@ -273,8 +294,8 @@ pub async fn existing(session: &Session) -> Result<BTreeMap<String, bool>> {
     }
 }
 
-/// Starts the containers that should run, and prints the results. Errs if anything has failed.
-pub async fn finish(session: &Session, mut items: Vec<Item>, notes: Vec<String>) -> Result<()> {
+/// Starts the containers that should run.
+pub async fn start(session: &Session, items: &mut [Item]) {
     let start = async |item: &mut Item| {
         let request = v1::StartContainerRequest { request_id: String::new(), container: item.name.clone() };
         let started = session.order(request, "it has its files, but was not started").await;
@@ -282,12 +303,16 @@ pub async fn finish(session: &Session, mut items: Vec<Item>, notes: Vec<String>)
     };
     let due = items.iter_mut().filter(|item| item.starts && item.result.is_ok());
     stream::iter(due).for_each_concurrent(AT_ONCE, start).await;
-    report(session, &items, &notes);
+}
+
+/// Prints the results. Errs if anything has failed or is missing.
+pub fn finish(session: &Session, items: &[Item], rebuild: &Rebuild<'_>) -> Result<()> {
+    report(session, items, &rebuild.notes);
     let failed = items.iter().filter(|item| item.result.is_err()).count();
     if failed > 0 {
         bail!("{failed} of {} failed; remove the cause and repeat the command", count(items.len() as u32, "container"));
     }
-    Ok(())
+    rebuild.ensure_whole()
 }
 
 pub fn report(session: &Session, items: &[Item], notes: &[String]) {

@@ -1,7 +1,10 @@
 //! Restores one container, one of its files, or one shared disk.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use proto::repository::{Series, cluster_plan, short};
 use proto::v1::restore_backup_request::Into;
 use proto::v1::{self, BackupKind};
 use tonic::Code;
@@ -20,7 +23,7 @@ use crate::session::{Session, UNLIMITED, Wait};
     Example: quoratectl backup restore web --path /etc/nginx --to /root/nginx-old"
 )]
 pub struct Restore {
-    /// Name that the container had when it was saved
+    /// Name of the container. For one that is gone, the name that it had when it was saved
     container: String,
     /// Id of the backup [default: the newest]
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
@@ -85,14 +88,27 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
     let request_id = session.client.request_id();
     let found = find(session, &asked.on.target, BackupKind::Container, &asked.container, &asked.backup).await?;
     let (backup, target, saved_name) = (found.backup.unwrap_or_default(), found.target, asked.container);
-    let ensure_own = || {
-        let text = format!("{} is that of another cluster's {saved_name}; this cluster has made none", called(&backup));
-        let next = format!("to replace files by it all the same, give --backup {}", super::short(&backup.id));
-        if found.foreign && asked.backup.is_empty() { Err(CliError::refused(text, next)) } else { Ok(()) }
+    // Members and agents of 0.4.0 do not tell whose backup it is.
+    let is_own = backup.subject_id.is_empty() || backup.current_name == saved_name || saved_name.starts_with('@');
+    let ensure_own = |has_files: bool| {
+        let whose = match found.foreign {
+            true => format!("another cluster's {saved_name}; this cluster has made none"),
+            false => format!("another container that was called {saved_name}; this one has none"),
+        };
+        let next = format!("to replace files by it all the same, give --backup {}", short(&backup.id));
+        let is_doubtful = asked.backup.is_empty() && (found.foreign || !is_own && has_files);
+        if is_doubtful {
+            Err(CliError::refused(format!("{} is that of {whose}", called(&backup)), next))
+        } else {
+            Ok(())
+        }
     };
+    if backup.smeared || backup.repaired {
+        eprintln!("note: this is {}", called(&backup));
+    }
     if let Some(path) = asked.path {
         if asked.replace {
-            ensure_own()?;
+            ensure_own(asked.into.is_none())?;
         }
         let (container, to) = (asked.into.unwrap_or(saved_name.clone()), asked.to.unwrap_or_default());
         let doing = format!("restore {path} from {}", called(&backup));
@@ -108,15 +124,27 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
         return runs::order(session, request, &doing, asked.wait).await;
     }
     let request = v1::GetContainerRequest { container: saved_name.clone(), ..Default::default() };
-    let exists =
-        unless_missing(session.client.ask(request).await).with_context(|| format!("look at {saved_name}"))?.is_some();
-    let name = asked.new_name.unwrap_or(saved_name.clone());
-    let (is_in_place, mut notes) = (exists && name == saved_name, Vec::new());
+    let present = unless_missing(session.client.ask(request).await).with_context(|| format!("look at {saved_name}"))?;
+    let present = present.and_then(|reply| reply.container);
+    let (exists, is_renamed) = (present.is_some(), present.is_none() && !backup.current_name.is_empty());
+    let name = asked.new_name.clone().unwrap_or(saved_name.clone());
+    if is_renamed && asked.new_name.is_none() {
+        let now = &backup.current_name;
+        let next = format!("`quoratectl backup restore {now}` replaces its files, and --as NAME makes a copy");
+        bail!(CliError::refused(format!("{saved_name} is now called {now}"), next));
+    }
+    let (is_in_place, mut notes, mut whole) = (exists && name == saved_name, Vec::new(), Ok(()));
+    let is_original = if is_in_place { is_own } else { name == saved_name && !is_renamed };
+    let origin =
+        if is_original && !backup.subject_id.is_empty() { Series::of(&backup).origin() } else { String::new() };
+    let wishes = opened(found.definition.as_ref()).ok().and_then(|(_, spec)| spec.backup);
+    let excluded = wishes.map(|it| it.exclude.join(", ")).filter(|paths| !paths.is_empty());
+    notes.extend(excluded.map(|paths| format!("the backup excludes {paths}, so {name} does not have that afterwards")));
     let into = if is_in_place {
         if asked.storage.is_some() || asked.no_network {
             bail!(CliError::usage(format!("{name} exists and keeps its definition; name a new container with --as")));
         }
-        ensure_own()?;
+        ensure_own(present.is_some_and(|it| it.epoch > 0))?;
         notes.extend(
             backup.disks.iter().map(|disk| {
                 format!("disk {disk} is left as it is; `quoratectl backup restore-disk {disk}` restores it")
@@ -126,7 +154,7 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
     } else {
         let (saved, mut spec) = opened(found.definition.as_ref())?;
         spec.name.clone_from(&name);
-        if exists {
+        if exists || is_renamed {
             separate(&mut spec);
         }
         if asked.no_network {
@@ -141,25 +169,38 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
         {
             rebuild.note(format!("{name} is no longer a member of service {}, which does not exist here", part.name));
         }
-        let mut backups = vec![backup.clone()];
-        let is_there =
-            |name: &String| backup.disks.contains(name) || rebuild.here.disks.iter().any(|it| it.name == *name);
-        if !spec.disks.iter().all(|it| is_there(&it.name)) {
-            backups.extend(latest(session, &target).await?.into_iter().filter(|it| it.cluster_id == backup.cluster_id));
+        let is_filled = |name: &String| rebuild.here.disks.iter().any(|it| it.name == *name && !it.untouched);
+        let (mut backups, definition) = (BTreeMap::new(), found.definition.unwrap_or_default());
+        if !spec.disks.iter().all(|it| is_filled(&it.name)) {
+            let listed = latest(session, &target).await?;
+            for name in spec.disks.iter().map(|it| &it.name).filter(|name| !is_filled(name)) {
+                // A backup that the user has named has its disks as of the same moment.
+                let named = Some(&backup).filter(|it| !asked.backup.is_empty() && it.disks.contains(name));
+                let newest = named.or(cluster_plan::newest_of_disk(&definition, name, &listed));
+                let newest = unless_namesake(session, &target, newest, (&definition, name)).await?;
+                backups.extend(newest.map(|it| (name.clone(), it.clone())));
+            }
         }
         let spec = rebuild.container(&saved, spec, &Files::Backups { target: &target, backups: &backups }).await?;
-        notes = rebuild.notes;
+        whole = rebuild.ensure_whole();
+        notes.extend(rebuild.notes);
         Into::Spec(spec)
     };
     let source = called(&backup);
-    let request =
-        v1::RestoreBackupRequest { request_id, target, backup: backup.id, bytes: backup.bytes, into: Some(into) };
+    let request = v1::RestoreBackupRequest {
+        request_id,
+        target,
+        backup: backup.id,
+        bytes: backup.bytes,
+        into: Some(into),
+        origin,
+    };
     let reply = session.client.ask(request).await.with_context(|| format!("restore {name}"))?;
     let notes: String = notes.iter().map(|note| format!("{note}\n")).collect();
     if !asked.wait.or(true) {
         let text = format!("{notes}{name} gets the files of {source} (revision {})", reply.revision);
         session.print("CreateContainerReply", &reply, || text);
-        return Ok(());
+        return whole;
     }
     let restored = match is_in_place {
         true => until_done(session, &name, "restoring a backup", reply.revision, UNLIMITED).await?,
@@ -167,11 +208,24 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
     };
     let text = format!("{notes}{name} has the files of {source}; `quoratectl container start {name}` starts it");
     session.print("Container", &restored, || text);
-    Ok(())
+    whole
+}
+
+/// Returns `backup`, unless it holds another disk than the one that `saved` calls `name`. Only the definition in a backup of
+/// 0.4.0 tells that.
+pub(super) async fn unless_namesake<'b>(
+    session: &Session,
+    target: &str,
+    backup: Option<&'b v1::Backup>,
+    (saved, name): (&v1::SavedDefinition, &String),
+) -> Result<Option<&'b v1::Backup>> {
+    let Some(unsure) = backup.filter(|it| !it.disk_ids.contains_key(name)) else { return Ok(backup) };
+    let own = find(session, target, BackupKind::Unspecified, "", &unsure.id).await?.definition.unwrap_or_default();
+    Ok(backup.filter(|_| own.disk_ids.get(name) == saved.disk_ids.get(name)))
 }
 
 /// Takes from a copy everything that its original holds, or takes part in.
-fn separate(spec: &mut v1::ContainerSpec) {
+pub(super) fn separate(spec: &mut v1::ContainerSpec) {
     spec.networks.iter_mut().for_each(|network| (network.address, network.mac) = Default::default());
     spec.folders.retain(|it| it.read_only);
     (spec.ports, spec.services, spec.disks, spec.group, spec.after, spec.is_optional) = Default::default();
@@ -195,6 +249,9 @@ pub async fn disk(session: &Session, asked: RestoreDisk) -> Result<()> {
         rebuild.create(crate::manifest::What::Disk(v1::Disk { name: name.clone(), storage, ..old })).await?;
     }
     let backup = found.backup.unwrap_or_default();
+    if backup.smeared || backup.repaired {
+        eprintln!("note: this is {}", called(&v1::Backup { consistent_id: String::new(), ..backup.clone() }));
+    }
     let doing = format!("restore disk {name} from {}", called(&backup));
     let (target, backup, saved_disk) = (found.target, backup.id, asked.disk);
     let request = v1::FillDiskRequest { request_id, target, disk: name, backup, saved_disk, ..Default::default() };

@@ -36,13 +36,22 @@ pub enum Target {
         address: String,
         #[command(flatten)]
         secrets: Secrets,
+        /// Only restore from it: make and remove no backups there
+        #[arg(long)]
+        read_only: bool,
     },
-    /// Replaces secrets of a target, after a node has opened it with them. Omitted options keep their values
+    /// Changes a target. New secrets count after a node has opened it with them. Omitted options keep their values
     Set {
         /// Name of the target
         name: String,
         #[command(flatten)]
         secrets: Secrets,
+        /// Only restore from it: make and remove no backups there
+        #[arg(long, overrides_with = "writable")]
+        read_only: bool,
+        /// Make and remove backups there again
+        #[arg(long, overrides_with = "read_only")]
+        writable: bool,
     },
     /// Lists the targets with their schedules
     #[command(visible_alias = "ls")]
@@ -98,8 +107,9 @@ pub struct Schedule {
     /// Time between two backups, for example 6h or 1d
     #[arg(long, value_name = "TIME", value_parser = args::positive_millis)]
     every: Option<u64>,
-    /// Time of day in UTC from which these periods are counted [default: 00:00]
-    #[arg(long, value_name = "HH:MM")]
+    /// Time from which these periods are counted, as 02:00, 'Sun 02:00' or 02:00+01:00; in UTC unless an offset follows
+    /// [default: Thu 00:00]
+    #[arg(long, value_name = "TIME")]
     at: Option<String>,
     /// Keep this many newest backups of each container
     #[arg(long, value_name = "N")]
@@ -122,7 +132,7 @@ pub struct Schedule {
     /// Time between two verifications of each running container; 0 for none [default: 0]
     #[arg(long, value_name = "TIME", value_parser = args::millis)]
     verify_every: Option<u64>,
-    /// Longest pause of a container. If that is too short, its backup is not of one moment [default: 10s]
+    /// Longest pause of a container that sets none. If that is too short, its backup is not of one moment [default: 10s]
     #[arg(long, value_name = "TIME", value_parser = args::millis)]
     pause_max: Option<u64>,
     /// Age at which the last good backup raises an alarm [default: a twelfth more than --every, at least 10m more]
@@ -162,10 +172,15 @@ impl Secrets {
 
 pub async fn run(session: &Session, command: Target) -> Result<()> {
     match command {
-        Target::Add { name, address, secrets } => add(session, name, address, secrets).await,
-        Target::Set { name, secrets } => {
-            let secrets = Some(secrets.message(BTreeMap::new())?);
-            let change = apply(session, v1::BackupTarget { secrets, ..named(session, &name).await? }).await?;
+        Target::Add { name, address, secrets, read_only } => {
+            add(session, v1::BackupTarget { name, address, read_only: Some(read_only), ..Default::default() }, secrets)
+                .await
+        }
+        Target::Set { name, secrets, read_only, writable } => {
+            let (secrets, read_only) =
+                (Some(secrets.message(BTreeMap::new())?), (read_only || writable).then_some(read_only));
+            let change =
+                apply(session, v1::BackupTarget { secrets, read_only, ..named(session, &name).await? }).await?;
             session
                 .print("Change", &change, || format!("backup target {name} is changed (revision {})", change.revision));
             Ok(())
@@ -199,7 +214,8 @@ pub async fn run(session: &Session, command: Target) -> Result<()> {
     }
 }
 
-async fn add(session: &Session, name: String, address: String, secrets: Secrets) -> Result<()> {
+async fn add(session: &Session, target: v1::BackupTarget, secrets: Secrets) -> Result<()> {
+    let (name, address) = (target.name.clone(), &target.address);
     let names = LOGINS.iter().filter(|(kind, _)| address.starts_with(kind)).flat_map(|(_, names)| *names);
     let mut secrets =
         secrets.message(names.filter_map(|it| Some(((*it).to_owned(), std::env::var(it).ok()?))).collect())?;
@@ -209,8 +225,11 @@ async fn add(session: &Session, name: String, address: String, secrets: Secrets)
     }
     let drawn = secrets.password.is_empty().then(|| format!("{:032x}", u128::from_be_bytes(tls::Secret::draw().0)));
     secrets.password = drawn.clone().unwrap_or(secrets.password);
-    let target = v1::BackupTarget { name: name.clone(), address, secrets: Some(secrets), ..Default::default() };
-    let change = apply(session, target).await?;
+    let next = match target.read_only() {
+        true => "`quoratectl backup list` shows its backups.",
+        false => "`quoratectl backup schedule --every 1d --keep-daily 7` saves everything from now on.",
+    };
+    let change = apply(session, v1::BackupTarget { secrets: Some(secrets), ..target }).await?;
     // The password is printed even if the check cannot be made.
     let checked = check(session, name.clone()).await;
     let programs = || json!({ "revision": change.revision.to_string(), "target": name, "password": drawn });
@@ -219,8 +238,7 @@ async fn add(session: &Session, name: String, address: String, secrets: Secrets)
         format!(
             "backup target {name} is added.{password}\n\
              The password lies in the cluster's state, on the disks of its members. Keep a copy outside the cluster:\n\
-             without it no backup can be read, and nobody can recover it.\n\
-             `quoratectl backup schedule --every 1d --keep-daily 7` saves everything from now on."
+             without it no backup can be read, and nobody can recover it.\n{next}"
         )
     });
     ensure_open(&checked?, &format!("{name} is added, but it"))
@@ -279,12 +297,15 @@ pub async fn schedule(session: &Session, asked: Schedule) -> Result<()> {
         verify_every_ms: unless_off(asked.verify_every, old.verify_every_ms),
         alarm_after_ms: asked.alarm_after.unwrap_or(old.alarm_after_ms),
     };
-    let mut text = format!("backups to {} are made {}; kept: {}", target.name, when(&schedule), kept(&schedule));
+    let name = target.name.clone();
+    target.schedule = Some(schedule);
+    let change = apply(session, target).await?;
+    // The cluster has turned the time into UTC.
+    let schedule = named(session, &name).await?.schedule.unwrap_or_default();
+    let mut text = format!("backups to {name} are made {}; kept: {}", when(&schedule), kept(&schedule));
     if schedule.every_ms > 0 && old.every_ms == 0 {
         text += "\nWhat has no recent backup is saved now; `quoratectl backup status` shows the results.";
     }
-    target.schedule = Some(schedule);
-    let change = apply(session, target).await?;
     session.print("Change", &change, || text);
     Ok(())
 }
@@ -297,8 +318,13 @@ pub(super) fn when(schedule: &v1::BackupSchedule) -> String {
         _ => format!("every {}", span(millis)),
     };
     let mut text = if schedule.every_ms == 0 { "on request".to_owned() } else { every(schedule.every_ms) };
-    if schedule.every_ms > 0 && !schedule.at.is_empty() {
-        text += &format!(" from {} UTC", schedule.at);
+    let is_weekly = schedule.every_ms.is_multiple_of(7 * 86_400_000);
+    match schedule.at.as_str() {
+        _ if schedule.every_ms == 0 => {}
+        "" if is_weekly => text += " from Thu 00:00 UTC",
+        "" => {}
+        at if is_weekly && !at.contains(' ') => text += &format!(" from Thu {at} UTC"),
+        at => text += &format!(" from {at} UTC"),
     }
     if schedule.verify_every_ms > 0 {
         text += &format!(", verified {}", every(schedule.verify_every_ms));
@@ -329,8 +355,9 @@ fn listed(targets: &[v1::BackupTarget]) -> String {
         let overdue = if it.overdue > 0 { format!(", {} overdue", it.overdue) } else { String::new() };
         let fault = if it.fault.is_empty() { String::new() } else { format!("; upkeep failed: {}", it.fault) };
         let failing = if it.failing > 0 { format!(", {} failing", it.failing) } else { String::new() };
+        let made = if it.read_only() { "read-only".to_owned() } else { when(&schedule) };
         let state = format!("{} saved{overdue}{failing}{fault}", it.covered);
-        vec![it.name.clone(), it.address.clone(), when(&schedule), kept(&schedule), state]
+        vec![it.name.clone(), it.address.clone(), made, kept(&schedule), state]
     };
     table(&["name", "address", "schedule", "kept", "state"], targets.iter().map(row))
 }

@@ -97,7 +97,7 @@ impl Identity {
             machine_id: spec.machine_id,
             name: spec.hostname.clone(),
             new_keys: new_keys.cloned().collect(),
-            is_same: has_moved_in || last_id == Some(spec.machine_id),
+            is_same: has_moved_in || last_id.is_some_and(|id| [spec.machine_id, last_start::RESTORED].contains(&id)),
             former_name: before.map(|before| before.name),
             first_start,
             addresses,

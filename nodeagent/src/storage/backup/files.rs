@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 use super::link::{Link, Watcher as _};
 use super::restic::{Process, Restic, Tools, remove, tool};
 use super::restore::saved_manifest;
-use super::stage::Stage;
-use super::{BASE, BackupError, DISKS, Result, repository};
+use super::stage::{self, Stage};
+use super::{BASE, BackupError, DISKS, Result, excludes, extract, repository};
 use crate::host::error::Step as _;
 use crate::host::files::make_folder;
 use crate::host::mountinfo;
@@ -56,7 +56,8 @@ impl FilesPlan {
     }
 }
 
-pub fn run(stage: &Stage, restic: &Restic, link: &mut Link, plan: &FilesPlan) -> Result<()> {
+/// Returns what lay below the path and is not in the backup, in words.
+pub fn run(stage: &Stage, restic: &Restic, link: &mut Link, plan: &FilesPlan) -> Result<String> {
     let container = Container::of(plan.pid)?;
     let (folder, name) =
         plan.to.parent().zip(plan.to.file_name()).ok_or(BackupError::Path(plan.to.clone(), "has no name"))?;
@@ -81,7 +82,10 @@ pub fn run(stage: &Stage, restic: &Restic, link: &mut Link, plan: &FilesPlan) ->
     let mut restore = || {
         remove(&room)?;
         make_folder(&room, 0o700)?;
-        let found = fetch(stage, restic, link, plan, &room)?;
+        let saved =
+            saved_manifest(&repository::dump_definition(restic, &plan.backup)?.text(link)?)?.containers.remove(0);
+        let note = unsaved(&saved, plan)?;
+        let found = fetch((stage, restic), link, (plan, &saved), &room)?;
         let is_folder = |path: &Path| path.symlink_metadata().is_ok_and(|it| it.is_dir());
         if is_folder(&place.folder.join(name)) && !is_folder(&found) {
             return Err(BackupError::Path(
@@ -93,49 +97,85 @@ pub fn run(stage: &Stage, restic: &Restic, link: &mut Link, plan: &FilesPlan) ->
         place.unpack(link, &found, &incoming)?;
         let unpacked = Path::new(&incoming).join(found.file_name().unwrap_or_default());
         place.rename(&unpacked, Path::new(name), plan.replaces).step(format_args!("put it at {:?}", plan.to))?;
-        Ok(rustix::fs::syncfs(File::open(&place.folder)?)?)
+        rustix::fs::syncfs(File::open(&place.folder)?)?;
+        Ok(note)
     };
     let restored = restore();
     let _ = place.clear(&incoming);
     restored
 }
 
-/// Restores the path in `room`, and returns it as the saved container saw it.
-fn fetch(stage: &Stage, restic: &Restic, link: &mut Link, plan: &FilesPlan, room: &Path) -> Result<PathBuf> {
-    let saved = saved_manifest(&repository::dump_definition(restic, &plan.backup)?.text(link)?)?.containers.remove(0);
+/// Returns the folders of the node and the excluded paths below the path, in words. Errs if it cannot be restored.
+fn unsaved(saved: &v1::ContainerSpec, plan: &FilesPlan) -> Result<String> {
+    let refuse = |why| Err(BackupError::Path(plan.path.clone(), why));
     if saved.disks.iter().any(|it| Path::new(&it.path).parent().is_some_and(|above| above.starts_with(&plan.path))) {
-        return Err(BackupError::Path(plan.path.clone(), "had a shared disk below it; restore its parts one by one"));
+        return refuse("had a shared disk below it; restore its parts one by one");
     }
+    if saved.folders.iter().any(|it| plan.path.starts_with(&it.path)) {
+        return refuse("lies in a folder of the node, which backups do not hold");
+    }
+    let excluded = saved.backup.iter().flat_map(|it| &it.exclude);
+    let on_disk = saved.disks.iter().map(|it| Path::new(&it.path)).find(|point| plan.path.starts_with(point));
+    let applies = |path: &&String| on_disk.is_none_or(|point| Path::new(path).iter().count() >= point.iter().count());
+    if excluded.clone().filter(applies).any(|it| excludes::covers(Path::new(it), &plan.path)) {
+        return refuse("was excluded from that backup");
+    }
+    let missing = saved.folders.iter().map(|it| &it.path).chain(excluded.filter(applies));
+    let missing = missing.filter(|it| excludes::agree(Path::new(it), &plan.path));
+    let missing: Vec<String> = missing.map(|it| format!("{it:?}")).collect();
+    Ok(if missing.is_empty() { String::new() } else { format!("the backup does not hold {}", missing.join(", ")) })
+}
+
+/// Restores the path in `room`, and returns it as the saved container saw it.
+fn fetch(
+    (stage, restic): (&Stage, &Restic),
+    link: &mut Link,
+    (plan, saved): (&FilesPlan, &v1::ContainerSpec),
+    room: &Path,
+) -> Result<PathBuf> {
     let mounted = saved.disks.iter().map(|it| (PathBuf::from(&it.path), Path::new(DISKS).join(&it.name)));
     let stores = STORES.iter().filter(|_| saved.privileges() == v1::Privileges::System);
     let stores = stores.map(|it| (Path::new("/var/lib").join(it), Path::new(STORED).join(it)));
-    let mut mounts = mounted.chain(stores).chain([(Path::new("/").join(DATA), DATA.into())]);
+    let stores: Vec<(PathBuf, PathBuf)> = stores.collect();
+    let mut mounts = mounted.chain(stores.clone()).chain([(Path::new("/").join(DATA), DATA.into())]);
     let within = mounts.find_map(|(point, part)| Some(part.join(plan.path.strip_prefix(point).ok()?)));
     let relative = plan.path.strip_prefix("/").unwrap_or(&plan.path);
     let mut restore = |paths: &[Vec<String>]| {
-        let mut command = restic.restore(&plan.backup, room);
-        command.args(only(paths).iter().map(|pattern| format!("--exclude={pattern}")));
+        let options: Vec<String> = only(paths).iter().map(|pattern| format!("--exclude={pattern}")).collect();
         let mut watcher = |bytes, total| match rustix::fs::statvfs(room)? {
             found if found.f_bavail.saturating_mul(found.f_frsize) < SPARE_BYTES => {
                 Err(BackupError::NoRoom(room.to_owned()))
             }
             _ => link.goes_on(bytes, total),
         };
-        restic.run(command, &mut watcher).map(drop)
+        extract::run((stage, restic), (&plan.backup, ""), room, &options, &mut watcher).map(drop)
     };
     if let Some(within) = within {
         restore(&[escaped(&[], &within)])?;
         return checked(&stage.bind(room)?, &within, plan);
     }
-    restore(&[escaped(&[UPPER], relative), escaped(&[COPY], relative), escaped(&[BASE, "*", "rootfs"], relative)])?;
+    let below = stores.iter().filter(|(point, _)| point.starts_with(&plan.path));
+    let mut paths = Vec::from([&[UPPER][..], &[COPY], &[BASE, "*", "rootfs"]].map(|start| escaped(start, relative)));
+    paths.extend(below.clone().map(|(_, part)| escaped(&[], part)));
+    restore(&paths)?;
     let top = stage.bind(room)?;
-    if top.join(COPY).exists() {
-        return checked(&top.join(COPY), relative, plan);
-    }
     // A folder that was renamed has its files elsewhere in the templates.
     if has_redirect(&top.join(UPPER)) {
         restore(&[vec![BASE.to_owned()]])?;
     }
+    let root = if top.join(COPY).exists() { top.join(COPY) } else { merged(stage, &top)? };
+    for (point, part) in below.filter(|(_, part)| fs::read_dir(top.join(part)).is_ok_and(|mut it| it.next().is_some()))
+    {
+        let place = checked(&root, point.strip_prefix("/").unwrap_or(point), plan).ok();
+        let place = place.filter(|it| it.symlink_metadata().is_ok_and(|found| found.is_dir()));
+        let alone = || BackupError::Path(point.clone(), "had a store that must be restored by itself");
+        stage::show(&top.join(part), &place.ok_or_else(alone)?)?;
+    }
+    checked(&root, relative, plan)
+}
+
+/// Mounts the container's changes in `top` over its templates, and returns the mount point.
+fn merged(stage: &Stage, top: &Path) -> Result<PathBuf> {
     let places = fs::read_dir(top.join(BASE)).into_iter().flatten().flatten();
     let mut places: Vec<u32> = places.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     places.sort_unstable();
@@ -152,7 +192,7 @@ fn fetch(stage: &Stage, restic: &Restic, link: &mut Link, plan: &FilesPlan, room
     let merged = stage.folder()?;
     mount("overlay", &merged, "overlay", MountFlags::RDONLY | MountFlags::NODEV, options.as_c_str())
         .step("merge its layers")?;
-    checked(&merged, relative, plan)
+    Ok(merged)
 }
 
 /// Errs unless `path` lies below `top`, with no symbolic link on the way.

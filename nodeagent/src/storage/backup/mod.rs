@@ -3,10 +3,14 @@
 //! backup or snapshot exists only once it is complete.
 //!
 //! It gets its [`Plan`] through a `link` to the agent, which also pauses the container for it. In a `stage` of its own it
-//! mounts the `sources`. `save` and `snapshot` read them, with `changes`. `restore` and `files` bring a backup back, and
-//! `repository` lists and tidies. `transfer` takes files to another storage. `relay` stands between restic and a folder. docs/design/backups.md describes what a backup holds.
+//! mounts the `sources`. `save` and `snapshot` read them, with `changes` and `excludes`. `restore` and `files` bring a backup
+//! back, with `extract`, and `repository` lists and tidies. `transfer` takes files to another storage. `relay` stands between
+//! restic and a folder, and `cache` places restic's cache. docs/design/backups.md describes what a backup holds.
 
+pub mod cache;
 mod changes;
+mod excludes;
+mod extract;
 mod files;
 pub(super) mod move_in;
 pub mod link;
@@ -23,12 +27,13 @@ pub mod transfer;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cluster::{Keep, Repository};
+use cluster::Repository;
 use serde::{Deserialize, Serialize};
 
+pub use self::excludes::Excludes;
 pub use self::files::FilesPlan;
 use self::link::{Cause, Failure, Link, Request};
-pub use self::repository::{Filter, Listed};
+pub use self::repository::{Filter, Listed, TidyPlan};
 use self::restic::Restic;
 pub use self::restic::Tools;
 pub use self::restore::{DiskPlan, Template};
@@ -67,7 +72,7 @@ pub enum Operation {
     FillDisk(DiskPlan),
     Send(transfer::SendPlan),
     Receive(transfer::ReceivePlan),
-    Tidy { forget: Vec<String>, keep: Keep, prunes: bool, check: String },
+    Tidy(TidyPlan),
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -77,6 +82,10 @@ pub struct Outcome {
     pub more: bool,
     pub definition: String,
     pub version: String,
+    /// What the result does not cover.
+    pub note: String,
+    /// Set after an upkeep that lists what stays: its failure, which may be empty, and whether that is only a lock.
+    pub tidied: Option<(String, bool)>,
 }
 
 /// A finished backup or snapshot.
@@ -87,6 +96,7 @@ pub struct Made {
     pub added_bytes: u64,
     pub pause_ms: u64,
     pub is_smeared: bool,
+    pub left_out: String,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -115,6 +125,10 @@ pub enum BackupError {
     Unreachable(String),
     #[error("ssh cannot log in; check the address, the key and the server's host key.{0}")]
     NoLogin(String),
+    #[error("another program has locked the repository, such as a backup of another cluster: {0}")]
+    Locked(String),
+    #[error("the repository is damaged; see \"Repair a target\" in backups.md. restic: {0}")]
+    Damaged(String),
     #[error("restic: {0}")]
     Restic(String),
     #[error("{program}: {said}")]
@@ -166,6 +180,7 @@ fn carry_out(Plan { repository, relay, operation }: Plan, link: &mut Link) -> Re
     let restic = || restic.as_ref().ok_or(BackupError::NoRestic);
     let made = |made| Outcome { made: Some(made), ..Outcome::default() };
     let nothing = |()| Outcome::default();
+    let noted = |note| Outcome { note, ..Outcome::default() };
     match operation {
         Operation::Open { creates } => repository::open(restic()?, link, creates),
         Operation::List(filter) => repository::list(restic()?, link, &filter),
@@ -173,12 +188,10 @@ fn carry_out(Plan { repository, relay, operation }: Plan, link: &mut Link) -> Re
         Operation::Save(plan) => save::run(&stage, restic()?, link, &plan).map(made),
         Operation::Snapshot(plan) => snapshot::take(&stage, link, &plan).map(made),
         Operation::RemoveSnapshots(plan) => snapshot::remove_others(&plan).map(nothing),
-        Operation::RestoreFiles(plan) => files::run(&stage, restic()?, link, &plan).map(nothing),
+        Operation::RestoreFiles(plan) => files::run(&stage, restic()?, link, &plan).map(noted),
         Operation::FillDisk(plan) => restore::disk(&stage, restic().ok(), link, &plan).map(nothing),
         Operation::Send(plan) => transfer::send(&stage, link, &plan).map(nothing),
         Operation::Receive(plan) => transfer::receive(&stage, link, &plan).map(nothing),
-        Operation::Tidy { forget, keep, prunes, check } => {
-            repository::tidy(restic()?, link, &forget, keep, prunes, &check).map(nothing)
-        }
+        Operation::Tidy(plan) => repository::tidy(restic()?, link, &plan),
     }
 }

@@ -7,14 +7,15 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use cluster::Keep;
-use proto::convert::view::backups::tags;
+use proto::repository::{Histories, Series, retention, tags};
+use proto::{v1, wire};
 use rustix::fs::{Mode, OFlags};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 use serde::{Deserialize, Serialize};
 
-use super::link::{Link, Watcher};
-use super::restic::{Restic, Running};
-use super::{BackupError, CONFIG, Outcome, Result};
+use super::link::Link;
+use super::restic::{RETRY_LOCK, Restic, Running, shortened};
+use super::{BackupError, CONFIG, DISKS, Outcome, Result, stage};
 use crate::host::error::Step as _;
 
 /// Maximum number of backups in one answer.
@@ -23,6 +24,9 @@ const LISTED_MAX: usize = 10_000;
 const IDS_MAX: usize = 1_000;
 /// Begins the tag with the id of a snapshot that does not count.
 const VOIDS: &str = "voids=";
+/// Words with which `restic check` and `prune` end on a repository that lacks something.
+const DAMAGE: [&str; 4] =
+    ["repository contains errors", "index is not complete", "missing in repo", "not found in repository"];
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Filter {
@@ -33,41 +37,64 @@ pub struct Filter {
     pub id: String,
     pub likely_id: String,
     pub is_latest: bool,
+    pub series: Vec<String>,
+    pub has_disks: bool,
+    /// The names of disks that are read in full, each with its backup.
+    pub reads: Vec<(String, String)>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct TidyPlan {
+    pub forget: Vec<String>,
+    pub keep: Keep,
+    pub prunes: bool,
+    /// The part of the data that is read; empty for none.
+    pub check: String,
+    pub checks_index: bool,
+    /// The outcome has the newest backups that stay, also after a failure.
+    pub lists: bool,
 }
 
 /// A snapshot, as `restic snapshots --json` prints it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Listed {
-    pub id: String,
+    id: String,
     time: String,
-    pub hostname: String,
-    pub tags: Vec<String>,
+    hostname: String,
+    tags: Vec<String>,
     paths: Vec<String>,
-    pub summary: Summary,
+    summary: Summary,
+    /// Not from restic: if it is not of one moment, the id of the newest older backup that is.
+    consistent: String,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Summary {
-    pub total_bytes_processed: u64,
-    pub data_added_packed: u64,
+struct Summary {
+    total_bytes_processed: u64,
+    data_added_packed: u64,
 }
 
 impl Listed {
     /// Returns its time in milliseconds since 1970. Quorate's snapshots have it in UTC.
-    pub fn unix_ms(&self) -> u64 {
+    fn unix_ms(&self) -> u64 {
         let time = humantime::parse_rfc3339(&self.time).ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         time.map_or(0, |time| time.as_millis() as u64)
     }
 
-    /// Returns what all backups of one container have in common. Names and ids are unique only in one cluster.
-    fn series(&self) -> (String, Vec<String>, Option<String>) {
-        (
-            self.hostname.clone(),
-            self.paths.clone(),
-            self.tags.iter().find(|tag| tag.starts_with(tags::CLUSTER)).cloned(),
-        )
+    pub fn message(&self) -> wire::ListedBackup {
+        let series = self.paths.first().and_then(|path| Path::new(path).strip_prefix(stage::ROOT).ok());
+        wire::ListedBackup {
+            id: self.id.clone(),
+            at_unix_ms: self.unix_ms(),
+            host: self.hostname.clone(),
+            tags: self.tags.clone(),
+            bytes: self.summary.total_bytes_processed,
+            added_bytes: self.summary.data_added_packed,
+            series: series.map(|it| it.display().to_string()).unwrap_or_default(),
+            consistent: self.consistent.clone(),
+        }
     }
 
     fn has(&self, tag: &str) -> bool {
@@ -115,20 +142,40 @@ fn snapshots(restic: &Restic, link: &mut Link) -> Result<Vec<Listed>> {
     Ok(all)
 }
 
+/// Returns the backups among `snapshots`, and what their tags say.
+fn backups(snapshots: &[Listed]) -> (Vec<&Listed>, Vec<v1::Backup>) {
+    snapshots.iter().filter(|it| it.has(tags::BACKUP)).map(|it| (it, tags::read(it.message()))).unzip()
+}
+
 pub fn list(restic: &Restic, link: &mut Link, filter: &Filter) -> Result<Outcome> {
-    let mut seen = BTreeSet::new();
-    let mut backups = snapshots(restic, link)?;
-    backups.retain(|it| {
-        it.has(tags::BACKUP)
-            && filter.tags.iter().all(|tag| it.has(tag))
+    Ok(select(&snapshots(restic, link)?, filter))
+}
+
+fn select(snapshots: &[Listed], filter: &Filter) -> Outcome {
+    let (listed, read) = backups(snapshots);
+    let histories = Histories::of(&read);
+    let (heads, consistent) = (histories.head_ids(), histories.consistent_ids());
+    let has_name = |it: &v1::Backup| {
+        ["", &it.name].contains(&&*filter.host)
+            || filter.has_disks && it.disks.contains(&filter.host)
+            || filter.series.contains(&Series::of(it).origin())
+    };
+    // The newest backup of a container that had the name once may have another.
+    let named: BTreeSet<Series> = read.iter().filter(|it| it.name == filter.host).map(Series::of).collect();
+    let follows = |it: &v1::Backup| filter.is_latest && named.contains(&Series::of(it));
+    let fits = |(it, read): &(&Listed, &v1::Backup)| {
+        filter.tags.iter().all(|tag| it.has(tag))
             && !it.has(&filter.without_tag)
-            && (filter.host.is_empty() || it.hostname == filter.host)
+            && (has_name(read) || follows(read))
             && it.id.starts_with(&filter.id)
-            && (!filter.is_latest || seen.insert(it.series()))
-    });
-    let more = backups.len() > LISTED_MAX;
-    backups.truncate(LISTED_MAX);
-    Ok(Outcome { backups, more, ..Outcome::default() })
+            && (!filter.is_latest || heads.contains(it.id.as_str()))
+    };
+    let completed = |(it, _): (&Listed, _)| Listed {
+        consistent: consistent.get(it.id.as_str()).copied().unwrap_or_default().to_owned(),
+        ..it.clone()
+    };
+    let mut found = listed.into_iter().zip(&read).filter(fits).map(completed);
+    Outcome { backups: found.by_ref().take(LISTED_MAX).collect(), more: found.next().is_some(), ..Outcome::default() }
 }
 
 pub fn read(restic: &Restic, link: &mut Link, filter: &Filter) -> Result<Outcome> {
@@ -139,7 +186,15 @@ pub fn read(restic: &Restic, link: &mut Link, filter: &Filter) -> Result<Outcome
     let backup = backups.into_iter().min_by_key(|it| !it.has(&filter.preferred_tag)).ok_or(BackupError::NoBackup)?;
     let dump =
         early.filter(|_| backup.id.starts_with(likely)).map_or_else(|| dump_definition(restic, &backup.id), Ok)?;
-    Ok(Outcome { definition: dump.text(link)?, backups: vec![backup], ..Outcome::default() })
+    let definition = dump.text(link)?;
+    for (name, backup) in &filter.reads {
+        let read = restic.read_through(backup, &format!("/{DISKS}/{name}"), link);
+        read.map_err(|error| match error {
+            BackupError::Restic(said) => BackupError::Unfit(format!("disk {name} cannot be read: {said}")),
+            error => error,
+        })?;
+    }
+    Ok(Outcome { definition, backups: vec![backup], ..Outcome::default() })
 }
 
 pub fn dump_definition(restic: &Restic, id: &str) -> Result<Running> {
@@ -153,46 +208,74 @@ pub fn void(restic: &Restic, id: &str) -> Result<()> {
     restic.run(restic.command(&words), &mut |_, _| Ok(())).map(drop)
 }
 
-pub fn tidy(restic: &Restic, link: &mut Link, ids: &[String], keep: Keep, prunes: bool, check: &str) -> Result<()> {
+pub fn tidy(restic: &Restic, link: &mut Link, plan: &TidyPlan) -> Result<Outcome> {
     unlock(restic, link)?;
-    let (all, own) = (snapshots(restic, link)?, format!("{}{}", tags::CLUSTER, restic.tools.cluster));
+    let mut all = snapshots(restic, link)?;
+    let tidied = remove_backups(restic, link, plan, &mut all).and_then(|()| prune_and_check(restic, link, plan));
+    let tidied = match tidied {
+        Ok(()) => (String::new(), false),
+        Err(error) if !plan.lists || matches!(error, BackupError::Cancelled) => return Err(error),
+        Err(error) => {
+            // A part of the removals may have been made.
+            all = snapshots(restic, link).unwrap_or(all);
+            (shortened(&crate::chain(&error), 900), matches!(error, BackupError::Locked(_)))
+        }
+    };
+    let own = vec![format!("{}{}", tags::CLUSTER, restic.tools.cluster)];
+    let listed = select(&all, &Filter { tags: own, is_latest: true, ..Filter::default() });
+    Ok(if plan.lists { Outcome { tidied: Some(tidied), ..listed } } else { Outcome::default() })
+}
+
+/// Removes the backups that are named, the drafts, and what the schedule does not keep. Leaves the other backups in `all`.
+fn remove_backups(restic: &Restic, link: &mut Link, plan: &TidyPlan, all: &mut Vec<Listed>) -> Result<()> {
     let named = |id: &String| all.iter().find(|it| it.has(tags::BACKUP) && it.id.starts_with(id));
-    let named = ids.iter().map(|id| named(id).map(|it| it.id.as_str())).collect::<Option<Vec<_>>>();
-    forget(restic, link, &named.ok_or(BackupError::NoBackup)?)?;
+    let named = plan.forget.iter().map(|id| named(id).map(|it| it.id.clone())).collect::<Option<Vec<_>>>();
+    forget(restic, link, named.ok_or(BackupError::NoBackup)?, all)?;
+
+    let own = format!("{}{}", tags::CLUSTER, restic.tools.cluster);
     let drafts = all.iter().filter(|it| it.has(tags::DRAFT) && it.has(&own));
     // A mark stays until its snapshot is gone.
     let (marks, drafts): (Vec<_>, Vec<_>) = drafts.partition(|it| it.tags.iter().any(|tag| tag.starts_with(VOIDS)));
-    let mut remove = |list: &Vec<&Listed>| forget(restic, link, &list.iter().map(|it| &*it.id).collect::<Vec<_>>());
+    let [drafts, marks] = [drafts, marks].map(|list| list.iter().map(|it| it.id.clone()).collect());
     // Without a rule for what stays, the server may be one that removes nothing.
-    remove(&drafts)
-        .and_then(|()| remove(&marks))
-        .or_else(|error| if keep == Keep::default() { Ok(()) } else { Err(error) })?;
-    if keep != Keep::default() {
-        let Keep { last, hourly, daily, weekly, monthly, yearly } = keep;
-        let rules = [
-            ("last", last),
-            ("hourly", hourly),
-            ("daily", daily),
-            ("weekly", weekly),
-            ("monthly", monthly),
-            ("yearly", yearly),
-        ];
-        let mut command =
-            restic.command(&["forget", "--group-by=host,paths", &format!("--tag={},{own}", tags::BACKUP)]);
-        command.args(rules.map(|(period, count)| format!("--keep-{period}={count}")));
+    forget(restic, link, drafts, all)
+        .and_then(|()| forget(restic, link, marks, all))
+        .or_else(|error| if plan.keep == Keep::default() { Ok(()) } else { Err(error) })?;
+
+    let (_, read) = backups(all);
+    let expired = retention::expired(&read, &restic.tools.cluster, plan.keep);
+    forget(restic, link, expired.into_iter().map(str::to_owned).collect(), all)
+}
+
+fn forget(restic: &Restic, link: &mut Link, ids: Vec<String>, all: &mut Vec<Listed>) -> Result<()> {
+    for ids in ids.chunks(IDS_MAX) {
+        let mut command = restic.command(&["forget", RETRY_LOCK]);
+        command.args(ids);
         restic.run(command, link)?;
     }
-    if prunes {
-        restic.run(restic.command(&["prune", "--quiet"]), link)?;
-    }
-    if !check.is_empty() {
-        restic.run(restic.command(&["check", "--quiet", &format!("--read-data-subset={check}")]), link)?;
-    }
+    let ids = BTreeSet::from_iter(ids);
+    all.retain(|it| !ids.contains(&it.id));
     Ok(())
 }
 
-fn forget(restic: &Restic, watcher: &mut dyn Watcher, ids: &[&str]) -> Result<()> {
-    ids.chunks(IDS_MAX).try_for_each(|ids| restic.run(restic.command(&[&["forget"], ids].concat()), watcher).map(drop))
+fn prune_and_check(restic: &Restic, link: &mut Link, plan: &TidyPlan) -> Result<()> {
+    let mut run = |words: &[&str]| match restic.run(restic.command(&[words, &["--quiet", RETRY_LOCK]].concat()), link) {
+        Err(BackupError::Restic(said)) if DAMAGE.iter().any(|words| said.contains(words)) => {
+            Err(BackupError::Damaged(said))
+        }
+        ended => ended.map(drop),
+    };
+    if plan.prunes {
+        run(&["prune"])?;
+    }
+    if !plan.check.is_empty() {
+        run(&["check", &format!("--read-data-subset={}", plan.check)])
+    } else if plan.checks_index && !plan.prunes {
+        // A prune has found the same.
+        run(&["check", "--with-cache"])
+    } else {
+        Ok(())
+    }
 }
 
 /// Removes every lock of this cluster, and others that are stale. restic takes a lock with its own host name for stale if

@@ -1,6 +1,7 @@
 //! Runs restic and reads what it prints. Source: restic's doc/075_scripting.rst.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::os::fd::AsFd;
@@ -17,7 +18,7 @@ use serde_json::Value;
 
 use super::link::Watcher;
 use super::stage::Stage;
-use super::{BackupError, Result};
+use super::{BackupError, Result, cache};
 use crate::host::error::Step as _;
 use crate::host::programs;
 use crate::host::starters::PATH;
@@ -35,12 +36,20 @@ const ENDS_WITHIN: Duration = Duration::from_secs(5);
 pub(super) const LOOK: Duration = Duration::from_millis(5);
 /// restic repeats a request over HTTP that makes no progress for this time. It would wait for 5 minutes.
 const STUCK: &str = "--stuck-request-timeout=2m";
+/// Time for which restic waits for the locks of others.
+pub(super) const RETRY_LOCK: &str = "--retry-lock=30s";
 const SSH: &str = "-oBatchMode=yes -oConnectTimeout=15 -oServerAliveInterval=15";
 /// restic repeats a request that gets this answer from S3, but `restic init` creates the bucket.
 const NO_BUCKET: &str = "bucket does not exist";
+/// The kernel's words, in restic's spelling, for a path of more than 4,095 bytes.
+pub(super) const TOO_LONG: &str = "file name too long";
+/// Number of characters that are kept of such a path. They tell where it lies.
+const TOO_LONG_KEPT: usize = 1_000;
 /// Exit codes.
+const FATAL: i32 = 1;
 const INCOMPLETE: i32 = 3;
 const NO_REPOSITORY: i32 = 10;
+const LOCKED: i32 = 11;
 const WRONG_PASSWORD: i32 = 12;
 
 /// The restic of this node.
@@ -80,7 +89,7 @@ pub type Tolerated = &'static [&'static str];
 
 impl Restic {
     pub fn new(stage: &Stage, tools: Tools, repository: Repository) -> Result<Restic> {
-        let Repository { address, password, environment, ssh_key, ssh_known_hosts, ca_certificate } = repository;
+        let Repository { address, password, environment, ssh_key, ssh_known_hosts, ca_certificate, .. } = repository;
         let said = Command::new(&tools.program).arg("version").stdin(Stdio::null()).output().step("run restic")?;
         let version =
             String::from_utf8_lossy(&said.stdout).split(' ').nth(1).unwrap_or("of unknown version").to_owned();
@@ -106,7 +115,7 @@ impl Restic {
         if !ca_certificate.is_empty() {
             options.push(format!("--cacert={}", file("ca", &ca_certificate)?));
         }
-        let cache = tools.folder.join("cache").display().to_string();
+        let cache = cache::folder(&tools.folder, &address).display().to_string();
         let ours = [
             ("PATH", PATH),
             ("HOME", "/root"),
@@ -136,10 +145,16 @@ impl Restic {
     }
 
     /// Returns the command that restores `what`, which is `ID` or `ID:/FOLDER`. It takes no lock, so it leaves none.
-    pub fn restore(&self, what: &str, target: &Path) -> Command {
-        let mut command = self.command(&["restore", "--json", "--no-lock", "--sparse", what, "--target"]);
-        command.arg(target);
+    pub fn restore(&self, what: &OsStr, target: &Path) -> Command {
+        let mut command = self.command(&["restore", "--json", "--no-lock", "--sparse"]);
+        command.arg(what).arg("--target").arg(target);
         command
+    }
+
+    /// Reads all files in `folder` of a backup, which checks their hashes, and keeps nothing.
+    pub fn read_through(&self, backup: &str, folder: &str, watcher: &mut dyn Watcher) -> Result<()> {
+        let command = self.command(&["dump", "--no-lock", "--target=/dev/null", backup, folder]);
+        self.run(command, watcher).map(drop)
     }
 
     /// Runs `command` to its end, and returns its output.
@@ -165,6 +180,7 @@ impl Restic {
             fault,
             complaint,
             errors,
+            too_long: BTreeSet::new(),
         })
     }
 }
@@ -264,6 +280,8 @@ pub struct Running {
     complaint: Option<(Instant, String)>,
     /// The last lines of its standard error.
     errors: Vec<String>,
+    /// The beginnings of the paths that were too long, if that is tolerated.
+    pub too_long: BTreeSet<String>,
 }
 
 impl Running {
@@ -312,6 +330,16 @@ impl Running {
             (None, _) => Ok(false),
             (Some(Some(0)), _) => Ok(true),
             (Some(Some(INCOMPLETE)), _) if self.is_json && !self.tolerated.is_empty() => Ok(true),
+            // So ends a restore that has gone on after errors.
+            (Some(Some(FATAL)), _)
+                if !self.too_long.is_empty() && self.errors.last().is_some_and(|it| it.starts_with("There were ")) =>
+            {
+                Ok(true)
+            }
+            (Some(Some(LOCKED)), _) => {
+                let holder = self.errors.iter().find(|line| line.contains("locked"));
+                Err(BackupError::Locked(holder.cloned().unwrap_or_else(|| self.errors.join("; "))))
+            }
             (Some(Some(NO_REPOSITORY)), _) => Err(BackupError::NoRepository(self.address.clone())),
             (Some(Some(WRONG_PASSWORD)), _) => Err(BackupError::WrongPassword),
             (Some(None), _) => Err(BackupError::Restic("it was killed, perhaps for lack of memory".to_owned())),
@@ -349,8 +377,11 @@ impl Running {
         let message = serde_json::from_str::<Value>(line).unwrap_or_default();
         if message["message_type"] == "error" {
             let text = message["error"]["message"].as_str().unwrap_or("it cannot be read");
-            if !self.tolerated.iter().any(|words| text.ends_with(words)) {
-                self.fault.get_or_insert(format!("{}: {text}", message["item"].as_str().unwrap_or_default()));
+            let item = message["item"].as_str().unwrap_or_default();
+            match self.tolerated.iter().find(|words| text.ends_with(*words)) {
+                Some(&TOO_LONG) => drop(self.too_long.insert(item.chars().take(TOO_LONG_KEPT).collect())),
+                Some(_) => {}
+                None => drop(self.fault.get_or_insert(format!("{}: {}", shortened(item, 200), shortened(text, 400)))),
             }
         } else if let Some((request, rest)) = line.split_once(" returned error, retrying after ") {
             let why = format!("{request}: {}", rest.split_once(": ").map_or(rest, |(_, why)| why));
@@ -369,6 +400,15 @@ impl Running {
             );
             self.errors.drain(..self.errors.len().saturating_sub(KEPT));
         }
+    }
+}
+
+/// Returns `text` without its middle, if it has more than `chars_max` characters. The cause of an error stands at its end.
+pub fn shortened(text: &str, chars_max: usize) -> String {
+    let chars: Vec<char> = text.chars().collect();
+    match chars.len() > chars_max {
+        true => chars[..chars_max / 2].iter().chain(&['…']).chain(&chars[chars.len() - chars_max / 2..]).collect(),
+        false => text.to_owned(),
     }
 }
 
@@ -412,8 +452,18 @@ mod tests {
     }
 
     #[test]
+    fn cause_outlasts_a_long_path() {
+        let path = "/a".repeat(2_000);
+        let error =
+            format!(r#"{{"message_type":"error","error":{{"message":"open {path}: denied"}},"item":"{path}"}}"#);
+        let said = ended(&format!("echo '{error}' >&2; exit 3"), &[]);
+        assert!(said.ends_with("/a: denied") && said.len() < 1_000, "{said}");
+    }
+
+    #[test]
     fn exit_codes_become_causes() {
         assert!(ended("exit 10", &[]).starts_with("there is no repository at /mnt/b"));
+        assert!(ended("exit 11", &[]).starts_with("another program has locked the repository"));
         assert!(ended("exit 12", &[]).starts_with("the password does not open"));
         assert_eq!(ended("echo 'Fatal: no space left' >&2; echo main.main >&2; exit 1", &[]), "restic: no space left");
     }

@@ -14,7 +14,7 @@ use super::link::{Link, Watcher};
 use super::restic::{Restic, Tools, remove};
 use super::sources::{Source, fill_image};
 use super::stage::{self, Stage};
-use super::{BASE, BackupError, CONFIG, DISKS, NOTES, Result};
+use super::{BASE, BackupError, CONFIG, DISKS, NOTES, Result, extract};
 use crate::host::error::Step as _;
 use crate::host::files::{make_folder, missing_is_fine};
 use crate::storage::block::fence;
@@ -64,6 +64,9 @@ pub struct AreaPlan {
     pub backup: String,
     /// Size of the backup.
     pub bytes: u64,
+    /// The container takes the place of the saved one, and is no copy.
+    #[serde(default)]
+    pub is_original: bool,
     /// `None` if the area is a folder.
     pub image: Option<Image>,
     pub templates: Vec<Template>,
@@ -79,12 +82,12 @@ pub fn area(
     let stage = Stage::enter()?;
     let restic = Restic::new(&stage, plan.tools.clone(), repository)?;
     let restore = |top: &Path, watcher: &mut dyn Watcher| {
-        let mut command = restic.restore(&plan.backup, top);
-        command.args([BASE, DISKS, &format!("{DATA}/{OWN}")].map(|name| format!("--exclude=/{name}")));
-        restic.run(command, watcher)?;
+        let options = [BASE, DISKS, &format!("{DATA}/{OWN}")].map(|name| format!("--exclude=/{name}"));
+        extract::run((&stage, &restic), (&plan.backup, ""), top, &options, watcher)?;
         check_templates(plan, &top.join(CONFIG))?;
-        let bring =
-            |(place, template)| bring_template(&restic, watcher, (&plan.backup, place), template, [storage, scratch]);
+        let bring = |(place, template)| {
+            bring_template((&stage, &restic), watcher, (&plan.backup, place), template, [storage, scratch])
+        };
         plan.templates.iter().enumerate().map(bring).collect::<Result<Vec<_>>>()
     };
     let (own, notes) = (to.join(OWN), to.join(OWN).join(last_start::FOLDER));
@@ -146,7 +149,7 @@ fn check_templates(plan: &AreaPlan, config: &Path) -> Result<()> {
 
 /// Returns the root file system of the template at `place` of the backup. Restores it if no storage has it.
 fn bring_template(
-    restic: &Restic,
+    tools: (&Stage, &Restic),
     watcher: &mut dyn Watcher,
     (backup, place): (&str, usize),
     template: &Template,
@@ -163,7 +166,7 @@ fn bring_template(
     let trial = scratch.join(format!("template-{place}"));
     let whole = if template.is_imported { path.parent().unwrap_or(path) } else { path };
     remove(&trial)?;
-    restic.run(restic.restore(&format!("{backup}:/{BASE}/{place}"), &trial.join(whole)), watcher)?;
+    extract::run(tools, (backup, &format!("/{BASE}/{place}")), &trial.join(whole), &[], watcher)?;
     if template.is_imported {
         let digest =
             template.digest.parse().map_err(|_| BackupError::Unfit("its template has no digest".to_owned()))?;
@@ -233,9 +236,9 @@ pub fn disk(stage: &Stage, restic: Option<&Restic>, link: &mut Link, plan: &Disk
                     let above = stage.folder()?;
                     make_folder(&above.join(name), 0o700)?;
                     mount_bind(top, above.join(name))?;
-                    let mut command = restic.restore(&format!("{backup}:/{DISKS}"), &above);
-                    command.arg(format!("--include=/{name}"));
-                    let files = restic.run(command, link).map(|restored| restored.summary["total_files"].as_u64());
+                    let (folder, options) = (format!("/{DISKS}"), [format!("--include=/{name}")]);
+                    let summary = extract::run((stage, restic), (backup, &folder), &above, &options, link);
+                    let files = summary.map(|summary| summary["total_files"].as_u64());
                     unmount(above.join(name), UnmountFlags::DETACH)?;
                     files?
                         .filter(|files| *files > 0)

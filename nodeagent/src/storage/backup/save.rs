@@ -1,18 +1,20 @@
 //! Makes one backup. Files at rest are read as they are, and images on reflinks through a clone. All others are read while
 //! the container is paused, after a draft has brought most of them into the repository.
 
+use std::cell::Cell;
 use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use cluster::Epoch;
-use proto::convert::view::backups::tags;
+use proto::repository::tags;
 use serde::{Deserialize, Serialize};
 
+use super::excludes::{self, Excludes};
 use super::link::{Link, Request, Watcher};
-use super::restic::{LOOK, Restic, Running, Tolerated};
+use super::restic::{LOOK, RETRY_LOCK, Restic, Running, TOO_LONG, Tolerated};
 use super::restore::Template;
 use super::sources::{Source, View, copy_note};
 use super::stage::{self, Stage};
@@ -30,16 +32,19 @@ const CLAIM_EVERY: Duration = Duration::from_millis(250);
 const MARGIN: Duration = Duration::from_millis(100);
 /// restic has found the repository lacking, and has stored the file again.
 const MENDED: &str = "storing the file again";
-const STILL: Tolerated = &[MENDED];
+const STILL: Tolerated = &[MENDED, TOO_LONG];
 const CHANGING: Tolerated = &[
     MENDED,
+    TOO_LONG,
     "no such file or directory",
     "changed type, refusing to archive",
     "not a directory",
     "too many levels of symbolic links",
 ];
-/// The words of restic for a parent that is gone.
-const NO_PARENT: &str = "failed to load snapshot";
+/// The words of restic for a parent that is gone, and for one that the repository is known to lack a part of.
+const NO_PARENT: [&str; 2] = ["failed to load snapshot", "is not known; the repository could be damaged"];
+/// Maximum number of files that are left out for their holes. Each is an argument of restic.
+const SPARSE_MAX: usize = 200;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SavePlan {
@@ -56,6 +61,9 @@ pub struct SavePlan {
     pub definition: String,
     pub pause_max: Duration,
     pub before: Option<Previous>,
+    /// The time that the backup gets, in milliseconds since 1970; 0 for the node's.
+    pub at_unix_ms: u64,
+    pub excludes: Excludes,
 }
 
 /// The last good backup.
@@ -75,6 +83,12 @@ struct Saving<'a> {
     top: PathBuf,
     /// The folders whose mounts lie in `top`, where they can be written to.
     parts: Vec<PathBuf>,
+    /// The name of each of them in `top`.
+    names: Vec<PathBuf>,
+    /// The files in `top` that are left out for their holes.
+    sparse: Vec<PathBuf>,
+    /// Number of runs of restic so far.
+    passes: Cell<u64>,
     bytes_total: u64,
     /// The snapshot whose unchanged files are not read again. restic would take the newest, which may have torn files.
     parent: Option<String>,
@@ -83,7 +97,8 @@ struct Saving<'a> {
 pub fn run(stage: &Stage, restic: &Restic, link: &mut Link, plan: &SavePlan) -> Result<Made> {
     let (top, bytes_total) = (Path::new(stage::ROOT).join(&plan.series), plan.before.as_ref().map_or(0, |it| it.bytes));
     let parent = plan.before.as_ref().map(|it| it.id.clone());
-    let made = Saving { restic, link, plan, top, parts: Vec::new(), bytes_total, parent }.save(stage);
+    let (parts, names, sparse, passes) = Default::default();
+    let made = Saving { restic, link, plan, top, parts, names, sparse, passes, bytes_total, parent }.save(stage);
     // NFS keeps the name of a file that is in use. The next backup removes what stays.
     let _ = rustix::mount::unmount(stage::ROOT, rustix::mount::UnmountFlags::DETACH);
     for source in plan.sources() {
@@ -128,6 +143,7 @@ impl Saving<'_> {
         self.link.ask(&Request::After)?;
         let clones = plan.sources().map(|source| source.open_clone(stage)).collect::<Result<Vec<_>>>()?;
         self.arrange(clones.iter().map(Some))?;
+        self.survey()?;
         let made = self.pass(if is_smeared { &[tags::BACKUP, tags::SMEARED] } else { &[tags::BACKUP] }, STILL)?;
         Ok(Made { pause_ms: pause.pause_ms, is_smeared, ..made })
     }
@@ -147,6 +163,7 @@ impl Saving<'_> {
                 return Err(BackupError::Path(plan.sources().map(|it| it.folder.clone()).collect(), "is missing"));
             }
             self.arrange(views.iter().map(Option::as_ref))?;
+            self.survey()?;
             self.pass_checked(&[tags::BACKUP], STILL, &check)
         };
         // Files that change under a mount give all kinds of errors.
@@ -155,7 +172,7 @@ impl Saving<'_> {
 
     fn save_live(&mut self, views: &[View]) -> Result<Made> {
         let mut added_bytes = 0;
-        if self.needs_draft()? {
+        if self.survey()? {
             // On NFS a folder that the container removes meanwhile is stale.
             let tolerated = [CHANGING, &["stale file handle", "stale NFS file handle"]].concat().leak();
             added_bytes = self.pass_unpaused(views, &[tags::DRAFT], tolerated)?.added_bytes;
@@ -168,20 +185,26 @@ impl Saving<'_> {
         Ok(Made { pause_ms, added_bytes: made.added_bytes + added_bytes, ..made })
     }
 
-    /// Whether more has changed since the last backup than a pause should cover.
-    fn needs_draft(&mut self) -> Result<bool> {
+    /// Finds the files that are mostly holes. Returns whether more has changed since the last backup than a pause should cover.
+    fn survey(&mut self) -> Result<bool> {
         let since = self.plan.before.as_ref().map_or(i64::MIN, |it| it.begun);
-        let (mut bytes, mut files) = (0, 0);
-        for entry in changes::walk(&self.parts, self.link) {
-            let (_, found) = entry?;
-            if found.is_file() && found.ctime() >= since {
-                (bytes, files) = (bytes + found.len(), files + 1);
-            }
-            if bytes > SMALL_BYTES || files > SMALL_FILES {
-                return Ok(true);
+        let (patterns, mut bytes, mut files) = (self.plan.excludes.patterns(), 0_u64, 0);
+        for (part, name) in self.parts.iter().zip(&self.names) {
+            for entry in changes::walk(std::slice::from_ref(part), self.link) {
+                let (entry, found) = entry?;
+                let is_sparse = excludes::is_mostly_holes(&found) && self.sparse.len() < SPARSE_MAX;
+                if !is_sparse && (!found.is_file() || found.ctime() < since) {
+                    continue;
+                }
+                let path = name.join(entry.path().strip_prefix(part).unwrap_or(name));
+                match patterns.iter().any(|pattern| excludes::covers(pattern, &path)) {
+                    true => {}
+                    false if is_sparse => self.sparse.push(path),
+                    false => (bytes, files) = (bytes.saturating_add(found.len()), files + 1),
+                }
             }
         }
-        Ok(false)
+        Ok(bytes > SMALL_BYTES || files > SMALL_FILES)
     }
 
     fn pass_unpaused(&mut self, views: &[View], tags: &[&str], tolerated: Tolerated) -> Result<Made> {
@@ -256,8 +279,9 @@ impl Saving<'_> {
         parts.extend(disks.map(|((name, _), view)| (view.top.clone(), Path::new(DISKS).join(name))));
         for (part, name) in parts {
             if part.try_exists()? {
-                stage::show(&part, &self.top.join(name))?;
+                stage::show(&part, &self.top.join(&name))?;
                 self.parts.push(part);
+                self.names.push(name);
             }
         }
         Ok(())
@@ -270,20 +294,35 @@ impl Saving<'_> {
     }
 
     fn command(&self, tags: &[&str]) -> std::process::Command {
-        let mut command = self.restic.command(&["backup", "--json", "--retry-lock=30s", "--host", &self.plan.host]);
+        let mut command = self.restic.command(&["backup", "--json", RETRY_LOCK, "--host", &self.plan.host]);
         command.args(
             tags.iter().copied().chain(self.plan.tags.iter().map(String::as_str)).map(|tag| format!("--tag={tag}")),
         );
         command.arg(self.parent.as_ref().map_or("--force".to_owned(), |id| format!("--parent={id}")));
         command.args((self.bytes_total > 0).then_some("--no-scan"));
+        if self.plan.at_unix_ms > 0 {
+            // Each pass is a millisecond later, so that the last one is restic's `latest`.
+            let time =
+                UNIX_EPOCH + Duration::from_millis(self.plan.at_unix_ms + self.passes.replace(self.passes.get() + 1));
+            let time = humantime::format_rfc3339_millis(time).to_string().replace('T', " ").replace('Z', "");
+            command.arg(format!("--time={time}"));
+        }
+        let patterns = self.plan.excludes.patterns().into_iter().map(|it| excludes::escaped(&self.top.join(it), b"*"));
+        for pattern in patterns.chain(self.sparse.iter().map(|it| excludes::escaped(&self.top.join(it), b""))) {
+            command.arg("--exclude").arg(pattern);
+        }
         command.arg("--exclude").arg(self.top.join(DATA).join(OWN)).arg(".").current_dir(&self.top);
         command
     }
 
-    /// Repeats `pass` without a parent if somebody has removed that.
+    /// Repeats `pass` without a parent if that is gone or damaged.
     fn with_parent<T>(&mut self, mut pass: impl FnMut(&mut Self) -> Result<T>) -> Result<T> {
         match pass(self) {
-            Err(BackupError::Restic(said)) if said.contains(NO_PARENT) && self.parent.take().is_some() => pass(self),
+            Err(BackupError::Restic(said))
+                if NO_PARENT.iter().any(|it| said.contains(it)) && self.parent.take().is_some() =>
+            {
+                pass(self)
+            }
             result => result,
         }
     }
@@ -318,7 +357,12 @@ impl Saving<'_> {
         match (running.summary["snapshot_id"].as_str(), ended) {
             (Some(id), Ok(())) => {
                 let (bytes, added_bytes) = (number("total_bytes_processed"), number("data_added_packed"));
-                Ok(Made { id: id.to_owned(), bytes, added_bytes, ..Made::default() })
+                let too_long = running.too_long.iter().map(Path::new);
+                let too_long =
+                    too_long.map(|it| (it.strip_prefix(&self.top).unwrap_or(it).into(), "its path is too long"));
+                let sparse = self.sparse.iter().map(|it| (it.clone(), "over 8 GiB of holes, and almost no data"));
+                let left_out = self.plan.excludes.note(&sparse.chain(too_long).collect::<Vec<_>>());
+                Ok(Made { id: id.to_owned(), bytes, added_bytes, left_out, ..Made::default() })
             }
             (None, Ok(())) => Err(BackupError::Restic("it has named no snapshot".to_owned())),
             (id, Err(error)) => {

@@ -142,10 +142,10 @@ impl Plan {
             AreaOperation::Tidy => Operation::Tidy,
             AreaOperation::Pack { archive } => Operation::Pack { archive: archive.clone() },
             AreaOperation::Unpack { archive } => Operation::Unpack { archive: archive.clone() },
-            AreaOperation::Retrieve { backup, bytes, .. } => {
+            &AreaOperation::Retrieve { ref backup, bytes, is_original, .. } => {
                 let (tools, templates) = spec.restore.clone().ok_or(StorageError::NoRestic)?;
                 let (backup, image) = (backup.to_string(), folder.image_for_restore(area, spec)?);
-                Operation::Retrieve(Box::new(restore::AreaPlan { tools, backup, bytes: *bytes, image, templates }))
+                Operation::Retrieve(Box::new(restore::AreaPlan { tools, backup, bytes, is_original, image, templates }))
             }
             AreaOperation::Adopt { from } => Operation::Adopt { cluster: claim.cluster.to_string(), from: from.0 },
             AreaOperation::MoveIn { upload, name } => Operation::MoveIn(move_in::Plan {
@@ -378,7 +378,9 @@ fn retrieve(plan: &restore::AreaPlan, places @ [_, scratch, to]: [&Path; 3]) -> 
     };
     restore::area(plan, repository.unwrap_or_default(), places, &mut tell)?;
     remove(scratch)?;
-    settle(to)
+    let (bytes, notes) = (settle(to)?, to.join(OWN).join(last_start::FOLDER));
+    let noted = if plan.is_original { last_start::note_restored(&notes) } else { last_start::note_copy(&notes) };
+    noted.map(|()| bytes).map_err(failed("change the note in", &notes))
 }
 
 /// Returns a function that prints the bytes done and in all, now and then.
@@ -508,7 +510,11 @@ fn size(path: &Path, seen: &mut BTreeSet<u64>) -> io::Result<u64> {
     let mut bytes = found.blocks() * 512;
     if found.is_dir() {
         for entry in fs::read_dir(path)? {
-            bytes += size(&entry?.path(), seen)?;
+            bytes += match size(&entry?.path(), seen) {
+                // Its path is too long from here, and must not cost the whole copy.
+                Err(error) if error.kind() == io::ErrorKind::InvalidFilename => 0,
+                measured => measured?,
+            };
         }
     }
     Ok(bytes)

@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +22,10 @@ pub const INIT: &str = "init";
 pub const MOVED_IN: u128 = 0;
 /// The same for a clone of it, which gets a machine id and host keys of its own.
 pub const COPY_OF_MOVED_IN: u128 = 1;
+/// The machine id in the note of a container that was restored in the place of the saved one, until its first start.
+pub const RESTORED: u128 = 2;
+/// The same for a copy of it. Like every other id, it leaves the decision to the name.
+const COPY_OF_RESTORED: u128 = 3;
 /// The files in [`FOLDER`] that belong to the container. The last two are those of a program.
 pub const FILES: [&str; 5] = [MARK, NOTE, INIT, "hosts", "hostname"];
 
@@ -60,13 +64,26 @@ pub(crate) fn note(volume: &Volume, mut started: Started, is_system: bool) -> io
     if is_first { write_readable(&folder.join(MARK), &[]) } else { Ok(()) }
 }
 
-/// Changes the notes in `folder` of a clone, if its original has moved in and never started.
-pub fn note_copy(folder: &std::path::Path) -> io::Result<()> {
+/// Changes the notes in `folder` of a clone, if its original has moved in or was restored, and has not started since.
+pub fn note_copy(folder: &Path) -> io::Result<()> {
+    replace_id(folder, |id| match id {
+        MOVED_IN => COPY_OF_MOVED_IN,
+        RESTORED => COPY_OF_RESTORED,
+        id => id,
+    })
+}
+
+/// Changes the notes in `folder`, so that the next start keeps host keys and machine id under any name.
+pub fn note_restored(folder: &Path) -> io::Result<()> {
+    replace_id(folder, |id| if [MOVED_IN, COPY_OF_MOVED_IN, COPY_OF_RESTORED].contains(&id) { id } else { RESTORED })
+}
+
+fn replace_id(folder: &Path, new: impl Fn(u128) -> u128) -> io::Result<()> {
     let before = fs::read(folder.join(NOTE)).ok().and_then(|bytes| serde_json::from_slice::<Started>(&bytes).ok());
-    let Some(before) = before.filter(|it| it.machine_id == MOVED_IN) else { return Ok(()) };
+    let Some(before) = before.filter(|it| new(it.machine_id) != it.machine_id) else { return Ok(()) };
     // The note may be a link to that of a snapshot.
     fs::remove_file(folder.join(NOTE))?;
-    fs::write(folder.join(NOTE), serde_json::to_vec(&Started { machine_id: COPY_OF_MOVED_IN, ..before })?)?;
+    fs::write(folder.join(NOTE), serde_json::to_vec(&Started { machine_id: new(before.machine_id), ..before })?)?;
     fs::File::open(folder.join(NOTE))?.sync_all()?;
     fs::File::open(folder)?.sync_all()
 }

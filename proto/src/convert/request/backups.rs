@@ -11,6 +11,7 @@ use cluster::{
 use super::{container, disk, millis, node};
 use crate::convert::disk::argv;
 use crate::convert::spec::{self, SpecDefaults};
+use crate::convert::view::backups::DAYS;
 use crate::convert::{ConvertError, Result, name, required};
 use crate::v1::{self, restore_backup_request::Into};
 
@@ -31,8 +32,17 @@ pub fn backup_target<'s>(state: &'s State, text: &str) -> Result<&'s Arc<BackupT
     }
 }
 
-pub(in crate::convert) fn wishes(said: v1::BackupSpec) -> BackupSpec {
-    BackupSpec { is_off: said.off, before: argv(said.before), after: argv(said.after), is_drill: false }
+pub(in crate::convert) fn wishes(said: v1::BackupSpec) -> Result<BackupSpec> {
+    // People end folders with a slash.
+    let exclude = said.exclude.iter().map(|path| path.strip_suffix('/').filter(|it| !it.is_empty()).unwrap_or(path));
+    Ok(BackupSpec {
+        is_off: said.off,
+        before: argv(said.before),
+        after: argv(said.after),
+        is_drill: false,
+        exclude: exclude.map(Box::from).collect(),
+        pause_max: millis("backup.pause_max_ms", said.pause_max_ms.unwrap_or(0))?,
+    })
 }
 
 pub(super) fn set_target(state: &State, said: v1::BackupTarget) -> Result<Command> {
@@ -57,6 +67,7 @@ pub(super) fn set_target(state: &State, said: v1::BackupTarget) -> Result<Comman
         ssh_key: or(&lines(&ssh_key), old.ssh_key),
         ssh_known_hosts: or(&lines(&ssh_known_hosts), old.ssh_known_hosts),
         ca_certificate: or(&lines(&ca_certificate), old.ca_certificate),
+        is_read_only: said.read_only.unwrap_or(old.is_read_only),
     };
     let schedule = schedule(said.schedule.unwrap_or_default()).map_err(|error| error.under("schedule"))?;
     Ok(Command::Backup(BackupCommand::SetTarget { name: called, repository: Arc::new(repository), schedule }))
@@ -71,10 +82,11 @@ pub(super) fn target_path(field: &str) -> String {
 fn schedule(said: v1::BackupSchedule) -> Result<Schedule> {
     let (last, hourly, daily) = (said.keep_last, said.keep_hourly, said.keep_daily);
     let (weekly, monthly, yearly) = (said.keep_weekly, said.keep_monthly, said.keep_yearly);
-    let wrong = || ConvertError::invalid("at", format!("{:?} is not a time of day in UTC, such as 02:00", said.at));
+    let wrong =
+        || ConvertError::invalid("at", format!("{:?} is not a time such as 02:00, Sun 02:00 or 02:00+01:00", said.at));
     Ok(Schedule {
         every: millis("every_ms", said.every_ms)?,
-        at: time_of_day(&said.at).ok_or_else(wrong)?,
+        at: time_of_week(&said.at).ok_or_else(wrong)?,
         keep: Keep { last, hourly, daily, weekly, monthly, yearly },
         pause_max: millis("pause_max_ms", said.pause_max_ms)?,
         verify_every: millis("verify_every_ms", said.verify_every_ms)?,
@@ -82,14 +94,37 @@ fn schedule(said: v1::BackupSchedule) -> Result<Schedule> {
     })
 }
 
-/// Reads `2:00`, `02:30` or `02:30:00`.
-fn time_of_day(text: &str) -> Option<Span> {
-    let parts = text.trim().split(':').filter(|_| !text.is_empty()).map(|part| part.parse::<u64>().ok());
-    match parts.collect::<Option<Vec<_>>>()?[..] {
-        [] => Some(Span::ZERO),
-        [hours @ 0..24, minutes @ 0..60] | [hours @ 0..24, minutes @ 0..60, 0] => {
-            Some(Span::seconds(hours * 3_600 + minutes * 60))
+/// Reads `2:00`, `02:30:00`, `Sun 02:00` or `02:00+01:00`, and returns the time after Thursday 00:00 UTC.
+fn time_of_week(text: &str) -> Option<Span> {
+    const DAY: u64 = 24 * 60;
+    let text = text.trim().to_lowercase();
+    if text.is_empty() {
+        return Some(Span::ZERO);
+    }
+    let (day, rest) = text.split_at(text.find(|it: char| !it.is_ascii_alphabetic()).unwrap_or(text.len()));
+    let is_day = |known: &&str| day.starts_with(&known.to_lowercase());
+    let (day, period) = match day {
+        "" => (0, DAY),
+        _ => (DAYS.iter().position(is_day)? as u64, 7 * DAY),
+    };
+    let rest = rest.replace("utc", "").replace('z', "");
+    let (time, offset) = rest.split_at(rest.find(['+', '-']).unwrap_or(rest.len()));
+    let time = if time.trim().is_empty() && period > DAY { 0 } else { minutes(time)? };
+    let ahead = match offset.split_at_checked(1) {
+        None => 0,
+        Some((sign, digits)) => {
+            let (hours, rest) = digits.split_once(':').or(digits.split_at_checked(2)).unwrap_or((digits, ""));
+            let size = minutes(&format!("{hours}:{}", if rest.is_empty() { "0" } else { rest }))?;
+            if sign == "+" { size } else { period - size }
         }
+    };
+    Some(Span::seconds((day * DAY + time + period - ahead) % period * 60))
+}
+
+/// Reads `2:00` or `02:30:00`.
+fn minutes(text: &str) -> Option<u64> {
+    match text.trim().split(':').map(|part| part.parse::<u64>().ok()).collect::<Option<Vec<_>>>()?[..] {
+        [hours @ 0..24, minutes @ 0..60] | [hours @ 0..24, minutes @ 0..60, 0] => Some(hours * 60 + minutes),
         _ => None,
     }
 }
@@ -137,7 +172,8 @@ pub(super) fn verify(state: &State, said: &v1::VerifyBackupRequest) -> Result<Co
 
 pub(super) fn restore(state: &State, said: v1::RestoreBackupRequest) -> Result<Command> {
     let (target, backup) = (backup_target(state, &said.target)?.name.clone(), said.backup.into());
-    let job = |is_new| Job::Retrieve { target, backup, bytes: said.bytes, is_new };
+    let origin = if state.has_level(cluster::level::BACKUP_RECORDS) { said.origin.into() } else { Arc::default() };
+    let job = |is_new| Job::Retrieve { target, backup, bytes: said.bytes, is_new, origin };
     match required("container", said.into)? {
         Into::Container(text) => {
             Ok(Command::BeginJob { container: container(state, "container", &text)?.id, job: job(false) })
@@ -148,24 +184,32 @@ pub(super) fn restore(state: &State, said: v1::RestoreBackupRequest) -> Result<C
 
 /// What is refused of a new container lies in `spec`.
 pub(super) fn restore_path(field: &str) -> String {
-    if field == "backup" { field.to_owned() } else { format!("spec.{}", super::said_as(field)) }
+    if ["backup", "origin"].contains(&field) { field.to_owned() } else { format!("spec.{}", super::said_as(field)) }
 }
 
 fn create(state: &State, said: v1::ContainerSpec, job: Job, home: Option<NodeId>) -> Result<Command> {
     let (spec, annotations) =
         spec::asked(said, state, &SpecDefaults::of_new(state)).map_err(|error| error.under("spec"))?;
-    let creation = Creation { spec: Arc::new(spec), annotations: Arc::new(annotations), job, home, run: None };
+    let creation = Creation {
+        spec: Arc::new(spec),
+        annotations: Arc::new(annotations),
+        job,
+        home,
+        run: None,
+        note: Arc::default(),
+    };
     Ok(Command::Backup(BackupCommand::Create(Box::new(creation))))
 }
 
 /// Returns the command that creates the copy with which `run` verifies a backup. `saved` is the definition in that backup,
-/// and the copy lies on the storage of `original`.
+/// and the copy lies on the storage of `original`. `note` says what the copy lacks.
 pub fn drill(
     state: &State,
     run: u64,
     original: &cluster::Container,
     saved: v1::ContainerSpec,
     job: Job,
+    note: &str,
 ) -> Result<Command> {
     let (networks, services, disks, group, after, preferred_owners) = Default::default();
     let (storage, possible_owners) = (original.spec.storage.to_string(), Vec::new());
@@ -190,6 +234,7 @@ pub fn drill(
         job,
         home: None,
         run: Some(run),
+        note: note.into(),
     }))))
 }
 
@@ -253,8 +298,13 @@ mod tests {
 
     #[test]
     fn time_of_day_is_read_as_people_write_it() {
-        let minutes = |text| time_of_day(text).map(|span| span.as_millis() / 60_000);
+        let minutes = |text| time_of_week(text).map(|span| span.as_millis() / 60_000);
         assert_eq!(["", "2:00", "02:30", " 23:59:00"].map(minutes), [Some(0), Some(120), Some(150), Some(1439)]);
         assert_eq!(["24:00", "2", "2am", "02:60", "02:00:30", "-1:00"].map(minutes), [None; 6]);
+        let in_utc = ["02:00 UTC", "02:00Z", "02:00+01:00", "00:30 +0100", "22:00-5"];
+        assert_eq!(in_utc.map(minutes), [120, 120, 60, 1_410, 180].map(Some));
+        let days = ["Thu 02:00", "sunday 2:00", "Fri", "Thu 00:00+02:00", "Wed 23:00-02:00"];
+        assert_eq!(days.map(minutes), [120, 4_440, 1_440, 9_960, 60].map(Some));
+        assert_eq!(["02:00 CET", "02:00 Europe/Berlin", "Mo 02:00", "02:00+", "02:00+25"].map(minutes), [None; 5]);
     }
 }

@@ -1,21 +1,15 @@
-//! Shows backup targets without their secrets, the last results, runs, and the backups in a repository.
+//! Shows backup targets without their secrets, the last results, and runs.
 
 use cluster::backups::{is_overdue, subjects};
-use cluster::{Backup, BackupSpec, BackupTarget, Names as _, Run, Schedule, Span, State, Subject, WallTime, Work};
+use cluster::{
+    Backup, BackupSpec, BackupTarget, NOT_VERIFIED, Names as _, Run, Schedule, Span, State, Subject, WallTime, Work,
+};
 
 use crate::convert::disk::words;
-use crate::{v1, wire};
+use crate::v1;
 
-/// Tags of restic snapshots. Every backup has [`BACKUP`], the word of its kind, and [`CLUSTER`] with the cluster's id.
-pub mod tags {
-    pub const BACKUP: &str = "quorate";
-    /// A first pass over the files of a running container, which is no backup.
-    pub const DRAFT: &str = "quorate-draft";
-    pub const SMEARED: &str = "not-one-moment";
-    pub const CLUSTER: &str = "cluster=";
-    /// Before the name of each shared disk in it.
-    pub const DISK: &str = "disk=";
-}
+/// The days of a week, from the one with which 1970 began.
+pub const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
 
 pub fn kind_tag(kind: v1::BackupKind) -> &'static str {
     match kind {
@@ -46,17 +40,28 @@ fn unix_ms(time: WallTime) -> i64 {
 }
 
 pub(in crate::convert) fn wishes(spec: &BackupSpec) -> Option<v1::BackupSpec> {
-    let shown = v1::BackupSpec { off: spec.is_off, before: words(&spec.before), after: words(&spec.after) };
+    let shown = v1::BackupSpec {
+        off: spec.is_off,
+        before: words(&spec.before),
+        after: words(&spec.after),
+        exclude: words(&spec.exclude),
+        pause_max_ms: Some(spec.pause_max.as_millis()).filter(|millis| *millis > 0),
+    };
     Some(shown).filter(|shown| *shown != v1::BackupSpec::default())
 }
 
 /// Returns the definition of a target alone.
 pub fn target_spec(target: &BackupTarget) -> v1::BackupTarget {
     let Schedule { every, at, keep, pause_max, verify_every, alarm_after } = target.schedule;
-    let minutes = at.as_millis() / 60_000;
+    let (hours, minutes) = (at.as_millis() / 3_600_000, at.as_millis() / 60_000 % 60);
+    let at = match hours as usize / 24 {
+        _ if at == Span::ZERO => String::new(),
+        0 => format!("{hours:02}:{minutes:02}"),
+        day => format!("{} {:02}:{minutes:02}", DAYS[day % 7], hours % 24),
+    };
     let schedule = v1::BackupSchedule {
         every_ms: every.as_millis(),
-        at: if at == Span::ZERO { String::new() } else { format!("{:02}:{:02}", minutes / 60, minutes % 60) },
+        at,
         keep_last: keep.last,
         keep_hourly: keep.hourly,
         keep_daily: keep.daily,
@@ -71,6 +76,7 @@ pub fn target_spec(target: &BackupTarget) -> v1::BackupTarget {
         name: target.name.to_string(),
         address: target.repository.address.to_string(),
         schedule: Some(schedule).filter(|it| *it != v1::BackupSchedule::default()),
+        read_only: target.repository.is_read_only.then_some(true),
         ..v1::BackupTarget::default()
     }
 }
@@ -96,6 +102,7 @@ pub fn coverage(
     now: WallTime,
 ) -> v1::BackupCoverage {
     let coverage = state.coverage(&target.name, subject).cloned().unwrap_or_default();
+    let is_off = is_off || target.repository.is_read_only;
     v1::BackupCoverage {
         target: target.name.to_string(),
         kind: kind_of(subject).into(),
@@ -104,9 +111,12 @@ pub fn coverage(
         pause_ms: coverage.good.as_ref().map_or(0, |good| good.pause.as_millis()),
         overdue: !is_off && is_overdue(state, target, subject, now),
         fault: coverage.fault.to_string(),
-        verified_unix_ms: unix_ms(coverage.verified),
+        verified_unix_ms: if coverage.verify_note.starts_with(NOT_VERIFIED) { 0 } else { unix_ms(coverage.verified) },
         verify_fault: coverage.verify_fault.to_string(),
         off: is_off,
+        verify_note: coverage.verify_note.to_string(),
+        target_fault: target.upkeep.fault.to_string(),
+        origin: coverage.origin.to_string(),
     }
 }
 
@@ -120,7 +130,8 @@ fn made(state: &State, subject: Subject, backup: &Backup) -> v1::Backup {
         added_bytes: backup.added_bytes,
         smeared: backup.is_smeared,
         cluster_id: state.cluster().to_string(),
-        disks: Vec::new(),
+        left_out: backup.left_out.to_string(),
+        ..v1::Backup::default()
     }
 }
 
@@ -165,24 +176,6 @@ fn result(run: &Run) -> String {
             let (disk, snapshot) = (&fill.disk, cluster::DiskFill::snapshot_name(run.number));
             format!("the disk keeps its files; `quoratectl disk restore {disk} {snapshot}` replaces them by the backup")
         }
-        _ => run.made.as_ref().map_or_else(String::new, ToString::to_string),
-    }
-}
-
-pub fn listed(backup: wire::ListedBackup) -> v1::Backup {
-    let has = |tag: &str| backup.tags.iter().any(|it| it == tag);
-    let values =
-        |start: &'static str| backup.tags.iter().filter_map(move |tag| tag.strip_prefix(start)).map(str::to_owned);
-    let kinds = [v1::BackupKind::Container, v1::BackupKind::Disk, v1::BackupKind::Cluster];
-    v1::Backup {
-        kind: kinds.into_iter().find(|kind| has(kind_tag(*kind))).unwrap_or_default().into(),
-        taken_unix_ms: unix_ms(WallTime(backup.at_unix_ms)),
-        bytes: backup.bytes,
-        added_bytes: backup.added_bytes,
-        smeared: has(tags::SMEARED),
-        cluster_id: values(tags::CLUSTER).next().unwrap_or_default(),
-        disks: values(tags::DISK).collect(),
-        id: backup.id,
-        name: backup.host,
+        _ => run.made.as_ref().map_or_else(|| run.note.to_string(), ToString::to_string),
     }
 }

@@ -2,7 +2,7 @@
 
 use cluster::{Container, ContainerSpec, Desired, Disk, Service, State};
 
-use crate::convert::{groups, site, spec};
+use crate::convert::{groups, notification, settings, site, spec};
 use crate::v1;
 
 /// Returns a container with everything that it names. `spec` is its own, or that of its current epoch.
@@ -25,6 +25,13 @@ pub fn of_container(state: &State, container: &Container, spec: &ContainerSpec) 
     manifest.folders = folders.map(site::folder_spec).collect();
     manifest.groups = state.group_of(container).map(|group| groups::spec(state, group)).into_iter().collect();
     saved
+}
+
+/// Returns a container for its backup: as it is defined now, but with the templates and disks of the files that are saved.
+pub fn for_backup(state: &State, container: &Container) -> v1::SavedDefinition {
+    let ContainerSpec { template, application_templates, disks, .. } = ContainerSpec::clone(container.spec_in_force());
+    let spec = ContainerSpec { template, application_templates, disks, ..ContainerSpec::clone(&container.spec) };
+    of_container(state, container, &spec)
 }
 
 /// Returns shared disks with their storages.
@@ -67,6 +74,18 @@ pub fn of_cluster(state: &State) -> v1::SavedDefinition {
     manifest.nodes = state.nodes().map(|it| node(it)).collect();
     manifest.groups = state.groups().map(|it| groups::spec(state, it)).collect();
     manifest.backup_targets = state.backups().targets.values().map(|it| super::backups::target_spec(it)).collect();
+    // Nodes can read and forge backups, so no token is saved, and not even its hash.
+    let account = |it: &cluster::Account| v1::Account {
+        name: it.name.to_string(),
+        role: v1::AccountRole::from(it.role).into(),
+        tokens: Vec::new(),
+    };
+    saved.cluster = Some(v1::SavedCluster {
+        settings: Some(settings::shown(state)),
+        catalogue: state.site().catalogue.to_string(),
+        notification_targets: state.notifications().targets.values().map(|it| notification::definition(it)).collect(),
+        accounts: state.accounts().map(|it| account(it)).collect(),
+    });
     saved
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster::backups::{BackupCommand, Creation, RunEnd};
+use cluster::backups::{BackupCommand, Correction, Creation, RunEnd};
 use cluster::*;
 
 use super::name;
@@ -15,6 +15,7 @@ pub fn repository() -> Arc<Repository> {
         ssh_key: "key".into(),
         ssh_known_hosts: "hosts".into(),
         ca_certificate: "ca".into(),
+        is_read_only: false,
     })
 }
 
@@ -32,16 +33,29 @@ pub fn backup() -> Backup {
         added_bytes: 5,
         pause: Span::millis(6),
         is_smeared: true,
+        left_out: Arc::default(),
     }
 }
 
 pub fn wishes() -> BackupSpec {
-    BackupSpec { is_off: true, before: ["a".into(), "b c".into()].into(), after: ["d".into()].into(), is_drill: true }
+    BackupSpec {
+        is_off: true,
+        before: ["a".into(), "b c".into()].into(),
+        after: ["d".into()].into(),
+        is_drill: true,
+        ..BackupSpec::default()
+    }
 }
 
 pub fn jobs() -> [Job; 2] {
     [
-        Job::Retrieve { target: name("vault"), backup: "1a2b3c4d".into(), bytes: 4, is_new: true },
+        Job::Retrieve {
+            target: name("vault"),
+            backup: "1a2b3c4d".into(),
+            bytes: 4,
+            is_new: true,
+            origin: Arc::default(),
+        },
         Job::Adopt { from: ContainerId(9) },
     ]
 }
@@ -74,8 +88,16 @@ pub fn works() -> Vec<Work> {
 
 pub fn commands() -> Vec<Command> {
     let (run, losses, disks) = (5, 1, vec![DiskId(40)]);
-    let end =
-        RunEnd { run, losses, fault: "why".into(), made: Some(backup()), disks, has_pruned: true, has_checked: true };
+    let end = RunEnd {
+        run,
+        losses,
+        fault: "why".into(),
+        made: Some(backup()),
+        disks,
+        has_pruned: true,
+        has_checked: true,
+        ..RunEnd::default()
+    };
     let mut all = vec![
         BackupCommand::SetTarget { name: name("vault"), repository: repository(), schedule: schedule() },
         BackupCommand::RemoveTarget { name: name("vault") },
@@ -89,8 +111,42 @@ pub fn commands() -> Vec<Command> {
     let spec =
         ContainerSpec::new(name("web"), name("debian"), name("shared"), Resources { cpu_millis: 1, memory_bytes: 2 });
     let (spec, annotations) = (Arc::new(ContainerSpec { backup: wishes(), ..spec }), Arc::default());
-    let creation =
-        Creation { spec, annotations, job: Job::Adopt { from: ContainerId(9) }, home: Some(NodeId(2)), run: Some(run) };
+    let creation = Creation {
+        spec,
+        annotations,
+        job: Job::Adopt { from: ContainerId(9) },
+        home: Some(NodeId(2)),
+        run: Some(run),
+        note: Arc::default(),
+    };
     all.extend(jobs().map(|job| BackupCommand::Create(Box::new(Creation { job, ..creation.clone() }))));
     all.into_iter().map(Command::Backup).collect()
+}
+
+/// The commands with what level 16 has added.
+pub fn commands_with_records() -> Vec<Command> {
+    let repository = Arc::new(Repository { is_read_only: true, ..Repository::clone(&repository()) });
+    let made = Some(Backup { left_out: "left out: /a".into(), ..backup() });
+    let corrections = [Some(backup()), None].map(|good| Correction { subject: Subject::Disk(DiskId(40)), good }).into();
+    let end = RunEnd { run: 5, made, note: "note".into(), is_busy: true, corrections, ..RunEnd::default() };
+    let spec =
+        ContainerSpec::new(name("web"), name("debian"), name("shared"), Resources { cpu_millis: 1, memory_bytes: 2 });
+    let backup = BackupSpec { exclude: ["/tmp/*".into()].into(), pause_max: Span::seconds(3), ..wishes() };
+    let creation = Creation {
+        spec: Arc::new(ContainerSpec { backup, ..spec }),
+        annotations: Arc::default(),
+        job: Job::Retrieve {
+            target: name("vault"),
+            backup: "1a2b3c4d".into(),
+            bytes: 4,
+            is_new: true,
+            origin: "ab/c1".into(),
+        },
+        home: None,
+        run: Some(5),
+        note: "note".into(),
+    };
+    let schedule = Schedule { at: Span::seconds(3 * 86_400), ..schedule() };
+    let set = BackupCommand::SetTarget { name: name("vault"), repository, schedule };
+    [set, BackupCommand::End(Box::new(end)), BackupCommand::Create(Box::new(creation))].map(Command::Backup).into()
 }

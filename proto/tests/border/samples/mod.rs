@@ -397,7 +397,7 @@ pub fn commands() -> Vec<(String, Command)> {
         ("remove_network", vec![Command::RemoveNetwork { name: name("lan") }]),
         ("service", services::commands()),
         ("disk", disks::commands()),
-        ("backup", backups::commands()),
+        ("backup", [backups::commands(), backups::commands_with_records()].concat()),
         ("mirror", volumes::commands()),
         ("notification", notifications::commands()),
         ("rebalance", updates::rebalancing()),

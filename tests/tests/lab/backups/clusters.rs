@@ -5,8 +5,7 @@ use super::*;
 const MANUAL: &str = include_str!("../../../../docs/backups.md");
 const SQL: &str = "su postgres -c";
 /// Prints what tells this machine from all others.
-const IDENTITY: &str =
-    "cat /etc/machine-id /etc/hostname /etc/ssh/key; stat -c %a /etc/ssh/key; ls /etc/motd 2>&1 || true";
+const IDENTITY: &str = "cat /etc/machine-id /etc/ssh/key; stat -c %a /etc/ssh/key; ls /etc/motd 2>&1 || true";
 
 /// Runs the `quoratectl backup` commands of one section of the manual.
 fn follow_manual(lab: &Lab, heading: &str) {
@@ -63,10 +62,15 @@ fn postgres_comes_back_by_the_manual_after_all_members_and_the_storage_are_destr
         });
         println!("{}", said(lab, "backup status"));
 
+        // It has not restarted under this name, and keeps its identity all the same.
+        lab.line("container rename db ledger");
+        settle(lab);
+
         let lab = &lab.replace();
         fs::create_dir(lab.dir.join("images")).expect("the new storage is empty");
         fs::write(lab.dir.join("password.txt"), password.as_str().expect("text")).expect("written");
         follow_manual(lab, "Restore a whole cluster");
+        lab.line("container rename ledger db");
         assert!(until("PostgreSQL answers again", || rows(lab)) >= acknowledged);
         let balanced = "select (select sum(abalance) from pgbench_accounts) = (select sum(delta) from pgbench_history)";
         assert_eq!(sql(lab, balanced).as_deref(), Ok("t\n"));
@@ -170,5 +174,84 @@ fn groups_disks_and_stopped_containers_come_back_beside_the_old_files() {
         assert_populated(lab, &address);
         refused(lab, "backup restore cache --path /etc/changed --replace", "another cluster's cache");
         assert_eq!(said(lab, "backup restore-cluster --old-cluster-is-off").matches("exists already").count(), 3);
+    });
+}
+
+#[test]
+fn settings_accounts_and_notifications_come_back_but_not_in_a_rehearsal() {
+    with_vault("backups::clusters::settings_accounts_and_notifications_come_back_but_not_in_a_rehearsal", 128, |lab| {
+        fs::create_dir("/mnt/media").expect("a folder");
+        lab.line("folder add media /mnt/media --mount-point /mnt");
+        run(lab, "web", "--folder media=/media");
+        run(lab, "cache", "--no-backup");
+        lab.line("backup schedule --every 7d --at sun02:00+01:00");
+        lab.line("cluster secure");
+        lab.line("account create alice --role operator");
+        lab.line("notify set ops http://127.0.0.1:9/secret-path --severity critical");
+        lab.line("cluster settings --handovers 3 --tolerate 0");
+        let settings = lab.line("cluster settings")["settings"].take();
+        settle(lab);
+        let manifest = backups_of(lab, "manifest")[0]["id"].take();
+        let shown = lab.line(&format!("backup show {}", manifest.as_str().expect("an id"))).to_string();
+        assert!(shown.contains("alice") && !shown.contains("secret-path"), "{shown}");
+
+        let (lab, before) = (&lab.replace(), vault_files());
+        add_vault(lab);
+        refused(lab, "backup restore-cluster --rehearsal", "did not come back: the files of cache");
+        refused(lab, "backup now web", "read-only");
+        assert_eq!(lab.line("notify list")["targets"], json!([]));
+        assert_eq!(lab.line("folder list")["folders"][0]["readOnly"], true);
+        lab.line("container rename web shop");
+        lab.line("container start cache --wait");
+        assert_eq!(said(lab, "backup restore-cluster --rehearsal").matches("exists already").count(), 2);
+        settle(lab);
+        assert_eq!(vault_files(), before);
+
+        let lab = &lab.replace();
+        add_vault(lab);
+        lab.line("cluster secure");
+        refused(lab, "backup restore-cluster --old-cluster-is-off", "did not come back: the files of cache");
+        assert_eq!(lab.line("cluster settings")["settings"], settings);
+        let alice = json!([{ "name": "alice", "role": "ACCOUNT_ROLE_OPERATOR", "tokens": [] }]);
+        assert_eq!(lab.line("account list")["accounts"], alice);
+        assert_eq!(lab.line("notify list")["targets"][0]["severity"], "SEVERITY_CRITICAL");
+        assert_eq!(lab.line("folder list")["folders"][0]["readOnly"], false);
+        assert_eq!(lab.line("backup target list")["targets"][0]["schedule"]["at"], "Sun 01:00");
+    });
+}
+
+#[test]
+fn repositories_of_released_versions_restore_whole() {
+    let test = "backups::clusters::repositories_of_released_versions_restore_whole";
+    let Some(data) = std::env::var_os("QUORATE_RELEASED").map(|all| Path::new(&all).join("fffefd6/data.tar.zst"))
+    else {
+        return not_run(test, "QUORATE_RELEASED names no folder with released versions");
+    };
+    if !has_tools(test, &[]) {
+        return;
+    }
+    namespaces::tell_with_disk(test, 256 << 20, |lab| {
+        let mut unpack = Command::new("tar");
+        assert!(
+            unpack
+                .arg("-xf")
+                .arg(&data)
+                .args(["-C", "/mnt", "vault", "vault-password"])
+                .status()
+                .expect("tar runs")
+                .success()
+        );
+        lab.line("backup target add vault /mnt/vault --password-file /mnt/vault-password");
+        add_storages(lab);
+        // Its manifest names a disk that a member had used, and that no backup holds.
+        let restored = lab.say(
+            &"backup restore-cluster --old-cluster-is-off --stopped --storage shared".split(' ').collect::<Vec<_>>(),
+        );
+        println!("{restored:?}");
+        assert_eq!(lab.line("container list")["containers"].as_array().map(Vec::len), Some(14));
+        for name in ["web", "box", "system", "old-name"] {
+            let area = lab.dir.join("shared/containers").join(&lab.containers(&[name.into()])[0].id);
+            assert_eq!(fs::read_to_string(area.join("mark")).expect("a file").trim(), format!("saved-{name}"));
+        }
     });
 }

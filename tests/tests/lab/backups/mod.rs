@@ -2,7 +2,10 @@
 
 mod clusters;
 mod failures;
+mod histories;
 mod moments;
+mod odd_files;
+mod records;
 mod restores;
 mod schedules;
 mod storage_moves;
@@ -127,6 +130,23 @@ fn restic(words: &[&str]) -> String {
     let out = out.expect("restic runs");
     assert!(out.status.success(), "restic {words:?}: {}", String::from_utf8_lossy(&out.stderr));
     String::from_utf8_lossy(&out.stdout).into_owned()
+}
+
+/// Waits until no run has been open for two looks of the schedules.
+fn settle(lab: &Lab) {
+    let mut busy = std::time::Instant::now();
+    until_so("all runs have ended", || {
+        if lab.line("backup runs")["runs"] != json!([]) {
+            busy = std::time::Instant::now();
+        }
+        busy.elapsed().as_millis() > 2_500
+    });
+}
+
+/// Returns the files of the repository.
+fn vault_files() -> String {
+    let listed = Command::new("find").args([VAULT, "-type", "f"]).output().expect("find runs");
+    String::from_utf8_lossy(&listed.stdout).into_owned()
 }
 
 fn alarms(lab: &Lab) -> String {

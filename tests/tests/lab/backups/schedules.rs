@@ -58,3 +58,27 @@ fn verification_starts_a_copy_without_networks_and_judges_it_by_its_probes() {
         assert_eq!(script(lab, "web", "echo $QUORATE_EPOCH"), "1\n");
     });
 }
+
+#[test]
+fn verification_reads_shared_disks_and_says_that_the_copy_lacks_them() {
+    with_vault("backups::schedules::verification_reads_shared_disks_and_says_that_the_copy_lacks_them", 128, |lab| {
+        lab.line("disk add data --storage shared --size 64MiB");
+        let words = format!("container run db {USUAL} --shared-disk data=/srv -- sh -c");
+        lab.ctl(&words.split(' ').chain(["[ ! -e /data/needs-disk ] || exit 1; exec sleep 9999"]).collect::<Vec<_>>());
+        lab.await_holder("data", "db");
+        script(lab, "db", "touch /data/needs-disk; head -c 20000000 /dev/urandom >/srv/rows");
+        back_up(lab, "db");
+        let verified = said(lab, "backup verify db");
+        assert!(verified.contains("not verified: the copy ran without disk data (its backup was read"), "{verified}");
+        assert_eq!(number(&coverage(lab, "db")["verifiedUnixMs"]), 0);
+        assert!(!alarms(lab).contains("verification"), "{}", alarms(lab));
+
+        let size = |pack: &&str| fs::metadata(pack).map_or(0, |found| found.len());
+        let pack = vault_files().lines().max_by_key(size).expect("a pack").to_owned();
+        let mut bytes = fs::read(&pack).expect("a file");
+        bytes[4 << 20] ^= 1;
+        fs::write(pack, bytes).expect("written");
+        refused(lab, "backup verify db", "disk data cannot be read");
+        assert!(alarms(lab).contains("db on vault failed its verification"), "{}", alarms(lab));
+    });
+}

@@ -14,10 +14,13 @@ const DAY: Span = Span::seconds(24 * 60 * 60);
 const PERIODS: std::ops::RangeInclusive<Span> = Span::seconds(10)..=Span::seconds(366 * 24 * 60 * 60);
 const PAUSES: std::ops::RangeInclusive<Span> = Span::millis(10)..=Span::seconds(10 * 60);
 const FORGOTTEN_MAX: usize = 1_000;
+/// Maximum number of paths that a container excludes. Each becomes a few arguments of restic.
+const EXCLUDED_MAX: usize = 64;
 const FAULT_MAX: usize = KIB;
 
 pub fn repository(repository: &Repository) -> Result<(), Rejected> {
-    let Repository { address, password, environment, ssh_key, ssh_known_hosts, ca_certificate } = repository;
+    let Repository { address, password, environment, ssh_key, ssh_known_hosts, ca_certificate, is_read_only: _ } =
+        repository;
     let is_line = |text: &str| text.len() <= LINE_MAX && !text.contains(char::is_control);
     let (kind, rest) = if address.starts_with('/') { ("/", "/") } else { address.split_once(':').unwrap_or_default() };
     let host = rest
@@ -81,8 +84,8 @@ pub fn schedule(schedule: &Schedule) -> Result<(), Rejected> {
     if alarm_after != Span::ZERO && alarm_after < every {
         return Err(invalid("schedule.alarm_after_ms", "it is shorter than the time between two backups"));
     }
-    if at >= DAY {
-        return Err(invalid("schedule.at_ms", "it must be a time of day, below 24 hours"));
+    if at >= DAY * 7 {
+        return Err(invalid("schedule.at_ms", "it must be a time of the week, below 7 days"));
     }
     pause("schedule.pause_max_ms", pause_max)
 }
@@ -140,7 +143,11 @@ pub(super) fn backup_spec(spec: &BackupSpec) -> Result<(), Rejected> {
             return Err(invalid(field, "it must name a program, hold no zero byte, and be at most 4 KiB long"));
         }
     }
-    Ok(())
+    if spec.exclude.len() > EXCLUDED_MAX {
+        return Err(invalid("backup.exclude", format!("it may have at most {EXCLUDED_MAX} paths")));
+    }
+    spec.exclude.iter().try_for_each(|text| path("backup.exclude", text))?;
+    pause("backup.pause_max_ms", spec.pause_max)
 }
 
 /// Returns the beginning of a fault, as one line.

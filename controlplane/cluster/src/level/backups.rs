@@ -1,0 +1,77 @@
+//! The feature levels of backup targets, records and runs.
+
+use super::{BACKUP_RECORDS, BACKUPS, Level};
+use crate::backups::{BackupCommand, Creation, RunEnd};
+use crate::model::backup::{Backup, BackupSpec, BackupTarget, Backups, Coverage, Repository, Run, Schedule};
+use crate::model::ids::Revision;
+use crate::model::time::{Span, WallTime};
+
+fn since(uses_records: bool) -> u32 {
+    if uses_records { BACKUP_RECORDS } else { BACKUPS }
+}
+
+fn of_target(repository: &Repository, schedule: &Schedule) -> u32 {
+    since(repository.is_read_only || schedule.at >= Span::seconds(24 * 60 * 60))
+}
+
+impl Level for Backups {
+    fn level(&self) -> u32 {
+        let Backups { targets, coverage, runs, history, last_run: _ } = self;
+        targets.level().max(coverage.level()).max(runs.level()).max(history.level())
+    }
+}
+
+impl Level for BackupTarget {
+    fn level(&self) -> u32 {
+        let BackupTarget { name: _, repository, schedule, upkeep } = self;
+        of_target(repository, schedule).max(since(upkeep.busy_since != WallTime(0)))
+    }
+}
+
+impl Level for Coverage {
+    fn level(&self) -> u32 {
+        let Coverage { good, verify_note, outdated, origin, .. } = self;
+        since(!verify_note.is_empty() || *outdated != Revision(0) || !origin.is_empty()).max(good.level())
+    }
+}
+
+impl Level for Backup {
+    fn level(&self) -> u32 {
+        since(!self.left_out.is_empty())
+    }
+}
+
+impl Level for Run {
+    fn level(&self) -> u32 {
+        since(!self.note.is_empty()).max(self.made.level())
+    }
+}
+
+impl Level for BackupSpec {
+    fn level(&self) -> u32 {
+        let BackupSpec { is_off: _, before: _, after: _, is_drill: _, exclude, pause_max } = self;
+        since(!exclude.is_empty() || *pause_max != Span::ZERO)
+    }
+}
+
+impl Level for BackupCommand {
+    fn level(&self) -> u32 {
+        match self {
+            BackupCommand::SetTarget { name: _, repository, schedule } => of_target(repository, schedule),
+            BackupCommand::End(end) => {
+                let RunEnd { made, note, is_busy, corrections, .. } = &**end;
+                since(!note.is_empty() || *is_busy || !corrections.is_empty()).max(made.level())
+            }
+            BackupCommand::Create(creation) => {
+                let Creation { spec, annotations: _, job, home: _, run: _, note } = &**creation;
+                since(!note.is_empty()).max(job.level()).max(spec.level())
+            }
+            BackupCommand::RemoveTarget { .. }
+            | BackupCommand::Ask { .. }
+            | BackupCommand::Begin { .. }
+            | BackupCommand::Lose { .. }
+            | BackupCommand::Cancel { .. }
+            | BackupCommand::SkipIds { .. } => BACKUPS,
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Restores what a cluster has beside its containers and their objects: settings, accounts, notification targets and the
+//! schedules of backups. Accounts and targets that exist here are left as they are.
+
+use anyhow::{Context, Result};
+use proto::v1;
+
+use super::rebuild::Rebuild;
+use super::targets;
+use crate::output::word;
+use crate::session::Session;
+
+/// Returns what a restore would create, in words.
+pub fn planned(saved: &v1::SavedDefinition, is_rehearsal: bool) -> Vec<String> {
+    let Some(cluster) = &saved.cluster else { return Vec::new() };
+    let accounts =
+        cluster.accounts.iter().map(|it| format!("account {} would be created, without tokens", described(it)));
+    let targets = cluster.notification_targets.iter().filter(|_| !is_rehearsal);
+    let targets = targets.map(|it| format!("notification target {} would send to {}", it.name, it.destination));
+    ["the settings would be restored".to_owned()].into_iter().chain(accounts).chain(targets).collect()
+}
+
+fn described(account: &v1::Account) -> String {
+    format!("{} ({})", account.name, word(account.role().as_str_name(), "ACCOUNT_ROLE_"))
+}
+
+impl Rebuild<'_> {
+    /// Notes the result of one step. A failure makes the restore incomplete, and holds up nothing else.
+    fn attempt<T>(&mut self, what: &str, done: &str, result: Result<T>) {
+        match result {
+            Ok(_) => self.note(format!("{what} {done}")),
+            Err(error) => {
+                self.note(format!("{error:#}"));
+                self.missing.insert(what.to_owned());
+            }
+        }
+    }
+}
+
+pub async fn restore_settings(session: &Session, rebuild: &mut Rebuild<'_>, saved: &v1::SavedDefinition) -> Result<()> {
+    let Some(v1::SavedCluster { settings: Some(settings), catalogue, .. }) = &saved.cluster else { return Ok(()) };
+    let now = session.client.ask(v1::GetSettingsRequest::default()).await.context("read the settings")?.settings;
+    for (name, request) in proto::convert::settings::requests(&now.unwrap_or_default(), settings) {
+        let result = session.client.ask(request).await.with_context(|| format!("restore setting {name}"));
+        rebuild.attempt(&format!("setting {name}"), "is restored", result);
+    }
+    if !catalogue.is_empty() {
+        let request = v1::SetCatalogueRequest { url: catalogue.clone(), ..Default::default() };
+        rebuild.attempt("the catalogue", "is restored", session.order(request, "restore the catalogue").await);
+    }
+    if let Some(network) = saved.manifest.iter().flat_map(|it| &it.networks).find(|it| it.is_default) {
+        let request = v1::SetDefaultNetworkRequest { network: network.name.clone(), ..Default::default() };
+        rebuild.attempt("the default network", "is restored", session.order(request, "set the default network").await);
+    }
+    Ok(())
+}
+
+/// Creates the accounts without tokens. A backup cannot know which tokens were revoked after it, and any node can forge one.
+pub async fn restore_accounts(session: &Session, rebuild: &mut Rebuild<'_>, saved: &v1::SavedDefinition) -> Result<()> {
+    let Some(accounts) = saved.cluster.as_ref().map(|it| &it.accounts).filter(|it| !it.is_empty()) else {
+        return Ok(());
+    };
+    let list = async || session.client.ask(v1::ListAccountsRequest::default()).await.context("list the accounts");
+    let create = async |account: &v1::Account| {
+        let request = v1::SetAccountRequest { account: account.name.clone(), role: account.role, ..Default::default() };
+        session.client.ask(request).await?;
+        // Its first token was shown to nobody.
+        let created = list().await?.accounts.into_iter().filter(|it| it.name == account.name);
+        for token in created.flat_map(|it| it.tokens) {
+            let request =
+                v1::RemoveTokenRequest { account: account.name.clone(), token_id: token.id, ..Default::default() };
+            session.client.ask(request).await?;
+        }
+        anyhow::Ok(())
+    };
+    let here = list().await?.accounts;
+    for account in accounts.iter().filter(|it| here.iter().all(|own| own.name != it.name)) {
+        let (name, what) = (&account.name, format!("account {}", described(account)));
+        match create(account).await.with_context(|| format!("create account {name}")) {
+            // A practice cluster has no encryption, and so no accounts.
+            Err(error) if rebuild.is_rehearsal => rebuild.note(format!("{error:#}")),
+            result => {
+                rebuild.attempt(&what, &format!("is created; `quoratectl account token {name}` makes a token"), result)
+            }
+        }
+    }
+    Ok(())
+}
+
+pub async fn restore_notifications(
+    session: &Session,
+    rebuild: &mut Rebuild<'_>,
+    saved: &v1::SavedDefinition,
+) -> Result<()> {
+    let Some(cluster) = &saved.cluster else { return Ok(()) };
+    let here =
+        session.client.ask(v1::ListNotificationsRequest::default()).await.context("list the notifications")?.targets;
+    for target in cluster.notification_targets.iter().filter(|it| here.iter().all(|own| own.name != it.name)) {
+        let what = format!("notification target {}", target.name);
+        let request = v1::ApplyNotificationTargetRequest { request_id: String::new(), target: Some(target.clone()) };
+        let result = session.order(request, &format!("create {what}")).await;
+        rebuild.attempt(&what, &format!("sends to {} again", target.destination), result);
+    }
+    Ok(())
+}
+
+/// Makes `source` and the other targets of the saved cluster read-only here.
+pub async fn protect_targets(
+    session: &Session,
+    rebuild: &mut Rebuild<'_>,
+    manifest: &v1::Manifest,
+    source: &str,
+) -> Result<()> {
+    let is_shared = |it: &v1::BackupTarget| {
+        it.name == source || manifest.backup_targets.iter().any(|saved| saved.address == it.address)
+    };
+    for own in rebuild.here.backup_targets.clone().into_iter().filter(is_shared) {
+        let note = format!("backup target {} is read-only here", own.name);
+        targets::apply(session, v1::BackupTarget { read_only: Some(true), schedule: None, ..own }).await?;
+        rebuild.note(note);
+    }
+    Ok(())
+}
+
+/// Gives the targets of this cluster the schedules that they had, unless they have one. `source` has the manifest.
+pub async fn resume_schedules(
+    session: &Session,
+    rebuild: &mut Rebuild<'_>,
+    manifest: &v1::Manifest,
+    source: &str,
+) -> Result<()> {
+    for saved in &manifest.backup_targets {
+        let is_same = |it: &&v1::BackupTarget| {
+            it.address == saved.address || it.name == source && manifest.backup_targets.len() == 1
+        };
+        match (rebuild.here.backup_targets.iter().find(is_same).cloned(), &saved.schedule) {
+            (None, _) => rebuild.note(format!(
+                "backup target {} at {} must be added again with its secrets",
+                saved.name, saved.address
+            )),
+            (Some(own), _) if own.read_only() => {
+                rebuild.note(format!("backup target {} is read-only, so nothing is saved there", own.name));
+            }
+            (Some(own), Some(schedule))
+                if own.schedule.as_ref().is_none_or(|it| it.every_ms == 0) && schedule.every_ms > 0 =>
+            {
+                let note = format!("backups to {} are made {} again", own.name, targets::when(schedule));
+                targets::apply(session, v1::BackupTarget { schedule: Some(schedule.clone()), ..own }).await?;
+                rebuild.note(note);
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,57 @@
+//! One odd file costs only itself, and what a backup leaves out is named.
+
+use super::*;
+
+/// Goes 19 folders of 200 letters down, and there defines `$n` as that name.
+const DEEP: &str = "n=$(printf %0200d 0); for i in $(seq 19); do mkdir -p $n; cd $n; done";
+
+#[test]
+fn long_paths_and_huge_holes_cost_only_themselves() {
+    with_vault("backups::odd_files::long_paths_and_huge_holes_cost_only_themselves", 128, |lab| {
+        add_storages(lab);
+        run(lab, "web", "--storage shared");
+        let tops = "for top in /data/v \"/data/$(printf 'v\\377')\"; do mkdir -p $top; cd $top";
+        script(lab, "web", &format!("echo orders >/data/file; {tops}; {DEEP}; echo long >$(printf %0235d 0); done"));
+        script(lab, "web", &format!("mkdir /data/w; cd /data/w; {DEEP}; mkdir -p $n/$n; echo lost >$n/$n/file"));
+        script(lab, "web", "dd if=/dev/zero of='/etc/last[log]' bs=1 count=1 seek=900G 2>/dev/null");
+        let made = back_up(lab, "web")["made"].take();
+        let left_out = made["leftOut"].as_str().expect("a text");
+        assert!(
+            left_out.contains("\"/etc/last[log]\" (over 8 GiB of holes") && left_out.contains("\"/data/w/000"),
+            "{made}"
+        );
+        assert!(said(lab, "backup status web").contains("its path is too long"));
+
+        let read = format!("cat /data/file; {tops}; {DEEP}; cat 0*; done");
+        for storage in ["shared", "images"] {
+            lab.line(&format!("backup restore web --as {storage} --storage {storage}"));
+            lab.line(&format!("container start {storage} --wait"));
+            assert_eq!(script(lab, storage, &read), "orders\nlong\nlong\n", "{storage}");
+        }
+        lab.line("backup restore web --path /data/v --to /v");
+        assert_eq!(script(lab, "web", &format!("cd /v; {DEEP}; cat 0*")), "long\n");
+    });
+}
+
+#[test]
+fn excluded_paths_stay_out_and_stores_come_with_their_parent() {
+    with_vault("backups::odd_files::excluded_paths_stay_out_and_stores_come_with_their_parent", 128, |lab| {
+        lab.line("disk add data --storage shared --size 64MiB");
+        run(lab, "web", "--privileges system --shared-disk data=/srv --backup-exclude /tmp/");
+        lab.await_holder("data", "web");
+        let files = "/data/a.log /data/a.txt /etc/[x]/file /etc/x/file /srv/wal/1 /srv/rows /var/lib/docker/image";
+        script(lab, "web", &format!("set -f; for file in {files}; do mkdir -p ${{file%/*}}; echo mine >$file; done"));
+        refused(lab, "backup set web --exclude etc", "not an absolute path");
+        lab.line("backup set web --exclude /data/*.log --exclude /etc/[x]/ --exclude /srv/wal --pause-max 40s");
+        back_up(lab, "web");
+        let saved = restic(&["ls", "--host", "web", "latest"]);
+        let has = |path: &str| saved.lines().any(|line| line == path);
+        assert_eq!(["/data/a.txt", "/upper/etc/x/file", "/disks/data/rows"].map(has), [true; 3], "{saved}");
+        assert_eq!(["/data/a.log", "/upper/etc/[x]", "/disks/data/wal"].map(has), [false; 3], "{saved}");
+
+        refused(lab, "backup restore web --path /data/a.log --to /", "was excluded");
+        assert!(said(lab, "backup restore web --path /etc --to /old").contains("does not hold \"/etc/[x]\""));
+        lab.line("backup restore web --path /var/lib --to /old/");
+        assert_eq!(script(lab, "web", "cat /old/lib/docker/image"), "mine\n");
+    });
+}

@@ -1,0 +1,130 @@
+//! What the cluster says of its backups is true of the repository.
+
+use super::*;
+
+const MANUAL: &str = include_str!("../../../../docs/backups.md");
+
+fn status(lab: &Lab, name: &str) -> Value {
+    lab.line(&format!("backup status {name}"))["coverage"][0].take()
+}
+
+/// Runs the commands under a heading of the manual on the target `vault`.
+fn follow_manual(heading: &str) {
+    let section = MANUAL.split_once(&format!("# {heading}\n")).expect("the section").1;
+    let commands = section.split("```").nth(1).and_then(|block| block.strip_prefix("sh")).expect("commands");
+    let environment = [("RESTIC_REPOSITORY", VAULT), ("RESTIC_PASSWORD", PASSWORD), ("RESTIC_CACHE_DIR", "/mnt/cache")];
+    let out = Command::new("sh").args(["-ec", commands]).envs(environment).output().expect("sh runs");
+    assert!(out.status.success(), "{commands}: {}", String::from_utf8_lossy(&out.stderr));
+}
+
+#[test]
+fn backups_follow_a_container_through_renames_and_namesakes() {
+    with_vault("backups::records::backups_follow_a_container_through_renames_and_namesakes", 128, |lab| {
+        lab.line("disk add data --storage shared --size 64MiB");
+        run(lab, "web", "--shared-disk data=/srv");
+        lab.await_holder("data", "web");
+        script(lab, "web", "echo first >/data/file");
+        back_up(lab, "web");
+        lab.line("container rename web shop");
+        assert_eq!(backups_of(lab, "shop")[0]["currentName"], "shop");
+        refused(lab, "backup restore web", "web is now called shop");
+        assert_eq!(lab.line("backup restore web --as look")["spec"]["disks"], json!([]), "its original keeps the disk");
+        lab.line("backup restore shop --path /data/file --to /data/old");
+
+        run(lab, "web", "");
+        script(lab, "web", "echo second >/data/file");
+        refused(lab, "backup restore web --path /data/file --replace", "another container that was called web");
+        let second = back_up(lab, "web")["made"]["id"].take();
+        lab.line("container delete web --wait");
+        lab.line("container delete shop --wait");
+        assert_eq!(said(lab, "backup list web").matches(" is gone").count(), 2);
+        refused(lab, "backup restore web", "2 containers were saved under the name web");
+        lab.line(&format!("backup restore web --backup {}", second.as_str().expect("an id")));
+        lab.line("container start web --wait");
+        lab.line("backup restore web --path /data/file --replace");
+        assert_eq!(script(lab, "web", "cat /data/file"), "second\n", "it has the backups of the one that it was");
+    });
+}
+
+#[test]
+fn upkeep_corrects_the_records_and_a_damaged_target_is_repaired_by_the_manual() {
+    let test = "backups::records::upkeep_corrects_the_records_and_a_damaged_target_is_repaired_by_the_manual";
+    with_vault(test, 128, |lab| {
+        run(lab, "web", "");
+        script(lab, "web", "head -c 3000000 /dev/urandom >/data/file");
+        let sum = script(lab, "web", "md5sum </data/file");
+        let [first, second] = [(); 2].map(|()| back_up(lab, "web")["made"]["id"].take());
+        settle(lab);
+        restic(&["forget", second.as_str().expect("an id")]);
+        lab.line("backup forget");
+        assert_eq!(status(lab, "web")["good"]["id"], first);
+        assert!(said(lab, "events --kind backup-missing").contains("of web is no longer on vault"));
+
+        vault_files()
+            .lines()
+            .filter(|it| it.contains("/data/"))
+            .for_each(|pack| fs::remove_file(pack).expect("removed"));
+        refused(lab, "backup forget", "the repository is damaged");
+        assert!(said(lab, "backup status web").contains("not confirmed") && alarms(lab).contains("is damaged"));
+        restic(&["repair", "index"]);
+        back_up(lab, "web");
+        settle(lab);
+        follow_manual("Repair a target");
+        lab.line("backup forget");
+        assert!(!alarms(lab).contains("vault"), "{}", alarms(lab));
+        lab.line("backup restore web --path /data/file --to /data/old");
+        assert_eq!(script(lab, "web", "md5sum </data/old"), sum);
+
+        let caches = || {
+            let mut find = Command::new("find");
+            find.arg(&lab.dir).args(["-path", "*/backup/caches/*"]).output().expect("find runs").stdout
+        };
+        assert!(!caches().is_empty());
+        lab.line("backup target remove vault");
+        until_so("the caches are gone", || caches().is_empty());
+    });
+}
+
+#[test]
+#[ignore = "tests/group lab-long"]
+fn torn_backup_raises_an_alarm_and_no_retention_takes_the_consistent_one_or_a_disk() {
+    let test = "backups::records::torn_backup_raises_an_alarm_and_no_retention_takes_the_consistent_one_or_a_disk";
+    with_vault(test, 128, |lab| {
+        lab.line("disk add data --storage shared --size 64MiB");
+        run(lab, "db", "--shared-disk data=/srv");
+        lab.await_holder("data", "db");
+        let saved = || back_up(lab, "db")["made"]["id"].take();
+        let [_, with_disk] = [saved(), saved()];
+        lab.line("disk free data");
+        let consistent = saved();
+        lab.line("backup set db --pause-max 10ms");
+        let [_, torn] = [saved(), saved()];
+        assert!(alarms(lab).contains("the newest backup of db on vault is not of one moment"), "{}", alarms(lab));
+        let kept = || json!(backups_of(lab, "db").iter().map(|it| &it["id"]).collect::<Vec<_>>());
+        settle(lab);
+
+        follow_manual("Append-only targets");
+        assert!([&torn, &consistent, &with_disk].iter().all(|id| kept().to_string().contains(&id.to_string())));
+        assert_eq!(restic(&["snapshots", "--json", "--tag", "quorate-draft"]).trim(), "[]");
+        lab.line("backup schedule --keep-last 1");
+        lab.line("backup forget");
+        assert_eq!(kept(), json!([torn, consistent, with_disk]));
+        assert_eq!(backups_of(lab, "db")[0]["consistentId"], consistent);
+    });
+}
+
+#[test]
+#[ignore = "tests/group lab-long"]
+fn backup_of_another_program_raises_no_alarm() {
+    with_vault("backups::records::backup_of_another_program_raises_no_alarm", 64, |lab| {
+        let mut other = Command::new("restic");
+        other.args(["--no-cache", "-r", VAULT, "backup", "--stdin"]).env("RESTIC_PASSWORD", PASSWORD);
+        let mut other = other.stdin(std::process::Stdio::piped()).spawn().expect("restic runs");
+        until_so("it has its lock", || vault_files().contains("/locks/"));
+        refused(lab, "backup forget", "another program has locked the repository");
+        assert!(!alarms(lab).contains("vault"), "{}", alarms(lab));
+        std::io::Write::write_all(&mut other.stdin.take().expect("a pipe"), b"text").expect("written");
+        assert!(other.wait().expect("it ends").success());
+        lab.line("backup forget");
+    });
+}
