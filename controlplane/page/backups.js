@@ -19,12 +19,13 @@ const HEADINGS = ['State', 'Last good', 'Size', 'Pause', 'Verified'];
 export const smearedBadge = () => badge(['not of one moment', 'warn']);
 
 /** @param {Api.BackupCoverage} it @returns {[string, Tone]} */
-function coverageState({ overdue, fault, verifyFault, targetFault, off, good }) {
+function coverageState({ overdue, fault, verifyFault, targetFault, outdated, off, good }) {
   if (overdue) return ['overdue', 'bad'];
   if (verifyFault) return ['verification failed', 'bad'];
   if (fault) return ['last try failed', 'warn'];
   if (good && targetFault) return ['not confirmed', 'warn'];
   if (good?.smeared) return ['may be damaged', 'warn'];
+  if (outdated) return ['changes wait', 'busy'];
   if (good?.leftOut) return ['incomplete', 'warn'];
   return off ? ['left out', 'idle'] : good ? ['good', 'good'] : ['no backup', 'idle'];
 }

@@ -39,8 +39,12 @@ pub fn all(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     alarms.extend(named(AlarmKind::NODE_FAULT, faulty));
     let sight = sight(&active.handle);
     let glances = state.containers().map(|container| Glance::of(state, container, |node| sight(node).suspect));
-    let troubled = glances.filter(|glance| glance.troubled).map(|glance| glance.brief(state));
-    let troubled = troubled.map(|it| (it.name.clone(), format!("container {} is in trouble: {}", it.name, it.text)));
+    let troubled = glances.filter(|glance| glance.troubled).enumerate().map(|(place, Glance { container, .. })| {
+        // The whole view also says what it waits for. Only those that are named need it.
+        let shown = (place < NAMED_MAX).then(|| view::container(state, container, |node| sight(node).suspect));
+        let name = &container.spec.name;
+        (name.to_string(), format!("container {name} is in trouble: {}", shown.unwrap_or_default().text))
+    });
     alarms.extend(named(AlarmKind::CONTAINER_DOWN, troubled));
     let away = state.members().filter(|member| !active.handle.reaches(member.id));
     let away = away.map(|it| (it.name.to_string(), format!("member {} cannot be reached", it.name)));

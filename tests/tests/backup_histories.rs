@@ -7,7 +7,7 @@ use std::sync::Arc;
 use cluster::backups::BackupCommand;
 use cluster::disks::DiskCommand;
 use cluster::*;
-use proto::convert::view::backups::name_of;
+use proto::convert::view::backups::{id_of, name_of};
 use proto::convert::view::definitions;
 use proto::repository::choice::Living;
 use proto::repository::{Histories, Series, cluster_plan, retention, tags};
@@ -148,7 +148,7 @@ impl World {
     fn save(&mut self, subject: Subject, held: &[&str]) {
         self.now += self.chance.within(1..=20_000_000);
         let is_torn = subject != Subject::Cluster && self.chance.one_in(3);
-        let (state, host, series) = (&self.state, name_of(&self.state, subject), tags::series(subject));
+        let (state, host, series) = (&self.state, name_of(&self.state, subject), id_of(subject));
         let disks: Vec<&Disk> = held.iter().map(|called| self.disk(called)).collect();
         let mut values: BTreeMap<_, _> =
             disks.iter().map(|it| (it.id.to_string(), self.history.disks[it.name.as_str()].files.value)).collect();
@@ -196,7 +196,7 @@ impl World {
     }
 
     fn value(&self, backup: &v1::Backup, subject: Subject) -> Option<u64> {
-        self.contents[&backup.id].values.get(&tags::series(subject)).copied()
+        self.contents[&backup.id].values.get(&id_of(subject)).copied()
     }
 
     /// Checks what `backup restore NAME` would take, and that the last consistent backup has stayed.
@@ -211,7 +211,7 @@ impl World {
                 }
                 chosen => assert_eq!(self.value(chosen.expect("it has a backup").backup, subject), saved, "{called}"),
             }
-            let consistent = self.consistent.get(&tags::series(subject));
+            let consistent = self.consistent.get(&id_of(subject));
             assert!(
                 consistent.is_none_or(|id| self.listed.iter().any(|it| it.id == *id)),
                 "{called} has lost {consistent:?}"
@@ -226,10 +226,10 @@ impl World {
         let saved = &self.contents[&manifest.id].definition;
         let plan = cluster_plan::plan(saved, manifest, &heads);
         for (subject, called, value) in self.living().filter(|it| it.2.is_some()) {
-            let id = tags::series(subject);
+            let id = id_of(subject);
             let planned: Vec<_> = match subject {
                 Subject::Disk(_) => plan.disks.iter().filter(|it| it.name == called).collect(),
-                _ => plan.containers.iter().filter(|it| it.series.id == id).collect(),
+                _ => plan.containers.iter().filter(|it| it.id == id).collect(),
             };
             let [planned] = planned[..] else { panic!("{called} comes back {} times", planned.len()) };
             assert_eq!(planned.backup.and_then(|it| self.value(it, subject)), value, "{called}");
@@ -239,8 +239,8 @@ impl World {
         }
         let names: BTreeSet<&String> = plan.containers.iter().map(|it| &it.name).collect();
         assert_eq!(names.len(), plan.containers.len(), "a name is given twice");
-        for id in plan.containers.iter().map(|it| &it.series.id) {
-            assert!(self.deleted.contains(id) || self.living().any(|it| tags::series(it.0) == *id), "{id} was deleted");
+        for id in plan.containers.iter().map(|it| &it.id) {
+            assert!(self.deleted.contains(id) || self.living().any(|it| id_of(it.0) == *id), "{id} was deleted");
         }
         plan.containers.iter().filter(|it| it.lost_name.is_some()).count()
     }

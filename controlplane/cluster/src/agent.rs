@@ -326,13 +326,15 @@ pub enum AreaOperation {
     /// Replace the area by the content of an archive on its storage.
     Unpack { archive: Name },
     /// Replace the area by the files of a backup, which has `bytes`. With `is_original` a system keeps its host keys and
-    /// machine id, whatever its name is now.
+    /// machine id, whatever its name is now. With `is_copy` it gets its own.
     Retrieve {
         repository: Arc<Repository>,
         backup: Arc<str>,
         bytes: u64,
         #[added(4)]
         is_original: bool,
+        #[added(5)]
+        is_copy: bool,
     },
     /// Replace the area by that of a container of another cluster.
     Adopt { from: ContainerId },
@@ -360,7 +362,7 @@ impl AreaJob {
             Job::Clone { source, snapshot } => AreaOperation::Fill { from: *source, snapshot: *snapshot },
             Job::Export { archive } => AreaOperation::Pack { archive: archive.clone() },
             Job::Import { archive } => AreaOperation::Unpack { archive: archive.clone() },
-            Job::Retrieve { target, backup, bytes, origin, .. } => {
+            Job::Retrieve { target, backup, bytes, origin, is_copy, .. } => {
                 // The target of a verification may be removed while its copy is still being stopped.
                 let repository = state.backups().targets.get(target).map(|it| Arc::clone(&it.repository));
                 AreaOperation::Retrieve {
@@ -368,6 +370,7 @@ impl AreaJob {
                     backup: Arc::clone(backup),
                     bytes: *bytes,
                     is_original: !origin.is_empty(),
+                    is_copy: *is_copy,
                 }
             }
             Job::Adopt { from } => AreaOperation::Adopt { from: *from },

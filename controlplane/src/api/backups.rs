@@ -195,7 +195,11 @@ async fn get(active: Arc<ActiveMember>, asked: v1::GetBackupRequest) -> Result<v
         cluster.accounts.retain(|_| admin.is_ok());
     }
     let foreign = backup.cluster_id != state.cluster().to_string();
-    Ok(v1::GetBackupReply { backup: Some(backup), definition, target: target.name.to_string(), foreign, notes })
+    let saved_disks = definition.iter().filter(|_| !foreign).flat_map(|it| &it.disk_ids);
+    let replaced_disks =
+        saved_disks.filter(|(name, id)| living.is_replaced(name, **id)).map(|(name, _)| name.clone()).collect();
+    let (backup, target) = (Some(backup), target.name.to_string());
+    Ok(v1::GetBackupReply { backup, definition, target, foreign, notes, replaced_disks })
 }
 
 async fn read(

@@ -85,7 +85,10 @@ async fn send(active: &ActiveMember, channel: &Channel, payload: &Payload) -> Re
         }
     }
     match &sent {
-        Ok(refused) => refused.iter().for_each(|refused| tracing::warn!(destination, refused, "recipient refused")),
+        Ok(refused) => {
+            let recipients = refused.iter().filter_map(|it| it.split(": ").next());
+            recipients.for_each(|recipient| tracing::warn!(destination, recipient, "recipient refused"));
+        }
         Err(error) => tracing::warn!(destination, %error, "notification not delivered"),
     }
     sent.map(drop)

@@ -139,7 +139,8 @@ fn read_replies(ended: &Ended, to: &[Arc<str>]) -> Result<Vec<String>, SendError
     let Some(reply) = replies.iter().rfind(|reply| !reply.starts_with("221")).filter(is_refusal) else {
         return Err(error);
     };
-    let is_content = reply.starts_with('5') && data.is_some() || reply.starts_with("552");
+    let is_content =
+        reply.starts_with('5') && data.is_some() || reply.starts_with("552") && ended.errors.contains("MAIL failed");
     let reason = match data {
         Some(_) => format!("the server refused the text with {reply:.3}"),
         None => error.to_string(),

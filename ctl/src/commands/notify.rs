@@ -99,7 +99,7 @@ pub async fn run(session: &Session, command: Notify) -> Result<()> {
             let request = v1::TestNotificationRequest { target: name.clone() };
             let reply = session.client.ask_slowly(request).await.context("send a test message")?;
             if !reply.fault.is_empty() {
-                bail!("member {} cannot reach {name}: {}", reply.member, reply.fault);
+                bail!("the test of {name} from member {} has failed: {}", reply.member, reply.fault);
             }
             session.print("TestNotificationReply", &reply, || {
                 format!("member {} has sent {name} a test message", reply.member)

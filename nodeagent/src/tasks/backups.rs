@@ -352,7 +352,7 @@ fn save(containers: &Containers, order: wire::SaveFiles) -> Result<(SavePlan, Op
         };
         disks.push((name, Source { live: live(Some(DiskId(id)))?, ..source }));
     }
-    let wire::SaveFiles { runs, host, series, tags, definition, before, at_unix_ms, .. } = order;
+    let wire::SaveFiles { runs, host, series, tags, definition, before, at_unix_ms, may_leave_out, .. } = order;
     let excludes = spec.map_or_else(Excludes::default, |WantedSpec { spec, .. }| Excludes {
         paths: spec.backup.exclude.iter().map(|it| (**it).into()).collect(),
         disks: spec.disks.iter().map(|it| (it.disk.to_string(), (*it.path).into())).collect(),
@@ -374,6 +374,7 @@ fn save(containers: &Containers, order: wire::SaveFiles) -> Result<(SavePlan, Op
             before,
             at_unix_ms,
             excludes,
+            may_leave_out,
         },
         beside,
     ))

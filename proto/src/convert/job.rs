@@ -28,9 +28,16 @@ impl From<&Job> for wire::Job {
             Job::Export { archive } => job::Job::Export(archive.to_string()),
             Job::Import { archive } => job::Job::Import(archive.to_string()),
             Job::Clone { source: from, snapshot } => job::Job::Clone(source(*from, *snapshot)),
-            Job::Retrieve { target, backup, bytes, is_new, origin } => {
+            Job::Retrieve { target, backup, bytes, is_new, origin, is_copy } => {
                 let (target, backup, origin) = (target.to_string(), backup.to_string(), origin.to_string());
-                job::Job::Retrieve(job::Retrieve { target, backup, bytes: *bytes, is_new: *is_new, origin })
+                job::Job::Retrieve(job::Retrieve {
+                    target,
+                    backup,
+                    bytes: *bytes,
+                    is_new: *is_new,
+                    origin,
+                    is_copy: *is_copy,
+                })
             }
             Job::Adopt { from } => job::Job::Adopt(from.0),
             Job::MoveIn { node, upload } => job::Job::MoveIn(wire::Upload { node: node.0, name: upload.to_string() }),
@@ -49,9 +56,9 @@ impl TryFrom<wire::Job> for Job {
             job::Job::RemoveSnapshot(called) => Job::RemoveSnapshot { name: name("remove_snapshot", &called)? },
             job::Job::Export(archive) => Job::Export { archive: name("export", &archive)? },
             job::Job::Import(archive) => Job::Import { archive: name("import", &archive)? },
-            job::Job::Retrieve(job::Retrieve { target, backup, bytes, is_new, origin }) => {
+            job::Job::Retrieve(job::Retrieve { target, backup, bytes, is_new, origin, is_copy }) => {
                 let target = name("retrieve.target", &target)?;
-                Job::Retrieve { target, backup: backup.into(), bytes, is_new, origin: origin.into() }
+                Job::Retrieve { target, backup: backup.into(), bytes, is_new, origin: origin.into(), is_copy }
             }
             job::Job::Adopt(from) => Job::Adopt { from: ContainerId(from) },
             job::Job::MoveIn(it) => {
@@ -73,12 +80,13 @@ impl From<&AreaJob> for wire::AreaJob {
             AreaOperation::Tidy => area_job::Operation::Tidy(NOTHING),
             AreaOperation::Pack { archive } => area_job::Operation::Pack(archive.to_string()),
             AreaOperation::Unpack { archive } => area_job::Operation::Unpack(archive.to_string()),
-            AreaOperation::Retrieve { repository, backup, bytes, is_original } => {
+            AreaOperation::Retrieve { repository, backup, bytes, is_original, is_copy } => {
                 area_job::Operation::Retrieve(area_job::Retrieve {
                     repository: Some((&**repository).into()),
                     backup: backup.to_string(),
                     bytes: *bytes,
                     is_original: *is_original,
+                    is_copy: *is_copy,
                 })
             }
             AreaOperation::Adopt { from } => area_job::Operation::Adopt(from.0),
@@ -106,12 +114,13 @@ impl TryFrom<wire::AreaJob> for AreaJob {
             area_job::Operation::Tidy(_) => AreaOperation::Tidy,
             area_job::Operation::Pack(archive) => AreaOperation::Pack { archive: name("pack", &archive)? },
             area_job::Operation::Unpack(archive) => AreaOperation::Unpack { archive: name("unpack", &archive)? },
-            area_job::Operation::Retrieve(area_job::Retrieve { repository, backup, bytes, is_original }) => {
+            area_job::Operation::Retrieve(area_job::Retrieve { repository, backup, bytes, is_original, is_copy }) => {
                 AreaOperation::Retrieve {
                     repository: Arc::new(part("retrieve.repository", repository)?),
                     backup: backup.into(),
                     bytes,
                     is_original,
+                    is_copy,
                 }
             }
             area_job::Operation::Adopt(from) => AreaOperation::Adopt { from: ContainerId(from) },

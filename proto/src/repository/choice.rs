@@ -62,8 +62,7 @@ impl<'s> Living<'s> {
         };
         let Some(subject) = subject else { return Vec::new() };
         let own = Series::of_subject(self.state, subject);
-        let origin = self.state.coverage(&self.target.name, subject).and_then(|it| it.origin.split_once('/'));
-        let origin = origin.map(|(cluster, id)| Series { cluster: cluster.into(), id: id.into(), kind: own.kind });
+        let origin = self.state.coverage(&self.target.name, subject).and_then(|it| Series::of_origin(&it.origin));
         [own].into_iter().chain(origin).collect()
     }
 
@@ -103,6 +102,16 @@ impl<'s> Living<'s> {
             }
             _ => Err(self.ambiguous(kind, name, &others)),
         }
+    }
+
+    /// Whether the name of the disk `id` belongs to another one now, whose files are not from a backup.
+    pub fn is_replaced(&self, name: &str, id: u64) -> bool {
+        let Some(disk) = Name::new(name).ok().and_then(|name| self.state.disk(&name)) else { return false };
+        let record = self.state.coverage(&self.target.name, Subject::Disk(disk.id));
+        disk.id.0 != id
+            && disk.storage().is_some()
+            && !disk.is_untouched()
+            && record.is_none_or(|it| it.origin.is_empty())
     }
 
     /// Errs unless `backup` is of that kind, and of a container or disk that has or had `name`. Both may be unset.
@@ -151,5 +160,6 @@ impl<'s> Living<'s> {
 }
 
 fn missing(text: String) -> Problem {
-    Problem::new(Code::NotFound, "no-such-backup", text).hint("`quoratectl backup list` shows them")
+    Problem::new(Code::NotFound, "no-such-backup", text)
+        .hint("`quoratectl backup list` shows them, each under the name that it was saved with")
 }

@@ -12,6 +12,9 @@ const NAME_MAX: usize = 63;
 /// A container or disk that comes back.
 #[derive(Debug)]
 pub struct Planned<'b> {
+    /// Its id in the old cluster.
+    pub id: String,
+    /// That of its backup. It is the one that the container was restored from, if it has not been saved since.
     pub series: Series,
     pub name: String,
     /// `None` if it was never saved.
@@ -36,6 +39,7 @@ pub fn plan<'b>(saved: &SavedDefinition, manifest: &Backup, listed: &'b [Backup]
     let is_later = |backup: &Backup| backup.taken_unix_ms > manifest.taken_unix_ms;
     let series = |kind, id| Series { cluster: saved.cluster_id.clone(), kind, id };
     let from_backup = |series: &Series, name: &str, backup| Planned {
+        id: series.id.clone(),
         series: series.clone(),
         name: name.to_owned(),
         backup: Some(backup),
@@ -44,16 +48,18 @@ pub fn plan<'b>(saved: &SavedDefinition, manifest: &Backup, listed: &'b [Backup]
     };
     let from_manifest = |series: Series, name: &str| {
         let backup = histories.newest(&series, name);
-        Planned { series, name: name.to_owned(), backup, in_manifest: Some(name.to_owned()), lost_name: None }
+        let (id, name) = (series.id.clone(), name.to_owned());
+        Planned { id, series, backup, in_manifest: Some(name.clone()), name, lost_name: None }
     };
 
     let mut containers = Vec::new();
     for name in objects.containers.iter().map(|it| &it.name) {
         let id = saved.container_ids.get(name).cloned().unwrap_or_default();
         let planned = from_manifest(series(BackupKind::Container, id), name);
-        containers.push(match planned.backup.filter(|it| is_later(it)) {
-            Some(backup) => from_backup(&planned.series, &backup.name, backup),
-            None => planned,
+        containers.push(match (planned.backup, origin(saved, &planned.id).and_then(Series::of_origin)) {
+            (Some(backup), _) if is_later(backup) => from_backup(&planned.series, &backup.name, backup),
+            (None, Some(series)) => Planned { backup: histories.newest(&series, name), series, ..planned },
+            _ => planned,
         });
     }
     let taken: BTreeSet<&str> = containers.iter().filter_map(|it| Some(it.backup?.id.as_str())).collect();
@@ -76,7 +82,11 @@ pub fn plan<'b>(saved: &SavedDefinition, manifest: &Backup, listed: &'b [Backup]
             disks.insert(name.clone(), from_backup(&series(BackupKind::Disk, id), name, backup));
         }
     }
-    Plan { containers, disks: disks.into_values().collect(), deleted: deleted.into_iter().map(|it| it.1).collect() }
+    // A container that was restored after its deletion comes back as the new one.
+    let origins: BTreeSet<&String> = saved.cluster.iter().flat_map(|it| it.origins.values()).collect();
+    let deleted =
+        deleted.into_iter().filter(|(series, _)| !origins.contains(&series.origin())).map(|it| it.1).collect();
+    Plan { containers, disks: disks.into_values().collect(), deleted }
 }
 
 /// Returns the newest backup of the disk that `saved` calls `name`. One of 0.4.0 may hold a namesake instead, which only its
@@ -84,7 +94,18 @@ pub fn plan<'b>(saved: &SavedDefinition, manifest: &Backup, listed: &'b [Backup]
 pub fn newest_of_disk<'b>(saved: &SavedDefinition, name: &String, listed: &'b [Backup]) -> Option<&'b Backup> {
     let id = saved.disk_ids.get(name).map(|id| cluster::DiskId(*id).to_string());
     let has_name = |it: &&Backup| it.cluster_id == saved.cluster_id && it.disks.contains(name);
-    listed.iter().filter(has_name).find(|it| super::disk_id(it, name).is_none_or(|own| Some(own) == id))
+    let own = listed.iter().filter(has_name).find(|it| super::disk_id(it, name).is_none_or(|own| Some(own) == id));
+    own.or_else(|| listed.iter().find(|it| has_filled(saved, name, it)))
+}
+
+/// Whether the disk that `saved` calls `name` was restored from `backup`.
+pub fn has_filled(saved: &SavedDefinition, name: &String, backup: &Backup) -> bool {
+    let filled = saved.disk_ids.get(name).and_then(|id| origin(saved, &cluster::DiskId(*id).to_string()));
+    filled.is_some_and(|id| backup.id.starts_with(id))
+}
+
+fn origin<'s>(saved: &'s SavedDefinition, id: &str) -> Option<&'s str> {
+    saved.cluster.as_ref()?.origins.get(id).map(String::as_str)
 }
 
 /// Leaves each name to the container that was last seen with it. The others get their id appended.
@@ -94,7 +115,7 @@ fn settle_names(containers: &mut [Planned<'_>]) {
     let (wanted, mut given): (BTreeSet<String>, _) =
         (containers.iter().map(|it| it.name.clone()).collect(), BTreeSet::new());
     for container in containers.iter_mut().filter(|it| !given.insert(it.name.clone())) {
-        let mut suffix = format!("-{}", container.series.id);
+        let mut suffix = format!("-{}", container.id);
         let with = |suffix: &str| format!("{:.*}{suffix}", NAME_MAX.saturating_sub(suffix.len()), container.name);
         while wanted.contains(&with(&suffix)) {
             suffix.push('x');
@@ -105,16 +126,12 @@ fn settle_names(containers: &mut [Planned<'_>]) {
     containers.sort_by(|one, other| one.name.cmp(&other.name));
 }
 
-impl Plan<'_> {
-    /// Returns `after` of a container in the manifest, with the names that the members have now.
-    pub fn renamed(&self, saved: &SavedDefinition, after: &str) -> String {
-        let is_letter = |it: char| it.is_ascii_alphanumeric() || it == '-';
-        let word = |piece: &str| {
-            let (name, rest) = piece.split_at(piece.find(|it| !is_letter(it)).unwrap_or(piece.len()));
-            let id = saved.container_ids.get(name);
-            let now = id.and_then(|id| self.containers.iter().find(|it| it.series.id == *id));
-            format!("{}{rest}", now.map_or(name, |it| &it.name))
-        };
-        after.split_inclusive(|it| !is_letter(it)).map(word).collect()
-    }
+/// Returns a container's `after` with the names that the members have now. `name_of` takes the id that one has in `saved`.
+pub fn renamed<'n>(saved: &SavedDefinition, after: &str, name_of: impl Fn(&str) -> Option<&'n String>) -> String {
+    let is_letter = |it: char| it.is_ascii_alphanumeric() || it == '-';
+    let word = |piece: &str| {
+        let (name, rest) = piece.split_at(piece.find(|it| !is_letter(it)).unwrap_or(piece.len()));
+        format!("{}{rest}", saved.container_ids.get(name).and_then(|id| name_of(id)).map_or(name, String::as_str))
+    };
+    after.split_inclusive(|it| !is_letter(it)).map(word).collect()
 }

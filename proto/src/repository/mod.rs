@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster::backups::{Correction, records};
 use cluster::{BackupTarget, DiskId, State, Subject, WallTime};
 
-use crate::convert::view::backups::{kind_of, name_of};
+use crate::convert::view::backups::{id_of, kind_of, name_of};
 use crate::v1::{Backup, BackupKind};
 
 /// A container, a disk or the manifest of one cluster.
@@ -36,12 +36,21 @@ impl Series {
     }
 
     pub fn of_subject(state: &State, subject: Subject) -> Series {
-        Series { cluster: state.cluster().to_string(), kind: kind_of(subject), id: tags::series(subject) }
+        Series { cluster: state.cluster().to_string(), kind: kind_of(subject), id: id_of(subject) }
     }
 
     /// Returns `CLUSTER/ID`.
     pub fn origin(&self) -> String {
         format!("{}/{}", self.cluster, self.id)
+    }
+
+    /// Reads the `CLUSTER/ID` of a container.
+    pub fn of_origin(origin: &str) -> Option<Series> {
+        origin.split_once('/').map(|(cluster, id)| Series {
+            cluster: cluster.into(),
+            kind: BackupKind::Container,
+            id: id.into(),
+        })
     }
 
     fn of_disk(backup: &Backup, id: String) -> Series {
@@ -140,6 +149,7 @@ pub fn corrections(state: &State, target: &BackupTarget, listed: &[Backup]) -> V
         bytes: backup.bytes,
         added_bytes: backup.added_bytes,
         is_smeared: backup.smeared,
+        left_out: backup.left_out.as_str().into(),
         ..cluster::Backup::default()
     };
     let gone = records(state, target).filter(|(_, it)| it.good.as_ref().is_some_and(|good| !ids.contains(&*good.id)));

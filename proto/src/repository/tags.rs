@@ -15,17 +15,10 @@ const CLUSTER_NAME: &str = "cluster-name=";
 /// Before the name of each shared disk in it, and before its `NAME:ID`.
 pub const DISK: &str = "disk=";
 const DISK_ID: &str = "disk-id=";
-/// The tag that `restic repair snapshots` adds.
-const REPAIRED: &str = "repaired";
-
-/// Returns the last part of the path of the subject's backups.
-pub fn series(subject: Subject) -> String {
-    match subject {
-        Subject::Container(id) => id.to_string(),
-        Subject::Disk(id) => id.to_string(),
-        Subject::Cluster => "cluster".to_owned(),
-    }
-}
+/// Before the path of a file that was left out.
+pub const LEFT_OUT: &str = "left-out=";
+/// `restic repair snapshots` adds this tag, but not with `--forget`. Nodes add it when they list a rewritten snapshot.
+pub const REPAIRED: &str = "repaired";
 
 /// Returns the tags of a backup, without those that the node adds.
 pub fn of((cluster, cluster_name): (ClusterId, &str), subject: Subject, disks: &[&Disk]) -> Vec<String> {
@@ -42,6 +35,7 @@ pub fn read(backup: wire::ListedBackup) -> v1::Backup {
     let values = |start: &'static str| backup.tags.iter().filter_map(move |tag| tag.strip_prefix(start));
     let disk_id = |value: &str| value.split_once(':').and_then(|(name, id)| Some((name.to_owned(), id.parse().ok()?)));
     let kinds = [v1::BackupKind::Container, v1::BackupKind::Disk, v1::BackupKind::Cluster];
+    let left_out = values(LEFT_OUT).map(|path| format!("{path:?}")).collect::<Vec<_>>().join(", ");
     v1::Backup {
         kind: kinds.into_iter().find(|kind| has(kind_tag(*kind))).unwrap_or_default().into(),
         taken_unix_ms: i64::try_from(backup.at_unix_ms).unwrap_or(i64::MAX),
@@ -58,6 +52,6 @@ pub fn read(backup: wire::ListedBackup) -> v1::Backup {
         subject_id: backup.series,
         consistent_id: backup.consistent,
         current_name: String::new(),
-        left_out: String::new(),
+        left_out: if left_out.is_empty() { left_out } else { format!("left out: {left_out}") },
     }
 }

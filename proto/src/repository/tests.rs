@@ -6,6 +6,7 @@ use cluster::{Bootstrap, ClusterId, Keep, Name, Settings};
 
 use super::choice::Living;
 use super::*;
+use crate::v1;
 
 const HOUR_MS: i64 = 3_600_000;
 
@@ -76,4 +77,25 @@ fn manifest_is_chosen_only_among_one_other_cluster() {
     assert_eq!(choose(&listed[..2], BackupKind::Cluster, "").as_deref(), Ok("rehearsal"));
     let refusal = choose(&listed, BackupKind::Cluster, "").expect_err("two clusters");
     assert!(refusal.contains("(cluster prod real)") && refusal.contains("(cluster prod rehearsa)"), "{refusal}");
+}
+
+#[test]
+fn restored_container_and_disk_without_a_backup_of_their_own_come_back_from_their_origins() {
+    let old = Backup { cluster_id: "old".into(), disks: vec!["data".into()], ..backup("1a2b3c4d", "c3", "web") };
+    let listed = [Backup { taken_unix_ms: 9, ..backup("manifest", "cluster", "manifest") }, old];
+    let (web, data) = (
+        v1::ContainerSpec { name: "web".into(), ..Default::default() },
+        v1::Disk { name: "data".into(), ..Default::default() },
+    );
+    let origins = [("c9".into(), "old/c3".into()), ("d8".into(), "1a2b3c4d".into())].into();
+    let saved = v1::SavedDefinition {
+        cluster_id: listed[0].cluster_id.clone(),
+        manifest: Some(v1::Manifest { containers: vec![web], disks: vec![data], ..Default::default() }),
+        container_ids: [("web".into(), "c9".into())].into(),
+        disk_ids: [("data".into(), 8)].into(),
+        cluster: Some(v1::SavedCluster { origins, ..Default::default() }),
+        stopped: Vec::new(),
+    };
+    let plan = cluster_plan::plan(&saved, &listed[0], &listed);
+    assert_eq!([plan.containers[0].backup, plan.disks[0].backup], [Some(&listed[1]); 2]);
 }

@@ -223,6 +223,7 @@ impl World {
                     bytes: 0,
                     is_new: true,
                     origin: Arc::default(),
+                    is_copy: false,
                 };
                 let spec = Arc::new(drill_spec(&original.spec, run.number));
                 Command::Backup(BackupCommand::Create(Box::new(Creation {

@@ -9,6 +9,7 @@ use crate::backups::{self, BackupCommand, BackupEvent, BackupNews, Correction, C
 use crate::command::{Command, GroupCommand};
 use crate::disks::DiskCommand;
 use crate::event::Event;
+use crate::level::BACKUP_RECORDS;
 use crate::model::backup::{
     Attempt, BACKUP_TARGETS_MAX, Backup, BackupTarget, Coverage, DiskFill, DiskSource, NOT_VERIFIED, RUNS_MAX,
     Repository, Run, Schedule, Subject, Upkeep, Work,
@@ -465,7 +466,7 @@ impl Step<'_> {
         let rest = match good {
             Some(good) if good.at >= recorded.at => return,
             Some(good) => format!("its newest backup is now {:.8}", good.id),
-            None => "it has no other".to_owned(),
+            None => "it has no good one".to_owned(),
         };
         let outdated = if *subject == Subject::Cluster { self.index } else { Revision(0) };
         self.change_coverage(target, *subject, |coverage| {
@@ -508,6 +509,13 @@ impl Step<'_> {
     fn filled(&mut self, run: &Run, fill: &DiskFill) {
         let Some(mut disk) = self.state.disk(&fill.disk).map(|disk| Disk::clone(disk)) else { return };
         let (name, taken) = (DiskFill::snapshot_name(run.number), self.state.clock());
+        if let (0, DiskSource::Backup { target, backup, disk: saved }) = (fill.snapshot, &fill.source)
+            && *saved == fill.disk
+            && self.state.has_level(BACKUP_RECORDS)
+        {
+            self.change_coverage(target, Subject::Disk(disk.id), |it| it.origin = Arc::clone(backup));
+            self.redefines = true;
+        }
         match fill.snapshot {
             0 => (disk.is_blank, disk.is_kept_free) = (false, false),
             number => disk.snapshots.push(DiskSnapshot { name, number, taken }),

@@ -19,10 +19,12 @@ const RETRY_MAX: Span = Span::seconds(60 * 60);
 const DAY: Span = Span::seconds(24 * 60 * 60);
 /// A target that is never idle is tidied after this time all the same. Backups wait meanwhile.
 const TIDY_WITHIN: Span = Span::seconds(7 * 24 * 60 * 60);
-/// Maximum number of manifests within [`MANIFESTS_PERIOD`] after which changes wait, so that a script that changes
-/// definitions all day does not fill the repository.
+/// Maximum number of manifests within [`MANIFESTS_PERIOD`] that follow a change at once.
+/// Later ones are [`MANIFESTS_APART`], so that a script that changes definitions
+/// all day does not fill the repository.
 const MANIFESTS_MAX: usize = 10;
 const MANIFESTS_PERIOD: Span = Span::seconds(10 * 60);
+const MANIFESTS_APART: Span = Span::seconds(60);
 /// Time after which restic itself gives up a run that cannot renew its lock, with a margin.
 pub(crate) const LOST_RUN_ENDS: Span = Span::seconds(35 * 60);
 
@@ -145,7 +147,8 @@ fn is_manifest_outdated(state: &State, target: &BackupTarget, now: WallTime) -> 
     let is_recent = |run: &&Arc<Run>| run.work == manifest && now.since(run.ended) < MANIFESTS_PERIOD;
     (target.schedule.is_on() || has_newer())
         && may_retry(target, own, now)
-        && state.backups().history.values().filter(is_recent).count() < MANIFESTS_MAX
+        && (now.since(saved.at) >= MANIFESTS_APART
+            || state.backups().history.values().filter(is_recent).count() < MANIFESTS_MAX)
 }
 
 fn is_tidy_due(state: &State, target: &BackupTarget, now: WallTime) -> bool {

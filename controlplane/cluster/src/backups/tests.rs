@@ -207,8 +207,14 @@ fn files_that_a_job_puts_on_a_local_storage_bind_the_container_to_that_node() {
     story.done(Command::RaiseLevel { level: level::BACKUPS });
     story.done(Command::RegisterStorage { name: name("own"), kind: crate::StorageKind::Local { path: "/srv".into() } });
     let local = |called| Arc::new(ContainerSpec { storage: name("own"), class: crate::Class::None, ..spec(called) });
-    let job =
-        Job::Retrieve { target: name("vault"), backup: "1a2b3c4d".into(), bytes: 0, is_new: true, origin: "".into() };
+    let job = Job::Retrieve {
+        target: name("vault"),
+        backup: "1a2b3c4d".into(),
+        bytes: 0,
+        is_new: true,
+        origin: "".into(),
+        is_copy: false,
+    };
     let creation =
         Creation { spec: local("restored"), annotations: Arc::default(), job, home: None, run: None, note: "".into() };
     let import =
@@ -282,7 +288,7 @@ fn changed_definition_is_saved_at_once_but_not_without_end() {
         work_off(&mut story, "").len()
     });
     assert!(saves.sum::<usize>() < 10);
-    story.pass(Span::seconds(600));
+    story.pass(Span::seconds(60));
     assert_eq!(work_off(&mut story, ""), manifest);
 }
 

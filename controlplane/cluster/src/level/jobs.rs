@@ -9,7 +9,7 @@ impl Level for Job {
         match self {
             Job::TakeSnapshot { .. } | Job::Restore { .. } | Job::RemoveSnapshot { .. } => SYSTEM,
             Job::Clone { .. } | Job::Export { .. } | Job::Import { .. } => SYSTEM,
-            Job::Retrieve { origin, .. } if !origin.is_empty() => super::BACKUP_RECORDS,
+            Job::Retrieve { origin, is_copy, .. } if !origin.is_empty() || *is_copy => super::BACKUP_RECORDS,
             Job::Retrieve { .. } | Job::Adopt { .. } => BACKUPS,
             Job::MoveIn { .. } => super::SITE,
         }

@@ -148,6 +148,7 @@ pub struct Coverage {
     #[added(9)]
     pub outdated: Revision,
     /// The container that this one was restored as, in the form `CLUSTER/ID`. Its backups are this one's too.
+    /// For a disk, the id of the backup that has filled it.
     #[added(10)]
     pub origin: Arc<str>,
 }

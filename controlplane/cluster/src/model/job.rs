@@ -73,10 +73,14 @@ pub enum Job {
         bytes: u64,
         /// The container is new, and has no files without this job.
         is_new: bool,
-        /// The saved container as `CLUSTER/ID`, if this one takes its place. Empty for a copy.
+        /// The saved container as `CLUSTER/ID`, if this one takes its place.
         #[added(5)]
         #[serde(default, skip_serializing_if = "str::is_empty")]
         origin: Arc<str>,
+        /// A system gets host keys and a machine id of its own. Without this and `origin`, it does if its name differs.
+        #[added(6)]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_copy: bool,
     },
     /// Begin the new container with the area that another cluster has left on its storage, under this id.
     Adopt {

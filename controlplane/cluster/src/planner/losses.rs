@@ -102,7 +102,10 @@ fn losses_on<'s>(
         let found = report?.storages.get(storage).filter(|found| !found.is_usable())?;
         Some((Trigger::StorageLost { from, storage: storage.clone() }, Arc::clone(&found.fault)))
     });
-    storages.chain(container.spec_in_force().networks.iter().filter_map(move |at| {
+    // A restore uses no network.
+    let is_restore = matches!(container.job.as_deref(), Some(crate::Job::Retrieve { .. }));
+    let uses_networks = !is_restore || !state.has_level(crate::level::BACKUP_RECORDS);
+    storages.chain(container.spec_in_force().networks.iter().filter(move |_| uses_networks).filter_map(move |at| {
         let report = report.filter(|report| report.networks_lost.contains(&at.network))?;
         let fault = report.networks.get(&at.network).filter(|fault| !fault.is_empty())?;
         Some((Trigger::NetworkLost { from, network: at.network.clone() }, Arc::clone(fault)))

@@ -102,7 +102,6 @@ fn result(state: State, run: &Run, word: Word, planned: RunEnd) -> Command {
         (Word::Backup(mut done), _) => {
             if !state.has_level(BACKUP_RECORDS) {
                 done.note.clear();
-                done.made.iter_mut().for_each(|made| made.left_out.clear());
             }
             // A new leader may know of other disks than the one that gave the order.
             let disks = done.disks.into_iter().map(cluster::DiskId).collect();
@@ -129,7 +128,14 @@ fn drill(
     let saved = v1::SavedDefinition::decode(done.definition).ok().and_then(|saved| saved.manifest?.containers.pop());
     let (saved, backup) = saved.zip(done.backups.first()).ok_or("the backup has no definition")?;
     let (target, origin) = (target.clone(), Arc::default());
-    let job = Job::Retrieve { target, backup: backup.id.as_str().into(), bytes: backup.bytes, is_new: true, origin };
+    let job = Job::Retrieve {
+        target,
+        backup: backup.id.as_str().into(),
+        bytes: backup.bytes,
+        is_new: true,
+        origin,
+        is_copy: false,
+    };
     let read = done.disks.iter().filter_map(|id| Some(state.disk_with_id(cluster::DiskId(*id))?.name.clone()));
     let note = state.has_level(BACKUP_RECORDS).then(|| drill_note(&original.spec, &read.collect::<Vec<_>>()));
     request::drill(state, run.number, original, saved, job, &note.unwrap_or_default())

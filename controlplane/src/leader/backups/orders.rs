@@ -8,7 +8,7 @@ use cluster::volumes::{self, Loan, Owner};
 use cluster::{
     Attempt, BackupTarget, Claim, Container, ContainerId, Disk, Keep, ReservationStage, Run, Span, State, Subject, Work,
 };
-use proto::convert::view::backups::name_of;
+use proto::convert::view::backups::{id_of, name_of};
 use proto::convert::view::definitions;
 use proto::repository::tags;
 use proto::wire::backup_task::What;
@@ -139,9 +139,10 @@ fn save(
     let mut order = wire::SaveFiles {
         epoch: attempt.epoch.0,
         host: name_of(state, subject),
-        series: tags::series(subject),
+        series: id_of(subject),
         // The clocks of nodes differ, and must not decide which backup is the newest.
         at_unix_ms: attempt.begun.0,
+        may_leave_out: state.has_level(BACKUP_RECORDS),
         before: state.coverage(&target.name, subject).and_then(|it| it.good.as_ref()).map(Into::into),
         ..wire::SaveFiles::default()
     };

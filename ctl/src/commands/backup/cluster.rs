@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use proto::repository::cluster_plan::{self, Plan, Planned};
@@ -86,14 +86,16 @@ pub async fn restore(session: &Session, asked: RestoreCluster) -> Result<()> {
     let mut rebuild = Rebuild::new(session, asked.storage).await?;
     (rebuild.notes, rebuild.is_rehearsal) = (notes(&source, &plan), asked.rehearsal);
     if asked.rehearsal {
+        ensure!(found.foreign, CliError::refused("that is this cluster's own manifest", "rehearse in a new cluster"));
         settings::protect_targets(session, &mut rebuild, &source.manifest, &source.target).await?;
     }
     let (existing, restored) = (existing(session).await?, origins(session, &source.target).await?);
-    prepare(session, &mut rebuild, &source.manifest).await?;
-    // Somebody may have changed settings since an earlier try, to make the containers fit.
-    if !plan.containers.iter().any(|it| restored.contains_key(&it.series.origin())) {
-        settings::restore_settings(session, &mut rebuild, &source.saved).await?;
+    let is_repeated = plan.containers.iter().any(|it| restored.contains_key(&it.series.origin()));
+    if is_repeated && !asked.rehearsal {
+        settings::ensure_no_rehearsal(&rebuild, &source.target)?;
     }
+    prepare(session, &mut rebuild, &source.manifest).await?;
+    settings::restore_settings(session, &mut rebuild, &source.saved, is_repeated).await?;
     let disks = restore_disks(session, &mut rebuild, &source, &plan).await?;
     let (files, rebuild) = (Files::Backups { target: &source.target, backups: &disks }, Mutex::new(rebuild));
     let restore = async |(item, planned): (&mut Item, &Planned<'_>)| {
@@ -241,7 +243,12 @@ async fn bring(
 ) -> Result<String> {
     let name = planned.name.clone();
     let newest = source.manifest.containers.iter().find(|it| Some(&it.name) == planned.in_manifest.as_ref());
-    let newest = newest.map(|it| v1::ContainerSpec { after: plan.renamed(&source.saved, &it.after), ..it.clone() });
+    let name_of = |id: &str| plan.containers.iter().find(|it| it.id == id).map(|it| &it.name);
+    let renamed = |saved, spec: v1::ContainerSpec| v1::ContainerSpec {
+        after: cluster_plan::renamed(saved, &spec.after, name_of),
+        ..spec
+    };
+    let newest = newest.map(|it| renamed(&source.saved, it.clone()));
     let Some(backup) = planned.backup else {
         let mut rebuild = rebuild.lock().await;
         let mut spec = v1::ContainerSpec { name: name.clone(), ..newest.unwrap_or_default() };
@@ -251,8 +258,9 @@ async fn bring(
         rebuild.missing.insert(format!("the files of {name}"));
         return Ok("created empty, and stopped".to_owned());
     };
-    let own = find(session, &source.target, BackupKind::Container, "", &backup.id).await?.definition;
-    let (saved, saved_spec) = opened(own.as_ref())?;
+    let own =
+        find(session, &source.target, BackupKind::Container, "", &backup.id).await?.definition.unwrap_or_default();
+    let (saved, saved_spec) = opened(Some(&own))?;
     let (manifest, mut spec) = match newest {
         // Its files fit only the templates with which they were saved.
         Some(newest) => {
@@ -261,8 +269,8 @@ async fn bring(
             (v1::Manifest { templates: saved.templates, ..source.manifest.clone() }, spec)
         }
         None => {
-            item.starts &= own.is_some_and(|own| own.stopped.is_empty());
-            (saved, saved_spec)
+            item.starts &= own.stopped.is_empty();
+            (saved, renamed(&own, saved_spec))
         }
     };
     spec.name = name;
@@ -273,7 +281,7 @@ async fn bring(
         bytes: backup.bytes,
         origin: planned.series.origin(),
         into: Some(Into::Spec(rebuild.lock().await.container(&manifest, spec, files).await?)),
-        request_id: String::new(),
+        ..Default::default()
     };
     until_filled(session, &session.client.ask(request).await?, &item.name, &item.source, UNLIMITED).await?;
     Ok("restored, and stopped".to_owned())
@@ -289,11 +297,11 @@ async fn prepare(session: &Session, rebuild: &mut Rebuild<'_>, manifest: &v1::Ma
                 for node in rebuild.nodes_that_see(&storage) {
                     let (after, old_cluster_is_off) = if rebuild.is_rehearsal { (0, false) } else { (u64::MAX, true) };
                     let request = v1::FindOrphansRequest { storage: storage.clone(), node, after, old_cluster_is_off };
-                    if session.client.ask_slowly(request).await.is_ok_and(|found| !found.orphans.is_empty())
-                        && !old_cluster_is_off
-                    {
+                    // Mirrors and Ceph cannot be searched. They count as this cluster's own if --storage names them.
+                    let found = session.client.ask_slowly(request).await;
+                    if rebuild.is_rehearsal && found.map_or(rebuild.storage.is_none(), |it| !it.orphans.is_empty()) {
                         bail!(CliError::refused(
-                            format!("storage {storage} has containers of another cluster, which may still run"),
+                            format!("storage {storage} may hold the containers of a cluster that still runs"),
                             "add an empty storage for the rehearsal, and name it with --storage"
                         ));
                     }

@@ -10,6 +10,8 @@ pub mod runs;
 mod settings;
 mod targets;
 
+use std::path::Path;
+
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use proto::repository::short;
@@ -248,6 +250,10 @@ async fn set(session: &Session, Set { container, before, after, mut exclude, pau
         exclude = old.exclude;
     }
     exclude.retain(|path| !path.is_empty());
+    let covers = |point: &str| exclude.iter().any(|it| Path::new(point).starts_with(it.trim_end_matches(['/', '*'])));
+    for disk in spec.disks.iter().filter(|it| covers(&it.path)) {
+        eprintln!("note: disk {} is still saved, because only paths inside a disk can be excluded", disk.name);
+    }
     let pause_max_ms = pause_max.or(old.pause_max_ms);
     spec.backup = Some(v1::BackupSpec { off: (old.off || off) && !on, before, after, exclude, pause_max_ms });
     let request = v1::ApplyContainerRequest { spec: Some(spec), ..Default::default() };
@@ -294,15 +300,14 @@ fn called(backup: &v1::Backup) -> String {
 
 /// Returns why a backup may not bring everything back.
 fn flaw(backup: &v1::Backup) -> Option<String> {
-    let flaw = match (backup.repaired, backup.smeared) {
-        (true, _) => "repaired, so files may be missing",
-        (false, true) => "not of one moment",
-        (false, false) => return None,
-    };
-    Some(match short(&backup.consistent_id) {
-        "" => flaw.to_owned(),
-        id => format!("{flaw}; the last consistent one is {id}"),
-    })
+    let flaws = [
+        backup.repaired.then(|| "repaired or rewritten by restic, so files may be missing".to_owned()),
+        backup.smeared.then(|| "not of one moment".to_owned()),
+        (!backup.consistent_id.is_empty())
+            .then(|| format!("the last consistent one is {}", short(&backup.consistent_id))),
+        (!backup.left_out.is_empty()).then(|| backup.left_out.clone()),
+    ];
+    Some(flaws.into_iter().flatten().collect::<Vec<_>>().join("; ")).filter(|text| !text.is_empty())
 }
 
 /// Returns `cluster prod 1a2b3c4d`.
@@ -377,6 +382,7 @@ fn state(coverage: &v1::BackupCoverage) -> String {
     let when = |is: bool, text: &str| is.then(|| text.to_owned());
     let remarks = [
         when(coverage.overdue, "overdue"),
+        when(coverage.outdated, "later changes are not saved yet"),
         when(coverage.off, "only on request"),
         when(coverage.good.as_ref().is_some_and(|it| it.smeared), "not of one moment"),
         coverage.good.as_ref().map(|it| it.left_out.clone()).filter(|text| !text.is_empty()),

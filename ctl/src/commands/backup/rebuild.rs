@@ -24,7 +24,7 @@ pub struct Rebuild<'s> {
     /// The objects of this cluster, without its containers.
     pub here: v1::Manifest,
     /// The storage that takes the place of every saved one.
-    storage: Option<String>,
+    pub storage: Option<String>,
     /// The names that saved storages have here.
     pub storages: BTreeMap<String, String>,
     /// The objects that were created, and those that could not be kept.

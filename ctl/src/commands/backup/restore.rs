@@ -10,7 +10,7 @@ use proto::v1::{self, BackupKind};
 use tonic::Code;
 
 use super::rebuild::{Files, Rebuild, opened};
-use super::{On, called, find, latest, runs};
+use super::{On, called, find, flaw, latest, runs};
 use crate::client::Failure;
 use crate::commands::container::snapshots::{until_done, until_filled};
 use crate::errors::CliError;
@@ -103,7 +103,7 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
             Ok(())
         }
     };
-    if backup.smeared || backup.repaired {
+    if flaw(&backup).is_some() {
         eprintln!("note: this is {}", called(&backup));
     }
     if let Some(path) = asked.path {
@@ -137,9 +137,12 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
     let is_original = if is_in_place { is_own } else { name == saved_name && !is_renamed };
     let origin =
         if is_original && !backup.subject_id.is_empty() { Series::of(&backup).origin() } else { String::new() };
+    let copy = !is_in_place && !is_original;
     let wishes = opened(found.definition.as_ref()).ok().and_then(|(_, spec)| spec.backup);
     let excluded = wishes.map(|it| it.exclude.join(", ")).filter(|paths| !paths.is_empty());
-    notes.extend(excluded.map(|paths| format!("the backup excludes {paths}, so {name} does not have that afterwards")));
+    notes.extend(
+        excluded.map(|paths| format!("the backup excludes {paths}, so {name} has there only what its templates have")),
+    );
     let into = if is_in_place {
         if asked.storage.is_some() || asked.no_network {
             bail!(CliError::usage(format!("{name} exists and keeps its definition; name a new container with --as")));
@@ -169,8 +172,23 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
         {
             rebuild.note(format!("{name} is no longer a member of service {}, which does not exist here", part.name));
         }
+        for part in spec.disks.extract_if(.., |part| found.replaced_disks.contains(&part.name)).collect::<Vec<_>>() {
+            let disk = part.name;
+            rebuild.note(format!(
+                "{name} is no member of disk {disk}, which is another disk now; `quoratectl backup list {disk}` shows the \
+                 backups of both"
+            ));
+            rebuild.missing.insert(format!("disk {disk}"));
+        }
         let is_filled = |name: &String| rebuild.here.disks.iter().any(|it| it.name == *name && !it.untouched);
         let (mut backups, definition) = (BTreeMap::new(), found.definition.unwrap_or_default());
+        if !found.foreign && !spec.after.is_empty() {
+            let all =
+                session.client.ask_all(v1::ListContainersRequest::default()).await.context("list the containers")?;
+            let names: BTreeMap<_, _> =
+                all.containers.into_iter().map(|it| (it.id, it.spec.unwrap_or_default().name)).collect();
+            spec.after = cluster_plan::renamed(&definition, &spec.after, |id| names.get(id));
+        }
         if !spec.disks.iter().all(|it| is_filled(&it.name)) {
             let listed = latest(session, &target).await?;
             for name in spec.disks.iter().map(|it| &it.name).filter(|name| !is_filled(name)) {
@@ -194,6 +212,7 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
         bytes: backup.bytes,
         into: Some(into),
         origin,
+        copy,
     };
     let reply = session.client.ask(request).await.with_context(|| format!("restore {name}"))?;
     let notes: String = notes.iter().map(|note| format!("{note}\n")).collect();
@@ -219,7 +238,11 @@ pub(super) async fn unless_namesake<'b>(
     backup: Option<&'b v1::Backup>,
     (saved, name): (&v1::SavedDefinition, &String),
 ) -> Result<Option<&'b v1::Backup>> {
-    let Some(unsure) = backup.filter(|it| !it.disk_ids.contains_key(name)) else { return Ok(backup) };
+    let Some(unsure) =
+        backup.filter(|it| !it.disk_ids.contains_key(name) && !cluster_plan::has_filled(saved, name, it))
+    else {
+        return Ok(backup);
+    };
     let own = find(session, target, BackupKind::Unspecified, "", &unsure.id).await?.definition.unwrap_or_default();
     Ok(backup.filter(|_| own.disk_ids.get(name) == saved.disk_ids.get(name)))
 }
@@ -249,7 +272,7 @@ pub async fn disk(session: &Session, asked: RestoreDisk) -> Result<()> {
         rebuild.create(crate::manifest::What::Disk(v1::Disk { name: name.clone(), storage, ..old })).await?;
     }
     let backup = found.backup.unwrap_or_default();
-    if backup.smeared || backup.repaired {
+    if flaw(&backup).is_some() {
         eprintln!("note: this is {}", called(&v1::Backup { consistent_id: String::new(), ..backup.clone() }));
     }
     let doing = format!("restore disk {name} from {}", called(&backup));

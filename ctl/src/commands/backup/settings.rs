@@ -1,19 +1,22 @@
 //! Restores what a cluster has beside its containers and their objects: settings, accounts, notification targets and the
 //! schedules of backups. Accounts and targets that exist here are left as they are.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use proto::v1;
 
 use super::rebuild::Rebuild;
 use super::targets;
+use crate::errors::CliError;
 use crate::output::word;
 use crate::session::Session;
 
 /// Returns what a restore would create, in words.
 pub fn planned(saved: &v1::SavedDefinition, is_rehearsal: bool) -> Vec<String> {
     let Some(cluster) = &saved.cluster else { return Vec::new() };
-    let accounts =
-        cluster.accounts.iter().map(|it| format!("account {} would be created, without tokens", described(it)));
+    let accounts = cluster
+        .accounts
+        .iter()
+        .map(|it| format!("account {} would be created without tokens, unless it exists", described(it)));
     let targets = cluster.notification_targets.iter().filter(|_| !is_rehearsal);
     let targets = targets.map(|it| format!("notification target {} would send to {}", it.name, it.destination));
     ["the settings would be restored".to_owned()].into_iter().chain(accounts).chain(targets).collect()
@@ -36,10 +39,22 @@ impl Rebuild<'_> {
     }
 }
 
-pub async fn restore_settings(session: &Session, rebuild: &mut Rebuild<'_>, saved: &v1::SavedDefinition) -> Result<()> {
+/// With `is_repeated` the settings that differ are only named. Somebody may have changed them to make the containers fit.
+pub async fn restore_settings(
+    session: &Session,
+    rebuild: &mut Rebuild<'_>,
+    saved: &v1::SavedDefinition,
+    is_repeated: bool,
+) -> Result<()> {
     let Some(v1::SavedCluster { settings: Some(settings), catalogue, .. }) = &saved.cluster else { return Ok(()) };
     let now = session.client.ask(v1::GetSettingsRequest::default()).await.context("read the settings")?.settings;
     for (name, request) in proto::convert::settings::requests(&now.unwrap_or_default(), settings) {
+        if is_repeated {
+            rebuild.note(format!(
+                "setting {name} differs from the old cluster's; `quoratectl cluster settings` changes it"
+            ));
+            continue;
+        }
         let result = session.client.ask(request).await.with_context(|| format!("restore setting {name}"));
         rebuild.attempt(&format!("setting {name}"), "is restored", result);
     }
@@ -103,6 +118,20 @@ pub async fn restore_notifications(
     Ok(())
 }
 
+/// Errs if the containers here may be those of a rehearsal, which has changed their files.
+pub fn ensure_no_rehearsal(rebuild: &Rebuild<'_>, source: &str) -> Result<()> {
+    if rebuild.here.backup_targets.iter().any(|it| it.name == source && it.read_only()) {
+        bail!(CliError::refused(
+            format!("{source} is read-only, so the containers here may be those of a rehearsal"),
+            format!(
+                "restore into a new cluster; to go on with these files and read-only folders, run `quoratectl backup \
+                 target set {source} --writable` first"
+            )
+        ));
+    }
+    Ok(())
+}
+
 /// Makes `source` and the other targets of the saved cluster read-only here.
 pub async fn protect_targets(
     session: &Session,
@@ -113,9 +142,18 @@ pub async fn protect_targets(
     let is_shared = |it: &v1::BackupTarget| {
         it.name == source || manifest.backup_targets.iter().any(|saved| saved.address == it.address)
     };
-    for own in rebuild.here.backup_targets.clone().into_iter().filter(is_shared) {
+    let shared: Vec<_> =
+        rebuild.here.backup_targets.iter().filter(|it| is_shared(it) && !it.read_only()).cloned().collect();
+    let is_used = |it: &&v1::BackupTarget| it.schedule.is_some() || it.covered + it.overdue > 0;
+    if let Some(v1::BackupTarget { name, .. }) = shared.iter().find(is_used) {
+        bail!(CliError::refused(
+            format!("this cluster makes backups to {name}, and a rehearsal would end them"),
+            "rehearse in a new cluster, and give it no schedule"
+        ));
+    }
+    for own in shared {
         let note = format!("backup target {} is read-only here", own.name);
-        targets::apply(session, v1::BackupTarget { read_only: Some(true), schedule: None, ..own }).await?;
+        targets::apply(session, v1::BackupTarget { read_only: Some(true), ..own }).await?;
         rebuild.note(note);
     }
     Ok(())

@@ -56,6 +56,8 @@ pub struct Identity {
     /// The files were last started as this very container, perhaps under another name.
     #[serde(default)]
     is_same: bool,
+    /// Its files were restored as a copy, and it has not started since.
+    is_copied: bool,
     first_start: Option<FirstStart>,
     /// Keys of a clone or an imported container that its files were never given.
     #[serde(default)]
@@ -98,6 +100,7 @@ impl Identity {
             name: spec.hostname.clone(),
             new_keys: new_keys.cloned().collect(),
             is_same: has_moved_in || last_id.is_some_and(|id| [spec.machine_id, last_start::RESTORED].contains(&id)),
+            is_copied: last_id == Some(last_start::COPIED),
             former_name: before.map(|before| before.name),
             first_start,
             addresses,
@@ -117,7 +120,9 @@ impl Identity {
         let known = machine_id(&self.root).filter(|known| known.len() == 32);
         let is_copy = match (&former, known) {
             _ if self.is_same => false,
-            (Some(_), known) => has_other_name && known != Some(format!("{:032x}", self.machine_id)),
+            (Some(_), known) => {
+                (has_other_name || self.is_copied) && known != Some(format!("{:032x}", self.machine_id))
+            }
             (None, known) => known.is_some_and(|known| is_of_neighbour(&known, self.machine_id)),
         };
         if let Some(addresses) = &self.addresses {

@@ -17,7 +17,7 @@ use crate::storage::volume::{COPY, DATA, UPPER};
 const SPARSE_BYTES: u64 = 8 << 30;
 const SPARSE_DATA_MAX: u64 = 1 << 20;
 /// Maximum number of files that a note names.
-const NAMED_MAX: usize = 3;
+pub const NAMED_MAX: usize = 3;
 
 /// A container's excluded paths, and the mount point of each of its shared disks.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -40,10 +40,8 @@ impl Excludes {
         let mut patterns = Vec::new();
         for (part, point) in self.parts() {
             for path in self.paths.iter().filter(|path| agree(path, &point)) {
-                let (below, is_above) = (point.iter().count(), path.iter().count() < point.iter().count());
-                // Other containers hold the disk too, so only a path that names it leaves it out.
-                if !(is_above && part.starts_with(DISKS)) {
-                    let rest: PathBuf = path.iter().skip(below).collect();
+                if !part.starts_with(DISKS) || applies_to_disk(path, &point) {
+                    let rest: PathBuf = path.iter().skip(point.iter().count()).collect();
                     patterns.push(part.join(if rest.as_os_str().is_empty() { Path::new("*") } else { &rest }));
                 }
             }
@@ -66,6 +64,12 @@ impl Excludes {
             (named, more) => format!("left out: {named} and {more} more"),
         }
     }
+}
+
+/// Whether `pattern` spells out the mount point of a disk, and names a part of it. An empty backup of a disk would push out
+/// those of its other members.
+pub fn applies_to_disk(pattern: &Path, point: &Path) -> bool {
+    pattern.strip_prefix(point).is_ok_and(|rest| !rest.to_string_lossy().trim_matches('*').is_empty())
 }
 
 /// Whether `path` is `pattern`, or lies below it.
@@ -119,9 +123,15 @@ mod tests {
         assert_eq!(patterns("/tmp"), "upper/tmp");
         assert_eq!(patterns("/data/cache/*"), "data/cache/* upper/data/cache/*");
         assert_eq!(patterns("/var/lib/dock*"), "stores/docker/* upper/var/lib/dock*");
-        assert_eq!(patterns("/var/lib/pg"), "disks/pg/* upper/var/lib/pg");
-        assert_eq!(patterns("/var/*/pg/wal"), "disks/pg/wal upper/var/*/pg/wal");
-        assert!(patterns("/var").contains("stores/docker/*") && !patterns("/var").contains("disks"));
+        assert_eq!(patterns("/var/lib/pg/wal"), "disks/pg/wal upper/var/lib/pg/wal");
+        assert!(patterns("/var").contains("stores/docker/*"));
+    }
+
+    #[test]
+    fn no_path_leaves_out_a_whole_disk() {
+        for path in ["/var", "/var/lib/*", "/var/lib/pg", "/var/lib/pg/*", "/var/lib/pg/**", "/var/*/*/*"] {
+            assert!(!patterns(path).contains("disks"), "{path}");
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use rustix::mount::{UnmountFlags, unmount};
 use serde_json::Value;
 
+use super::excludes::escaped;
 use super::link::Watcher;
 use super::restic::{Restic, TOO_LONG};
 use super::stage::Stage;
@@ -16,6 +17,8 @@ use super::{BackupError, Result};
 
 /// The path of a folder of the stage is shorter than this. So a folder with a longer path in the backup can be restored there.
 const STAGE_BYTES: usize = 32;
+/// Maximum number of paths in one command.
+const LINKS_MAX: usize = 500;
 
 /// Restores `folder` of `backup`, or with `""` all of it, into `target`. Returns restic's summary.
 pub fn run(
@@ -30,7 +33,20 @@ pub fn run(
     command.args(options);
     let mut running = restic.start(command, &[TOO_LONG])?;
     running.wait(watcher)?;
-    let folders: BTreeSet<_> = running.too_long.iter().map(|item| deep_folder(item, target)).collect();
+    let items =
+        running.too_long.iter().map(Path::new).map(|it| it.strip_prefix(target).or(it.strip_prefix("/")).unwrap_or(it));
+    let (deep, links): (Vec<_>, Vec<_>) = items.partition(|it| deep_folder(it).is_some());
+    // A short path fails as a hard link to a long one, and comes back as a file of its own.
+    for links in links.chunks(LINKS_MAX) {
+        let mut command = restic.restore(&what, target);
+        for link in links {
+            let pattern =
+                escaped(&Path::new("/").join(link), b"").to_string_lossy().replace(char::REPLACEMENT_CHARACTER, "?");
+            command.arg(format!("--include={pattern}"));
+        }
+        restic.run(command, watcher)?;
+    }
+    let folders: BTreeSet<PathBuf> = deep.into_iter().filter_map(deep_folder).collect();
     for deep in folders {
         let found = resolved(target, &deep).ok_or_else(|| BackupError::Path(deep, "has a path that is too long"))?;
         let (mut what, short) = (what.clone(), stage.bind(&target.join(&found))?);
@@ -45,11 +61,8 @@ pub fn run(
 }
 
 /// Returns the first folder above `item` whose path is longer than that of a folder of the stage.
-fn deep_folder(item: &str, target: &Path) -> PathBuf {
-    let item = Path::new(item);
-    let item = item.strip_prefix(target).or(item.strip_prefix("/")).unwrap_or(item);
-    let above = item.parent().unwrap_or(item);
-    above.ancestors().take_while(|it| it.as_os_str().len() >= STAGE_BYTES).last().unwrap_or(above).to_owned()
+fn deep_folder(item: &Path) -> Option<PathBuf> {
+    item.ancestors().skip(1).take_while(|it| it.as_os_str().len() >= STAGE_BYTES).last().map(Path::to_owned)
 }
 
 /// Returns the real path of a folder below `target`. restic's messages replace the bytes of names that are not UTF-8.

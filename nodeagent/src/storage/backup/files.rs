@@ -116,7 +116,7 @@ fn unsaved(saved: &v1::ContainerSpec, plan: &FilesPlan) -> Result<String> {
     }
     let excluded = saved.backup.iter().flat_map(|it| &it.exclude);
     let on_disk = saved.disks.iter().map(|it| Path::new(&it.path)).find(|point| plan.path.starts_with(point));
-    let applies = |path: &&String| on_disk.is_none_or(|point| Path::new(path).iter().count() >= point.iter().count());
+    let applies = |path: &&String| on_disk.is_none_or(|point| excludes::applies_to_disk(Path::new(path), point));
     if excluded.clone().filter(applies).any(|it| excludes::covers(Path::new(it), &plan.path)) {
         return refuse("was excluded from that backup");
     }

@@ -127,6 +127,8 @@ pub enum BackupError {
     NoLogin(String),
     #[error("another program has locked the repository, such as a backup of another cluster: {0}")]
     Locked(String),
+    #[error("the target is full; see \"Repair a target\" in backups.md. restic: {0}")]
+    Full(String),
     #[error("the repository is damaged; see \"Repair a target\" in backups.md. restic: {0}")]
     Damaged(String),
     #[error("restic: {0}")]
@@ -150,6 +152,20 @@ pub enum BackupError {
 impl From<rustix::io::Errno> for BackupError {
     fn from(errno: rustix::io::Errno) -> BackupError {
         BackupError::Io(errno.into())
+    }
+}
+
+impl BackupError {
+    /// Names the cause if a write to the repository has found no room. HTTP says that with the status 507.
+    fn of_write(self) -> BackupError {
+        match self {
+            BackupError::Restic(said) | BackupError::Unreachable(said)
+                if said.contains("(507)") || said.contains("no space left on device") =>
+            {
+                BackupError::Full(said)
+            }
+            error => error,
+        }
     }
 }
 
@@ -185,7 +201,7 @@ fn carry_out(Plan { repository, relay, operation }: Plan, link: &mut Link) -> Re
         Operation::Open { creates } => repository::open(restic()?, link, creates),
         Operation::List(filter) => repository::list(restic()?, link, &filter),
         Operation::Read(filter) => repository::read(restic()?, link, &filter),
-        Operation::Save(plan) => save::run(&stage, restic()?, link, &plan).map(made),
+        Operation::Save(plan) => save::run(&stage, restic()?, link, &plan).map(made).map_err(BackupError::of_write),
         Operation::Snapshot(plan) => snapshot::take(&stage, link, &plan).map(made),
         Operation::RemoveSnapshots(plan) => snapshot::remove_others(&plan).map(nothing),
         Operation::RestoreFiles(plan) => files::run(&stage, restic()?, link, &plan).map(noted),

@@ -65,6 +65,8 @@ pub struct Listed {
     tags: Vec<String>,
     paths: Vec<String>,
     summary: Summary,
+    /// The snapshot that restic has made it from, if any.
+    original: String,
     /// Not from restic: if it is not of one moment, the id of the newest older backup that is.
     consistent: String,
 }
@@ -89,7 +91,12 @@ impl Listed {
             id: self.id.clone(),
             at_unix_ms: self.unix_ms(),
             host: self.hostname.clone(),
-            tags: self.tags.clone(),
+            tags: self
+                .tags
+                .iter()
+                .cloned()
+                .chain((!self.original.is_empty()).then(|| tags::REPAIRED.to_owned()))
+                .collect(),
             bytes: self.summary.total_bytes_processed,
             added_bytes: self.summary.data_added_packed,
             series: series.map(|it| it.display().to_string()).unwrap_or_default(),
@@ -212,7 +219,7 @@ pub fn tidy(restic: &Restic, link: &mut Link, plan: &TidyPlan) -> Result<Outcome
     unlock(restic, link)?;
     let mut all = snapshots(restic, link)?;
     let tidied = remove_backups(restic, link, plan, &mut all).and_then(|()| prune_and_check(restic, link, plan));
-    let tidied = match tidied {
+    let tidied = match tidied.map_err(BackupError::of_write) {
         Ok(()) => (String::new(), false),
         Err(error) if !plan.lists || matches!(error, BackupError::Cancelled) => return Err(error),
         Err(error) => {

@@ -153,8 +153,15 @@ impl Restic {
 
     /// Reads all files in `folder` of a backup, which checks their hashes, and keeps nothing.
     pub fn read_through(&self, backup: &str, folder: &str, watcher: &mut dyn Watcher) -> Result<()> {
-        let command = self.command(&["dump", "--no-lock", "--target=/dev/null", backup, folder]);
-        self.run(command, watcher).map(drop)
+        let mut read = |format| {
+            self.run(self.command(&["dump", "--no-lock", "--target=/dev/null", format, backup, folder]), watcher)
+                .map(drop)
+        };
+        // tar cannot hold every name of an extended attribute. zip leaves them out, but is slower.
+        match read("--archive=tar") {
+            Err(BackupError::Restic(said)) if said.contains("archive/tar:") => read("--archive=zip"),
+            read => read,
+        }
     }
 
     /// Runs `command` to its end, and returns its output.
@@ -379,7 +386,10 @@ impl Running {
             let text = message["error"]["message"].as_str().unwrap_or("it cannot be read");
             let item = message["item"].as_str().unwrap_or_default();
             match self.tolerated.iter().find(|words| text.ends_with(*words)) {
-                Some(&TOO_LONG) => drop(self.too_long.insert(item.chars().take(TOO_LONG_KEPT).collect())),
+                // The count of the files before a first backup uses longer paths than the backup.
+                Some(&TOO_LONG) if message["during"] != "scan" => {
+                    self.too_long.insert(item.chars().take(TOO_LONG_KEPT).collect());
+                }
                 Some(_) => {}
                 None => drop(self.fault.get_or_insert(format!("{}: {}", shortened(item, 200), shortened(text, 400)))),
             }

@@ -64,9 +64,11 @@ pub struct AreaPlan {
     pub backup: String,
     /// Size of the backup.
     pub bytes: u64,
-    /// The container takes the place of the saved one, and is no copy.
+    /// The container takes the place of the saved one, or is a copy of it. With neither, its name decides.
     #[serde(default)]
     pub is_original: bool,
+    #[serde(default)]
+    pub is_copy: bool,
     /// `None` if the area is a folder.
     pub image: Option<Image>,
     pub templates: Vec<Template>,

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::excludes::{self, Excludes};
 use super::link::{Link, Request, Watcher};
-use super::restic::{LOOK, RETRY_LOCK, Restic, Running, TOO_LONG, Tolerated};
+use super::restic::{LOOK, RETRY_LOCK, Restic, Running, TOO_LONG, Tolerated, shortened};
 use super::restore::Template;
 use super::sources::{Source, View, copy_note};
 use super::stage::{self, Stage};
@@ -64,6 +64,8 @@ pub struct SavePlan {
     /// The time that the backup gets, in milliseconds since 1970; 0 for the node's.
     pub at_unix_ms: u64,
     pub excludes: Excludes,
+    /// A file that cannot be saved is named in the result. Otherwise it fails the backup.
+    pub may_leave_out: bool,
 }
 
 /// The last good backup.
@@ -192,7 +194,8 @@ impl Saving<'_> {
         for (part, name) in self.parts.iter().zip(&self.names) {
             for entry in changes::walk(std::slice::from_ref(part), self.link) {
                 let (entry, found) = entry?;
-                let is_sparse = excludes::is_mostly_holes(&found) && self.sparse.len() < SPARSE_MAX;
+                let is_sparse =
+                    self.plan.may_leave_out && excludes::is_mostly_holes(&found) && self.sparse.len() < SPARSE_MAX;
                 if !is_sparse && (!found.is_file() || found.ctime() < since) {
                     continue;
                 }
@@ -204,6 +207,7 @@ impl Saving<'_> {
                 }
             }
         }
+        self.sparse.sort();
         Ok(bytes > SMALL_BYTES || files > SMALL_FILES)
     }
 
@@ -307,6 +311,11 @@ impl Saving<'_> {
             let time = humantime::format_rfc3339_millis(time).to_string().replace('T', " ").replace('Z', "");
             command.arg(format!("--time={time}"));
         }
+        // A restore names these. restic splits tags at commas.
+        for path in self.sparse.iter().take(excludes::NAMED_MAX).map(|it| self.plan.excludes.inside(it)) {
+            let path = shortened(&path.to_string_lossy(), 200).replace(|it: char| it == ',' || it.is_control(), "?");
+            command.arg(format!("--tag={}{path}", tags::LEFT_OUT));
+        }
         let patterns = self.plan.excludes.patterns().into_iter().map(|it| excludes::escaped(&self.top.join(it), b"*"));
         for pattern in patterns.chain(self.sparse.iter().map(|it| excludes::escaped(&self.top.join(it), b""))) {
             command.arg("--exclude").arg(pattern);
@@ -353,6 +362,9 @@ impl Saving<'_> {
         if ended.is_err() {
             running.end();
         }
+        let fatal = running.too_long.first().filter(|_| !self.plan.may_leave_out);
+        let ended =
+            ended.and(fatal.map_or(Ok(()), |path| Err(BackupError::Restic(format!("{path:.200}…: {TOO_LONG}")))));
         let number = |name: &str| running.summary[name].as_u64().unwrap_or(0);
         match (running.summary["snapshot_id"].as_str(), ended) {
             (Some(id), Ok(())) => {

@@ -142,10 +142,18 @@ impl Plan {
             AreaOperation::Tidy => Operation::Tidy,
             AreaOperation::Pack { archive } => Operation::Pack { archive: archive.clone() },
             AreaOperation::Unpack { archive } => Operation::Unpack { archive: archive.clone() },
-            &AreaOperation::Retrieve { ref backup, bytes, is_original, .. } => {
+            &AreaOperation::Retrieve { ref backup, bytes, is_original, is_copy, .. } => {
                 let (tools, templates) = spec.restore.clone().ok_or(StorageError::NoRestic)?;
                 let (backup, image) = (backup.to_string(), folder.image_for_restore(area, spec)?);
-                Operation::Retrieve(Box::new(restore::AreaPlan { tools, backup, bytes, is_original, image, templates }))
+                Operation::Retrieve(Box::new(restore::AreaPlan {
+                    tools,
+                    backup,
+                    bytes,
+                    is_original,
+                    is_copy,
+                    image,
+                    templates,
+                }))
             }
             AreaOperation::Adopt { from } => Operation::Adopt { cluster: claim.cluster.to_string(), from: from.0 },
             AreaOperation::MoveIn { upload, name } => Operation::MoveIn(move_in::Plan {
@@ -379,7 +387,11 @@ fn retrieve(plan: &restore::AreaPlan, places @ [_, scratch, to]: [&Path; 3]) -> 
     restore::area(plan, repository.unwrap_or_default(), places, &mut tell)?;
     remove(scratch)?;
     let (bytes, notes) = (settle(to)?, to.join(OWN).join(last_start::FOLDER));
-    let noted = if plan.is_original { last_start::note_restored(&notes) } else { last_start::note_copy(&notes) };
+    let noted = match (plan.is_original, plan.is_copy) {
+        (true, _) => last_start::note_restored(&notes),
+        (false, true) => last_start::note_copied(&notes),
+        (false, false) => last_start::note_copy(&notes),
+    };
     noted.map(|()| bytes).map_err(failed("change the note in", &notes))
 }
 

@@ -26,6 +26,8 @@ pub const COPY_OF_MOVED_IN: u128 = 1;
 pub const RESTORED: u128 = 2;
 /// The same for a copy of it. Like every other id, it leaves the decision to the name.
 const COPY_OF_RESTORED: u128 = 3;
+/// The same for one that was restored as a copy. It gets host keys and a machine id of its own under any name.
+pub const COPIED: u128 = 4;
 /// The files in [`FOLDER`] that belong to the container. The last two are those of a program.
 pub const FILES: [&str; 5] = [MARK, NOTE, INIT, "hosts", "hostname"];
 
@@ -75,7 +77,12 @@ pub fn note_copy(folder: &Path) -> io::Result<()> {
 
 /// Changes the notes in `folder`, so that the next start keeps host keys and machine id under any name.
 pub fn note_restored(folder: &Path) -> io::Result<()> {
-    replace_id(folder, |id| if [MOVED_IN, COPY_OF_MOVED_IN, COPY_OF_RESTORED].contains(&id) { id } else { RESTORED })
+    replace_id(folder, |id| if id <= COPIED { id } else { RESTORED })
+}
+
+/// Changes the notes in `folder`, so that the next start renews host keys and machine id under any name.
+pub fn note_copied(folder: &Path) -> io::Result<()> {
+    replace_id(folder, |id| if [MOVED_IN, COPY_OF_MOVED_IN].contains(&id) { COPY_OF_MOVED_IN } else { COPIED })
 }
 
 fn replace_id(folder: &Path, new: impl Fn(u128) -> u128) -> io::Result<()> {

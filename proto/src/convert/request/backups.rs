@@ -172,8 +172,11 @@ pub(super) fn verify(state: &State, said: &v1::VerifyBackupRequest) -> Result<Co
 
 pub(super) fn restore(state: &State, said: v1::RestoreBackupRequest) -> Result<Command> {
     let (target, backup) = (backup_target(state, &said.target)?.name.clone(), said.backup.into());
-    let origin = if state.has_level(cluster::level::BACKUP_RECORDS) { said.origin.into() } else { Arc::default() };
-    let job = |is_new| Job::Retrieve { target, backup, bytes: said.bytes, is_new, origin };
+    let (origin, is_copy) = match state.has_level(cluster::level::BACKUP_RECORDS) {
+        true => (said.origin.into(), said.copy),
+        false => Default::default(),
+    };
+    let job = |is_new| Job::Retrieve { target, backup, bytes: said.bytes, is_new, origin, is_copy };
     match required("container", said.into)? {
         Into::Container(text) => {
             Ok(Command::BeginJob { container: container(state, "container", &text)?.id, job: job(false) })

@@ -27,6 +27,15 @@ pub fn kind_of(subject: Subject) -> v1::BackupKind {
     }
 }
 
+/// Returns `c12`, `d7` or `cluster`, with which the path of the subject's backups ends.
+pub fn id_of(subject: Subject) -> String {
+    match subject {
+        Subject::Container(id) => id.to_string(),
+        Subject::Disk(id) => id.to_string(),
+        Subject::Cluster => "cluster".to_owned(),
+    }
+}
+
 pub fn name_of(state: &State, subject: Subject) -> String {
     match subject {
         Subject::Container(id) => state.container_name(id),
@@ -117,6 +126,7 @@ pub fn coverage(
         verify_note: coverage.verify_note.to_string(),
         target_fault: target.upkeep.fault.to_string(),
         origin: coverage.origin.to_string(),
+        outdated: coverage.outdated.0 > 0,
     }
 }
 

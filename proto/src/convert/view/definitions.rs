@@ -31,7 +31,10 @@ pub fn of_container(state: &State, container: &Container, spec: &ContainerSpec) 
 pub fn for_backup(state: &State, container: &Container) -> v1::SavedDefinition {
     let ContainerSpec { template, application_templates, disks, .. } = ContainerSpec::clone(container.spec_in_force());
     let spec = ContainerSpec { template, application_templates, disks, ..ContainerSpec::clone(&container.spec) };
-    of_container(state, container, &spec)
+    let mut saved = of_container(state, container, &spec);
+    let before = spec.group.iter().flat_map(|it| it.after.names()).filter_map(|name| state.container_named(name));
+    saved.container_ids.extend(before.map(|it| (it.spec.name.to_string(), it.id.to_string())));
+    saved
 }
 
 /// Returns shared disks with their storages.
@@ -80,7 +83,9 @@ pub fn of_cluster(state: &State) -> v1::SavedDefinition {
         role: v1::AccountRole::from(it.role).into(),
         tokens: Vec::new(),
     };
+    let restored = state.backups().coverage.iter().filter(|(_, it)| !it.origin.is_empty());
     saved.cluster = Some(v1::SavedCluster {
+        origins: restored.map(|((_, subject), it)| (super::backups::id_of(*subject), it.origin.to_string())).collect(),
         settings: Some(settings::shown(state)),
         catalogue: state.site().catalogue.to_string(),
         notification_targets: state.notifications().targets.values().map(|it| notification::definition(it)).collect(),

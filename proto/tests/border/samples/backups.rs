@@ -55,6 +55,7 @@ pub fn jobs() -> [Job; 2] {
             bytes: 4,
             is_new: true,
             origin: Arc::default(),
+            is_copy: false,
         },
         Job::Adopt { from: ContainerId(9) },
     ]
@@ -141,6 +142,7 @@ pub fn commands_with_records() -> Vec<Command> {
             bytes: 4,
             is_new: true,
             origin: "ab/c1".into(),
+            is_copy: false,
         },
         home: None,
         run: Some(5),

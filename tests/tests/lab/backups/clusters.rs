@@ -192,6 +192,11 @@ fn settings_accounts_and_notifications_come_back_but_not_in_a_rehearsal() {
         let settings = lab.line("cluster settings")["settings"].take();
         settle(lab);
         let manifest = backups_of(lab, "manifest")[0]["id"].take();
+        refused(
+            lab,
+            &format!("backup restore-cluster --rehearsal --backup {}", manifest.as_str().expect("an id")),
+            "own manifest",
+        );
         let shown = lab.line(&format!("backup show {}", manifest.as_str().expect("an id"))).to_string();
         assert!(shown.contains("alice") && !shown.contains("secret-path"), "{shown}");
 
@@ -206,6 +211,7 @@ fn settings_accounts_and_notifications_come_back_but_not_in_a_rehearsal() {
         assert_eq!(said(lab, "backup restore-cluster --rehearsal").matches("exists already").count(), 2);
         settle(lab);
         assert_eq!(vault_files(), before);
+        refused(lab, "backup restore-cluster --old-cluster-is-off", "may be those of a rehearsal");
 
         let lab = &lab.replace();
         add_vault(lab);
@@ -242,12 +248,8 @@ fn repositories_of_released_versions_restore_whole() {
                 .success()
         );
         lab.line("backup target add vault /mnt/vault --password-file /mnt/vault-password");
-        add_storages(lab);
-        // Its manifest names a disk that a member had used, and that no backup holds.
-        let restored = lab.say(
-            &"backup restore-cluster --old-cluster-is-off --stopped --storage shared".split(' ').collect::<Vec<_>>(),
-        );
-        println!("{restored:?}");
+        // No node has the bridge or the folder that some of its containers need.
+        lab.line("backup restore-cluster --old-cluster-is-off --stopped --storage shared");
         assert_eq!(lab.line("container list")["containers"].as_array().map(Vec::len), Some(14));
         for name in ["web", "box", "system", "old-name"] {
             let area = lab.dir.join("shared/containers").join(&lab.containers(&[name.into()])[0].id);

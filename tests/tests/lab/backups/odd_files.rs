@@ -13,6 +13,7 @@ fn long_paths_and_huge_holes_cost_only_themselves() {
         let tops = "for top in /data/v \"/data/$(printf 'v\\377')\"; do mkdir -p $top; cd $top";
         script(lab, "web", &format!("echo orders >/data/file; {tops}; {DEEP}; echo long >$(printf %0235d 0); done"));
         script(lab, "web", &format!("mkdir /data/w; cd /data/w; {DEEP}; mkdir -p $n/$n; echo lost >$n/$n/file"));
+        script(lab, "web", &format!("cd /data/v; {DEEP}; ln 0* /data/zlink"));
         script(lab, "web", "dd if=/dev/zero of='/etc/last[log]' bs=1 count=1 seek=900G 2>/dev/null");
         let made = back_up(lab, "web")["made"].take();
         let left_out = made["leftOut"].as_str().expect("a text");
@@ -22,11 +23,12 @@ fn long_paths_and_huge_holes_cost_only_themselves() {
         );
         assert!(said(lab, "backup status web").contains("its path is too long"));
 
-        let read = format!("cat /data/file; {tops}; {DEEP}; cat 0*; done");
+        let read = format!("cat /data/file /data/zlink; {tops}; {DEEP}; cat 0*; done");
         for storage in ["shared", "images"] {
             lab.line(&format!("backup restore web --as {storage} --storage {storage}"));
+            assert_eq!(backups_of(lab, "web")[0]["leftOut"], "left out: \"/etc/last[log]\"");
             lab.line(&format!("container start {storage} --wait"));
-            assert_eq!(script(lab, storage, &read), "orders\nlong\nlong\n", "{storage}");
+            assert_eq!(script(lab, storage, &read), "orders\nlong\nlong\nlong\n", "{storage}");
         }
         lab.line("backup restore web --path /data/v --to /v");
         assert_eq!(script(lab, "web", &format!("cd /v; {DEEP}; cat 0*")), "long\n");

@@ -47,6 +47,42 @@ fn backups_follow_a_container_through_renames_and_namesakes() {
 }
 
 #[test]
+#[ignore = "tests/group lab-long"]
+fn restored_container_follows_renamed_members_and_keeps_its_identity_from_copies() {
+    let test = "backups::records::restored_container_follows_renamed_members_and_keeps_its_identity_from_copies";
+    with_vault(test, 128, |lab| {
+        let identity = |name: &str| {
+            lab.line(&format!("container start {name} --wait"));
+            script(lab, name, "cat /etc/machine-id")
+        };
+        lab.line("group add app");
+        lab.line("disk add data --storage shared --size 64MiB");
+        run(lab, "db", "--group app --privileges system");
+        run(lab, "web", "--group app --after db --shared-disk data=/srv");
+        lab.await_holder("data", "web");
+        let original = identity("db");
+        lab.line("backup now");
+        lab.line("container rename db store");
+        lab.line("backup restore store --as db");
+        assert_ne!(identity("db"), original, "a copy has its own under any name");
+
+        lab.line("container delete web --wait");
+        lab.line("disk remove data");
+        lab.line("disk add data --storage shared --size 64MiB");
+        run(lab, "other", "--shared-disk data=/srv");
+        lab.await_holder("data", "other");
+        refused(lab, "backup restore web", "did not come back: disk data");
+        let spec = lab.line("container show web")["container"]["spec"].take();
+        assert_eq!((&spec["after"], &spec["disks"]), (&json!("store"), &json!([])));
+
+        back_up(lab, "store");
+        ["web", "store"].iter().for_each(|name| drop(lab.line(&format!("container delete {name} --wait"))));
+        lab.line("backup restore store");
+        assert_eq!(identity("store"), original, "it had not started under this name");
+    });
+}
+
+#[test]
 fn upkeep_corrects_the_records_and_a_damaged_target_is_repaired_by_the_manual() {
     let test = "backups::records::upkeep_corrects_the_records_and_a_damaged_target_is_repaired_by_the_manual";
     with_vault(test, 128, |lab| {
@@ -74,6 +110,16 @@ fn upkeep_corrects_the_records_and_a_damaged_target_is_repaired_by_the_manual() 
         assert!(!alarms(lab).contains("vault"), "{}", alarms(lab));
         lab.line("backup restore web --path /data/file --to /data/old");
         assert_eq!(script(lab, "web", "md5sum </data/old"), sum);
+
+        // The repair keeps the snapshot, and empties its file.
+        script(lab, "web", "head -c 9000000 /dev/urandom >/data/file");
+        back_up(lab, "web");
+        settle(lab);
+        let size = |pack: &&str| fs::metadata(pack).map_or(0, |found| found.len());
+        fs::remove_file(vault_files().lines().max_by_key(size).expect("a pack")).expect("removed");
+        follow_manual("Repair a target");
+        lab.line("backup forget");
+        assert_eq!((&backups_of(lab, "web")[0]["repaired"], &status(lab, "web")["good"]), (&json!(true), &Value::Null));
 
         let caches = || {
             let mut find = Command::new("find");

@@ -146,7 +146,17 @@ pub(super) fn backup_spec(spec: &BackupSpec) -> Result<(), Rejected> {
     if spec.exclude.len() > EXCLUDED_MAX {
         return Err(invalid("backup.exclude", format!("it may have at most {EXCLUDED_MAX} paths")));
     }
-    spec.exclude.iter().try_for_each(|text| path("backup.exclude", text))?;
+    for text in spec.exclude.iter() {
+        path("backup.exclude", text)?;
+        if &**text == "/*" {
+            return Err(invalid("backup.exclude", "/* is everything; `quoratectl backup set --off` ends its backups"));
+        } else if text.contains("**") {
+            return Err(invalid(
+                "backup.exclude",
+                "** is not known; * stands for a part of one name, as in /srv/*/*.log",
+            ));
+        }
+    }
     pause("backup.pause_max_ms", spec.pause_max)
 }
 

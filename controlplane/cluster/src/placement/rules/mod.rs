@@ -66,7 +66,11 @@ pub(super) struct PlacementRequest<'a> {
 impl<'a> PlacementRequest<'a> {
     pub fn of(state: &'a State, container: &'a Container) -> PlacementRequest<'a> {
         let spec = &container.spec;
-        let of_job = Some(level::Level::level(&container.job)).filter(|level| *level >= level::BACKUPS);
+        let of_job = match container.job.as_deref() {
+            // Its origin matters to members. An older agent restores it all the same.
+            Some(crate::Job::Retrieve { .. }) => Some(level::BACKUPS),
+            _ => Some(level::Level::level(&container.job)).filter(|level| *level >= level::BACKUPS),
+        };
         let template = |name: &Name| state.template(name).map(|template| &**template);
         PlacementRequest {
             state,

@@ -2,6 +2,8 @@
 //! checked yet counts as there.
 
 use super::Case;
+use crate::level::BACKUP_RECORDS;
+use crate::model::job::Job;
 use crate::placement::Rejection;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
@@ -17,7 +19,15 @@ pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     }
     let Some(report) = case.request.report_of(case.node.id) else { return Ok(()) };
     let fault = |network| report.networks.get(network).filter(|fault| !fault.is_empty());
-    match networks.iter().find_map(|it| Some((&it.network, fault(&it.network)?))) {
+    // The files of a backup come back even if no node has the network yet. Otherwise they go where it can run.
+    let state = case.request.state;
+    let is_restore = matches!(case.container.job.as_deref(), Some(Job::Retrieve { .. }));
+    let is_nowhere = |network| {
+        let mut reports = state.nodes().filter(|it| it.up().is_some()).filter_map(|it| case.request.report_of(it.id));
+        reports.all(|report| report.networks.get(network).is_some_and(|fault| !fault.is_empty()))
+    };
+    let is_waived = |network| is_restore && state.has_level(BACKUP_RECORDS) && is_nowhere(network);
+    match networks.iter().find_map(|it| Some((&it.network, fault(&it.network).filter(|_| !is_waived(&it.network))?))) {
         Some((network, fault)) => missing(network, fault),
         None => Ok(()),
     }
