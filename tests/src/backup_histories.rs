@@ -1,5 +1,5 @@
-//! Draws seeded histories of writes, renames, deletions, disk moves, backups and retention, and knows what a restore must
-//! bring back. One test plays them on the decisions alone, and one on a cluster with restic.
+//! Draws seeded histories of writes, renames, deletions, disk moves, backups and retention, and knows what a restore
+//! must bring back. One test plays them on the decisions alone, and one on a cluster with restic.
 
 use std::collections::BTreeMap;
 

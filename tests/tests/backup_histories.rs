@@ -1,5 +1,5 @@
-//! After any history and the loss of the cluster, each container and disk comes back once, with its newest saved data. The
-//! state, tags, definitions, retention and plan are the real ones. A list stands in for restic.
+//! After any history and the loss of the cluster, each container and disk comes back once, with its newest saved data.
+//! The state, tags, definitions, retention and plan are the real ones. A list stands in for restic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

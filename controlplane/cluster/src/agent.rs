@@ -325,8 +325,8 @@ pub enum AreaOperation {
     Pack { archive: Name },
     /// Replace the area by the content of an archive on its storage.
     Unpack { archive: Name },
-    /// Replace the area by the files of a backup, which has `bytes`. With `is_original` a system keeps its host keys and
-    /// machine id, whatever its name is now. With `is_copy` it gets its own.
+    /// Replace the area by the files of a backup, which has `bytes`. With `is_original` a system keeps its host keys
+    /// and machine id, whatever its name is now. With `is_copy` it gets its own.
     Retrieve {
         repository: Arc<Repository>,
         backup: Arc<str>,

@@ -77,7 +77,8 @@ impl Payload {
         }
     }
 
-    /// Returns the message with only its title, and then with only the kind of its first alarm. A ping has no such forms.
+    /// Returns the message with only its title, and then with only the kind of its first alarm. A ping has no such
+    /// forms.
     pub(super) fn shorter_forms(&self) -> Vec<Payload> {
         let Some(kind) = self.alarms.first().and_then(|id| id.split('/').next()) else { return Vec::new() };
         let with_title = |title: String| Payload {

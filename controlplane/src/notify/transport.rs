@@ -111,8 +111,8 @@ async fn mail(channel: &Channel, payload: &Payload) -> Result<Vec<String>, SendE
     read_replies(&ended, &channel.to)
 }
 
-/// Returns the address with the name for EHLO as its path. Many servers demand one with a domain, so a short `host` gets
-/// that of the sender.
+/// Returns the address with the name for EHLO as its path. Many servers demand one with a domain, so a short `host`
+/// gets that of the sender.
 fn with_own_name(channel: &Channel, host: &str) -> String {
     let server = channel.address.trim_end_matches('/');
     if !server.ends_with(&format!("//{}", channel.server())) {

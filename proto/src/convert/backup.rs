@@ -14,7 +14,9 @@ use crate::wire::{self, backup_command, disk_fill_source, subject, work};
 
 same_fields! {
     BackupTarget = wire::BackupTarget { name, repository, schedule, upkeep }
-    Repository = wire::Repository { address, password, environment, ssh_key, ssh_known_hosts, ca_certificate, is_read_only }
+    Repository = wire::Repository {
+        address, password, environment, ssh_key, ssh_known_hosts, ca_certificate, is_read_only,
+    }
     Schedule = wire::Schedule {
         every: every_ns,
         at: at_ns,

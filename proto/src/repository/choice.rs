@@ -1,5 +1,5 @@
-//! Finds the backup that a name stands for. It is the newest of the container or disk that has the name now, else of the
-//! only one that had it. Where several had it, nothing is chosen.
+//! Finds the backup that a name stands for. It is the newest of the container or disk that has the name now, else of
+//! the only one that had it. Where several had it, nothing is chosen.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
@@ -66,8 +66,8 @@ impl<'s> Living<'s> {
         [own].into_iter().chain(origin).collect()
     }
 
-    /// Returns the newest backup of the container or disk `name`, or the manifest of the only other cluster. `listed` has
-    /// the newest first.
+    /// Returns the newest backup of the container or disk `name`, or the manifest of the only other cluster. `listed`
+    /// has the newest first.
     pub fn choose<'b>(&self, listed: &'b [Backup], kind: BackupKind, name: &str) -> Result<Chosen<'b>, Problem> {
         let (histories, cluster) = (Histories::of(listed), self.state.cluster().to_string());
         let had_name = |series: &Series, backup: &Backup| match kind {

@@ -1,5 +1,5 @@
-//! Matches a cluster's manifest with the backups of that cluster. Each container comes back once, with its newest backup and
-//! under the last name that is known of it. Those that were saved after the manifest come back too.
+//! Matches a cluster's manifest with the backups of that cluster. Each container comes back once, with its newest
+//! backup and under the last name that is known of it. Those that were saved after the manifest come back too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -89,8 +89,8 @@ pub fn plan<'b>(saved: &SavedDefinition, manifest: &Backup, listed: &'b [Backup]
     Plan { containers, disks: disks.into_values().collect(), deleted }
 }
 
-/// Returns the newest backup of the disk that `saved` calls `name`. One of 0.4.0 may hold a namesake instead, which only its
-/// definition tells.
+/// Returns the newest backup of the disk that `saved` calls `name`. One of 0.4.0 may hold a namesake instead, which
+/// only its definition tells.
 pub fn newest_of_disk<'b>(saved: &SavedDefinition, name: &String, listed: &'b [Backup]) -> Option<&'b Backup> {
     let id = saved.disk_ids.get(name).map(|id| cluster::DiskId(*id).to_string());
     let has_name = |it: &&Backup| it.cluster_id == saved.cluster_id && it.disks.contains(name);
@@ -126,7 +126,8 @@ fn settle_names(containers: &mut [Planned<'_>]) {
     containers.sort_by(|one, other| one.name.cmp(&other.name));
 }
 
-/// Returns a container's `after` with the names that the members have now. `name_of` takes the id that one has in `saved`.
+/// Returns a container's `after` with the names that the members have now. `name_of` takes the id that one has in
+/// `saved`.
 pub fn renamed<'n>(saved: &SavedDefinition, after: &str, name_of: impl Fn(&str) -> Option<&'n String>) -> String {
     let is_letter = |it: char| it.is_ascii_alphanumeric() || it == '-';
     let word = |piece: &str| {

@@ -1,8 +1,8 @@
 //! Reads the list of a repository as the histories of containers, shared disks and clusters. Each is known by its id,
 //! because names change and are used again. A disk's history lies partly in the backups of the containers that held it.
 //!
-//! `tags` writes and reads what a snapshot says of itself. `retention` finds the backups that go, `choice` the one that a
-//! name stands for, and `cluster_plan` those that bring a lost cluster back. None of them does I/O.
+//! `tags` writes and reads what a snapshot says of itself. `retention` finds the backups that go, `choice` the one that
+//! a name stands for, and `cluster_plan` those that bring a lost cluster back. None of them does I/O.
 
 pub mod choice;
 pub mod cluster_plan;
@@ -67,8 +67,8 @@ impl Series {
 pub struct Histories<'b>(BTreeMap<Series, Vec<&'b Backup>>);
 
 impl<'b> Histories<'b> {
-    /// `listed` has the newest first. A backup of 0.4.0 names the disks in it without their ids. Such a disk counts as the
-    /// one that is saved next under its name, or else as the one before.
+    /// `listed` has the newest first. A backup of 0.4.0 names the disks in it without their ids. Such a disk counts as
+    /// the one that is saved next under its name, or else as the one before.
     pub fn of(listed: &'b [Backup]) -> Histories<'b> {
         let mut histories: BTreeMap<Series, Vec<&Backup>> = BTreeMap::new();
         let mut known: BTreeMap<(&str, &str), String> = BTreeMap::new();
@@ -103,7 +103,8 @@ impl<'b> Histories<'b> {
         self.0.values().map(|backups| backups[0].id.as_str()).collect()
     }
 
-    /// Returns the ids of all backups that a choice can depend on: the newest of each series, and under each of its names.
+    /// Returns the ids of all backups that a choice can depend on: the newest of each series, and under each of its
+    /// names.
     pub fn head_ids(&self) -> BTreeSet<&'b str> {
         let mut ids = self.newest_ids();
         for (_, backups) in self.iter().filter(|(series, _)| series.kind == BackupKind::Container) {

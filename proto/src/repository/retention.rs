@@ -1,5 +1,5 @@
-//! Finds the backups that a schedule does not keep. The rules count as those of `restic forget` do, but for each container
-//! and each disk, so a backup stays while anything in it is needed.
+//! Finds the backups that a schedule does not keep. The rules count as those of `restic forget` do, but for each
+//! container and each disk, so a backup stays while anything in it is needed.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
@@ -12,8 +12,8 @@ use crate::v1::Backup;
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// Returns the ids of the backups of `cluster` that go. The newest of one moment stays whatever the rules say. `listed` is
-/// the whole repository, newest first.
+/// Returns the ids of the backups of `cluster` that go. The newest of one moment stays whatever the rules say. `listed`
+/// is the whole repository, newest first.
 pub fn expired<'b>(listed: &'b [Backup], cluster: &str, keep: Keep) -> Vec<&'b str> {
     if keep == Keep::default() {
         return Vec::new();
@@ -26,7 +26,8 @@ pub fn expired<'b>(listed: &'b [Backup], cluster: &str, keep: Keep) -> Vec<&'b s
     listed.iter().filter(|it| it.cluster_id == cluster && !kept.contains(&*it.id)).map(|it| &*it.id).collect()
 }
 
-/// Returns the newest backup of each of the last periods. A rule that finds too few periods also keeps the oldest backup.
+/// Returns the newest backup of each of the last periods. A rule that finds too few periods also keeps the oldest
+/// backup.
 fn by_rules<'b>(backups: &[&'b Backup], keep: Keep) -> impl Iterator<Item = &'b Backup> {
     let Keep { last, hourly, daily, weekly, monthly, yearly } = keep;
     let periods: Vec<[u64; 6]> = (0..).zip(backups).map(|(place, it)| periods(place, it)).collect();

@@ -1,5 +1,6 @@
-//! Writes and reads the tags of restic snapshots. Every backup has [`BACKUP`], the word of its kind, and [`CLUSTER`] with
-//! the cluster's id. No tag differs from one backup to the next, so that `restic forget --group-by paths,tags` is safe.
+//! Writes and reads the tags of restic snapshots. Every backup has [`BACKUP`], the word of its kind, and [`CLUSTER`]
+//! with the cluster's id. No tag differs from one backup to the next, so that `restic forget --group-by paths,tags` is
+//! safe.
 
 use cluster::{ClusterId, Disk, Subject};
 

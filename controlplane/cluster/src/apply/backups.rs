@@ -4,60 +4,31 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::backup_records::ATTEMPT_ENDS;
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, valid, wrong_state};
-use crate::backups::{self, BackupCommand, BackupEvent, BackupNews, Correction, Creation, RunEnd};
-use crate::command::{Command, GroupCommand};
-use crate::disks::DiskCommand;
+use crate::backups::{self, BackupCommand, BackupEvent, BackupNews, Creation, RunEnd};
 use crate::event::Event;
 use crate::level::BACKUP_RECORDS;
 use crate::model::backup::{
-    Attempt, BACKUP_TARGETS_MAX, Backup, BackupTarget, Coverage, DiskFill, DiskSource, NOT_VERIFIED, RUNS_MAX,
-    Repository, Run, Schedule, Subject, Upkeep, Work,
+    Attempt, BACKUP_TARGETS_MAX, Backup, BackupTarget, DiskFill, DiskSource, NOT_VERIFIED, RUNS_MAX, Repository, Run,
+    Schedule, Subject, Work,
 };
 use crate::model::container::{Container, Desired};
 use crate::model::decision::Trigger;
 use crate::model::disk::{Disk, DiskSnapshot};
-use crate::model::ids::{ContainerId, Name, Revision};
+use crate::model::ids::{ContainerId, Name};
 use crate::model::job::{Job, SNAPSHOTS_MAX, Snapshot};
 use crate::model::time::{Span, WallTime};
 use crate::names::Names as _;
-use crate::notifications::NotificationCommand;
 use crate::placement;
-use crate::services::ServiceCommand;
 
 /// Number of lost attempts after which a run has failed.
 const LOSSES_MAX: u32 = 5;
-/// Time by which a node has ended an attempt that the leader no longer asks about, with a margin.
-const ATTEMPT_ENDS: Span = Span::seconds(30);
-/// Wait after an upkeep that has failed.
-const UPKEEP_RETRY: Span = Span::seconds(10 * 60);
-/// Time for which the locks of other programs may keep the upkeep from its work without an alarm.
-const BUSY_MAX: Span = Span::seconds(6 * 60 * 60);
 const CANCELLED: &str = "it was cancelled";
 /// Maximum length of the ids of a cluster and a container.
 const ORIGIN_MAX: usize = 64;
 /// Highest id that another cluster can have given out.
 const ID_MAX: u64 = 1 << 60;
-
-/// Whether the command changes a part of the cluster's manifest other than a container.
-pub(super) fn changes_manifest(command: &Command) -> bool {
-    use Command::*;
-    match command {
-        UpdateSettings { .. } | SetAccount { .. } | RemoveAccount { .. } | SetNodeRole { .. } | Site(_) => true,
-        RegisterTemplate { .. } | RemoveTemplate { .. } | RegisterStorage { .. } | RemoveStorage { .. } => true,
-        RegisterNetwork { .. } | RemoveNetwork { .. } | LeaseAddress { .. } => true,
-        Service { command, .. } => {
-            matches!(command, ServiceCommand::Create(_) | ServiceCommand::Apply(_) | ServiceCommand::Remove)
-        }
-        Disk { command, .. } => {
-            matches!(command, DiskCommand::Create { .. } | DiskCommand::Apply(_) | DiskCommand::Remove)
-        }
-        Group(GroupCommand::Add { .. } | GroupCommand::Apply { .. } | GroupCommand::Remove { .. })
-        | Notification(NotificationCommand::SetTarget { .. } | NotificationCommand::RemoveTarget { .. })
-        | Backup(BackupCommand::SetTarget { .. } | BackupCommand::RemoveTarget { .. }) => true,
-        _ => false,
-    }
-}
 
 impl Step<'_> {
     pub(super) fn change_backups(&mut self, command: &BackupCommand) -> Outcome {
@@ -313,24 +284,6 @@ impl Step<'_> {
         self.end(run, &RunEnd { fault: fault.into(), ..RunEnd::default() });
     }
 
-    /// Notes that the attempt may have left a lock. With `may_run_on` its node has not seen its end.
-    fn note_lock(&mut self, run: &Run, may_run_on: bool) {
-        let (Work::Save { target, .. } | Work::Tidy { target, .. }, Some(attempt)) = (&run.work, run.attempt) else {
-            return;
-        };
-        // A prune that went on without its lock would remove data that newer backups rely on.
-        let is_due = |target: &Arc<BackupTarget>| backups::is_prune_due(target, !run.is_scheduled, attempt.begun);
-        let prunes = matches!(run.work, Work::Tidy { .. }) && self.target(target).is_ok_and(is_due);
-        let now = self.state.clock();
-        self.change_upkeep(target, |upkeep| {
-            upkeep.unlock_at = now + ATTEMPT_ENDS;
-            if may_run_on {
-                let ends = now + if prunes { backups::LOST_RUN_ENDS } else { ATTEMPT_ENDS };
-                (upkeep.lost, upkeep.held_until) = (now, upkeep.held_until.max(ends));
-            }
-        });
-    }
-
     fn end(&mut self, run: Run, end: &RunEnd) {
         let (now, begun) = (self.state.clock(), run.attempt.map_or(self.state.clock(), |attempt| attempt.begun));
         let made = end.made.clone().filter(|_| end.fault.is_empty());
@@ -378,26 +331,6 @@ impl Step<'_> {
         self.state.close_run(run);
     }
 
-    fn saved(&mut self, run: &Run, target: &Name, subject: Subject, end: &RunEnd) {
-        let now = self.state.clock();
-        let disks = end.disks.iter().map(|disk| Subject::Disk(*disk)).filter(|disk| *disk != subject);
-        for subject in std::iter::once(subject).chain(disks) {
-            self.change_coverage(target, subject, |coverage| {
-                coverage.failures = if run.made.is_some() { 0 } else { coverage.failures + 1 };
-                if run.made.is_some() && coverage.outdated < run.asked {
-                    coverage.outdated = Revision(0);
-                }
-                coverage.good = run.made.clone().or(coverage.good.take());
-                (coverage.tried, coverage.fault) = (now, Arc::clone(&run.fault));
-            });
-        }
-        match run.made {
-            // The target answers again, so an upkeep that has failed need not wait any longer.
-            Some(_) => self.change_upkeep(target, |upkeep| upkeep.unlock_at = upkeep.unlock_at.min(now + ATTEMPT_ENDS)),
-            None => self.note_lock(run, false),
-        }
-    }
-
     fn verified(&mut self, run: &Run, target: &Name, container: ContainerId) {
         let now = self.state.clock();
         if &*run.fault != CANCELLED {
@@ -430,62 +363,6 @@ impl Step<'_> {
     pub(super) fn drill_failed(&mut self, copy: ContainerId, reason: &str) {
         if let Some(run) = self.state.backups().runs.values().find(|run| run.copy == Some(copy)) {
             self.fail(Run::clone(run), &format!("it could not be restored: {reason}"));
-        }
-    }
-
-    fn tidied(&mut self, run: &Run, target: &Name, end: &RunEnd) {
-        let now = self.state.clock();
-        self.change_upkeep(target, |upkeep| {
-            upkeep.tidied = now;
-            upkeep.busy_since = match (end.is_busy, upkeep.busy_since) {
-                (true, WallTime(0)) => now,
-                (true, since) => since,
-                (false, _) => WallTime(0),
-            };
-            if !end.is_busy || now.since(upkeep.busy_since) >= BUSY_MAX {
-                upkeep.fault = Arc::clone(&run.fault);
-            }
-            // A lock of a run that could still be alive has stayed, or may yet come.
-            let is_unlocked = run.attempt.is_some_and(|attempt| attempt.begun >= upkeep.unlock_at);
-            upkeep.unlock_at = match run.fault.is_empty() {
-                true if is_unlocked => WallTime(0),
-                true => upkeep.unlock_at,
-                false => now + UPKEEP_RETRY,
-            };
-            upkeep.pruned = if end.has_pruned { now } else { upkeep.pruned };
-            if end.has_checked {
-                (upkeep.checked, upkeep.checks) = (now, upkeep.checks.wrapping_add(1));
-            }
-        });
-    }
-
-    /// Replaces a record by the newest backup in the repository. That is a later one if an attempt was lost at its end.
-    fn correct(&mut self, target: &Name, Correction { subject, good }: &Correction) {
-        let Some(recorded) = self.state.coverage(target, *subject).and_then(|it| it.good.clone()) else { return };
-        self.change_coverage(target, *subject, |coverage| coverage.good.clone_from(good));
-        let rest = match good {
-            Some(good) if good.at >= recorded.at => return,
-            Some(good) => format!("its newest backup is now {:.8}", good.id),
-            None => "it has no good one".to_owned(),
-        };
-        let outdated = if *subject == Subject::Cluster { self.index } else { Revision(0) };
-        self.change_coverage(target, *subject, |coverage| {
-            (coverage.verified, coverage.verify_fault, coverage.verify_note) = Default::default();
-            coverage.outdated = outdated;
-        });
-        let called = self.state.subject_name(*subject);
-        let text = format!("backup {:.8} of {called} is no longer on {target}; {rest}", recorded.id).into();
-        let container = if let Subject::Container(id) = subject { Some(*id) } else { None };
-        self.events.push(Event::Backup(BackupEvent { what: BackupNews::Missing, text, container, node: None }));
-    }
-
-    /// Notes that the saved manifests lack what this step has changed.
-    pub(super) fn outdate_manifests(&mut self) {
-        let index = self.index;
-        for target in self.state.backups().targets.clone().keys() {
-            if self.state.coverage(target, Subject::Cluster).is_some() {
-                self.change_coverage(target, Subject::Cluster, |coverage| coverage.outdated = index);
-            }
         }
     }
 
@@ -571,27 +448,6 @@ impl Step<'_> {
             return Err(invalid("origin", "it must be the ids of a cluster and a container, as CLUSTER/c12"));
         }
         self.target(target).and_then(|_| valid::backup_id(backup))
-    }
-
-    fn change_coverage(&mut self, target: &Name, subject: Subject, change: impl FnOnce(&mut Coverage)) {
-        let exists = match subject {
-            Subject::Container(id) => self.state.container(id).is_some(),
-            Subject::Disk(id) => self.state.disk_with_id(id).is_some(),
-            Subject::Cluster => true,
-        };
-        if exists && self.target(target).is_ok() {
-            let new = || Coverage { since: self.state.clock(), ..Coverage::default() };
-            let mut coverage = self.state.coverage(target, subject).map_or_else(new, Coverage::clone);
-            change(&mut coverage);
-            self.state.put_coverage(target, subject, coverage);
-        }
-    }
-
-    fn change_upkeep(&mut self, target: &Name, change: impl FnOnce(&mut Upkeep)) {
-        if let Ok(mut target) = self.target(target).map(|target| BackupTarget::clone(target)) {
-            change(&mut target.upkeep);
-            self.state.put_target(target);
-        }
     }
 
     pub(super) fn tell_of_run(&mut self, run: &Run, what: BackupNews, text: &str) {

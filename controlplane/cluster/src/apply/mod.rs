@@ -27,6 +27,7 @@ mod readiness;
 mod node_history;
 mod jobs;
 mod backups;
+mod backup_records;
 mod mirrors;
 mod storage_moves;
 mod notifications;
@@ -345,7 +346,9 @@ impl<'a> Step<'a> {
         checked!(outcome.is_ok() || self.events.is_empty(), "a refusal left events: {outcome:?}");
         self.note_drained();
         let is_changed = self.state.hash() != before;
-        if is_changed && (self.redefines || backups::changes_manifest(command)) && self.state.has_level(BACKUP_RECORDS)
+        if is_changed
+            && (self.redefines || backup_records::changes_manifest(command))
+            && self.state.has_level(BACKUP_RECORDS)
         {
             self.outdate_manifests();
         }

@@ -1,4 +1,5 @@
-//! Tells which backups are missing, are not of one moment, have failed their verification, or lie on a target that cannot be tidied.
+//! Tells which backups are missing, are not of one moment, have failed their verification, or lie on a target that
+//! cannot be tidied.
 
 use std::collections::BTreeSet;
 

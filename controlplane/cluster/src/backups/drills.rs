@@ -37,7 +37,8 @@ pub fn drill_spec(saved: &ContainerSpec, number: u64) -> ContainerSpec {
     }
 }
 
-/// Returns what the copy of `original` lacks, in words; empty if nothing. `read` names the disks whose backups were read.
+/// Returns what the copy of `original` lacks, in words; empty if nothing. `read` names the disks whose backups were
+/// read.
 pub fn drill_note(original: &ContainerSpec, read: &[Name]) -> String {
     let disks = original.disks.iter().map(|it| match read.contains(&it.disk) {
         true => format!("disk {} (its backup was read without an error)", it.disk),

@@ -19,9 +19,8 @@ const RETRY_MAX: Span = Span::seconds(60 * 60);
 const DAY: Span = Span::seconds(24 * 60 * 60);
 /// A target that is never idle is tidied after this time all the same. Backups wait meanwhile.
 const TIDY_WITHIN: Span = Span::seconds(7 * 24 * 60 * 60);
-/// Maximum number of manifests within [`MANIFESTS_PERIOD`] that follow a change at once.
-/// Later ones are [`MANIFESTS_APART`], so that a script that changes definitions
-/// all day does not fill the repository.
+/// Maximum number of manifests within [`MANIFESTS_PERIOD`] that follow a change at once. Later ones are
+/// [`MANIFESTS_APART`], so that a script that changes definitions all day does not fill the repository.
 const MANIFESTS_MAX: usize = 10;
 const MANIFESTS_PERIOD: Span = Span::seconds(10 * 60);
 const MANIFESTS_APART: Span = Span::seconds(60);

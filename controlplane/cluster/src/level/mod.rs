@@ -106,8 +106,8 @@ pub const SHUTDOWN: u32 = 16;
 /// failed them, and a paused one that no other node has taken is thawed.
 pub const READINESS: u32 = 16;
 
-/// Records of backups are compared with the repository, and every change of a definition makes a manifest due. Containers
-/// exclude paths from backups, and targets can be read-only.
+/// Records of backups are compared with the repository, and every change of a definition makes a manifest due.
+/// Containers exclude paths from backups, and targets can be read-only.
 pub const BACKUP_RECORDS: u32 = 16;
 
 /// The highest level that this build reads.

@@ -37,8 +37,8 @@ pub struct RestoreCluster {
     /// Confirm that no machine of the old cluster runs, or will run again
     #[arg(long)]
     old_cluster_is_off: bool,
-    /// Restore a cluster that still runs, into networks and storages of this one's own. The target becomes read-only, and
-    /// nobody is notified
+    /// Restore a cluster that still runs, into networks and storages of this one's own. The target becomes read-only,
+    /// and nobody is notified
     #[arg(long, conflicts_with = "old_cluster_is_off")]
     rehearsal: bool,
     /// Leave all containers stopped

@@ -1,6 +1,6 @@
 //! `backup`: makes, lists and verifies backups. `targets` manages where they go, and `runs` follows the work. `restore`,
-//! `cluster` and `adoption` bring things back. `rebuild` creates the objects that these need, and `settings` restores what a
-//! cluster has beside them.
+//! `cluster` and `adoption` bring things back. `rebuild` creates the objects that these need, and `settings` restores
+//! what a cluster has beside them.
 
 mod adoption;
 mod cluster;
@@ -127,8 +127,8 @@ pub struct Set {
     /// Program to run inside afterwards, also after a failure; '' for none
     #[arg(long, value_name = "COMMAND")]
     after: Option<String>,
-    /// Path that backups leave out, in which * stands for any part of a name; may be repeated. Replaces the earlier paths;
-    /// '' for none
+    /// Path that backups leave out, in which * stands for any part of a name; may be repeated. Replaces the earlier
+    /// paths; '' for none
     #[arg(long, value_name = "PATH")]
     exclude: Vec<String>,
     /// Longest pause for its backups and snapshots; 0 for that of the target

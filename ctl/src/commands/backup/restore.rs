@@ -125,7 +125,7 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
     }
     let request = v1::GetContainerRequest { container: saved_name.clone(), ..Default::default() };
     let present = unless_missing(session.client.ask(request).await).with_context(|| format!("look at {saved_name}"))?;
-    let present = present.and_then(|reply| reply.container);
+    let present = present.map(|reply| reply.container.unwrap_or_default());
     let (exists, is_renamed) = (present.is_some(), present.is_none() && !backup.current_name.is_empty());
     let name = asked.new_name.clone().unwrap_or(saved_name.clone());
     if is_renamed && asked.new_name.is_none() {
@@ -175,8 +175,8 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
         for part in spec.disks.extract_if(.., |part| found.replaced_disks.contains(&part.name)).collect::<Vec<_>>() {
             let disk = part.name;
             rebuild.note(format!(
-                "{name} is no member of disk {disk}, which is another disk now; `quoratectl backup list {disk}` shows the \
-                 backups of both"
+                "{name} is no member of disk {disk}, which is another disk now; `quoratectl backup list {disk}` shows \
+                 the backups of both"
             ));
             rebuild.missing.insert(format!("disk {disk}"));
         }
@@ -230,8 +230,8 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
     whole
 }
 
-/// Returns `backup`, unless it holds another disk than the one that `saved` calls `name`. Only the definition in a backup of
-/// 0.4.0 tells that.
+/// Returns `backup`, unless it holds another disk than the one that `saved` calls `name`. Only the definition in a
+/// backup of 0.4.0 tells that.
 pub(super) async fn unless_namesake<'b>(
     session: &Session,
     target: &str,

@@ -1,5 +1,5 @@
-//! Restores what a cluster has beside its containers and their objects: settings, accounts, notification targets and the
-//! schedules of backups. Accounts and targets that exist here are left as they are.
+//! Restores what a cluster has beside its containers and their objects: settings, accounts, notification targets and
+//! the schedules of backups. Accounts and targets that exist here are left as they are.
 
 use anyhow::{Context, Result, bail};
 use proto::v1;
@@ -39,7 +39,8 @@ impl Rebuild<'_> {
     }
 }
 
-/// With `is_repeated` the settings that differ are only named. Somebody may have changed them to make the containers fit.
+/// With `is_repeated` the settings that differ are only named. Somebody may have changed them to make the containers
+/// fit.
 pub async fn restore_settings(
     session: &Session,
     rebuild: &mut Rebuild<'_>,
@@ -69,7 +70,8 @@ pub async fn restore_settings(
     Ok(())
 }
 
-/// Creates the accounts without tokens. A backup cannot know which tokens were revoked after it, and any node can forge one.
+/// Creates the accounts without tokens. A backup cannot know which tokens were revoked after it, and any node can forge
+/// one.
 pub async fn restore_accounts(session: &Session, rebuild: &mut Rebuild<'_>, saved: &v1::SavedDefinition) -> Result<()> {
     let Some(accounts) = saved.cluster.as_ref().map(|it| &it.accounts).filter(|it| !it.is_empty()) else {
         return Ok(());

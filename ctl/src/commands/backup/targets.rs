@@ -132,7 +132,8 @@ pub struct Schedule {
     /// Time between two verifications of each running container; 0 for none [default: 0]
     #[arg(long, value_name = "TIME", value_parser = args::millis)]
     verify_every: Option<u64>,
-    /// Longest pause of a container that sets none. If that is too short, its backup is not of one moment [default: 10s]
+    /// Longest pause of a container that sets none. If that is too short, its backup is not of one moment [default:
+    /// 10s]
     #[arg(long, value_name = "TIME", value_parser = args::millis)]
     pause_max: Option<u64>,
     /// Age at which the last good backup raises an alarm [default: a twelfth more than --every, at least 10m more]

@@ -7,7 +7,8 @@ use std::time::Duration;
 /// Time without a use after which a cache is removed. Weekly backups keep theirs.
 const UNUSED_MAX: Duration = Duration::from_secs(15 * 24 * 60 * 60);
 
-/// Returns the folder in which restic keeps its cache of the repository at `address`. `top` is the node's folder for backups.
+/// Returns the folder in which restic keeps its cache of the repository at `address`. `top` is the node's folder for
+/// backups.
 pub fn folder(top: &Path, address: &str) -> PathBuf {
     top.join("caches").join(format!("{:08x}", guard::cgroup::fold(address.as_bytes())))
 }

@@ -12,8 +12,8 @@ use super::restic::shortened;
 use crate::storage::volume::shifted::{STORED, STORES};
 use crate::storage::volume::{COPY, DATA, UPPER};
 
-/// restic reads holes as zeros, for about a minute in 8 GiB, and any user of a container can make terabytes of them. So a
-/// file of this size is left out if it holds no more than [`SPARSE_DATA_MAX`].
+/// restic reads holes as zeros, for about a minute in 8 GiB, and any user of a container can make terabytes of them. So
+/// a file of this size is left out if it holds no more than [`SPARSE_DATA_MAX`].
 const SPARSE_BYTES: u64 = 8 << 30;
 const SPARSE_DATA_MAX: u64 = 1 << 20;
 /// Maximum number of files that a note names.
@@ -35,7 +35,8 @@ impl Excludes {
         disks.chain(stores).chain(own.map(|(part, point)| (part.into(), point)))
     }
 
-    /// Returns what is excluded in the backup. `*` stands for any part of a name. A part stays, even if it becomes empty.
+    /// Returns what is excluded in the backup. `*` stands for any part of a name. A part stays, even if it becomes
+    /// empty.
     pub fn patterns(&self) -> Vec<PathBuf> {
         let mut patterns = Vec::new();
         for (part, point) in self.parts() {
@@ -66,8 +67,8 @@ impl Excludes {
     }
 }
 
-/// Whether `pattern` spells out the mount point of a disk, and names a part of it. An empty backup of a disk would push out
-/// those of its other members.
+/// Whether `pattern` spells out the mount point of a disk, and names a part of it. An empty backup of a disk would push
+/// out those of its other members.
 pub fn applies_to_disk(pattern: &Path, point: &Path) -> bool {
     pattern.strip_prefix(point).is_ok_and(|rest| !rest.to_string_lossy().trim_matches('*').is_empty())
 }

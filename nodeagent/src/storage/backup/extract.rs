@@ -15,7 +15,8 @@ use super::restic::{Restic, TOO_LONG};
 use super::stage::Stage;
 use super::{BackupError, Result};
 
-/// The path of a folder of the stage is shorter than this. So a folder with a longer path in the backup can be restored there.
+/// The path of a folder of the stage is shorter than this. So a folder with a longer path in the backup can be restored
+/// there.
 const STAGE_BYTES: usize = 32;
 /// Maximum number of paths in one command.
 const LINKS_MAX: usize = 500;

@@ -3,9 +3,10 @@
 //! backup or snapshot exists only once it is complete.
 //!
 //! It gets its [`Plan`] through a `link` to the agent, which also pauses the container for it. In a `stage` of its own it
-//! mounts the `sources`. `save` and `snapshot` read them, with `changes` and `excludes`. `restore` and `files` bring a backup
-//! back, with `extract`, and `repository` lists and tidies. `transfer` takes files to another storage. `relay` stands between
-//! restic and a folder, and `cache` places restic's cache. docs/design/backups.md describes what a backup holds.
+//! mounts the `sources`. `save` and `snapshot` read them, with `changes` and `excludes`. `restore` and `files` bring a
+//! backup back, with `extract`, and `repository` lists and tidies. `transfer` takes files to another storage. `relay`
+//! stands between restic and a folder, and `cache` places restic's cache. docs/design/backups.md describes what a
+//! backup holds.
 
 pub mod cache;
 mod changes;

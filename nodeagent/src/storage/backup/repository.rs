@@ -233,7 +233,8 @@ pub fn tidy(restic: &Restic, link: &mut Link, plan: &TidyPlan) -> Result<Outcome
     Ok(if plan.lists { Outcome { tidied: Some(tidied), ..listed } } else { Outcome::default() })
 }
 
-/// Removes the backups that are named, the drafts, and what the schedule does not keep. Leaves the other backups in `all`.
+/// Removes the backups that are named, the drafts, and what the schedule does not keep. Leaves the other backups in
+/// `all`.
 fn remove_backups(restic: &Restic, link: &mut Link, plan: &TidyPlan, all: &mut Vec<Listed>) -> Result<()> {
     let named = |id: &String| all.iter().find(|it| it.has(tags::BACKUP) && it.id.starts_with(id));
     let named = plan.forget.iter().map(|id| named(id).map(|it| it.id.clone())).collect::<Option<Vec<_>>>();

@@ -413,7 +413,8 @@ impl Running {
     }
 }
 
-/// Returns `text` without its middle, if it has more than `chars_max` characters. The cause of an error stands at its end.
+/// Returns `text` without its middle, if it has more than `chars_max` characters. The cause of an error stands at its
+/// end.
 pub fn shortened(text: &str, chars_max: usize) -> String {
     let chars: Vec<char> = text.chars().collect();
     match chars.len() > chars_max {

@@ -187,7 +187,8 @@ impl Saving<'_> {
         Ok(Made { pause_ms, added_bytes: made.added_bytes + added_bytes, ..made })
     }
 
-    /// Finds the files that are mostly holes. Returns whether more has changed since the last backup than a pause should cover.
+    /// Finds the files that are mostly holes. Returns whether more has changed since the last backup than a pause
+    /// should cover.
     fn survey(&mut self) -> Result<bool> {
         let since = self.plan.before.as_ref().map_or(i64::MIN, |it| it.begun);
         let (patterns, mut bytes, mut files) = (self.plan.excludes.patterns(), 0_u64, 0);

@@ -27,7 +27,8 @@ pub fn of_container(state: &State, container: &Container, spec: &ContainerSpec) 
     saved
 }
 
-/// Returns a container for its backup: as it is defined now, but with the templates and disks of the files that are saved.
+/// Returns a container for its backup: as it is defined now, but with the templates and disks of the files that are
+/// saved.
 pub fn for_backup(state: &State, container: &Container) -> v1::SavedDefinition {
     let ContainerSpec { template, application_templates, disks, .. } = ContainerSpec::clone(container.spec_in_force());
     let spec = ContainerSpec { template, application_templates, disks, ..ContainerSpec::clone(&container.spec) };

@@ -178,6 +178,7 @@ fn groups_disks_and_stopped_containers_come_back_beside_the_old_files() {
 }
 
 #[test]
+#[ignore = "tests/group lab-long"]
 fn settings_accounts_and_notifications_come_back_but_not_in_a_rehearsal() {
     with_vault("backups::clusters::settings_accounts_and_notifications_come_back_but_not_in_a_rehearsal", 128, |lab| {
         fs::create_dir("/mnt/media").expect("a folder");

@@ -78,6 +78,7 @@ fn comes_back(test: &str, seed: u64) {
 }
 
 #[test]
+#[ignore = "tests/group lab-long"]
 fn first_history_comes_back() {
     comes_back("first_history_comes_back", 1662);
 }

@@ -6,6 +6,7 @@ use super::*;
 const DEEP: &str = "n=$(printf %0200d 0); for i in $(seq 19); do mkdir -p $n; cd $n; done";
 
 #[test]
+#[ignore = "tests/group lab-long"]
 fn long_paths_and_huge_holes_cost_only_themselves() {
     with_vault("backups::odd_files::long_paths_and_huge_holes_cost_only_themselves", 128, |lab| {
         add_storages(lab);
@@ -36,6 +37,7 @@ fn long_paths_and_huge_holes_cost_only_themselves() {
 }
 
 #[test]
+#[ignore = "tests/group lab-long"]
 fn excluded_paths_stay_out_and_stores_come_with_their_parent() {
     with_vault("backups::odd_files::excluded_paths_stay_out_and_stores_come_with_their_parent", 128, |lab| {
         lab.line("disk add data --storage shared --size 64MiB");

@@ -83,6 +83,7 @@ fn restored_container_follows_renamed_members_and_keeps_its_identity_from_copies
 }
 
 #[test]
+#[ignore = "tests/group lab-long"]
 fn upkeep_corrects_the_records_and_a_damaged_target_is_repaired_by_the_manual() {
     let test = "backups::records::upkeep_corrects_the_records_and_a_damaged_target_is_repaired_by_the_manual";
     with_vault(test, 128, |lab| {

@@ -60,6 +60,7 @@ fn verification_starts_a_copy_without_networks_and_judges_it_by_its_probes() {
 }
 
 #[test]
+#[ignore = "tests/group lab-long"]
 fn verification_reads_shared_disks_and_says_that_the_copy_lacks_them() {
     with_vault("backups::schedules::verification_reads_shared_disks_and_says_that_the_copy_lacks_them", 128, |lab| {
         lab.line("disk add data --storage shared --size 64MiB");

@@ -99,8 +99,8 @@ fn sample_has_every_field_and_every_choice_of_a_manifest() {
             }
         }
     }
-    // A backup target needs a node with restic. Each release knows all of its fields or none, but for `read_only`, which
-    // stays when it is left out. So only a new one matters.
+    // A backup target needs a node with restic. Each release knows all of its fields or none, but for `read_only`,
+    // which stays when it is left out. So only a new one matters.
     let of_target = |name: &String| {
         ["Manifest.backup_targets", "BackupTarget.", "BackupSchedule.", "BackupSecrets."]
             .iter()
