@@ -88,7 +88,7 @@ impl Step<'_> {
         if repository.is_read_only && (schedule.is_on() || schedule.verify_every != Span::ZERO) {
             return Err(invalid(
                 "schedule",
-                "a read-only target has none; see `quoratectl backup schedule --off` and `backup target set --writable`",
+                "a read-only target has none; see `backup schedule --off` and `backup target set --writable`",
             ));
         }
         let targets = &self.state.backups().targets;
