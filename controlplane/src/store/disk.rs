@@ -4,12 +4,12 @@
 //! A group is durable once its slot in the ring is: one sync. A background thread copies it to the log later, and a
 //! slot is not reused before that. `record::ring` explains why this is enough.
 
+use super::Lock;
 use super::fence::within;
 use super::log_writer::LogWriter;
 use super::ring_file::{RingFile, SHAPE};
 use super::snapshot::Snapshots;
 use record::{Found, Group, Ledger, Loaded, RaftDisk, SnapshotFolder, SnapshotMeta, Stats, StoreError, Tip, replay};
-use std::fs::File;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -45,7 +45,7 @@ pub(super) struct Disk {
     stats: Stats,
     /// Keeps the folder locked while anything can write to it. This is the last field, so it is dropped after the
     /// engine.
-    lock: Arc<File>,
+    lock: Arc<Lock>,
 }
 
 /// A store that accepts writes.
@@ -55,7 +55,7 @@ struct Open {
 }
 
 impl Disk {
-    pub fn new(log: Box<dyn Log>, guard: RingFile, snapshots: Snapshots, lock: Arc<File>) -> Self {
+    pub fn new(log: Box<dyn Log>, guard: RingFile, snapshots: Snapshots, lock: Arc<Lock>) -> Self {
         Self { log: Some(log), guard, snapshots, open: None, stats: Stats::default(), lock }
     }
 

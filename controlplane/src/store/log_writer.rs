@@ -7,9 +7,9 @@
 //! An engine may hang: sled waits forever if one of its own threads met an I/O error. So callers give up after a while,
 //! and the thread keeps the lock on the folder: nobody else may write there as long as it might.
 
+use super::Lock;
 use super::disk::Log;
 use record::StoreError;
-use std::fs::File;
 use std::mem;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{Builder, JoinHandle};
@@ -59,7 +59,7 @@ struct State {
 
 impl LogWriter {
     /// Starts the thread for a log that is durable up to record `durable`. The thread holds `lock` until it ends.
-    pub fn start(log: Box<dyn Log>, durable: u64, feed_at: usize, lock: Arc<File>) -> Result<Self, StoreError> {
+    pub fn start(log: Box<dyn Log>, durable: u64, feed_at: usize, lock: Arc<Lock>) -> Result<Self, StoreError> {
         let shared = Arc::new(Shared { state: Mutex::new(State { durable, ..State::default() }), ..Shared::default() });
         let theirs = shared.clone();
         let thread = Builder::new()

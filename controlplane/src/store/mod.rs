@@ -93,7 +93,17 @@ pub struct Quarantine {
 /// reading the time of the member's start: until then another process may still answer for this member.
 pub struct Folder {
     path: PathBuf,
-    lock: Arc<File>,
+    lock: Arc<Lock>,
+}
+
+/// The lock of a data folder. A child that is being started shares its file, so closing that would not end the lock.
+#[derive(Debug)]
+struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
+    }
 }
 
 impl Folder {
@@ -107,7 +117,7 @@ impl Folder {
         match lock.try_lock() {
             Ok(()) => {
                 permissions::make_stores_private(path)?;
-                let folder = Self { path: path.to_owned(), lock: Arc::new(lock) };
+                let folder = Self { path: path.to_owned(), lock: Arc::new(Lock(lock)) };
                 folder.finish_succession()?;
                 Ok(folder)
             }

@@ -64,6 +64,15 @@ fn a_folder_is_held_until_the_disk_is_gone() {
 }
 
 #[test]
+fn lock_ends_although_a_child_still_has_its_file() {
+    let folder = TempDir::new().expect("a folder");
+    let locked = Folder::lock(folder.path()).expect("free");
+    let _inherited = locked.lock.0.try_clone().expect("a second descriptor");
+    drop(locked);
+    assert!(Folder::lock(folder.path()).is_ok());
+}
+
+#[test]
 fn another_cluster_or_another_backend_is_an_error_and_no_damage() {
     for (backend, other) in [(Backend::Sled, Backend::File), (Backend::File, Backend::Sled)] {
         let folder = TempDir::new().expect("a folder");

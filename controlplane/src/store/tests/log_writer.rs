@@ -131,7 +131,7 @@ fn append(disk: &mut dyn RaftDisk, model: &mut Model, groups: u64) -> Result<(),
 fn whoever_waits_for_the_log_is_told() {
     let folder = TempDir::new().expect("a folder");
     let log = FileLog::create(folder.path(), 1, b"the first record").expect("room");
-    let lock = Arc::new(tempfile::tempfile().expect("a file"));
+    let lock = Arc::new(crate::store::Lock(tempfile::tempfile().expect("a file")));
     let log_writer = LogWriter::start(Box::new(log), 1, SHAPE.feed_at(), lock).expect("a thread");
     let mut last = 1;
     for round in 0..600 {
