@@ -223,7 +223,7 @@ async fn restore_disks(
         let disk =
             manifest.disks.iter().find(|it| it.name == *name).context("a backup lacks the definition of its disk")?;
         if rebuild.here.disks.iter().any(|it| it.name == *name && !it.untouched) {
-            rebuild.note(format!("disk {name} exists already, and keeps its files"));
+            rebuild.note(format!("disk {name} keeps the files that it has here"));
         }
         if let Err(error) = rebuild.disk(manifest, disk, &Files::Backups { target, backups: &backups }).await {
             rebuild.note(format!("disk {name} has no files: {error:#}; remove the cause and repeat the command"));
