@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cluster::{Channel, Notification};
+use cluster::{AlarmKind, Channel, Notification};
 use proto::convert::ConvertError;
 use proto::convert::notification::fill;
 use serde::Serialize;
@@ -77,14 +77,18 @@ impl Payload {
         }
     }
 
-    /// Returns the message with only its title, and then with only the kind of its first alarm. A ping has no such
+    /// Returns the message with only its title, and then with only the kind of its worst alarm. A ping has no such
     /// forms.
     pub(super) fn shorter_forms(&self) -> Vec<Payload> {
-        let Some(kind) = self.alarms.first().and_then(|id| id.split('/').next()) else { return Vec::new() };
+        let kind_of = |id: &String| id.split('/').next().unwrap_or_default().to_owned();
+        let mut alarms = self.alarms.clone();
+        alarms.sort_by_key(|id| AlarmKind::ALL.iter().position(|kind| kind.name == kind_of(id)));
+        alarms.truncate(ALARMS_MAX);
+        let Some(kind) = alarms.first().map(kind_of) else { return Vec::new() };
         let with_title = |title: String| Payload {
             text: format!("{title}; see `quoratectl alarms`"),
             title,
-            alarms: self.alarms.iter().take(ALARMS_MAX).cloned().collect(),
+            alarms: alarms.clone(),
             ..self.clone()
         };
         let start = if self.state == Purpose::End { "resolved" } else { self.severity };

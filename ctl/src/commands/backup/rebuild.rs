@@ -239,6 +239,11 @@ impl<'s> Rebuild<'s> {
         files: &Files<'_>,
     ) -> Result<v1::ContainerSpec> {
         spec.storage = self.storage(saved, &spec.storage).await?;
+        let kind = self.here.storages.iter().find(|it| it.name == spec.storage).and_then(|it| it.kind.as_ref());
+        if spec.disk_bytes > 0 && matches!(kind, Some(v1::storage::Kind::Directory(_) | v1::storage::Kind::Local(_))) {
+            spec.disk_bytes = 0;
+            self.note(format!("{} has no size limit any more, because storage {} sets none", spec.name, spec.storage));
+        }
         for name in std::iter::once(&mut spec.template).chain(&mut spec.application_templates) {
             if let Some(template) = saved.templates.iter().find(|it| it.name == *name) {
                 *name = self.template(template).await?;
