@@ -23,7 +23,7 @@ fn name(text: &str) -> Name {
     Name::new(text).expect("a valid name")
 }
 
-/// What a backup holds: its definition, and the number in the files of each subject.
+/// The content of a backup: its definition, and the number in the files of each subject.
 struct Content {
     definition: v1::SavedDefinition,
     values: BTreeMap<String, u64>,

@@ -42,14 +42,14 @@ pub(super) enum SendError {
     Io(#[from] io::Error),
 }
 
-/// What a server has refused.
+/// The subject of a server's refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum About {
     /// The content of this message, for good.
     Message,
     /// The content or the sender; filters before a server answer as it does to a wrong key.
     Either,
-    /// Every message, for now or until the target is changed.
+    /// Every message, until the server recovers or the target is changed.
     All,
 }
 

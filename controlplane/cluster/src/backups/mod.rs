@@ -85,7 +85,7 @@ pub struct RunEnd {
     pub disks: Vec<DiskId>,
     pub has_pruned: bool,
     pub has_checked: bool,
-    /// What the result does not cover.
+    /// A note on what the result does not cover.
     pub note: Arc<str>,
     /// The fault is only the lock of another program.
     pub is_busy: bool,
@@ -108,7 +108,7 @@ pub struct Creation {
     pub home: Option<NodeId>,
     /// The run that verifies a backup with it.
     pub run: Option<u64>,
-    /// What that verification does not cover.
+    /// A note on what that verification does not cover.
     pub note: Arc<str>,
 }
 

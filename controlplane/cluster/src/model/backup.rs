@@ -141,7 +141,7 @@ pub struct Coverage {
     /// When a backup was last verified, and why it did not pass.
     pub verified: WallTime,
     pub verify_fault: Arc<str>,
-    /// What the last verification has not covered. Begins with [`NOT_VERIFIED`] if it has proved nothing.
+    /// A note on what the last verification has not covered. Begins with [`NOT_VERIFIED`] if it has proved nothing.
     #[added(8)]
     pub verify_note: Arc<str>,
     /// The last revision that has changed a definition which the saved manifest lacks; 0 if there is none.
@@ -212,7 +212,7 @@ pub struct Run {
     pub made: Option<Backup>,
     /// Its work in words, with the names that things had.
     pub text: Arc<str>,
-    /// What its result does not cover.
+    /// A note on what its result does not cover.
     #[added(12)]
     pub note: Arc<str>,
 }

@@ -29,7 +29,7 @@ pub struct Rebuild<'s> {
     pub storages: BTreeMap<String, String>,
     /// The objects that were created, and those that could not be kept.
     pub notes: Vec<String>,
-    /// What has not come back, such as `disk data`.
+    /// The things that have not come back, such as `disk data`.
     pub missing: BTreeSet<String>,
     /// New folders are read-only, because the cluster that they belong to may still use them.
     pub is_rehearsal: bool,

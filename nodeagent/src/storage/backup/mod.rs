@@ -83,7 +83,7 @@ pub struct Outcome {
     pub more: bool,
     pub definition: String,
     pub version: String,
-    /// What the result does not cover.
+    /// A note on what the result does not cover.
     pub note: String,
     /// Set after an upkeep that lists what stays: its failure, which may be empty, and whether that is only a lock.
     pub tidied: Option<(String, bool)>,
