@@ -20,6 +20,8 @@ const BEGUN: &str = "QUORATE_LAB_BEGUN";
 const PREFIX: &str = "quorate-lab-";
 /// Mount point of the small file system that a test may ask for. Every system has this folder for such uses.
 pub const DISK: &str = "/mnt";
+/// Folders that all agents of a machine share. A lab ends like a power cut, which leaves entries there.
+const AGENT_FOLDERS: [&str; 2] = ["/run/quorate-containers", "/run/quorate-disks"];
 /// Size of the switch's file system, which holds a few small files.
 const SWITCH_BYTES: u64 = 1 << 20;
 
@@ -109,6 +111,7 @@ fn tell_in(test: &str, end: End, disk: Option<u64>, switch: Option<&Switch>, sto
 pub fn tell_of(test: &str, end: End, environment: &[(&str, String)], story: impl FnOnce(&Path, &'static str)) {
     if let Some(dir) = std::env::var_os(INSIDE) {
         note_start();
+        mount_own_folders();
         return story(Path::new(&dir), runtime().expect("it was there outside"));
     }
     if let Some(reason) = lacks() {
@@ -165,6 +168,15 @@ fn run_story(test: &str, world: &mut Command) -> ExitStatus {
     let ended = world.env(BEGUN, &note).status().expect("unshare runs");
     assert!(fs::remove_file(note).is_ok(), "the story of {test} has not begun ({ended}); is that the test's name?");
     ended
+}
+
+/// Gives this lab empty [`AGENT_FOLDERS`], so that it neither sees the entries of other labs nor leaves any.
+fn mount_own_folders() {
+    for folder in AGENT_FOLDERS {
+        let mounted =
+            Command::new("mount").args(["-t", "tmpfs", "-o", "X-mount.mkdir,mode=711", "lab", folder]).status();
+        assert!(mounted.expect("mount runs").success(), "mount {folder}");
+    }
 }
 
 fn note_start() {

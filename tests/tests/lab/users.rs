@@ -14,7 +14,6 @@ fn a_container_with_users_of_its_own_takes_its_files_along() {
             let entries = std::fs::read_dir("/run/quorate-containers").into_iter().flatten().flatten();
             entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
         };
-        let before = mountpoints();
         lab.add_networks();
         // It listens below port 1024, which only the root of its network may do.
         let addresses = lab.run_web("web", "node-1", &["--network", "lan", "--user-namespace"]);
@@ -27,6 +26,7 @@ fn a_container_with_users_of_its_own_takes_its_files_along() {
         };
         let first = its_root("node-1");
         assert!(first >= FIRST, "{first} is somebody on the node");
+        assert_eq!(mountpoints().len(), 1, "{:?}", mountpoints());
 
         // Files belong to the container's own users, inside and on the storage.
         let inside = |words: &[&str]| lab.say(&[&["container", "exec", "web", "--"], words].concat());
@@ -49,7 +49,7 @@ fn a_container_with_users_of_its_own_takes_its_files_along() {
         // Remains of what the guard ended are removed when its node registers again.
         lab.dev("heal", &["node-1"]);
         lab.await_health("node-1", "UP");
-        until_so("nothing is left that it was mounted on", || mountpoints().iter().all(|it| before.contains(it)));
+        until_so("nothing is left that it was mounted on", || mountpoints().is_empty());
     });
 }
 
