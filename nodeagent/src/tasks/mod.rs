@@ -284,7 +284,11 @@ impl Session {
         }
         let word = match asked.what {
             Some(errand::What::ImportTemplate(import)) => self.import(node, inventory, id, import),
-            Some(errand::What::SurveyTemplates(asked)) => found_in(asked, |place| Ok(copies::survey(place))),
+            Some(errand::What::SurveyTemplates(asked)) => {
+                // The node's report must not lag behind this answer.
+                inventory.changed();
+                found_in(asked, |place| Ok(copies::survey(place)))
+            }
             Some(errand::What::VerifyTemplates(asked)) => found_in(asked, |place| {
                 let found = copies::verify(place, &mut |progress| self.goes_on(id, progress))?;
                 if let Is::Present | Is::Damaged = found.presence() {

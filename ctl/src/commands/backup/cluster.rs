@@ -2,6 +2,7 @@
 //! each container and disk. Nothing starts before every restore has ended.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
@@ -19,7 +20,11 @@ use crate::commands::container::snapshots::{DONE, until_filled};
 use crate::commands::{apply, storage};
 use crate::errors::CliError;
 use crate::manifest::What;
+use crate::progress::SOON;
 use crate::session::{Session, UNLIMITED};
+
+/// Time for nodes to report restored templates. Agents of 0.4.0 look only every 15 s.
+const TEMPLATES_WITHIN: Duration = Duration::from_secs(20);
 
 #[derive(Args)]
 #[command(
@@ -125,6 +130,8 @@ pub async fn restore(session: &Session, asked: RestoreCluster) -> Result<()> {
         stream::iter(part).for_each_concurrent(AT_ONCE, &restore).await;
     }
     let mut rebuild = rebuild.into_inner();
+    // A failure here only lets containers wait for their template, with an alarm.
+    let _ = tokio::time::timeout(TEMPLATES_WITHIN, await_templates(session)).await;
     start(session, &mut items).await;
     settings::restore_accounts(session, &mut rebuild, &source.saved).await?;
     if asked.rehearsal {
@@ -137,6 +144,20 @@ pub async fn restore(session: &Session, asked: RestoreCluster) -> Result<()> {
         }
     }
     finish(session, &items, &rebuild)
+}
+
+/// Waits until every node that finds a template has reported it. Otherwise the first node to do so would get all
+/// containers.
+async fn await_templates(session: &Session) -> Result<()> {
+    let inventory = session.client.ask_all(v1::TemplateInventoryRequest::default()).await?.templates;
+    let lags = |template: &v1::Template| {
+        let mut copies = inventory.iter().filter(|it| it.template == template.name).flat_map(|it| &it.copies);
+        copies.any(|it| it.presence() == v1::TemplatePresence::Present && template.missing_on.contains(&it.node))
+    };
+    while session.client.ask_all(v1::ListTemplatesRequest::default()).await?.templates.iter().any(lags) {
+        tokio::time::sleep(SOON).await;
+    }
+    Ok(())
 }
 
 fn item(planned: &Planned<'_>, source: &Source, is_left_stopped: bool) -> Item {
