@@ -9,7 +9,7 @@ use futures_util::future::OptionFuture;
 use prost::Message as _;
 use proto::convert::request;
 use proto::convert::view::backups as view;
-use proto::repository::choice::{Chosen, Living};
+use proto::repository::choice::Living;
 use proto::repository::{Histories, Series, tags};
 use proto::v1::backup_service_server::BackupService;
 use proto::wire::errand_word::Word;
@@ -142,14 +142,15 @@ async fn runs(active: Arc<ActiveMember>, asked: v1::ListRunsRequest) -> Result<v
     Ok(v1::ListRunsReply { runs, page, revision: state.revision().0 })
 }
 
-/// Returns the backups that fit `filter`, newest first, and whether older ones were left out.
+/// Returns the backups that fit `filter`, newest first.
 async fn listed(
     active: &ActiveMember,
     (state, target): (&State, &BackupTarget),
     filter: wire::BackupFilter,
-) -> Result<(Vec<v1::Backup>, bool), Problem> {
+) -> Result<v1::ListBackupsReply, Problem> {
     let done = ask_any(active, state, &target.repository, backup_task::What::List(filter)).await?;
-    Ok((done.backups.into_iter().map(tags::read).collect(), done.more))
+    let backups = done.backups.into_iter().map(tags::read).collect();
+    Ok(v1::ListBackupsReply { backups, more: done.more, unreadable: done.unreadable })
 }
 
 async fn list(active: Arc<ActiveMember>, asked: v1::ListBackupsRequest) -> Result<v1::ListBackupsReply, Failure> {
@@ -164,10 +165,10 @@ async fn list(active: Arc<ActiveMember>, asked: v1::ListBackupsRequest) -> Resul
         is_latest: asked.latest,
         ..Default::default()
     };
-    let (backups, more) = listed(&active, (&state, target), filter).await?;
+    let v1::ListBackupsReply { backups, more, unreadable } = listed(&active, (&state, target), filter).await?;
     let newest = Histories::of(&backups).newest_ids();
     let wanted = backups.iter().filter(|it| !asked.latest || newest.contains(it.id.as_str()));
-    Ok(v1::ListBackupsReply { backups: wanted.map(|it| living.named(it.clone())).collect(), more })
+    Ok(v1::ListBackupsReply { backups: wanted.map(|it| living.named(it.clone())).collect(), more, unreadable })
 }
 
 async fn get(active: Arc<ActiveMember>, asked: v1::GetBackupRequest) -> Result<v1::GetBackupReply, Failure> {
@@ -230,16 +231,16 @@ async fn read_newest(
         }
     }
     // Each start of restic takes half a second, so the likely backup is read beside the list.
-    let named = request::container(state, "name", &asked.name).ok().filter(|_| kind == v1::BackupKind::Container);
-    let likely = named.and_then(|it| state.coverage(&target.name, Subject::Container(it.id))?.good.as_ref());
+    let likely = living.good(kind, &asked.name);
     let early = OptionFuture::from(likely.map(|it| read(active, (state, target), &it.id)));
     let (early, all) = tokio::join!(early, listed(active, (state, target), filter));
-    let (all, _) = all?;
-    let Chosen { backup, notes } = living.choose(&all, kind, &asked.name)?;
-    match early.filter(|_| likely.is_some_and(|it| *it.id == backup.id)) {
-        Some(early) => Ok((early?, notes)),
-        None => Ok((read(active, (state, target), &backup.id).await?, notes)),
+    let all = all?;
+    let chosen = living.choose(&all.backups, kind, &asked.name)?;
+    if let Some(early) = early.filter(|_| likely.is_some_and(|it| *it.id == chosen.backup.id)) {
+        return Ok((early?, chosen.notes));
     }
+    chosen.ensure_newest(&all.unreadable)?;
+    Ok((read(active, (state, target), &chosen.backup.id).await?, chosen.notes))
 }
 
 async fn orphans(active: Arc<ActiveMember>, asked: v1::FindOrphansRequest) -> Result<v1::FindOrphansReply, Failure> {

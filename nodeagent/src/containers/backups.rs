@@ -337,7 +337,7 @@ fn converse(
             .is_err_and(|error| matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut));
         let request = if is_waiting { None } else { serde_json::from_slice(&std::mem::take(&mut line)).ok() };
         let answer = match (request, debts.as_mut().filter(|_| ending.is_none())) {
-            (Some(Request::Done(outcome)), _) => return Ok(outcome),
+            (Some(Request::Done(outcome)), _) => return Ok(*outcome),
             (Some(Request::Failed(failure)), _) => return Err(ending.map_or(failure, |it| it.0)),
             (None, _) if !is_waiting || ending.as_ref().is_some_and(|it| Instant::now() > it.1) => {
                 return Err(ending.map_or_else(lost, |it| it.0));

@@ -167,7 +167,8 @@ fn follow(attempt: &Attempt, errand: u64, session: &Session, is_run: bool) {
     attempt.control.is_cancelled.fetch_or(!is_run, Ordering::Relaxed);
 }
 
-fn done(Outcome { made, backups, more, definition, version, note, tidied }: Outcome, disks: Vec<u64>) -> Word {
+fn done(outcome: Outcome, disks: Vec<u64>) -> Word {
+    let Outcome { made, backups, more, unreadable, definition, version, note, tidied } = outcome;
     let read = || proto::rest::from_json::<v1::SavedDefinition>("quorate.v1.SavedDefinition", &definition);
     let definition = match (!definition.is_empty()).then(read).transpose() {
         Ok(saved) if saved.as_ref().is_none_or(|it| it.encoded_len() <= DEFINITION_MAX) => {
@@ -194,6 +195,7 @@ fn done(Outcome { made, backups, more, definition, version, note, tidied }: Outc
         made,
         backups: backups.iter().map(Listed::message).collect(),
         more,
+        unreadable,
         definition: definition.into(),
         version,
         disks,

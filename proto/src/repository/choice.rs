@@ -8,7 +8,7 @@ use cluster::backups::records;
 use cluster::{BackupTarget, Desired, Name, State, Subject};
 use tonic::Code;
 
-use super::{Histories, Series, short};
+use super::{Histories, Series, short, unreadable_note};
 use crate::Problem;
 use crate::convert::request;
 use crate::convert::view::backups::{kind_tag, name_of};
@@ -30,6 +30,16 @@ pub struct Chosen<'b> {
     pub backup: &'b Backup,
     /// Other backups that the user may have meant.
     pub notes: Vec<String>,
+}
+
+impl Chosen<'_> {
+    /// Errs if there are `unreadable` snapshots, because one of them may be newer.
+    pub fn ensure_newest(&self, unreadable: &[String]) -> Result<(), Problem> {
+        let Some(note) = unreadable_note(unreadable) else { return Ok(()) };
+        let id = short(&self.backup.id);
+        Err(Problem::new(Code::FailedPrecondition, "ambiguous", format!("{note}, so a newer backup may be lost"))
+            .hint(format!("--backup {id} takes the newest that can be read; see \"Repair a target\" in backups.md")))
+    }
 }
 
 impl<'s> Living<'s> {
@@ -55,15 +65,15 @@ impl<'s> Living<'s> {
 
     /// Returns the series of what is called `name` now: its own, then the one that it was restored from.
     pub fn series(&self, kind: BackupKind, name: &str) -> Vec<Series> {
-        let subject = match kind {
-            BackupKind::Disk => Name::new(name).ok().and_then(|it| self.state.disk(&it)).map(|it| Subject::Disk(it.id)),
-            _ => (request::container(self.state, "name", name).ok().filter(|it| it.desired != Desired::Deleted))
-                .map(|it| Subject::Container(it.id)),
-        };
-        let Some(subject) = subject else { return Vec::new() };
+        let Some(subject) = self.subject(kind, name) else { return Vec::new() };
         let own = Series::of_subject(self.state, subject);
         let origin = self.state.coverage(&self.target.name, subject).and_then(|it| Series::of_origin(&it.origin));
         [own].into_iter().chain(origin).collect()
+    }
+
+    /// Returns the last good backup of what is called `name` now, by the cluster's record.
+    pub fn good(&self, kind: BackupKind, name: &str) -> Option<&'s cluster::Backup> {
+        self.state.coverage(&self.target.name, self.subject(kind, name)?)?.good.as_ref()
     }
 
     /// Returns the newest backup of the container or disk `name`, or the manifest of the only other cluster. `listed`
@@ -80,7 +90,7 @@ impl<'s> Living<'s> {
         let mut others: Vec<_> = histories.iter().filter(fits).map(|(series, all)| (series, all[0])).collect();
         others.sort_by_key(|(_, newest)| std::cmp::Reverse(newest.taken_unix_ms));
 
-        let present = if kind == BackupKind::Cluster { Vec::new() } else { self.series(kind, name) };
+        let present = self.series(kind, name);
         if let Some(backup) = present.iter().find_map(|series| histories.newest(series, name)) {
             others.retain(|(series, newest)| {
                 series.cluster == cluster && newest.id != backup.id && !self.names.contains_key(&series.origin())
@@ -126,6 +136,15 @@ impl<'s> Living<'s> {
         let (id, tag) = (short(&backup.id), kind_tag(kind));
         let text = || format!("backup {id} is that of {}, and holds no {tag} {name}", backup.name).trim().to_owned();
         if fits { Ok(()) } else { Err(missing(text())) }
+    }
+
+    fn subject(&self, kind: BackupKind, name: &str) -> Option<Subject> {
+        match kind {
+            BackupKind::Cluster => None,
+            BackupKind::Disk => Name::new(name).ok().and_then(|it| self.state.disk(&it)).map(|it| Subject::Disk(it.id)),
+            _ => (request::container(self.state, "name", name).ok().filter(|it| it.desired != Desired::Deleted))
+                .map(|it| Subject::Container(it.id)),
+        }
     }
 
     fn ambiguous(&self, kind: BackupKind, name: &str, candidates: &[(&Series, &Backup)]) -> Problem {

@@ -161,6 +161,13 @@ pub fn corrections(state: &State, target: &BackupTarget, listed: &[Backup]) -> V
     corrected.collect()
 }
 
+/// Names the snapshots that cannot be read, if there are any.
+pub fn unreadable_note(ids: &[String]) -> Option<String> {
+    let (first, others) = ids.split_first()?;
+    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    Some(format!("snapshot {}{more} cannot be read", short(first)))
+}
+
 /// Returns the id as restic prints it.
 pub fn short(id: &str) -> &str {
     id.get(..8).unwrap_or(id)

@@ -14,7 +14,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
-use proto::repository::short;
+use proto::repository::{short, unreadable_note};
 use proto::v1;
 
 pub use self::adoption::{Adopt, adopt};
@@ -214,7 +214,7 @@ pub async fn run(session: &Session, command: Backup) -> Result<()> {
         Backup::List { name, latest, on: On { target } } => {
             let request =
                 v1::ListBackupsRequest { target, name: name.unwrap_or_default(), latest, ..Default::default() };
-            let reply = session.client.ask_slowly(request).await.context("list the backups")?;
+            let reply = list(session, request).await?;
             let more = if reply.more { "\nand older ones; name a container to see them" } else { "" };
             session.print("ListBackupsReply", &reply, || listed(&reply.backups, session.is_wide()) + more);
             Ok(())
@@ -284,10 +284,18 @@ async fn find(
     Ok(found)
 }
 
+async fn list(session: &Session, request: v1::ListBackupsRequest) -> Result<v1::ListBackupsReply> {
+    let reply = session.client.ask_slowly(request).await.context("list the backups")?;
+    if let Some(note) = unreadable_note(&reply.unreadable) {
+        eprintln!("note: {note}, so the newest backup of a container or disk may be missing");
+    }
+    Ok(reply)
+}
+
 /// Returns the newest backup of each container, disk and cluster, newest first.
 async fn latest(session: &Session, target: &str) -> Result<Vec<v1::Backup>> {
     let request = v1::ListBackupsRequest { target: target.to_owned(), latest: true, ..Default::default() };
-    let reply = session.client.ask_slowly(request).await.context("list the backups")?;
+    let reply = list(session, request).await?;
     ensure!(!reply.more, "{target} has backups of more than 10,000 containers and disks; restore them by their ids");
     Ok(reply.backups)
 }

@@ -28,7 +28,7 @@ pub enum Request {
     /// Pause the container. It goes on by itself after the longest pause.
     Freeze,
     Thaw,
-    Done(Outcome),
+    Done(Box<Outcome>),
     Failed(Failure),
 }
 

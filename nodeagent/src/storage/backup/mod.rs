@@ -81,6 +81,8 @@ pub struct Outcome {
     pub made: Option<Made>,
     pub backups: Vec<Listed>,
     pub more: bool,
+    /// The ids of the snapshots that a list lacks, because they cannot be read.
+    pub unreadable: Vec<String>,
     pub definition: String,
     pub version: String,
     /// A note on what the result does not cover.
@@ -176,7 +178,7 @@ type Result<T> = std::result::Result<T, BackupError>;
 pub fn run(socket: &Path) -> io::Result<()> {
     let (mut link, plan) = Link::connect(socket)?;
     let last = match carry_out(plan, &mut link) {
-        Ok(outcome) => Request::Done(outcome),
+        Ok(outcome) => Request::Done(Box::new(outcome)),
         Err(error) => {
             let cause = match error {
                 BackupError::Cancelled | BackupError::Claimed => Cause::Interrupted,

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use cluster::Keep;
-use proto::repository::{Histories, Series, retention, tags};
+use proto::repository::{Histories, Series, retention, tags, unreadable_note};
 use proto::{v1, wire};
 use rustix::fs::{Mode, OFlags};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
@@ -20,7 +20,7 @@ use crate::host::error::Step as _;
 
 /// Maximum number of backups in one answer.
 const LISTED_MAX: usize = 10_000;
-/// Maximum number of ids in one command.
+/// Maximum number of ids in one command, and of unreadable snapshots in one answer.
 const IDS_MAX: usize = 1_000;
 /// Begins the tag with the id of a snapshot that does not count.
 const VOIDS: &str = "voids=";
@@ -135,9 +135,15 @@ fn check_new_folder(address: &Path) -> Result<()> {
     }
 }
 
-/// Returns all snapshots, newest first. Those that were voided are drafts.
-fn snapshots(restic: &Restic, link: &mut Link) -> Result<Vec<Listed>> {
-    let listed = restic.run(restic.command(&["snapshots", "--json", "--no-lock"]), link)?;
+/// Returns all snapshots, newest first, and the ids of the unreadable ones. Those that were voided are drafts.
+fn snapshots(restic: &Restic, link: &mut Link, options: &[&str]) -> Result<(Vec<Listed>, Vec<String>)> {
+    let mut list = || restic.run(restic.command(&[&["snapshots", "--json", "--no-lock"], options].concat()), link);
+    let mut listed = list()?;
+    if !listed.unreadable.is_empty() {
+        // A snapshot that was removed during the first list is not in the second.
+        let first = std::mem::replace(&mut listed, list()?);
+        listed.unreadable.retain(|id| first.unreadable.contains(id));
+    }
     let mut all: Vec<Listed> = serde_json::from_slice(&listed.output).step("read restic's list")?;
     let voided: BTreeSet<String> =
         all.iter().flat_map(|it| &it.tags).filter_map(|tag| Some(tag.strip_prefix(VOIDS)?.to_owned())).collect();
@@ -146,7 +152,7 @@ fn snapshots(restic: &Restic, link: &mut Link) -> Result<Vec<Listed>> {
         snapshot.tags.push(tags::DRAFT.to_owned());
     }
     all.sort_by_cached_key(|it| std::cmp::Reverse(it.unix_ms()));
-    Ok(all)
+    Ok((all, listed.unreadable.into_iter().take(IDS_MAX).collect()))
 }
 
 /// Returns the backups among `snapshots`, and what their tags say.
@@ -155,7 +161,8 @@ fn backups(snapshots: &[Listed]) -> (Vec<&Listed>, Vec<v1::Backup>) {
 }
 
 pub fn list(restic: &Restic, link: &mut Link, filter: &Filter) -> Result<Outcome> {
-    Ok(select(&snapshots(restic, link)?, filter))
+    let (all, unreadable) = snapshots(restic, link, &[])?;
+    Ok(Outcome { unreadable, ..select(&all, filter) })
 }
 
 fn select(snapshots: &[Listed], filter: &Filter) -> Outcome {
@@ -217,14 +224,19 @@ pub fn void(restic: &Restic, id: &str) -> Result<()> {
 
 pub fn tidy(restic: &Restic, link: &mut Link, plan: &TidyPlan) -> Result<Outcome> {
     unlock(restic, link)?;
-    let mut all = snapshots(restic, link)?;
-    let tidied = remove_backups(restic, link, plan, &mut all).and_then(|()| prune_and_check(restic, link, plan));
+    // The cache would hide a damaged snapshot. After a failure every upkeep checks.
+    let options: &[&str] = if plan.checks_index { &["--no-cache"] } else { &[] };
+    let (mut all, unreadable) = snapshots(restic, link, options)?;
+    let tidied = match unreadable_note(&unreadable) {
+        Some(note) => Err(BackupError::Damaged(note)),
+        None => remove_backups(restic, link, plan, &mut all).and_then(|()| prune_and_check(restic, link, plan)),
+    };
     let tidied = match tidied.map_err(BackupError::of_write) {
         Ok(()) => (String::new(), false),
         Err(error) if !plan.lists || matches!(error, BackupError::Cancelled) => return Err(error),
         Err(error) => {
             // A part of the removals may have been made.
-            all = snapshots(restic, link).unwrap_or(all);
+            all = snapshots(restic, link, options).map_or(all, |(all, _)| all);
             (shortened(&crate::chain(&error), 900), matches!(error, BackupError::Locked(_)))
         }
     };

@@ -188,6 +188,7 @@ impl Restic {
             complaint,
             errors,
             too_long: BTreeSet::new(),
+            unreadable: BTreeSet::new(),
         })
     }
 }
@@ -289,6 +290,8 @@ pub struct Running {
     errors: Vec<String>,
     /// The beginnings of the paths that were too long, if that is tolerated.
     pub too_long: BTreeSet<String>,
+    /// The ids of the snapshots that it has skipped. Its exit code does not tell of them.
+    pub unreadable: BTreeSet<String>,
 }
 
 impl Running {
@@ -396,8 +399,10 @@ impl Running {
         } else if let Some((request, rest)) = line.split_once(" returned error, retrying after ") {
             let why = format!("{request}: {}", rest.split_once(": ").map_or(rest, |(_, why)| why));
             self.complaint = Some((self.complaint.take().map_or_else(Instant::now, |(since, _)| since), why));
-        } else if line.starts_with("unable to remove") {
-            // Before 0.19 its exit code does not tell.
+        } else if let Some((id, _)) = line.strip_prefix("Ignoring \"").and_then(|rest| rest.split_once('"')) {
+            self.unreadable.insert(id.to_owned());
+        } else if line.starts_with("unable to remove") || line.starts_with("could not load snapshots") {
+            // Its exit code may be 0 all the same.
             self.fault.get_or_insert(line.to_owned());
         } else if line.contains("operation successful after") {
             self.complaint = None;
@@ -469,6 +474,12 @@ mod tests {
             format!(r#"{{"message_type":"error","error":{{"message":"open {path}: denied"}},"item":"{path}"}}"#);
         let said = ended(&format!("echo '{error}' >&2; exit 3"), &[]);
         assert!(said.ends_with("/a: denied") && said.len() < 1_000, "{said}");
+    }
+
+    #[test]
+    fn failed_list_is_no_empty_list() {
+        let said = "could not load snapshots: permission denied";
+        assert_eq!(ended(&format!("echo '{said}' >&2; echo []"), &[]), format!("restic: {said}"));
     }
 
     #[test]
