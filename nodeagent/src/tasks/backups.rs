@@ -328,8 +328,9 @@ fn plan(containers: &Containers, task: wire::BackupTask) -> Result<(Plan, Option
                 None,
             )
         }
-        What::Tidy(wire::TidyRepository { forget, keep, prunes, check, checks_index, lists }) => {
-            (Operation::Tidy(TidyPlan { forget, keep: field("keep", keep)?, prunes, check, checks_index, lists }), None)
+        What::Tidy(wire::TidyRepository { forget, keep, prunes, check, checks_index, lists, good }) => {
+            let (keep, good) = (field("keep", keep)?, good.into_iter().collect());
+            (Operation::Tidy(TidyPlan { forget, keep, prunes, check, checks_index, lists, good }), None)
         }
     };
     let repository = task.repository.map(Repository::try_from).transpose()?;

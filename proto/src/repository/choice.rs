@@ -98,7 +98,11 @@ impl<'s> Living<'s> {
             let note = |(series, newest): (&Series, &Backup)| {
                 format!("another {name} was saved before: {}; --backup takes that", self.described(series, newest))
             };
-            return Ok(Chosen { backup, notes: others.into_iter().take(1).map(note).collect() });
+            let good = self.good(kind, name).filter(|it| *it.id != backup.id).map(|it| {
+                let (newest, good) = (short(&backup.id), short(&it.id));
+                format!("the newest backup on the target is {newest}, but the last one known to be good is {good}")
+            });
+            return Ok(Chosen { backup, notes: others.into_iter().take(1).map(note).chain(good).collect() });
         }
         if others.iter().any(|(series, _)| series.cluster == cluster) {
             others.retain(|(series, _)| series.cluster == cluster);

@@ -141,7 +141,8 @@ fn is_consistent(backup: &Backup) -> bool {
     !backup.smeared && !backup.repaired
 }
 
-/// Returns the records of `target` whose backup is not in `listed`, which has the newest of each series.
+/// Returns the records of `target` whose backup is not in `listed`, which has the recorded ones that exist
+/// and the newest of each series.
 pub fn corrections(state: &State, target: &BackupTarget, listed: &[Backup]) -> Vec<Correction> {
     let (histories, ids): (_, BTreeSet<&str>) = (Histories::of(listed), listed.iter().map(|it| &*it.id).collect());
     let record = |backup: &Backup| cluster::Backup {

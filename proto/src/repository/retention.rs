@@ -21,6 +21,8 @@ pub fn expired<'b>(listed: &'b [Backup], cluster: &str, keep: Keep) -> Vec<&'b s
     let mut kept = BTreeSet::new();
     for (_, backups) in Histories::of(listed).iter().filter(|(series, _)| series.cluster == cluster) {
         let consistent = backups.iter().copied().find(|it| is_consistent(it));
+        // After `restic copy` all count as repaired.
+        let consistent = consistent.or_else(|| backups.iter().copied().find(|it| !it.smeared));
         kept.extend(by_rules(backups, keep).chain(consistent).map(|it| it.id.as_str()));
     }
     listed.iter().filter(|it| it.cluster_id == cluster && !kept.contains(&*it.id)).map(|it| &*it.id).collect()

@@ -56,6 +56,8 @@ fn torn_and_repaired_backups_do_not_push_out_the_last_consistent_one() {
     let keep = Keep { last: 1, ..Keep::default() };
     assert_eq!(retention::expired(&listed, &listed[0].cluster_id, keep), ["repaired", "old"]);
     assert_eq!(Histories::of(&listed).consistent_ids()["torn"], "whole");
+    listed.iter_mut().for_each(|it| it.repaired = true);
+    assert_eq!(retention::expired(&listed, &listed[0].cluster_id, keep), ["whole", "old"], "after a copy");
 }
 
 #[test]

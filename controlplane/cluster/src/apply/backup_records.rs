@@ -88,7 +88,7 @@ impl Step<'_> {
         });
     }
 
-    /// Replaces a record by the newest backup in the repository. That is a later one if an attempt was lost at its end.
+    /// Replaces a record whose backup is gone by the newest one in the repository.
     pub(super) fn correct(&mut self, target: &Name, Correction { subject, good }: &Correction) {
         let Some(recorded) = self.state.coverage(target, *subject).and_then(|it| it.good.clone()) else { return };
         self.change_coverage(target, *subject, |coverage| coverage.good.clone_from(good));

@@ -2,7 +2,7 @@
 
 use cluster::NodeId;
 use cluster::agent::WantedSpec;
-use cluster::backups::{RunEnd, is_check_due, is_index_check_due, is_prune_due, knows_records};
+use cluster::backups::{RunEnd, is_check_due, is_index_check_due, is_prune_due, knows_records, records};
 use cluster::level::BACKUP_RECORDS;
 use cluster::volumes::{self, Loan, Owner};
 use cluster::{
@@ -60,6 +60,7 @@ pub(super) fn order(
                 check: check.unwrap_or_default(),
                 checks_index: is_index_check_due(target, !run.is_scheduled, now),
                 lists: state.has_level(BACKUP_RECORDS),
+                good: records(state, target).filter_map(|(_, it)| Some(it.good.as_ref()?.id.to_string())).collect(),
             })
         }
         Work::Snapshot { container, pause_max, .. } => What::Snapshot(snapshot(container, *pause_max)?),

@@ -53,6 +53,8 @@ pub struct TidyPlan {
     pub checks_index: bool,
     /// The outcome has the newest backups that stay, also after a failure.
     pub lists: bool,
+    /// The ids of the last good backups, which stay and are listed. A newer snapshot may be that of a failed run.
+    pub good: BTreeSet<String>,
 }
 
 /// A snapshot, as `restic snapshots --json` prints it.
@@ -147,7 +149,8 @@ fn snapshots(restic: &Restic, link: &mut Link, options: &[&str]) -> Result<(Vec<
     let mut all: Vec<Listed> = serde_json::from_slice(&listed.output).step("read restic's list")?;
     let voided: BTreeSet<String> =
         all.iter().flat_map(|it| &it.tags).filter_map(|tag| Some(tag.strip_prefix(VOIDS)?.to_owned())).collect();
-    for snapshot in all.iter_mut().filter(|it| voided.contains(&it.id)) {
+    let is_voided = |id: &str| !id.is_empty() && voided.contains(id);
+    for snapshot in all.iter_mut().filter(|it| is_voided(&it.id) || is_voided(&it.original)) {
         snapshot.tags.retain(|tag| tag != tags::BACKUP);
         snapshot.tags.push(tags::DRAFT.to_owned());
     }
@@ -162,10 +165,11 @@ fn backups(snapshots: &[Listed]) -> (Vec<&Listed>, Vec<v1::Backup>) {
 
 pub fn list(restic: &Restic, link: &mut Link, filter: &Filter) -> Result<Outcome> {
     let (all, unreadable) = snapshots(restic, link, &[])?;
-    Ok(Outcome { unreadable, ..select(&all, filter) })
+    Ok(Outcome { unreadable, ..select(&all, filter, &BTreeSet::new()) })
 }
 
-fn select(snapshots: &[Listed], filter: &Filter) -> Outcome {
+/// Returns the backups that fit `filter`. Those in `good` count among the latest.
+fn select(snapshots: &[Listed], filter: &Filter, good: &BTreeSet<String>) -> Outcome {
     let (listed, read) = backups(snapshots);
     let histories = Histories::of(&read);
     let (heads, consistent) = (histories.head_ids(), histories.consistent_ids());
@@ -182,7 +186,7 @@ fn select(snapshots: &[Listed], filter: &Filter) -> Outcome {
             && !it.has(&filter.without_tag)
             && (has_name(read) || follows(read))
             && it.id.starts_with(&filter.id)
-            && (!filter.is_latest || heads.contains(it.id.as_str()))
+            && (!filter.is_latest || heads.contains(it.id.as_str()) || good.contains(&it.id))
     };
     let completed = |(it, _): (&Listed, _)| Listed {
         consistent: consistent.get(it.id.as_str()).copied().unwrap_or_default().to_owned(),
@@ -241,7 +245,7 @@ pub fn tidy(restic: &Restic, link: &mut Link, plan: &TidyPlan) -> Result<Outcome
         }
     };
     let own = vec![format!("{}{}", tags::CLUSTER, restic.tools.cluster)];
-    let listed = select(&all, &Filter { tags: own, is_latest: true, ..Filter::default() });
+    let listed = select(&all, &Filter { tags: own, is_latest: true, ..Filter::default() }, &plan.good);
     Ok(if plan.lists { Outcome { tidied: Some(tidied), ..listed } } else { Outcome::default() })
 }
 
@@ -264,7 +268,7 @@ fn remove_backups(restic: &Restic, link: &mut Link, plan: &TidyPlan, all: &mut V
 
     let (_, read) = backups(all);
     let expired = retention::expired(&read, &restic.tools.cluster, plan.keep);
-    forget(restic, link, expired.into_iter().map(str::to_owned).collect(), all)
+    forget(restic, link, expired.into_iter().filter(|id| !plan.good.contains(*id)).map(str::to_owned).collect(), all)
 }
 
 fn forget(restic: &Restic, link: &mut Link, ids: Vec<String>, all: &mut Vec<Listed>) -> Result<()> {
