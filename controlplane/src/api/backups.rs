@@ -9,7 +9,7 @@ use futures_util::future::OptionFuture;
 use prost::Message as _;
 use proto::convert::request;
 use proto::convert::view::backups as view;
-use proto::repository::choice::Living;
+use proto::repository::choice::{Living, PresentDisk};
 use proto::repository::{Histories, Series, tags};
 use proto::v1::backup_service_server::BackupService;
 use proto::wire::errand_word::Word;
@@ -196,11 +196,36 @@ async fn get(active: Arc<ActiveMember>, asked: v1::GetBackupRequest) -> Result<v
         cluster.accounts.retain(|_| admin.is_ok());
     }
     let foreign = backup.cluster_id != state.cluster().to_string();
-    let saved_disks = definition.iter().filter(|_| !foreign).flat_map(|it| &it.disk_ids);
-    let replaced_disks =
-        saved_disks.filter(|(name, id)| living.is_replaced(name, **id)).map(|(name, _)| name.clone()).collect();
+    let replaced_disks = match definition.as_ref().filter(|_| backup.kind() == v1::BackupKind::Container) {
+        Some(saved) => replaced_disks(&active, (&state, target), &living, (&backup.id, saved)).await,
+        None => Vec::new(),
+    };
     let (backup, target) = (Some(backup), target.name.to_string());
     Ok(v1::GetBackupReply { backup, definition, target, foreign, notes, replaced_disks })
+}
+
+/// Returns the disks in a backup whose names belong to other disks now. One of unknown origin counts as another.
+async fn replaced_disks(
+    active: &ActiveMember,
+    place: (&State, &BackupTarget),
+    living: &Living<'_>,
+    (backup, saved): (&str, &v1::SavedDefinition),
+) -> Vec<String> {
+    let mut replaced = Vec::new();
+    for (name, id) in &saved.disk_ids {
+        let fits = match living.present_disk(saved, name) {
+            PresentDisk::Fits => true,
+            PresentDisk::FilledBy(origin) if backup.starts_with(origin) => true,
+            PresentDisk::FilledBy(origin) => {
+                let origin = read(active, place, origin).await.ok();
+                let origin = origin.and_then(|it| v1::SavedDefinition::decode(it.definition).ok());
+                origin.is_some_and(|it| it.cluster_id == saved.cluster_id && it.disk_ids.get(name) == Some(id))
+            }
+            PresentDisk::Namesake => false,
+        };
+        replaced.extend((!fits).then(|| name.clone()));
+    }
+    replaced
 }
 
 async fn read(

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use cluster::backups::records;
+use cluster::level::BACKUP_RECORDS;
 use cluster::{BackupTarget, Desired, Name, State, Subject};
 use tonic::Code;
 
@@ -12,7 +13,7 @@ use super::{Histories, Series, short, unreadable_note};
 use crate::Problem;
 use crate::convert::request;
 use crate::convert::view::backups::{kind_tag, name_of};
-use crate::v1::{Backup, BackupKind};
+use crate::v1::{Backup, BackupKind, SavedDefinition};
 
 /// Maximum number of candidates in a message.
 const NAMED_MAX: usize = 10;
@@ -23,6 +24,15 @@ pub struct Living<'s> {
     target: &'s BackupTarget,
     /// Their names, by `CLUSTER/ID`. A restored container is also here under the id that it had.
     names: BTreeMap<String, String>,
+}
+
+/// The relation of a disk of this cluster to a saved one of the same name.
+pub enum PresentDisk<'s> {
+    /// It is the same, or has no files of its own.
+    Fits,
+    /// It is the same if the backup with this id holds the saved one.
+    FilledBy(&'s str),
+    Namesake,
 }
 
 #[derive(Debug)]
@@ -118,14 +128,21 @@ impl<'s> Living<'s> {
         }
     }
 
-    /// Whether the name of the disk `id` belongs to another one now, whose files are not from a backup.
-    pub fn is_replaced(&self, name: &str, id: u64) -> bool {
-        let Some(disk) = Name::new(name).ok().and_then(|name| self.state.disk(&name)) else { return false };
+    /// Tells whether the disk that is called `name` now can stand for the one of that name in `saved`.
+    pub fn present_disk(&self, saved: &SavedDefinition, name: &str) -> PresentDisk<'s> {
+        let disk = Name::new(name).ok().and_then(|name| self.state.disk(&name));
+        let Some(disk) = disk.filter(|it| it.storage().is_some() && !it.is_untouched()) else {
+            return PresentDisk::Fits;
+        };
+        let is_own = saved.cluster_id == self.state.cluster().to_string();
         let record = self.state.coverage(&self.target.name, Subject::Disk(disk.id));
-        disk.id.0 != id
-            && disk.storage().is_some()
-            && !disk.is_untouched()
-            && record.is_none_or(|it| it.origin.is_empty())
+        match record.filter(|it| !it.origin.is_empty()) {
+            _ if is_own && saved.disk_ids.get(name) == Some(&disk.id.0) => PresentDisk::Fits,
+            Some(record) => PresentDisk::FilledBy(&record.origin),
+            // Older levels record no origin.
+            None if !self.state.has_level(BACKUP_RECORDS) && !is_own => PresentDisk::Fits,
+            None => PresentDisk::Namesake,
+        }
     }
 
     /// Errs unless `backup` is of that kind, and of a container or disk that has or had `name`. Both may be unset.
