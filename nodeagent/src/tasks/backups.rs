@@ -356,6 +356,8 @@ fn save(containers: &Containers, order: wire::SaveFiles) -> Result<(SavePlan, Op
         disks.push((name, Source { live: live(Some(DiskId(id)))?, ..source }));
     }
     let wire::SaveFiles { runs, host, series, tags, definition, before, at_unix_ms, may_leave_out, .. } = order;
+    // The backup of a disk alone has no definition that would tell a restore of excluded paths.
+    let spec = spec.filter(|_| area.is_some());
     let excludes = spec.map_or_else(Excludes::default, |WantedSpec { spec, .. }| Excludes {
         paths: spec.backup.exclude.iter().map(|it| (**it).into()).collect(),
         disks: spec.disks.iter().map(|it| (it.disk.to_string(), (*it.path).into())).collect(),

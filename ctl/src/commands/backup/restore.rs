@@ -138,8 +138,7 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
     let origin =
         if is_original && !backup.subject_id.is_empty() { Series::of(&backup).origin() } else { String::new() };
     let copy = !is_in_place && !is_original;
-    let wishes = opened(found.definition.as_ref()).ok().and_then(|(_, spec)| spec.backup);
-    let excluded = wishes.map(|it| it.exclude.join(", ")).filter(|paths| !paths.is_empty());
+    let excluded = excluded(found.definition.as_ref());
     notes.extend(
         excluded.map(|paths| format!("the backup excludes {paths}, so {name} has there only what its templates have")),
     );
@@ -230,6 +229,12 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
     whole
 }
 
+/// Returns the paths that the backup of a container leaves out, if there are any.
+fn excluded(saved: Option<&v1::SavedDefinition>) -> Option<String> {
+    let (_, spec) = opened(saved).ok()?;
+    Some(spec.backup?.exclude.join(", ")).filter(|paths| !paths.is_empty())
+}
+
 /// Returns `backup`, unless it holds another disk than the one that `saved` calls `name`. Only the definition in a
 /// backup of 0.4.0 tells that.
 pub(super) async fn unless_namesake<'b>(
@@ -257,6 +262,9 @@ pub(super) fn separate(spec: &mut v1::ContainerSpec) {
 pub async fn disk(session: &Session, asked: RestoreDisk) -> Result<()> {
     let request_id = session.client.request_id();
     let found = find(session, &asked.on.target, BackupKind::Disk, &asked.disk, &asked.backup).await?;
+    if let Some(paths) = excluded(found.definition.as_ref()) {
+        eprintln!("note: the disk was saved with a container whose backups exclude {paths}");
+    }
     let name = asked.new_name.unwrap_or(asked.disk.clone());
     let request = v1::GetDiskRequest { disk: name.clone(), ..Default::default() };
     let own = unless_missing(session.client.ask(request).await).with_context(|| format!("look at disk {name}"))?;

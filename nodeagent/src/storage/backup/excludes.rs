@@ -70,7 +70,7 @@ impl Excludes {
 /// Whether `pattern` spells out the mount point of a disk, and names a part of it. An empty backup of a disk would push
 /// out those of its other members.
 pub fn applies_to_disk(pattern: &Path, point: &Path) -> bool {
-    pattern.strip_prefix(point).is_ok_and(|rest| !rest.to_string_lossy().trim_matches('*').is_empty())
+    pattern.strip_prefix(point).is_ok_and(|rest| !rest.to_string_lossy().trim_matches(['*', '/']).is_empty())
 }
 
 /// Whether `path` is `pattern`, or lies below it.
@@ -132,6 +132,7 @@ mod tests {
     fn no_path_leaves_out_a_whole_disk() {
         for path in ["/var", "/var/lib/*", "/var/lib/pg", "/var/lib/pg/*", "/var/lib/pg/**", "/var/*/*/*"] {
             assert!(!patterns(path).contains("disks"), "{path}");
+            assert!(!patterns(&format!("{path}/*")).contains("disks"), "{path}/*");
         }
     }
 

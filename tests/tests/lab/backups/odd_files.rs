@@ -57,5 +57,8 @@ fn excluded_paths_stay_out_and_stores_come_with_their_parent() {
         assert!(said(lab, "backup restore web --path /etc --to /old").contains("does not hold \"/etc/[x]\""));
         lab.line("backup restore web --path /var/lib --to /old/");
         assert_eq!(script(lab, "web", "cat /old/lib/docker/image"), "mine\n");
+
+        lab.line("backup now --disk data");
+        assert!(restic(&["ls", "--host", "data", "latest"]).contains("/disks/data/wal/1"));
     });
 }
