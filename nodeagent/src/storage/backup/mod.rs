@@ -132,6 +132,8 @@ pub enum BackupError {
     Locked(String),
     #[error("the target is full; see \"Repair a target\" in backups.md. restic: {0}")]
     Full(String),
+    #[error("the node has no room for restic's cache or temporary files; free some there. restic: {0}")]
+    NodeFull(String),
     #[error("the repository is damaged; see \"Repair a target\" in backups.md. restic: {0}")]
     Damaged(String),
     #[error("restic: {0}")]
@@ -165,7 +167,10 @@ impl BackupError {
             BackupError::Restic(said) | BackupError::Unreachable(said)
                 if said.contains("(507)") || said.contains("no space left on device") =>
             {
-                BackupError::Full(said)
+                let is_local = ["/backup/caches/", "/restic-temp-pack-", "/restic-check-cache-"]
+                    .iter()
+                    .any(|it| said.contains(it));
+                if is_local { BackupError::NodeFull(said) } else { BackupError::Full(said) }
             }
             error => error,
         }
@@ -212,5 +217,20 @@ fn carry_out(Plan { repository, relay, operation }: Plan, link: &mut Link) -> Re
         Operation::Send(plan) => transfer::send(&stage, link, &plan).map(nothing),
         Operation::Receive(plan) => transfer::receive(&stage, link, &plan).map(nothing),
         Operation::Tidy(plan) => repository::tidy(restic()?, link, &plan),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_node_is_not_called_a_full_target() {
+        let cause =
+            |path: &Path| BackupError::Restic(format!("write {}: no space left on device", path.display())).of_write();
+        let cache = cache::folder(&Tools::folder(Path::new("/var/lib/agent")), "/mnt/backups");
+        assert!(matches!(cause(&cache), BackupError::NodeFull(_)));
+        assert!(matches!(cause(Path::new("/tmp/restic-temp-pack-17")), BackupError::NodeFull(_)));
+        assert!(matches!(cause(Path::new("/mnt/backups/data/1a/1a2b-tmp-17")), BackupError::Full(_)));
     }
 }
