@@ -110,3 +110,12 @@ fn snapshot_holds_what_level_16_adds_to_a_record() {
         });
     }
 }
+
+#[test]
+fn manifest_has_no_part_that_the_level_of_its_cluster_cannot_read() {
+    let has_settings = |feature_level| {
+        let state = State::restore(PersistentState { feature_level, ..samples::state().persistent().clone() });
+        proto::convert::view::definitions::of_cluster(&state).cluster.is_some()
+    };
+    assert_eq!([level::BACKUP_RECORDS - 1, level::BACKUP_RECORDS].map(has_settings), [false, true]);
+}

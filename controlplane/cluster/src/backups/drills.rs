@@ -20,6 +20,7 @@ const READY_WITHIN: Span = Span::seconds(10 * 60);
 
 /// Returns the spec of the copy with which run `number` verifies a container that was saved with `saved`.
 pub fn drill_spec(saved: &ContainerSpec, number: u64) -> ContainerSpec {
+    let (before, after) = Default::default();
     ContainerSpec {
         name: Name::new(&format!("verify-{number}")).expect("it is a short name of letters and digits"),
         class: Class::None,
@@ -32,7 +33,7 @@ pub fn drill_spec(saved: &ContainerSpec, number: u64) -> ContainerSpec {
         disks: Arc::default(),
         group: None,
         folders: saved.folders.iter().map(|it| crate::FolderUse { read_only: true, ..it.clone() }).collect(),
-        backup: BackupSpec { is_off: true, is_drill: true, ..BackupSpec::default() },
+        backup: BackupSpec { is_off: true, is_drill: true, before, after, ..saved.backup.clone() },
         ..saved.clone()
     }
 }

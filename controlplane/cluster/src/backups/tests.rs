@@ -38,6 +38,19 @@ fn save(container: ContainerId) -> Command {
     ask(Work::Save { target: name("vault"), subject: Subject::Container(container) })
 }
 
+fn restore(spec: Arc<ContainerSpec>) -> Command {
+    let job = Job::Retrieve {
+        target: name("vault"),
+        backup: "1a2b3c4d".into(),
+        bytes: 0,
+        is_new: true,
+        origin: "".into(),
+        is_copy: false,
+    };
+    let creation = Creation { spec, annotations: Arc::default(), job, home: None, run: None, note: "".into() };
+    Command::Backup(BackupCommand::Create(Box::new(creation)))
+}
+
 /// Takes the leader's steps until it has none, and returns the runs that are under way.
 fn lead(story: &mut Story) -> Vec<Arc<Run>> {
     loop {
@@ -207,24 +220,28 @@ fn files_that_a_job_puts_on_a_local_storage_bind_the_container_to_that_node() {
     story.done(Command::RaiseLevel { level: level::BACKUPS });
     story.done(Command::RegisterStorage { name: name("own"), kind: crate::StorageKind::Local { path: "/srv".into() } });
     let local = |called| Arc::new(ContainerSpec { storage: name("own"), class: crate::Class::None, ..spec(called) });
-    let job = Job::Retrieve {
-        target: name("vault"),
-        backup: "1a2b3c4d".into(),
-        bytes: 0,
-        is_new: true,
-        origin: "".into(),
-        is_copy: false,
-    };
-    let creation =
-        Creation { spec: local("restored"), annotations: Arc::default(), job, home: None, run: None, note: "".into() };
     let import =
         Command::ImportContainer { spec: local("imported"), annotations: Arc::default(), archive: name("old") };
-    for command in [Command::Backup(BackupCommand::Create(Box::new(creation))), import] {
+    for command in [restore(local("restored")), import] {
         let crate::apply::Done::Container(id) = story.done(command) else { panic!("nothing was created") };
         story.plan();
         let node = story.on(id).expect("a node has the job");
         story.close(id, End::Done { bytes: 0 });
         assert_eq!(story.container(id).home, Some(node));
+    }
+}
+
+#[test]
+fn old_agent_gets_no_restore_whose_definition_it_cannot_read() {
+    let mut story = cluster(Span::ZERO);
+    story.done(Command::RaiseLevel { level: level::BACKUP_RECORDS });
+    let mut patient = spec("patient");
+    patient.backup.pause_max = Span::seconds(60);
+    assert_eq!(level::Level::level(&drill_spec(&patient, 1).backup), level::BACKUP_RECORDS);
+    for (spec, is_placed) in [(spec("plain"), true), (patient, false)] {
+        let crate::apply::Done::Container(id) = story.done(restore(spec.into())) else { panic!("nothing was created") };
+        story.plan();
+        assert_eq!(story.on(id).is_some(), is_placed);
     }
 }
 

@@ -21,6 +21,8 @@ pub fn of_container(state: &State, container: &Container, spec: &ContainerSpec) 
     manifest.networks =
         spec.networks.iter().filter_map(|it| state.network(&it.network)).map(|it| super::network(state, it)).collect();
     manifest.networks.dedup_by(|one, other| one.name == other.name);
+    // The default is a setting of the cluster, and agents of 0.4.0 cannot read it.
+    manifest.networks.iter_mut().for_each(|it| it.is_default = false);
     let folders = state.site().folders.iter().filter(|it| spec.folders.iter().any(|mount| mount.folder == it.name));
     manifest.folders = folders.map(site::folder_spec).collect();
     manifest.groups = state.group_of(container).map(|group| groups::spec(state, group)).into_iter().collect();
@@ -85,7 +87,8 @@ pub fn of_cluster(state: &State) -> v1::SavedDefinition {
         tokens: Vec::new(),
     };
     let restored = state.backups().coverage.iter().filter(|(_, it)| !it.origin.is_empty());
-    saved.cluster = Some(v1::SavedCluster {
+    // Below this level the cluster can go back to 0.4.0, which cannot read this part.
+    saved.cluster = state.has_level(cluster::level::BACKUP_RECORDS).then(|| v1::SavedCluster {
         origins: restored.map(|((_, subject), it)| (super::backups::id_of(*subject), it.origin.to_string())).collect(),
         settings: Some(settings::shown(state)),
         catalogue: state.site().catalogue.to_string(),

@@ -67,8 +67,8 @@ impl<'a> PlacementRequest<'a> {
     pub fn of(state: &'a State, container: &'a Container) -> PlacementRequest<'a> {
         let spec = &container.spec;
         let of_job = match container.job.as_deref() {
-            // Its origin matters to members. An older agent restores it all the same.
-            Some(crate::Job::Retrieve { .. }) => Some(level::BACKUPS),
+            // Its origin matters to members. The agent must be able to read the saved definition.
+            Some(crate::Job::Retrieve { .. }) => Some(level::Level::level(&spec.backup)),
             _ => Some(level::Level::level(&container.job)).filter(|level| *level >= level::BACKUPS),
         };
         let template = |name: &Name| state.template(name).map(|template| &**template);
