@@ -158,13 +158,7 @@ fn groups_disks_and_stopped_containers_come_back_beside_the_old_files() {
         lab.line("disk add unused --storage kept --size 64MiB");
         lab.line("backup now");
         // Another cluster has a newer backup of a container with the same name and id.
-        let path = format!("/run/quorate-backup/c{}", lab.containers(&["web".into()])[0].id);
-        let saved = format!(
-            "mount -t tmpfs run /run; mkdir -p {path}; cd {path}; touch file; restic --no-cache -q -r {VAULT} backup ."
-        );
-        let mut other = Command::new("unshare");
-        other.args(["--mount", "sh", "-ec", &format!("{saved} --host web --tag quorate,container,cluster=other")]);
-        assert!(other.env("RESTIC_PASSWORD", PASSWORD).status().expect("unshare runs").success());
+        save_by_hand(lab, "web", "other");
 
         let lab = &lab.replace();
         add_vault(lab);
@@ -218,6 +212,9 @@ fn settings_accounts_and_notifications_come_back_but_not_in_a_rehearsal() {
         add_vault(lab);
         lab.line("cluster secure");
         refused(lab, "backup restore-cluster --old-cluster-is-off", "did not come back: the files of cache");
+        let templates = lab.line("template list")["templates"].take();
+        let shell = templates.as_array().into_iter().flatten().find(|it| it["name"] == "shell").expect("it is back");
+        assert_eq!(shell["missingOn"], json!([]), "every node can start its containers");
         assert_eq!(lab.line("cluster settings")["settings"], settings);
         let alice = json!([{ "name": "alice", "role": "ACCOUNT_ROLE_OPERATOR", "tokens": [] }]);
         assert_eq!(lab.line("account list")["accounts"], alice);

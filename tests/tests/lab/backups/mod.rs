@@ -132,6 +132,18 @@ fn restic(words: &[&str]) -> String {
     String::from_utf8_lossy(&out.stdout).into_owned()
 }
 
+/// Writes a snapshot without files that has the tags and the path of a backup of `container` by `cluster`.
+fn save_by_hand(lab: &Lab, container: &str, cluster: &str) {
+    let path = format!("/run/quorate-backup/c{}", lab.containers(&[container.into()])[0].id);
+    let script = format!(
+        "mount -t tmpfs run /run; mkdir -p {path}; cd {path}; touch file; \
+         restic --no-cache -q -r {VAULT} backup . --host {container} --tag quorate,container,cluster={cluster}"
+    );
+    let mut saving = Command::new("unshare");
+    saving.args(["--mount", "sh", "-ec", &script]).env("RESTIC_PASSWORD", PASSWORD).env("TZ", "UTC");
+    assert!(saving.status().expect("unshare runs").success());
+}
+
 /// Waits until no run has been open for two looks of the schedules.
 fn settle(lab: &Lab) {
     let mut busy = std::time::Instant::now();

@@ -8,6 +8,11 @@ fn status(lab: &Lab, name: &str) -> Value {
     lab.line(&format!("backup status {name}"))["coverage"][0].take()
 }
 
+/// Makes a backup of a container, and returns its id.
+fn saved_id(lab: &Lab, name: &str) -> String {
+    back_up(lab, name)["made"]["id"].as_str().expect("an id").to_owned()
+}
+
 /// Runs the commands under a heading of the manual on the target `vault`.
 fn follow_manual(heading: &str) {
     let section = MANUAL.split_once(&format!("# {heading}\n")).expect("the section").1;
@@ -173,5 +178,81 @@ fn backup_of_another_program_raises_no_alarm() {
         std::io::Write::write_all(&mut other.stdin.take().expect("a pipe"), b"text").expect("written");
         assert!(other.wait().expect("it ends").success());
         lab.line("backup forget");
+    });
+}
+
+#[test]
+#[ignore = "tests/group lab-long"]
+fn unreadable_snapshot_is_named_and_no_older_backup_is_taken_unasked() {
+    with_vault("backups::records::unreadable_snapshot_is_named_and_no_older_backup_is_taken_unasked", 64, |lab| {
+        run(lab, "web", "");
+        let [older, newer] = [(); 2].map(|()| saved_id(lab, "web"));
+        settle(lab);
+        // A node now has both in its cache.
+        lab.line("backup forget");
+        let file = format!("{VAULT}/snapshots/{newer}");
+        fs::write(&file, [0; 100]).expect("written");
+        let named = format!("snapshot {newer:.8} cannot be read");
+        refused(lab, "backup forget", &named);
+        assert_eq!(status(lab, "web")["good"]["id"], older);
+
+        let lab = &lab.replace();
+        add_vault(lab);
+        assert_eq!(lab.line("backup list")["unreadable"], json!([newer]));
+        refused(lab, "backup restore web", &named);
+        refused(lab, "backup restore-cluster --old-cluster-is-off", &named);
+        lab.line(&format!("backup restore web --backup {older} --as look"));
+        fs::remove_file(file).expect("removed");
+        lab.line("backup restore-cluster --old-cluster-is-off");
+    });
+}
+
+#[test]
+#[ignore = "tests/group lab-long"]
+fn snapshot_of_a_failed_run_neither_becomes_good_nor_pushes_out_the_good_one() {
+    let test = "backups::records::snapshot_of_a_failed_run_neither_becomes_good_nor_pushes_out_the_good_one";
+    with_vault(test, 64, |lab| {
+        run(lab, "web", "");
+        let good = saved_id(lab, "web");
+        settle(lab);
+        // A node that dies before it has voided its snapshot leaves this.
+        let cluster = backups_of(lab, "web")[0]["clusterId"].as_str().expect("an id").to_owned();
+        save_by_hand(lab, "web", &cluster);
+        lab.line("backup schedule --keep-last 1");
+        lab.line("backup forget");
+        assert_eq!(status(lab, "web")["good"]["id"], good);
+        let listed = backups_of(lab, "web");
+        assert_eq!(listed[1]["id"], good);
+
+        // `restic tag`, like `copy` and `repair`, gives a voided snapshot another id.
+        let failed = listed[0]["id"].as_str().expect("an id");
+        restic(&["backup", &format!("--tag=quorate-draft,voids={failed}"), "--stdin-from-command", "--", "echo"]);
+        restic(&["tag", "--add", "offsite", failed]);
+        assert_eq!(backups_of(lab, "web")[0]["id"], good);
+    });
+}
+
+#[test]
+#[ignore = "tests/group lab-long"]
+fn restored_container_joins_its_restored_disk_but_no_restored_namesake() {
+    with_vault("backups::records::restored_container_joins_its_restored_disk_but_no_restored_namesake", 64, |lab| {
+        let [_, second] = ["first", "second"].map(|name| {
+            lab.line("disk add data --storage shared --size 64MiB");
+            run(lab, name, "--shared-disk data=/srv");
+            lab.await_holder("data", name);
+            let [older, _] = [(); 2].map(|()| saved_id(lab, name));
+            lab.line(&format!("container delete {name} --wait"));
+            lab.line("disk remove data");
+            older
+        });
+        let restore = |lab: &Lab| {
+            lab.line(&format!("backup restore-disk data --backup {second}"));
+            refused(lab, "backup restore first", "did not come back: disk data");
+            assert_eq!(lab.line("backup restore second")["spec"]["disks"][0]["name"], "data");
+        };
+        restore(lab);
+        let lab = &lab.replace();
+        add_vault(lab);
+        restore(lab);
     });
 }
