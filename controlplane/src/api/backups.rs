@@ -10,7 +10,7 @@ use prost::Message as _;
 use proto::convert::request;
 use proto::convert::view::backups as view;
 use proto::repository::choice::{Living, PresentDisk};
-use proto::repository::{Histories, Series, tags};
+use proto::repository::{Histories, Series, tags, unreadable_note};
 use proto::v1::backup_service_server::BackupService;
 use proto::wire::errand_word::Word;
 use proto::wire::{self, backup_task, errand};
@@ -260,8 +260,15 @@ async fn read_newest(
     let early = OptionFuture::from(likely.map(|it| read(active, (state, target), &it.id)));
     let (early, all) = tokio::join!(early, listed(active, (state, target), filter));
     let all = all?;
-    let chosen = living.choose(&all.backups, kind, &asked.name)?;
+    let unreadable = unreadable_note(&all.unreadable);
+    let mut chosen = living.choose(&all.backups, kind, &asked.name).map_err(|mut problem| {
+        if let Some(note) = &unreadable {
+            problem.message = format!("{}; {note}", problem.message).into();
+        }
+        problem
+    })?;
     if let Some(early) = early.filter(|_| likely.is_some_and(|it| *it.id == chosen.backup.id)) {
+        chosen.notes.extend(unreadable.map(|note| format!("{note}, so a newer backup may be lost")));
         return Ok((early?, chosen.notes));
     }
     chosen.ensure_newest(&all.unreadable)?;

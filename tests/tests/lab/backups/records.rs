@@ -200,6 +200,7 @@ fn unreadable_snapshot_is_named_and_no_older_backup_is_taken_unasked() {
         add_vault(lab);
         assert_eq!(lab.line("backup list")["unreadable"], json!([newer]));
         refused(lab, "backup restore web", &named);
+        refused(lab, "backup restore other", &named);
         refused(lab, "backup restore-cluster --old-cluster-is-off", &named);
         lab.line(&format!("backup restore web --backup {older} --as look"));
         fs::remove_file(file).expect("removed");
