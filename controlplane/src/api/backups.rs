@@ -196,7 +196,8 @@ async fn get(active: Arc<ActiveMember>, asked: v1::GetBackupRequest) -> Result<v
         cluster.accounts.retain(|_| admin.is_ok());
     }
     let foreign = backup.cluster_id != state.cluster().to_string();
-    let replaced_disks = match definition.as_ref().filter(|_| backup.kind() == v1::BackupKind::Container) {
+    let is_named_container = backup.kind() == v1::BackupKind::Container && !asked.name.is_empty();
+    let replaced_disks = match definition.as_ref().filter(|_| is_named_container) {
         Some(saved) => replaced_disks(&active, (&state, target), &living, (&backup.id, saved)).await,
         None => Vec::new(),
     };

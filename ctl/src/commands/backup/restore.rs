@@ -174,8 +174,8 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
         for part in spec.disks.extract_if(.., |part| found.replaced_disks.contains(&part.name)).collect::<Vec<_>>() {
             let disk = part.name;
             rebuild.note(format!(
-                "{name} is no member of disk {disk}, which is another disk now; `quoratectl backup list {disk}` shows \
-                 the backups of both"
+                "{name} is no member of disk {disk}, which is not known to be the disk that it had; \
+                 `quoratectl backup list {disk}` shows the backups of both"
             ));
             rebuild.missing.insert(format!("disk {disk}"));
         }
