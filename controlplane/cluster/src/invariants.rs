@@ -144,6 +144,7 @@ fn indexes(state: &State, decisions: StateHash, found: &mut Found) {
         ("handovers", kept.handovers == fresh.handovers),
         ("fencing", kept.fencing == fresh.fencing),
         ("template uses", kept.template_uses == fresh.template_uses),
+        ("copies", kept.copies == fresh.copies),
         ("storage uses", kept.storage_uses == fresh.storage_uses),
         ("network uses", kept.network_uses == fresh.network_uses),
         ("addresses", kept.addresses == fresh.addresses),

@@ -178,6 +178,7 @@ fn in_doubt(mirror: &Mirror, logs: LogsRead, revision: Revision) -> Mirror {
         is_new: false,
         swap: None,
         dropped: Vec::new(),
+        work: crate::MirrorWork { damage: mirror.work.damage.clone(), ..Default::default() },
         ..mirror.clone()
     }
 }

@@ -140,6 +140,8 @@ pub(crate) struct Derived {
     pub disk_members: OrdSet<(Name, ContainerId)>,
     /// Containers whose area or snapshot is being read, each with the new container that begins as a copy.
     pub copied: OrdSet<(ContainerId, ContainerId)>,
+    /// The mirrors that have a copy on each node, or are about to.
+    pub copies: OrdSet<(NodeId, Name, VolumeId)>,
     pub hash: StateHash,
 }
 

@@ -27,7 +27,7 @@ pub(super) fn changes_manifest(command: &Command) -> bool {
     match command {
         UpdateSettings { .. } | SetAccount { .. } | RemoveAccount { .. } | SetNodeRole { .. } | Site(_) => true,
         RegisterTemplate { .. } | RemoveTemplate { .. } | RegisterStorage { .. } | RemoveStorage { .. } => true,
-        RegisterNetwork { .. } | RemoveNetwork { .. } | LeaseAddress { .. } => true,
+        ConfigureStorage { .. } | RegisterNetwork { .. } | RemoveNetwork { .. } | LeaseAddress { .. } => true,
         Service { command, .. } => {
             matches!(command, ServiceCommand::Create(_) | ServiceCommand::Apply(_) | ServiceCommand::Remove)
         }

@@ -82,6 +82,7 @@ impl Step<'_> {
         valid::annotations(annotations)?;
         self.state.template(&spec.template).ok_or_else(|| not_found(Kind::Template, &spec.template))?;
         self.state.storage(&spec.storage).ok_or_else(|| not_found(Kind::Storage, &spec.storage))?;
+        self.check_size(spec)?;
         self.check_member(spec)
     }
 

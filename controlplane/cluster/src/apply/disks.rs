@@ -71,8 +71,9 @@ impl Step<'_> {
                 "only a device of mode one-writer is formatted; an image needs no formatting",
             ));
         }
-        if let Backing::Image { storage, .. } = &spec.backing {
+        if let Backing::Image { storage, bytes } = &spec.backing {
             self.has_port_left(storage)?;
+            self.check_disk_size(storage, None, *bytes)?;
         }
         let id = DiskId(self.state.new_container_id().0);
         self.state.put_disk(Disk {
@@ -102,6 +103,7 @@ impl Step<'_> {
                 if more < bytes {
                     return Err(invalid("size_bytes", format!("an image never shrinks; it has {} MiB", bytes >> 20)));
                 }
+                self.check_disk_size(storage, Some(disk.id.into()), *more)?;
             }
             _ => return Err(invalid("name", "storage and device of a disk never change; add another disk")),
         }

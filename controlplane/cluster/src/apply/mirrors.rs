@@ -6,15 +6,22 @@ use std::sync::Arc;
 
 use planted::planted;
 
+use super::mirror_work::{awaits_turn, check_result, interrupt};
 use super::{Done, Outcome, Rejected, Step, invalid, valid, wrong_state};
 use crate::event::Event;
+use crate::level::DISK_FAULTS;
 use crate::model::container::ContainerSpec;
 use crate::model::ids::{ContainerId, Incarnation, Name, NodeId, VolumeId};
 use crate::model::mirror::{CopyState, DroppedCopy, MIRROR_PORTS, Mirror, MirrorAsk, MirrorCopy, MirrorFinding, Swap};
+use crate::model::mirror_work::{CopyStep, CopyTask, MirrorWork, SyncStage};
 use crate::model::storage::{Storage, StorageKind};
+use crate::model::time::Span;
 use crate::names::Names as _;
 use crate::state::State;
-use crate::volumes::{self, MirrorCommand, MirrorEvent, MirrorNews, Reach};
+use crate::volumes::{self, MirrorCommand, MirrorEvent, MirrorNews, Reach, room};
+
+/// A copy is given up for a move only after a verification, unless the last one is younger than this.
+const VERIFIED_LATELY: Span = Span::seconds(24 * 60 * 60);
 
 /// Errs unless the copy, which is in `reported` state, may have what it asks for.
 pub(crate) fn check_ask(
@@ -35,6 +42,9 @@ pub(crate) fn check_ask(
         MirrorAsk::Seal if copy.is_sealed || !mirror.is_open => Err("the log proves it already"),
         MirrorAsk::Alone | MirrorAsk::Seal if !is_proven => Err("its copy has not been compared with the other"),
         MirrorAsk::Open | MirrorAsk::Rejoined if mirror.copies.len() < 2 => Err("there is no other copy"),
+        MirrorAsk::Open if awaits_turn(state, mirror) && mirror.work.task.is_some() => {
+            Err("its sync has not had its turn")
+        }
         MirrorAsk::Rejoined if !mirror.is_open || mirror.is_whole() => Err("no copy is catching up"),
         MirrorAsk::Alone | MirrorAsk::Seal | MirrorAsk::Open | MirrorAsk::Rejoined => Ok(()),
     }
@@ -44,6 +54,7 @@ pub fn check_mirror_finding(finding: &MirrorFinding) -> Result<(), Rejected> {
     if !finding.address.is_empty() && finding.address.parse::<core::net::IpAddr>().is_err() {
         return Err(invalid("address", "it is no IP address"));
     }
+    finding.result.as_deref().map(check_result).transpose()?;
     match &finding.state {
         CopyState::Failed(fault) => valid::reason(fault),
         CopyState::Syncing(percent) if *percent > 100 => Err(invalid("state", "its progress is above 100 %")),
@@ -63,7 +74,22 @@ impl Step<'_> {
                 valid::reason(reason)?;
                 self.bring(&mut mirror, *version, *comes, *leaves, reason)?;
             }
-            MirrorCommand::Grow { bytes } => mirror.bytes = mirror.bytes.max(*bytes),
+            MirrorCommand::Grow { bytes } => {
+                mirror.bytes = mirror.bytes.max(*bytes);
+                // DRBD cannot resize while it compares.
+                if mirror.work.step() == Some(CopyStep::Compare) {
+                    (mirror.work.task, mirror.work.fault) = Default::default();
+                }
+            }
+            MirrorCommand::StartSync => self.start_sync(&mut mirror)?,
+            MirrorCommand::CancelSwap => {
+                if mirror.swap.take_if(|_| mirror.work.sync == SyncStage::Queued).is_some() {
+                    mirror.work.sync = SyncStage::Idle;
+                }
+            }
+            MirrorCommand::Verify => self.request_verification(&mut mirror)?,
+            MirrorCommand::VerifyNextPart => self.verify_next_part(&mut mirror)?,
+            MirrorCommand::Repair { keeps, accepts_loss } => self.repair(&mut mirror, *keeps, *accepts_loss)?,
             MirrorCommand::AcceptLoss { node } => self.accept_loss(&mut mirror, *node)?,
         }
         self.state.put_mirror(mirror);
@@ -88,11 +114,17 @@ impl Step<'_> {
         mirror.dropped.retain(|copy| !finding.has_removed || copy.node != node);
         let Some(copy) = mirror.copies.iter_mut().find(|copy| copy.node == node) else { return Ok(()) };
         let before = std::mem::replace(&mut copy.state, finding.state.clone());
-        (copy.reported, copy.address) = (given, Arc::clone(&finding.address));
+        // The disk of a target that has lost its power may have dropped blocks of the sync.
+        let was_cut_off = matches!(before, CopyState::Syncing(_)) && copy.reported != given;
+        mirror.work.verification.is_requested |= was_cut_off && self.state.has_level(DISK_FAULTS);
+        (copy.reported, copy.address, copy.usage) = (given, Arc::clone(&finding.address), finding.usage);
         copy.is_blank &= matches!(copy.state, CopyState::Unknown | CopyState::Failed(_));
         let copy = copy.clone();
         if let (CopyState::Failed(fault), false) = (&copy.state, matches!(before, CopyState::Failed(_))) {
             self.tell_of_copy(mirror, MirrorNews::CopyFailed, node, &format!("has failed: {fault}"));
+        }
+        if let Some(result) = finding.result.as_ref().filter(|result| mirror.work.is_changed_by(node, result)) {
+            self.take_result(mirror, result);
         }
         if copy.state == CopyState::Leaving && before != CopyState::Leaving {
             self.release_copy(mirror, node);
@@ -102,11 +134,19 @@ impl Step<'_> {
         match finding.ask.filter(|ask| check_ask(self.state, mirror, &copy, *ask, &copy.state).is_ok()) {
             Some(MirrorAsk::Alone) => self.leave_alone(mirror, node),
             Some(MirrorAsk::Seal) => mirror.copies[own].is_sealed = true,
+            Some(MirrorAsk::Open) if awaits_turn(self.state, mirror) => {
+                mirror.work.sync = SyncStage::Mapping;
+                self.order_task(mirror, mirror.copies[1 - own].node, CopyStep::MapTarget, CopyTask::default());
+            }
             Some(MirrorAsk::Open) => {
+                if !mirror.is_open {
+                    (mirror.work.task, mirror.work.fault, mirror.work.seed) = Default::default();
+                }
                 (mirror.is_open, mirror.version) = (true, mirror.version + 1);
                 mirror.copies[own].is_sealed = false;
             }
             Some(MirrorAsk::Rejoined) => {
+                interrupt(mirror);
                 mirror.copies.iter_mut().for_each(|copy| copy.is_current = true);
                 let peer = mirror.peer_of(node).map_or(node, |peer| peer.node);
                 self.tell_of_copy(mirror, MirrorNews::Whole, peer, "is up to date, so there are two");
@@ -138,6 +178,11 @@ impl Step<'_> {
             self.tell_of_copy(mirror, MirrorNews::Degraded, node, "is the only current one now");
         }
         mirror.copies.iter_mut().for_each(|copy| (copy.is_current, copy.is_sealed) = (copy.node == node, false));
+        let (stale, damage) = (mirror.peer_of(node).map(|peer| peer.node), &mut mirror.work.damage);
+        damage.synced.extend(stale.filter(|stale| !damage.is_empty() && !damage.synced.contains(stale)));
+        // The planner decides anew about a swap that has not had its turn.
+        mirror.swap.take_if(|_| mirror.work.sync == SyncStage::Queued);
+        interrupt(mirror);
     }
 
     /// Makes the copy on `node` the only current one, and closes the pair.
@@ -145,8 +190,10 @@ impl Step<'_> {
         self.make_only_current(mirror, node);
         mirror.version += 1;
         (mirror.is_open, mirror.term) = (false, mirror.version);
-        if let Some(Swap { leaves, comes }) = mirror.swap.take().filter(|swap| swap.leaves != node) {
-            self.add_copy(mirror, comes, Some(leaves));
+        match mirror.swap.take().filter(|swap| swap.leaves != node) {
+            Some(Swap { leaves, comes }) if leaves == comes => self.renew_other(mirror, node),
+            Some(Swap { leaves, comes }) => self.add_copy(mirror, comes, Some(leaves)),
+            None => {}
         }
     }
 
@@ -162,7 +209,7 @@ impl Step<'_> {
         let stays: Vec<_> = mirror.copies.iter().filter(|copy| Some(copy.node) != leaves).collect();
         let is_held = leaves.is_some() && volumes::holder(self.state, mirror) == leaves;
         let is_source = |copy: &MirrorCopy| volumes::reach(self.state, mirror, copy.node) == Reach::Here;
-        if version != mirror.version || mirror.copy_on(comes).is_some() || is_held {
+        if version != mirror.version || mirror.copy_on(comes).is_some() || is_held || mirror.is_being_repaired() {
             return Err(wrong_state("the mirror has changed since this was planned"));
         } else if !matches!(stays[..], [only] if is_source(only)) {
             return Err(wrong_state("the copy that stays is not known to be up to date"));
@@ -173,24 +220,51 @@ impl Step<'_> {
             Some(leaves) => mirror.swap = Some(Swap { leaves, comes }),
             None => self.add_copy(mirror, comes, leaves),
         }
+        if mirror.is_whole() && volumes::takes_tasks(self.state, mirror) {
+            let (now, verification) = (self.state.clock(), &mut mirror.work.verification);
+            verification.is_requested |= verification.ended.is_none_or(|at| now.since(at) > VERIFIED_LATELY);
+            mirror.work.sync = SyncStage::Queued;
+        }
         Ok(())
     }
 
     /// The pair must be closed.
-    fn add_copy(&mut self, mirror: &mut Mirror, comes: NodeId, leaves: Option<NodeId>) {
-        let left = mirror.copies.extract_if(.., |copy| Some(copy.node) == leaves);
-        mirror.dropped.extend(left.map(|copy| DroppedCopy { node: copy.node, born: copy.born }));
+    pub(super) fn add_copy(&mut self, mirror: &mut Mirror, comes: NodeId, leaves: Option<NodeId>) {
+        self.drop_copies(mirror, |node| Some(node) == leaves);
         // A node removes its earlier files when it makes new ones.
         mirror.dropped.retain(|copy| copy.node != comes && self.state.node(copy.node).is_some());
         mirror.version += 1;
         let (born, is_blank) = (mirror.version, std::mem::take(&mut mirror.is_new));
         mirror.copies.push(MirrorCopy { node: comes, born, is_blank, ..MirrorCopy::default() });
         (mirror.swap, mirror.behind_since) = (None, self.state.clock());
+        if mirror.work.task.is_none() {
+            self.order_seed(mirror);
+        }
+    }
+
+    /// Ends the work on these copies too. Their files stay until the mirror is whole.
+    fn drop_copies(&self, mirror: &mut Mirror, is_dropped: impl Fn(NodeId) -> bool) {
+        for MirrorCopy { node, born, state, .. } in mirror.copies.extract_if(.., |copy| is_dropped(copy.node)) {
+            let is_complete = self.state.has_level(DISK_FAULTS)
+                && matches!(state, CopyState::Ready | CopyState::Unproven | CopyState::Leaving);
+            mirror.dropped.push(DroppedCopy { node, born, is_complete });
+        }
+        let MirrorWork { task, mut verification, mut damage, .. } = std::mem::take(&mut mirror.work);
+        damage.blocks.retain(|block| block.digest.is_some() || !is_dropped(block.node));
+        verification.position = 0;
+        let task = task.filter(|task| task.step == CopyStep::PutBack && !is_dropped(task.node));
+        mirror.work = MirrorWork { task, verification, damage, ..MirrorWork::default() };
     }
 
     fn accept_loss(&mut self, mirror: &mut Mirror, node: NodeId) -> Result<(), Rejected> {
         let (name, called) = (self.state.volume_name(mirror.volume), self.node(node)?.name);
-        let copy = mirror.copy_on(node).ok_or_else(|| invalid("node", format!("{called} has no copy of {name}")))?;
+        let (copy, dropped) =
+            (mirror.copy_on(node), mirror.dropped.iter().position(|it| it.node == node && it.is_complete));
+        if copy.is_none() && dropped.is_none() {
+            return Err(invalid("node", format!("{called} has no copy of {name}")));
+        }
+        let is_complete =
+            |copy: &MirrorCopy| matches!(volumes::state_of(self.state, copy), CopyState::Unproven | CopyState::Ready);
         let is_good = |copy: &&MirrorCopy| volumes::reach(self.state, mirror, copy.node) == Reach::Here;
         if let Some(good) = mirror.copies.iter().find(is_good) {
             let node = self.state.node_name(good.node);
@@ -198,10 +272,18 @@ impl Step<'_> {
         } else if let Some(holder) = volumes::holder(self.state, mirror).filter(|holder| *holder != node) {
             let node = self.state.node_name(holder);
             return Err(wrong_state(format!("{node} may still write to {name}; confirm that it is down first")));
-        } else if !matches!(volumes::state_of(self.state, copy), CopyState::Unproven | CopyState::Ready) {
+        } else if self.node(node)?.up().is_none() && dropped.is_some() {
+            return Err(wrong_state(format!("{called} is not up")));
+        } else if let Some(copy) = copy.filter(|copy| !is_complete(copy)) {
             let text = volumes::copy_text(self.state, mirror, copy);
             return Err(wrong_state(format!("the copy of {name} on {called} is not complete: {text}")));
         }
+        if let Some(DroppedCopy { born, .. }) = dropped.map(|place| mirror.dropped.remove(place)) {
+            // The bitmaps of the others count from their own sync, so neither can catch up with this copy.
+            self.drop_copies(mirror, |_| true);
+            mirror.copies.push(MirrorCopy { node, born, ..MirrorCopy::default() });
+        }
+        (mirror.work.task, mirror.work.fault) = Default::default();
         let text = "is the only current one by an operator's word; writes that it lacks are lost";
         self.tell_of_copy(mirror, MirrorNews::LossAccepted, node, text);
         mirror.copies.iter_mut().for_each(|copy| copy.is_current = copy.node == node);
@@ -225,6 +307,10 @@ impl Step<'_> {
         let taken: BTreeSet<u32> = self.state.mirrors().map(|mirror| mirror.port).collect();
         // No version of an earlier mirror of this volume is as high.
         let version = self.index.0;
+        let mut work = MirrorWork::default();
+        if self.state.has_level(DISK_FAULTS) {
+            work.verification.scheduled_from = self.state.clock();
+        }
         self.state.put_mirror(Mirror {
             volume,
             storage: storage.name.clone(),
@@ -238,6 +324,7 @@ impl Step<'_> {
             swap: None,
             dropped: Vec::new(),
             behind_since: self.state.clock(),
+            work,
         });
     }
 
@@ -256,6 +343,25 @@ impl Step<'_> {
         Ok(())
     }
 
+    /// Errs if the container is new on its storage or grows, and the storage refuses that much.
+    pub(super) fn check_size(&self, spec: &ContainerSpec) -> Result<(), Rejected> {
+        let Some(storage) = self.state.storage(&spec.storage) else { return Ok(()) };
+        let there = self.state.container_named(&spec.name).filter(|it| it.spec.storage == spec.storage);
+        let size = room::size_for(spec, storage);
+        if there.is_some_and(|it| size <= room::size_for(&it.spec, storage)) {
+            return Ok(());
+        }
+        let refusal = room::refusal_of_size(self.state, storage, there.map(|it| it.id.into()), size);
+        refusal.map_or(Ok(()), |text| Err(invalid("disk_bytes", text)))
+    }
+
+    /// Does the same for the image of a shared disk.
+    pub(super) fn check_disk_size(&self, storage: &Name, volume: Option<VolumeId>, bytes: u64) -> Result<(), Rejected> {
+        let (storage, size) = (self.state.storage(storage), volumes::bytes_for_disk(bytes, 1));
+        let refusal = storage.and_then(|storage| room::refusal_of_size(self.state, storage, volume, size));
+        refusal.map_or(Ok(()), |text| Err(invalid("size_bytes", text)))
+    }
+
     /// Errs if `node` has the only current copy of a mirror.
     pub(super) fn has_no_only_copy(&self, node: NodeId) -> Result<(), Rejected> {
         let Some(mirror) = self.state.mirrors().find(|it| it.current().all(|copy| copy.node == node)) else {
@@ -267,10 +373,13 @@ impl Step<'_> {
         )))
     }
 
-    fn tell_of_copy(&mut self, mirror: &Mirror, what: MirrorNews, node: NodeId, text: &str) {
+    pub(super) fn tell_of_copy(&mut self, mirror: &Mirror, what: MirrorNews, node: NodeId, text: &str) {
         let (name, called) = (self.state.volume_name(mirror.volume), self.state.node_name(node));
+        self.tell_of_mirror(mirror, what, node, format!("the copy of {name} on {called} {text}"));
+    }
+
+    pub(super) fn tell_of_mirror(&mut self, mirror: &Mirror, what: MirrorNews, node: NodeId, text: String) {
         let container = self.state.container(ContainerId(mirror.volume.0)).map(|container| container.id);
-        let text = format!("the copy of {name} on {called} {text}").into();
-        self.events.push(Event::Mirror(MirrorEvent { what, text, container, node }));
+        self.events.push(Event::Mirror(MirrorEvent { what, text: text.into(), container, node }));
     }
 }

@@ -29,6 +29,7 @@ mod jobs;
 mod backups;
 mod backup_records;
 mod mirrors;
+mod mirror_work;
 mod storage_moves;
 mod notifications;
 mod planned_work;
@@ -445,6 +446,7 @@ impl<'a> Step<'a> {
             NoteTemplateBrought(brought) => self.note_template_brought(brought),
             RegisterStorage { name, kind } => self.register_storage(name, kind),
             RemoveStorage { name } => self.remove_storage(name),
+            ConfigureStorage { name, kind, settings } => self.configure_storage(name, kind.as_ref(), settings),
             RegisterNetwork { name, plan } => self.register_network(name, plan),
             RemoveNetwork { name } => self.remove_network(name),
             Service { service, command } => self.change_service(service, command),

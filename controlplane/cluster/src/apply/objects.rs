@@ -6,7 +6,7 @@ use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, valid};
 use crate::command::Brought;
 use crate::event::Event;
 use crate::model::ids::Name;
-use crate::model::storage::{Storage, StorageKind};
+use crate::model::storage::{Storage, StorageKind, StorageSettings};
 use crate::model::template::Template;
 use crate::model::time::Span;
 
@@ -20,6 +20,28 @@ fn ceph_name(field: &'static str, name: &str) -> Result<(), Rejected> {
         return Ok(());
     }
     Err(invalid(field, format!("{name:?} is not a name of letters, digits, dots, hyphens and underscores")))
+}
+
+fn check_settings(kind: &StorageKind, settings: &StorageSettings) -> Result<(), Rejected> {
+    let StorageSettings { sync_rate, verify_every, replace_after, allows_overcommit, refuses_hazards: _ } = *settings;
+    let is_for_mirror = sync_rate.is_some() || verify_every.is_some() || replace_after.is_some();
+    let (field, problem) = match () {
+        () if is_for_mirror && !kind.is_mirror() => ("settings", "only a mirror syncs, verifies and replaces copies"),
+        () if allows_overcommit.is_some() && !kind.has_devices() => {
+            ("settings.allow_overcommit", "only the kinds mirror and rbd count their room")
+        }
+        () if sync_rate.is_some_and(|it| !(1 << 20..=4 << 30).contains(&it)) => {
+            ("settings.sync_rate_bytes", "it is not between 1 MiB and 4 GiB a second")
+        }
+        () if verify_every.is_some_and(|it| it != Span::ZERO && it < Span::seconds(60)) => {
+            ("settings.verify_every_ms", "it is shorter than a minute")
+        }
+        () if replace_after.is_some_and(|it| it < Span::seconds(10)) => {
+            ("settings.replace_after_ms", "it is shorter than 10 s")
+        }
+        () => return Ok(()),
+    };
+    Err(invalid(field, problem))
 }
 
 impl Step<'_> {
@@ -98,13 +120,31 @@ impl Step<'_> {
             let holder = format!("{} {}", storage.kind.word(), storage.kind.folder()).into();
             return Err(Rejected::NameTaken { kind: Kind::Storage, name: name.as_str().into(), holder });
         }
-        self.state.put_storage(Storage {
-            name: name.clone(),
-            kind: kind.clone(),
-            registered: self.index,
-            mark: Arc::default(),
-        });
+        let mut storage = Storage::new(name.clone(), kind.clone(), self.index);
+        storage.settings.refuses_hazards = kind.is_mirror() && self.state.has_level(crate::level::DISK_FAULTS);
+        self.state.put_storage(storage);
         self.events.push(Event::StorageRegistered { name: name.clone() });
+        Ok(Done::Nothing)
+    }
+
+    pub(super) fn configure_storage(
+        &mut self,
+        name: &Name,
+        kind: Option<&StorageKind>,
+        change: &StorageSettings,
+    ) -> Outcome {
+        let known = self.state.storage(name).map(|it| it.kind.clone());
+        let kind = kind.or(known.as_ref()).ok_or_else(|| not_found(Kind::Storage, name))?;
+        check_settings(kind, change)?;
+        if known.as_ref() != Some(kind) {
+            self.register_storage(name, kind)?;
+        }
+        let storage = Storage::clone(self.state.storage(name).expect("it was found or registered"));
+        let settings = storage.settings.changed_by(change);
+        if settings != storage.settings {
+            self.state.put_storage(Storage { settings, ..storage });
+            self.events.extend(known.map(|_| Event::StorageChanged { name: name.clone() }));
+        }
         Ok(Done::Nothing)
     }
 

@@ -28,6 +28,7 @@ impl Step<'_> {
         let moved = order.applied_to(container);
         self.has_port_left(&to.name)?;
         valid::spec(state, &moved.spec)?;
+        self.check_size(&moved.spec)?;
         self.check_member(&moved.spec)?;
         placement::feasible(state, &moved, order.node).map_err(|rejection| Rejected::Infeasible {
             container: container.id,

@@ -278,6 +278,12 @@ pub enum Command {
         name: Name,
         kind: StorageKind,
     },
+    /// Changes the settings that are given. With `kind`, it first registers a storage that is missing.
+    ConfigureStorage {
+        name: Name,
+        kind: Option<StorageKind>,
+        settings: crate::StorageSettings,
+    },
     RemoveStorage {
         name: Name,
     },

@@ -457,4 +457,7 @@ pub enum Event {
     },
     Site(SiteEvent),
     Shutdown(ShutdownEvent),
+    StorageChanged {
+        name: Name,
+    },
 }

@@ -67,6 +67,7 @@ impl Event {
             TemplateRegistered { .. } => "template-registered",
             TemplateRemoved { .. } => "template-removed",
             StorageRegistered { .. } => "storage-registered",
+            StorageChanged { .. } => "storage-changed",
             StorageRemoved { .. } => "storage-removed",
             NetworkRegistered { .. } => "network-registered",
             NetworkRemoved { .. } => "network-removed",

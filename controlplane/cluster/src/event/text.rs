@@ -156,6 +156,7 @@ impl Tell for Event {
             TemplateRegistered { name, version } => write!(f, "template {name} {version} registered"),
             TemplateRemoved { name } => write!(f, "template {name} removed"),
             StorageRegistered { name } => write!(f, "storage {name} registered"),
+            StorageChanged { name } => write!(f, "the settings of storage {name} were changed"),
             StorageRemoved { name } => write!(f, "storage {name} removed"),
             NetworkRegistered { name } => write!(f, "network {name} registered"),
             NetworkRemoved { name } => write!(f, "network {name} removed"),

@@ -12,6 +12,7 @@ mod runs;
 mod definitions;
 mod updates;
 mod notifications;
+mod syncs;
 #[cfg(test)]
 mod tests;
 
@@ -91,6 +92,7 @@ impl Default for Loops {
             Slot::of::<updates::Updates>("updates"),
             Slot::of::<notifications::Incidents>("incidents"),
             Slot::of::<notifications::Deliveries>("notifications"),
+            Slot::of::<syncs::Syncs>("syncs"),
         ];
         Loops { slots, tasks: 0 }
     }

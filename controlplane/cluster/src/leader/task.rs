@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::command::Command;
 use crate::model::alarm::Alarm;
-use crate::model::ids::{BootId, ContainerId, Epoch, MemberId, Name, NodeId, Revision};
+use crate::model::ids::{BootId, ContainerId, Epoch, MemberId, Name, NodeId, Revision, VolumeId};
 use crate::model::network::{Address, HardwareAddress};
 use crate::model::notification::{Channel, Notification};
 use crate::model::time::Span;
@@ -47,6 +47,8 @@ pub enum Subject {
     Incident(Option<u64>),
     Delivery(Name),
     DeliveryNote(Name),
+    /// The sync or verification of a volume on that storage.
+    Mirror(VolumeId, Name),
 }
 
 /// An action for the driver. All but a proposal are cancelled when their loop no longer names their subject.
@@ -182,6 +184,7 @@ impl Tell for Subject {
             Subject::Run(run) | Subject::Attempt { run, .. } | Subject::AttemptEnd { run, .. } => {
                 write!(f, "continue run {run}")
             }
+            Subject::Mirror(volume, storage) => write!(f, "sync or verify volume {} on storage {storage}", volume.0),
             Subject::Schedules => f.write_str("begin scheduled backups"),
             Subject::Definitions(storage, Some(node)) => {
                 write!(f, "write definitions to storage {storage} on {}", names.node_name(*node))

@@ -86,12 +86,28 @@ impl Level for Command {
             Command::Disk { disk: _, command: _ } => super::DISKS,
             Command::Notification(_) => super::NOTIFICATIONS,
             Command::Backup(command) => command.level(),
+            Command::ConfigureStorage { name: _, kind: _, settings: _ } => super::DISK_FAULTS,
+            Command::Mirror { command: MirrorCommand::Report { finding, .. }, .. }
+                if finding.result.is_some() || finding.usage != Default::default() =>
+            {
+                super::DISK_FAULTS
+            }
             Command::Mirror { command: MirrorCommand::Report { finding, .. }, .. }
                 if finding.ask == Some(MirrorAsk::Seal) || finding.state == CopyState::Leaving =>
             {
                 super::SHUTDOWN
             }
-            Command::Mirror { .. } => super::VOLUMES,
+            Command::Mirror { command, .. } => match command {
+                MirrorCommand::Report { .. }
+                | MirrorCommand::Bring { .. }
+                | MirrorCommand::Grow { .. }
+                | MirrorCommand::AcceptLoss { .. } => super::VOLUMES,
+                MirrorCommand::StartSync
+                | MirrorCommand::CancelSwap
+                | MirrorCommand::Verify
+                | MirrorCommand::VerifyNextPart
+                | MirrorCommand::Repair { .. } => super::DISK_FAULTS,
+            },
 
             Command::ResetBudget { container: _ }
             | Command::Hold { container: _, reason: _ }

@@ -110,6 +110,9 @@ pub const READINESS: u32 = 16;
 /// Containers exclude paths from backups, and targets can be read-only.
 pub const BACKUP_RECORDS: u32 = 16;
 
+/// Syncs of mirrors queue, copies are verified and report their room, and storages have settings.
+pub const DISK_FAULTS: u32 = 16;
+
 /// The highest level that this build reads.
 pub const NEWEST: u32 = 16;
 

@@ -39,6 +39,9 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
         return report;
     }
     let mut kept = (*report).clone();
+    if level < super::DISK_FAULTS {
+        Arc::make_mut(&mut kept.storages).values_mut().for_each(|finding| finding.hazard = Arc::default());
+    }
     if level < READINESS {
         kept.rechecked = Default::default();
         Arc::make_mut(&mut kept.live).findings.values_mut().for_each(|finding| finding.skips_pre_copy = false);

@@ -5,9 +5,10 @@
 //! that store a field, and the agents that act on it. The plain settings have their levels in the table of [`settings`](crate::model::settings).
 
 use super::{
-    ACCESS, BACKUPS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DISKS, DRAINS, FILTERS, FIRST, GROUPS, LATE_WRITES, Level,
-    MIGRATION, NETWORK_CHANGES, NETWORK_LOSS, NOTIFICATIONS, PAUSES, PORTS_AND_USERS, PRIVILEGES, READINESS, REBALANCE,
-    RECOVERY, REHEARSALS, REVISIONS, SHUTDOWN, SITE, SYSTEM, TEMPLATE_REPLICATION, TEMPLATES, UPDATES, VOLUMES, newest,
+    ACCESS, BACKUPS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DISK_FAULTS, DISKS, DRAINS, FILTERS, FIRST, GROUPS,
+    LATE_WRITES, Level, MIGRATION, NETWORK_CHANGES, NETWORK_LOSS, NOTIFICATIONS, PAUSES, PORTS_AND_USERS, PRIVILEGES,
+    READINESS, REBALANCE, RECOVERY, REHEARSALS, REVISIONS, SHUTDOWN, SITE, SYSTEM, TEMPLATE_REPLICATION, TEMPLATES,
+    UPDATES, VOLUMES, newest,
 };
 use crate::command::{HealthChange, Registration, Report};
 use crate::model::container::{Assignment, Container, ContainerSpec, RestartPolicy, Status};
@@ -244,6 +245,7 @@ since! {
         kind: inside,
         registered: FIRST,
         mark: SYSTEM,
+        settings: DISK_FAULTS,
     }
 
     Network {
@@ -361,6 +363,7 @@ since! {
         mark: SYSTEM,
         late_writes: LATE_WRITES,
         nfs: LATE_WRITES,
+        hazard: DISK_FAULTS,
     }
 
     PersistentState {

@@ -54,6 +54,8 @@ kinds! {
     AWAITS_OPERATOR: "fencing-awaits-operator", Critical, 10;
     STORAGE_DOWN: "storage-down", Critical, 10;
     MIRROR_UNUSABLE: "mirror-unusable", Critical, 30;
+    MIRROR_DAMAGED: "mirror-damaged", Critical, 10;
+    STORAGE_FULL: "storage-full", Critical, 10;
     CONTAINER_DOWN: "container-down", Critical, 30;
     MOVE_STUCK: "move-stuck", Critical, 10;
     STOP_OVERDUE: "stop-overdue", Critical, 10;
@@ -69,6 +71,9 @@ kinds! {
     LEADER_TASK_FAILED: "leader-task-failed", Warning, 60;
     MIRROR_DEGRADED: "mirror-degraded", Warning, 300;
     MIRROR_DISK_FULL: "mirror-disk-full", Warning, 10;
+    MIRROR_VERIFY_FAILED: "mirror-verify-failed", Warning, 300;
+    STORAGE_NEARLY_FULL: "storage-nearly-full", Warning, 10;
+    STORAGE_UNSAFE: "storage-unsafe", Warning, 60;
     BACKUP_OVERDUE: "backup-overdue", Warning, 10;
     BACKUP_INCONSISTENT: "backup-inconsistent", Warning, 10;
     BACKUP_VERIFY_FAILED: "backup-verify-failed", Warning, 10;

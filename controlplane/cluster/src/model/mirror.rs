@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use super::container::added;
 use super::ids::{Incarnation, Name, NodeId, VolumeId};
+use super::mirror_work::{CopyStep, CopyTaskResult, MirrorWork};
 use super::time::WallTime;
 use crate::digest::{StableHash, Stream};
 
 /// Number of ports that a storage of kind mirror uses at most, one for each volume.
 pub const MIRROR_PORTS: u32 = 4_000;
 
-#[derive(Clone, Debug, PartialEq, Eq, StableHash)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mirror {
     pub volume: VolumeId,
     pub storage: Name,
@@ -30,12 +31,36 @@ pub struct Mirror {
     pub copies: Vec<MirrorCopy>,
     /// It has never had a second copy.
     pub is_new: bool,
-    /// The change of nodes that happens as soon as the copy that stays is alone.
+    /// The change of nodes that happens as soon as the copy that stays is alone. A repair names one node twice.
     pub swap: Option<Swap>,
     /// Earlier copies whose files are still on their nodes.
     pub dropped: Vec<DroppedCopy>,
     /// When the copy that is not current fell behind, or was added.
     pub behind_since: WallTime,
+    pub work: MirrorWork,
+}
+
+impl StableHash for Mirror {
+    fn feed(&self, stream: &mut Stream) {
+        let Mirror {
+            volume,
+            storage,
+            port,
+            bytes,
+            version,
+            term,
+            is_open,
+            copies,
+            is_new,
+            swap,
+            dropped,
+            behind_since,
+            work,
+        } = self;
+        (volume, storage, port, bytes, version, term).feed(stream);
+        (is_open, copies, is_new, swap, dropped, behind_since).feed(stream);
+        added(13, work, stream);
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -54,14 +79,25 @@ pub struct MirrorCopy {
     /// It had every acknowledged write when it disconnected, and does not connect while this is set. So it is proven even
     /// after a reboot.
     pub is_sealed: bool,
+    pub usage: CopyUsage,
+}
+
+/// Figures of a copy. Its node reports only large changes, because each becomes an entry of the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, StableHash)]
+pub struct CopyUsage {
+    /// The room that it takes on its disk.
+    pub bytes: u64,
+    /// The time that its sync still needs; 0 if that is not known.
+    pub seconds_left: u32,
 }
 
 impl StableHash for MirrorCopy {
     fn feed(&self, stream: &mut Stream) {
-        let MirrorCopy { node, born, is_current, is_blank, reported, state, address, is_sealed } = self;
+        let MirrorCopy { node, born, is_current, is_blank, reported, state, address, is_sealed, usage } = self;
         (node, born, is_current, is_blank).feed(stream);
         (reported, state, address).feed(stream);
         added(8, is_sealed, stream);
+        added(9, usage, stream);
     }
 }
 
@@ -86,10 +122,20 @@ pub struct Swap {
     pub comes: NodeId,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, StableHash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DroppedCopy {
     pub node: NodeId,
     pub born: u64,
+    /// No sync was writing to it, so an operator can promote it.
+    pub is_complete: bool,
+}
+
+impl StableHash for DroppedCopy {
+    fn feed(&self, stream: &mut Stream) {
+        let DroppedCopy { node, born, is_complete } = self;
+        (node, born).feed(stream);
+        added(3, is_complete, stream);
+    }
 }
 
 /// A node's report about its part in one mirror.
@@ -104,6 +150,8 @@ pub struct MirrorFinding {
     pub ask: Option<MirrorAsk>,
     /// It has removed the files of its dropped copies.
     pub has_removed: bool,
+    pub usage: CopyUsage,
+    pub result: Option<Arc<CopyTaskResult>>,
 }
 
 /// The requests of a copy. All but the last need a current one.
@@ -137,6 +185,20 @@ impl Mirror {
 
     pub fn is_whole(&self) -> bool {
         self.current().count() == 2
+    }
+
+    /// Whether the copy has never been connected, so that no files can have data under its name.
+    pub fn is_fresh(&self, copy: &MirrorCopy) -> bool {
+        !self.is_open && !copy.is_current && copy.born > self.term
+    }
+
+    /// Returns the room that a current copy takes; 0 if no node has said so.
+    pub fn content_bytes(&self) -> u64 {
+        self.current().map(|copy| copy.usage.bytes.min(self.bytes)).max().unwrap_or(0)
+    }
+
+    pub fn is_being_repaired(&self) -> bool {
+        self.swap.is_some_and(|swap| swap.leaves == swap.comes) || self.work.step() == Some(CopyStep::PutBack)
     }
 
     /// Returns every node that has files of it.

@@ -22,6 +22,7 @@ pub mod planned_work;
 pub mod template;
 pub mod storage;
 pub mod mirror;
+pub mod mirror_work;
 pub mod network;
 pub mod port;
 pub mod service;

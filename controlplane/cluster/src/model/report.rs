@@ -186,6 +186,9 @@ pub struct StorageFinding {
     /// `None` if it is not on NFS.
     #[serde(default)]
     pub nfs: Option<NfsMount>,
+    /// The reason why a power cut can lose synced data there; empty if none is known.
+    #[serde(default)]
+    pub hazard: Arc<str>,
 }
 
 /// Whether a storage refuses the writes of this node to an image that another node has taken over, and if not, why.
@@ -220,13 +223,14 @@ pub struct NfsMount {
 /// Hashed like [`NodeReport`].
 impl StableHash for StorageFinding {
     fn feed(&self, stream: &mut Stream) {
-        let StorageFinding { fault, bytes_total, bytes_free, latency, areas, mark, late_writes, nfs } = self;
+        let StorageFinding { fault, bytes_total, bytes_free, latency, areas, mark, late_writes, nfs, hazard } = self;
         (fault, bytes_total, bytes_free, latency, areas).feed(stream);
         if !mark.is_empty() {
             ("mark", mark).feed(stream);
         }
         super::container::added(41, late_writes, stream);
         super::container::added(42, nfs, stream);
+        super::container::added(43, hazard, stream);
     }
 }
 
@@ -245,6 +249,13 @@ pub enum AreaMethod {
 }
 
 impl StorageFinding {
+    /// The fault of a pool whose writes wait for room. Members know it by these words.
+    pub const POOL_FULL: &str = "its Ceph pool is full";
+
+    pub fn is_pool_full(&self) -> bool {
+        &*self.fault == StorageFinding::POOL_FULL
+    }
+
     pub fn is_usable(&self) -> bool {
         self.fault.is_empty()
     }

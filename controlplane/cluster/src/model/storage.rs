@@ -16,16 +16,74 @@ pub struct Storage {
     /// A mark that the first node wrote there. A node that finds another mark looks at another folder, for example
     /// because the share is not mounted. Empty before that, and for local storages.
     pub mark: Arc<str>,
+    #[serde(default)]
+    pub settings: StorageSettings,
+}
+
+/// The settings of a mirror or a Ceph pool that can change. `None` stands for the default, and in a change for no change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+pub struct StorageSettings {
+    /// Bytes a second for each sync and verification.
+    pub sync_rate: Option<u64>,
+    /// Zero turns the schedule off.
+    pub verify_every: Option<Span>,
+    /// It counts in place of the time with which the storage was registered.
+    pub replace_after: Option<Span>,
+    pub allows_overcommit: Option<bool>,
+    /// A node on which a power cut can lose synced data gets no copies. Mirrors of older versions only raise an alarm.
+    pub refuses_hazards: bool,
+}
+
+impl StorageSettings {
+    /// Two syncs at this rate leave most of an SSD, and of 10 Gbit/s, to the containers.
+    pub const SYNC_RATE: u64 = 200 << 20;
+    pub const VERIFY_EVERY: Span = Span::seconds(30 * 24 * 60 * 60);
+
+    pub fn changed_by(self, change: &StorageSettings) -> StorageSettings {
+        StorageSettings {
+            sync_rate: change.sync_rate.or(self.sync_rate),
+            verify_every: change.verify_every.or(self.verify_every),
+            replace_after: change.replace_after.or(self.replace_after),
+            allows_overcommit: change.allows_overcommit.or(self.allows_overcommit),
+            refuses_hazards: self.refuses_hazards,
+        }
+    }
+}
+
+impl Storage {
+    /// Returns a storage without a mark and without settings.
+    pub fn new(name: Name, kind: StorageKind, registered: Revision) -> Storage {
+        Storage { name, kind, registered, mark: Arc::default(), settings: StorageSettings::default() }
+    }
+
+    pub fn sync_rate(&self) -> u64 {
+        self.settings.sync_rate.unwrap_or(StorageSettings::SYNC_RATE)
+    }
+
+    pub fn verify_every(&self) -> Option<Span> {
+        Some(self.settings.verify_every.unwrap_or(StorageSettings::VERIFY_EVERY)).filter(|it| *it != Span::ZERO)
+    }
+
+    /// Returns `None` unless it is a mirror.
+    pub fn replace_after(&self) -> Option<Span> {
+        let StorageKind::Mirror { replace_after, .. } = self.kind else { return None };
+        Some(self.settings.replace_after.unwrap_or(replace_after))
+    }
+
+    pub fn refuses_overcommit(&self) -> bool {
+        self.settings.allows_overcommit == Some(false)
+    }
 }
 
 /// A storage without a mark keeps the hash from before there were marks.
 impl StableHash for Storage {
     fn feed(&self, stream: &mut Stream) {
-        let Storage { name, kind, registered, mark } = self;
+        let Storage { name, kind, registered, mark, settings } = self;
         (name, kind, registered).feed(stream);
         if !mark.is_empty() {
             ("mark", mark).feed(stream);
         }
+        super::container::added(41, settings, stream);
     }
 }
 
@@ -105,6 +163,11 @@ impl StorageKind {
     /// Whether everything of a container lies in a block device, which only one node at a time can open.
     pub fn has_devices(&self) -> bool {
         matches!(self, StorageKind::Mirror { .. } | StorageKind::Rbd { .. })
+    }
+
+    /// Returns the time without an answer after which a node has lost it. Ceph takes half a minute to replace a dead OSD.
+    pub fn hangs_after(&self) -> Span {
+        Span::seconds(if matches!(self, StorageKind::Rbd { .. }) { 60 } else { 10 })
     }
 
     pub fn is_mirror(&self) -> bool {

@@ -31,7 +31,10 @@ pub(super) fn shelter_from_losses(draft: &mut Draft) {
             }
             let is_awaited = |loss: &Trigger| match loss {
                 Trigger::StorageLost { storage, .. } => {
-                    draft.observed.awaits(from, Dependency::Storage(storage.clone()))
+                    // A full pool is full for every node.
+                    let found = draft.scratch.node_report(from).and_then(|kept| kept.report.storages.get(storage));
+                    found.is_some_and(|it| it.is_pool_full())
+                        || draft.observed.awaits(from, Dependency::Storage(storage.clone()))
                 }
                 Trigger::NetworkLost { network, .. } => {
                     draft.observed.awaits(from, Dependency::Network(network.clone()))

@@ -9,8 +9,8 @@ use crate::command::Command;
 use crate::model::container::{Container, Desired};
 use crate::model::ids::{Name, NodeId, VolumeId};
 use crate::model::mirror::{CopyState, Mirror, MirrorCopy};
-use crate::model::node::{Node, Role};
-use crate::model::storage::StorageKind;
+use crate::model::mirror_work::SyncStage;
+use crate::model::node::{Intent, Node, Role};
 use crate::names::Names as _;
 use crate::placement;
 use crate::state::State;
@@ -30,6 +30,7 @@ pub(super) fn keep_whole(draft: &mut Draft) {
         let bring = match wish {
             Some((comes, _)) if volumes::reach(&draft.scratch, &mirror, comes) != Reach::Elsewhere => None,
             Some((comes, reason)) => bringing(&draft.scratch, &mirror, comes, reason),
+            None if is_swap_needless(&draft.scratch, &mirror) => Some(MirrorCommand::CancelSwap),
             None => repair(draft, &mirror, &copies),
         };
         if let Some(MirrorCommand::Bring { comes, .. }) = &bring {
@@ -39,6 +40,12 @@ pub(super) fn keep_whole(draft: &mut Draft) {
             draft.propose(Command::Mirror { volume, storage: storage.clone(), command }, None);
         }
     }
+}
+
+/// Whether a swap that no container waits for has yet to begin, and does not follow a companion either.
+fn is_swap_needless(state: &State, mirror: &Mirror) -> bool {
+    let Some(swap) = mirror.swap.filter(|_| mirror.work.sync == SyncStage::Queued) else { return false };
+    mirror.peer_of(swap.leaves).and_then(|stays| partner_of_companion(state, mirror, stays.node)) != Some(swap.comes)
 }
 
 fn growth(state: &State, mirror: &Mirror) -> Option<MirrorCommand> {
@@ -122,12 +129,14 @@ fn repair(draft: &Draft, mirror: &Mirror, copies: &BTreeMap<NodeId, u32>) -> Opt
         }
         Some(_) => return None,
     };
+    let storage = state.storage(&mirror.storage)?;
+    let size = volumes::bytes(state, state.owner_of(mirror.volume)?, storage);
     let may = |node: &&Arc<Node>| {
         let is_heard = !draft.observed.suspects.contains(&node.id);
         mirror.copy_on(node.id).is_none()
             && is_heard
             && volumes::offers(state, node, &mirror.storage)
-            && !volumes::is_nearly_full(state, node.id, &mirror.storage)
+            && volumes::room::lack_of_room(state, node.id, storage, mirror.volume, size).is_none()
     };
     let (domain, users) = (&state.node(stays)?.failure_domain, users(state, mirror));
     let rank = |node: &&Arc<Node>| {
@@ -147,11 +156,12 @@ fn repair(draft: &Draft, mirror: &Mirror, copies: &BTreeMap<NodeId, u32>) -> Opt
 /// Returns why the copy is given up.
 fn loss(draft: &Draft, mirror: &Mirror, copy: &MirrorCopy) -> Option<String> {
     let state = &draft.scratch;
-    let StorageKind::Mirror { replace_after, .. } = state.storage(&mirror.storage)?.kind else { return None };
+    let replace_after = state.storage(&mirror.storage)?.replace_after()?;
     let Some(node) = state.node(copy.node) else { return Some("its node was removed".to_owned()) };
     let has_failed = matches!(volumes::state_of(state, copy), CopyState::Failed(_));
     let why = match node.up() {
         _ if copy.is_current || draft.now.since(mirror.behind_since) < replace_after => return None,
+        _ if matches!(node.intent, Intent::Maintenance { .. }) => return None,
         None => "been away",
         Some(_) if has_failed || !volumes::offers(state, node, &mirror.storage) => "had no working disk for it",
         Some(_) => return None,
@@ -179,11 +189,19 @@ pub(super) fn complete(state: &mut State, is_chosen: impl Fn(&Mirror) -> bool) -
         let stays = staying(state, &mirror).filter(|it| swap.is_none_or(|swap| swap.leaves != *it))?;
         let comes = swap.map(|swap| swap.comes).or(mirror.peer_of(stays).map(|peer| peer.node))?;
         (swap.is_some() || volumes::reach(state, &mirror, comes) == Reach::Coming).then_some(())?;
+        let usage = mirror.copy_on(stays)?.usage;
         let ready = |node| {
             let reported = state.node(node)?.up()?;
-            Some(MirrorCopy { node, is_current: true, reported, state: CopyState::Ready, ..MirrorCopy::default() })
+            Some(MirrorCopy {
+                node,
+                is_current: true,
+                reported,
+                state: CopyState::Ready,
+                usage,
+                ..MirrorCopy::default()
+            })
         };
-        Some(Mirror { copies: vec![ready(stays)?, ready(comes)?], is_open: true, ..mirror })
+        Some(Mirror { copies: vec![ready(stays)?, ready(comes)?], is_open: true, work: Default::default(), ..mirror })
     };
     let all: Vec<Mirror> = state.mirrors().filter(|mirror| is_chosen(mirror)).filter_map(completed).collect();
     let has_changed = !all.is_empty();

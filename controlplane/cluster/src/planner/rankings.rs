@@ -122,7 +122,8 @@ impl Shape {
         let has_copies = state.mirrors_of(container.id.into()).next().is_some();
         // Jobs have rules of their own, and a handover reserves room on a second node.
         let is_busy = container.job.is_some() || container.assignment().is_some_and(|held| held.order != Order::Run);
-        if has_partners || has_copies || is_busy {
+        let counts_size = state.storage(storage).is_some_and(|it| it.refuses_overcommit());
+        if has_partners || has_copies || is_busy || counts_size {
             return None;
         }
         let history = match &container.placement {

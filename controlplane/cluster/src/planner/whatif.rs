@@ -351,10 +351,9 @@ impl Comparison<'_> {
         if let Some(moves::Method::Restart { reason }) = &way {
             notes.push(&**reason);
         }
-        let lacks_copy = |to| crate::volumes::awaited_copies(self.before, container, to).next().is_some();
-        if from.is_some() && from != to && to.is_some_and(lacks_copy) {
-            notes.push("after its mirror has synced to that node; until then it has one copy");
-        }
+        let one_copy =
+            to.filter(|_| from.is_some() && from != to).and_then(|to| time_on_one_copy(self.before, container, to));
+        notes.extend(one_copy.as_deref());
         let decided = self.after.state.container(container.id).and_then(|it| self.after.state.decision(it.decision?));
         if let Some(Trigger::Rebalance { why }) = decided.map(|decision| &decision.trigger) {
             notes.insert(0, why);
@@ -412,6 +411,12 @@ impl Comparison<'_> {
                 )
             })
             .collect();
+        for storage in self.after.state.storages() {
+            let [before, after] =
+                [self.before, &self.after.state].map(|state| crate::volumes::room::overcommit(state, storage));
+            let after = after.filter(|after| before.as_ref() != Some(after));
+            notes.extend(after.map(|found| format!("storage {} is overcommitted then: {found}", storage.name)));
+        }
         let name = |container: &ContainerId| self.before.container_name(*container);
         notes.extend(match &self.question.command {
             Some(Command::Hold { container, .. }) => {
@@ -489,6 +494,16 @@ fn stays_down(state: &State, container: &Container) -> Option<Blocker> {
         }
     };
     Some(Blocker { container: name.clone(), stays_on: None, text, remedy })
+}
+
+/// Returns the note for a move to a node that lacks a copy.
+fn time_on_one_copy(state: &State, container: &Container, to: NodeId) -> Option<String> {
+    let seconds = |it: &crate::Mirror| Some(it.content_bytes().div_ceil(state.storage(&it.storage)?.sync_rate()));
+    let time = match crate::volumes::awaited_copies(state, container, to).filter_map(seconds).max()? {
+        0 => String::new(),
+        seconds => format!(", for at least {}", crate::volumes::time_text(seconds)),
+    };
+    Some(format!("after its mirror has synced to that node; until then it has one copy{time}"))
 }
 
 #[cfg(test)]

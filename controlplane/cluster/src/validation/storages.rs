@@ -21,7 +21,34 @@ pub fn shared_storage(state: &State, storage: &Storage) -> Vec<Check> {
         .filter_map(|node| Some((node.name.as_str(), state.node_report(node.id)?.report.storages.get(&storage.name)?)));
     let mut checks = judge(storage, &findings.collect::<Vec<_>>());
     checks.extend(storage.kind.is_mirror().then(|| copies(state, storage)));
+    if storage.kind.has_devices() {
+        checks.extend(disks(state, storage));
+    }
     checks
+}
+
+/// Judges the room of a mirror or a pool, and whether its disks keep what is synced.
+fn disks(state: &State, storage: &Storage) -> Vec<Check> {
+    let (name, alarms) = (storage.name.as_str(), volumes::storage_alarms(state, storage));
+    let (hazards, full): (Vec<_>, Vec<_>) =
+        alarms.into_iter().partition(|it| it.kind == crate::AlarmKind::STORAGE_UNSAFE);
+    let warn = |check: Check, text: &str| {
+        let (measured, remedy) = text.split_once("; ").unwrap_or((text, ""));
+        check.bad(Verdict::Warn, measured, remedy)
+    };
+    let room = Check::new("disk-room", name, "room for every volume at its full size");
+    let room = match (full.first(), volumes::room::overcommit(state, storage)) {
+        (Some(alarm), _) => warn(room, &alarm.text),
+        (None, Some(found)) => {
+            room.bad(Verdict::Warn, format!("it is overcommitted: {found}"), "watch its free room, or add some")
+        }
+        (None, None) => room.good("it is neither nearly full nor known to be overcommitted"),
+    };
+    let hazard =
+        hazards.first().map(|it| warn(Check::new("durable-writes", name, "a sync outlasts a power cut"), &it.text));
+    let damage = state.mirrors().filter(|it| it.storage == storage.name).find_map(|it| volumes::damage_text(state, it));
+    let damage = damage.map(|text| warn(Check::new("equal-copies", name, "equal and readable"), &text));
+    [room].into_iter().chain(hazard).chain(damage).collect()
 }
 
 fn copies(state: &State, storage: &Storage) -> Check {
@@ -112,7 +139,7 @@ mod tests {
 
     fn said(kind: StorageKind, results: &[(LateWrites, &str)]) -> Vec<String> {
         let name = Name::new("nas").expect("a good name");
-        let storage = Storage { name, kind, registered: Revision(1), mark: "".into() };
+        let storage = Storage::new(name, kind, Revision(1));
         let finding = |(late_writes, version): &(LateWrites, &str)| StorageFinding {
             late_writes: *late_writes,
             nfs: (!version.is_empty()).then(|| NfsMount { version: (*version).into(), is_soft: *version == "3" }),

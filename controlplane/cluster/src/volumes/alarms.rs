@@ -1,15 +1,20 @@
 //! Says what is wrong with a mirror, how far its repair is, and what an operator can do.
 
-use super::{Owner, Reach, is_nearly_full, offers, reach, state_of};
+use super::damage::{damage_text, option_for};
+use super::{Reach, loss_on, offers, queue, reach, room, size_text, state_of, time_text};
 use crate::model::alarm::{Alarm, AlarmKind};
 use crate::model::ids::NodeId;
 use crate::model::mirror::{CopyState, Mirror, MirrorCopy};
-use crate::model::storage::StorageKind;
+use crate::model::mirror_work::SyncStage;
+use crate::model::node::Intent;
+use crate::model::storage::Storage;
 use crate::names::Names as _;
 use crate::state::State;
 
 /// Maximum number of mirrors that get an alarm of their own.
 const NAMED_MAX: usize = 5;
+/// A Ceph pool with less than this part free raises an alarm.
+const POOL_LOW_PART: u64 = 10;
 
 /// Tells whether the leader hears nothing from a node. The state has such a node as up until it is fenced, which takes a
 /// minute after a start of the whole cluster.
@@ -36,16 +41,56 @@ pub fn alarms(state: &State, is_silent: IsSilent) -> Vec<Alarm> {
         let text = format!("{more} more volumes lack a copy; `quoratectl storage show NAME` lists them");
         alarms.push(kind(worst).in_general(text));
     }
-    for storage in state.storages().filter(|storage| storage.kind.is_mirror()) {
-        let full = state.nodes().filter(|node| node.up().is_some() && is_nearly_full(state, node.id, &storage.name));
-        alarms.extend(full.take(NAMED_MAX).map(|node| {
-            let (node, storage) = (&node.name, &storage.name);
-            let text =
-                format!("the disk of {node} for storage {storage} is over 95 % full; make room before its copies fail");
-            AlarmKind::MIRROR_DISK_FULL.about(format_args!("{storage}/{node}"), text)
-        }));
-    }
+    let about =
+        |kind: AlarmKind, mirror: &Mirror, text| kind.about(state.volume_name(mirror.volume).replace(' ', "/"), text);
+    let damaged = state.mirrors().filter_map(|it| Some(about(AlarmKind::MIRROR_DAMAGED, it, damage_text(state, it)?)));
+    let failing = state.mirrors().filter(|it| it.is_whole() && !it.work.fault.is_empty()).map(|it| {
+        let text = format!("the copies of {} cannot be verified: {}", state.volume_name(it.volume), it.work.fault);
+        about(AlarmKind::MIRROR_VERIFY_FAILED, it, text)
+    });
+    alarms.extend(damaged.take(NAMED_MAX).chain(failing.take(NAMED_MAX)));
+    alarms.extend(state.storages().filter(|it| it.kind.has_devices()).flat_map(|it| of_storage(state, it)));
     alarms
+}
+
+/// Returns the alarms about the room and the safety of the disks or the pool of one storage.
+pub fn of_storage(state: &State, storage: &Storage) -> Vec<Alarm> {
+    let name = &storage.name;
+    let findings = || {
+        let up = state.nodes().filter(|node| node.up().is_some());
+        up.filter_map(|node| Some((node, state.node_report(node.id)?.report.storages.get(name)?)))
+    };
+    if findings().any(|(_, found)| found.is_pool_full()) {
+        let text = format!(
+            "the Ceph pool of storage {name} is full, and its containers wait; add room or raise its quota, or free \
+             some with `quoratectl storage discard {name} --all`"
+        );
+        return vec![AlarmKind::STORAGE_FULL.about(name, text)];
+    } else if !storage.kind.is_mirror() {
+        let is_low = findings().any(|(_, it)| it.is_usable() && it.bytes_free < it.bytes_total / POOL_LOW_PART);
+        let text = format!("the Ceph pool of storage {name} is over 90 % full; add room before all writes wait");
+        return is_low.then(|| AlarmKind::STORAGE_NEARLY_FULL.about(name, text)).into_iter().collect();
+    }
+    let full = findings().filter(|(node, _)| room::is_nearly_full(state, node.id, name)).map(|(node, found)| {
+        let (node, free, floor) = (&node.name, size_text(found.bytes_free), size_text(room::floor(found.bytes_total)));
+        let text = format!(
+            "the disk of {node} for storage {name} is nearly full, with {free} free; make room, because its containers \
+             cannot use the last {floor}"
+        );
+        AlarmKind::MIRROR_DISK_FULL.about(format_args!("{name}/{node}"), text)
+    });
+    let hazards = findings().filter(|(_, found)| found.is_usable() && !found.hazard.is_empty()).map(|(node, found)| {
+        let text = format!("a power cut of {} can lose synced data on storage {name}: {}", node.name, found.hazard);
+        AlarmKind::STORAGE_UNSAFE.about(format_args!("{name}/{}", node.name), text)
+    });
+    full.take(NAMED_MAX).chain(hazards.take(NAMED_MAX)).collect()
+}
+
+/// Returns what the replacement of a copy waits for, while the mirror is whole.
+pub fn swap_text(state: &State, mirror: &Mirror) -> Option<String> {
+    let swap = mirror.swap.filter(|_| mirror.work.sync == SyncStage::Queued)?;
+    let (name, node) = (state.volume_name(mirror.volume), state.node_name(swap.comes));
+    Some(format!("the copy of {name} on {node} waits for {}", queue::hindrance(state, mirror).unwrap_or("other syncs")))
 }
 
 pub fn is_usable(state: &State, mirror: &Mirror, copy: &MirrorCopy, is_silent: IsSilent) -> bool {
@@ -70,8 +115,24 @@ pub fn copy_text(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> String {
         (_, false) if !is_up => "stale, and its node is down".to_owned(),
         (CopyState::Leaving, _) => "its node leaves".to_owned(),
         (CopyState::Failed(fault), _) => format!("failed: {fault}"),
+        _ if let Some(fault) =
+            loss_on(state, copy.node, &mirror.storage).filter(|_| state.has_level(crate::level::DISK_FAULTS)) =>
+        {
+            format!("its disk is lost: {fault}")
+        }
+        (CopyState::Syncing(percent), _) if copy.usage.seconds_left > 0 => {
+            format!("catching up, {percent} % done, about {} left", time_text(copy.usage.seconds_left.into()))
+        }
         (CopyState::Syncing(percent), _) => format!("catching up, {percent} % done"),
+        (_, true) if mirror.is_being_repaired() => "is about to be made anew".to_owned(),
         (_, true) => "waits to be compared with the other copy".to_owned(),
+        (_, false) if !mirror.work.fault.is_empty() => {
+            format!("stale, and its sync cannot begin: {}", mirror.work.fault)
+        }
+        (_, false) if mirror.work.sync == SyncStage::Queued => {
+            format!("stale, and its sync waits for {}", queue::hindrance(state, mirror).unwrap_or("other syncs"))
+        }
+        (_, false) if mirror.work.task.is_some() => "stale, and its sync is being prepared".to_owned(),
         (_, false) => "stale, waits for a connection to the other copy".to_owned(),
     }
 }
@@ -99,7 +160,7 @@ pub fn trouble_seen(state: &State, mirror: &Mirror, is_silent: IsSilent) -> Opti
             format!("{name} has no copy that is known to be up to date ({others}); {}", last_resort(state, mirror))
         }
         ([only], []) => format!(
-            "{name} has only one copy, on {}: it needs another node that can use storage {}",
+            "{name} has only one copy, on {}: it needs another node that can use storage {}, and has room",
             state.node_name(only.node),
             mirror.storage
         ),
@@ -113,16 +174,23 @@ pub fn trouble_seen(state: &State, mirror: &Mirror, is_silent: IsSilent) -> Opti
 }
 
 fn repair(state: &State, mirror: &Mirror, behind: &MirrorCopy) -> String {
-    let Some(StorageKind::Mirror { replace_after, .. }) = state.storage(&mirror.storage).map(|it| &it.kind) else {
+    let Some(replace_after) = state.storage(&mirror.storage).and_then(|it| it.replace_after()) else {
         return String::new();
     };
+    let is_kept = state.node(behind.node).is_some_and(|node| matches!(node.intent, Intent::Maintenance { .. }));
     let is_up = state.node(behind.node).is_some_and(|node| node.up().is_some());
     let has_spare = state.nodes().any(|node| mirror.copy_on(node.id).is_none() && offers(state, node, &mirror.storage));
     match state_of(state, behind) {
+        _ if is_kept && !is_up => "; its node keeps the copy during its maintenance".to_owned(),
+        CopyState::Unknown | CopyState::Unproven
+            if is_up && (mirror.work.task.is_some() || loss_on(state, behind.node, &mirror.storage).is_some()) =>
+        {
+            String::new()
+        }
         CopyState::Unknown | CopyState::Unproven if is_up => {
             format!("; if that lasts, open TCP port {} between them", mirror.port)
         }
-        CopyState::Failed(_) | CopyState::Unknown if has_spare => {
+        CopyState::Failed(_) | CopyState::Unknown if has_spare && !is_kept => {
             format!("; once it has been behind for {replace_after}, another node gets a new copy")
         }
         _ => String::new(),
@@ -131,10 +199,8 @@ fn repair(state: &State, mirror: &Mirror, behind: &MirrorCopy) -> String {
 
 fn last_resort(state: &State, mirror: &Mirror) -> String {
     let usable = mirror.copies.iter().find(|copy| *state_of(state, copy) == CopyState::Unproven);
-    let Some(node) = usable.map(|copy| state.node_name(copy.node)) else { return "it waits for them".to_owned() };
-    let volume = match state.owner_of(mirror.volume) {
-        Some(Owner::Disk(disk)) => format!("--disk {}", disk.name),
-        _ => format!("--container {}", state.volume_name(mirror.volume)),
-    };
+    let dropped = mirror.dropped.iter().rfind(|copy| copy.is_complete).map(|copy| copy.node);
+    let Some(node) = usable.map(|copy| copy.node).or(dropped) else { return "it waits for them".to_owned() };
+    let (node, volume) = (state.node_name(node), option_for(state, mirror));
     format!("if the other is lost for good: `quoratectl storage promote {volume} --node {node} --accept-data-loss`")
 }

@@ -1,10 +1,14 @@
 //! Volumes on storages of the kinds mirror and rbd: who holds each, how large it is, and which node reads one that nobody
 //! holds. `reach` says which nodes can use the copies of a mirror, `orders` what a node must know, and `alarms` what is
-//! wrong. See docs/design/volumes.md.
+//! wrong. `room` counts disk room, `queue` orders syncs and verifications, and `damage` tells what those have found.
+//! See docs/design/volumes.md.
 
 mod alarms;
+mod damage;
 mod orders;
+mod queue;
 mod reach;
+pub mod room;
 #[cfg(test)]
 mod tests;
 
@@ -12,8 +16,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::alarms::{IsSilent, alarms, copy_text, copy_text_seen, is_usable, trouble, trouble_seen};
+pub use self::alarms::{
+    IsSilent, alarms, copy_text, copy_text_seen, is_usable, of_storage as storage_alarms, swap_text, trouble,
+    trouble_seen,
+};
+pub use self::damage::{damage_text, verification_text};
 pub use self::orders::{Loan, MirrorOrder, WatchedVolume, is_news, loan, watched};
+pub use self::queue::{due_work, next_verification};
 pub use self::reach::{Reach, awaited_copies, reach, state_of, wanted_node};
 use crate::digest::StableHash;
 use crate::model::backup::{StorageMove, Subject, Work};
@@ -29,8 +38,6 @@ use crate::state::State;
 
 /// The size up to which a file system can grow.
 const BYTES_MAX: u64 = 8 << 40;
-/// This part of a disk is left for the growth of the copies that it has.
-const RESERVE: u64 = 20;
 /// Room for the journal and the tables of the file system that holds the image of a shared disk, beside a sixteenth of it.
 const DISK_OVERHEAD: u64 = 128 << 20;
 
@@ -55,6 +62,18 @@ pub enum MirrorCommand {
     AcceptLoss {
         node: NodeId,
     },
+    /// Gives a queued sync its turn.
+    StartSync,
+    /// Keeps the copies as they are, because nothing needs the queued swap any more.
+    CancelSwap,
+    /// An operator requests a verification.
+    Verify,
+    VerifyNextPart,
+    /// An operator keeps the version of damaged blocks that this node has.
+    Repair {
+        keeps: NodeId,
+        accepts_loss: bool,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
@@ -72,6 +91,9 @@ pub enum MirrorNews {
     Degraded,
     Whole,
     LossAccepted,
+    Verified,
+    Damaged,
+    RepairBegun,
 }
 
 impl MirrorEvent {
@@ -82,6 +104,9 @@ impl MirrorEvent {
             MirrorNews::Degraded => "mirror-degraded",
             MirrorNews::Whole => "mirror-whole",
             MirrorNews::LossAccepted => "mirror-loss-accepted",
+            MirrorNews::Verified => "mirror-verified",
+            MirrorNews::Damaged => "mirror-damaged",
+            MirrorNews::RepairBegun => "mirror-repair-begun",
         }
     }
 }
@@ -119,6 +144,12 @@ impl State {
     pub fn mirrors_of(&self, volume: VolumeId) -> impl Iterator<Item = &Arc<Mirror>> {
         let first = (volume, Name::new("0").expect("the lowest of all names"));
         self.persistent.mirrors.range(first..).map(|(_, it)| it).take_while(move |it| it.volume == volume)
+    }
+
+    /// Returns the mirrors of a storage that have a copy on `node`, or are about to.
+    pub fn mirrors_on(&self, node: NodeId, storage: &Name) -> impl Iterator<Item = &Arc<Mirror>> {
+        let all = (node, storage.clone(), VolumeId(0))..=(node, storage.clone(), VolumeId(u64::MAX));
+        self.derived.copies.range(all).filter_map(|(_, storage, volume)| self.mirror(*volume, storage))
     }
 
     /// Returns the mirrors that a container of this spec needs on its node: its own, then those of its shared disks.
@@ -257,12 +288,41 @@ pub fn offers(state: &State, node: &Node, storage: &Name) -> bool {
     node.up().is_some() && report.and_then(|kept| kept.report.storages.get(storage)).is_some_and(|it| it.is_usable())
 }
 
-/// Whether the node's disk for a mirror is so full that it gets no more copies. Copies are sparse files, which fail when they
-/// cannot grow.
-pub fn is_nearly_full(state: &State, node: NodeId, storage: &Name) -> bool {
-    let finding = state.node_report(node).and_then(|kept| kept.report.storages.get(storage));
-    let is_mirror = state.storage(storage).is_some_and(|it| it.kind.is_mirror());
-    is_mirror && finding.is_some_and(|it| it.is_usable() && it.bytes_free < it.bytes_total / RESERVE)
+/// Whether the node's agent carries out tasks on copies, and reports their room.
+fn is_recent(state: &State, node: NodeId) -> bool {
+    let level = crate::level::DISK_FAULTS;
+    state.has_level(level) && state.node_report(node).is_some_and(|kept| kept.report.feature_level >= level)
+}
+
+/// Whether the mirror's syncs queue and its copies can be verified. With an older agent, a sync begins at once.
+pub fn takes_tasks(state: &State, mirror: &Mirror) -> bool {
+    mirror.copies.iter().all(|copy| is_recent(state, copy.node))
+}
+
+/// Returns the fault of the storage, if the node's present incarnation has reported one.
+fn loss_on<'s>(state: &'s State, node: NodeId, storage: &Name) -> Option<&'s str> {
+    let kept =
+        state.node_report(node).filter(|kept| state.node(node).and_then(|it| it.up()) == Some(kept.incarnation))?;
+    kept.report.storages.get(storage).filter(|it| !it.is_usable()).map(|it| &*it.fault)
+}
+
+/// Returns a size in MiB or GiB.
+pub fn size_text(bytes: u64) -> String {
+    if bytes < 10 << 30 { format!("{} MiB", bytes >> 20) } else { format!("{} GiB", bytes >> 30) }
+}
+
+/// Returns an estimated time in seconds, minutes or hours.
+pub fn time_text(seconds: u64) -> String {
+    match seconds {
+        ..120 => format!("{} s", seconds.max(1)),
+        120..7_200 => format!("{} min", seconds / 60),
+        _ => format!("{} h", seconds / 3_600),
+    }
+}
+
+/// Returns the size of a volume with so many images of a shared disk.
+pub fn bytes_for_disk(bytes: u64, images: u64) -> u64 {
+    (bytes + bytes / 16) * images + DISK_OVERHEAD
 }
 
 /// Returns the room that the volume needs now: for its files, for its snapshots, and for a copy that is being made.
@@ -285,7 +345,7 @@ pub fn bytes(state: &State, owner: Owner<'_>, storage: &Storage) -> u64 {
             let fills =
                 |work: &Work| matches!(work, Work::FillDisk(fill) if fill.disk == it.name && fill.snapshot != 0);
             let images = 1 + it.snapshots.len() as u64 + u64::from(it.job.is_some() || runs().any(fills));
-            (bytes + bytes / 16) * images + DISK_OVERHEAD
+            bytes_for_disk(bytes, images)
         }
         (Owner::Container(_), _) => 0,
     };

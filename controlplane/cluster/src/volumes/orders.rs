@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use planted::planted;
 
-use super::{Owner, bytes, holder, volumes_of};
+use super::{Owner, bytes, holder, loss_on, room, takes_tasks, volumes_of};
 use crate::digest::{self, StableHash};
 use crate::model::ids::{Incarnation, Name, NodeId, VolumeId};
 use crate::model::mirror::{CopyState, Mirror, MirrorCopy, MirrorFinding};
+use crate::model::mirror_work::{CopyStep, CopyTask, Seed, SyncStage};
 use crate::model::storage::Storage;
 use crate::state::{Claim, State};
 
@@ -36,7 +37,7 @@ pub struct MirrorOrder {
     pub is_fresh: bool,
     pub peer: Option<MirrorCopy>,
     pub is_peer_up: bool,
-    /// The peer's copy is to be replaced by one on another node, or its node leaves.
+    /// The peer's copy is to be replaced by one on another node, or its node leaves or has lost its disk.
     pub peer_leaves: bool,
     pub is_held_elsewhere: bool,
     /// The files of earlier copies on this node are to be removed.
@@ -47,6 +48,16 @@ pub struct MirrorOrder {
     pub seals: bool,
     /// The peer's node leaves, and waits for this copy to go on alone.
     pub is_peer_leaving: bool,
+    /// The members read the usage of a copy.
+    pub reports_usage: bool,
+    pub task: Option<Arc<CopyTask>>,
+    /// Its files are not to be made yet, because the source is mapping its content.
+    pub awaits_seed: bool,
+    pub seed: Option<Arc<Seed>>,
+    /// Bytes a second; 0 from an older leader.
+    pub sync_rate: u64,
+    /// The room above the floor on the disk of a peer that takes its writes.
+    pub peer_spare: Option<u64>,
 }
 
 /// Leave to open a volume without an epoch: for a backup, a clone or a log.
@@ -103,23 +114,37 @@ fn order(state: &State, mirror: &Mirror, node: NodeId) -> MirrorOrder {
         ..peer.clone()
     };
     let is_up = |peer: &MirrorCopy| state.node(peer.node).is_some_and(|node| node.up().is_some());
+    // A disk that hangs would stall the writers, and again after each new connection.
+    let has_lost = |node| loss_on(state, node, &mirror.storage).is_some();
+    let is_peer_lost = peer.is_some_and(|peer| has_lost(peer.node)) && !has_lost(node);
+    let (work, is_fresh) = (&mirror.work, own.as_ref().is_some_and(|own| mirror.is_fresh(own)));
+    let is_swapped = mirror.swap.is_some_and(|swap| swap.leaves != node) && work.sync != SyncStage::Queued;
+    let has_saved_blocks = work.damage.blocks.iter().any(|block| block.node == node);
     MirrorOrder {
         port: mirror.port,
         bytes: mirror.bytes,
         version: mirror.version,
         is_open: mirror.is_open,
         secret: peer.map_or(0, |_| digest::of(&(hashes, mirror.volume, mirror.port, mirror.term))),
-        is_fresh: !mirror.is_open && own.as_ref().is_some_and(|own| !own.is_current && own.born > mirror.term),
+        is_fresh,
         own,
         peer: peer.map(shown),
-        is_peer_up: peer.is_some_and(is_up) && !is_peer_leaving,
-        peer_leaves: is_peer_leaving || mirror.swap.is_some_and(|swap| swap.leaves != node),
+        is_peer_up: peer.is_some_and(is_up) && !is_peer_leaving && !is_peer_lost,
+        peer_leaves: is_peer_leaving || is_peer_lost || is_swapped,
         is_held_elsewhere: holder(state, mirror).is_some_and(|holder| holder != node),
         // Until the new copy is complete, the files of the old one are all that a second failure would leave.
-        removes: mirror.is_whole() && mirror.dropped.iter().any(|copy| copy.node == node),
+        removes: mirror.is_whole() && !has_saved_blocks && mirror.dropped.iter().any(|copy| copy.node == node),
         can_seal: state.has_level(crate::level::SHUTDOWN),
         seals: state.shutdown().is_some() && holder(state, mirror).is_none(),
         is_peer_leaving,
+        reports_usage: state.has_level(crate::level::DISK_FAULTS),
+        task: work.due_task().filter(|task| task.node == node).cloned(),
+        awaits_seed: is_fresh
+            && matches!(work.step(), Some(CopyStep::PutBack | CopyStep::Seed))
+            && takes_tasks(state, mirror),
+        seed: work.seed.clone().filter(|_| is_fresh),
+        sync_rate: state.storage(&mirror.storage).map_or(0, |storage| storage.sync_rate()),
+        peer_spare: peer.filter(|_| mirror.is_open).and_then(|peer| room::spare(state, peer.node, &mirror.storage)),
     }
 }
 
@@ -129,6 +154,8 @@ pub fn is_news(state: &State, (node, incarnation): (NodeId, Incarnation), found:
     state.mirror(found.volume, &found.storage).filter(is_fresh).is_some_and(|mirror| {
         let is_changed = |copy: &MirrorCopy| {
             (copy.reported, &copy.state, &copy.address) != (incarnation, &found.state, &found.address)
+                || copy.usage != found.usage
+                || found.result.as_ref().is_some_and(|result| mirror.work.is_changed_by(node, result))
                 || found.ask.is_some_and(|ask| crate::apply::check_ask(state, mirror, copy, ask, &found.state).is_ok())
         };
         mirror.copy_on(node).is_some_and(is_changed)

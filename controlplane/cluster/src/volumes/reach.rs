@@ -39,7 +39,9 @@ fn is_good(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> bool {
 
 pub fn reach(state: &State, mirror: &Mirror, node: NodeId) -> Reach {
     let leaves = mirror.swap.is_some_and(|swap| swap.leaves == node);
+    let is_peer_good = || mirror.peer_of(node).is_some_and(|peer| is_good(state, mirror, peer));
     match mirror.copy_on(node) {
+        Some(_) if leaves && mirror.is_being_repaired() && is_peer_good() => Reach::Coming,
         Some(copy) if is_good(state, mirror, copy) => Reach::Here,
         Some(copy) if matches!(state_of(state, copy), CopyState::Failed(_)) => Reach::Never,
         _ if !mirror.copies.iter().any(|copy| is_good(state, mirror, copy)) => Reach::Never,

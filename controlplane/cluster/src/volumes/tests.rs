@@ -1,5 +1,7 @@
 //! Tests the placement of copies and the moves between storages, with nodes that carry out every order at once.
 
+mod disk_faults;
+
 use super::*;
 use crate::backups::{BackupCommand, RunEnd, steps};
 use crate::command::GroupCommand;
@@ -53,10 +55,26 @@ fn current(story: &Story, id: ContainerId) -> Vec<NodeId> {
 }
 
 fn says(story: &mut Story, id: ContainerId, node: NodeId, state: CopyState, ask: Option<MirrorAsk>) {
+    reports(story, id, node, |finding| (finding.state, finding.ask) = (state, ask));
+}
+
+/// Repeats the node's last report of its copy, with a change.
+fn reports(story: &mut Story, id: ContainerId, node: NodeId, change: impl FnOnce(&mut MirrorFinding)) {
     let (volume, storage, version) = (id.into(), name("own"), mirror(story, id).version);
-    let (address, has_removed) = Default::default();
-    let finding =
-        Box::new(MirrorFinding { volume, storage: storage.clone(), version, state, address, ask, has_removed });
+    let (state, usage) = mirror(story, id).copy_on(node).map(|it| (it.state.clone(), it.usage)).unwrap_or_default();
+    let (address, has_removed, ask, result) = Default::default();
+    let mut finding = Box::new(MirrorFinding {
+        volume,
+        storage: storage.clone(),
+        version,
+        state,
+        address,
+        ask,
+        has_removed,
+        usage,
+        result,
+    });
+    change(&mut finding);
     let command = MirrorCommand::Report { node, incarnation: story.incarnation(node), finding };
     story.done(Command::Mirror { volume, storage, command });
 }
@@ -316,7 +334,7 @@ fn copy_of_a_node_that_stays_away_is_made_anew_where_there_is_room() {
     assert_eq!(nodes_after(&mut story, Span::seconds(599)), [N[1], N[2]]);
     has_free(&mut story, N[3], 4);
     assert_eq!(nodes_after(&mut story, REPLACE_AFTER), [N[1], N[2]]);
-    assert!(alarms(&story.state, &|_| false)[1].text.contains("the disk of node-3 for storage own is over 95 % full"));
+    assert!(alarms(&story.state, &|_| false)[1].text.contains("the disk of node-3 for storage own is nearly full"));
     has_free(&mut story, N[3], 6);
     assert_eq!(nodes_after(&mut story, Span::ZERO), [N[1], N[3]]);
 }

@@ -341,6 +341,7 @@ impl Derived {
         }
         persistent.accounts.values().for_each(|account| derived.enter_account(account));
         persistent.groups.values().for_each(|group| derived.enter_group(group));
+        derived.copies.extend(persistent.mirrors.values().flat_map(|mirror| mirrors::copies_of(mirror)));
         derived
     }
 

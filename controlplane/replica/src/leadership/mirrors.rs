@@ -20,6 +20,10 @@ pub fn nodes_concerned(state: &State, events: &[Event], outcome: &Outcome) -> BT
     }
     let mut volumes: BTreeSet<VolumeId> = BTreeSet::new();
     volumes.extend(if let Ok(Done::Volume(volume)) = outcome { Some(*volume) } else { None });
+    // Its peers follow the room and the loss of its disk.
+    if let Ok(Done::Node(node)) = outcome {
+        volumes.extend(state.storages().flat_map(|storage| state.mirrors_on(*node, &storage.name)).map(|it| it.volume));
+    }
     for event in events {
         match event {
             // Nothing names the nodes of a mirror that is gone, or the disk of a run.

@@ -15,8 +15,6 @@ const OTHERS_REPORT_WITHIN: Span = Span::seconds(6);
 /// Time for a node to notice that a storage is back, after another one has. TCP and NFS try again ever more rarely, up to
 /// once a minute. Spanning tree blocks the port of a switch for up to 50 s.
 const ALL_RETURN_WITHIN: Span = Span::seconds(90);
-/// Time for a node to report a storage that hangs now: the limit of a check, and [`OTHERS_REPORT_WITHIN`].
-const HANG_IS_REPORTED_WITHIN: Span = Span::seconds(16);
 
 #[derive(Default)]
 pub struct Outages {
@@ -52,7 +50,9 @@ impl Outages {
     /// Ends the waits whose time is over. Returns whether there were any.
     pub fn watch(&mut self, now: Moment, state: &State) -> bool {
         self.inherit(now, state);
-        self.reconnected.retain(|_, at| now.since(*at) <= HANG_IS_REPORTED_WITHIN);
+        // A storage that hangs now is reported after the limit of its check.
+        let limit = || state.storages().map(|storage| storage.kind.hangs_after()).max().unwrap_or(Span::ZERO);
+        self.reconnected.retain(|_, at| now.since(*at) <= limit() + OTHERS_REPORT_WITHIN);
         let waits = self.losses.values_mut().flat_map(BTreeMap::values_mut);
         waits.filter_map(|until| until.take_if(|until| *until <= now)).count() > 0
     }

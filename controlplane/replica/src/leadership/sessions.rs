@@ -131,6 +131,7 @@ impl Sessions {
                 // Something changed that every node watches.
                 Event::StorageRegistered { .. }
                 | Event::StorageMarked { .. }
+                | Event::StorageChanged { .. }
                 | Event::StorageRemoved { .. }
                 | Event::TemplateRegistered { .. }
                 | Event::TemplateRemoved { .. }

@@ -1,15 +1,12 @@
 //! The node must have an up-to-date copy of every mirrored volume of the container. One that runs may also be planned for
 //! a node that has yet to get them; its move then waits. A clone is made on the node that reads its source.
 
-use std::sync::Arc;
-
 use super::Case;
 use crate::model::mirror::Mirror;
-use crate::model::storage::Storage;
 use crate::names::Names as _;
 use crate::placement::Rejection;
 use crate::state::State;
-use crate::volumes::{self, Owner, Reach};
+use crate::volumes::{self, Owner, Reach, room};
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     let (state, node) = (case.request.state(), case.node.id);
@@ -21,12 +18,14 @@ pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     {
         return refuse(format!("another node reads the files of {}", source.spec.name));
     }
-    let is_new_here = |(volume, storage): &(_, &Arc<Storage>)| {
-        volumes::is_nearly_full(state, node, &storage.name)
-            && state.mirror(*volume, &storage.name).is_none_or(|it| it.copy_on(node).is_none())
-    };
-    if let Some((_, storage)) = volumes::volumes_of(state, case.container.id, &case.container.spec).find(is_new_here) {
-        return refuse(format!("its disk for storage {} is too full for another copy", storage.name));
+    for (volume, storage) in volumes::volumes_of(state, case.container.id, &case.container.spec) {
+        let size = match state.disk_with_id(crate::DiskId(volume.0)) {
+            Some(disk) => volumes::bytes(state, Owner::Disk(disk), storage),
+            None => room::size_for(&case.container.spec, storage),
+        };
+        if let Some(lack) = room::lack_of_room(state, node, storage, volume, size) {
+            return refuse(lack);
+        }
     }
     let farthest = if case.request.awaits_copies { Reach::Elsewhere } else { Reach::Here };
     match mirrors(case).find(|mirror| volumes::reach(state, mirror, node) > farthest) {

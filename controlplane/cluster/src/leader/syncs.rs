@@ -1,0 +1,36 @@
+//! Starts the syncs and verifications of mirrors when their turn has come.
+
+use super::task::Subject;
+use super::turn::{Loop, Turn, by_size};
+use crate::command::Command;
+use crate::model::time::Span;
+use crate::state::State;
+use crate::volumes;
+
+/// Interval of steps while a copy waits to be replaced. A new copy that does not connect loses its place by time alone.
+const WAITING_EVERY: Span = Span::seconds(5);
+
+#[derive(Default)]
+pub(super) struct Syncs;
+
+impl Loop for Syncs {
+    fn interval(&self, state: &State) -> Span {
+        by_size(Span::millis(200), state)
+    }
+
+    fn step(&mut self, turn: &mut Turn<'_>) {
+        let state = turn.state;
+        for (mirror, command) in volumes::due_work(state, turn.now) {
+            let (volume, storage) = (mirror.volume, mirror.storage.clone());
+            turn.propose(Subject::Mirror(volume, storage.clone()), Command::Mirror { volume, storage, command });
+        }
+        for mirror in state.mirrors() {
+            if let Some(at) = volumes::next_verification(state, mirror) {
+                turn.is_due(at);
+            }
+            if mirror.swap.is_some() {
+                turn.again_in(WAITING_EVERY);
+            }
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Decides which syncs and verifications run now. Each node takes part in a few at a time, the most important volume first.
+//! One whose node is away or whose task fails holds up no other.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use super::{MirrorCommand, Owner, Reach, offers, reach, room, state_of, takes_tasks};
+use crate::model::container::{Class, Container};
+use crate::model::ids::NodeId;
+use crate::model::mirror::{CopyState, Mirror};
+use crate::model::mirror_work::{CopyStep, SyncStage};
+use crate::model::time::{Span, WallTime};
+use crate::state::State;
+
+/// Syncs up to this size have a queue of their own, so that they never wait for hours.
+const SHORT_BYTES: u64 = 1 << 30;
+/// Time that a new copy needs at most to reach the queue of syncs, if its port is open.
+const QUEUED_WITHIN: Span = Span::seconds(30);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Queue {
+    ShortSyncs,
+    LongSyncs,
+    Verifications,
+}
+
+/// The number of mirrors that each node works on.
+#[derive(Default)]
+struct Load(BTreeMap<(NodeId, Queue), u32>);
+
+impl Load {
+    fn add(&mut self, mirror: &Mirror, queue: Queue) {
+        nodes(mirror, queue).for_each(|node| *self.0.entry((node, queue)).or_default() += 1);
+    }
+
+    /// Counts the mirror if both of its nodes have a free place, and returns whether they had.
+    fn admit(&mut self, mirror: &Mirror, queue: Queue) -> bool {
+        let most = if queue == Queue::Verifications { 1 } else { 2 };
+        let is_free = nodes(mirror, queue).all(|node| self.0.get(&(node, queue)).is_none_or(|count| *count < most));
+        is_free.then(|| self.add(mirror, queue)).is_some()
+    }
+}
+
+fn nodes(mirror: &Mirror, queue: Queue) -> impl Iterator<Item = NodeId> {
+    let swap = mirror.swap.filter(|_| queue != Queue::Verifications);
+    mirror.copies.iter().map(move |copy| swap.filter(|it| it.leaves == copy.node).map_or(copy.node, |it| it.comes))
+}
+
+fn queue_of(mirror: &Mirror) -> Queue {
+    let is_mapped = mirror.swap.is_none() && matches!(mirror.work.sync, SyncStage::Queued | SyncStage::Running);
+    let bytes = if is_mapped { mirror.work.sync_bytes } else { mirror.content_bytes() };
+    if bytes <= SHORT_BYTES { Queue::ShortSyncs } else { Queue::LongSyncs }
+}
+
+/// Sorts as placement does. A shared disk counts as its most important member.
+fn rank(state: &State, mirror: &Mirror) -> (bool, Reverse<u16>) {
+    let of = |it: &Container| (it.spec.class != Class::Guaranteed, Reverse(it.spec.priority));
+    let best = match state.owner_of(mirror.volume) {
+        Some(Owner::Container(container)) => Some(of(container)),
+        Some(Owner::Disk(disk)) => state.disk_members(&disk.name).map(|it| of(it)).min(),
+        None => None,
+    };
+    best.unwrap_or((true, Reverse(0)))
+}
+
+fn can_sync(state: &State, mirror: &Mirror) -> bool {
+    let works = |node: NodeId| {
+        let has_failed = mirror.copy_on(node).is_some_and(|it| matches!(state_of(state, it), CopyState::Failed(_)));
+        !has_failed && state.node(node).is_some_and(|node| offers(state, node, &mirror.storage))
+    };
+    nodes(mirror, Queue::LongSyncs).all(works)
+}
+
+/// Returns what keeps a queued sync from its turn, other than further syncs.
+pub(super) fn hindrance(state: &State, mirror: &Mirror) -> Option<&'static str> {
+    let (work, is_whole) = (&mirror.work, mirror.is_whole());
+    let spares_source = |node: NodeId| mirror.swap.is_some_and(|it| it.leaves == node);
+    let needs_choice = || work.damage.blocks.iter().any(|it| it.digest.is_some() || !spares_source(it.node));
+    let overwrites =
+        || work.damage.blocks.iter().any(|it| mirror.copy_on(it.node).is_some_and(|copy| !copy.is_current));
+    match () {
+        () if is_whole && work.verification.is_requested && work.fault.is_empty() && takes_tasks(state, mirror) => {
+            Some("a verification")
+        }
+        () if is_whole && needs_choice() || work.damage.is_partial && overwrites() => {
+            Some("`quoratectl storage repair`")
+        }
+        () if mirror.copies.iter().any(|it| !room::has_room_for_sync(state, mirror, it.node)) => {
+            Some("room on its disk")
+        }
+        () => None,
+    }
+}
+
+/// Returns the time at which the next verification is due.
+pub fn next_verification(state: &State, mirror: &Mirror) -> Option<WallTime> {
+    match &mirror.work.verification {
+        it if it.is_requested => Some(WallTime(0)),
+        it => Some(it.scheduled_from + state.storage(&mirror.storage)?.verify_every()?),
+    }
+}
+
+/// Returns the commands that start the syncs and verifications whose turn has come.
+pub fn due_work(state: &State, now: WallTime) -> Vec<(&Mirror, MirrorCommand)> {
+    let (mut load, mut due) = (Load::default(), Vec::new());
+    let mut syncs: Vec<&Mirror> =
+        state.mirrors().map(|it| &**it).filter(|it| !it.is_whole() || it.swap.is_some()).collect();
+    syncs.retain(|it| can_sync(state, it) && (it.work.fault.is_empty() || it.is_whole()));
+    syncs.iter().filter(|it| it.work.sync == SyncStage::Running).for_each(|it| load.add(it, queue_of(it)));
+    // A whole mirror gives up a copy only after those that lack one have had their turn.
+    syncs.sort_by_cached_key(|it| (it.is_whole(), it.work.sync != SyncStage::Queued, rank(state, it), it.behind_since));
+    for mirror in syncs {
+        match mirror.work.sync {
+            SyncStage::Queued if hindrance(state, mirror).is_none() && load.admit(mirror, queue_of(mirror)) => {
+                due.push((mirror, MirrorCommand::StartSync))
+            }
+            SyncStage::Idle | SyncStage::Mapping if now.since(mirror.behind_since) < QUEUED_WITHIN => {
+                load.add(mirror, queue_of(mirror))
+            }
+            _ => {}
+        }
+    }
+    if !state.is_going_off() {
+        due.extend(due_verifications(state, now, load).into_iter().map(|it| (it, MirrorCommand::VerifyNextPart)));
+    }
+    due
+}
+
+fn due_verifications(state: &State, now: WallTime, mut load: Load) -> Vec<&Mirror> {
+    let can_verify = |it: &Mirror| {
+        let are_ready = it.copies.iter().all(|copy| !copy.is_sealed && reach(state, it, copy.node) == Reach::Here);
+        it.is_whole() && are_ready && it.work.fault.is_empty() && takes_tasks(state, it)
+    };
+    let is_running = |it: &Mirror| it.work.step().is_some_and(CopyStep::is_verifying);
+    let is_due = |it: &Mirror| it.work.task.is_none() && next_verification(state, it).is_some_and(|at| at <= now);
+    let all = state.mirrors().map(|it| &**it).filter(|it| (is_running(it) || is_due(it)) && can_verify(it));
+    let (running, mut waiting): (Vec<&Mirror>, Vec<&Mirror>) = all.partition(|it| is_running(it));
+    running.into_iter().for_each(|mirror| load.add(mirror, Queue::Verifications));
+    waiting.sort_by_cached_key(|it| {
+        let verification = &it.work.verification;
+        (it.swap.is_none(), !verification.is_requested, verification.position == 0, rank(state, it))
+    });
+    waiting.retain(|it| {
+        let yields = it.copies.iter().any(|copy| load.0.contains_key(&(copy.node, Queue::LongSyncs)));
+        (it.work.verification.is_requested || !yields) && load.admit(it, Queue::Verifications)
+    });
+    waiting
+}

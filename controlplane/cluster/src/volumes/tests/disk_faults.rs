@@ -1,0 +1,196 @@
+//! Tests the queue of syncs, verifications, repairs and the count of disk room, with agents that take tasks.
+
+use super::*;
+use crate::StorageSettings;
+use crate::model::mirror::CopyUsage;
+use crate::model::mirror_work::{BlockVersion, CopyStep, CopyTaskResult, SyncStage};
+
+const DAY: Span = Span::seconds(24 * 60 * 60);
+
+fn recent_cluster(nodes: usize) -> Story {
+    let mut story = cluster(&vec![""; nodes]);
+    N[1..=nodes].iter().for_each(|node| has_disk(&mut story, *node, 50, ""));
+    story
+}
+
+/// The disk has 100 GiB, of which 2 are its floor.
+fn has_disk(story: &mut Story, node: NodeId, free_gib: u64, fault: &str) {
+    let (bytes_total, bytes_free) = (100 * GIB, free_gib * GIB);
+    let finding = StorageFinding { bytes_total, bytes_free, fault: fault.into(), ..StorageFinding::default() };
+    let storages = Arc::new([(name("own"), finding)].into());
+    let report = Arc::new(NodeReport { storages, feature_level: level::DISK_FAULTS, ..NodeReport::default() });
+    story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
+}
+
+fn about(id: ContainerId, command: MirrorCommand) -> Command {
+    Command::Mirror { volume: id.into(), storage: name("own"), command }
+}
+
+fn configure(story: &mut Story, settings: StorageSettings) {
+    story.done(Command::ConfigureStorage { name: name("own"), kind: None, settings });
+}
+
+/// Does what the leader's loop does, and returns the volumes whose turn has come.
+fn start_due(story: &mut Story) -> Vec<ContainerId> {
+    let due = due_work(&story.state, story.now);
+    let due: Vec<_> = due.into_iter().map(|(mirror, command)| (ContainerId(mirror.volume.0), command)).collect();
+    due.iter().for_each(|(id, command)| _ = story.done(about(*id, command.clone())));
+    due.into_iter().map(|(id, _)| id).collect()
+}
+
+/// Answers the tasks of the mirror until none is due. With `differs`, each node has its own version of one block.
+fn work_off(story: &mut Story, id: ContainerId, differs: bool) {
+    while let Some(task) = mirror(story, id).work.due_task().cloned() {
+        let is_found = differs && matches!(task.step, CopyStep::Compare | CopyStep::Save | CopyStep::Confirm);
+        let blocks = Vec::from_iter(is_found.then_some(BlockVersion { offset: 4096, node: task.node, digest: Some(task.node.0) }));
+        let result = CopyTaskResult { number: task.number, end: task.part.end, blocks, ..CopyTaskResult::default() };
+        reports(story, id, task.node, |finding| finding.result = Some(Arc::new(result)));
+    }
+}
+
+fn queue_sync(story: &mut Story, id: ContainerId) {
+    work_off(story, id, false);
+    says(story, id, current(story, id)[0], CopyState::Ready, Some(MirrorAsk::Open));
+    work_off(story, id, false);
+}
+
+fn catch_up(story: &mut Story, id: ContainerId) {
+    queue_sync(story, id);
+    start_due(story);
+    work_off(story, id, false);
+    sync(story, id);
+    assert!(mirror(story, id).is_whole());
+}
+
+fn run_synced(story: &mut Story, spec: ContainerSpec) -> ContainerId {
+    let id = story.run(spec);
+    catch_up(story, id);
+    id
+}
+
+fn nodes_of(story: &Story, id: ContainerId) -> Vec<NodeId> {
+    mirror(story, id).copies.iter().map(|copy| copy.node).collect()
+}
+
+#[test]
+fn two_syncs_run_at_a_time_and_the_lowest_priority_waits() {
+    let mut story = recent_cluster(2);
+    let all = [("low", 1), ("high", 900), ("middle", 500)];
+    let [low, high, middle] = all.map(|(text, priority)| story.run(ContainerSpec { priority, ..mirrored(text) }));
+    [low, high, middle].into_iter().for_each(|id| queue_sync(&mut story, id));
+    assert_eq!([start_due(&mut story), start_due(&mut story)], [vec![high, middle], vec![]]);
+    queue_sync(&mut story, low);
+    assert!(!mirror(&story, low).is_open);
+    work_off(&mut story, high, false);
+    sync(&mut story, high);
+    assert_eq!(start_due(&mut story), [low]);
+}
+
+#[test]
+fn verification_is_monthly_and_takes_one_volume_at_a_time() {
+    let mut story = recent_cluster(2);
+    let both = ["web", "db"].map(|text| run_synced(&mut story, mirrored(text)));
+    (0..29).for_each(|_| story.pass(DAY));
+    assert_eq!(start_due(&mut story), []);
+    (0..2).for_each(|_| story.pass(DAY));
+    for id in both {
+        assert_eq!([start_due(&mut story), start_due(&mut story)], [vec![id], vec![]]);
+        work_off(&mut story, id, false);
+        assert!(mirror(&story, id).work.verification.ended.is_some());
+    }
+    configure(&mut story, StorageSettings { verify_every: Some(Span::ZERO), ..StorageSettings::default() });
+    (0..40).for_each(|_| story.pass(DAY));
+    assert_eq!((start_due(&mut story), alarms(&story.state, &|_| false)), (vec![], vec![]));
+}
+
+#[test]
+fn difference_outlasts_a_sync_until_an_operator_chooses() {
+    let mut story = recent_cluster(2);
+    let web = run_synced(&mut story, mirrored("web"));
+    let keep = |keeps| about(web, MirrorCommand::Repair { keeps, accepts_loss: false });
+    assert!(story.refused(keep(N[1])).to_string().contains("no damage of web is known"));
+    story.done(about(web, MirrorCommand::Verify));
+    start_due(&mut story);
+    work_off(&mut story, web, true);
+    says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
+    catch_up(&mut story, web);
+    assert_alarm(&story, "the copies of web differ in 1 block (from byte 4096); both versions are saved");
+
+    assert!(story.refused(keep(N[2])).to_string().contains("stop it"));
+    story.done(keep(N[1]));
+    says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
+    catch_up(&mut story, web);
+    assert_eq!(alarms(&story.state, &|_| false), []);
+}
+
+#[test]
+fn move_gives_up_a_copy_only_after_a_clean_verification() {
+    for differs in [false, true] {
+        let mut story = recent_cluster(3);
+        let web = run_synced(&mut story, mirrored("web"));
+        story.done(Command::SetNodeIntent { node: N[2], intent: IntentOrder::Cordon });
+        story.done(Command::SetNodeIntent { node: N[1], intent: IntentOrder::Drain });
+        story.plan();
+        start_due(&mut story);
+        assert_eq!(mirror(&story, web).work.sync, SyncStage::Queued);
+        work_off(&mut story, web, differs);
+        start_due(&mut story);
+        assert_eq!(mirror(&story, web).work.sync, if differs { SyncStage::Queued } else { SyncStage::Running });
+    }
+}
+
+#[test]
+fn node_in_maintenance_keeps_its_copy() {
+    let mut story = recent_cluster(3);
+    let web = run_synced(&mut story, mirrored("web"));
+    story.done(Command::SetNodeIntent { node: N[2], intent: IntentOrder::Drain });
+    story.plan();
+    story.lose(N[2]);
+    says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
+    story.pass(DAY);
+    story.plan();
+    assert_eq!(nodes_of(&story, web), [N[1], N[2]]);
+    assert_alarm(&story, "its node keeps the copy during its maintenance");
+}
+
+#[test]
+fn lost_copy_is_replaced_only_where_its_content_fits() {
+    let mut story = recent_cluster(3);
+    let web = run_synced(&mut story, ContainerSpec { disk_bytes: 40 * GIB, ..mirrored("web") });
+    story.lose(N[2]);
+    says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
+    reports(&mut story, web, N[1], |finding| finding.usage = CopyUsage { bytes: 30 * GIB, seconds_left: 0 });
+    story.pass(DAY);
+    for (free_gib, second) in [(31, N[2]), (33, N[3])] {
+        has_disk(&mut story, N[3], free_gib, "");
+        story.plan();
+        assert_eq!(nodes_of(&story, web), [N[1], second]);
+    }
+}
+
+#[test]
+fn overcommit_is_named_and_can_be_refused() {
+    let mut story = recent_cluster(2);
+    let large = |text| ContainerSpec { disk_bytes: 30 * GIB, ..mirrored(text) };
+    let storage = |story: &Story| Arc::clone(story.state.storage(&name("own")).expect("it is there"));
+    run_synced(&mut story, large("web"));
+    assert_eq!(room::overcommit(&story.state, &storage(&story)), None);
+    run_synced(&mut story, large("db"));
+    let found = room::overcommit(&story.state, &storage(&story)).expect("60 GiB are more than 48");
+    assert!(found.contains("on node-1, where there is room for 48"), "{found}");
+    assert_eq!(room::refusal_of_size(&story.state, &storage(&story), None, GIB), None);
+    configure(&mut story, StorageSettings { allows_overcommit: Some(false), ..StorageSettings::default() });
+    assert!(room::refusal_of_size(&story.state, &storage(&story), None, GIB).is_some());
+}
+
+#[test]
+fn primary_gives_up_a_peer_whose_disk_hangs() {
+    let mut story = recent_cluster(2);
+    let web = run_synced(&mut story, mirrored("web"));
+    let is_peer_up = |story: &Story| watched(&story.state, N[1])[0].mirror.as_ref().expect("a mirror").is_peer_up;
+    assert!(is_peer_up(&story));
+    has_disk(&mut story, N[2], 50, "it does not answer");
+    assert!(!is_peer_up(&story));
+    says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
+    assert_alarm(&story, "its disk is lost: it does not answer");
+}
