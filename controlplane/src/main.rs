@@ -202,6 +202,11 @@ impl Run {
     }
 }
 
+/// Wait of a service before it ends on a full disk. systemd gives up after five starts in a minute, and room may come later.
+const FULL_DISK_PAUSE: std::time::Duration = std::time::Duration::from_secs(15);
+/// Interval of looks at the free room.
+const RESERVE_EVERY: std::time::Duration = std::time::Duration::from_secs(1);
+
 fn main() -> ExitCode {
     let outcome = match Cli::parse().command {
         Command::Run(run) => configured(*run).and_then(serve),
@@ -215,6 +220,11 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("quorated: {error:#}");
+            let is_full =
+                ["No space left on device", "Disk quota exceeded"].iter().any(|it| format!("{error:#}").contains(it));
+            if is_full && std::env::var("SYSTEMD_EXEC_PID") == Ok(std::process::id().to_string()) {
+                std::thread::sleep(FULL_DISK_PAUSE);
+            }
             ExitCode::FAILURE
         }
     }
@@ -227,7 +237,19 @@ fn configured(run: Run) -> anyhow::Result<Config> {
     Ok(layer.checked()?)
 }
 
+/// Keeps the reserve from now on. The member works without one too, so a failure is only tried again.
+fn keep_reserve(data_dir: PathBuf) {
+    let _ = controlplane::store::reserve::adjust(&data_dir);
+    std::thread::spawn(move || {
+        loop {
+            std::thread::sleep(RESERVE_EVERY);
+            let _ = controlplane::store::reserve::adjust(&data_dir);
+        }
+    });
+}
+
 fn serve(config: Config) -> anyhow::Result<()> {
+    keep_reserve(config.data_dir.clone());
     // Two runtimes, so that a flood of client calls does not delay heartbeats.
     let streams = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)

@@ -124,7 +124,7 @@ impl Place {
 /// Whether `node` may be able to read `storage`. A node that has not checked yet counts.
 fn may_see(state: &State, node: &Node, storage: &Storage) -> bool {
     let found = state.node_report(node.id).and_then(|kept| kept.report.storages.get(&storage.name));
-    found.is_none_or(|found| found.is_usable())
+    found.is_none_or(|found| found.is_usable() || found.is_pool_full())
 }
 
 /// Whether a container with this id existed and is deleted. Files with an id that was never given out belong to

@@ -136,7 +136,14 @@ fn plan(active: &ActiveMember, state: &State, asked: &v1::PlanManifestRequest) -
         let change = named("storages", place, &storage.name);
         let there = Name::new(&storage.name).ok().and_then(|name| state.storage(&name)).is_some();
         let request = v1::RegisterStorageRequest { storage: Some(storage), ..v1::RegisterStorageRequest::default() };
-        changes.push(if asked.delete { gone(change, there) } else { registered(&mut scratch, change, request) });
+        let configures = there && matches!(request.clone().command(&scratch), Ok(Command::ConfigureStorage { .. }));
+        let name = Name::new(&change.name).ok();
+        let defined = |state: &State| Some(view::storage(state, state.storage(name.as_ref()?)?));
+        changes.push(match asked.delete {
+            true => gone(change, there),
+            false if configures => redefined(&mut scratch, change, ("quorate.v1.Storage", defined), Some(request)),
+            false => registered(&mut scratch, change, request),
+        });
     }
     for (place, template) in templates.into_iter().enumerate() {
         let change = named("templates", place, &template.name);

@@ -45,6 +45,18 @@ impl StorageService for Storages {
         self.0.mutate(call, methods::storage::REMOVE, change).await
     }
 
+    async fn update(&self, call: Request<v1::UpdateStorageRequest>) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, methods::storage::UPDATE, change).await
+    }
+
+    async fn verify(&self, call: Request<v1::VerifyCopiesRequest>) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, methods::storage::VERIFY, change).await
+    }
+
+    async fn repair(&self, call: Request<v1::RepairCopiesRequest>) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, methods::storage::REPAIR, change).await
+    }
+
     async fn promote(&self, call: Request<v1::PromoteCopyRequest>) -> Result<Response<v1::Change>, Status> {
         self.0.mutate(call, methods::storage::PROMOTE, change).await
     }
@@ -101,8 +113,12 @@ async fn probed(active: Arc<ActiveMember>, request: v1::RegisterStorageRequest) 
     if manifests::tried(&mut state.clone(), request.clone()).is_err() {
         return Ok(());
     }
-    let Ok(Command::RegisterStorage { name, kind }) = request.command(state) else { return Ok(()) };
-    let storage = Storage { name, kind, registered: Revision(0), mark: "".into() };
+    let Ok(Command::RegisterStorage { name, kind } | Command::ConfigureStorage { name, kind: Some(kind), .. }) =
+        request.command(state)
+    else {
+        return Ok(());
+    };
+    let storage = Storage::new(name, kind, Revision(0));
     let up = state.nodes().filter(|node| node.up().is_some());
     let mut tries: FuturesUnordered<_> =
         up.map(async |node| (node.name.clone(), fault_on(&active, node, &storage).await)).collect();

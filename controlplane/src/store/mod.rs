@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! lock          held while a process uses the folder
+//! reserve       keeps room free for a full disk; it has no content
 //! creating      marks a store that is being created; it can be removed without loss
 //! owner         a second copy of the identity: without a store beside it, the store was lost
 //! quarantined   why this store must never be used again; also in member/quarantined
@@ -23,6 +24,7 @@ mod sled;
 mod file;
 mod identity;
 mod succession;
+pub mod reserve;
 #[cfg(test)]
 mod tests;
 

@@ -71,6 +71,9 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("storage remove s", &["StorageService.Remove"]),
     ("storage adopt s --plan", &["BackupService.FindOrphans"]),
     ("storage promote --container c --node n --accept-data-loss", &["StorageService.Promote"]),
+    ("storage set s --sync-rate 50MiB/s --verify-every Never", &["StorageService.Update"]),
+    ("storage verify --container c", &["ContainerService.Get", "StorageService.Verify"]),
+    ("storage repair --container c --keep n", &["StorageService.Repair"]),
     ("storage leftovers s", &["StorageService.Leftovers"]),
     ("storage discard s c1", &["StorageService.Discard"]),
     (

@@ -20,6 +20,7 @@ pub mod service;
 pub mod disk;
 mod spec;
 pub mod storage;
+mod copies;
 pub mod template;
 mod upload;
 pub mod status;

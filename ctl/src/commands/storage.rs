@@ -2,9 +2,11 @@
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
+use cluster::StorageSettings;
 use proto::v1;
 use proto::v1::storage::Kind;
 
+use super::copies::{self, name_of};
 use crate::args;
 use crate::errors::CliError;
 use crate::output::{count, facts, memory, table, time, utc, word};
@@ -14,6 +16,7 @@ use crate::session::{Awaited, Look, PATIENCE, Session};
 const NEARLY_FULL: u64 = 20;
 /// Default size of a container's data where it has a size; it takes room only for what is written.
 const AREA_BYTES: u64 = 10 << 30;
+const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
 #[derive(Subcommand)]
 pub enum Storage {
@@ -54,6 +57,28 @@ pub enum Storage {
         /// Name of the storage
         name: String,
     },
+    /// Changes the settings of a mirror or a Ceph pool
+    #[command(group = clap::ArgGroup::new("settings").required(true).multiple(true))]
+    Set {
+        /// Name of the storage
+        name: String,
+        /// Limit each sync and verification of a mirror to this much a second, such as 50MiB [default: 200MiB]
+        #[arg(long, value_name = "SIZE", value_parser = rate, group = "settings")]
+        sync_rate: Option<u64>,
+        /// Verify each mirrored volume at this interval, or `never` [default: 30d]
+        #[arg(long, value_name = "TIME", value_parser = interval, group = "settings")]
+        verify_every: Option<u64>,
+        /// Make a copy anew on another node after its own has been away, or its disk has failed, for this time
+        #[arg(long, value_name = "TIME", value_parser = args::positive_millis, group = "settings")]
+        replace_after: Option<u64>,
+        /// Let the sizes of the volumes add up to more than the storage holds [default: on]
+        #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true, group = "settings")]
+        overcommit: Option<bool>,
+    },
+    /// Compares the two copies of mirrored volumes while they are in use, and ends with 1 if it finds damage
+    Verify(copies::Verify),
+    /// Keeps one node's version of the damaged blocks of a mirrored volume, and makes the other copy anew
+    Repair(copies::Repair),
     /// Makes a copy of a mirrored volume the only current one, although it may lack writes
     #[command(group = clap::ArgGroup::new("volume").required(true))]
     Promote {
@@ -163,6 +188,20 @@ impl Place {
     }
 }
 
+/// Parses bytes a second, with or without `/s`.
+fn rate(text: &str) -> Result<u64, String> {
+    args::bytes(text.trim().trim_end_matches("/s"))
+}
+
+/// Parses a time in milliseconds; 0 is never.
+fn interval(text: &str) -> Result<u64, String> {
+    if ["never", "off", "0"].contains(&text.trim().to_lowercase().as_str()) {
+        Ok(0)
+    } else {
+        args::positive_millis(text)
+    }
+}
+
 pub async fn run(session: &Session, command: Storage) -> Result<()> {
     match command {
         Storage::Register { name, place } => {
@@ -171,6 +210,20 @@ pub async fn run(session: &Session, command: Storage) -> Result<()> {
             session.change(request, &format!("register storage {name}"), &format!("storage {name} is registered")).await
         }
         Storage::Add { name, place } => add(session, &name, place).await,
+        Storage::Set { name, sync_rate, verify_every, replace_after, overcommit } => {
+            let settings = Some(v1::StorageSettings {
+                sync_rate_bytes: sync_rate,
+                verify_every_ms: verify_every,
+                replace_after_ms: replace_after,
+                allow_overcommit: overcommit,
+            });
+            let request = v1::UpdateStorageRequest { request_id: String::new(), storage: name.clone(), settings };
+            session
+                .change(request, &format!("change storage {name}"), &format!("storage {name} has these settings now"))
+                .await
+        }
+        Storage::Verify(asked) => copies::verify(session, asked).await,
+        Storage::Repair(asked) => copies::repair(session, asked).await,
         Storage::Promote { container, disk, node, accept_data_loss } => {
             let (container, disk) = (container.unwrap_or_default(), disk.unwrap_or_default());
             let copy = format!("the copy of {container}{disk} on {node}");
@@ -271,7 +324,9 @@ fn left(leftovers: &[v1::Leftover], more: bool) -> String {
 
 /// Describes in a line what a node reports about a storage.
 pub fn seen(found: &v1::StorageFinding) -> String {
-    if !found.usable {
+    if found.fault == cluster::StorageFinding::POOL_FULL {
+        return "full: writes wait for room in the pool".to_owned();
+    } else if !found.usable {
         return format!("lost: {}", found.fault);
     }
     let mut words = vec!["usable".to_owned()];
@@ -382,17 +437,26 @@ fn shown(storage: &v1::Storage) -> String {
         ) => format!("{} for each container that names no other size", memory(*size_bytes)),
         _ => String::new(),
     };
+    let given = storage.settings.unwrap_or_default();
     let settings = match &storage.kind {
         Some(Kind::Mirror(it)) => {
-            format!("ports from {}; a lost copy is replaced after {}", it.first_port, time(it.replace_after_ms))
+            let verified = match given.verify_every_ms.unwrap_or(StorageSettings::VERIFY_EVERY.as_millis()) {
+                0 => "only on command".to_owned(),
+                every if every.is_multiple_of(DAY_MS) => format!("every {}", count((every / DAY_MS) as u32, "day")),
+                every => format!("every {}", time(every)),
+            };
+            format!(
+                "ports from {}; a lost copy is replaced after {}\na sync takes up to {} a second; copies are verified {verified}",
+                it.first_port,
+                time(given.replace_after_ms.unwrap_or(it.replace_after_ms)),
+                memory(given.sync_rate_bytes.unwrap_or(StorageSettings::SYNC_RATE))
+            )
         }
         Some(Kind::Rbd(it)) => format!("client.{} with {}; templates in {}", it.user, it.config, it.path),
         _ => String::new(),
     };
-    let mirror = |it: &v1::Mirror| {
-        let name = if it.disk.is_empty() { it.container.clone() } else { format!("disk {}", it.disk) };
-        format!("{name} (port {}): {}", it.port, copies(Some(it)).replace('\n', "; "))
-    };
+    let mirror =
+        |it: &v1::Mirror| format!("{} (port {}): {}", name_of(it), it.port, copies(Some(it)).replace('\n', "; "));
     let advice = |check: &v1::Check| match check.remedy.as_str() {
         "" => check.measured.clone(),
         remedy => format!("{}\n  to do: {remedy}", check.measured),
@@ -403,11 +467,13 @@ fn shown(storage: &v1::Storage) -> String {
         ("place", place.to_owned()),
         ("areas", size),
         ("settings", settings),
+        ("overcommit", if given.allow_overcommit == Some(false) { "refused".to_owned() } else { String::new() }),
         ("containers", storage.containers.to_string()),
         ("failover", failover),
         ("safety", storage.checks.iter().map(advice).collect::<Vec<_>>().join("\n")),
         ("nodes", if nodes.is_empty() { "none has reported yet".to_owned() } else { nodes.join("\n") }),
         ("copies", storage.mirrors.iter().map(mirror).collect::<Vec<_>>().join("\n")),
+        ("verified", storage.mirrors.iter().map(copies::verified).collect::<Vec<_>>().join("\n")),
         ("since revision", storage.registered_revision.to_string()),
     ])
 }
@@ -428,6 +494,7 @@ mod tests {
             kind: Some(Kind::Local(v1::LocalStorage { path: "/srv/disks".into() })),
             registered_revision: 7,
             mirrors: Vec::new(),
+            settings: None,
             containers: 3,
             nodes_usable: 1,
             nodes_lost: 1,

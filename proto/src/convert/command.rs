@@ -255,6 +255,11 @@ impl From<&Command> for log_entry::Command {
                 ..Default::default()
             }),
             Command::RemoveStorage { name } => Said::RemoveStorage(name.to_string()),
+            Command::ConfigureStorage { name, kind, settings } => Said::ConfigureStorage(wire::ConfigureStorage {
+                name: name.to_string(),
+                kind: kind.as_ref().map(Into::into),
+                settings: Some(settings.into()),
+            }),
             Command::RegisterNetwork { name, plan } => Said::RegisterNetwork(wire::Network {
                 name: name.to_string(),
                 plan: Some((&**plan).into()),
@@ -503,6 +508,11 @@ impl TryFrom<log_entry::Command> for Command {
             Said::RegisterStorage(said) => {
                 Command::RegisterStorage { name: name("name", &said.name)?, kind: part("kind", said.kind)? }
             }
+            Said::ConfigureStorage(said) => Command::ConfigureStorage {
+                name: name("name", &said.name)?,
+                kind: super::maybe("kind", said.kind)?,
+                settings: part("settings", said.settings)?,
+            },
             Said::RemoveStorage(said) => Command::RemoveStorage { name: name("name", &said)? },
             Said::RegisterNetwork(said) => {
                 Command::RegisterNetwork { name: name("name", &said.name)?, plan: Arc::new(part("plan", said.plan)?) }

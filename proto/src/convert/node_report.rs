@@ -46,7 +46,8 @@ impl From<&NodeReport> for wire::NodeReport {
         };
         let Forwarding { v4, v6 } = forwarding;
         let finding = |(storage, finding): (&cluster::Name, &StorageFinding)| {
-            let StorageFinding { fault, bytes_total, bytes_free, latency, areas, mark, late_writes, nfs } = finding;
+            let StorageFinding { fault, bytes_total, bytes_free, latency, areas, mark, late_writes, nfs, hazard } =
+                finding;
             wire::StorageFinding {
                 storage: storage.to_string(),
                 fault: text(fault),
@@ -55,6 +56,7 @@ impl From<&NodeReport> for wire::NodeReport {
                 latency_ns: latency.0,
                 areas: wire::AreaMethod::from(*areas).into(),
                 mark: text(mark),
+                hazard: text(hazard),
                 late_writes: (*late_writes != LateWrites::Unknown).then(|| wire::LateWrites::from(*late_writes).into()),
                 nfs: nfs.as_ref().map(|nfs| wire::NfsMount { version: text(&nfs.version), soft: nfs.is_soft }),
             }
@@ -140,6 +142,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
                 latency: Span(finding.latency_ns),
                 areas,
                 mark: finding.mark.into(),
+                hazard: finding.hazard.into(),
                 late_writes: late_writes.transpose().map_err(at)?.unwrap_or_default(),
                 nfs: finding.nfs.map(|nfs| NfsMount { version: nfs.version.into(), is_soft: nfs.soft }),
             };

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::{Revision, Storage, StorageKind, Template, TemplateDefaults, TemplateKind};
+use cluster::{Revision, Storage, StorageKind, StorageSettings, Template, TemplateDefaults, TemplateKind};
 
-use super::fields::{nested, same_fields};
+use super::fields::{nested, omit_default, same_fields};
 use super::{ConvertError, Result, choice, name, required, same_variants, text};
 use crate::wire;
 
@@ -125,7 +125,10 @@ impl TryFrom<wire::StorageKind> for StorageKind {
 }
 
 same_fields! {
-    Storage = wire::Storage { name, kind, registered, mark }
+    Storage = wire::Storage { name, kind, registered, mark, settings with omit_default }
+    StorageSettings = wire::StorageSettings {
+        sync_rate, verify_every: verify_every_ns, replace_after: replace_after_ns, allows_overcommit, refuses_hazards,
+    }
 }
 
 nested! { StorageKind = wire::StorageKind }

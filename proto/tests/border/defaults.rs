@@ -33,7 +33,7 @@ fn with_storages(storages: &[(&str, bool)]) -> State {
     for (name, is_local) in storages {
         let path = format!("/srv/{name}").into();
         let kind = if *is_local { StorageKind::Local { path } } else { StorageKind::Directory { path } };
-        let storage = Storage { name: samples::name(name), kind, registered: Revision(4), mark: Arc::default() };
+        let storage = Storage::new(samples::name(name), kind, Revision(4));
         persistent.storages.insert(storage.name.clone(), Arc::new(storage));
     }
     State::restore(persistent)

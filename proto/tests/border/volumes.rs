@@ -37,3 +37,9 @@ fn order_holds_the_volumes_of_its_node() {
     let order = ToAgent::Desired(Arc::new(DesiredSet { watch, ..(*set).clone() }));
     assert_eq!(ToAgent::try_from(wire::ToAgent::from(&order)).expect("reads"), order);
 }
+
+#[test]
+fn mirror_keeps_its_work_and_its_damage() {
+    let mirror = samples::volumes::mirror_at_work();
+    assert_eq!(Mirror::try_from(wire::Mirror::from(&mirror)).expect("reads"), mirror);
+}

@@ -50,6 +50,23 @@ fn a_full_disk_loses_nothing_and_is_no_damage() {
     }
 }
 
+#[test]
+fn reserve_lets_the_store_work_on_a_full_disk_and_returns() {
+    let Some(disk) = LoopDisk::new("the reserve of a member", 256 << 20) else { return };
+    let (folder, ballast) = (disk.mount.join("data"), disk.mount.join("ballast"));
+    let has_reserve =
+        || crate::store::reserve::adjust(&folder).map(|()| folder.join("reserve").exists()).expect("adjusted");
+    drop(create(&folder, BACKENDS[0]));
+    assert!(has_reserve());
+    let file = File::create(&ballast).expect("room for a name");
+    assert!(rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, 256 << 20).is_err(), "it takes all");
+    assert!(!has_reserve() && !has_reserve());
+    let (mut store, _) = ready(&folder, BACKENDS[0]);
+    (0..100).for_each(|_| _ = store.append_group(&record::Group::default()).expect("there is room"));
+    file.set_len(0).and_then(|()| file.sync_all()).expect("it can be cut");
+    assert!(has_reserve());
+}
+
 /// Creates a file that leaves `room` bytes free.
 fn fill(ballast: &Path, room: u64) {
     let mut file = File::create(ballast).expect("room for a name");

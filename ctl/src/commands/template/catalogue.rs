@@ -50,9 +50,11 @@ pub async fn fetch(session: &Session, alias: &str, storage: &str, node: &str) ->
         node: node.into(),
     };
     let reply = session.client.fetch(request, |reply| telling.tell_import(reply)).await.context(what)?;
-    if let (Some(progress), Some(it)) = (&telling.progress, reply.template) {
+    if let (Some(progress), Some(it)) = (&telling.progress, &reply.template) {
         progress.line(&format!("template {} is pinned to {}", it.name, it.digest));
     }
+    drop(telling);
+    super::sync::spread(session, reply.template.as_ref(), storage).await;
     Ok(())
 }
 

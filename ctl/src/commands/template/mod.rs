@@ -313,6 +313,7 @@ async fn import(session: &Session, mut request: v1::ImportTemplateRequest) -> Re
         }
     };
     let reply = reply.context(what)?;
+    sync::spread(session, reply.template.as_ref(), &storage).await;
     session.print("ImportTemplateReply", &reply, || imported(&reply, &storage));
     Ok(())
 }

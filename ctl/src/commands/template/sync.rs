@@ -64,6 +64,27 @@ pub async fn run(session: &Session, wanted: Sync) -> Result<()> {
     whole(&reply.nodes).context(what)
 }
 
+/// Copies a new template to every node of a mirror or a Ceph pool, so that the first container can start on any of them.
+/// The cluster makes up for a copy that fails here when a container needs it.
+pub(super) async fn spread(session: &Session, template: Option<&v1::Template>, storage: &str) {
+    use v1::storage::Kind::{Mirror, Rbd};
+    let Some(name) = template.map(|template| template.name.clone()) else { return };
+    let found = session.client.ask(v1::GetStorageRequest { storage: storage.to_owned(), ..Default::default() }).await;
+    let Some(v1::Storage { kind: Some(Mirror(_) | Rbd(_)), findings, .. }) = found.ok().and_then(|reply| reply.storage)
+    else {
+        return;
+    };
+    let nodes = findings.into_iter().filter(|found| found.usable).map(|found| found.node).collect();
+    let request =
+        v1::SyncTemplatesRequest { templates: vec![name], storage: storage.to_owned(), nodes, ..Default::default() };
+    let mut bars = Bars::new(session.format);
+    let outcome = session.client.sync(request, |reply| bars.tell(reply)).await;
+    bars.clear();
+    if let Err(error) = outcome.map_err(anyhow::Error::from).and_then(|reply| whole(&reply.nodes)) {
+        eprintln!("note: not every node has the template yet: {}", crate::output::escaped(&format!("{error:#}")));
+    }
+}
+
 fn shown(nodes: &[v1::SyncedTemplate]) -> String {
     let rows = nodes.iter().map(|it| {
         let became = match (&it.problem, it.was_there, it.from.as_str()) {

@@ -419,6 +419,9 @@ mutations! {
     };
     MoveToStorageRequest, said, state => storages::move_to(&said, state);
     PromoteCopyRequest, said, state => storages::promote(said, state);
+    UpdateStorageRequest, said, state => storages::update(said, state);
+    VerifyCopiesRequest, said, state => storages::verify(said, state);
+    RepairCopiesRequest, said, state => storages::repair(said, state);
     RemoveStorageRequest, said, _state => Ok(Command::RemoveStorage { name: name("storage", &said.storage)? });
     RegisterNetworkRequest "network", said, _state => {
         let network = required("network", said.network)?;

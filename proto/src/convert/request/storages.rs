@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use cluster::volumes::{MirrorCommand, Owner};
-use cluster::{Command, NodeId, Privileges, Span, State, StorageKind, StorageMove, Work, placement};
+use cluster::{
+    Command, Name, NodeId, Privileges, Span, State, StorageKind, StorageMove, StorageSettings, VolumeId, Work,
+    placement,
+};
 
 use crate::convert::{ConvertError, Result, name, required};
 use crate::v1;
@@ -14,7 +17,7 @@ const FIRST_PORT: u32 = 20_000;
 const REPLACE_AFTER_MS: u64 = 30 * 60 * 1_000;
 
 pub(super) fn register(storage: v1::Storage, state: &State) -> Result<Command> {
-    let v1::Storage { name: called, kind, .. } = storage;
+    let v1::Storage { name: called, kind, settings, .. } = storage;
     let name = name("name", &called)?;
     let kind = match required("directory", kind)? {
         v1::storage::Kind::Directory(directory) => {
@@ -57,7 +60,10 @@ pub(super) fn register(storage: v1::Storage, state: &State) -> Result<Command> {
     {
         return Err(ConvertError::invalid("rbd.pool", format!("that pool is storage {} already", other.name)));
     }
-    Ok(Command::RegisterStorage { name, kind })
+    Ok(match settings.map(settings_of).filter(|settings| *settings != StorageSettings::default()) {
+        Some(settings) => Command::ConfigureStorage { name, kind: Some(kind), settings },
+        None => Command::RegisterStorage { name, kind },
+    })
 }
 
 /// Returns `usual` for a field that is not set.
@@ -65,21 +71,56 @@ fn or<T: Default + PartialEq>(given: T, usual: T) -> T {
     if given == T::default() { usual } else { given }
 }
 
-pub(super) fn promote(asked: v1::PromoteCopyRequest, state: &State) -> Result<Command> {
-    let owner = match (asked.container.as_str(), asked.disk.as_str()) {
+fn settings_of(given: v1::StorageSettings) -> StorageSettings {
+    let span = |millis: u64| Span(millis.saturating_mul(1_000_000));
+    StorageSettings {
+        sync_rate: given.sync_rate_bytes,
+        verify_every: given.verify_every_ms.map(span),
+        replace_after: given.replace_after_ms.map(span),
+        allows_overcommit: given.allow_overcommit,
+        refuses_hazards: false,
+    }
+}
+
+pub(super) fn update(asked: v1::UpdateStorageRequest, state: &State) -> Result<Command> {
+    let name = super::storage(state, "storage", &asked.storage)?.name.clone();
+    Ok(Command::ConfigureStorage { name, kind: None, settings: settings_of(required("settings", asked.settings)?) })
+}
+
+/// Returns the volume and the storage of a mirrored container or shared disk.
+fn mirrored(state: &State, container: &str, disk: &str) -> Result<(VolumeId, Name)> {
+    let owner = match (container, disk) {
         (container, "") => Owner::Container(super::container(state, "container", container)?),
         ("", disk) => Owner::Disk(super::disks::disk(state, "disk", disk)?),
         _ => return Err(ConvertError::invalid("disk", "name a container or a disk, not both")),
     };
-    let (volume, node) = (owner.volume(), super::node(state, "node", &asked.node)?.id);
-    let Some(storage) = owner.storage(state).filter(|storage| storage.kind.is_mirror()) else {
-        return Err(ConvertError::invalid("container", format!("{} is not mirrored", state.volume_name(volume))));
-    };
+    match owner.storage(state).filter(|storage| storage.kind.is_mirror()) {
+        Some(storage) => Ok((owner.volume(), storage.name.clone())),
+        None => {
+            Err(ConvertError::invalid("container", format!("{} is not mirrored", state.volume_name(owner.volume()))))
+        }
+    }
+}
+
+pub(super) fn verify(asked: v1::VerifyCopiesRequest, state: &State) -> Result<Command> {
+    let (volume, storage) = mirrored(state, &asked.container, &asked.disk)?;
+    Ok(Command::Mirror { volume, storage, command: MirrorCommand::Verify })
+}
+
+pub(super) fn repair(asked: v1::RepairCopiesRequest, state: &State) -> Result<Command> {
+    let (volume, storage) = mirrored(state, &asked.container, &asked.disk)?;
+    let (keeps, accepts_loss) = (super::node(state, "keep", &asked.keep)?.id, asked.accept_data_loss);
+    Ok(Command::Mirror { volume, storage, command: MirrorCommand::Repair { keeps, accepts_loss } })
+}
+
+pub(super) fn promote(asked: v1::PromoteCopyRequest, state: &State) -> Result<Command> {
+    let (volume, storage) = mirrored(state, &asked.container, &asked.disk)?;
+    let node = super::node(state, "node", &asked.node)?.id;
     if !asked.accept_data_loss {
         let problem = "is required: every write that this copy lacks is lost for good, even if it was acknowledged";
         return Err(ConvertError::invalid("accept_data_loss", problem));
     }
-    Ok(Command::Mirror { volume, storage: storage.name.clone(), command: MirrorCommand::AcceptLoss { node } })
+    Ok(Command::Mirror { volume, storage, command: MirrorCommand::AcceptLoss { node } })
 }
 
 /// Accepts only one way to write a path, so that two storages with one path are noticed.

@@ -115,8 +115,8 @@ fn add_container(state: &State, saved: &mut v1::SavedDefinition, container: &Con
 }
 
 fn storage(state: &State, storage: &cluster::Storage) -> v1::Storage {
-    let v1::Storage { name, kind, .. } = super::storage(state, storage);
-    v1::Storage { name, kind, ..v1::Storage::default() }
+    let v1::Storage { name, kind, settings, .. } = super::storage(state, storage);
+    v1::Storage { name, kind, settings, ..v1::Storage::default() }
 }
 
 fn service(state: &State, service: &Service) -> v1::Service {

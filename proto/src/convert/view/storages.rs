@@ -128,6 +128,9 @@ pub(super) fn loss(state: &State, of: &Container) -> Option<String> {
         let stop = format!("`quoratectl container stop {}`", of.spec.name);
         return Some(format!("{lost_there}; the work on its private area waits for that, unless {stop} calls it off"));
     }
+    if &*fault == StorageFinding::POOL_FULL {
+        return Some(format!("{fault}; it waits for room"));
+    }
     let on = of.assignment().map(|held| held.node);
     let moves =
         matches!(lost, Trigger::StorageLost { .. }).then(|| "; it moves unless the storage returns soon".to_owned());
@@ -155,7 +158,7 @@ pub(super) fn start_wait(state: &State, of: &Container) -> Option<String> {
 pub fn storage_outages(state: &State) -> impl Iterator<Item = cluster::Alarm> {
     state.storages().filter(|storage| !storage.kind.is_local()).filter_map(|storage| {
         let (name, (node, finding)) = (&storage.name, seen_by(state, &storage.name).next()?);
-        seen_by(state, name).all(|(_, finding)| !finding.is_usable()).then(|| {
+        seen_by(state, name).all(|(_, finding)| !finding.is_usable() && !finding.is_pool_full()).then(|| {
             let (node, fault) = (&node.name, &finding.fault);
             let suspect = if storage.kind.is_mirror() { "the nodes" } else { "its server" };
             let text = format!(
@@ -178,7 +181,13 @@ pub(super) fn is_bound(state: &State, container: &Container) -> bool {
 }
 
 pub fn storage(state: &State, storage: &Storage) -> v1::Storage {
-    let Storage { name, kind, registered, mark: _ } = storage;
+    let Storage { name, kind, registered, mark: _, settings } = storage;
+    let settings = v1::StorageSettings {
+        sync_rate_bytes: settings.sync_rate,
+        verify_every_ms: settings.verify_every.map(millis),
+        replace_after_ms: settings.replace_after.map(millis),
+        allow_overcommit: settings.allows_overcommit,
+    };
     let kind = match kind {
         StorageKind::Directory { path } => {
             v1::storage::Kind::Directory(v1::DirectoryStorage { path: path.to_string() })
@@ -219,6 +228,7 @@ pub fn storage(state: &State, storage: &Storage) -> v1::Storage {
         findings: Vec::new(),
         checks: Vec::new(),
         mirrors: Vec::new(),
+        settings: Some(settings).filter(|it| *it != v1::StorageSettings::default()),
     }
 }
 
@@ -231,6 +241,8 @@ pub fn mirror(state: &State, mirror: &cluster::Mirror, is_silent: volumes::IsSil
             cluster::CopyState::Syncing(percent) => Some((*percent).into()),
             _ => None,
         },
+        sync_left_ms: Some(u64::from(copy.usage.seconds_left) * 1_000)
+            .filter(|left| *left > 0 && matches!(volumes::state_of(state, copy), cluster::CopyState::Syncing(_))),
         text: volumes::copy_text_seen(state, mirror, copy, is_silent),
     };
     let (container, disk) = match state.owner_of(mirror.volume) {
@@ -243,6 +255,10 @@ pub fn mirror(state: &State, mirror: &cluster::Mirror, is_silent: volumes::IsSil
         storage: mirror.storage.to_string(),
         port: mirror.port,
         size_bytes: mirror.bytes,
+        used_bytes: mirror.content_bytes(),
+        verified_unix_ms: mirror.work.verification.ended.map_or(0, |at| at.0 as i64),
+        verifying: volumes::verification_text(state, mirror).unwrap_or_default(),
+        damage: volumes::damage_text(state, mirror).unwrap_or_default(),
         copies: mirror.copies.iter().map(copy).collect(),
         alarm: volumes::trouble_seen(state, mirror, is_silent).unwrap_or_default(),
     }

@@ -220,6 +220,7 @@ pub fn state() -> State {
             })
             .collect(),
         storages: [Storage {
+            settings: Default::default(),
             name: name("shared"),
             kind: StorageKind::Directory { path: "/srv/shared".into() },
             registered: Revision(4),

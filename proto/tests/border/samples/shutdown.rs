@@ -24,7 +24,17 @@ pub fn commands(node: NodeId, container: ContainerId) -> Vec<Command> {
     ];
     let report = |(state, ask)| {
         let (storage, address) = (name("own"), "10.0.0.1".into());
-        let finding = Box::new(MirrorFinding { volume, storage, version: 7, state, address, ask, has_removed: false });
+        let finding = Box::new(MirrorFinding {
+            result: None,
+            usage: Default::default(),
+            volume,
+            storage,
+            version: 7,
+            state,
+            address,
+            ask,
+            has_removed: false,
+        });
         Command::Mirror { volume, storage: name("own"), command: MirrorCommand::Report { node, incarnation, finding } }
     };
     let mirrors = [(CopyState::Leaving, None), (CopyState::Ready, Some(MirrorAsk::Seal))].map(report);

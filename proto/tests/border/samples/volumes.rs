@@ -36,6 +36,7 @@ pub fn mirror() -> Mirror {
         is_current: true,
         is_blank: true,
         is_sealed: false,
+        usage: CopyUsage::default(),
         reported,
         state: CopyState::Ready,
         address,
@@ -51,8 +52,9 @@ pub fn mirror() -> Mirror {
         copies: vec![copy, MirrorCopy { node: NodeId(2), state: CopyState::Syncing(0), ..MirrorCopy::default() }],
         is_new: true,
         swap: Some(Swap { leaves: NodeId(2), comes: NodeId(3) }),
-        dropped: vec![DroppedCopy { node: NodeId(4), born: 2 }],
+        dropped: vec![DroppedCopy { node: NodeId(4), born: 2, is_complete: false }],
         behind_since: WallTime(8),
+        work: MirrorWork::default(),
     }
 }
 
@@ -61,9 +63,6 @@ pub fn watched() -> WatchedVolume {
     let [is_open, is_fresh, is_peer_up, peer_leaves, is_held_elsewhere, removes] = [true; 6];
     let (peer, own, secret) = (copies.pop(), copies.pop(), u128::MAX - 1);
     let order = MirrorOrder {
-        can_seal: false,
-        seals: false,
-        is_peer_leaving: false,
         port,
         bytes,
         version,
@@ -76,6 +75,7 @@ pub fn watched() -> WatchedVolume {
         peer_leaves,
         is_held_elsewhere,
         removes,
+        ..MirrorOrder::default()
     };
     WatchedVolume { volume: VOLUME, storage: name("own"), bytes: 5, mirror: Some(order) }
 }
@@ -98,6 +98,8 @@ pub fn findings() -> Vec<MirrorFinding> {
         address: "10.0.0.1".into(),
         ask,
         has_removed: true,
+        usage: CopyUsage::default(),
+        result: None,
     };
     states.into_iter().zip(asks).map(finding).collect()
 }
@@ -118,4 +120,76 @@ pub fn commands() -> Vec<Command> {
         .map(|command| Command::Mirror { volume: VOLUME, storage: storage(), command })
         .chain([Command::Backup(BackupCommand::Ask { works, is_scheduled: false })])
         .collect()
+}
+
+/// Returns a mirror with every field of its syncs and verifications set.
+pub fn mirror_at_work() -> Mirror {
+    let CopyTaskResult { extents, blocks, files, generations, fault, .. } = result();
+    let task = CopyTask {
+        number: 9,
+        node: NodeId(1),
+        step: CopyStep::Confirm,
+        part: extents[0],
+        extents: extents.clone(),
+        blocks: blocks.clone(),
+    };
+    let work = MirrorWork {
+        task: Some(task.into()),
+        fault,
+        sync: SyncStage::Queued,
+        sync_bytes: 5,
+        seed: Some(Seed { generations, extents }.into()),
+        verification: MirrorVerification {
+            is_requested: true,
+            position: 4,
+            ended: Some(WallTime(0)),
+            scheduled_from: WallTime(3),
+        },
+        damage: Damage { blocks, files, is_partial: true, synced: vec![NodeId(2)] },
+    };
+    Mirror { work, dropped: vec![DroppedCopy { node: NodeId(4), born: 2, is_complete: true }], ..mirror() }
+}
+
+fn result() -> CopyTaskResult {
+    CopyTaskResult {
+        number: 9,
+        fault: "why".into(),
+        end: 8,
+        bytes: 7,
+        extents: vec![Extent { start: 1, end: 2 }],
+        blocks: [None, Some(0)].map(|digest| BlockVersion { offset: 4096, node: NodeId(2), digest }).into(),
+        files: vec!["/etc".into()],
+        generations: vec![1, 2, 3],
+    }
+}
+
+pub fn work_commands() -> Vec<Command> {
+    use MirrorCommand::*;
+    let finding = Box::new(MirrorFinding {
+        usage: CopyUsage { bytes: 1, seconds_left: 2 },
+        result: Some(result().into()),
+        ..findings().remove(0)
+    });
+    let all = [
+        Report { node: NodeId(2), incarnation: Incarnation(7), finding },
+        StartSync,
+        CancelSwap,
+        Verify,
+        VerifyNextPart,
+        Repair { keeps: NodeId(2), accepts_loss: true },
+    ];
+    all.map(|command| Command::Mirror { volume: VOLUME, storage: name("own"), command }).into()
+}
+
+pub fn configurations() -> Vec<Command> {
+    let settings = StorageSettings {
+        sync_rate: Some(1),
+        verify_every: Some(Span::ZERO),
+        replace_after: Some(Span(2)),
+        allows_overcommit: Some(false),
+        refuses_hazards: true,
+    };
+    [None, kinds().into_iter().next()]
+        .map(|kind| Command::ConfigureStorage { name: name("own"), kind, settings })
+        .into()
 }
