@@ -11,6 +11,7 @@ pub mod tasks;
 mod host_checks;
 pub mod containers;
 pub mod work;
+mod workers;
 pub mod link;
 pub mod journal;
 pub mod guarding;

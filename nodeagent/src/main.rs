@@ -147,6 +147,9 @@ enum Order {
     /// Pause a container for a backup (used by the agent itself)
     #[command(hide = true)]
     Pause { plan: String },
+    /// Keep a connection to Ceph (used by the agent itself)
+    #[command(hide = true)]
+    Ceph { config: String, user: String, pool: String },
     /// Write a manual page for each command
     #[command(hide = true)]
     Manual {
@@ -286,6 +289,7 @@ fn carry_out(order: Order) -> anyhow::Result<()> {
         Order::Backup { socket } => Ok(nodeagent::storage::backup::run(&socket)?),
         Order::Pipe { words } => Ok(nodeagent::storage::backup::transfer::connect(&words)?),
         Order::Relay { folder } => Ok(nodeagent::storage::backup::relay::run(&folder)?),
+        Order::Ceph { config, user, pool } => Ok(nodeagent::storage::serve_ceph(&config, &user, &pool)?),
         Order::Pause { plan } => Ok(nodeagent::containers::pause::run(&serde_json::from_str(&plan)?)?),
         Order::Announce { plan } => Ok(announce::run(&serde_json::from_str(&plan)?)?),
         Order::Manual { folder } => {

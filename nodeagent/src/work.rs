@@ -23,6 +23,7 @@ use crate::host::error::{DriverError, StepError};
 use crate::runtime::check::Unsuited;
 use crate::storage::StorageError;
 use crate::storage::claims::ClaimFault;
+use crate::workers::{self, Rank, Workers};
 
 /// Maximum number of stops at the same time. Most of them only wait for a container to end.
 const STOPS: usize = 256;
@@ -203,7 +204,7 @@ pub struct Work {
     lanes: Arc<Mutex<BTreeMap<ContainerId, Lane>>>,
     /// The containers for which [`Driver::abandon`] is being called.
     abandoning: Arc<Mutex<BTreeSet<Key>>>,
-    workers: Arc<Semaphore>,
+    workers: Arc<Workers>,
     /// See [`AT_WORK`].
     at_work: Duration,
     starts: Arc<Semaphore>,
@@ -237,7 +238,7 @@ impl Work {
             runtime,
             lanes: Arc::default(),
             abandoning: Arc::default(),
-            workers: Arc::new(Semaphore::new(workers)),
+            workers: Arc::new(Workers::new(workers)),
             at_work: AT_WORK,
             starts: Arc::new(Semaphore::new(STARTS)),
             stops: Arc::new(Semaphore::new(STOPS)),
@@ -368,7 +369,12 @@ impl Work {
         let (epoch, what) = match operation {
             Operation::Start(order) => {
                 let epoch = order.key.1;
-                let what = match self.work(move || driver.start(&order)).await {
+                // It also runs the programs of its engine and replays a journal.
+                let weight = if order.spec.storage.kind.has_devices() { 2 } else { 1 };
+                let what = match self
+                    .work_as((workers::rank_of(&order.spec.spec), weight), move || driver.start(&order))
+                    .await
+                {
                     Ok(()) => Happened::Started,
                     Err(NotStarted::Claim(reason)) => Happened::ClaimRefused { reason: reason.into() },
                     Err(NotStarted::Failed(reason)) => Happened::StartFailed { reason: reason.into() },
@@ -419,8 +425,17 @@ impl Work {
 
     /// Runs `operation` once a worker is free.
     async fn work<T: Send + 'static>(&self, operation: impl FnOnce() -> T + Send + 'static) -> T {
+        self.work_as((workers::FIRST, 1), operation).await
+    }
+
+    /// Does the same with that rank and number of workers.
+    async fn work_as<T: Send + 'static>(
+        &self,
+        (rank, count): (Rank, usize),
+        operation: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        let worker = self.workers.take(rank, count).await;
         let _place = self.starts.acquire().await;
-        let worker = self.workers.acquire().await;
         let mut done = std::pin::pin!(blocking(operation));
         match tokio::time::timeout(self.at_work, &mut done).await {
             Ok(done) => done,
@@ -583,12 +598,7 @@ mod tests {
             origin: "".into(),
             architecture: "".into(),
         };
-        let storage = Storage {
-            name: name(),
-            kind: StorageKind::Directory { path: "/".into() },
-            registered: Revision(1),
-            mark: Arc::default(),
-        };
+        let storage = Storage::new(name(), StorageKind::Directory { path: "/".into() }, Revision(1));
         StartOrder {
             key: (ContainerId(container), Epoch(1)),
             incarnation: Incarnation(1),

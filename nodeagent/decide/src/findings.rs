@@ -82,8 +82,9 @@ impl Agent {
             let own = place.ok().and_then(|place| volumes[place].mirror.as_ref()?.own.as_ref());
             let is_new = |own: &MirrorCopy| {
                 (own.reported, &own.state, &own.address) != (incarnation, &found.state, &found.address)
+                    || own.usage != found.usage
             };
-            found.ask.is_some() || found.has_removed || own.is_some_and(is_new)
+            found.ask.is_some() || found.has_removed || found.result.is_some() || own.is_some_and(is_new)
         });
         if !findings.is_empty() {
             self.out.push(Effect::ToLeader(ToLeader::Mirrors { incarnation, findings }));

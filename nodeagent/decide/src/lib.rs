@@ -11,6 +11,8 @@ pub mod interface;
 pub mod journal;
 pub mod claims;
 pub mod mirror;
+pub mod extents;
+pub mod gauges;
 pub mod holders;
 pub mod fence;
 pub mod lease;

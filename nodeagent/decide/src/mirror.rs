@@ -43,6 +43,12 @@ pub struct Device {
     pub peer_disk: Disk,
     /// Progress of a sync.
     pub percent: u8,
+    pub seconds_left: u32,
+    /// The bytes that its bitmap marks.
+    pub out_of_sync: u64,
+    pub is_verifying: bool,
+    /// No sync runs, by the order of this node.
+    pub is_sync_paused: bool,
     pub bytes: u64,
 }
 
@@ -85,6 +91,9 @@ pub enum Action {
     },
     /// Makes each write to the files durable before it ends, or stops that. DRBD never flushes what a sync has written.
     WriteThrough(bool),
+    /// Sets the rate of syncs and the time limits of the link.
+    Tune,
+    PauseSync(bool),
     /// Tries whether the peer's port answers.
     Knock,
     Connect {
@@ -108,7 +117,7 @@ pub enum Action {
 pub enum Content {
     /// Zeros, which the other copy began with too.
     Zeros,
-    /// Nothing: it needs a full sync.
+    /// Nothing: it needs a sync of the whole content.
     None,
 }
 
@@ -128,6 +137,9 @@ pub struct Notes {
     pub listens_with: (u128, [String; 2]),
     /// Its disk was detached on purpose.
     pub is_deposed: bool,
+    /// [`MirrorOrder::sync_rate`] as it was last set.
+    #[serde(default)]
+    pub sync_rate: u64,
 }
 
 /// The result of one look.
@@ -186,7 +198,7 @@ struct Sight<'a> {
 type Next = (Option<Action>, Option<MirrorAsk>);
 
 impl Device {
-    fn is_equal(&self) -> bool {
+    pub fn is_equal(&self) -> bool {
         self.link == Link::Connected && [self.disk, self.peer_disk] == [Disk::UpToDate; 2]
     }
 
@@ -235,6 +247,7 @@ impl Keeper {
             (Some(Action::Up { .. }), Some((order, own))) => {
                 let Notes { version, asked_alone, .. } = self.notes;
                 self.notes = Notes { born: own.born, bytes: order.bytes, version, asked_alone, ..Notes::default() };
+                self.notes.sync_rate = order.sync_rate;
                 self.notes.is_proven = planted!("attached-copy-is-trusted");
             }
             (Some(Action::Connect { .. }), Some((order, _))) => self.notes.listens_with = listening(order),
@@ -261,7 +274,8 @@ impl Keeper {
                 self.lost = order.own.as_ref().map(|own| own.born).filter(|_| fault.has_lost_files);
                 self.fail(now, fault.text);
             }
-            (Action::WriteThrough(is_on), _) => self.writes_through = Some(is_on),
+            (Action::WriteThrough(is_on), result) => self.writes_through = result.ok().map(|()| is_on),
+            (Action::Tune, Ok(())) => self.notes.sync_rate = order.sync_rate,
             (Action::Enlarge, Ok(())) => self.notes.bytes = order.bytes,
             (Action::OutdatePeer, _) => self.outdated = Some(order.version),
             (Action::Knock, Ok(())) => self.reached = Some(order.version),
@@ -286,7 +300,7 @@ impl Keeper {
         let is_due = is_renewed || self.fault.as_ref().is_none_or(|(_, again)| *again <= now);
         let ask = (self.lost == Some(own.born) && !own.is_current && !order.is_open).then_some(MirrorAsk::Renew);
         let state = if is_renewed { CopyState::Unknown } else { self.failure() };
-        Turn { action: is_due.then_some(Action::Up { creates }), state, ask, ..Turn::default() }
+        Turn { action: (is_due && !order.awaits_seed).then_some(Action::Up { creates }), state, ask, ..Turn::default() }
     }
 
     /// Returns the next step to take down a device that is no longer wanted as it is.
@@ -315,6 +329,8 @@ impl Keeper {
             !own.is_current || (order.is_held_elsewhere || device.is_peer_primary) && device.is_equal();
         let state = match device.disk {
             _ if self.stage == Stage::Leaving && order.can_seal && is_left_behind => CopyState::Leaving,
+            // The blocks of its sync are yet to be flushed.
+            _ if self.notes.is_proven && !own.is_current && self.writes_through != Some(false) => CopyState::Unproven,
             _ if self.notes.is_proven => CopyState::Ready,
             Disk::Inconsistent if device.is_connected() => CopyState::Syncing(device.percent / 10 * 10),
             Disk::Inconsistent | Disk::Unknown => CopyState::Unknown,
@@ -329,7 +345,7 @@ impl Keeper {
         };
         // A resize waits for the writes of its own node, for ever if those freeze meanwhile.
         let can_resize = match device.link {
-            Link::Connected => device.is_peer_primary,
+            Link::Connected => device.is_peer_primary && !device.is_verifying,
             Link::Syncing => false,
             Link::StandAlone | Link::Listening => device.is_primary && !device.is_frozen,
         };
@@ -342,9 +358,21 @@ impl Keeper {
         };
         let is_urgent = |action: &Action| !matches!(action, Action::Knock | Action::Connect { .. });
         let is_due = |action: &Action| self.rests.is_none_or(|(last, until)| last != *action || until <= now);
-        let action = action.filter(is_urgent).or(caching).or(growth.filter(is_due)).or(action);
+        let pause = Some(self.pauses_sync(sight)).filter(|it| *it != device.is_sync_paused).map(Action::PauseSync);
+        let tuning = (self.notes.sync_rate != order.sync_rate).then_some(Action::Tune).filter(is_due);
+        let upkeep = pause.or(growth.filter(is_due)).or(tuning).filter(|_| !device.is_frozen);
+        let action = action.filter(is_urgent).or(caching).or(upkeep).or(action);
         let is_writable = device.is_primary && !device.is_frozen && is_wanted;
         Turn { action, state, ask, has_removed: false, is_writable }
+    }
+
+    /// Whether a sync must wait. A current copy whose disk has failed must connect to be proven, and a sync would read the
+    /// same bad block again. So it goes on alone first, and the next sync reads its blocks beforehand.
+    fn pauses_sync(&self, Sight { order, own, device, .. }: Sight<'_>) -> bool {
+        let may_be_source =
+            own.is_current && order.is_open && !order.is_held_elsewhere && device.disk != Disk::Inconsistent;
+        let has_failed = device.is_sync_paused || self.disk_pause != Span::ZERO && !self.notes.is_proven;
+        may_be_source && has_failed && device.link != Link::Connected
     }
 
     /// Finds out whether the copy has every acknowledged write.
@@ -424,7 +452,8 @@ impl Keeper {
                 _ => (Some(Action::Disconnect), None),
             };
         }
-        let ask = (device.is_equal() && order.peer.is_some() && !is_peer_current && !order.is_peer_leaving)
+        let has_flushed = order.peer.as_ref().is_some_and(|peer| peer.state == CopyState::Ready);
+        let ask = (device.is_equal() && has_flushed && !is_peer_current && !order.is_peer_leaving)
             .then_some(MirrorAsk::Rejoined);
         let action = match () {
             () if is_wanted && !device.is_primary && may_be_alone && device.disk == Disk::UpToDate => {
@@ -447,7 +476,8 @@ impl Keeper {
         let writes = device.is_primary || is_wanted;
         if device.is_connected() {
             let is_behind = peer.is_current && device.peer_disk != Disk::UpToDate;
-            return device.peer_disk == Disk::Missing || writes && (is_behind || device.is_peer_primary);
+            let is_held_up = device.is_sync_paused && device.link == Link::Syncing;
+            return device.peer_disk == Disk::Missing || is_held_up || writes && (is_behind || device.is_peer_primary);
         }
         let waited = self.listens_since.map_or(Span::ZERO, |since| now.since(since));
         let may_boot = own.is_sealed && !order.is_peer_up && waited < BOOTS_WITHIN;

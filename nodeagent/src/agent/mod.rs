@@ -409,7 +409,7 @@ impl AgentLoop {
             let left = clock::duration(end.since(now));
             self.least_left = Some(self.least_left.map_or(left, |least| least.min(left)));
         }
-        for effect in effects {
+        for effect in crate::workers::starts_by_rank(effects) {
             self.carry_out(effect);
         }
     }

@@ -86,7 +86,7 @@ impl Containers {
             let plan = ReceivePlan { folder: incoming(storage), image: None, becomes: None, layers: None, socket };
             return self.back_up(plan_of(Operation::Receive(plan)), None, &Arc::default()).map(drop);
         };
-        let _volume = loan.map(|loan| self.storages.borrow(&loan)).transpose()?;
+        let _volume = loan.map(|loan| self.storages.borrow(&loan, true)).transpose()?;
         let wanted = VolumeSpec {
             bytes: spec.spec.disk_bytes,
             is_system: spec.spec.privileges == Privileges::System,

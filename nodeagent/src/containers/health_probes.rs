@@ -26,6 +26,10 @@ use crate::host::clock;
 use crate::host::exec::{Inside, Program, Streams};
 use crate::work::Key;
 
+/// Time from the beginning of a stall until two looks at the device have shown it.
+const STALL_SHOWS_WITHIN: Duration = Duration::from_millis(2_200);
+/// Time for which a probe is repeated during a stall. The core waits longer for its answer.
+const REPEATED_FOR: Duration = Duration::from_secs(10);
 /// Maximum number of probe programs at the same time. Each needs a thread while it begins and while it is killed.
 const PROGRAMS: usize = 16;
 /// Characters of a failed program's last line that are reported.
@@ -78,6 +82,20 @@ impl Prober {
     }
 
     pub fn ask(&self, key: Key, ask: u64, probe: PacedProbe) {
+        self.ask_until(key, ask, probe, std::time::Instant::now() + REPEATED_FOR);
+    }
+
+    /// Whether a volume of the container has stalled during a probe that has just failed.
+    async fn has_stalled(&self, key: Key, began: std::time::Instant, within: Duration) -> bool {
+        let look = || self.containers.storages().has_stalled(&crate::host::starters::leaf(key.0, key.1), began);
+        if look() == Some(false) && began.elapsed() >= within.min(STALL_SHOWS_WITHIN / 2) {
+            tokio::time::sleep(STALL_SHOWS_WITHIN.saturating_sub(began.elapsed())).await;
+        }
+        look() == Some(true)
+    }
+
+    /// Repeats the probe while it fails during a stall. After `until`, the core hears nothing and asks again.
+    fn ask_until(&self, key: Key, ask: u64, probe: PacedProbe, until: std::time::Instant) {
         let prober = self.clone();
         self.runtime.spawn(async move {
             let (within, began) = (clock::duration(probe.timeout), std::time::Instant::now());
@@ -94,6 +112,13 @@ impl Prober {
                 }
                 ProbeKind::Ping => prober.speak(key, within, echoes, echo).await,
             };
+            if matches!(outcome, Err(Fault::Its(_))) && prober.has_stalled(key, began, within).await {
+                tokio::time::sleep(STALL_SHOWS_WITHIN / 2).await;
+                if std::time::Instant::now() < until {
+                    prober.ask_until(key, ask, probe, until);
+                }
+                return;
+            }
             let (container, epoch) = key;
             let fault = match outcome {
                 Ok(()) => None,

@@ -77,7 +77,7 @@ mod tests {
         report.devices = Arc::new([(name.clone(), "".into())].into());
 
         let kind = StorageKind::Directory { path: "/srv".into() };
-        watch.storages.push(Arc::new(Storage { name: name.clone(), kind, registered: Revision(2), mark: "".into() }));
+        watch.storages.push(Arc::new(Storage::new(name.clone(), kind, Revision(2))));
         assert_eq!(wait(&watch, &report), LONG_WAIT, "the storage");
         report.storages = Arc::new([(name.clone(), StorageFinding::default())].into());
         assert_eq!(wait(&watch, &report), SHORT_WAIT, "its templates");

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use cluster::{NodeReport, StartFinding};
 use decide::{Happened, Input};
 
 use super::Findings;
@@ -28,8 +29,12 @@ pub fn attend(findings: &Findings, containers: &Arc<Containers>) {
     let mut checks: BTreeMap<PathBuf, JoinHandle<()>> = BTreeMap::new();
     for round in (0..).take_while(|_| !findings.inputs.is_closed()) {
         containers.clear_abandoned();
-        containers.storages().keep_up();
-        let starts = progress::findings(containers.run_dir());
+        let stalled = containers.storages().keep_up();
+        let mut starts = progress::findings(containers.run_dir());
+        for (container, epoch) in stalled.into_iter().take(NodeReport::STARTS_MAX.saturating_sub(starts.len())) {
+            let waits_for = "its volume, which does not answer; health checks do not count meanwhile".into();
+            starts.entry(container).or_insert(StartFinding { epoch, waits_for, ..StartFinding::default() });
+        }
         findings.note(|report| report.starts = Arc::new(starts));
         checks.retain(|_, check| !check.is_finished());
         for ((container, epoch), note) in

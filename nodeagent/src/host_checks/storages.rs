@@ -44,8 +44,7 @@ impl Pace {
 
 /// A check that takes this part of `hangs_after` counts as a stall, during which health probes do not count.
 const STALLS_AFTER_PART: u32 = 10;
-/// The first check of a storage with devices gets this multiple of `hangs_after`. It loads kernel modules, and on Ceph
-/// creates and maps an image.
+/// The first check of a storage with devices gets this multiple of `hangs_after`. It loads kernel modules.
 const SETUP_FACTOR: u32 = 3;
 /// Number of latencies from which the median is reported. A single slow write is ignored.
 const LATENCIES: usize = 5;
@@ -144,7 +143,8 @@ impl Watched {
 
     fn advance(&mut self, look: &Look, done: &mpsc::UnboundedSender<Looked>, pace: Pace) {
         let sets_up = !self.has_answered && self.storage.kind.has_devices();
-        let limit = pace.hangs_after * if sets_up { SETUP_FACTOR } else { 1 };
+        let of_kind = (self.storage.kind.hangs_after().as_millis() / Pace::USUAL.hangs_after.as_millis() as u64) as u32;
+        let limit = pace.hangs_after * of_kind.max(if sets_up { SETUP_FACTOR } else { 1 });
         match self.looking {
             Some(since) if since.elapsed() > limit => {
                 let finding = self.finding.get_or_insert_default();
@@ -182,7 +182,7 @@ impl Watched {
         }
         self.found_after = self.looks_after;
         let before = self.finding.clone().unwrap_or_default();
-        let Health { fault, bytes_total, bytes_free, latency, areas, mark, late_writes, nfs } = health;
+        let Health { fault, bytes_total, bytes_free, latency, areas, mark, late_writes, nfs, hazard } = health;
         if let Some(latency) = latency {
             if self.latencies.len() == LATENCIES {
                 self.latencies.pop_front();
@@ -200,6 +200,7 @@ impl Watched {
             bytes_free: steady(before.bytes_free, bytes_free, bytes_total / STEPS),
             latency: decade(median(&self.latencies)),
             areas,
+            hazard: hazard.unwrap_or_default().into(),
             mark: if mark.is_empty() { before.mark } else { mark.into() },
             late_writes: late_writes.unwrap_or(before.late_writes),
             nfs: if late_writes.is_some() { nfs } else { before.nfs },
@@ -248,12 +249,7 @@ mod tests {
 
     fn storage(name: &str) -> Arc<Storage> {
         let kind = StorageKind::Directory { path: format!("/srv/{name}").into() };
-        Arc::new(Storage {
-            name: Name::new(name).expect("a good name"),
-            kind,
-            registered: Revision(1),
-            mark: Arc::default(),
-        })
+        Arc::new(Storage::new(Name::new(name).expect("a good name"), kind, Revision(1)))
     }
 
     fn fine() -> Health {
@@ -321,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_check_of_a_ceph_pool_gets_more_time() {
+    fn ceph_gets_the_time_that_it_needs_to_replace_an_osd() {
         let [path, pool, user, config] = ["/srv", "containers", "quorate", "/etc/ceph/ceph.conf"].map(Arc::from);
         let kind = StorageKind::Rbd { path, bytes: 1 << 30, pool, user, config };
         let ceph = Arc::new(Storage { kind, ..Storage::clone(&storage("ceph")) });
@@ -332,11 +328,11 @@ mod tests {
             watched.finding.as_ref().is_some_and(|finding| !finding.is_usable())
         };
         assert!(is_lost_after(&mut Watched::new(storage("nfs")), 12));
-        assert!(is_lost_after(&mut Watched::new(ceph.clone()), 31));
+        assert!(is_lost_after(&mut Watched::new(ceph.clone()), 61));
         let mut watched = Watched::new(ceph);
         assert!(!is_lost_after(&mut watched, 12));
         watched.took(fine(), Pace::USUAL);
-        assert!(is_lost_after(&mut watched, 12));
+        assert!(!is_lost_after(&mut watched, 40) && is_lost_after(&mut watched, 61));
     }
 
     #[test]

@@ -189,7 +189,7 @@ mod tests {
 
     fn storage(called: &str, path: &Path, registered: u64) -> Arc<Storage> {
         let kind = StorageKind::Directory { path: path.to_str().expect("UTF-8").into() };
-        Arc::new(Storage { name: name(called), kind, registered: Revision(registered), mark: Arc::default() })
+        Arc::new(Storage::new(name(called), kind, Revision(registered)))
     }
 
     fn template(called: &str, registered: u64) -> WatchedTemplate {

@@ -154,7 +154,7 @@ fn for_every_kind(test: fn(&Node)) {
             println!("kind {}", kind.word());
             [&share, &run_dir].iter().for_each(|folder| fs::create_dir_all(folder).expect("a folder"));
             let name = Name::new("shared").expect("a good name");
-            let storage = Storage { name, kind, registered: Revision(1), mark: "".into() };
+            let storage = Storage::new(name, kind, Revision(1));
             let node = Node { storage, storages: storages_in(&run_dir), run_dir: run_dir.clone() };
             let volume = |id| WatchedVolume {
                 volume: VolumeId(id),
@@ -401,7 +401,7 @@ fn device_offers_the_room_that_it_is_to_have_and_is_shared_with_loans() {
 
         let loan = Loan { volume: VolumeId(7), storage: node.storage.clone().into(), after: None, bytes: 0 };
         let volume = node.driver().take(&claim(7, 3), &VolumeSpec::default()).expect("taken");
-        let borrowed = node.storages.borrow(&loan).expect("it is mounted");
+        let borrowed = node.storages.borrow(&loan, true).expect("it is mounted");
         node.storages.release("c7-3").expect("released");
         assert!(volume.folder().exists(), "the loan keeps it");
         drop(borrowed);

@@ -131,6 +131,8 @@ pub struct Health {
     /// `None` if the check did not get so far.
     pub late_writes: Option<LateWrites>,
     pub nfs: Option<NfsMount>,
+    /// The reason why a power cut can lose synced data there.
+    pub hazard: Option<String>,
 }
 
 /// The storages as this node uses them. Clones share what they know.
@@ -182,7 +184,7 @@ impl Storages {
 
     /// Errs for a storage that has no block devices.
     pub(super) fn engine(&self, storage: &Storage) -> Result<Box<dyn Engine>> {
-        let (Storages { cluster, node, .. }, name) = (self, storage.name.clone());
+        let (Storages { cluster, run_dir, .. }, name) = (self, storage.name.clone());
         Ok(match &storage.kind {
             #[cfg(test)]
             StorageKind::Rbd { pool, .. } if &**pool == super::contract::FILES => {
@@ -193,7 +195,7 @@ impl Storages {
             }
             StorageKind::Rbd { pool, user, config, .. } => {
                 let [mark, pool, user, config] = [&storage.mark, pool, user, config].map(ToString::to_string);
-                Box::new(Rbd { cluster: *cluster, node: *node, storage: name, mark, pool, user, config })
+                Box::new(Rbd { cluster: *cluster, run_dir: run_dir.clone(), storage: name, mark, pool, user, config })
             }
             StorageKind::Directory { .. } | StorageKind::Local { .. } | StorageKind::Loop { .. } => {
                 return Err(StorageError::NotAssigned);
@@ -205,7 +207,7 @@ impl Storages {
     pub fn follow(&self, watch: &Watch) {
         self.mounts.follow(&watch.volumes);
         self.mirrors.follow(watch);
-        Rbd::end_probes(self.cluster, self.node, watch.storages.iter().map(|it| it.name.clone()).collect());
+        Rbd::end_probes(self.cluster, watch.storages.iter().map(|it| it.name.clone()).collect());
     }
 
     /// Keeps the copies of mirrors until `report` returns false. Needs a thread of its own.
@@ -221,18 +223,24 @@ impl Storages {
     /// Ends the mounts and devices of a node that has left. Returns whether they were gone within `limit`.
     pub fn take_down(&self, limit: std::time::Duration) -> bool {
         let began = std::time::Instant::now();
-        Rbd::end_probes(self.cluster, self.node, Default::default());
+        Rbd::end_probes(self.cluster, Default::default());
         self.mounts.end_all(self, began + limit) && self.mirrors.are_down(limit.saturating_sub(began.elapsed()))
     }
 
-    /// Grows the mounted volumes, and ends those without a user. Needed every second or so, and does not block.
-    pub fn keep_up(&self) {
-        self.mounts.keep_up(self);
+    /// Grows the mounted volumes, and ends those without a user. Needed every second or so, and does not block. Returns
+    /// the workloads with a volume that has not answered for long.
+    pub fn keep_up(&self) -> Vec<(ContainerId, cluster::Epoch)> {
+        self.mounts.keep_up(self).iter().filter_map(|leaf| key_of(leaf)).collect()
     }
 
-    /// Mounts a volume for as long as the result is kept.
-    pub fn borrow(&self, loan: &Loan) -> Result<Borrowed> {
-        self.mounts.borrow(self, loan)
+    /// Whether a volume of the workload has stalled at any time since `since`; `None` if it has no device.
+    pub fn has_stalled(&self, leaf: &str, since: std::time::Instant) -> Option<bool> {
+        self.mounts.has_stalled(leaf, since)
+    }
+
+    /// Mounts a volume for as long as the result is kept. With `needs_room`, it errs unless the volume grows to the loan's size.
+    pub fn borrow(&self, loan: &Loan, needs_room: bool) -> Result<Borrowed> {
+        self.mounts.borrow(self, loan, needs_room)
     }
 
     /// Gives back the volume of a shared disk that `user` has unmounted, or has worked on.

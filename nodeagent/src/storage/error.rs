@@ -110,6 +110,10 @@ pub enum StorageError {
     CephKey { user: String, pool: String },
     #[error("Ceph has no pool {0}; make it with `ceph osd pool create {0}` and `rbd pool init {0}`")]
     CephPool(String),
+    #[error("{}", cluster::StorageFinding::POOL_FULL)]
+    PoolFull,
+    #[error("pool {0} is erasure-coded; use a replicated pool, and name {0} as its rbd_default_data_pool")]
+    PoolErasureCoded(String),
     #[error("its configuration leads to another Ceph or pool than that of the other nodes")]
     OtherPool,
     #[error("another node has taken its volume meanwhile")]
@@ -133,6 +137,16 @@ pub enum StorageError {
         folder.display()
     )]
     OtherDisk { folder: PathBuf, storage: cluster::Name },
+    #[error("a power cut could lose synced data there: {0}")]
+    Hazard(String),
+    #[error("the copies are not connected")]
+    CopiesApart,
+    #[error("DRBD has not written its bitmap")]
+    BitmapLate,
+    #[error("its repair must write blocks; stop the container, or free the disk")]
+    RepairInUse,
+    #[error("its volume must grow for that, which it cannot during a sync or a backup; try again afterwards")]
+    NotGrown,
     #[error("its copy on this node is not up to date")]
     CopyStale,
     #[error("its copy on this node has failed: {0}")]

@@ -103,7 +103,8 @@ impl Backups {
                 Some(What::Read(order)) => order.reads.iter().map(|it| it.id).collect(),
                 _ => Vec::new(),
             };
-            let word = borrow(&containers, task.loan.clone()).and_then(|_volume| match task.what {
+            let needs_room = matches!(task.what, Some(What::Snapshot(_) | What::FillDisk(_)));
+            let word = borrow(&containers, task.loan.clone(), needs_room).and_then(|_volume| match task.what {
                 Some(What::ExpectFiles(order)) => expect(&containers, order),
                 Some(What::SendFiles(order)) => send(&containers, order, &own.control).map(|it| done(it, disks)),
                 Some(What::DropTemplate(storage)) => {
@@ -228,9 +229,13 @@ fn beside(spec: &WantedSpec, epoch: u64, pause_max_ns: u64) -> Beside {
 }
 
 /// Mounts the volume of a loan, if there is one. May block with its storage.
-pub(super) fn borrow(containers: &Containers, loan: Option<wire::Loan>) -> Result<Option<Borrowed>, Failure> {
+pub(super) fn borrow(
+    containers: &Containers,
+    loan: Option<wire::Loan>,
+    needs_room: bool,
+) -> Result<Option<Borrowed>, Failure> {
     let loan = loan.map(Loan::try_from).transpose()?;
-    loan.map(|loan| containers.storages().borrow(&loan)).transpose().map_err(|error| {
+    loan.map(|loan| containers.storages().borrow(&loan, needs_room)).transpose().map_err(|error| {
         // Its container has stopped or moved since the order.
         let is_gone = crate::chain(&error).ends_with(&StorageError::NotHeldHere.to_string());
         Failure { cause: if is_gone { Cause::Interrupted } else { Cause::Other }, text: crate::chain(&error) }

@@ -244,7 +244,8 @@ impl Inside {
         let opened = tokio::task::spawn_blocking(move || {
             // A missing log is an empty one, but only on a storage that is there.
             driver.map_or(Ok(()), |driver| driver.check()).map_err(|error| io::Error::other(crate::chain(&error)))?;
-            let borrowed = super::backups::borrow(&containers, asked.loan).map_err(|it| io::Error::other(it.text))?;
+            let borrowed =
+                super::backups::borrow(&containers, asked.loan, false).map_err(|it| io::Error::other(it.text))?;
             logs.read(&of, asked.tail).map(|reader| (borrowed, reader))
         });
         let opened = opened.await;

@@ -122,12 +122,11 @@ impl Shared {
                 origin: "".into(),
                 architecture: "".into(),
             }),
-            storage: Arc::new(Storage {
-                name: Name::new("share").expect("good"),
-                kind: StorageKind::Directory { path: share.to_str().expect("text").into() },
-                registered: Revision(1),
-                mark: Default::default(),
-            }),
+            storage: Arc::new(Storage::new(
+                Name::new("share").expect("good"),
+                StorageKind::Directory { path: share.to_str().expect("text").into() },
+                Revision(1),
+            )),
             applications: Arc::default(),
             health: None,
             interfaces: Arc::default(),

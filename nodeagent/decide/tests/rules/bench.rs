@@ -65,12 +65,7 @@ pub fn spec(container: u64) -> Arc<WantedSpec> {
             origin: "".into(),
             architecture: "".into(),
         }),
-        storage: Arc::new(Storage {
-            name: name("s"),
-            kind: StorageKind::Directory { path: "/s".into() },
-            registered: Revision(1),
-            mark: Default::default(),
-        }),
+        storage: Arc::new(Storage::new(name("s"), StorageKind::Directory { path: "/s".into() }, Revision(1))),
         applications: Arc::default(),
         health: None,
         interfaces: Arc::default(),

@@ -68,7 +68,7 @@ fn next_leader_and_next_incarnation_are_told_in_full() {
 fn watch_of_an_accepted_set_is_ordered_when_it_is_new() {
     let mut bench = Bench::leased();
     let kind = StorageKind::Directory { path: "/srv".into() };
-    let storage = Arc::new(Storage { name: shared(), kind, registered: Revision(2), mark: Arc::default() });
+    let storage = Arc::new(Storage::new(shared(), kind, Revision(2)));
     let watch = Arc::new(Watch { storages: vec![storage], ..Watch::default() });
     let set = |bench: &Bench, revision| DesiredSet { watch: watch.clone(), ..bench.set(revision, &[]) };
     let first = set(&bench, 10);

@@ -134,6 +134,10 @@ pub enum BackupError {
     Full(String),
     #[error("the node has no room for restic's cache or temporary files; free some there. restic: {0}")]
     NodeFull(String),
+    #[error(
+        "the container has changed more during the backup than its node has room to keep; free some in the folder of its storage"
+    )]
+    Overflow,
     #[error("the repository is damaged; see \"Repair a target\" in backups.md. restic: {0}")]
     Damaged(String),
     #[error("restic: {0}")]

@@ -1,5 +1,6 @@
-//! Makes one backup. Files at rest are read as they are, and images on reflinks through a clone. All others are read while
-//! the container is paused, after a draft has brought most of them into the repository.
+//! Makes one backup. Files at rest are read as they are, images on reflinks through a clone, and volumes of mirrors and
+//! Ceph through a block snapshot. All others are read while the container is paused, after a draft has brought most of
+//! them into the repository.
 
 use std::cell::Cell;
 use std::fs::{self, File};
@@ -19,6 +20,8 @@ use super::restore::Template;
 use super::sources::{Source, View, copy_note};
 use super::stage::{self, Stage};
 use super::{BASE, BackupError, CONFIG, DISKS, Made, NOTES, Result, changes, repository};
+use crate::host::error::Step as _;
+use crate::storage::devices::layer::{BlockSnapshot, Layered};
 use crate::storage::volume::shifted::STORED;
 use crate::storage::volume::{COPY, DATA, UPPER, hard_links};
 use crate::storage::{OWN, StorageError};
@@ -124,30 +127,65 @@ impl Saving<'_> {
         }
         let views =
             plan.sources().map(|source| source.open(stage)?.ok_or(BackupError::Claimed)).collect::<Result<Vec<_>>>()?;
-        let mut has_clones = views.iter().all(|view| view.is_block);
-        for source in plan.sources() {
-            has_clones = has_clones && source.has_reflinks()?;
-        }
+        let snapshots = self.prepare_snapshots(&views)?;
         self.link.ask(&Request::Before)?;
-        if !has_clones {
+        let Some(snapshots) = snapshots else {
             self.arrange(views.iter().map(Some))?;
             return self.save_live(&views);
-        }
-        sync(&views)?;
+        };
+        // The first sync may take long, and leaves to the second what was written meanwhile.
+        sync(&views).and_then(|()| sync(&views))?;
         self.link.ask(&Request::Freeze)?;
-        let cloned =
-            sync(&views).and_then(|()| plan.sources().try_for_each(|it| it.clone_to(&it.clone_path()).map(drop)));
+        let take = |(source, snapshot): (&Source, &Option<BlockSnapshot>)| match snapshot {
+            Some(snapshot) => Ok(snapshot.take().step("take a snapshot of its volume")?),
+            None => source.clone_to(&source.clone_path()).map(drop),
+        };
+        let taken = sync(&views).and_then(|()| plan.sources().zip(&snapshots).try_for_each(take));
         let pause = self.link.ask(&Request::Thaw)?;
-        cloned?;
-        // The clone of a single image is of one moment even without a pause.
+        taken?;
+        // A single image or device is of one moment even without a pause.
         let is_smeared = !pause.is_frozen && views.len() > 1;
+        let are_images: Vec<bool> = views.iter().map(|view| view.is_block).collect();
         views.into_iter().try_for_each(View::close)?;
         self.link.ask(&Request::After)?;
-        let clones = plan.sources().map(|source| source.open_clone(stage)).collect::<Result<Vec<_>>>()?;
-        self.arrange(clones.iter().map(Some))?;
-        self.survey()?;
-        let made = self.pass(if is_smeared { &[tags::BACKUP, tags::SMEARED] } else { &[tags::BACKUP] }, STILL)?;
-        Ok(Made { pause_ms: pause.pause_ms, is_smeared, ..made })
+        let check = || {
+            snapshots
+                .iter()
+                .flatten()
+                .try_for_each(|it| if it.has_overflowed()? { Err(BackupError::Overflow) } else { Ok(()) })
+        };
+        let open = |((source, snapshot), is_image): ((&Source, &Option<BlockSnapshot>), bool)| match snapshot {
+            Some(snapshot) => source.open_snapshot(stage, snapshot, is_image),
+            None => source.open_clone(stage),
+        };
+        let made =
+            plan.sources().zip(&snapshots).zip(are_images).map(open).collect::<Result<Vec<_>>>().and_then(|copies| {
+                self.arrange(copies.iter().map(Some))?;
+                self.survey()?;
+                self.pass_checked(
+                    if is_smeared { &[tags::BACKUP, tags::SMEARED] } else { &[tags::BACKUP] },
+                    STILL,
+                    &check,
+                )
+            });
+        Ok(Made { pause_ms: pause.pause_ms, is_smeared, ..made.or_else(|error| check().and(Err(error)))? })
+    }
+
+    /// Returns a block snapshot for each source, except for those that can be cloned. `None` if one can have neither, as on
+    /// a full disk, whose backup must still work.
+    fn prepare_snapshots(&mut self, views: &[View]) -> Result<Option<Vec<Option<BlockSnapshot>>>> {
+        let mut snapshots = Vec::new();
+        for (source, view) in self.plan.sources().zip(views) {
+            snapshots.push(loop {
+                match source.layered.as_ref().map(Layered::prepare) {
+                    Some(Ok(None)) => self.link.goes_on(0, 0).map(|()| std::thread::sleep(CLAIM_EVERY))?,
+                    Some(Ok(snapshot)) => break snapshot,
+                    None if view.is_block && source.has_reflinks()? => break None,
+                    Some(Err(_)) | None => return Ok(None),
+                }
+            });
+        }
+        Ok(Some(snapshots))
     }
 
     fn save_resting(&mut self, stage: &Stage) -> Result<Made> {

@@ -28,8 +28,8 @@ const PARTIAL: i32 = 23;
 const VANISHED: i32 = 24;
 /// The parts of the agent's folder that belong to a snapshot.
 const KEPT: [&str; 4] = [UPPER, COPY, STORED, hard_links::NOTE];
-/// Time for adding up the size of the copy.
-const MEASURE_WITHIN: Duration = Duration::from_secs(60);
+/// Time for adding up the size of the copy. A volume grows by that size, so a snapshot fails without it.
+const MEASURE_WITHIN: Duration = Duration::from_secs(60 * 60);
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SnapshotPlan {
@@ -49,9 +49,10 @@ pub fn take(stage: &Stage, link: &mut Link, plan: &SnapshotPlan) -> Result<Made>
     remove(&snapshot)?;
     let made = copy(stage, link, &plan.area, &fresh).and_then(|made| {
         rustix::fs::syncfs(File::open(&fresh)?).step("write the snapshot")?;
+        let bytes = size_of(&fresh, Instant::now() + MEASURE_WITHIN).step("measure the snapshot")?;
         fs::rename(&fresh, &snapshot)?;
         File::open(&plan.snapshots)?.sync_all()?;
-        Ok(Made { bytes: size_of(&snapshot, Instant::now() + MEASURE_WITHIN).unwrap_or(0), ..made })
+        Ok(Made { bytes, ..made })
     });
     // A part of a copy must not keep a full storage full.
     let _ = (remove(&fresh), plan.area.clear());

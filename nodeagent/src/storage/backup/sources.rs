@@ -1,5 +1,5 @@
-//! Mounts the files of a container or a shared disk for reading: as they are now, or as a clone of their image.
-//! Every image is opened through `fence`, so that an NFS server gives out no delegation.
+//! Mounts the files of a container or a shared disk for reading: as they are now, as a clone of their image, or from a
+//! snapshot of their device. Every image is opened through `fence`, so that an NFS server gives out no delegation.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -20,6 +20,7 @@ use crate::host::files::make_folder;
 use crate::storage::block::ext4::{self, Superblock};
 use crate::storage::block::hold::{Holds, Mounted};
 use crate::storage::block::{fence, image, loop_device};
+use crate::storage::devices::layer::{BlockSnapshot, Layered};
 use crate::storage::disks::namespace::Container;
 use crate::storage::disks::snapshots;
 use crate::storage::folder::layout::refresh;
@@ -42,6 +43,8 @@ pub struct Source {
     pub(crate) protected: bool,
     /// `None` while nobody writes to it.
     pub live: Option<Live>,
+    /// The volume in which it lies, if that can have a block snapshot.
+    pub(crate) layered: Option<Layered>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -146,6 +149,21 @@ impl Source {
     /// Mounts the file at [`Source::clone_path`], and replays its journal.
     pub fn open_clone(&self, stage: &Stage) -> Result<View> {
         mount(stage, &open_for_writing(&self.clone_path())?, &["ro"])
+    }
+
+    /// Mounts its files as they are in a snapshot of its volume. Journals are replayed, which changes only the snapshot.
+    pub fn open_snapshot(&self, stage: &Stage, snapshot: &BlockSnapshot, is_block: bool) -> Result<View> {
+        let volume =
+            attach(stage, &ext4::mount(&snapshot.device, &["noinit_itable"], MountAttrFlags::MOUNT_ATTR_NOATIME)?)?;
+        let inside = |path: &Path| {
+            let rest = self.layered.as_ref().and_then(|it| path.strip_prefix(&it.top).ok());
+            rest.map(|rest| volume.top.join(rest))
+                .ok_or_else(|| BackupError::Path(path.to_owned(), "is not in its volume"))
+        };
+        match is_block {
+            true => mount(stage, &open_for_writing(&inside(&self.image)?)?, &["ro"]),
+            false => Ok(View { top: inside(&self.folder)?, is_block }),
+        }
     }
 
     /// Removes what this run or an earlier one has put into `scratch`.

@@ -225,10 +225,11 @@ pub fn grow(tree: &OwnedFd, blocks: u64) -> io::Result<()> {
     Ok(unsafe { ioctl(&top, Setter::<RESIZE, _>::new(blocks)) }?)
 }
 
-/// Makes `kept` bytes of the mounted file system on `device`, which has `bytes`, unavailable even to root.
-pub fn keep_back(device: &Path, bytes: u64, kept: u64) -> io::Result<()> {
+/// Makes `kept` bytes of the mounted file system on `device`, which has `bytes`, unavailable even to root. With the
+/// kernel's own reserve they are at least `least`.
+pub fn keep_back(device: &Path, bytes: u64, kept: u64, least: u64) -> io::Result<()> {
     // The kernel's own reserve is a fiftieth, and 16 MiB at most.
-    let blocks = kept / BLOCK_BYTES + (bytes / BLOCK_BYTES / 50).min(4_096);
+    let blocks = (kept / BLOCK_BYTES + (bytes / BLOCK_BYTES / 50).min(4_096)).max(least / BLOCK_BYTES);
     let setting = Path::new("/sys/fs/ext4").join(device.file_name().unwrap_or_default()).join("reserved_clusters");
     std::fs::write(setting, blocks.to_string())
 }

@@ -9,6 +9,7 @@
 pub mod image;
 pub(super) mod fence;
 pub(super) mod loop_device;
+pub(super) mod mapper;
 pub mod device;
 mod paths;
 pub mod registrar;

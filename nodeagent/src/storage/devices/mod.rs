@@ -6,7 +6,9 @@
 
 pub mod mirror;
 pub mod mounts;
-mod rbd;
+pub mod rbd;
+pub mod layer;
+mod gauges;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -53,7 +55,7 @@ pub trait Engine: Send + Sync {
     }
 
     /// Adds to what the probe of the storage's folder has found.
-    fn probe(&self, _health: &mut Health) -> Result<()> {
+    fn probe(&self, _storage: &Storage, _health: &mut Health) -> Result<()> {
         Ok(())
     }
 
@@ -65,6 +67,11 @@ pub trait Engine: Send + Sync {
 
     /// Returns the device for reading, beside readers on other nodes. A loop device lasts as long as the file is open.
     fn open_read_only(&self, volume: VolumeId) -> Result<(Opened, Option<File>)>;
+
+    /// Returns the disks that the volume can fill, if that would fail it.
+    fn disks(&self, _volume: VolumeId) -> Option<decide::gauges::Disks> {
+        None
+    }
 
     /// Begins to make the device as large as `bytes`.
     fn grow(&self, volume: VolumeId, bytes: u64) -> Result<()>;
@@ -148,14 +155,17 @@ impl StorageDriver for Devices {
     }
 
     fn try_out(&self) -> Result<()> {
-        self.check().and_then(|()| self.engine.try_out())
+        self.engine.try_out().and_then(|()| self.check())
     }
 
     fn probe(&self, _method: AreaMethod, root: Option<&Path>) -> Health {
+        // Without it, volumes are mounted without a layer.
+        static MAPPER: std::sync::Once = std::sync::Once::new();
+        MAPPER.call_once(|| drop(load("dm_mod")));
         let mut health = Health::default();
         let probed = self.check().and_then(|()| self.prepare_folder()).and_then(|()| {
             health = self.own_folder().probe(AreaMethod::Overlay, root);
-            if health.fault.is_none() { self.engine.probe(&mut health) } else { Ok(()) }
+            if health.fault.is_none() { self.engine.probe(&self.storage, &mut health) } else { Ok(()) }
         });
         let fault = probed.err().map(|error| crate::chain(&error)).or(health.fault.take());
         Health { late_writes: fault.is_none().then_some(LateWrites::Refused), fault, ..health }
@@ -170,7 +180,7 @@ impl StorageDriver for Devices {
     fn take_for_job(&self, claim: &Claim, spec: &VolumeSpec, job: &AreaJob) -> Result<(jobs::Plan, Writes)> {
         let (plan, _) = self.hold(claim, true)?.take_for_job(claim, spec, job)?;
         let user = leaf(claim.container, claim.epoch);
-        let source = job.source.as_ref().map(|loan| self.storages.mounts.lend(&self.storages, loan, &user));
+        let source = job.source.as_ref().map(|loan| self.storages.mounts.lend(&self.storages, loan, &user, false));
         Ok((plan.inside_volume(template_folder(&self.storage).into(), source.transpose()?), Writes::Fenced))
     }
 
@@ -184,11 +194,13 @@ impl StorageDriver for Devices {
     }
 
     fn source(&self, container: ContainerId) -> Result<(backup::Source, PathBuf)> {
-        self.inside(container)?.source(container)
+        let (source, snapshots) = self.inside(container)?.source(container)?;
+        Ok((backup::Source { layered: self.storages.mounts.layered(&self.key(container, false)), ..source }, snapshots))
     }
 
     fn disk_source(&self, disk: DiskId) -> Result<backup::Source> {
-        self.inside(disk)?.disk_source(disk)
+        let layered = self.storages.mounts.layered(&self.key(disk, false));
+        Ok(backup::Source { layered, ..self.inside(disk)?.disk_source(disk)? })
     }
 
     fn orphaned_disk(&self, _disk: DiskId) -> Result<backup::Source> {

@@ -17,6 +17,8 @@ use rustix::fs::CWD;
 use rustix::mount::{MountAttrFlags, MoveMountFlags, move_mount};
 use serde::{Deserialize, Serialize};
 
+use super::gauges::Gauges;
+use super::layer::{self, Layered};
 use super::{Opened, size_of, turn_of};
 use crate::host::error::Step as _;
 use crate::host::files::{make_folder, missing_is_fine};
@@ -24,9 +26,10 @@ use crate::host::progress::Progress;
 use crate::storage::block::ext4::{self, BLOCK_BYTES, Format, Superblock};
 use crate::storage::block::image::WRITTEN_WITHIN;
 use crate::storage::block::watch::{self, WATCHED, Watched};
-use crate::storage::block::{device, fence};
-use crate::storage::driver::Storages;
+use crate::storage::block::{device, fence, loop_device};
+use crate::storage::driver::{Storages, template_folder};
 use crate::storage::error::{Result, StorageError};
+use crate::storage::folder::layout::Layout;
 
 /// A new volume is all zeros, so its tables need not be cleared. Removed files give their room back to the storage.
 const WRITING: &[&str] = &["errors=remount-ro", "noinit_itable", "discard"];
@@ -35,6 +38,8 @@ const READING: &[&str] = &["ro", "noload"];
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Time for which a workload that has ended waits for loans, so that its successor finds the volume free.
 const LOANS_END_WITHIN: Duration = Duration::from_secs(1);
+/// Duration from which a stall is reported.
+const LONG_STALL: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(5);
 /// Beginning of the name of a user that is a loan, and extension of one that has left.
 const LOAN: &str = "loan-";
@@ -65,6 +70,16 @@ struct Note {
     opened: Opened,
     /// The size of the file system.
     bytes: u64,
+    /// `None` for a reader, for a mount of an older agent, and without a device mapper.
+    #[serde(default)]
+    layer: Option<PathBuf>,
+}
+
+impl Note {
+    /// Returns the device that is mounted.
+    fn mounted(&self) -> &Path {
+        self.layer.as_ref().unwrap_or(&self.opened.device)
+    }
 }
 
 pub struct Mounts {
@@ -76,6 +91,7 @@ pub struct Mounts {
     /// The mounts that a thread is ending or growing.
     tended: Mutex<BTreeSet<PathBuf>>,
     loans: AtomicU64,
+    gauges: Gauges,
 }
 
 struct Lock<'a>(&'a Mounts, &'a Path);
@@ -140,8 +156,8 @@ fn is_mounted(mount: &Path) -> bool {
 
 impl Mounts {
     pub fn new(run_dir: &Path) -> Mounts {
-        let (sizes, locked, unlocked, tended, loans) = Default::default();
-        Mounts { folder: run_dir.join("volumes"), sizes, locked, unlocked, tended, loans }
+        let (sizes, locked, unlocked, tended, loans, gauges) = Default::default();
+        Mounts { folder: run_dir.join("volumes"), sizes, locked, unlocked, tended, loans, gauges }
     }
 
     fn folder_of(&self, key: &Key) -> PathBuf {
@@ -156,6 +172,17 @@ impl Mounts {
     /// Returns the mount point of a volume that is mounted.
     pub fn top(&self, key: &Key) -> Result<PathBuf> {
         if is_mounted(&self.folder_of(key)) { Ok(self.point(key)) } else { Err(StorageError::NotHeldHere) }
+    }
+
+    pub fn layered(&self, key: &Key) -> Option<Layered> {
+        let Note { storage, opened, .. } = read_note(&self.folder_of(key)).filter(|note| note.layer.is_some())?;
+        let scratch = template_folder(&storage).to_owned();
+        Some(Layered { folder: self.folder_of(key), top: self.point(key), device: opened.device, scratch })
+    }
+
+    pub fn has_stalled(&self, leaf: &str, since: Instant) -> Option<bool> {
+        let own = entries(&self.folder).filter(|mount| users(mount).any(|user| owner_of(&user) == leaf));
+        own.map(|mount| self.gauges.has_stalled(&mount, since)).max()
     }
 
     /// Whether the device of the volume is open.
@@ -179,17 +206,16 @@ impl Mounts {
     }
 
     /// Mounts a volume for a workload, or for this agent if that is all that `user` names. Returns the mount point.
-    pub fn lend(&self, storages: &Storages, loan: &Loan, user: &str) -> Result<PathBuf> {
+    pub fn lend(&self, storages: &Storages, loan: &Loan, user: &str, needs_room: bool) -> Result<PathBuf> {
         let key = Key { storage: loan.storage.name.clone(), volume: loan.volume, is_read_only: false };
-        let want =
-            Want { user, turn: loan.after.map(|number| turn_of(number) + 1), bytes: loan.bytes, needs_room: true };
+        let want = Want { user, turn: loan.after.map(|number| turn_of(number) + 1), bytes: loan.bytes, needs_room };
         Ok(self.attach(storages, &loan.storage, &key, &want).step(format_args!("storage {}", key.storage))?)
     }
 
-    pub fn borrow(&self, storages: &Storages, loan: &Loan) -> Result<Borrowed> {
+    pub fn borrow(&self, storages: &Storages, loan: &Loan, needs_room: bool) -> Result<Borrowed> {
         let user = format!("{LOAN}{}-{}", std::process::id(), self.loans.fetch_add(1, Ordering::Relaxed));
         let borrowed = Borrowed { storages: storages.clone(), user };
-        self.lend(storages, loan, &borrowed.user).map(|_| borrowed)
+        self.lend(storages, loan, &borrowed.user, needs_room).map(|_| borrowed)
     }
 
     /// Makes the user one of the volume, mounts that if need be, and returns the mount point.
@@ -207,10 +233,10 @@ impl Mounts {
             }
         }
         let until = Instant::now() + PATIENCE;
-        while want.needs_room
-            && !self.lock(&mount).and_then(|_locked| self.fit(storages, &mount))?
-            && Instant::now() < until
-        {
+        while want.needs_room && !self.lock(&mount).and_then(|_locked| self.fit(storages, &mount))? {
+            if Instant::now() >= until {
+                return Err(StorageError::NotGrown);
+            }
             progress.waits_for("its volume to grow");
             std::thread::sleep(LOOK * 20);
         }
@@ -249,11 +275,11 @@ impl Mounts {
                 (false, 0) => return Err(StorageError::NotAssigned),
                 (false, bytes) => (engine.open(key.volume, turn, bytes, progress)?, None),
             };
-            let mut note = Note { storage: storage.clone(), volume: key.volume, opened, bytes: 0 };
+            let mut note = Note { storage: storage.clone(), volume: key.volume, opened, bytes: 0, layer: None };
             write_note(&mount, &note)?;
-            note.bytes = mount_device(&mount, &note.opened.device, key.is_read_only, progress)?;
+            mount_device(&mount, &mut note, key.is_read_only, progress)?;
             write_note(&mount, &note)?;
-            Watched::note(&mount.join(WATCHED), &note.opened.device, None, progress)
+            Watched::note(&mount.join(WATCHED), note.mounted(), None, progress)
         })();
         if mounted.is_err() {
             let _ = fs::remove_file(mount.join("users").join(want.user));
@@ -271,16 +297,20 @@ impl Mounts {
         asked.chain(lock(&self.sizes).get(&(key.storage.clone(), key.volume)).copied()).max().unwrap_or(0)
     }
 
-    /// Grows a file system that is too small, and keeps back what one that is too large has too much. Returns whether it has
-    /// the room. Needs the lock.
+    /// Grows a file system that is too small, and keeps back what is above its size or what its disks lack. Returns whether it
+    /// has grown enough. Needs the lock.
     fn fit(&self, storages: &Storages, mount: &Path) -> Result<bool> {
         let Some(mut note) = read_note(mount).filter(|note| note.opened.turn != 0 && is_mounted(mount)) else {
             return Ok(true);
         };
         let key = Key { storage: note.storage.name.clone(), volume: note.volume, is_read_only: false };
-        let (bytes, device) = (self.room_of(mount, &key), note.opened.device.clone());
-        if bytes > size_of(&device) {
-            storages.engine(&note.storage)?.grow(note.volume, bytes)?;
+        let (bytes, device) = (self.room_of(mount, &key), note.mounted().to_owned());
+        let engine = storages.engine(&note.storage)?;
+        if bytes > size_of(&note.opened.device) {
+            engine.grow(note.volume, bytes)?;
+        }
+        if note.layer.is_some() {
+            layer::refresh(mount, &note.opened.device, &device).step("reload its device")?;
         }
         if bytes > note.bytes && size_of(&device) > note.bytes {
             note.bytes = size_of(&device);
@@ -289,7 +319,11 @@ impl Mounts {
             write_note(mount, &note)?;
         }
         if bytes != 0 {
-            ext4::keep_back(&device, note.bytes, note.bytes.saturating_sub(bytes)).step("limit its file system")?;
+            let image = Layout::new(mount.join("mount")).disk(cluster::DiskId(note.volume.0));
+            let unbacked = engine.disks(note.volume).map_or(Ok(0), |disks| self.gauges.unbacked(mount, &image, &disks));
+            unbacked
+                .and_then(|least| ext4::keep_back(&device, note.bytes, note.bytes.saturating_sub(bytes), least))
+                .step("limit its file system")?;
         }
         Ok(note.bytes >= bytes)
     }
@@ -302,6 +336,9 @@ impl Mounts {
             let (device, until) = (&note.opened.device, Instant::now() + WRITTEN_WITHIN);
             // The loop device of a reader goes by itself, and may be another's by now.
             let is_loop = note.opened.turn == 0 && name_of(device).starts_with("loop");
+            if note.opened.turn != 0 {
+                layer::remove(device);
+            }
             while !is_loop && !device::is_unused(device)? {
                 if Instant::now() >= until {
                     return Err(StorageError::DeviceInUse {
@@ -317,6 +354,7 @@ impl Mounts {
                 let _ = fs::rename(mount.join("note.old"), mount.join("note"));
             })?;
         }
+        self.gauges.forget(mount);
         Ok(missing_is_fine(fs::remove_dir_all(mount))?)
     }
 
@@ -390,16 +428,27 @@ impl Mounts {
         self.fit(storages, mount).map(drop)
     }
 
-    /// Ends and fits what is due. Needed every second or so.
-    pub fn keep_up(&self, storages: &Storages) {
+    /// Ends and fits what is due. Needed every second or so. Returns the users of the volumes that stall.
+    pub fn keep_up(&self, storages: &Storages) -> Vec<String> {
+        let mut stalled = Vec::new();
         let own = format!("{LOAN}{}-", std::process::id());
         for mount in entries(&self.folder) {
-            for old in users(&mount).filter(|user| name_of(user).starts_with(LOAN) && !name_of(user).starts_with(&own))
+            let mut users: Vec<PathBuf> = users(&mount).collect();
+            for old in
+                users.iter_mut().filter(|user| name_of(user).starts_with(LOAN) && !name_of(user).starts_with(&own))
             {
-                let _ = fs::rename(&old, old.with_extension(LEFT));
+                let _ = fs::rename(&*old, old.with_extension(LEFT));
+                old.set_extension(LEFT);
             }
-            self.tend(storages, mount);
+            let device = || Some(is_mounted(&mount).then(|| read_note(&mount))??.mounted().to_owned());
+            if self.gauges.sample(&mount, device) > Some(LONG_STALL) {
+                stalled.extend(users.iter().map(|user| owner_of(user).to_owned()));
+            }
+            if self.gauges.is_fit_due(&mount) || users.is_empty() || users.iter().any(|user| has_left(user)) {
+                self.tend(storages, mount);
+            }
         }
+        stalled
     }
 
     /// Ends every user, for a node that has left. Returns whether all volumes were unmounted by `until`.
@@ -430,8 +479,9 @@ impl Mounts {
     }
 }
 
-/// Mounts the file system of `device` at the mount point in `mount`, and returns its size. Makes it on a new device.
-fn mount_device(mount: &Path, device: &Path, is_read_only: bool, progress: &Progress) -> Result<u64> {
+/// Mounts the file system of the note's device at the mount point in `mount`, and completes the note. Makes it on a new device.
+fn mount_device(mount: &Path, note: &mut Note, is_read_only: bool, progress: &Progress) -> Result<()> {
+    let device = &note.opened.device;
     let (file, bytes) = (fence::read(device)?, size_of(device));
     if !is_read_only && Superblock::find(&file)?.is_none() {
         if ext4::has_spare_superblock(&file)? {
@@ -446,10 +496,16 @@ fn mount_device(mount: &Path, device: &Path, is_read_only: bool, progress: &Prog
         true => None,
         false => ext4::prepare(device, &superblock, Some(bytes), progress)?,
     };
-    let tree = ext4::mount(device, if is_read_only { READING } else { WRITING }, MountAttrFlags::empty())?;
+    if !is_read_only {
+        let warn = |error: &std::io::Error| tracing::warn!(%error, "the device mapper fails, so backups of this volume pause longer");
+        note.layer = layer::add(device).inspect_err(warn).ok();
+        loop_device::limit_unwritten(note.mounted());
+    }
+    let tree = ext4::mount(note.mounted(), if is_read_only { READING } else { WRITING }, MountAttrFlags::empty())?;
     growth.map(|blocks| ext4::grow(&tree, blocks)).transpose().step("grow its file system")?;
     let point = mount.join("mount");
     make_folder(&point, 0o700)?;
     move_mount(&tree, "", CWD, &point, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH).step("mount it")?;
-    Ok(bytes)
+    note.bytes = bytes;
+    Ok(())
 }

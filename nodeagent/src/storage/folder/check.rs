@@ -147,7 +147,7 @@ mod tests {
     fn at(path: &Path) -> Health {
         let kind = StorageKind::Directory { path: path.to_str().expect("UTF-8").into() };
         let name = Name::new("shared").expect("a good name");
-        let shared = Storage { name, kind, registered: Revision(1), mark: "".into() };
+        let shared = Storage::new(name, kind, Revision(1));
         std::thread::spawn(move || check(&shared, None)).join().expect("no panic")
     }
 
@@ -192,7 +192,7 @@ mod tests {
         let mark = at(share.path()).mark;
         let kind = StorageKind::Directory { path: beneath.path().to_str().expect("UTF-8").into() };
         let name = Name::new("shared").expect("a good name");
-        let known = Storage { name, kind, registered: Revision(1), mark: mark.into() };
+        let known = Storage { mark: mark.into(), ..Storage::new(name, kind, Revision(1)) };
         let probed = check(&known, None);
         assert!(probed.fault.as_deref().is_some_and(|fault| fault.contains("not mounted")), "{probed:?}");
         assert_eq!(fs::read_dir(beneath.path()).expect("read").count(), 0);

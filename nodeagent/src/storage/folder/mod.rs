@@ -208,14 +208,17 @@ impl StorageDriver for Folder {
         let (folder, protected) =
             (self.layout.area(container), matches!(self.images, Images::Always { protected: true, .. }));
         let (image, scratch) = (layout::image_of(&folder), folder.with_extension("backup"));
-        Ok((backup::Source { folder, image, scratch, protected, live: None }, self.layout.snapshots(container)))
+        Ok((
+            backup::Source { folder, image, scratch, protected, ..Default::default() },
+            self.layout.snapshots(container),
+        ))
     }
 
     fn disk_source(&self, disk: DiskId) -> Result<backup::Source> {
         self.check()?;
         let image = self.layout.disk(disk);
         let folder = image.parent().expect("it is beneath the storage").to_owned();
-        Ok(backup::Source { scratch: folder.join("backup"), folder, image, protected: false, live: None })
+        Ok(backup::Source { scratch: folder.join("backup"), folder, image, ..Default::default() })
     }
 
     fn orphaned_disk(&self, disk: DiskId) -> Result<backup::Source> {

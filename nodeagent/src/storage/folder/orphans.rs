@@ -201,8 +201,7 @@ mod tests {
     fn what_is_ours_is_found_and_removed_whole_and_nothing_else() {
         let share = tempfile::tempdir().expect("a folder");
         let kind = StorageKind::Directory { path: share.path().to_str().expect("text").into() };
-        let storage =
-            Storage { name: Name::new("shared").expect("a good name"), kind, registered: Revision(1), mark: "".into() };
+        let storage = Storage::new(Name::new("shared").expect("a good name"), kind, Revision(1));
         assert_eq!(storages().driver(&storage).list(&[]).expect("it can be looked at"), [], "nothing has run yet");
         let before = Generation { number: 1, id: 0 };
         for (container, by) in [(7, SERVED), (8, (ClusterId(2), GENERATION)), (9, (ClusterId(1), before)), (11, SERVED)]

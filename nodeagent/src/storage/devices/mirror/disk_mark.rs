@@ -86,7 +86,7 @@ mod tests {
         let path = folder.to_string_lossy().into();
         let kind = StorageKind::Mirror { path, bytes: 0, first_port: 0, replace_after: Span::ZERO };
         let name = Name::new("own").expect("a good name");
-        let storage = Storage { name: name.clone(), kind, registered: Revision(7), mark: "".into() };
+        let storage = Storage::new(name.clone(), kind, Revision(7));
         let is_refused = |storage: &Storage| matches!(check(&state, storage), Err(StorageError::OtherDisk { .. }));
         assert!(!forget(&state, &name).expect("no error"), "it is not known yet");
         assert!(!is_refused(&storage) && !is_refused(&storage));

@@ -5,18 +5,20 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read as _};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cluster::VolumeId;
 use cluster::volumes::MirrorOrder;
+use cluster::{Extent, StorageSettings, VolumeId};
 use decide::mirror::{Action, Content, Device, Disk, Link};
 use rustix::fs::{FallocateFlags, IFlags, OFlags, fallocate, fcntl_setfl, ioctl_getflags, ioctl_setflags};
+use rustix::io::Errno;
 
-use super::super::{find, load, run, size_of};
+use super::super::{find, load, run};
+use super::{durability, metadata};
 use crate::host::error::Step as _;
 use crate::host::files::{make_folder, missing_is_fine};
 use crate::storage::block::ext4::BLOCK_BYTES;
@@ -32,11 +34,15 @@ const KNOCK_WITHIN: Duration = Duration::from_secs(2);
 /// Room for the bitmap of the largest volume, and for the activity log.
 const METADATA_BYTES: u64 = 257 << 20;
 /// A link counts as broken after a second without a packet and half a second without an answer to a ping.
-const NETWORK: &str = "--protocol=C --ping-int=1 --ping-timeout=5 --connect-int=1 --max-buffers=8000 \
-                       --cram-hmac-alg=sha256 --verify-alg=crc32c";
-/// Writes freeze when the link breaks. A sync leaves holes as they are, and takes at least 20 MiB/s from a busy container.
-const DISK: &str = "fencing resource-and-stonith; on-io-error detach; al-extents 6433; rs-discard-granularity 262144; \
-                    discard-zeroes-if-aligned yes; c-fill-target 4M; c-min-rate 20M; c-max-rate 1000M; resync-rate 50M;";
+const NETWORK: &str =
+    "--protocol=C --ping-int=1 --ping-timeout=5 --connect-int=1 --cram-hmac-alg=sha256 --verify-alg=crc32c";
+/// A peer whose disk has not taken a write for 10 s is dropped. The buffers allow a sync of 700 MiB/s.
+const LIMITS: &str = "--timeout=25 --ko-count=4 --max-buffers=36864";
+/// Writes freeze when the link breaks. A sync keeps so little in flight that it delays no heartbeat on the same link.
+const DISK: &str = "fencing resource-and-stonith; on-io-error detach; al-extents 6433; discard-zeroes-if-aligned yes; \
+                    c-fill-target 2M;";
+/// A sync leaves holes of this size as they are.
+const HOLE_BYTES: u32 = 256 << 10;
 
 /// Errs with what to install.
 pub fn check() -> Result<()> {
@@ -50,33 +56,43 @@ pub fn device_of(minor: u32) -> PathBuf {
     format!("/dev/drbd{minor}").into()
 }
 
-/// Returns all devices of this machine, by their number.
-pub fn devices() -> io::Result<BTreeMap<u32, Device>> {
-    let mut devices = match fs::read_to_string(STATE) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
-        text => parse(&text?),
-    };
-    devices
-        .iter_mut()
-        .filter(|(_, it)| it.is_primary || it.is_peer_primary)
-        .for_each(|(minor, it)| it.bytes = size_of(&device_of(*minor)));
-    Ok(devices)
+/// Returns the state of all devices of this machine, for [`parse`].
+pub fn state() -> io::Result<String> {
+    let mut text = String::with_capacity(16 << 10);
+    missing_is_fine(File::open(STATE).and_then(|mut file| file.read_to_string(&mut text)).map(drop)).map(|()| text)
 }
 
+/// Whether two states differ in more than their counters.
+pub fn differ(one: &str, other: &str) -> bool {
+    let is_header = |line: &&str| !line.starts_with("    ") && !line.starts_with('\t');
+    one != other && one.lines().filter(is_header).ne(other.lines().filter(is_header))
+}
+
+/// Returns the devices by their number, without their sizes.
 /// Source: `drbd_seq_show` in drbd_proc.c.
-fn parse(text: &str) -> BTreeMap<u32, Device> {
+pub fn parse(text: &str) -> BTreeMap<u32, Device> {
     let mut devices: Vec<(u32, Device)> = Vec::new();
     for line in text.lines() {
-        let field = |name: &str| line.split_whitespace().find_map(|word| word.strip_prefix(name));
-        if let Some((_, percent)) = line.split_once("sync'ed:") {
+        let words: Vec<&str> = line.split_ascii_whitespace().collect();
+        let field = |name: &str| words.iter().find_map(|word| word.strip_prefix(name));
+        if let Some((_, percent)) = line.strip_prefix('\t').and_then(|line| line.split_once("sync'ed:")) {
             let percent = percent.split('.').next().and_then(|whole| whole.trim().parse().ok());
             devices.last_mut().into_iter().for_each(|(_, device)| device.percent = percent.unwrap_or(0));
+        }
+        if let Some((_, device)) = devices.last_mut() {
+            let time = line.trim_start().strip_prefix("finish: ").and_then(|rest| rest.split(' ').next());
+            let seconds = |time: &str| {
+                time.split(':').try_fold(0_u32, |sum, part| sum.checked_mul(60)?.checked_add(part.parse().ok()?))
+            };
+            device.seconds_left = time.and_then(seconds).unwrap_or(device.seconds_left);
+            device.out_of_sync =
+                field("oos:").and_then(|kib| kib.parse::<u64>().ok()).map_or(device.out_of_sync, |kib| kib << 10);
         }
         // After a flush that has failed, DRBD calls the disk up to date and never flushes it again (`drbd_flush_after_epoch`).
         if field("wo:").is_some_and(|ordering| ordering != "f") {
             devices.last_mut().filter(|(_, it)| !it.is_primary).into_iter().for_each(|(_, it)| it.disk = Disk::Missing);
         }
-        let minor = line.split_once(": cs:").and_then(|(minor, _)| minor.trim().parse().ok());
+        let minor = words.first().and_then(|minor| minor.strip_suffix(':')?.parse().ok());
         let Some((minor, link)) = minor.zip(field("cs:")) else { continue };
         let pair = |name| field(name).and_then(|both| both.split_once('/')).unwrap_or(("Diskless", "DUnknown"));
         let ((role, peer_role), (disk, peer_disk)) = (pair("ro:"), pair("ds:"));
@@ -86,13 +102,24 @@ fn parse(text: &str) -> BTreeMap<u32, Device> {
             _ if ["Sync", "WFBitMap", "Ahead", "Behind"].iter().any(|word| link.contains(word)) => Link::Syncing,
             _ => Link::Listening,
         };
-        let is_frozen =
-            field("ro:").is_some() && line.split_whitespace().last().is_some_and(|flags| flags.starts_with('s'));
+        let flags = field("ro:").and(words.last().copied()).unwrap_or_default();
+        let (is_frozen, is_sync_paused, is_verifying) =
+            (flags.starts_with('s'), flags.contains('u'), field("cs:Verify").is_some());
         let (is_primary, is_peer_primary, disk, peer_disk) =
             (role == "Primary", peer_role == "Primary", of(disk), of(peer_disk));
         devices.push((
             minor,
-            Device { link, is_primary, is_peer_primary, is_frozen, disk, peer_disk, percent: 0, bytes: 0 },
+            Device {
+                link,
+                is_primary,
+                is_peer_primary,
+                is_frozen,
+                disk,
+                peer_disk,
+                is_sync_paused,
+                is_verifying,
+                ..Device::default()
+            },
         ));
     }
     devices.into_iter().collect()
@@ -166,8 +193,53 @@ impl Resource {
         run("drbdsetup", PACKAGE, &arguments, WITHIN).map(drop)
     }
 
-    fn data(&self) -> PathBuf {
+    pub fn data(&self) -> PathBuf {
         data_of(&self.copies, self.volume, self.order.own.as_ref().map_or(0, |own| own.born))
+    }
+
+    pub fn metadata(&self) -> PathBuf {
+        self.data().with_file_name("metadata")
+    }
+
+    pub fn device(&self) -> io::Result<Option<Device>> {
+        Ok(parse(&state()?).remove(&self.minor))
+    }
+
+    pub fn sync_rate(&self) -> u64 {
+        Some(self.order.sync_rate).filter(|rate| *rate != 0).unwrap_or(StorageSettings::SYNC_RATE)
+    }
+
+    /// Returns the options for syncs. One yields half of its rate to a container that uses the disk.
+    fn sync_options(&self) -> [(&'static str, String); 4] {
+        let kib = |part: u64| format!("{}k", (self.sync_rate() / part) >> 10);
+        // The flag `S` does not make a new hole durable on Btrfs.
+        let hole = if durability::is_btrfs(&self.copies) { 0 } else { HOLE_BYTES };
+        [
+            ("c-max-rate", kib(1)),
+            ("c-min-rate", kib(2)),
+            ("resync-rate", kib(16)),
+            ("rs-discard-granularity", hole.to_string()),
+        ]
+    }
+
+    fn tune(&self) -> Result<()> {
+        self.setup("disk-options", &self.sync_options().map(|(name, value)| format!("--{name}={value}")).join(" "))?;
+        match self.device()? {
+            Some(Device { link: Link::StandAlone, .. }) | None => Ok(()),
+            Some(_) => self.on_link("net-options", &LIMITS.split(' ').collect::<Vec<_>>()),
+        }
+    }
+
+    /// Returns [`cluster::Seed::generations`]. Errs unless the bitmap notes every write.
+    pub fn generations(&self) -> Result<Vec<u64>> {
+        self.device()?.filter(|device| device.link == Link::StandAlone).ok_or(StorageError::Busy)?;
+        let output = run("drbdsetup", PACKAGE, &["get-gi", &self.minor.to_string()], WITHIN)?;
+        metadata::generations(&output).ok_or(StorageError::Tool { tool: "drbdsetup", output })
+    }
+
+    /// Has DRBD begin to compare a part of both copies, and mark the blocks that differ.
+    pub fn compare(&self, Extent { start, end }: Extent) -> Result<()> {
+        self.setup("verify", &format!("--start={} --stop={}", start / 512, end / 512))
     }
 
     pub fn carry_out(&self, action: Action) -> Result<()> {
@@ -186,15 +258,20 @@ impl Resource {
             Action::WriteThrough(is_on) => {
                 let file = File::open(self.data())?;
                 let switch = |flags: IFlags| if is_on { flags | IFlags::SYNC } else { flags - IFlags::SYNC };
-                // ZFS lacks the flag, and keeps the order of all writes.
-                let _ = ioctl_getflags(&file).and_then(|flags| ioctl_setflags(&file, switch(flags)));
+                match ioctl_getflags(&file).and_then(|flags| ioctl_setflags(&file, switch(flags))) {
+                    // A file system without the flag raises an alarm of its own.
+                    Err(Errno::NOTTY | Errno::OPNOTSUPP) => {}
+                    switched => switched.step("set the flags of its file")?,
+                }
                 Ok(if is_on { Ok(()) } else { file.sync_all() }?)
             }
+            Action::Tune => self.tune(),
+            Action::PauseSync(is_on) => self.setup(if is_on { "pause-sync" } else { "resume-sync" }, ""),
             Action::Knock => Ok(TcpStream::connect_timeout(&self.ends()?[1], KNOCK_WITHIN).map(drop)?),
             Action::Connect { discards } => self.connect(discards),
-            Action::Disconnect => self.disconnect(&["--force"]),
+            Action::Disconnect => self.on_link("disconnect", &["--force"]),
             // A primary with a fencing policy has its peer outdate itself first (`conn_try_disconnect` in drbd_nl.c).
-            Action::OutdatePeer => self.disconnect(&[]),
+            Action::OutdatePeer => self.on_link("disconnect", &[]),
             Action::Promote { is_alone } => self.setup("primary", if is_alone { "--force" } else { "" }),
             Action::Demote => self.setup("secondary", ""),
             Action::Resume => self.setup("resume-io", ""),
@@ -202,14 +279,14 @@ impl Resource {
         }
     }
 
-    fn disconnect(&self, options: &[&str]) -> Result<()> {
+    fn on_link(&self, verb: &str, options: &[&str]) -> Result<()> {
         let ends = fs::read_to_string(self.room.join("ends"))?;
-        let arguments = ["disconnect"].into_iter().chain(ends.split(' ')).chain(options.iter().copied());
+        let arguments = [verb].into_iter().chain(ends.split(' ')).chain(options.iter().copied());
         run("drbdsetup", PACKAGE, &arguments.collect::<Vec<_>>(), WITHIN).map(drop)
     }
 
     fn fail_writes(&self) -> Result<()> {
-        let disk = || Ok::<_, io::Error>(devices()?.get(&self.minor).map_or(Disk::Missing, |device| device.disk));
+        let disk = || Ok::<_, io::Error>(self.device()?.map_or(Disk::Missing, |device| device.disk));
         let detached = if disk()? == Disk::Missing { Ok(()) } else { self.setup("detach", "--force") };
         // With its disk, the device would acknowledge the writes.
         if disk()? == Disk::Missing { self.setup("resume-io", "") } else { detached.and(Err(StorageError::Busy)) }
@@ -231,7 +308,9 @@ impl Resource {
         fs::write(self.room.join("ends"), &ends)?;
         let (name, secret) = (self.name(), format!("--shared-secret={:032x}", self.order.secret));
         let mut arguments = vec!["connect", &name];
-        arguments.extend(ends.split(' ').chain(NETWORK.split_whitespace()).chain([secret.as_str()]));
+        arguments.extend(
+            ends.split(' ').chain(NETWORK.split_whitespace()).chain(LIMITS.split(' ')).chain([secret.as_str()]),
+        );
         arguments.extend(discards.then_some("--discard-my-data"));
         run("drbdsetup", PACKAGE, &arguments, WITHIN).map(drop)
     }
@@ -242,7 +321,7 @@ impl Resource {
             file.set_len(self.order.bytes).and_then(|()| file.sync_all()).step("enlarge its file")?;
         }
         // DRBD must be able to note on a full disk what it has not written. The bitmap has a bit for each block.
-        let metadata = File::options().write(true).open(self.data().with_file_name("metadata"))?;
+        let metadata = File::options().write(true).open(self.metadata())?;
         let _ = fallocate(metadata, FallocateFlags::KEEP_SIZE, 0, self.order.bytes / BLOCK_BYTES / 8 + (1 << 20));
         Ok(())
     }
@@ -269,9 +348,10 @@ impl Resource {
         // The kernel calls drbdadm, which must find the resource. It gets its addresses when it connects. The handler leaves
         // writes frozen: the agent lets them go on, once the log allows that.
         let (name, minor, host) = (self.name(), self.minor, rustix::system::uname());
+        let sync = self.sync_options().map(|(name, value)| format!("{name} {value};")).join(" ");
         let config = format!(
             "global {{ usage-count no; disable-ip-verification; }}\n\
-             resource {name} {{\n  device minor {minor}; disk {}; meta-disk {};\n  disk {{ {DISK} }}\n  \
+             resource {name} {{\n  device minor {minor}; disk {}; meta-disk {};\n  disk {{ {DISK} {sync} }}\n  \
              handlers {{ fence-peer \"exit 1\"; }}\n  on \"{}\" {{ address 127.0.0.1:{minor}; }}\n  \
              on quorate-peer {{ address 127.0.0.2:{minor}; }}\n}}\n",
             data_device.display(),
@@ -304,6 +384,10 @@ impl Resource {
         make_folder(&fresh, 0o700)?;
         for (name, bytes) in [("data", self.order.bytes), ("metadata", METADATA_BYTES)] {
             let file = File::create(fresh.join(name))?;
+            // With checksums, a buffer that changes in flight would leave a block that cannot be read.
+            if durability::is_btrfs(&fresh) {
+                ioctl_setflags(&file, IFlags::NOCOW)?;
+            }
             file.set_len(bytes).and_then(|()| file.sync_all())?;
         }
         let (metadata, device) = attach(&fresh.join("metadata"))?;
@@ -312,26 +396,20 @@ impl Resource {
             run("drbdmeta", PACKAGE, &[&["--force", &minor, "v08", &device, "flex-external"], verb].concat(), WITHIN)
         };
         meta(&["create-md"])?;
-        if content == Content::Zeros {
-            fs::write(&seed, self.seed())?;
+        // Both first copies of a volume get the same generation, so DRBD takes them for equal.
+        let generation = (cluster::digest::of(&(self.volume, self.minor)) as u64 | 1 << 63) & !1;
+        let text = match content {
+            Content::Zeros => Some(metadata::of_zeros(generation, self.order.bytes)),
+            Content::None => self.order.seed.as_ref().and_then(|seed| metadata::of_seed(seed, self.order.bytes)),
+        };
+        if let Some(text) = text {
+            fs::write(&seed, text)?;
             meta(&["restore-md", &seed.to_string_lossy()])?;
         }
         metadata.sync_all()?;
         File::open(&fresh)?.sync_all()?;
         fs::rename(&fresh, folder)?;
         self.copies.ancestors().take(3).try_for_each(|folder| Ok(File::open(folder)?.sync_all()?))
-    }
-
-    /// Returns the metadata of a consistent copy with a clean bitmap. Both first copies of a volume get the same generation,
-    /// so DRBD takes them for equal, and sends only what has been written since.
-    fn seed(&self) -> String {
-        let generation = (cluster::digest::of(&(self.volume, self.minor)) as u64 | 1 << 63) & !1;
-        let (none, sectors, own) = ("0x0000000000000000", self.order.bytes / 512, uuid::Uuid::new_v4().as_u64_pair().0);
-        format!(
-            "version \"v08\";\nuuid {{ {generation:#018X}; {none}; {none}; {none}; flags 0x00000091; }}\n\
-             la-size-sect {sectors};\nbm-byte-per-bit 4096;\ndevice-uuid {own:#018X};\nla-peer-max-bio-size 0;\n\
-             al-stripes 1;\nal-stripe-size-4k 8;\nbm {{ }}\n"
-        )
     }
 }
 
@@ -354,16 +432,23 @@ mod tests {
             "version: 8.4.11 (api:1/proto:86-101)\n \
              7: cs:Unconfigured\n\
              20000: cs:SyncTarget ro:Secondary/Primary ds:Inconsistent/UpToDate C r-----\n    ns:0 nr:160 oos:249224\n\
-             \t[>...................] sync'ed: 17.7% (249224/262144)K\n\
+             \t[>...................] sync'ed: 17.7% (249224/262144)K\n\tfinish: 0:01:05 speed: 3,812\n\
              20001: cs:WFConnection ro:Primary/Unknown ds:UpToDate/DUnknown C s---d-\n\
-             20002: cs:StandAlone ro:Secondary/Unknown ds:Consistent/Outdated   r-----\n\
+             20002: cs:StandAlone ro:Secondary/Unknown ds:Consistent/Outdated   r--u--\n\
              20003: cs:StandAlone ro:Secondary/Unknown ds:UpToDate/DUnknown C r-----\n    ns:0 ep:1 wo:d oos:0\n",
         );
         let plain = Device { peer_disk: Disk::Unknown, ..Device::default() };
-        let target =
-            Device { link: Link::Syncing, is_peer_primary: true, disk: Disk::Inconsistent, percent: 17, ..plain };
+        let target = Device {
+            link: Link::Syncing,
+            is_peer_primary: true,
+            disk: Disk::Inconsistent,
+            percent: 17,
+            seconds_left: 65,
+            out_of_sync: 249_224 << 10,
+            ..plain
+        };
         let frozen = Device { link: Link::Listening, is_primary: true, is_frozen: true, disk: Disk::UpToDate, ..plain };
-        let alone = Device { disk: Disk::Consistent, peer_disk: Disk::Outdated, ..plain };
+        let alone = Device { disk: Disk::Consistent, peer_disk: Disk::Outdated, is_sync_paused: true, ..plain };
         let expected = [
             (7, plain),
             (20_000, Device { peer_disk: Disk::UpToDate, ..target }),

@@ -3,7 +3,11 @@
 //! The notes of each copy lie in the run folder, so they last as long as its device does.
 
 pub mod disk_mark;
+mod blocks;
 mod drbd;
+mod durability;
+mod metadata;
+mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -15,9 +19,10 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use cluster::agent::Watch;
 use cluster::volumes::MirrorOrder;
-use cluster::{CopyState, Generation, MirrorFinding, Name, Storage, VolumeId};
+use cluster::{CopyState, CopyStep, CopyTaskResult, CopyUsage, Generation, MirrorFinding, Name, Storage, VolumeId};
 use decide::Input;
-use decide::mirror::{Action, Device, Fault, Keeper, Notes, Stage, Turn};
+use decide::gauges::Disks;
+use decide::mirror::{Action, Device, Disk, Fault, Keeper, Notes, Stage, Turn};
 use proto::wire::AreaFound;
 use serde::{Deserialize, Serialize};
 
@@ -29,11 +34,15 @@ use crate::host::error::Step as _;
 use crate::host::files::make_folder;
 use crate::host::progress::Progress;
 use crate::storage::block::{fence, loop_device};
-use crate::storage::driver::{Storages, template_folder};
+use crate::storage::driver::{Health, Storages, template_folder};
 use crate::storage::error::{Result, StorageError};
 
 /// Interval of looks at DRBD. Writes stand still for this much longer when a link breaks.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Interval at which the copies are judged while neither DRBD's states nor the orders change.
+const UNCHANGED_EVERY: Duration = Duration::from_millis(500);
+/// Time after the last start for which copies that nobody needs are not promoted.
+const YIELDS_FOR: Duration = Duration::from_secs(5);
 /// Interval at which reports are repeated.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// Interval at which the thread of a node without mirrors checks whether the agent has ended.
@@ -44,6 +53,13 @@ const PROMOTED_WITHIN: Duration = Duration::from_secs(90);
 const SETTLED_WITHIN: Duration = Duration::from_secs(10);
 /// Writes that are frozen for longer wait for a log that this node does not reach.
 const LONG_FROZEN: Duration = Duration::from_secs(2);
+/// Pause before a task that has failed is repeated.
+const TASK_AGAIN: Duration = Duration::from_secs(15);
+/// The room of a copy is reported again when it has changed by this part and by that many bytes.
+const USAGE_PART: u64 = 32;
+const USAGE_BYTES: u64 = 16 << 20;
+/// Interval at which the time left of a sync is reported.
+const ESTIMATE_EVERY: Duration = Duration::from_secs(15);
 const FAULT_BYTES: usize = 600;
 
 type Id = (VolumeId, Name);
@@ -62,6 +78,8 @@ pub trait Host: Send + Sync {
 pub struct Mirrors {
     shared: Mutex<Shared>,
     changed: Condvar,
+    /// A start has asked for its volume.
+    asked: Condvar,
     /// Where the marks of disks are remembered. Without it none are checked.
     state_dir: Option<PathBuf>,
 }
@@ -77,6 +95,8 @@ struct Shared {
     /// The thread has something new to look at, and to report.
     is_stirred: bool,
     stage: Stage,
+    /// The time at which the last start has asked for its volume.
+    asked: Option<Instant>,
 }
 
 struct Kept {
@@ -90,6 +110,12 @@ struct Kept {
     turn: (Turn, u64),
     /// Why its last step has failed.
     trouble: String,
+    /// The size of its device while that is in use.
+    bytes: u64,
+    usage: CopyUsage,
+    estimated: Instant,
+    /// The number of the last task that was begun, and its last result.
+    task: Option<(u64, Option<Arc<CopyTaskResult>>)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -123,6 +149,20 @@ impl Kept {
             frozen_since: None,
             turn: Default::default(),
             trouble: String::new(),
+            bytes: 0,
+            usage: CopyUsage::default(),
+            estimated: Instant::now(),
+            task: None,
+        }
+    }
+
+    /// DRBD's estimate means little until the sync has run for a while.
+    fn estimate(&mut self, device: Option<&Device>) {
+        let left =
+            device.filter(|_| matches!(self.turn.0.state, CopyState::Syncing(_))).map(|device| device.seconds_left);
+        let every = if self.usage.seconds_left == 0 { ESTIMATE_EVERY / 3 } else { ESTIMATE_EVERY };
+        if left.is_none() || self.estimated.elapsed() >= every {
+            (self.usage.seconds_left, self.estimated) = (left.unwrap_or(0), Instant::now());
         }
     }
 
@@ -189,6 +229,20 @@ impl Mirrors {
         answered
     }
 
+    /// Waits while containers are being started, until it is this one's turn. After the loss of a node all its peers'
+    /// copies would be promoted at once, each with several programs, and the first start would end as late as the last.
+    fn yield_to_starts(&self, id: &Id) {
+        let (began, mut shared) = (Instant::now(), self.lock());
+        let is_busy = |shared: &Shared| shared.asked.map_or(began, |asked| asked.max(began)).elapsed() < YIELDS_FOR;
+        while is_busy(&shared)
+            && !shared.wanted.contains(id)
+            && shared.stage == Stage::Staying
+            && began.elapsed() < PROMOTED_WITHIN / 3
+        {
+            shared = self.asked.wait_timeout(shared, YIELDS_FOR).unwrap_or_else(PoisonError::into_inner).0;
+        }
+    }
+
     pub fn follow(&self, watch: &Watch) {
         let storage = |name: &Name| watch.storages.iter().find(|it| it.name == *name).cloned();
         let orders = watch
@@ -202,6 +256,7 @@ impl Mirrors {
     pub fn attend(&self, storages: &Storages, host: &Arc<dyn Host>, report: impl Fn(Input) -> bool) {
         self.lock().copies = adopted(storages);
         let (mut own, mut reported, mut report_at) = (None, Vec::new(), Instant::now());
+        let (mut seen, mut looked) = (String::new(), Instant::now());
         loop {
             let is_idle = self.lock().copies.is_empty();
             let is_unused = is_idle && self.lock().orders.as_ref().is_none_or(BTreeMap::is_empty);
@@ -222,7 +277,16 @@ impl Mirrors {
             }
             let mut shared = self.lock();
             let is_due = std::mem::take(&mut shared.is_stirred) || report_at <= Instant::now();
-            let findings = look((storages, host), &mut shared, own);
+            let state = drbd::state().ok();
+            if !is_due
+                && looked.elapsed() < UNCHANGED_EVERY
+                && state.as_ref().is_some_and(|state| !drbd::differ(state, &seen))
+            {
+                continue;
+            }
+            let findings =
+                state.as_ref().map(|state| look((storages, host), &mut shared, state, own)).unwrap_or_default();
+            (seen, looked) = (state.unwrap_or_default(), Instant::now());
             let is_long = |kept: &&Kept| kept.frozen_since.is_some_and(|since| since.elapsed() > LONG_FROZEN);
             let frozen = shared.copies.values().filter(is_long).map(|kept| kept.id.1.clone()).collect();
             drop(shared);
@@ -256,33 +320,47 @@ fn adopted(storages: &Storages) -> BTreeMap<u32, Kept> {
 fn look(
     (storages, host): (&Storages, &Arc<dyn Host>),
     shared: &mut Shared,
+    state: &str,
     address: Option<IpAddr>,
 ) -> Vec<MirrorFinding> {
     let Shared { orders: Some(orders), copies, wanted, stage, .. } = shared else { return Vec::new() };
     if orders.is_empty() && copies.is_empty() {
         return Vec::new();
     }
-    let Ok(devices) = drbd::devices() else { return Vec::new() };
+    let mut devices = drbd::parse(state);
     for (id, (order, _)) in orders.iter() {
         copies.entry(order.port).or_insert_with(|| Kept::new(id.clone(), None));
     }
     let mut findings = Vec::new();
     copies.retain(|port, kept| {
-        let (ordered, device) = (orders.get(&kept.id).filter(|(order, _)| order.port == *port), devices.get(port));
+        let ordered = orders.get(&kept.id).filter(|(order, _)| order.port == *port);
+        kept.bytes = devices.get_mut(port).filter(|it| it.is_primary || it.is_peer_primary).map_or(0, |device| {
+            let has_grown = ordered.is_some_and(|(order, _)| kept.bytes >= order.bytes);
+            device.bytes = if has_grown { kept.bytes } else { super::size_of(&drbd::device_of(*port)) };
+            device.bytes
+        });
+        let device = devices.get(port);
         if ordered.is_none() && (device.is_none() || kept.is_foreign()) && !kept.is_busy {
             let _ = fs::remove_dir_all(room(storages, *port));
             return false;
         }
-        let is_wanted = wanted.contains(&kept.id) || storages.mounts.has(&key_of(&kept.id));
+        let is_wanted = wanted.contains(&kept.id)
+            || device.is_some_and(|it| it.is_primary) && storages.mounts.has(&key_of(&kept.id));
         kept.frozen_since = device.filter(|it| it.is_frozen).map(|_| kept.frozen_since.unwrap_or_else(Instant::now));
         kept.keeper.stage = *stage;
+        if let Some(ordered) = ordered.filter(|_| !kept.is_busy) {
+            begin_task(storages, kept, ordered, device);
+        }
         if !kept.is_busy {
             step((storages, host), (*port, kept), ordered, (device, is_wanted), address);
         }
+        kept.estimate(device);
+        let task = ordered.and_then(|(order, _)| order.task.as_ref()).map(|task| task.number);
+        let result = kept.task.clone().filter(|(number, _)| Some(*number) == task).and_then(|(_, result)| result);
         let ((turn, version), (volume, storage)) = (&kept.turn, kept.id.clone());
         let address = address.map(|it| it.to_string()).unwrap_or_default().into();
         let Turn { state, ask, has_removed, .. } = turn.clone();
-        findings.extend(ordered.map(|_| MirrorFinding {
+        findings.extend(ordered.map(|(order, _)| MirrorFinding {
             volume,
             storage,
             version: *version,
@@ -290,10 +368,72 @@ fn look(
             address,
             ask,
             has_removed,
+            usage: if order.reports_usage { kept.usage } else { CopyUsage::default() },
+            result,
         }));
         true
     });
     findings
+}
+
+fn fault_text(error: &StorageError) -> Arc<str> {
+    let text = crate::chain(error).replace(char::is_control, " ");
+    text[..text.floor_char_boundary(FAULT_BYTES)].into()
+}
+
+/// Begins the ordered task on a thread of its own. One that fails is forgotten after a while, and so begun again.
+fn begin_task(
+    storages: &Storages,
+    kept: &mut Kept,
+    (order, storage): &(MirrorOrder, Arc<Storage>),
+    device: Option<&Device>,
+) {
+    let Some(task) = order.task.clone().filter(|task| kept.task.as_ref().is_none_or(|it| it.0 != task.number)) else {
+        return;
+    };
+    let is_own = order.own.as_ref().is_some_and(|own| own.born == kept.keeper.notes.born);
+    let is_attached = device.is_some_and(|it| !it.is_frozen && !matches!(it.disk, Disk::Missing | Disk::Unknown));
+    // Nothing may promote a copy whose blocks are written. For a seed, its generation must have settled.
+    let is_exclusive = task.step == CopyStep::PutBack;
+    let has_settled = kept.turn.1 == order.version && matches!(kept.turn.0.action, None | Some(Action::Knock));
+    if !is_own || !is_attached || !is_exclusive && !has_settled {
+        return;
+    }
+    kept.is_busy = is_exclusive;
+    kept.task = Some((task.number, None));
+    let (port, id, copies) =
+        (order.port, kept.id.clone(), copies_in(storages, &storage.name, template_folder(storage)));
+    let resource =
+        Resource { minor: port, volume: id.0, copies, room: room(storages, port), order: order.clone(), address: None };
+    let mirrors = Arc::clone(&storages.mirrors);
+    std::thread::spawn(move || {
+        let is_wanted = || {
+            mirrors
+                .lock()
+                .orders
+                .as_ref()
+                .and_then(|all| all.get(&id)?.0.task.as_ref())
+                .is_some_and(|it| it.number == task.number)
+        };
+        let work = tasks::Work { resource: &resource, task: &task, is_wanted: &is_wanted };
+        let result =
+            work.carry_out().unwrap_or_else(|error| CopyTaskResult { fault: fault_text(&error), ..Default::default() });
+        let result = Arc::new(CopyTaskResult { number: task.number, ..result });
+        tracing::debug!(volume = %id.0, fault = &*result.fault, "mirror: {:?}", task.step);
+        mirrors.stir(|shared| {
+            let Some(kept) = shared.copies.get_mut(&port) else { return };
+            kept.is_busy &= !is_exclusive;
+            kept.task.iter_mut().filter(|it| it.0 == task.number).for_each(|it| it.1 = Some(Arc::clone(&result)));
+        });
+        while !result.fault.is_empty() {
+            std::thread::sleep(TASK_AGAIN);
+            if !is_wanted() || !work.is_still_unreadable(&result) {
+                return mirrors.stir(|shared| {
+                    shared.copies.get_mut(&port).map(|kept| kept.task.take_if(|it| it.0 == task.number))
+                });
+            }
+        }
+    });
 }
 
 fn step(
@@ -330,7 +470,12 @@ fn step(
         (Resource { minor: port, volume, copies, room: room(storages, port), order, address }, storages.clone());
     let (host, key) = (Arc::clone(host), key_of(&kept.id));
     kept.is_busy = true;
+    let (id, is_spare) =
+        (kept.id.clone(), !is_wanted && !resource.order.is_peer_up && kept.keeper.stage == Stage::Staying);
     std::thread::spawn(move || {
+        if is_spare && matches!(action, Action::Promote { .. }) {
+            storages.mirrors.yield_to_starts(&id);
+        }
         // DRBD lets a frozen write succeed if the own disk had taken it.
         let writers = if action == Action::FailWrites { storages.mounts.workloads_of(&key) } else { Vec::new() };
         let killed = writers.iter().try_for_each(|leaf| host.kill(leaf)).step("kill its writers");
@@ -338,18 +483,14 @@ fn step(
         let lacks_disk = disk.is_err();
         let result = killed.map_err(StorageError::from).and(disk).and_then(|()| resource.carry_out(action));
         let has_lost_files = matches!(result, Err(StorageError::CopyMissing(_)));
-        let result = result.map_err(|error| crate::chain(&error).replace(char::is_control, " "));
+        let result = result.map_err(|error| fault_text(&error).to_string());
         storages.mirrors.stir(|shared| {
             let Some(kept) = shared.copies.get_mut(&port) else { return };
             let trouble = result.clone().err().unwrap_or_default();
             if action != Action::Knock && (trouble.is_empty() || trouble != kept.trouble) {
                 tracing::info!(%volume, port, version, error = result.as_ref().err(), "mirror: {action:?}");
             }
-            let result = result.map_err(|text| Fault {
-                text: text[..text.floor_char_boundary(FAULT_BYTES)].into(),
-                has_lost_files,
-                lacks_disk,
-            });
+            let result = result.map_err(|text| Fault { text: text.into(), has_lost_files, lacks_disk });
             kept.keeper.done(clock::now(), action, &resource.order, result);
             (kept.is_busy, kept.trouble) = (false, trouble);
         });
@@ -370,6 +511,10 @@ impl Mirrored {
 
     fn copies(&self) -> PathBuf {
         copies_in(&self.storages, &self.storage, &self.folder)
+    }
+
+    fn allocated(&self, volume: VolumeId, born: u64) -> Option<u64> {
+        Some(drbd::data_of(&self.copies(), volume, born).metadata().ok()?.blocks() * 512)
     }
 
     /// Returns the order of a volume, and its copy once that was looked at under this order.
@@ -402,6 +547,45 @@ impl Engine for Mirrored {
         drbd::check()
     }
 
+    fn try_out(&self) -> Result<()> {
+        durability::hazard(&self.folder).map_or_else(drbd::check, |hazard| Err(StorageError::Hazard(hazard)))
+    }
+
+    /// Also measures the copies. A node that has some keeps them in spite of a hazard.
+    fn probe(&self, storage: &Storage, health: &mut Health) -> Result<()> {
+        let own = |kept: &Kept| (kept.id.1 == self.storage).then_some((kept.id.0, kept.keeper.notes.born));
+        let copies: Vec<_> =
+            self.storages.mirrors.lock().copies.iter().filter_map(|(port, kept)| Some((*port, own(kept)?))).collect();
+        for (port, (volume, born)) in copies {
+            let Some(bytes) = self.allocated(volume, born) else { continue };
+            let is_news = |known: u64| known == 0 || bytes.abs_diff(known) >= USAGE_BYTES.max(known / USAGE_PART);
+            if let Some(kept) =
+                self.storages.mirrors.lock().copies.get_mut(&port).filter(|kept| is_news(kept.usage.bytes))
+            {
+                kept.usage.bytes = bytes;
+            }
+        }
+        health.hazard = durability::hazard(&self.folder);
+        match health.hazard.clone().filter(|_| storage.settings.refuses_hazards) {
+            Some(hazard) if drbd::folders(&self.copies())?.is_empty() => Err(StorageError::Hazard(hazard)),
+            _ => Ok(()),
+        }
+    }
+
+    fn disks(&self, volume: VolumeId) -> Option<Disks> {
+        let (peer_spare, born) = self
+            .find(&self.storages.mirrors.lock(), volume)
+            .and_then(|(order, _)| Some((order.peer_spare, order.own.as_ref()?.born)))?;
+        let (room, allocated) = (rustix::fs::statvfs(self.copies()).ok()?, self.allocated(volume, born));
+        let (bytes_total, bytes_free) = (room.f_blocks * room.f_frsize, room.f_bavail * room.f_frsize);
+        Some(Disks {
+            bytes_total,
+            bytes_free,
+            peer_spare,
+            allocated: allocated.filter(|_| durability::is_known(&self.folder)),
+        })
+    }
+
     fn check_folder(&self, storage: &Storage) -> Result<()> {
         self.storages.mirrors.check_disk(storage)?;
         let ports: Vec<u32> = self.storages.mirrors.lock().copies.keys().copied().collect();
@@ -412,7 +596,8 @@ impl Engine for Mirrored {
     fn open(&self, volume: VolumeId, turn: u64, _bytes: u64, progress: &Progress) -> Result<Opened> {
         progress.waits_for("the cluster to confirm that its copy on this node is current");
         let mirrors = &self.storages.mirrors;
-        mirrors.stir(|shared| shared.wanted.insert(self.id(volume)));
+        mirrors.stir(|shared| (shared.wanted.insert(self.id(volume)), shared.asked.replace(Instant::now())));
+        mirrors.asked.notify_all();
         let device = mirrors.until(PROMOTED_WITHIN, |shared| self.promoted(shared, volume)).unwrap_or_else(|| {
             let shared = mirrors.lock();
             let kept = self.find(&shared, volume).and_then(|(_, kept)| kept).filter(|kept| !kept.trouble.is_empty());

@@ -3,17 +3,23 @@
 //! Beside each image lies a register of its holders, whose rules are in [`decide::holders`]. Every mapping is a client of
 //! its own, so a blocklist entry hits that one mapping, and is never taken back.
 
+mod librados;
+mod probe;
+pub mod session;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::sync::{Condvar, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::Duration;
 
-use cluster::{ClusterId, Name, NodeId, VolumeId};
+use cluster::{ClusterId, Name, Storage, VolumeId};
 use decide::holders::{self, Register};
 use proto::wire::AreaFound;
 
+use self::session::{Request, Session};
 use super::{Engine, Opened, find, load, run};
+use crate::host::error::Step as _;
 use crate::host::progress::Progress;
 use crate::storage::driver::Health;
 use crate::storage::error::{Result, StorageError};
@@ -24,25 +30,23 @@ const WITHIN: Duration = Duration::from_secs(120);
 const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
 const REMOVED_WITHIN: Duration = Duration::from_secs(30 * 60);
 /// Five years, in seconds. A blocklist entry must outlive every write that its client may still send.
-const FOR_GOOD: &str = "157784760";
-const PROBE_BYTES: u64 = 1 << 20;
-/// Interval at which Ceph is asked for its room.
-const ROOM_EVERY: Duration = Duration::from_secs(60);
-/// Images of one storage that are taken at the same time, for each processor. `ceph` is a large Python program: a hundred of
-/// them at once would take gigabytes, and all end late or by their time limit.
+const FOR_GOOD: f64 = 157_784_760.0;
+/// Images of one storage that are taken at the same time, for each processor. `rbd` is a large program: a hundred of them
+/// at once would take gigabytes, and all end late or by their time limit.
 const TAKEN_AT_ONCE: usize = 3;
+/// The type of such a pool. It has no maps of keys, which images and registers need.
+const ERASURE_CODED: u64 = 3;
 const DEVICES: &str = "/sys/bus/rbd/devices";
 
-/// The last answers of Ceph about a storage.
-#[derive(Clone, Copy, Default)]
+/// The state of one storage that outlasts a call.
+#[derive(Default)]
 struct Known {
-    asked: Option<Instant>,
-    bytes_total: u64,
-    bytes_free: u64,
-    may_blocklist: Option<bool>,
+    session: Option<Arc<Session>>,
+    answers: probe::Answers,
 }
 
-static KNOWN: Mutex<BTreeMap<Name, Known>> = Mutex::new(BTreeMap::new());
+/// Keyed by the name of the storage, and by its configuration, user and pool.
+static KNOWN: Mutex<BTreeMap<(Name, [String; 3]), Known>> = Mutex::new(BTreeMap::new());
 
 /// The number of images of each storage that are being taken.
 static TAKING: Mutex<BTreeMap<Name, usize>> = Mutex::new(BTreeMap::new());
@@ -71,7 +75,7 @@ impl Drop for Taking<'_> {
 #[derive(Clone)]
 pub struct Rbd {
     pub cluster: ClusterId,
-    pub node: NodeId,
+    pub run_dir: PathBuf,
     pub storage: Name,
     pub mark: String,
     pub pool: String,
@@ -105,11 +109,18 @@ fn unmap(device: &Path) -> Result<()> {
 }
 
 impl Rbd {
-    /// Unmaps the probes of storages that were removed, on a thread of its own.
-    pub fn end_probes(cluster: ClusterId, node: NodeId, storages: Vec<Name>) {
-        let prefix = format!("quorate-{cluster}-probe-{node}-");
-        let is_unused =
-            |name: &str| name.strip_prefix(&prefix).is_some_and(|name| storages.iter().all(|it| it.as_str() != name));
+    /// Ends the sessions of storages that were removed, and unmaps their probes and those of older versions. Does not block.
+    pub fn end_probes(cluster: ClusterId, storages: Vec<Name>) {
+        let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+        known
+            .extract_if(.., |(name, _), _| !storages.contains(name))
+            .for_each(|it| drop(std::thread::spawn(|| drop(it))));
+        drop(known);
+        let prefix = format!("quorate-{cluster}-probe-");
+        let is_unused = |name: &str| {
+            name.strip_prefix(&prefix)
+                .is_some_and(|name| storages.iter().all(|it| Some(it.as_str()) != name.strip_prefix("all-")))
+        };
         for (device, _) in mappings().filter(|(_, name)| is_unused(name)) {
             std::thread::spawn(move || unmap(&device));
         }
@@ -120,18 +131,25 @@ impl Rbd {
     }
 
     fn call(&self, program: &'static str, arguments: &[&str], limit: Duration) -> Result<String> {
-        let pool = if program == "ceph" { &[][..] } else { &["--pool", &self.pool] };
-        let arguments = [&["--conf", &self.config, "--id", &self.user], pool, arguments].concat();
-        run(program, PACKAGE, &arguments, limit).map_err(|error| match error {
+        let arguments = [&["--conf", &self.config, "--id", &self.user, "--pool", &self.pool], arguments].concat();
+        run(program, PACKAGE, &arguments, limit).map_err(|error| self.explained(error))
+    }
+
+    fn key_refused(&self) -> StorageError {
+        StorageError::CephKey { user: self.user.clone(), pool: self.pool.clone() }
+    }
+
+    fn explained(&self, error: StorageError) -> StorageError {
+        match error {
             _ if ["keyring", "Permission denied", "Operation not permitted", "access denied"]
                 .iter()
                 .any(|words| says(&error, words)) =>
             {
-                StorageError::CephKey { user: self.user.clone(), pool: self.pool.clone() }
+                self.key_refused()
             }
             _ if says(&error, "error opening pool") => StorageError::CephPool(self.pool.clone()),
             error => error,
-        })
+        }
     }
 
     fn map(&self, image: &str, more: &[&str], limit: Duration) -> Result<PathBuf> {
@@ -153,7 +171,13 @@ impl Rbd {
 
     /// Tries the right that only a failover needs, on an address that no client has.
     fn may_blocklist(&self) -> Result<()> {
-        self.call("ceph", &["osd", "blocklist", "add", "127.0.0.1:0/1", "1"], ANSWERS_WITHIN).map(drop)
+        self.blocklist("127.0.0.1:0/1", 1.0, ANSWERS_WITHIN)
+    }
+
+    fn blocklist(&self, address: &str, seconds: f64, limit: Duration) -> Result<()> {
+        let command =
+            serde_json::json!({"prefix": "osd blocklist", "blocklistop": "add", "addr": address, "expire": seconds});
+        self.ask(&Request::Command(command), limit).map(drop)
     }
 
     /// The cluster decides who writes, so the image has no lock of its own.
@@ -176,34 +200,27 @@ impl Rbd {
         if self.mark.is_empty() || self.mark == mark { Ok(mark) } else { Err(StorageError::OtherPool) }
     }
 
-    fn note(&self, change: impl FnOnce(&mut Known)) {
-        change(KNOWN.lock().unwrap_or_else(PoisonError::into_inner).entry(self.storage.clone()).or_default());
+    fn known<T>(&self, with: impl FnOnce(&mut Known) -> T) -> T {
+        let key = (self.storage.clone(), [&self.config, &self.user, &self.pool].map(String::clone));
+        with(KNOWN.lock().unwrap_or_else(PoisonError::into_inner).entry(key).or_default())
     }
 
-    /// Returns the last answers of Ceph, and asks again on another thread if they are old.
-    fn known(&self) -> Known {
-        let mut known = Known::default();
-        self.note(|it| known = *it);
-        if known.asked.is_none_or(|asked| asked.elapsed() >= ROOM_EVERY) {
-            self.note(|it| it.asked = Some(Instant::now()));
-            let rbd = self.clone();
-            std::thread::spawn(move || rbd.ask(known));
-        }
-        known
+    fn session(&self) -> Result<Arc<Session>> {
+        self.known(|known| {
+            let start = || Session::start(&self.run_dir, [&self.config, &self.user, &self.pool]).map(Arc::new);
+            let session =
+                known.session.take().filter(|it| !it.has_ended()).map_or_else(start, Ok).step("start its client")?;
+            Ok(Arc::clone(known.session.insert(session)))
+        })
     }
 
-    fn ask(&self, before: Known) -> Option<()> {
-        if before.may_blocklist != Some(true) {
-            let tried = self.may_blocklist();
-            let is_denied = matches!(tried, Err(StorageError::CephKey { .. }));
-            self.note(|it| it.may_blocklist = (tried.is_ok() || is_denied).then_some(tried.is_ok()));
-        }
-        let said = self.call("ceph", &["df", "--format", "json"], ANSWERS_WITHIN).ok()?;
-        let said: serde_json::Value = serde_json::from_str(&said).ok()?;
-        let stats = &said["pools"].as_array()?.iter().find(|pool| pool["name"] == *self.pool)?["stats"];
-        let (stored, free) = (stats["stored"].as_u64()?, stats["max_avail"].as_u64()?);
-        self.note(|it| (it.bytes_total, it.bytes_free) = (stored + free, free));
-        Some(())
+    /// After an error the next request gets a new session, which reads the key and the configuration again.
+    fn ask(&self, request: &Request, limit: Duration) -> Result<String> {
+        let session = self.session()?;
+        session.ask(request, limit).map_err(|output| {
+            self.known(|known| known.session.take_if(|it| Arc::ptr_eq(it, &session)));
+            self.explained(StorageError::Tool { tool: "Ceph", output })
+        })
     }
 }
 
@@ -216,8 +233,12 @@ struct Holders<'a> {
 }
 
 impl Holders<'_> {
-    fn rados(&self, verb: &str, arguments: &[&str]) -> Result<String> {
-        self.rbd.call("rados", &[&[verb, &format!("{}.holders", self.image)], arguments].concat(), WITHIN)
+    fn object(&self) -> String {
+        format!("{}.holders", self.image)
+    }
+
+    fn set_key(&self, key: &str, is_there: bool, limit: Duration) -> Result<()> {
+        self.rbd.ask(&Request::SetKey { object: self.object(), key: key.to_owned(), is_there }, limit).map(drop)
     }
 }
 
@@ -226,15 +247,15 @@ impl Register for Holders<'_> {
     type Device = PathBuf;
 
     fn add(&self, key: &str) -> Result<()> {
-        self.rados("setomapval", &[key, "1"]).map(drop)
+        self.set_key(key, true, WITHIN)
     }
 
     fn keys(&self) -> Result<Vec<String>> {
-        Ok(self.rados("listomapkeys", &[])?.lines().map(str::to_owned).collect())
+        Ok(self.rbd.ask(&Request::Keys(self.object()), WITHIN)?.lines().map(str::to_owned).collect())
     }
 
     fn blocklist(&self, address: &str) -> Result<()> {
-        self.rbd.call("ceph", &["osd", "blocklist", "add", address, FOR_GOOD], WITHIN).map(drop)
+        self.rbd.blocklist(address, FOR_GOOD, WITHIN)
     }
 
     fn create(&self) -> Result<()> {
@@ -261,50 +282,28 @@ impl Register for Holders<'_> {
         std::thread::spawn(move || {
             std::thread::sleep(ANSWERS_WITHIN);
             let holders = Holders { rbd: &rbd, image, bytes: 0 };
-            keys.iter().try_for_each(|key| holders.rados("rmomapkey", &[key]).map(drop))
+            keys.iter().try_for_each(|key| holders.set_key(key, false, WITHIN))
         });
     }
 }
 
 impl Engine for Rbd {
     fn check(&self) -> Result<()> {
-        ["rbd", "rados", "ceph"].into_iter().try_for_each(|program| find(program, PACKAGE).map(drop))?;
+        ["rbd", "rados"].into_iter().try_for_each(|program| find(program, PACKAGE).map(drop))?;
         load("rbd")?;
         if Path::new(&self.config).exists() { Ok(()) } else { Err(StorageError::CephConfig(self.config.clone())) }
     }
 
     fn try_out(&self) -> Result<()> {
-        self.call("rbd", &["list"], ANSWERS_WITHIN).and_then(|_| self.may_blocklist())
+        self.check()?;
+        match self.pool_entry(ANSWERS_WITHIN) {
+            Some(pool) if pool["type"] == ERASURE_CODED => Err(StorageError::PoolErasureCoded(self.pool.clone())),
+            _ => self.may_blocklist(),
+        }
     }
 
-    /// Writes to a small image of this node, through the kernel as containers do.
-    fn probe(&self, health: &mut Health) -> Result<()> {
-        let image = format!("quorate-{}-probe-{}-{}", self.cluster, self.node, self.storage);
-        let device = match mappings().find(|(_, name)| *name == image) {
-            Some((device, _)) => device,
-            None => {
-                self.create(&image, PROBE_BYTES, ANSWERS_WITHIN).and_then(|()| self.map(&image, &[], ANSWERS_WITHIN))?
-            }
-        };
-        let (began, target) = (Instant::now(), format!("of={}", device.display()));
-        // A write that hangs cannot be killed, and must not keep the agent from ending.
-        let write = || {
-            run(
-                "dd",
-                "coreutils",
-                &["if=/dev/zero", &target, "bs=4096", "count=1", "oflag=direct", "conv=nocreat"],
-                REMOVED_WITHIN,
-            )
-        };
-        health.mark =
-            self.mark_of(&device).and_then(|mark| write().map(|_| mark)).inspect_err(|_| drop(unmap(&device)))?;
-        health.latency = Some(began.elapsed());
-        let known = self.known();
-        (health.bytes_total, health.bytes_free) = (known.bytes_total, known.bytes_free);
-        match known.may_blocklist {
-            Some(false) => Err(StorageError::CephKey { user: self.user.clone(), pool: self.pool.clone() }),
-            _ => Ok(()),
-        }
+    fn probe(&self, _storage: &Storage, health: &mut Health) -> Result<()> {
+        self.probe_pool(health)
     }
 
     fn open(&self, volume: VolumeId, turn: u64, bytes: u64, progress: &Progress) -> Result<Opened> {
@@ -350,8 +349,7 @@ impl Engine for Rbd {
         unmap(&opened.device)?;
         if opened.turn != 0 {
             // If this fails, the next holder blocklists an address that nobody has.
-            let (object, key) = (format!("{}.holders", holders.image), holders::key_of(opened.turn, &address));
-            let _ = self.call("rados", &["rmomapkey", &object, &key], ANSWERS_WITHIN / 4);
+            let _ = holders.set_key(&holders::key_of(opened.turn, &address), false, ANSWERS_WITHIN / 4);
         }
         Ok(())
     }
@@ -362,14 +360,14 @@ impl Engine for Rbd {
         Ok(numbers.map(|container| (container, AreaFound { container, ..AreaFound::default() })).collect())
     }
 
-    /// Ceph refuses while a node has the image mapped.
+    /// Ceph refuses while a node has the image mapped. `rbd remove` passes a full pool by itself.
     fn remove(&self, volume: VolumeId) -> Result<()> {
         let holders = self.holders(volume);
         let gone = |removed: Result<String>| {
             removed.map(drop).or_else(|error| if is_missing(&error) { Ok(()) } else { Err(error) })
         };
         gone(self.call("rbd", &["remove", "--no-progress", &holders.image], REMOVED_WITHIN))?;
-        gone(holders.rados("rm", &[]))
+        gone(self.call("rados", &["rm", "--force-full", &holders.object()], WITHIN))
     }
 }
 

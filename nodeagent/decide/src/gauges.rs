@@ -1,0 +1,118 @@
+//! Judges a mounted volume once a second: how much its file system may still take, and whether its device stalls.
+
+use std::collections::VecDeque;
+
+use cluster::volumes::room::floor;
+use cluster::{Moment, Span};
+
+/// Room that each volume may take of the floor, so that its container starts and its small writes go on. The smaller
+/// figure counts when the floor is nearly used up.
+const GRACE_BYTES: u64 = 8 << 20;
+const LAST_GRACE_BYTES: u64 = 256 << 10;
+/// Age of the peer's free room when it arrives: a check, a report and an entry of the log.
+const REPORT_AGE: Span = Span::seconds(8);
+/// Requests that have taken this long on average count as a stall.
+const SLOW_MS: u64 = 1_000;
+
+/// The disks beneath a mirrored volume.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Disks {
+    pub bytes_total: u64,
+    pub bytes_free: u64,
+    pub peer_spare: Option<u64>,
+    /// The room that this node's copy takes; `None` where compression may hide it.
+    pub allocated: Option<u64>,
+}
+
+/// Limits a file system, so that its writers get ENOSPC before a copy does.
+#[derive(Debug, Default)]
+pub struct Allowance {
+    /// The bytes that the file system may have in use.
+    ceiling: Option<u64>,
+    /// Its bytes in use at the looks within [`REPORT_AGE`].
+    history: VecDeque<(Moment, u64)>,
+}
+
+impl Allowance {
+    /// Returns the bytes that the file system may add to `used`.
+    pub fn look(&mut self, now: Moment, used: u64, disks: &Disks) -> u64 {
+        self.history.retain(|(at, _)| now.since(*at) <= REPORT_AGE);
+        self.history.push_back((now, used));
+        let (floor, unreported) = (floor(disks.bytes_total), used.saturating_sub(self.history[0].1));
+        // Cached pages and preallocated files take their room on the disks later, when nothing can refuse it.
+        let unwritten = used.saturating_sub(disks.allocated.unwrap_or(used));
+        let of_peer = disks.peer_spare.map_or(u64::MAX, |spare| spare.saturating_sub(unreported.max(unwritten)));
+        let spare = disks.bytes_free.saturating_sub(floor + unwritten).min(of_peer);
+        let fresh = used + spare + if disks.bytes_free > floor / 4 { GRACE_BYTES } else { LAST_GRACE_BYTES };
+        let ceiling = self.ceiling.filter(|_| spare == 0).map_or(fresh, |before| before.min(fresh));
+        self.ceiling = Some(ceiling);
+        ceiling.saturating_sub(used)
+    }
+}
+
+/// The counters of a block device. Source: the kernel's Documentation/block/stat.rst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Requests {
+    pub completed: u64,
+    /// The time that those have taken together.
+    pub waited_ms: u64,
+    pub in_flight: u64,
+    /// The time in which any was in flight.
+    pub busy_ms: u64,
+    /// The sectors that were written or discarded.
+    pub changed: u64,
+}
+
+impl Requests {
+    /// Whether a request has hung for the time `span` since `before`. On Ceph others may complete meanwhile, but their
+    /// times then do not add up to that in which the device was busy.
+    pub fn has_stalled(&self, before: &Requests, span: Span) -> bool {
+        let (completed, span) = (self.completed.saturating_sub(before.completed), span.as_millis());
+        let (waited, busy) =
+            (self.waited_ms.saturating_sub(before.waited_ms), self.busy_ms.saturating_sub(before.busy_ms));
+        let hangs = before.in_flight > 0
+            && self.in_flight > 0
+            && (completed == 0 || busy >= span * 9 / 10 && waited < span / 2);
+        hangs || completed > 0 && waited / completed >= SLOW_MS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn disks(free_mib: u64) -> Disks {
+        Disks { bytes_total: 1024 * MIB, bytes_free: free_mib * MIB, ..Disks::default() }
+    }
+
+    #[test]
+    fn writer_gets_the_grace_once_and_everything_again_when_there_is_room() {
+        let mut allowance = Allowance::default();
+        let mut look = |used, free| allowance.look(Moment(0), used * MIB, &disks(free)) / MIB;
+        assert_eq!([look(0, 356), look(100, 256), look(105, 251), look(108, 248)], [108, 8, 3, 0]);
+        assert_eq!(look(108, 456), 208);
+        assert_eq!(look(108, 200), 8, "a neighbour has taken the room");
+        assert_eq!(Allowance::default().look(Moment(0), 0, &disks(10)), LAST_GRACE_BYTES);
+    }
+
+    #[test]
+    fn preallocated_files_and_writes_that_the_peer_has_not_reported_count() {
+        let preallocated = Disks { allocated: Some(0), ..disks(356) };
+        assert_eq!(Allowance::default().look(Moment(0), 60 * MIB, &preallocated) / MIB, 48);
+        let (mut allowance, small_peer) = (Allowance::default(), Disks { peer_spare: Some(50 * MIB), ..disks(900) });
+        let mut look = |second, used| allowance.look(Moment(0) + Span::seconds(second), used * MIB, &small_peer) / MIB;
+        assert_eq!([look(0, 0), look(1, 40), look(2, 58)], [58, 18, 0]);
+    }
+
+    #[test]
+    fn hanging_request_is_told_from_a_busy_or_idle_device() {
+        let before = Requests { in_flight: 1, ..Requests::default() };
+        let stalls = |completed, waited_ms, in_flight, busy_ms| {
+            Requests { completed, waited_ms, in_flight, busy_ms, changed: 0 }.has_stalled(&before, Span::seconds(1))
+        };
+        assert!(stalls(0, 0, 1, 0) && stalls(30, 90, 1, 1_000) && stalls(1, 20_000, 0, 400));
+        assert!(!stalls(500, 4_000, 4, 1_000) && !stalls(30, 90, 1, 100) && !stalls(1, 5, 0, 5));
+    }
+}

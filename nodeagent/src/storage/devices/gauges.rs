@@ -1,0 +1,115 @@
+//! Measures each mounted volume for [`decide::gauges`]: the room that its file system may take, and the requests that its
+//! device does not answer.
+
+use std::collections::BTreeMap;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use cluster::{Moment, Span};
+use decide::gauges::{Allowance, Disks, Requests};
+
+use super::size_of;
+use crate::host::clock;
+use crate::storage::block::{ext4, loop_device};
+
+/// Shortest time over which a stall is judged.
+const SAMPLE_MIN: Span = Span::millis(900);
+
+/// The size and limit of a volume are set again after this time, or after that many sectors were written.
+const FIT_EVERY: Span = Span::seconds(4);
+const FIT_SECTORS: u64 = 2_048;
+
+/// Keyed by the folder of the mount.
+#[derive(Default)]
+pub struct Gauges(Mutex<BTreeMap<PathBuf, Gauge>>);
+
+#[derive(Default)]
+struct Gauge {
+    device: Option<PathBuf>,
+    allowance: Allowance,
+    sample: Option<(Moment, Requests)>,
+    /// The first and the last look that found the newest stall.
+    stall: Option<(Instant, Instant)>,
+    is_stalled: bool,
+    /// The sample at which its limit was last set.
+    fitted: Option<(Moment, Requests)>,
+}
+
+fn requests(device: &Path) -> Option<Requests> {
+    let text = fs::read_to_string(loop_device::settings(device).join("stat")).ok()?;
+    let fields: Vec<u64> = text.split_whitespace().filter_map(|field| field.parse().ok()).collect();
+    let sum = |places: &[usize]| places.iter().filter_map(|place| fields.get(*place)).sum();
+    Some(Requests {
+        completed: sum(&[0, 4, 11]),
+        waited_ms: sum(&[3, 7, 14]),
+        in_flight: sum(&[8]),
+        busy_ms: sum(&[9]),
+        changed: sum(&[6, 13]),
+    })
+}
+
+impl Gauges {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Gauge>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn forget(&self, mount: &Path) {
+        self.all().remove(mount);
+    }
+
+    /// Reads the counters of the mount's device, which `find` names. Never blocks. Returns for how long it has been stalling.
+    pub fn sample(&self, mount: &Path, find: impl FnOnce() -> Option<PathBuf>) -> Option<Duration> {
+        let mut all = self.all();
+        let device = all.get(mount).and_then(|gauge| gauge.device.clone()).or_else(find)?;
+        let (now, requests, gauge) = (clock::now(), requests(&device)?, all.entry(mount.to_owned()).or_default());
+        gauge.device = Some(device);
+        let (then, before) = *gauge.sample.get_or_insert((now, requests));
+        if now.since(then) >= SAMPLE_MIN {
+            let began = gauge.stall.filter(|_| gauge.is_stalled).map_or_else(Instant::now, |(began, _)| began);
+            (gauge.sample, gauge.is_stalled) = (Some((now, requests)), requests.has_stalled(&before, now.since(then)));
+            gauge.stall = gauge.is_stalled.then(|| (began, Instant::now())).or(gauge.stall);
+        }
+        gauge.stall.filter(|_| gauge.is_stalled).map(|(began, _)| began.elapsed())
+    }
+
+    /// Whether the mount's size and limit should be set now. It then counts as done.
+    pub fn is_fit_due(&self, mount: &Path) -> bool {
+        let mut all = self.all();
+        let Some(Gauge { sample: Some((now, requests)), fitted, .. }) = all.get_mut(mount) else { return true };
+        let is_due = fitted.is_none_or(|(then, before)| {
+            now.since(then) >= FIT_EVERY || requests.changed.abs_diff(before.changed) >= FIT_SECTORS
+        });
+        *fitted = if is_due { Some((*now, *requests)) } else { *fitted };
+        is_due
+    }
+
+    pub fn has_stalled(&self, mount: &Path, since: Instant) -> bool {
+        self.all().get(mount).is_some_and(|it| it.is_stalled || it.stall.is_some_and(|(_, last)| last >= since))
+    }
+
+    /// Returns the free bytes of the mounted file system that `disks` have no room for.
+    pub fn unbacked(&self, mount: &Path, image: &Path, disks: &Disks) -> io::Result<u64> {
+        let room = rustix::fs::statvfs(mount.join("mount"))?;
+        let (free, used) = (room.f_bfree * room.f_frsize, (room.f_blocks - room.f_bfree) * room.f_frsize);
+        let allowed = self.all().entry(mount.to_owned()).or_default().allowance.look(clock::now(), used, disks);
+        // An image that cannot grow would fail its own file system, so that one refuses new blocks instead.
+        let is_limited_inside = image.exists() && limit_image(image, allowed == 0)?;
+        let margin = if is_limited_inside { disks.bytes_free / 4 * 3 } else { 0 };
+        Ok(free.saturating_sub(allowed.max(margin)))
+    }
+}
+
+/// Returns false if the image of the shared disk is not mounted.
+fn limit_image(image: &Path, is_full: bool) -> io::Result<bool> {
+    let mounted = fs::read_dir("/sys/fs/ext4")?.flatten().map(|entry| entry.file_name());
+    let mut loops =
+        mounted.filter(|name| name.as_bytes().starts_with(b"loop")).map(|name| Path::new("/dev").join(name));
+    let Some(device) = loops.find(|device| loop_device::has(device, image).unwrap_or(false)) else { return Ok(false) };
+    let bytes = size_of(&device);
+    // The file system may be a little smaller than its device, and cannot reserve more than it has.
+    let limited = ext4::keep_back(&device, bytes, 0, if is_full { bytes - bytes / 100 } else { 0 });
+    limited.or_else(|_| ext4::keep_back(&device, bytes, 0, bytes.saturating_sub(16 << 20))).map(|()| true)
+}

@@ -1,0 +1,110 @@
+//! Reads the bitmap and the activity log of an attached copy, which drbdmeta refuses to do, and writes the metadata of a
+//! new one in the text of `drbdmeta restore-md`. Sources: `drbd_md_set_sector_offsets` in drbd_nl.c, and
+//! `al_transaction_on_disk` in drbd_actlog.c.
+
+use std::io;
+use std::path::Path;
+
+use cluster::{Extent, Seed};
+use decide::extents;
+
+use super::blocks::{BUFFER_BYTES, Blocks};
+use crate::storage::block::ext4::BLOCK_BYTES;
+
+/// External metadata has a superblock, eight blocks of the activity log, and then the bitmap.
+const ACTIVITY_LOG: Extent = Extent { start: BLOCK_BYTES, end: 9 * BLOCK_BYTES };
+const TRANSACTION_MAGIC: [u8; 4] = 0x69CB_65A2_u32.to_be_bytes();
+/// From here on, a transaction has only numbers of extents of that size.
+const EXTENTS_AT: usize = 164;
+const ACTIVE_EXTENT_BYTES: u64 = 4 << 20;
+/// The bytes that one word of the bitmap stands for.
+const WORD_BYTES: u64 = 64 * BLOCK_BYTES;
+/// Flags of a copy that is consistent and up to date, and of one that is not. Both have a clean activity log.
+const UP_TO_DATE: u32 = 0x91;
+const INCONSISTENT: u32 = 0x80;
+
+/// Passes each word of the bitmap that has a bit set to `take`, with the offset of its first block.
+pub fn read_bitmap(metadata: &Path, bytes: u64, mut take: impl FnMut(u64, u64)) -> io::Result<()> {
+    let (mut file, start) = (Blocks::open(metadata)?, ACTIVITY_LOG.end);
+    let end = start + (bytes / BLOCK_BYTES / 8).next_multiple_of(BLOCK_BYTES);
+    for piece in extents::pieces(Extent { start, end }, BUFFER_BYTES) {
+        let words = file.read(piece)?.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word));
+        let words = ((piece.start - start) / 8..).map(|place| place * WORD_BYTES).zip(words);
+        words.filter(|(offset, word)| *word != 0 && *offset < bytes).for_each(|(offset, word)| take(offset, word));
+    }
+    Ok(())
+}
+
+/// Returns extents that cover all that the copy counts as out of sync. The bitmap on disk lags in the active extents.
+pub fn changed(metadata: &Path, bytes: u64, is_source: bool) -> io::Result<Vec<Extent>> {
+    let mut found: Vec<Extent> = Vec::new();
+    let mut file = Blocks::open(metadata)?;
+    let transactions = file.read(ACTIVITY_LOG)?.chunks(BLOCK_BYTES as usize);
+    for transaction in transactions.filter(|it| is_source && it.starts_with(&TRANSACTION_MAGIC)) {
+        let numbers = transaction[EXTENTS_AT..].as_chunks().0.iter().map(|number| u32::from_be_bytes(*number));
+        let starts = numbers.map(|number| u64::from(number) * ACTIVE_EXTENT_BYTES);
+        found.extend(starts.map(|start| Extent { start, end: bytes.min(start + ACTIVE_EXTENT_BYTES) }));
+    }
+    read_bitmap(metadata, bytes, |start, _| match found.last_mut().filter(|last| last.end == start) {
+        Some(last) => last.end += WORD_BYTES,
+        None => found.push(Extent { start, end: start + WORD_BYTES }),
+    })?;
+    Ok(extents::joined(found, 0))
+}
+
+/// Parses the output of `drbdsetup get-gi` into [`Seed::generations`]. A copy that has not written alone yet has no
+/// generation for its bitmap, and will take its current one for that.
+pub fn generations(said: &str) -> Option<Vec<u64>> {
+    let numbers: Option<Vec<u64>> = said.trim().split(':').take(4).map(|it| u64::from_str_radix(it, 16).ok()).collect();
+    let [current, bitmap, older, oldest] = numbers?[..] else { return None };
+    Some(vec![if bitmap == 0 { current } else { bitmap } & !1, older, oldest])
+}
+
+/// Returns the metadata of a copy that is up to date with a volume of zeros.
+pub fn of_zeros(generation: u64, bytes: u64) -> String {
+    text([generation, 0, 0], UP_TO_DATE, bytes, "")
+}
+
+/// Returns the metadata of a copy that lacks the extents of `seed`. DRBD adds what the source has written since, and sends
+/// nothing else. If the source has changed its generation meanwhile, the common history leads to a full sync.
+pub fn of_seed(seed: &Seed, bytes: u64) -> Option<String> {
+    let words = |it: &Extent| Extent { start: it.start / WORD_BYTES, end: it.end.min(bytes).div_ceil(WORD_BYTES) };
+    let (mut bitmap, mut written) = (String::new(), 0);
+    for Extent { start, end } in extents::joined(seed.extents.iter().map(words), 0) {
+        for (count, word) in [(start - written, 0), (end - start, u64::MAX)].into_iter().filter(|it| it.0 > 0) {
+            bitmap += &format!("{count} times {word:#018X};\n");
+        }
+        written = end;
+    }
+    Some(text(seed.generations[..].try_into().ok()?, INCONSISTENT, bytes, &bitmap))
+}
+
+fn text([current, older, oldest]: [u64; 3], flags: u32, bytes: u64, bitmap: &str) -> String {
+    let (sectors, own) = (bytes / 512, uuid::Uuid::new_v4().as_u64_pair().0);
+    format!(
+        "version \"v08\";\nuuid {{ {current:#018X}; 0x0000000000000000; {older:#018X}; {oldest:#018X}; flags {flags:#010X}; }}\n\
+         la-size-sect {sectors};\nbm-byte-per-bit 4096;\ndevice-uuid {own:#018X};\nla-peer-max-bio-size 0;\n\
+         al-stripes 1;\nal-stripe-size-4k 8;\nbm {{ {bitmap}}}\n"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seed_covers_its_extents_in_whole_words_and_is_inconsistent() {
+        let generations = generations("00000000000000A1:00000000000000B1:00000000000000C0:0000000000000000:1:1:1:0\n");
+        let extents = vec![Extent { start: 0, end: 4096 }, Extent { start: (1 << 20) - 4096, end: 9 << 20 }];
+        let text = of_seed(&Seed { generations: generations.expect("parsed"), extents }, 2 << 20).expect("complete");
+        assert!(text.contains(
+            "{ 0x00000000000000B0; 0x0000000000000000; 0x00000000000000C0; 0x0000000000000000; flags 0x00000080"
+        ));
+        assert!(
+            text.ends_with(
+                "{ 1 times 0xFFFFFFFFFFFFFFFF;\n2 times 0x0000000000000000;\n5 times 0xFFFFFFFFFFFFFFFF;\n}\n"
+            ),
+            "{text}"
+        );
+    }
+}
