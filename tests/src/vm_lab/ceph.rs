@@ -1,5 +1,5 @@
-//! The lab's Ceph: one monitor and one OSD from Debian 13, with authentication. They run outside the machines, in the lab's
-//! network of the storage. They see /proc read-only, and no /sys.
+//! The lab's Ceph: one monitor and one or five OSDs from Debian 13, with authentication. They run outside the machines, in the
+//! lab's network of the storage. They see /proc read-only, and no /sys.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -18,36 +18,47 @@ pub struct Ceph {
     root: PathBuf,
     /// Has the configuration, the keys and the data. The programs see it as /srv.
     folder: PathBuf,
-    /// The monitor, and the OSD.
+    /// The monitor, and the OSDs.
     servers: Mutex<Vec<Child>>,
 }
 
 impl Ceph {
-    pub fn start(root: PathBuf, folder: &Path) -> Ceph {
+    pub fn start(root: PathBuf, folder: &Path, has_five_osds: bool) -> Ceph {
         let ceph = Ceph { root, folder: folder.join("ceph"), servers: Mutex::default() };
         fs::create_dir_all(ceph.folder.join("osd")).expect("a folder");
         let address = Network::Storage.address(OUTSIDE);
         // The read lease outlasts every stall. Ceph 18 needs a second OSD to serve a placement group whose lease has run
         // out (ceph/ceph-container#1682).
+        let (last, copies) = match has_five_osds {
+            true => (4, "osd_pool_default_size = 3"),
+            false => (0, "osd_pool_default_size = 1\nosd_pool_default_read_lease_ratio = 30"),
+        };
         let config = format!(
             "{}public_addr = {address}\nkeyring = /srv/keyring\nrun_dir = /srv\nlog_file = /srv/$name.log\n\
-             mon_cluster_log_file = /dev/null\ncrash_dir = /srv\nmon_data = /srv/mon\nosd_data = /srv/osd\n\
-             mon_data_avail_crit = 1\nosd_pool_default_size = 1\nosd_pool_default_pg_autoscale_mode = off\n\
+             mon_cluster_log_file = /dev/null\ncrash_dir = /srv\nmon_data = /srv/mon\nosd_data = /srv/osd/$id\n\
+             mon_data_avail_crit = 1\n{copies}\nosd_pool_default_pg_autoscale_mode = off\n\
              bluestore_block_size = 21474836480\nosd_op_queue = wpq\nosd_memory_target = 1073741824\n\
-             osd_pool_default_read_lease_ratio = 30\n",
+             crush_location = root=default host=host-$id\n",
             Ceph::client_config()
         );
         fs::write(ceph.folder.join("ceph.conf"), config).expect("a file");
         ceph.run(&format!(
             "ceph-authtool -C /srv/keyring -g -n mon. --cap mon 'allow *'
             ceph-authtool /srv/keyring -g -n client.admin --cap mon 'allow *' --cap osd 'allow *'
-            ceph-authtool /srv/keyring -g -n osd.0 --cap mon 'allow profile osd' --cap osd 'allow *'
+            for id in $(seq 0 {last}); do
+                ceph-authtool /srv/keyring -g -n osd.$id --cap mon 'allow profile osd' --cap osd 'allow *'
+            done
             monmaptool --create --addv a '[v2:{address}:3300,v1:{address}:6789]' --fsid {FSID} /srv/map
             ceph-mon --mkfs -i a --monmap /srv/map --keyring /srv/keyring"
         ));
         ceph.serve("ceph-mon -f -i a");
-        ceph.run(&format!("ceph osd create {FSID}; ceph-osd -i 0 --mkfs --osd-uuid {FSID}"));
-        ceph.serve("ceph-osd -f -i 0");
+        for id in 0..=last {
+            let uuid = format!("{id}{}", &FSID[1..]);
+            ceph.run(&format!(
+                "mkdir /srv/osd/{id}; ceph osd create {uuid}; ceph-osd -i {id} --mkfs --osd-uuid {uuid}"
+            ));
+            ceph.serve(&format!("ceph-osd -f -i {id}"));
+        }
         ceph.run(&format!("ceph osd pool create {POOL} 8; rbd pool init {POOL}"));
         ceph
     }
@@ -86,14 +97,19 @@ impl Ceph {
         self.servers.lock().expect("nobody panics with it").push(server.spawn().expect("unshare starts"));
     }
 
-    /// Stops or continues both servers.
+    /// Stops or continues all servers.
     pub fn signal(&self, signal: Signal) {
         for server in self.servers.lock().expect("nobody panics with it").iter() {
             kill_process(Pid::from_child(server), signal).expect("it lives");
         }
     }
 
-    /// Kills the OSD, and starts it again.
+    pub fn signal_osd(&self, id: u64, signal: Signal) {
+        kill_process(Pid::from_child(&self.servers.lock().expect("nobody panics with it")[1 + id as usize]), signal)
+            .expect("it lives");
+    }
+
+    /// Kills the only OSD, and starts it again.
     pub fn restart_osd(&self) {
         let mut osd = self.servers.lock().expect("nobody panics with it").pop().expect("it runs");
         osd.kill().and_then(|()| osd.wait()).expect("it ends");

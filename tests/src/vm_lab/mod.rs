@@ -4,6 +4,7 @@
 
 pub mod booted;
 pub mod ceph;
+pub mod disk;
 pub mod failover;
 pub mod network;
 pub mod nfs;
@@ -89,6 +90,10 @@ pub struct Options {
     pub storages: Storages,
     /// Without NFS, the server's machine is the node [`THIRD`].
     pub has_third: bool,
+    /// The first two nodes have a faulty disk with each of these file systems, and on it a mirror of that name.
+    pub faulty_disks: &'static [&'static str],
+    /// Ceph keeps three copies on five OSDs, with its default times.
+    pub has_five_osds: bool,
     /// The template `postgres` is on the storages, beside `records`.
     pub postgres: bool,
     /// Nodes begin with these programs, until [`VmLab::upgrade`].
@@ -163,10 +168,12 @@ impl VmLab {
                 Clock::Real,
                 (storages != Storages::Nfs).then_some(&srv),
             )
+            .with_faulty_disks(options.faulty_disks)
         });
         nodes.iter().chain((has_nfs || options.has_third).then_some(&server)).for_each(Vm::power_on);
         let members = MEMBERS.map(|host| start_member(&programs, folder.path(), host)).into();
-        let (ceph, records) = (ceph_root.map(|root| Ceph::start(root, folder.path())), Records::listen());
+        let (ceph, records) =
+            (ceph_root.map(|root| Ceph::start(root, folder.path(), options.has_five_osds)), Records::listen());
         let story_began = AtomicU64::default();
         let lab =
             VmLab { server, nodes, storages, ceph, records, programs, members, folder, story_began, _alone: alone };
@@ -260,11 +267,18 @@ impl VmLab {
 
     /// Boots a node whose power was cut, and waits until it can take containers.
     pub fn boot(&self, name: &str) {
-        self.node(name).power_on();
-        self.node(name).await_boot();
-        self.mount_storages(name);
-        self.start_agent(name);
-        self.await_node(name);
+        self.boot_all(&[name]);
+    }
+
+    pub fn boot_all(&self, names: &[&str]) {
+        names.iter().for_each(|name| self.node(name).power_on());
+        names.iter().for_each(|name| self.node(name).await_shell());
+        at_once(names, |name| {
+            self.node(name).prepare();
+            self.mount_storages(name);
+            self.start_agent(name);
+            self.await_node(name);
+        });
     }
 
     /// Cuts the power of the server, and returns when it serves again.
@@ -381,7 +395,9 @@ impl VmLab {
 impl Drop for VmLab {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("{}", self.try_ctl("events --stale").unwrap_or_else(|error| error));
+            for words in ["events --stale", "cluster status"] {
+                eprintln!("{}", self.try_ctl(words).unwrap_or_else(|error| error));
+            }
             for machine in self.nodes.iter().chain([&self.server]) {
                 let console = std::fs::read_to_string(self.folder().join(format!("vm{}.console", machine.number)));
                 for line in console.unwrap_or_default().lines().filter(|line| line.contains("Kernel panic")) {

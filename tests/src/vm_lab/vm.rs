@@ -1,5 +1,5 @@
 //! One virtual machine with Debian's kernel. It is emulated unless this machine has KVM. Its disks keep what the
-//! machine has sent to them, so a power cut loses its memory and nothing else.
+//! machine has sent to them, so a power cut loses its memory, and the cache of each [`FaultyDisk`].
 
 use std::fs;
 use std::io::{self, BufRead as _, BufReader, Write as _};
@@ -7,12 +7,13 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::booted::clock;
+use super::disk::FaultyDisk;
 use super::network::{self, Network};
 use super::{PATIENCE, shell, within};
 use crate::processes::{Programs, die_with_test};
@@ -72,6 +73,8 @@ pub struct Vm {
     /// The library that gives qemu the common clock of booted machines.
     preload: Option<PathBuf>,
     qemu: Mutex<Option<Child>>,
+    /// Each with its file system. The machine has them from /dev/vdd on.
+    pub(super) faulty_disks: Vec<(&'static str, Arc<FaultyDisk>)>,
 }
 
 impl Vm {
@@ -96,6 +99,16 @@ impl Vm {
         );
         vm.arguments.push("-no-reboot".to_owned());
         vm
+    }
+
+    /// Adds a disk with each of these file systems.
+    pub(super) fn with_faulty_disks(mut self, file_systems: &[&'static str]) -> Vm {
+        for name in file_systems {
+            let disk = FaultyDisk::new(&self.monitor.with_extension(format!("{name}.disk")), name);
+            self.arguments.extend(["-drive".to_owned(), disk.drive()]);
+            self.faulty_disks.push((name, disk));
+        }
+        self
     }
 
     /// Returns a machine that can reboot, and has no network for storage. The caller makes its disks.
@@ -153,7 +166,7 @@ impl Vm {
             );
         }
         network::connect(number);
-        Vm { number, arguments, monitor, preload: None, qemu: Mutex::default() }
+        Vm { number, arguments, monitor, preload: None, qemu: Mutex::default(), faulty_disks: Vec::new() }
     }
 
     /// Switches the machine on, and returns at once.

@@ -1,8 +1,10 @@
 //! The lab with a storage of kind mirror or rbd. Each node has a disk of its own at /srv, which can be made to fail.
+//! Its faulty disks are mounted below that.
 
 use serde_json::Value;
 
 use super::ceph::{Ceph, POOL};
+use super::disk::FaultyDisk;
 use super::vm::Vm;
 use super::{NODES, PATIENCE, VmLab, within};
 
@@ -14,8 +16,35 @@ pub const CEPH: &str = "ceph";
 impl VmLab {
     /// Returns the words of `storage add` for the mirror and for Ceph, as far as the lab has them.
     pub(super) fn own_storages(&self) -> impl Iterator<Item = String> {
-        let mirror = self.storages.mirror().map(|name| format!("{name} --mirror /srv/{name} --replace-after 90s"));
-        mirror.into_iter().chain(self.storages.rbd().map(|name| format!("{name} --rbd {POOL}")))
+        let mirror = self.mirror_storages().map(|name| format!("{name} --mirror /srv/{name} --replace-after 90s"));
+        mirror.chain(self.storages.rbd().map(|name| format!("{name} --rbd {POOL}")))
+    }
+
+    fn mirror_storages(&self) -> impl Iterator<Item = &'static str> {
+        self.storages.mirror().into_iter().chain(self.node(NODES[0]).faulty_disks.iter().map(|(name, _)| *name))
+    }
+
+    #[track_caller]
+    pub fn disk(&self, node: &str, file_system: &str) -> &FaultyDisk {
+        &self.node(node).faulty_disks.iter().find(|(name, _)| *name == file_system).expect("it has such a disk").1
+    }
+
+    /// Makes the file `ballast`, which leaves so much of a faulty disk free.
+    pub fn fill_disk(&self, node: &str, file_system: &str, free_mib: u32) {
+        self.node(node).run(&format!(
+            "cd /srv/{file_system}; fallocate -l $(($(df -m --output=avail . | tail -1) - {free_mib}))M ballast"
+        ));
+    }
+
+    /// Returns a pattern for the folder of a container's copy.
+    pub fn copy_of(&self, container: &str) -> String {
+        format!("/srv/*/copies/*/{}-*", self.id_of(container))
+    }
+
+    /// Returns the path on its node of the /data of a running container.
+    pub fn data_of(&self, container: &str) -> String {
+        let (id, storage) = (self.id_of(container), self.container(container)["spec"]["storage"].take());
+        format!("/run/quorate/agent/volumes/{}.{id}/mount/containers/{id}", storage.as_str().expect("a name"))
     }
 
     pub(super) fn prepare_for_volumes(&self, node: &Vm) {
@@ -24,6 +53,12 @@ impl VmLab {
             dmsetup --noudevsync create srv --table \"0 $(blockdev --getsz /dev/vdc) linear /dev/vdc 0\"
             mount -t ext4 /dev/dm-0 /srv; mkdir -p /var/lib/quorate; ln -sfn /srv /var/lib/quorate/rbd",
         );
+        for ((name, _), letter) in node.faulty_disks.iter().zip('d'..) {
+            node.run(&format!(
+                "mkdir -p /srv/{name}; mount -t {name} /dev/vd{letter} /srv/{name}
+                [ -d /srv/{name}/templates ] || {{ cp -a /srv/{OWN}/templates /srv/{name}/; sync -f /srv/{name}; }}"
+            ));
+        }
         if let Some(ceph) = &self.ceph {
             let (config, keyring) = (Ceph::client_config(), ceph.client_keyring());
             node.run(&format!(
@@ -53,9 +88,11 @@ impl VmLab {
     #[track_caller]
     pub fn await_whole(&self) {
         within(PATIENCE, "every mirror has two usable copies", || {
-            let storage = self.json(&format!("storage show {OWN}"))["storage"].take();
+            let mirrors = |name| self.json(&format!("storage show {name}"))["storage"]["mirrors"].take();
             let is_whole = |mirror: &Value| mirror["alarm"].as_str().is_none_or(str::is_empty);
-            storage["mirrors"].as_array().into_iter().flatten().all(is_whole).then_some(())
+            self.mirror_storages()
+                .all(|name| mirrors(name).as_array().into_iter().flatten().all(is_whole))
+                .then_some(())
         });
     }
 
@@ -67,9 +104,7 @@ impl VmLab {
     pub fn stop_and_compare(&self, container: &str) -> Result<(), String> {
         self.ctl(&format!("container stop {container} --wait"));
         self.await_whole();
-        let sum = |node: &String| {
-            self.node(node).run(&format!("cksum <$(echo /srv/{OWN}/copies/*/{}-*/data)", self.id_of(container)))
-        };
+        let sum = |node: &String| self.node(node).run(&format!("cksum <$(echo {}/data)", self.copy_of(container)));
         let sums: Vec<String> = self.usable_copies(container).iter().map(sum).collect();
         if sums.windows(2).all(|pair| pair[0] == pair[1]) {
             Ok(())
@@ -83,7 +118,7 @@ impl VmLab {
         let (differs, id) = (self.stop_and_compare(container).err(), self.id_of(container));
         let node = self.node(self.usable_copies(container).first().map_or(NODES[0], String::as_str));
         let image = match self.storages.rbd().filter(|name| self.container(container)["spec"]["storage"] == *name) {
-            None => format!("/srv/{OWN}/copies/*/{id}-*/data"),
+            None => format!("{}/data", self.copy_of(container)),
             Some(_) => {
                 let rbd = format!("rbd --id quorate --pool {POOL}");
                 node.run(&format!("rm -f /srv/image; {rbd} export --no-progress $({rbd} list | grep -x 'quorate-[^-]*-{id}') /srv/image"));

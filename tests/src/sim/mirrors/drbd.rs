@@ -52,6 +52,7 @@ struct Kernel {
     /// The secret, and the peer's address.
     listens: Option<(u128, String)>,
     discards: bool,
+    is_sync_paused: bool,
 }
 
 pub fn address_of(node: usize) -> String {
@@ -98,8 +99,9 @@ impl Drbd {
             is_frozen: kernel.is_frozen,
             disk: kernel.disk,
             peer_disk: peer.map_or(Disk::Unknown, |peer| self.disk(peer)),
-            percent: 0,
+            is_sync_paused: kernel.is_sync_paused,
             bytes: u64::MAX,
+            ..Device::default()
         })
     }
 
@@ -168,6 +170,9 @@ impl Drbd {
 
     pub fn end_sync(&mut self) {
         let Some((source, target)) = self.sync() else { return };
+        if self.kernel(source).is_sync_paused || self.kernel(target).is_sync_paused {
+            return;
+        }
         self.files(target).writes = self.files(source).writes.clone();
         for side in [source, target] {
             self.kernel(side).disk = Disk::UpToDate;
@@ -242,7 +247,8 @@ impl Drbd {
         match action {
             Action::Up { creates } => return self.attach(node, creates, order),
             Action::RemoveDropped => self.nodes[node].files = None,
-            Action::Enlarge | Action::Resize { .. } | Action::WriteThrough(_) => {}
+            Action::Enlarge | Action::Resize { .. } | Action::WriteThrough(_) | Action::Tune => {}
+            Action::PauseSync(is_on) => self.kernel(node).is_sync_paused = is_on,
             Action::Knock => {
                 let answers = |(at, side): (usize, &Side)| {
                     address_of(at) == peer

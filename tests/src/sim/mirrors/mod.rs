@@ -9,7 +9,8 @@ mod log;
 
 use cluster::volumes::{self, MirrorCommand, MirrorOrder};
 use cluster::{
-    Command, CopyState, Desired, End, Epoch, Incarnation, MirrorFinding, Moment, Observed, Order, Reported, Span,
+    Command, CopyState, CopyTaskResult, Desired, End, Epoch, Incarnation, MirrorFinding, Moment, Observed, Order,
+    Reported, Span,
 };
 use decide::mirror::{Action, Fault, Keeper, Stage, Turn};
 
@@ -292,13 +293,21 @@ impl World {
             return;
         };
         let order = agent.order.clone().unwrap_or_default();
-        let is_due = agent.turn != (turn.clone(), order.version) || self.tick.is_multiple_of(10);
+        let is_due =
+            agent.turn != (turn.clone(), order.version) || self.tick.is_multiple_of(10) || order.task.is_some();
         (agent.step, agent.turn) = (turn.action.map(|action| (action, order.clone())), (turn.clone(), order.version));
         let sender = self.log.incarnation(node).filter(|_| is_due && agent.silent_since.is_none());
         if let Some((incarnation, mirror)) = sender.zip(self.log.mirror()) {
             let (volume, storage, address) = (mirror.volume, mirror.storage.clone(), address_of(node).into());
             let Turn { state, ask, has_removed, .. } = turn;
-            let finding = MirrorFinding { volume, storage, version: order.version, state, address, ask, has_removed };
+            // These disks have no blocks, so a task finds nothing.
+            let task = order
+                .task
+                .filter(|_| device.is_some_and(|it| it.disk != decide::mirror::Disk::Missing && !it.is_frozen));
+            let result =
+                task.map(|it| CopyTaskResult { number: it.number, end: it.part.end, ..Default::default() }.into());
+            let (version, usage) = (order.version, Default::default());
+            let finding = MirrorFinding { volume, storage, version, state, address, ask, has_removed, usage, result };
             self.reports.push((node, incarnation, finding));
         }
     }

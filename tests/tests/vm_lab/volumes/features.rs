@@ -4,11 +4,6 @@ use std::time::{Duration, Instant};
 
 use super::*;
 
-fn inside(lab: &VmLab, container: &str, script: &str) -> String {
-    let done = lab.try_words(&["container", "exec", container, "--", "/bin/sh", "-c", script]);
-    done.unwrap_or_else(|error| panic!("{script}: {error}"))
-}
-
 fn free_mib(lab: &VmLab, container: &str) -> u64 {
     inside(lab, container, "/bin/busybox stat -f -c%a /data").trim().parse::<u64>().expect("a number") / 256
 }

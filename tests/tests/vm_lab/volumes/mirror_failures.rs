@@ -1,6 +1,6 @@
 //! The failures of a mirror that the short run does not show: the rows of the table in docs/design/volumes.md.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use rustix::process::Signal;
 use tests::vm_lab::{THIRD, hold};
@@ -12,19 +12,6 @@ fn run_on_first(lab: &VmLab, options: &str) {
     lab.await_whole();
 }
 
-#[track_caller]
-fn await_alarm(lab: &VmLab, words: &str) {
-    within(PATIENCE, words, || lab.ctl("cluster status").contains(words).then_some(()));
-}
-
-/// Returns the longest time without a record, from `since` until five more have come.
-fn stall(lab: &VmLab, since: Instant) -> Duration {
-    lab.records.first("web", |ack| ack.at > since + Duration::from_secs(1));
-    lab.records.more("web", 5);
-    let acks = lab.records.acks("web");
-    acks.windows(2).filter(|pair| pair[1].at > since).map(|pair| pair[1].at - pair[0].at).max().unwrap_or_default()
-}
-
 #[test]
 #[ignore = "tests/group mirror-failures"]
 fn writer_goes_on_without_its_peer_its_link_or_a_member() {
@@ -34,14 +21,14 @@ fn writer_goes_on_without_its_peer_its_link_or_a_member() {
         run_on_first(lab, "");
         let cut = Instant::now();
         lab.node("node-2").power_off();
-        println!("the secondary has died: writes stood for {:.1?}", stall(lab, cut));
+        println!("the secondary has died: writes stood for {:.1?}", stall(lab, "web", cut));
         await_alarm(lab, "web has only one current copy, on node-1");
         lab.boot("node-2");
         lab.await_whole();
 
         let cut = Instant::now();
         lab.node("node-2").cut(&[Network::Storage]);
-        println!("the link has broken: writes stood for {:.1?}", stall(lab, cut));
+        println!("the link has broken: writes stood for {:.1?}", stall(lab, "web", cut));
         lab.restart_agent("node-1");
         lab.node("node-2").heal(&[Network::Storage]);
         lab.await_whole();

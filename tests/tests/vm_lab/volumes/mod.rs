@@ -1,7 +1,14 @@
 //! The kinds mirror and rbd: the short run of each, and in the modules everything else.
 
+mod busy_backups;
+mod ceph_faults;
+mod crowds;
+mod disk_faults;
 mod features;
 mod mirror_failures;
+mod power_cuts;
+
+use std::time::Duration;
 
 use tests::vm_lab::volumes::OWN;
 use tests::vm_lab::{PATIENCE, Storages, failover, within};
@@ -10,6 +17,39 @@ use super::*;
 
 fn with_own(storages: Storages, story: impl FnOnce(&VmLab)) {
     with_lab(&Options { storages, ..Options::default() }, story);
+}
+
+fn inside(lab: &VmLab, container: &str, script: &str) -> String {
+    let done = lab.try_words(&["container", "exec", container, "--", "/bin/sh", "-c", script]);
+    done.unwrap_or_else(|error| panic!("{script}: {error}"))
+}
+
+/// Gives the container a file of random bytes in /data.
+fn write_mib(lab: &VmLab, container: &str, file: &str, mib: u32) {
+    let script = format!("dd if=/dev/urandom of={}/{file} bs=1M count={mib} conv=fsync", lab.data_of(container));
+    lab.node(lab.node_of(container)).run(&script);
+}
+
+/// Adds a health check that writes, and that ends the container at its first failure.
+fn add_writing_check(lab: &VmLab, container: &str) {
+    let words = format!(
+        "container set-health {container} --probe-every 3s --probe-timeout 5s --probe-grace 1s --probe-failures 1 --probe"
+    );
+    let probe = "exec:/bin/busybox dd if=/dev/zero of=/data/probe count=1 conv=fsync";
+    lab.try_words(&words.split(' ').chain([probe]).collect::<Vec<_>>()).expect("it is set");
+}
+
+#[track_caller]
+fn await_alarm(lab: &VmLab, words: &str) {
+    within(PATIENCE, words, || lab.ctl("cluster status").contains(words).then_some(()));
+}
+
+/// Returns the longest time without a record, from `since` until five more have come.
+fn stall(lab: &VmLab, writer: &str, since: Instant) -> Duration {
+    lab.records.first(writer, |ack| ack.at > since + Duration::from_secs(1));
+    lab.records.more(writer, 5);
+    let acks = lab.records.acks(writer);
+    acks.windows(2).filter(|pair| pair[1].at > since).map(|pair| pair[1].at - pair[0].at).max().unwrap_or_default()
 }
 
 /// The short run: a power cut, a node that is cut off and returns, an outage of the network, a live move, and an import.

@@ -1,0 +1,91 @@
+//! A Ceph of five OSDs with its default times, which loses one of them or fills up.
+
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use tests::vm_lab::ceph::{Ceph, POOL};
+use tests::vm_lab::hold;
+
+use super::*;
+
+fn ceph(lab: &VmLab) -> &Ceph {
+    lab.ceph.as_ref().expect("it has one")
+}
+
+/// Returns the OSDs that have the first object of the image whose name contains `word`.
+fn osds_of(lab: &VmLab, word: &str) -> Vec<u64> {
+    let map = ceph(lab).run(&format!(
+        "prefix=$(rbd -p {POOL} info $(rbd -p {POOL} ls | grep -e '{word}') | sed -n 's/.*block_name_prefix: //p')
+        ceph osd map {POOL} $prefix.0000000000000000 -f json"
+    ));
+    let map: serde_json::Value = serde_json::from_str(&map).expect("JSON");
+    serde_json::from_value(map["acting"].clone()).expect("numbers")
+}
+
+fn silent_osd_restarts_nothing(lab: &VmLab) {
+    for node in NODES {
+        lab.run_writer(node, OWN, &format!("--preferred-owner {node}"));
+        add_writing_check(lab, node);
+    }
+    let probed = osds_of(lab, "-probe-");
+    // The two OSDs that the probe does not use come last. One of them may have nothing that the containers write.
+    let mut stalls = Vec::new();
+    for osd in [probed[0]].into_iter().chain((0..5).filter(|osd| !probed.contains(osd))) {
+        let began = Instant::now();
+        ceph(lab).signal_osd(osd, Signal::STOP);
+        ceph(lab).run(&format!("until ceph osd dump | grep -q '^osd.{osd} down'; do sleep 3; done"));
+        hold(8);
+        stalls.extend(NODES.map(|name| stall(lab, name, began)).into_iter().max());
+        ceph(lab).signal_osd(osd, Signal::CONT);
+        ceph(lab).run(&format!("until ceph osd dump | grep -q '^osd.{osd} up'; do sleep 2; done"));
+        if stalls[1..].iter().any(|stall| *stall > Duration::from_secs(15)) {
+            break;
+        }
+    }
+    println!("writes stood for {stalls:.1?}");
+    assert!(stalls.iter().any(|stall| *stall > Duration::from_secs(15)), "no OSD has stalled a container");
+    assert_eq!((NODES.map(|name| lab.records.more(name, 5).epoch), lab.events("storage-lost").len()), ([1, 1], 0));
+}
+
+fn full_pool_is_called_full_and_lets_removals_through(lab: &VmLab) {
+    lab.run_writer("gone", OWN, "");
+    lab.ctl("container delete gone --wait");
+    lab.run_writer("waiting", OWN, "");
+    ceph(lab).run("ceph osd set-full-ratio 0.00001");
+    await_alarm(lab, "the Ceph pool of storage own is full");
+    within(PATIENCE, "both nodes say so", || {
+        (lab.ctl("storage show own").matches(": full: ").count() == 2).then_some(())
+    });
+    assert!(!lab.ctl("cluster status").contains("no node can use"));
+    assert_says(&lab.ctl("storage discard own --all"), "what 1 container left");
+    ceph(lab).run("ceph osd set-full-ratio 0.95");
+    NODES.iter().for_each(|node| lab.await_node(node));
+    assert_eq!(lab.records.more("waiting", 5).epoch, 1);
+    assert_eq!(lab.faults_of_volume("waiting"), NO_FAULTS);
+}
+
+fn erasure_coded_pool_is_refused(lab: &VmLab) {
+    ceph(lab)
+        .run("ceph osd pool create coded 1 erasure; ceph auth caps client.quorate mon 'profile rbd' osd 'profile rbd'");
+    assert_says(&lab.try_ctl("storage add coded --rbd coded").expect_err("refused"), "is erasure-coded");
+}
+
+#[test]
+#[ignore = "tests/group ceph-faults"]
+fn containers_outlast_a_silent_osd_and_a_full_pool() {
+    let stories = stories![
+        silent_osd_restarts_nothing,
+        full_pool_is_called_full_and_lets_removals_through,
+        erasure_coded_pool_is_refused
+    ];
+    tell(&Options { storages: Storages::Rbd, has_five_osds: true, ..Options::relaxed() }, stories);
+}
+
+#[test]
+#[ignore = "tests/group ceph-faults"]
+fn busy_files_on_ceph_are_saved_as_of_one_moment() {
+    with_lab(
+        &Options { storages: Storages::Rbd, ..Options::relaxed() },
+        busy_backups::busy_files_are_saved_as_of_one_moment,
+    );
+}

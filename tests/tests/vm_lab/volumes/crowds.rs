@@ -1,0 +1,70 @@
+//! Times the failover of 20 containers, beside that of one alone and beside the agent of release 0.4.0, in one run. node-1
+//! has today's agent and node-2 the released one, so this also shows that the two work together.
+
+use std::time::{Duration, Instant};
+
+use tests::processes::releases::{self, Release};
+
+use super::*;
+
+const CROWD: usize = 20;
+
+/// Cuts the power of `node`, and returns the time until each writer has written on the other one.
+fn fail_over(lab: &VmLab, node: &str, writers: &[String]) -> Vec<Duration> {
+    lab.await_whole();
+    assert!(writers.iter().all(|name| lab.node_of(name) == node));
+    let epochs: Vec<u64> = writers.iter().map(|name| tests::processes::number(&lab.container(name)["epoch"])).collect();
+    let cut = Instant::now();
+    lab.node(node).power_off();
+    let back = |(name, epoch): (&String, u64)| lab.records.first(name, |ack| ack.epoch > epoch).at - cut;
+    let times = writers.iter().zip(epochs).map(back).collect();
+    println!("{} from {node}: {times:.1?}", writers.len());
+    times
+}
+
+fn crowd_fails_over(storages: Storages, release: &Release) {
+    let released = release.programs.clone();
+    with_lab(&Options { storages, released: Some(released), ..Options::default() }, |lab| {
+        lab.upgrade("node-1");
+        let writers: Vec<String> = (0..CROWD).map(|number| format!("writer-{number}")).collect();
+        // Twenty writers at the usual rate would be more than one emulated processor can do.
+        let run =
+            |name: &String, more: &str| lab.run_records(name, OWN, &format!("{more} -- /bin/records {name} /data 60"));
+        run(&writers[0], "--cpu 500m --preferred-owner node-2");
+        let alone = fail_over(lab, "node-2", &writers[..1])[0];
+        lab.boot("node-2");
+        for (place, name) in writers.iter().enumerate().skip(1) {
+            run(
+                name,
+                &format!(
+                    "--cpu 500m --preferred-owner node-1 {}",
+                    if place == CROWD - 1 { "--priority 1000" } else { "" }
+                ),
+            );
+        }
+        let released = fail_over(lab, "node-1", &writers).into_iter().max().expect("twenty");
+        lab.boot("node-1");
+        let times = fail_over(lab, "node-2", &writers);
+        let (highest, last) = (times[CROWD - 1], *times.iter().max().expect("twenty"));
+        println!(
+            "{storages:?}: the highest priority after {highest:.1?}, {:.2} times one alone; the last after {last:.1?}, {:.2} times 0.4.0",
+            highest.div_duration_f64(alone),
+            last.div_duration_f64(released)
+        );
+        assert!(times.iter().filter(|time| **time < highest).count() < 2, "it shares the workers with one other");
+        assert!(last < released);
+        assert_eq!(writers.iter().find_map(|name| lab.records.disorder(name)), None);
+    });
+}
+
+#[test]
+#[ignore = "tests/group crowds"]
+fn crowd_on_a_mirror_fails_over_by_priority() {
+    releases::last("a crowd on a mirror", |release| crowd_fails_over(Storages::Mirror, release));
+}
+
+#[test]
+#[ignore = "tests/group crowds"]
+fn crowd_on_ceph_fails_over_by_priority() {
+    releases::last("a crowd on Ceph", |release| crowd_fails_over(Storages::Rbd, release));
+}

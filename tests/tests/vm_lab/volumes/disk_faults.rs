@@ -1,0 +1,256 @@
+//! A mirror on disks that hang, fill up, fail a sector or change a block, and the repair of its copies.
+
+use std::time::{Duration, Instant};
+
+use tests::processes::number;
+use tests::vm_lab::{THIRD, hold};
+
+use super::*;
+
+/// The storage on the faulty disks, which have 1 GiB.
+const SMALL: &str = "ext4";
+const ON_FIRST_TWO: &str = "--preferred-owner node-1 --preferred-owner node-2";
+
+fn run_whole(lab: &VmLab, name: &str, options: &str) {
+    lab.run_writer(name, SMALL, &format!("{ON_FIRST_TWO} {options}"));
+    lab.await_whole();
+}
+
+/// Writes a file whose only block begins with its name, and gets its inode out of the journal.
+fn write_mark(lab: &VmLab, container: &str, mark: &str) {
+    let data = lab.data_of(container);
+    lab.node(lab.node_of(container))
+        .run(&format!("echo {mark} >{data}/{mark}; fsfreeze -f {data}; fsfreeze -u {data}"));
+}
+
+#[track_caller]
+fn ends_without_a_restart(lab: &VmLab, name: &str) {
+    assert_eq!(lab.records.more(name, 5).epoch, 1);
+    assert_eq!(lab.faults_of_volume(name), NO_FAULTS);
+    lab.ctl(&format!("container delete {name} --wait"));
+}
+
+fn hung_disk_of_the_peer_stalls_briefly_and_costs_no_health_check(lab: &VmLab) {
+    run_whole(lab, "hung", "");
+    add_writing_check(lab, "hung");
+    let began = Instant::now();
+    lab.disk("node-2", SMALL).hang(true);
+    await_alarm(lab, "its disk is lost");
+    assert!(!lab.ctl("cluster status").contains("open TCP port"));
+    hold(15);
+    let stall = stall(lab, "hung", began);
+    println!("writes stood for {stall:.1?}");
+    lab.disk("node-2", SMALL).hang(false);
+    assert!(stall <= Duration::from_secs(15));
+    ends_without_a_restart(lab, "hung");
+}
+
+fn changed_block_is_named_and_either_version_can_be_kept(lab: &VmLab) {
+    let verify = || lab.try_ctl("storage verify --container changed");
+    run_whole(lab, "changed", "");
+    write_mark(lab, "changed", "first-mark");
+    assert_says(&verify().expect("they are equal"), "no damage is known");
+    lab.disk("node-2", SMALL).change_block("first-mark", "wrong");
+    for _ in 0..2 {
+        assert_says(&verify().expect_err("they differ"), "in \"/data/first-mark\"); both versions are saved");
+    }
+    lab.ctl("storage repair --container changed --keep node-1");
+    lab.await_whole();
+    verify().expect("they are equal again");
+    assert_eq!(lab.records.more("changed", 1).epoch, 1);
+
+    // The good version is on the secondary now, and a sync replaces it.
+    write_mark(lab, "changed", "second-mark");
+    lab.disk("node-1", SMALL).change_block("second-mark", "wrong");
+    lab.ctl(&format!("storage set {SMALL} --verify-every 1m"));
+    await_alarm(lab, "the copies of changed differ in 1 block");
+    lab.ctl(&format!("storage set {SMALL} --verify-every 30d"));
+    lab.node("node-2").cut(&[Network::Storage]);
+    await_alarm(lab, "only one current copy");
+    lab.node("node-2").heal(&[Network::Storage]);
+    lab.await_whole();
+    verify().expect_err("nobody has chosen yet");
+    let repair = || lab.try_ctl("storage repair --container changed --keep node-2");
+    assert_says(&repair().expect_err("it runs"), "stop it");
+    assert_eq!(lab.stop_and_compare("changed"), Ok(()));
+    repair().expect("it is stopped");
+    lab.ctl("container start changed --wait");
+    assert_eq!(inside(lab, "changed", "/bin/busybox cat /data/*-mark"), "first-mark\nsecond-mark\n");
+    assert_eq!(lab.faults_of_volume("changed"), NO_FAULTS);
+    lab.ctl("container delete changed --wait");
+}
+
+fn bad_sector_stops_the_sync_and_not_the_container(lab: &VmLab) {
+    run_whole(lab, "sector", "");
+    write_mark(lab, "sector", "cold-mark");
+    lab.disk("node-1", SMALL).fail_sector("cold-mark");
+    let found = lab.try_ctl("storage verify --container sector").expect_err("it is damaged");
+    assert_says(&found, "--keep node-2`");
+    inside(lab, "sector", "/bin/busybox rm /data/cold-mark; /bin/busybox sync");
+    within(PATIENCE, "the block is a hole", || lab.try_ctl("storage verify --container sector").ok());
+
+    lab.node("node-2").cut(&[Network::Storage]);
+    write_mark(lab, "sector", "new-mark");
+    lab.disk("node-1", SMALL).fail_sector("new-mark");
+    lab.node("node-2").heal(&[Network::Storage]);
+    await_alarm(lab, "its sync cannot begin");
+    await_alarm(lab, "in \"/data/new-mark\"");
+    lab.records.more("sector", 10);
+    inside(lab, "sector", "/bin/busybox rm /data/new-mark");
+    lab.await_whole();
+    assert_eq!(
+        (lab.events("mirror-copy-failed").len(), lab.container("sector")["mirror"]["damage"].take()),
+        (0, "".into())
+    );
+    ends_without_a_restart(lab, "sector");
+}
+
+fn full_disk_harms_only_the_writer(lab: &VmLab) {
+    lab.ctl(&format!("storage set {SMALL} --overcommit off"));
+    let too_large = lab.try_ctl(&format!("container run hog --storage {SMALL} --template records --disk 2GiB"));
+    assert_says(&too_large.expect_err("refused"), "refuses overcommit");
+    lab.ctl(&format!("storage set {SMALL} --overcommit on"));
+    lab.ctl(&format!("disk add bulk --storage {SMALL} --size 2GiB"));
+    lab.run_records(
+        "hog",
+        SMALL,
+        &format!("{ON_FIRST_TWO} --disk 2GiB --shared-disk bulk=/shared -- /bin/busybox sleep 1d"),
+    );
+    run_whole(lab, "neighbour", "");
+    assert_says(&lab.ctl(&format!("storage show {SMALL}")), "it is overcommitted");
+    let write = |file: &str, mib: u32| {
+        lab.try_ctl(&format!(
+            "container exec hog -- /bin/busybox dd if=/dev/zero of={file} bs=1M count={mib} conv=fsync"
+        ))
+    };
+    for (node, folder) in [("node-1", "/data"), ("node-2", "/data"), ("node-1", "/shared")] {
+        lab.fill_disk(node, SMALL, 290);
+        await_alarm(lab, &format!("the disk of {node} for storage {SMALL} is nearly full"));
+        assert_says(&write(&format!("{folder}/large"), 600).expect_err("it is full"), "No space left on device");
+        lab.records.more("neighbour", 10);
+        println!(
+            "{node}: {}",
+            lab.node(node).run(&format!("df -m --output=avail /srv/{SMALL} | tail -1; rm /srv/{SMALL}/ballast"))
+        );
+        within(PATIENCE, "it writes again", || write(&format!("{folder}/more"), 20).ok());
+        inside(lab, "hog", &format!("/bin/busybox rm {folder}/large {folder}/more; /bin/busybox sync"));
+    }
+    assert_eq!((lab.events("mirror-copy-failed").len(), number(&lab.container("hog")["restarts"])), (0, 0));
+    ends_without_a_restart(lab, "neighbour");
+    lab.ctl("container delete hog --wait");
+    lab.ctl("disk remove bulk");
+}
+
+fn folder_that_cannot_keep_a_sync_is_refused_or_raises_an_alarm(lab: &VmLab) {
+    assert_says(
+        &lab.try_ctl("storage add volatile --mirror /run/mirror").expect_err("refused"),
+        "tmpfs does not write",
+    );
+    // A node that is slow to answer lets it be registered, as a storage that no node can use.
+    let _ = lab.try_ctl("storage remove volatile");
+    run_whole(lab, "unsafe", "");
+    lab.node("node-1").run(&format!("mount -o remount,nobarrier /srv/{SMALL}"));
+    await_alarm(lab, "a power cut of node-1 can lose synced data");
+    lab.node("node-1").run(&format!("mount -o remount,barrier /srv/{SMALL}"));
+    ends_without_a_restart(lab, "unsafe");
+}
+
+#[test]
+#[ignore = "tests/group mirror-disks"]
+fn mirror_outlasts_disks_that_hang_fill_up_or_go_wrong() {
+    let stories = stories![
+        hung_disk_of_the_peer_stalls_briefly_and_costs_no_health_check,
+        changed_block_is_named_and_either_version_can_be_kept,
+        bad_sector_stops_the_sync_and_not_the_container,
+        full_disk_harms_only_the_writer,
+        folder_that_cannot_keep_a_sync_is_refused_or_raises_an_alarm,
+        busy_backups::busy_files_are_saved_as_of_one_moment,
+    ];
+    tell(&Options { storages: Storages::Mirror, faulty_disks: &[SMALL], ..Options::relaxed() }, stories);
+}
+
+fn new_copy_takes_the_room_and_time_of_the_content(lab: &VmLab) {
+    lab.run_writer("large", OWN, &format!("{ON_FIRST_TWO} --disk 10GiB"));
+    write_mib(lab, "large", "content", 100);
+    lab.await_whole();
+    let began = Instant::now();
+    lab.ctl(&format!("container move large --to {THIRD} --restart"));
+    let at = |kind: &str| {
+        lab.json(&format!("events --kind {kind}"))["events"]
+            .as_array()
+            .and_then(|all| all.last())
+            .map_or(0, |it| number(&it["timeUnixMs"]))
+    };
+    let mib = |node| {
+        lab.node(node)
+            .run(&format!("du -m {}/data | cut -f1", lab.copy_of("large")))
+            .trim()
+            .parse::<u64>()
+            .expect("a number")
+    };
+    let (on_one_copy, [source, copy]) = (at("mirror-whole") - at("mirror-degraded"), ["node-1", THIRD].map(mib));
+    println!("the move took {:.1?}, {on_one_copy} ms on one copy; {copy} MiB for {source} MiB", began.elapsed());
+    assert!(copy <= source + source / 10 && at("mirror-verified") > 0);
+    assert_says(&lab.ctl("storage verify --container large"), "no damage is known");
+    assert_eq!(lab.records.disorder("large"), None);
+    lab.ctl("container delete large --wait");
+}
+
+/// The heartbeats and the syncs of node-1 share one queue of 20 Mbit/s.
+fn syncs_queue_and_cost_no_lease_on_a_slow_link(lab: &VmLab) {
+    let names = ["one", "two", "three"];
+    names.iter().for_each(|name| lab.run_records(name, OWN, &format!("{ON_FIRST_TWO} -- /bin/records {name} /data 5")));
+    lab.await_whole();
+    lab.node("node-2").cut(&[Network::Storage]);
+    names.iter().for_each(|name| write_mib(lab, name, "content", 30));
+    lab.node("node-1").run(
+        "ip link add slow up type ifb; tc qdisc add dev slow root tbf rate 20mbit burst 64k limit 1m
+        for card in eth1 eth2; do
+            tc qdisc add dev $card clsact; tc filter add dev $card egress matchall action mirred egress redirect dev slow
+        done",
+    );
+    lab.node("node-2").heal(&[Network::Storage]);
+    within(PATIENCE, "two syncs show their time, and the third waits", || {
+        let shown = names.map(|name| lab.container(name)["mirror"]["alarm"].to_string()).concat();
+        assert!(shown.matches("catching up").count() <= 2, "{shown}");
+        (shown.matches(" left").count() == 2 && shown.contains("waits for other syncs")).then_some(())
+    });
+    lab.await_whole();
+    lab.node("node-1").run("tc qdisc delete dev eth1 clsact; tc qdisc delete dev eth2 clsact");
+    assert_eq!((lab.events("fencing-begun").len(), lab.events("mirror-degraded").len()), (0, 3));
+    names.iter().for_each(|name| drop(lab.ctl(&format!("container delete {name} --wait"))));
+}
+
+fn dropped_copy_can_be_promoted_and_a_snapshot_in_a_sync_is_refused(lab: &VmLab) {
+    lab.run_records("dropped", OWN, &format!("{ON_FIRST_TWO} -- /bin/busybox sleep 1d"));
+    write_mib(lab, "dropped", "content", 70);
+    let sum = || inside(lab, "dropped", "/bin/busybox crc32 /data/content");
+    let before = sum();
+    lab.await_whole();
+    lab.ctl(&format!("container move dropped --to {THIRD} --restart --no-wait"));
+    await_alarm(lab, "catching up");
+    lab.ctl(&format!("storage set {OWN} --sync-rate 1MiB"));
+    lab.node("node-1").power_off();
+    await_alarm(lab, "storage promote --container dropped --node node-2");
+    lab.ctl(&format!("storage set {OWN} --sync-rate 200MiB"));
+    within(PATIENCE, "node-1 is fenced", || {
+        lab.try_ctl("storage promote --container dropped --node node-2 --accept-data-loss").ok()
+    });
+    await_alarm(lab, "catching up");
+    lab.ctl(&format!("storage set {OWN} --sync-rate 1MiB"));
+    lab.ctl("container start dropped --wait");
+    assert_says(&lab.try_ctl("container snapshot dropped early").expect_err("it has no room"), "cannot during a sync");
+    lab.ctl(&format!("storage set {OWN} --sync-rate 200MiB"));
+    assert_eq!((sum(), lab.stop_and_compare("dropped")), (before, Ok(())));
+}
+
+#[test]
+#[ignore = "tests/group mirror-disks"]
+fn copies_are_made_quickly_and_gently() {
+    let stories = stories![
+        new_copy_takes_the_room_and_time_of_the_content,
+        syncs_queue_and_cost_no_lease_on_a_slow_link,
+        dropped_copy_can_be_promoted_and_a_snapshot_in_a_sync_is_refused,
+    ];
+    tell(&Options { storages: Storages::Mirror, has_third: true, ..Options::default() }, stories);
+}

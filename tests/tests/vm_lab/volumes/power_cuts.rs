@@ -1,0 +1,112 @@
+//! Cuts the power while the disks have unflushed writes, on three file systems at once. Beside each volume lies one with a
+//! planted missing flush, which must lose data in the same cut. Otherwise the cut would prove nothing.
+
+use tests::vm_lab::at_once;
+
+use super::*;
+
+const FILE_SYSTEMS: [&str; 3] = ["ext4", "xfs", "btrfs"];
+
+/// Starts the containers with the planted fault, and returns their names. The others are named after their file system.
+fn run_planted(lab: &VmLab, story: &str, command: &str) -> [String; 3] {
+    let planted = FILE_SYSTEMS.map(|storage| {
+        let (name, fixed) =
+            (format!("{story}-{storage}"), "--preferred-owner node-1 --disk 64MiB --restart always:100/1h");
+        if lab.try_ctl(&format!("container start {storage} --wait")).is_err() {
+            lab.run_records(storage, storage, &format!("{fixed} -- /bin/records {storage} /data 1"));
+        }
+        lab.run_records(&name, storage, &format!("{fixed} -- {}", command.replace("NAME", &name)));
+        name
+    });
+    lab.await_whole();
+    for name in FILE_SYSTEMS.into_iter().filter(|name| lab.node_of(name) != "node-1") {
+        lab.ctl(&format!("container move {name} --to node-1 --restart"));
+    }
+    planted
+}
+
+/// Makes the kernel drop the flushes to those files of the copies.
+fn plant(lab: &VmLab, node: &str, planted: &[String], files: &str) {
+    let paths: Vec<String> = planted.iter().map(|name| format!("{}/{files}", lab.copy_of(name))).collect();
+    lab.node(node).run(&format!(
+        "sync; for file in {}; do
+            device=$(grep -lx $file /sys/block/loop*/loop/backing_file)
+            echo write through >${{device%/loop/*}}/queue/write_cache
+        done",
+        paths.join(" ")
+    ));
+}
+
+/// Holds the flushes of all disks of `nodes`, and cuts their power after `meanwhile`.
+fn cut(lab: &VmLab, nodes: &[&str], meanwhile: impl FnOnce()) {
+    let disks = || nodes.iter().flat_map(|node| FILE_SYSTEMS.map(|name| lab.disk(node, name)));
+    disks().for_each(|disk| disk.hold_flushes());
+    within(PATIENCE, "every disk holds a flush", || disks().try_for_each(|disk| disk.written_since_hold().map(drop)));
+    meanwhile();
+    nodes.iter().for_each(|node| lab.node(node).power_off());
+    let dropped: Vec<usize> = disks().map(|disk| disk.dropped()).collect();
+    println!("writes dropped: {dropped:?}");
+    assert!(!dropped.contains(&0));
+}
+
+fn judge(lab: &VmLab, planted: &[String], is_harmed: impl Fn(&str) -> bool + Sync) {
+    FILE_SYSTEMS.iter().for_each(|name| _ = lab.records.more(name, 2));
+    at_once(planted, |name| drop(lab.ctl(&format!("container stop {name} --wait"))));
+    at_once(&FILE_SYSTEMS, |name| drop(lab.ctl(&format!("container stop {name} --wait"))));
+    FILE_SYSTEMS.iter().for_each(|name| assert_eq!(lab.faults_of_volume(name), NO_FAULTS));
+    let unharmed: Vec<_> = planted.iter().filter(|name| !is_harmed(name)).collect();
+    assert!(unharmed.is_empty(), "the planted fault was not found in {unharmed:?}");
+    at_once(planted, |name| drop(lab.ctl(&format!("container delete {name} --wait"))));
+}
+
+fn both_lose_their_caches(lab: &VmLab) {
+    let planted = run_planted(lab, "both", "/bin/records NAME /data 1");
+    NODES.iter().for_each(|node| plant(lab, node, &planted, "data"));
+    cut(lab, &NODES, || at_once(&planted, |name| _ = lab.records.more(name, 2)));
+    lab.boot_all(&NODES);
+    judge(lab, &planted, |name| !lab.faults_of_volume(name).is_empty());
+}
+
+/// The other copy has every write, but the primary must know afterwards where its own may differ.
+fn primary_loses_its_cache(lab: &VmLab) {
+    let planted = run_planted(lab, "primary", "/bin/busybox sleep 1d");
+    plant(lab, "node-1", &planted, "{data,metadata}");
+    let write = |name: &String| format!("dd if=/dev/urandom of={}/new bs=1M count=6 oflag=direct &", lab.data_of(name));
+    let script = planted.iter().map(write).collect::<String>() + " wait";
+    cut(lab, &["node-1"], || drop(lab.node("node-1").run(&script)));
+    lab.boot("node-1");
+    judge(lab, &planted, |name| lab.stop_and_compare(name).is_err());
+}
+
+/// A node has two syncs at a time, so each file system gets a cut of its own. A verification follows it unasked.
+fn target_of_a_sync_loses_its_cache(lab: &VmLab) {
+    let planted = run_planted(lab, "target", "/bin/busybox sleep 1d");
+    for (storage, planted) in FILE_SYSTEMS.iter().zip(&planted) {
+        lab.ctl(&format!("storage set {storage} --sync-rate 1MiB"));
+        let (pair, disk) = ([storage, planted.as_str()], lab.disk("node-2", storage));
+        let ports = pair.map(|name| lab.container(name)["mirror"]["port"].to_string()).join(", ");
+        lab.node("node-2").run(&format!(
+            "nft 'table inet lab {{ chain in {{ type filter hook input priority 0; tcp dport {{ {ports} }} drop; tcp sport {{ {ports} }} drop; }}; }}'"
+        ));
+        pair.iter().for_each(|name| write_mib(lab, name, "new", 20));
+        lab.node("node-2")
+            .run("nft delete table inet lab; until [ $(grep -c SyncTarget /proc/drbd) = 2 ]; do sleep 0.2; done");
+        lab.node("node-2").run(&format!("chattr -S {}/data", lab.copy_of(planted)));
+        let syncs = || disk.written_since_hold().filter(|bytes| *bytes > 2 << 20);
+        cut(lab, &["node-2"], || _ = within(PATIENCE, "the planted sync goes on", syncs));
+        lab.ctl(&format!("storage set {storage} --sync-rate 200MiB"));
+        lab.boot("node-2");
+        lab.await_whole();
+        await_alarm(lab, &format!("the copies of {planted} differ"));
+        assert!(lab.stop_and_compare(planted).is_err());
+        lab.ctl(&format!("container delete {planted} --wait"));
+    }
+    judge(lab, &[], |_| true);
+}
+
+#[test]
+#[ignore = "tests/group mirror-power-cuts"]
+fn synced_data_outlasts_disks_that_lose_their_cache() {
+    let options = Options { storages: Storages::Mirror, faulty_disks: &FILE_SYSTEMS, ..Options::relaxed() };
+    tell(&options, stories![both_lose_their_caches, primary_loses_its_cache, target_of_a_sync_loses_its_cache]);
+}
