@@ -4,7 +4,7 @@ import { call } from './api.js';
 import { h } from './dom.js';
 import { lazily, live } from './live.js';
 import { badge, card, link, prose, quiet, table } from './parts.js';
-import { count, sentence } from './words.js';
+import { clock, count, sentence } from './words.js';
 /** @import { Tone } from './words.js' */
 
 /** Matches the alarm of a volume that lacks a copy. Captures `disk ` for a shared disk, and the name. */
@@ -43,15 +43,17 @@ const progress = ({ syncPercent, node }) =>
 /** Shows the copies of one volume. @param {Api.Mirror} mirror */
 export const copies = (mirror) => [
   mirror.alarm && h(`p.note.${mirrorState(mirror)[1]}`, {}, prose(sentence(mirror.alarm))),
+  mirror.damage && h('p.note.bad', {}, prose(sentence(mirror.damage))),
   table(['Node', 'Usable', 'State'], mirror.copies.map((it) =>
     [link('nodes', it.node), badge(it.usable ? ['yes', 'good'] : ['no', 'warn']), [prose(it.text), progress(it)]])),
+  Number(mirror.verifiedUnixMs) > 0 && quiet(`Last verified: ${clock(mirror.verifiedUnixMs)}.`),
 ];
 
 /** Shows up to `rowsMax` volumes, those with the fewest usable copies first. @param {Api.Mirror[]} all @param {number} rowsMax */
 export function mirrorTable(all, rowsMax) {
   const rows = all.toSorted((one, other) => usable(one) - usable(other)).slice(0, rowsMax).map((it) => [
     it.disk ? ['Disk ', link('disks', it.disk)] : link('containers', it.container),
-    badge(mirrorState(it)),
+    badge(it.damage ? ['damaged', 'bad'] : mirrorState(it)),
     it.copies.map((copy) => h('div', {}, link('nodes', copy.node), ': ', prose(copy.text), progress(copy))),
   ]);
   return [table(['Name', 'State', 'Copies'], rows), all.length > rowsMax && quiet(`And ${count(all.length - rowsMax, 'more volume')}.`)];

@@ -68,7 +68,7 @@ function ofAlarm(text) {
   const [title, ...rest] = (volume ? text.replace(/ \((.*)\)/, ': $1') : text).split(': ');
   const isBackup = /(good|recent) backup on |verification|backup target /.test(title);
   const href = volume ? address(disk ? 'disks' : 'containers', volume) : isBackup ? '#/backups' : undefined;
-  const tone = /not enough room|older version|only one current copy|volumes lack a copy|of anti-affinity group \S+ share| runs on standby |update has failed/.test(title) ? 'warn' : 'bad';
+  const tone = /not enough room|older version|only one current copy|volumes lack a copy|of anti-affinity group \S+ share| runs on standby |update has failed|nearly full|% full|cannot be verified/.test(title) ? 'warn' : 'bad';
   return { tone, title, text: sentence(rest.join(': ')), href };
 }
 

@@ -87,7 +87,7 @@ export function memberState(member, status) {
 
 /** @param {string} kind Kind of an event. @returns {Tone} */
 export function eventTone(kind) {
-  if (/fenc|lost|unplaceable|given-up|-held|blocked|failed|tripped|awaits|loss-accepted/.test(kind)) return 'bad';
+  if (/fenc|lost|unplaceable|given-up|-held|blocked|failed|tripped|awaits|loss-accepted|damaged/.test(kind)) return 'bad';
   if (/displaced|unready|backs-off|aborted|interrupted|degraded/.test(kind)) return 'warn';
   return /running|-back$|-ready|registered|drained|done|verified|whole/.test(kind) ? 'good' : 'idle';
 }

@@ -33,7 +33,7 @@ same_fields! {
     MirrorVerification = wire::MirrorVerification {
         is_requested, position, ended: ended_unix_ms, scheduled_from: scheduled_from_unix_ms,
     }
-    Damage = wire::MirrorDamage { blocks, files, is_partial, synced }
+    Damage = wire::MirrorDamage { blocks, files, is_partial, synced, renewed }
     CopyTask = wire::CopyTask { number, node, step, part, extents, blocks }
     CopyTaskResult = wire::CopyTaskResult { number, fault, end, bytes, extents, blocks, files, generations }
     Swap = wire::MirrorSwap { leaves, comes }

@@ -42,6 +42,21 @@ pub(super) fn interrupt(mirror: &mut Mirror) {
     (mirror.work.sync, mirror.work.sync_bytes) = Default::default();
 }
 
+pub(super) fn note_stale_copies(Mirror { copies, work, .. }: &mut Mirror) {
+    for stale in copies.iter().filter(|copy| !copy.is_current) {
+        if !work.damage.is_empty() && !work.damage.synced.contains(&stale.node) {
+            work.damage.synced.push(stale.node);
+        }
+    }
+}
+
+/// Notes that `node` has lost the versions that it had saved.
+pub(super) fn note_renewal(damage: &mut Damage, node: NodeId) {
+    if damage.is_saved_on(node) {
+        damage.renewed.push(node);
+    }
+}
+
 impl Step<'_> {
     pub(super) fn order_task(&self, mirror: &mut Mirror, node: NodeId, step: CopyStep, task: CopyTask) {
         mirror.work.task = Some(Arc::new(CopyTask { number: self.index.0, node, step, ..task }));
@@ -72,7 +87,9 @@ impl Step<'_> {
         } else if !volumes::takes_tasks(self.state, mirror) {
             return Err(wrong_state(format!("upgrade the agents on both nodes of {name} first")));
         }
-        mirror.work.verification.is_requested = true;
+        if !mirror.work.verification.is_requested {
+            mirror.work.verification.request();
+        }
         Ok(())
     }
 
@@ -122,6 +139,7 @@ impl Step<'_> {
                 self.continue_verification(mirror, (&task, peer), result)
             }
         }
+        note_stale_copies(mirror);
         if mirror.work.damage.is_empty() {
             mirror.work.damage = Damage::default();
         } else if mirror.work.damage.blocks.iter().any(|block| before.binary_search(block).is_err()) {
@@ -167,6 +185,10 @@ impl Step<'_> {
         }
         let passed = damage.blocks.iter().filter(|block| block.offset < part.end);
         let is_cut_short = passed.map(|block| 2 - usize::from(block.digest.is_some())).sum::<usize>() >= 2 * BLOCKS_MAX;
+        // A new request has sent it back to the start.
+        if mirror.work.verification.position != part.start {
+            return;
+        }
         mirror.work.verification.position = part.end;
         if is_cut_short || part.end >= mirror.bytes {
             damage.is_partial = is_cut_short && damage.differing() > 0;
@@ -193,10 +215,18 @@ impl Step<'_> {
             }
             _ if volumes::reach(self.state, mirror, keeps) != Reach::Here => {
                 format!(
-                    "the copy of {name} on {called} is not current: {}",
+                    "the copy of {name} on {called} is not current ({}); wait for it, or give up the writes that it \
+                     lacks with `quoratectl storage promote`",
                     volumes::copy_text(self.state, mirror, copy)
                 )
             }
+            _ if mirror.is_whole() && mirror.work.is_verifying() && !accepts_loss => {
+                format!("the rest of {name} may be damaged on {called} too; wait for the end of its verification")
+            }
+            _ if damage.differing() > 0 && !damage.is_saved_on(keeps) && !accepts_loss => format!(
+                "the copy of {name} on {called} was made from the other one, and has no version of its own; add \
+                 --accept-data-loss to keep it as it is"
+            ),
             _ if unreadable > 0 && !accepts_loss => format!(
                 "{called} cannot read {unreadable} of the blocks of {name}, which would become zeros; keep the other \
                  copy, or add --accept-data-loss"
@@ -218,6 +248,9 @@ impl Step<'_> {
             keeps,
             "is kept by an operator's word; the other is made anew",
         );
+        if accepts_loss && mirror.is_being_repaired() && !mirror.work.fault.is_empty() {
+            note_renewal(&mut mirror.work.damage, keeps);
+        }
         interrupt(mirror);
         match mirror.peer_of(keeps).map(|peer| peer.node) {
             Some(other) if mirror.is_open => mirror.swap = Some(Swap { leaves: other, comes: other }),
@@ -231,7 +264,8 @@ impl Step<'_> {
         if let Some(other) = mirror.peer_of(keeps).map(|peer| peer.node) {
             self.add_copy(mirror, other, Some(other));
         }
-        let blocks = mirror.work.damage.blocks.clone();
+        let (mut blocks, is_saved) = (mirror.work.damage.blocks.clone(), mirror.work.damage.is_saved_on(keeps));
+        blocks.retain(|block| is_saved || block.digest.is_none());
         self.order_task(mirror, keeps, CopyStep::PutBack, CopyTask { blocks, ..CopyTask::default() });
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use planted::planted;
 
-use super::mirror_work::{awaits_turn, check_result, interrupt};
+use super::mirror_work::{awaits_turn, check_result, interrupt, note_renewal, note_stale_copies};
 use super::{Done, Outcome, Rejected, Step, invalid, valid, wrong_state};
 use crate::event::Event;
 use crate::level::DISK_FAULTS;
@@ -116,7 +116,9 @@ impl Step<'_> {
         let before = std::mem::replace(&mut copy.state, finding.state.clone());
         // The disk of a target that has lost its power may have dropped blocks of the sync.
         let was_cut_off = matches!(before, CopyState::Syncing(_)) && copy.reported != given;
-        mirror.work.verification.is_requested |= was_cut_off && self.state.has_level(DISK_FAULTS);
+        if was_cut_off && self.state.has_level(DISK_FAULTS) {
+            mirror.work.verification.request();
+        }
         (copy.reported, copy.address, copy.usage) = (given, Arc::clone(&finding.address), finding.usage);
         copy.is_blank &= matches!(copy.state, CopyState::Unknown | CopyState::Failed(_));
         let copy = copy.clone();
@@ -178,8 +180,7 @@ impl Step<'_> {
             self.tell_of_copy(mirror, MirrorNews::Degraded, node, "is the only current one now");
         }
         mirror.copies.iter_mut().for_each(|copy| (copy.is_current, copy.is_sealed) = (copy.node == node, false));
-        let (stale, damage) = (mirror.peer_of(node).map(|peer| peer.node), &mut mirror.work.damage);
-        damage.synced.extend(stale.filter(|stale| !damage.is_empty() && !damage.synced.contains(stale)));
+        note_stale_copies(mirror);
         // The planner decides anew about a swap that has not had its turn.
         mirror.swap.take_if(|_| mirror.work.sync == SyncStage::Queued);
         interrupt(mirror);
@@ -232,6 +233,7 @@ impl Step<'_> {
     pub(super) fn add_copy(&mut self, mirror: &mut Mirror, comes: NodeId, leaves: Option<NodeId>) {
         self.drop_copies(mirror, |node| Some(node) == leaves);
         // A node removes its earlier files when it makes new ones.
+        note_renewal(&mut mirror.work.damage, comes);
         mirror.dropped.retain(|copy| copy.node != comes && self.state.node(copy.node).is_some());
         mirror.version += 1;
         let (born, is_blank) = (mirror.version, std::mem::take(&mut mirror.is_new));
@@ -266,12 +268,15 @@ impl Step<'_> {
         let is_complete =
             |copy: &MirrorCopy| matches!(volumes::state_of(self.state, copy), CopyState::Unproven | CopyState::Ready);
         let is_good = |copy: &&MirrorCopy| volumes::reach(self.state, mirror, copy.node) == Reach::Here;
-        if let Some(good) = mirror.copies.iter().find(is_good) {
+        // An older copy may be the better one where the current copy is damaged.
+        let may_be_better = !mirror.work.damage.is_empty() && (dropped.is_some() || !mirror.is_open);
+        if let Some(good) = mirror.copies.iter().find(is_good).filter(|good| good.node == node || !may_be_better) {
             let node = self.state.node_name(good.node);
             return Err(wrong_state(format!("{name} has an up-to-date copy on {node}, so nothing needs to be lost")));
         } else if let Some(holder) = volumes::holder(self.state, mirror).filter(|holder| *holder != node) {
             let node = self.state.node_name(holder);
-            return Err(wrong_state(format!("{node} may still write to {name}; confirm that it is down first")));
+            let remedy = if may_be_better { "stop it, or free the disk," } else { "confirm that it is down" };
+            return Err(wrong_state(format!("{node} may still write to {name}; {remedy} first")));
         } else if self.node(node)?.up().is_none() && dropped.is_some() {
             return Err(wrong_state(format!("{called} is not up")));
         } else if let Some(copy) = copy.filter(|copy| !is_complete(copy)) {

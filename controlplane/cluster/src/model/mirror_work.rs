@@ -82,6 +82,8 @@ pub struct Damage {
     pub is_partial: bool,
     /// The nodes whose copy has been stale since, so that a sync may have replaced its version.
     pub synced: Vec<NodeId>,
+    /// The nodes whose copy has been made anew since, so that their saved version is gone.
+    pub renewed: Vec<NodeId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, StableHash)]
@@ -146,7 +148,19 @@ impl CopyStep {
     }
 }
 
+impl MirrorVerification {
+    /// Asks for one that reads everything from now on.
+    pub fn request(&mut self) {
+        (self.is_requested, self.position) = (true, 0);
+    }
+}
+
 impl MirrorWork {
+    /// Whether a verification has begun, and has not ended.
+    pub fn is_verifying(&self) -> bool {
+        self.verification.position > 0 || self.step().is_some_and(CopyStep::is_verifying)
+    }
+
     pub fn step(&self) -> Option<CopyStep> {
         self.task.as_ref().map(|task| task.step)
     }
@@ -174,6 +188,11 @@ impl Damage {
     /// Returns the number of blocks that differ.
     pub fn differing(&self) -> usize {
         self.blocks.iter().filter(|block| block.digest.is_some()).count() / 2
+    }
+
+    /// Whether `node` has saved its own version of the blocks that differ.
+    pub fn is_saved_on(&self, node: NodeId) -> bool {
+        !self.renewed.contains(&node) && self.blocks.iter().any(|block| block.node == node && block.digest.is_some())
     }
 
     pub fn unreadable_on(&self, node: NodeId) -> usize {

@@ -28,6 +28,7 @@ pub(super) fn keep_whole(draft: &mut Draft) {
         let (volume, storage) = (mirror.volume, mirror.storage.clone());
         let wish = wishes.remove(&(volume, storage.clone()));
         let bring = match wish {
+            _ if is_swap_outdated(&draft.scratch, &mirror) => Some(MirrorCommand::CancelSwap),
             Some((comes, _)) if volumes::reach(&draft.scratch, &mirror, comes) != Reach::Elsewhere => None,
             Some((comes, reason)) => bringing(&draft.scratch, &mirror, comes, reason),
             None if is_swap_needless(&draft.scratch, &mirror) => Some(MirrorCommand::CancelSwap),
@@ -46,6 +47,22 @@ pub(super) fn keep_whole(draft: &mut Draft) {
 fn is_swap_needless(state: &State, mirror: &Mirror) -> bool {
     let Some(swap) = mirror.swap.filter(|_| mirror.work.sync == SyncStage::Queued) else { return false };
     mirror.peer_of(swap.leaves).and_then(|stays| partner_of_companion(state, mirror, stays.node)) != Some(swap.comes)
+}
+
+/// Whether a swap has yet to begin, and the copy that it would give up has come to be needed.
+fn is_swap_outdated(state: &State, mirror: &Mirror) -> bool {
+    let swap = mirror.swap.filter(|_| mirror.work.sync == SyncStage::Queued);
+    swap.is_some_and(|swap| {
+        volumes::holder(state, mirror) == Some(swap.leaves) || is_needed_on(state, mirror, swap.leaves)
+    })
+}
+
+/// Whether a container that uses the mirror runs on `node`, and is to stay there.
+fn is_needed_on(state: &State, mirror: &Mirror, node: NodeId) -> bool {
+    users(state, mirror).iter().any(|user| {
+        user.assignment().is_some_and(|held| held.node == node)
+            && volumes::wanted_node(state, user).is_none_or(|it| it == node)
+    })
 }
 
 fn growth(state: &State, mirror: &Mirror) -> Option<MirrorCommand> {
@@ -83,11 +100,7 @@ fn bringing(state: &State, mirror: &Mirror, comes: NodeId, reason: String) -> Op
     let stays = staying(state, mirror)?;
     let leaves = mirror.peer_of(stays).map(|peer| peer.node);
     // The other members of a shared disk need their copies too.
-    let needs = |member: &&Container| {
-        member.assignment().map(|held| held.node) == leaves
-            && volumes::wanted_node(state, member).is_none_or(|it| Some(it) == leaves)
-    };
-    let is_needed = leaves.is_some() && users(state, mirror).iter().any(needs);
+    let is_needed = leaves.is_some_and(|leaves| is_needed_on(state, mirror, leaves));
     (!is_needed).then(|| MirrorCommand::Bring { version: mirror.version, comes, leaves, reason: reason.into() })
 }
 
@@ -164,6 +177,11 @@ fn loss(draft: &Draft, mirror: &Mirror, copy: &MirrorCopy) -> Option<String> {
         _ if matches!(node.intent, Intent::Maintenance { .. }) => return None,
         None => "been away",
         Some(_) if has_failed || !volumes::offers(state, node, &mirror.storage) => "had no working disk for it",
+        Some(_)
+            if mirror.work.sync == SyncStage::Queued && !volumes::room::has_room_for_sync(state, mirror, node.id) =>
+        {
+            "had no room for it"
+        }
         Some(_) => return None,
     };
     Some(format!("{} has {why} for {replace_after}", state.node_name(copy.node)))

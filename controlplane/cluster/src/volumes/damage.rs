@@ -34,8 +34,14 @@ pub fn damage_text(state: &State, mirror: &Mirror) -> Option<String> {
     let files = if damage.files.is_empty() { String::new() } else { format!(", in {}", damage.files.join(", ")) };
     let repair = format!("`quoratectl storage repair {} --keep", option_for(state, mirror));
     let remedy = match sound.iter().find(|copy| copy.is_current) {
+        _ if mirror.is_being_repaired() && !mirror.work.fault.is_empty() => {
+            format!("the repair fails; to keep the copy as it is, run {repair} NODE --accept-data-loss`")
+        }
         _ if mirror.is_being_repaired() => "the repair is under way".to_owned(),
         _ if damage.is_partial => format!("no sync runs until you choose a copy with {repair} NODE`"),
+        _ if damage.differing() > 0 && !mirror.copies.iter().all(|copy| damage.is_saved_on(copy.node)) => {
+            format!("a copy was replaced since; check what is damaged, and accept it with {repair} NODE`")
+        }
         _ if damage.differing() > 0 => format!("both versions are saved; choose one with {repair} NODE`"),
         Some(good) => format!("check that disk, and run {repair} {}`", state.node_name(good.node)),
         None => format!("delete or restore what is damaged, or give it up with {repair} NODE --accept-data-loss`"),

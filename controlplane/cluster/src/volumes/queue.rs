@@ -78,14 +78,18 @@ pub(super) fn hindrance(state: &State, mirror: &Mirror) -> Option<&'static str> 
     let needs_choice = || work.damage.blocks.iter().any(|it| it.digest.is_some() || !spares_source(it.node));
     let overwrites =
         || work.damage.blocks.iter().any(|it| mirror.copy_on(it.node).is_some_and(|copy| !copy.is_current));
+    // An operator gets past one that fails by turning verifications off, but not past a difference that it has found.
+    let is_waived =
+        !work.fault.is_empty() && state.storage(&mirror.storage).is_some_and(|it| it.verify_every().is_none());
+    let verifies =
+        work.verification.is_requested && !is_waived || matches!(work.step(), Some(CopyStep::Save | CopyStep::Confirm));
     match () {
-        () if is_whole && work.verification.is_requested && work.fault.is_empty() && takes_tasks(state, mirror) => {
-            Some("a verification")
-        }
+        () if is_whole && verifies && takes_tasks(state, mirror) => Some("a verification"),
+        () if super::holder(state, mirror).is_some_and(spares_source) => Some("the end of the other copy's use"),
         () if is_whole && needs_choice() || work.damage.is_partial && overwrites() => {
             Some("`quoratectl storage repair`")
         }
-        () if mirror.copies.iter().any(|it| !room::has_room_for_sync(state, mirror, it.node)) => {
+        () if nodes(mirror, Queue::LongSyncs).any(|node| !room::has_room_for_sync(state, mirror, node)) => {
             Some("room on its disk")
         }
         () => None,
@@ -95,7 +99,7 @@ pub(super) fn hindrance(state: &State, mirror: &Mirror) -> Option<&'static str> 
 /// Returns the time at which the next verification is due.
 pub fn next_verification(state: &State, mirror: &Mirror) -> Option<WallTime> {
     match &mirror.work.verification {
-        it if it.is_requested => Some(WallTime(0)),
+        it if it.is_requested || it.position > 0 => Some(WallTime(0)),
         it => Some(it.scheduled_from + state.storage(&mirror.storage)?.verify_every()?),
     }
 }

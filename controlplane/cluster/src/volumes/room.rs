@@ -47,8 +47,8 @@ fn lacking(mirror: &Mirror, node: NodeId) -> u64 {
 }
 
 /// Whether the sync to `node` leaves half of its floor. A full disk must still let a copy catch up.
-pub(super) fn has_room_for_sync(state: &State, mirror: &Mirror, node: NodeId) -> bool {
-    let needed = lacking(mirror, node).min(mirror.work.sync_bytes);
+pub fn has_room_for_sync(state: &State, mirror: &Mirror, node: NodeId) -> bool {
+    let needed = lacking(mirror, node).min(mirror.copy_on(node).map_or(u64::MAX, |_| mirror.work.sync_bytes));
     finding(state, node, &mirror.storage)
         .is_none_or(|it| needed <= it.bytes_free.saturating_sub(floor(it.bytes_total) / 2))
 }

@@ -138,6 +138,8 @@ pub enum BackupError {
         "the container has changed more during the backup than its node has room to keep; free some in the folder of its storage"
     )]
     Overflow,
+    #[error("one of its volumes had to be released during the backup; make the backup again")]
+    Recalled,
     #[error("the repository is damaged; see \"Repair a target\" in backups.md. restic: {0}")]
     Damaged(String),
     #[error("restic: {0}")]

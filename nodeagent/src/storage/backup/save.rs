@@ -149,10 +149,11 @@ impl Saving<'_> {
         views.into_iter().try_for_each(View::close)?;
         self.link.ask(&Request::After)?;
         let check = || {
-            snapshots
-                .iter()
-                .flatten()
-                .try_for_each(|it| if it.has_overflowed()? { Err(BackupError::Overflow) } else { Ok(()) })
+            snapshots.iter().flatten().try_for_each(|snapshot| match snapshot.has_overflowed()? {
+                true => Err(BackupError::Overflow),
+                false if snapshot.is_recalled() => Err(BackupError::Recalled),
+                false => Ok(()),
+            })
         };
         let open = |((source, snapshot), is_image): ((&Source, &Option<BlockSnapshot>), bool)| match snapshot {
             Some(snapshot) => source.open_snapshot(stage, snapshot, is_image),

@@ -10,12 +10,16 @@ use rustix::fs::{Mode, OFlags, fcntl_setfl};
 use serde::{Deserialize, Serialize};
 
 use super::size_of;
+use crate::host::files::missing_is_fine;
 use crate::storage::block::ext4::BLOCK_BYTES;
 use crate::storage::block::{loop_device, mapper};
 
 /// A file in the folder of a mount: the layer has the table for a snapshot, which takes no discards. The lock of that
 /// folder is held for as long as the table must stay.
 const HAS_SNAPSHOT: &str = "snapshot";
+/// Further files there: the device is needed without its snapshot; the room of a snapshot that has overflowed.
+const IS_RECALLED: &str = "recalled";
+const OVERFLOWED: &str = "overflowed";
 /// Sectors that are copied for the first write to one of them. Each such chunk costs 32 bytes of the kernel's memory.
 const CHUNK_SECTORS: u32 = 64;
 /// With less room than this, no snapshot is tried.
@@ -52,7 +56,12 @@ pub fn refresh(folder: &Path, device: &Path, layer: &Path) -> io::Result<()> {
     }
     let Some(_lock) = try_lock(folder)? else { return Ok(()) };
     mapper::remove(&snapshot_of(device)).and_then(|()| pass_through(device))?;
-    crate::host::files::missing_is_fine(fs::remove_file(folder.join(HAS_SNAPSHOT)))
+    missing_is_fine(fs::remove_file(folder.join(HAS_SNAPSHOT)))
+}
+
+/// Makes the backup give up that has a snapshot of the mount in `folder`, if there is one.
+pub fn recall(folder: &Path) {
+    let _ = fs::write(folder.join(IS_RECALLED), "");
 }
 
 fn try_lock(folder: &Path) -> io::Result<Option<File>> {
@@ -77,6 +86,7 @@ pub struct Layered {
 pub struct BlockSnapshot {
     pub device: PathBuf,
     of: Layered,
+    room: u64,
     _open: File,
     _lock: File,
 }
@@ -94,7 +104,8 @@ impl Layered {
         let (name, bytes, origin) =
             (snapshot_of(&self.device), size_of(&self.device), mapper::number_of(&self.device)?);
         let room = (spare(&self.scratch)? / 2).min(bytes + ROOM_MIN) >> 20 << 20;
-        if room < ROOM_MIN {
+        let too_little = fs::read_to_string(self.folder.join(OVERFLOWED)).ok().and_then(|it| it.parse::<u64>().ok());
+        if room < ROOM_MIN || too_little.is_some_and(|it| room < bytes.min(2 * it)) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let file =
@@ -103,6 +114,7 @@ impl Layered {
         // Some file systems have no direct I/O.
         let _ = fcntl_setfl(&file, OFlags::DIRECT);
         let (_store, store) = loop_device::with_blocks_of(&file, BLOCK_BYTES as u32)?;
+        missing_is_fine(fs::remove_file(self.folder.join(IS_RECALLED)))?;
         fs::write(self.folder.join(HAS_SNAPSHOT), "")?;
         let device = match mapper::remove(&name).and_then(|()| mapper::create(&name)) {
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => return Ok(None),
@@ -114,7 +126,7 @@ impl Layered {
         // The origin learns the size of the chunks from the snapshots that are loaded (`origin_resume` in dm-snap.c).
         mapper::load(&name_of(&self.device), bytes, "snapshot-origin", &origin)?;
         mapper::activate(&name_of(&self.device))?;
-        Ok(Some(BlockSnapshot { device, of: self.clone(), _open: open, _lock: lock }))
+        Ok(Some(BlockSnapshot { device, of: self.clone(), room, _open: open, _lock: lock }))
     }
 }
 
@@ -124,9 +136,17 @@ impl BlockSnapshot {
         mapper::activate(&snapshot_of(&self.of.device))
     }
 
-    /// Whether the kernel has dropped it, or its room is needed by containers.
+    /// Whether the kernel has dropped it, or its room is needed by containers. The next backup then takes none, unless
+    /// there is more room.
     pub fn has_overflowed(&self) -> io::Result<bool> {
         let is_valid = mapper::status(&snapshot_of(&self.of.device))?.starts_with(|it: char| it.is_ascii_digit());
-        Ok(!is_valid || spare(&self.of.scratch)? < ROOM_MIN / 2)
+        if is_valid && spare(&self.of.scratch)? >= ROOM_MIN / 2 {
+            return Ok(false);
+        }
+        fs::write(self.of.folder.join(OVERFLOWED), self.room.to_string()).map(|()| true)
+    }
+
+    pub fn is_recalled(&self) -> bool {
+        self.of.folder.join(IS_RECALLED).exists()
     }
 }

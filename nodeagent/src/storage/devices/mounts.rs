@@ -337,6 +337,7 @@ impl Mounts {
             // The loop device of a reader goes by itself, and may be another's by now.
             let is_loop = note.opened.turn == 0 && name_of(device).starts_with("loop");
             if note.opened.turn != 0 {
+                layer::recall(mount);
                 layer::remove(device);
             }
             while !is_loop && !device::is_unused(device)? {

@@ -145,7 +145,7 @@ pub fn mirror_at_work() -> Mirror {
             ended: Some(WallTime(0)),
             scheduled_from: WallTime(3),
         },
-        damage: Damage { blocks, files, is_partial: true, synced: vec![NodeId(2)] },
+        damage: Damage { blocks, files, is_partial: true, synced: vec![NodeId(2)], renewed: vec![NodeId(1)] },
     };
     Mirror { work, dropped: vec![DroppedCopy { node: NodeId(4), born: 2, is_complete: true }], ..mirror() }
 }

@@ -52,6 +52,7 @@ fn nodes_leave_and_are_repaired() {
         leaving::machine_whose_agent_was_stopped_goes_off_cleanly,
         leaving::machine_without_carrier_is_fenced_and_comes_back,
         repairs::mirror_disk_that_is_not_mounted_is_not_replaced_by_the_root_disk,
+        repairs::member_on_a_full_disk_starts_and_is_whole_once_there_is_room,
         repairs::member_with_another_address_joins_again,
         leaving::removed_package_leaves_nothing_in_the_kernel,
     ];

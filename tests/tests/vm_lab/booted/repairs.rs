@@ -62,3 +62,21 @@ pub fn member_with_another_address_joins_again(lab: &Booted) {
     assert_says(&lab.json("cluster status")["members"].to_string(), "10.9.1.22:");
     assert_eq!(starts(lab), epochs);
 }
+
+/// Root fills the disk twice: the second time it takes the member's reserve too.
+pub fn member_on_a_full_disk_starts_and_is_whole_once_there_is_room(lab: &Booted) {
+    let (machine, epochs) = (lab.peer_of("one"), starts(lab));
+    let reserve = machine.run("find /var/lib/quorate -maxdepth 2 -name reserve | grep .");
+    let fill = "for size in 1G 32M 1M 32K 4K; do while fallocate -l $size $(mktemp -p /ballast); do :; done; done 2>&1";
+    let works =
+        || machine.await_success("systemctl is-active quorated && quoratectl storage set mirrored --sync-rate 100MiB");
+    machine.run(&format!("mkdir /ballast; {fill}; systemctl restart quorated; ! test -e {reserve}"));
+    works();
+    machine.run(&format!("systemctl stop quorated; {fill}; systemctl start --no-block quorated"));
+    machine.await_success("test $(systemctl show --value -p NRestarts quorated) -gt 5");
+    machine.run("rm -r /ballast");
+    works();
+    machine.await_success(&format!("test -e {reserve}"));
+    lab.await_well();
+    assert_eq!(starts(lab)[0], epochs[0]);
+}

@@ -39,7 +39,7 @@ pub fn busy_files_are_saved_as_of_one_moment(lab: &VmLab) {
         "{numbers:?}"
     );
 
-    // A snapshot that overflows fails its backup, and nothing else.
+    // A snapshot that overflows fails its backup, and nothing else. The next backup does without one.
     node.run("fallocate -l $(($(df -B1 --output=avail /srv | tail -1) - $(df -B1 --output=size /srv | tail -1) / 50 - 90000000)) /srv/ballast");
     let failed = std::thread::scope(|scope| {
         let backup = scope.spawn(|| lab.try_ctl("backup now busy"));
@@ -50,6 +50,7 @@ pub fn busy_files_are_saved_as_of_one_moment(lab: &VmLab) {
         backup.join().expect("no panic")
     });
     assert_says(&failed.expect_err("it has overflowed"), "has changed more during the backup");
+    lab.ctl("backup now busy");
     node.run("rm /srv/ballast; while dmsetup table | grep -q snapshot; do sleep 1; done");
     assert_eq!((number(&lab.container("busy")["restarts"]), lab.events("mirror-copy-failed").len()), (0, 0));
     lab.ctl("container stop busy --wait");

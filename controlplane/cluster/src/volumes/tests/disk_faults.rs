@@ -42,7 +42,11 @@ fn start_due(story: &mut Story) -> Vec<ContainerId> {
 fn work_off(story: &mut Story, id: ContainerId, differs: bool) {
     while let Some(task) = mirror(story, id).work.due_task().cloned() {
         let is_found = differs && matches!(task.step, CopyStep::Compare | CopyStep::Save | CopyStep::Confirm);
-        let blocks = Vec::from_iter(is_found.then_some(BlockVersion { offset: 4096, node: task.node, digest: Some(task.node.0) }));
+        let blocks = Vec::from_iter(is_found.then_some(BlockVersion {
+            offset: 4096,
+            node: task.node,
+            digest: Some(task.node.0),
+        }));
         let result = CopyTaskResult { number: task.number, end: task.part.end, blocks, ..CopyTaskResult::default() };
         reports(story, id, task.node, |finding| finding.result = Some(Arc::new(result)));
     }
@@ -109,9 +113,7 @@ fn difference_outlasts_a_sync_until_an_operator_chooses() {
     let web = run_synced(&mut story, mirrored("web"));
     let keep = |keeps| about(web, MirrorCommand::Repair { keeps, accepts_loss: false });
     assert!(story.refused(keep(N[1])).to_string().contains("no damage of web is known"));
-    story.done(about(web, MirrorCommand::Verify));
-    start_due(&mut story);
-    work_off(&mut story, web, true);
+    find_difference(&mut story, web);
     says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
     catch_up(&mut story, web);
     assert_alarm(&story, "the copies of web differ in 1 block (from byte 4096); both versions are saved");
@@ -193,4 +195,49 @@ fn primary_gives_up_a_peer_whose_disk_hangs() {
     assert!(!is_peer_up(&story));
     says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
     assert_alarm(&story, "its disk is lost: it does not answer");
+}
+
+fn find_difference(story: &mut Story, id: ContainerId) {
+    story.done(about(id, MirrorCommand::Verify));
+    start_due(story);
+    work_off(story, id, true);
+}
+
+#[test]
+fn stale_copy_can_replace_a_damaged_one_but_a_renewed_copy_has_no_version() {
+    let mut story = recent_cluster(2);
+    let web = run_synced(&mut story, mirrored("web"));
+    find_difference(&mut story, web);
+    says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
+    let promote = about(web, MirrorCommand::AcceptLoss { node: N[2] });
+    assert!(story.refused(promote.clone()).to_string().contains("stop it"));
+    story.done(Command::SetDesired { container: web, desired: Desired::Stopped });
+    story.close(web, End::Stopped);
+    story.done(promote);
+    assert_eq!(current(&story, web), [N[2]]);
+
+    says(&mut story, web, N[1], CopyState::Unknown, Some(MirrorAsk::Renew));
+    catch_up(&mut story, web);
+    assert_alarm(&story, "a copy was replaced since");
+    let refusal = story.refused(about(web, MirrorCommand::Repair { keeps: N[1], accepts_loss: false }));
+    assert!(refusal.to_string().contains("no version of its own"));
+}
+
+#[test]
+fn half_a_verification_allows_no_repair_and_a_request_starts_it_anew() {
+    let mut story = recent_cluster(2);
+    let web = run_synced(&mut story, mirrored("web"));
+    find_difference(&mut story, web);
+    story.done(about(web, MirrorCommand::VerifyNextPart));
+    while let Some(task) = mirror(&story, web).work.task {
+        let result = CopyTaskResult { number: task.number, end: GIB / 2, ..CopyTaskResult::default() };
+        reports(&mut story, web, task.node, |finding| finding.result = Some(Arc::new(result)));
+    }
+    let refusal = story.refused(about(web, MirrorCommand::Repair { keeps: N[1], accepts_loss: false }));
+    assert!(refusal.to_string().contains("wait for the end of its verification"));
+    assert_eq!(start_due(&mut story), [web]);
+    story.done(about(web, MirrorCommand::Verify));
+    work_off(&mut story, web, false);
+    let verification = mirror(&story, web).work.verification;
+    assert_eq!((verification.is_requested, verification.position), (true, 0));
 }

@@ -406,6 +406,9 @@ impl Resource {
             fs::write(&seed, text)?;
             meta(&["restore-md", &seed.to_string_lossy()])?;
         }
+        if let Some(seed) = self.order.seed.as_ref().filter(|_| content == Content::None) {
+            metadata::mark(&metadata, &seed.extents, self.order.bytes).step("write its bitmap")?;
+        }
         metadata.sync_all()?;
         File::open(&fresh)?.sync_all()?;
         fs::rename(&fresh, folder)?;

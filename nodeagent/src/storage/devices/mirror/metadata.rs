@@ -2,7 +2,9 @@
 //! new one in the text of `drbdmeta restore-md`. Sources: `drbd_md_set_sector_offsets` in drbd_nl.c, and
 //! `al_transaction_on_disk` in drbd_actlog.c.
 
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use cluster::{Extent, Seed};
@@ -62,29 +64,31 @@ pub fn generations(said: &str) -> Option<Vec<u64>> {
 
 /// Returns the metadata of a copy that is up to date with a volume of zeros.
 pub fn of_zeros(generation: u64, bytes: u64) -> String {
-    text([generation, 0, 0], UP_TO_DATE, bytes, "")
+    text([generation, 0, 0], UP_TO_DATE, bytes)
 }
 
-/// Returns the metadata of a copy that lacks the extents of `seed`. DRBD adds what the source has written since, and sends
+/// Returns the metadata of a copy that lacks what [`mark`] sets. DRBD adds what the source has written since, and sends
 /// nothing else. If the source has changed its generation meanwhile, the common history leads to a full sync.
 pub fn of_seed(seed: &Seed, bytes: u64) -> Option<String> {
-    let words = |it: &Extent| Extent { start: it.start / WORD_BYTES, end: it.end.min(bytes).div_ceil(WORD_BYTES) };
-    let (mut bitmap, mut written) = (String::new(), 0);
-    for Extent { start, end } in extents::joined(seed.extents.iter().map(words), 0) {
-        for (count, word) in [(start - written, 0), (end - start, u64::MAX)].into_iter().filter(|it| it.0 > 0) {
-            bitmap += &format!("{count} times {word:#018X};\n");
-        }
-        written = end;
-    }
-    Some(text(seed.generations[..].try_into().ok()?, INCONSISTENT, bytes, &bitmap))
+    Some(text(seed.generations[..].try_into().ok()?, INCONSISTENT, bytes))
 }
 
-fn text([current, older, oldest]: [u64; 3], flags: u32, bytes: u64, bitmap: &str) -> String {
+/// Sets the bits of `lacking`. drbdmeta 9.22 would silently restore only those of the first TiB (`assign_32_of_64bit`).
+pub fn mark(metadata: &File, lacking: &[Extent], bytes: u64) -> io::Result<()> {
+    let ones = vec![u8::MAX; BUFFER_BYTES as usize];
+    let words =
+        |it: &Extent| Extent { start: it.start / WORD_BYTES * 8, end: it.end.min(bytes).div_ceil(WORD_BYTES) * 8 };
+    let mut pieces =
+        extents::joined(lacking.iter().map(words), 0).into_iter().flat_map(|it| extents::pieces(it, BUFFER_BYTES));
+    pieces.try_for_each(|it| metadata.write_all_at(&ones[..(it.end - it.start) as usize], ACTIVITY_LOG.end + it.start))
+}
+
+fn text([current, older, oldest]: [u64; 3], flags: u32, bytes: u64) -> String {
     let (sectors, own) = (bytes / 512, uuid::Uuid::new_v4().as_u64_pair().0);
     format!(
         "version \"v08\";\nuuid {{ {current:#018X}; 0x0000000000000000; {older:#018X}; {oldest:#018X}; flags {flags:#010X}; }}\n\
          la-size-sect {sectors};\nbm-byte-per-bit 4096;\ndevice-uuid {own:#018X};\nla-peer-max-bio-size 0;\n\
-         al-stripes 1;\nal-stripe-size-4k 8;\nbm {{ {bitmap}}}\n"
+         al-stripes 1;\nal-stripe-size-4k 8;\nbm {{ }}\n"
     )
 }
 
@@ -93,18 +97,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seed_covers_its_extents_in_whole_words_and_is_inconsistent() {
+    fn seed_is_inconsistent_and_has_the_generation_of_the_sources_bitmap() {
         let generations = generations("00000000000000A1:00000000000000B1:00000000000000C0:0000000000000000:1:1:1:0\n");
-        let extents = vec![Extent { start: 0, end: 4096 }, Extent { start: (1 << 20) - 4096, end: 9 << 20 }];
-        let text = of_seed(&Seed { generations: generations.expect("parsed"), extents }, 2 << 20).expect("complete");
-        assert!(text.contains(
+        let text = of_seed(&Seed { generations: generations.expect("parsed"), extents: vec![] }, 2 << 20);
+        assert!(text.expect("complete").contains(
             "{ 0x00000000000000B0; 0x0000000000000000; 0x00000000000000C0; 0x0000000000000000; flags 0x00000080"
         ));
-        assert!(
-            text.ends_with(
-                "{ 1 times 0xFFFFFFFFFFFFFFFF;\n2 times 0x0000000000000000;\n5 times 0xFFFFFFFFFFFFFFFF;\n}\n"
-            ),
-            "{text}"
-        );
+    }
+
+    #[test]
+    fn marks_cover_whole_words_also_beyond_one_tib() {
+        let (file, bytes) = (tempfile::NamedTempFile::new().expect("a file"), (1 << 40) + (4 << 20));
+        file.as_file().set_len(33 << 20).expect("it grows");
+        let lacking = [Extent { start: 0, end: 4096 }, Extent { start: bytes - 4096, end: u64::MAX }];
+        mark(file.as_file(), &lacking, bytes).expect("written");
+        let words = [0, bytes - WORD_BYTES].map(|start| Extent { start, end: start + WORD_BYTES });
+        assert_eq!(changed(file.path(), bytes, false).expect("read"), words);
     }
 }

@@ -190,7 +190,7 @@ impl Work<'_> {
     fn save(&self, data: &mut Blocks) -> Result<Vec<BlockVersion>> {
         let (task, mut saved) = (self.task, Vec::new());
         for theirs in task.blocks.iter().filter(|block| block.node != task.node) {
-            let content = data.read(block_at(theirs.offset)).step("read its file")?;
+            let Some(content) = data.try_read(block_at(theirs.offset)).step("read its file")? else { continue };
             let own = self.version(theirs.offset, Some(content));
             if own.digest != theirs.digest && (task.step == CopyStep::Save || task.blocks.contains(&own)) {
                 let file = self.saved_file(&own);
