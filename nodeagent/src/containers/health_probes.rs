@@ -85,9 +85,10 @@ impl Prober {
         self.ask_until(key, ask, probe, std::time::Instant::now() + REPEATED_FOR);
     }
 
-    /// Whether a volume of the container has stalled during a probe that has just failed.
+    /// Whether a volume of the container has stalled during a probe that has just failed, or right before it.
     async fn has_stalled(&self, key: Key, began: std::time::Instant, within: Duration) -> bool {
-        let look = || self.containers.storages().has_stalled(&crate::host::starters::leaf(key.0, key.1), began);
+        let since = began.checked_sub(STALL_SHOWS_WITHIN).unwrap_or(began);
+        let look = || self.containers.storages().has_stalled(&crate::host::starters::leaf(key.0, key.1), since);
         if look() == Some(false) && began.elapsed() >= within.min(STALL_SHOWS_WITHIN / 2) {
             tokio::time::sleep(STALL_SHOWS_WITHIN.saturating_sub(began.elapsed())).await;
         }
@@ -209,7 +210,7 @@ impl Prober {
             let end = tokio::task::spawn_blocking(guest.end);
             ended = timeout(PATIENCE, async {
                 let _ = end.await;
-                code.await
+                (&mut code).await
             })
             .await;
         }
@@ -221,6 +222,13 @@ impl Prober {
         let (said, complained) = (words(said).await, words(complained).await);
         if ended.is_ok() {
             self.under_way().remove(&probe);
+        } else {
+            // One that waits for its storage ends when that is back.
+            let prober = self.clone();
+            tokio::spawn(async move {
+                let _ = code.await;
+                prober.under_way().remove(&probe)
+            });
         }
         drop(place);
         match ended {

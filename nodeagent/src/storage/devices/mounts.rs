@@ -26,7 +26,7 @@ use crate::host::progress::Progress;
 use crate::storage::block::ext4::{self, BLOCK_BYTES, Format, Superblock};
 use crate::storage::block::image::WRITTEN_WITHIN;
 use crate::storage::block::watch::{self, WATCHED, Watched};
-use crate::storage::block::{device, fence, loop_device};
+use crate::storage::block::{device, fence};
 use crate::storage::driver::{Storages, template_folder};
 use crate::storage::error::{Result, StorageError};
 use crate::storage::folder::layout::Layout;
@@ -500,7 +500,6 @@ fn mount_device(mount: &Path, note: &mut Note, is_read_only: bool, progress: &Pr
     if !is_read_only {
         let warn = |error: &std::io::Error| tracing::warn!(%error, "the device mapper fails, so backups of this volume pause longer");
         note.layer = layer::add(device).inspect_err(warn).ok();
-        loop_device::limit_unwritten(note.mounted());
     }
     let tree = ext4::mount(note.mounted(), if is_read_only { READING } else { WRITING }, MountAttrFlags::empty())?;
     growth.map(|blocks| ext4::grow(&tree, blocks)).transpose().step("grow its file system")?;
