@@ -320,7 +320,7 @@ impl Step<'_> {
             volume,
             storage: storage.name.clone(),
             port: (first_port..).find(|port| !taken.contains(port)).unwrap_or(first_port),
-            bytes: volumes::bytes(self.state, owner, storage),
+            bytes: volumes::mirror_bytes(self.state, owner, storage),
             version,
             term: version,
             is_open: false,

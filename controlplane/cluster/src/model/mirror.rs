@@ -170,6 +170,9 @@ pub enum MirrorAsk {
 }
 
 impl Mirror {
+    /// The part of its device that is there only for DRBD's bitmap; see `volumes::mirror_bytes`.
+    pub const EXTRA_BYTES: u64 = 4_096;
+
     pub fn copy_on(&self, node: NodeId) -> Option<&MirrorCopy> {
         self.copies.iter().find(|copy| copy.node == node)
     }

@@ -66,7 +66,7 @@ fn is_needed_on(state: &State, mirror: &Mirror, node: NodeId) -> bool {
 }
 
 fn growth(state: &State, mirror: &Mirror) -> Option<MirrorCommand> {
-    let bytes = volumes::bytes(state, state.owner_of(mirror.volume)?, state.storage(&mirror.storage)?);
+    let bytes = volumes::mirror_bytes(state, state.owner_of(mirror.volume)?, state.storage(&mirror.storage)?);
     (bytes > mirror.bytes).then_some(MirrorCommand::Grow { bytes })
 }
 

@@ -325,6 +325,12 @@ pub fn bytes_for_disk(bytes: u64, images: u64) -> u64 {
     (bytes + bytes / 16) * images + DISK_OVERHEAD
 }
 
+/// Returns the size of the volume's DRBD device, which has one block more. When DRBD 8.4 reads a bitmap whose last word is
+/// whole, it clears that word (`bm_count_bits` in drbd_bitmap.c), and the sync leaves out the last 256 KiB.
+pub(crate) fn mirror_bytes(state: &State, owner: Owner<'_>, storage: &Storage) -> u64 {
+    bytes(state, owner, storage) | if state.has_level(crate::level::DISK_FAULTS) { Mirror::EXTRA_BYTES } else { 0 }
+}
+
 /// Returns the room that the volume needs now: for its files, for its snapshots, and for a copy that is being made.
 pub fn bytes(state: &State, owner: Owner<'_>, storage: &Storage) -> u64 {
     let runs = || state.backups().runs.values().filter(|run| run.attempt.is_some()).map(|run| &run.work);

@@ -254,7 +254,7 @@ pub fn mirror(state: &State, mirror: &cluster::Mirror, is_silent: volumes::IsSil
         disk,
         storage: mirror.storage.to_string(),
         port: mirror.port,
-        size_bytes: mirror.bytes,
+        size_bytes: mirror.bytes & !cluster::Mirror::EXTRA_BYTES,
         used_bytes: mirror.content_bytes(),
         verified_unix_ms: mirror.work.verification.ended.map_or(0, |at| at.0 as i64),
         verifying: volumes::verification_text(state, mirror).unwrap_or_default(),

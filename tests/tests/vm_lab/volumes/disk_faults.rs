@@ -221,6 +221,23 @@ fn syncs_queue_and_cost_no_lease_on_a_slow_link(lab: &VmLab) {
     names.iter().for_each(|name| drop(lab.ctl(&format!("container delete {name} --wait"))));
 }
 
+/// The source reads its bitmap from the disk, where DRBD would clear a last word that is whole.
+fn last_blocks_are_synced_after_a_reboot_of_the_source(lab: &VmLab) {
+    lab.run_records("last", OWN, &format!("{ON_FIRST_TWO} -- /bin/busybox sleep 1d"));
+    lab.await_whole();
+    lab.node("node-2").cut(&[Network::Storage]);
+    let (data, copy) = (lab.data_of("last"), lab.copy_of("last"));
+    lab.node("node-1").run(&format!(
+        "yes | dd of={data}/all bs=1M count=105 iflag=fullblock conv=fsync; test $(tail -c 256K {copy}/data | tr -cd y | wc -c) -gt 0"
+    ));
+    lab.ctl("container stop last --wait");
+    lab.node("node-1").power_off();
+    lab.node("node-2").heal(&[Network::Storage]);
+    lab.boot("node-1");
+    assert_eq!(lab.stop_and_compare("last"), Ok(()));
+    lab.ctl("container delete last --wait");
+}
+
 fn dropped_copy_can_be_promoted_and_a_snapshot_in_a_sync_is_refused(lab: &VmLab) {
     lab.run_records("dropped", OWN, &format!("{ON_FIRST_TWO} -- /bin/busybox sleep 1d"));
     write_mib(lab, "dropped", "content", 70);
@@ -250,6 +267,7 @@ fn copies_are_made_quickly_and_gently() {
     let stories = stories![
         new_copy_takes_the_room_and_time_of_the_content,
         syncs_queue_and_cost_no_lease_on_a_slow_link,
+        last_blocks_are_synced_after_a_reboot_of_the_source,
         dropped_copy_can_be_promoted_and_a_snapshot_in_a_sync_is_refused,
     ];
     tell(&Options { storages: Storages::Mirror, has_third: true, ..Options::default() }, stories);

@@ -145,7 +145,7 @@ fn move_gives_up_a_copy_only_after_a_clean_verification() {
 fn node_in_maintenance_keeps_its_copy() {
     let mut story = recent_cluster(3);
     let web = run_synced(&mut story, mirrored("web"));
-    story.done(Command::SetNodeIntent { node: N[2], intent: IntentOrder::Drain });
+    story.done(Command::SetNodeIntent { node: N[2], intent: IntentOrder::Maintenance });
     story.plan();
     story.lose(N[2]);
     says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
@@ -240,4 +240,14 @@ fn half_a_verification_allows_no_repair_and_a_request_starts_it_anew() {
     work_off(&mut story, web, false);
     let verification = mirror(&story, web).work.verification;
     assert_eq!((verification.is_requested, verification.position), (true, 0));
+}
+
+#[test]
+fn device_of_an_older_mirror_gets_one_block_more() {
+    let mut story = recent_cluster(2);
+    let web = run_synced(&mut story, mirrored("web"));
+    let new = mirror(&story, web);
+    story.state.put_mirror(Mirror { bytes: GIB, ..new.clone() });
+    story.plan();
+    assert_eq!([new.bytes, mirror(&story, web).bytes], [GIB + 4096; 2]);
 }

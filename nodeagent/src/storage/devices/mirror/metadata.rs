@@ -28,7 +28,7 @@ const INCONSISTENT: u32 = 0x80;
 /// Passes each word of the bitmap that has a bit set to `take`, with the offset of its first block.
 pub fn read_bitmap(metadata: &Path, bytes: u64, mut take: impl FnMut(u64, u64)) -> io::Result<()> {
     let (mut file, start) = (Blocks::open(metadata)?, ACTIVITY_LOG.end);
-    let end = start + (bytes / BLOCK_BYTES / 8).next_multiple_of(BLOCK_BYTES);
+    let end = start + (bytes / BLOCK_BYTES).div_ceil(8).next_multiple_of(BLOCK_BYTES);
     for piece in extents::pieces(Extent { start, end }, BUFFER_BYTES) {
         let words = file.read(piece)?.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word));
         let words = ((piece.start - start) / 8..).map(|place| place * WORD_BYTES).zip(words);
@@ -70,6 +70,8 @@ pub fn of_zeros(generation: u64, bytes: u64) -> String {
 /// Returns the metadata of a copy that lacks what [`mark`] sets. DRBD adds what the source has written since, and sends
 /// nothing else. If the source has changed its generation meanwhile, the common history leads to a full sync.
 pub fn of_seed(seed: &Seed, bytes: u64) -> Option<String> {
+    // DRBD would clear the last word of such a bitmap.
+    (!bytes.is_multiple_of(WORD_BYTES)).then_some(())?;
     Some(text(seed.generations[..].try_into().ok()?, INCONSISTENT, bytes))
 }
 
@@ -99,7 +101,9 @@ mod tests {
     #[test]
     fn seed_is_inconsistent_and_has_the_generation_of_the_sources_bitmap() {
         let generations = generations("00000000000000A1:00000000000000B1:00000000000000C0:0000000000000000:1:1:1:0\n");
-        let text = of_seed(&Seed { generations: generations.expect("parsed"), extents: vec![] }, 2 << 20);
+        let seed = Seed { generations: generations.expect("parsed"), extents: vec![] };
+        assert_eq!(of_seed(&seed, 2 << 20), None);
+        let text = of_seed(&seed, (2 << 20) + BLOCK_BYTES);
         assert!(text.expect("complete").contains(
             "{ 0x00000000000000B0; 0x0000000000000000; 0x00000000000000C0; 0x0000000000000000; flags 0x00000080"
         ));
