@@ -263,7 +263,7 @@ pub async fn run(session: &Session, command: Storage) -> Result<()> {
                 false => {
                     let request =
                         v1::DiscardRequest { request_id: String::new(), storage: name.clone(), node, containers };
-                    session.client.ask(request).await.with_context(|| format!("delete leftovers on {name}"))?
+                    session.client.ask_slowly(request).await.with_context(|| format!("delete leftovers on {name}"))?
                 }
             };
             let kept: Vec<_> = reply.leftovers.iter().filter(|it| !it.fault.is_empty()).collect();
@@ -309,7 +309,7 @@ fn the_only(storages: &[v1::Storage]) -> Result<&str, CliError> {
 
 async fn leftovers(session: &Session, storage: &str, node: String) -> Result<v1::LeftoversReply> {
     let request = v1::LeftoversRequest { storage: storage.to_owned(), node };
-    session.client.ask(request).await.with_context(|| format!("look for leftovers on {storage}"))
+    session.client.ask_slowly(request).await.with_context(|| format!("look for leftovers on {storage}"))
 }
 
 fn left(leftovers: &[v1::Leftover], more: bool) -> String {

@@ -403,6 +403,8 @@ fn entries_and_snapshots_ask_for_no_higher_level_than_they_need() {
             cluster::Command::Work(_) | cluster::Command::Group(_) => cluster::level::GROUPS,
             cluster::Command::Service { .. } => proto::level::BALANCE,
             cluster::Command::Disk { .. } => cluster::level::DISKS,
+            _ if (9..=14).any(|number| name == format!("mirror.{number}")) => cluster::level::DISK_FAULTS,
+            cluster::Command::ConfigureStorage { .. } => cluster::level::DISK_FAULTS,
             cluster::Command::Mirror { .. } => cluster::level::VOLUMES,
             cluster::Command::Notification(_) => cluster::level::NOTIFICATIONS,
             cluster::Command::Rebalance(_) | cluster::Command::Update(_) => cluster::level::REBALANCE,

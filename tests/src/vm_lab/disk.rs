@@ -1,5 +1,5 @@
 //! A disk with a volatile cache, which qemu reaches by NBD. It can lose the writes since its last flush, hang, fail one
-//! sector and change one block. Source: doc/proto.md of the NBD project, with the old handshake.
+//! sector and change one block. Source: the specification of the NBD project, with the old handshake.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read as _, Write as _};

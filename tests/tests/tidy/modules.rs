@@ -7,7 +7,7 @@ use super::*;
 const ORDER: [(&str, &str); 2] = [
     (
         "nodeagent/src/",
-        "not_run host network storage migration runtime identity config guarding journal link work containers host_checks \
+        "not_run host network storage migration runtime identity config guarding journal link workers work containers host_checks \
          tasks control session agent",
     ),
     (

@@ -51,7 +51,8 @@ fn full_pool_is_called_full_and_lets_removals_through(lab: &VmLab) {
     lab.run_writer("gone", OWN, "");
     lab.ctl("container delete gone --wait");
     lab.run_writer("waiting", OWN, "");
-    ceph(lab).run("ceph osd set-full-ratio 0.00001");
+    // An OSD takes the highest of the three.
+    ceph(lab).run("for stage in nearfull backfillfull full; do ceph osd set-$stage-ratio 0.00001; done");
     await_alarm(lab, "the Ceph pool of storage own is full");
     within(PATIENCE, "both nodes say so", || {
         (lab.ctl("storage show own").matches(": full: ").count() == 2).then_some(())

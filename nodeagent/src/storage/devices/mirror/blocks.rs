@@ -94,7 +94,7 @@ impl Blocks {
 pub fn files_at(data: &Path, offsets: impl Iterator<Item = u64>) -> Vec<Arc<str>> {
     let ask = |verb: &str, numbers: Vec<String>| {
         let request = format!("{verb} {}", numbers.join(" "));
-        let arguments = ["-c", "-D", "-R", &request, &data.to_string_lossy()];
+        let arguments = ["-cD", "-R", &request, &data.to_string_lossy()];
         let said = (!numbers.is_empty()).then(|| run("debugfs", "e2fsprogs", &arguments, NAMED_WITHIN).ok()).flatten();
         let answer = |line: &str| Some(line.split_once('\t')?.1.to_owned());
         said.unwrap_or_default().lines().skip(1).filter_map(answer).collect::<Vec<_>>()

@@ -217,9 +217,9 @@ impl Rbd {
     /// After an error the next request gets a new session, which reads the key and the configuration again.
     fn ask(&self, request: &Request, limit: Duration) -> Result<String> {
         let session = self.session()?;
-        session.ask(request, limit).map_err(|output| {
+        session.ask(request, limit).map_err(|error| {
             self.known(|known| known.session.take_if(|it| Arc::ptr_eq(it, &session)));
-            self.explained(StorageError::Tool { tool: "Ceph", output })
+            self.explained(StorageError::Tool { tool: "Ceph", output: error.to_string() })
         })
     }
 }

@@ -105,8 +105,9 @@ impl Rbd {
         let request = Request::Command(json!({"prefix": "osd pool ls", "detail": "detail", "format": "json"}));
         let session = self.session().ok()?;
         let said = session.ask(&request, limit);
-        let said =
-            said.inspect_err(|text| drop(self.known(|it| it.session.take_if(|_| !text.starts_with("no answer")))));
+        let said = said.inspect_err(|error| {
+            drop(self.known(|it| it.session.take_if(|_| error.kind() != std::io::ErrorKind::TimedOut)))
+        });
         serde_json::from_str::<Vec<Value>>(&said.ok()?).ok()?.into_iter().find(|pool| pool["pool_name"] == *self.pool)
     }
 

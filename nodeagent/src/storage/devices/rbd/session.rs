@@ -25,6 +25,12 @@ pub enum Request {
     Command(serde_json::Value),
 }
 
+#[derive(Serialize, Deserialize)]
+enum Answer {
+    Done(String),
+    Failed(String),
+}
+
 /// The process ends when this is dropped, or with the agent.
 pub struct Session {
     process: Child,
@@ -53,15 +59,20 @@ impl Session {
         UnixStream::connect(&self.socket).is_err()
     }
 
-    pub fn ask(&self, request: &Request, limit: Duration) -> Result<String, String> {
+    /// Errs with [`io::ErrorKind::TimedOut`] after `limit`.
+    pub fn ask(&self, request: &Request, limit: Duration) -> io::Result<String> {
         let asked = UnixStream::connect(&self.socket).and_then(|stream| {
             stream.set_read_timeout(Some(limit)).and_then(|()| write_line(&stream, request))?;
             read_line(&stream)
         });
-        asked.map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => format!("no answer within {} s", limit.as_secs()),
-            _ => format!("its client has ended: {error}"),
-        })?
+        match asked {
+            Ok(Answer::Done(output)) => Ok(output),
+            Ok(Answer::Failed(text)) => Err(io::Error::other(text)),
+            Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => {
+                Err(io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {} s", limit.as_secs())))
+            }
+            Err(error) => Err(io::Error::other(format!("its client has ended: {error}"))),
+        }
     }
 }
 
@@ -98,7 +109,9 @@ pub fn run(config: &str, user: &str, pool: &str) -> io::Result<()> {
     std::thread::scope(|scope| {
         loop {
             let (stream, _) = listener.accept()?;
-            scope.spawn(move || write_line(&stream, &answer(read_line(&stream)?)));
+            scope.spawn(move || {
+                write_line(&stream, &answer(read_line(&stream)?).map_or_else(Answer::Failed, Answer::Done))
+            });
         }
     })
 }
