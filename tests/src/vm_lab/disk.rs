@@ -138,10 +138,8 @@ impl FaultyDisk {
         self.state().holds_flushes = true;
     }
 
-    /// Returns the bytes that have been written since a flush is held; `None` before that.
-    pub fn written_since_hold(&self) -> Option<usize> {
-        let state = self.state();
-        Some(state.cached[state.held_at?..].iter().map(|write| write.new.len()).sum())
+    pub fn holds_a_flush(&self) -> bool {
+        self.state().held_at.is_some()
     }
 
     /// Returns the number of writes that were lost with the power. Its machine must be off.

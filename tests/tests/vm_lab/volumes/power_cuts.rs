@@ -41,7 +41,7 @@ fn plant(lab: &VmLab, node: &str, planted: &[String], files: &str) {
 fn cut(lab: &VmLab, nodes: &[&str], meanwhile: impl FnOnce()) {
     let disks = || nodes.iter().flat_map(|node| FILE_SYSTEMS.map(|name| lab.disk(node, name)));
     disks().for_each(|disk| disk.hold_flushes());
-    within(PATIENCE, "every disk holds a flush", || disks().try_for_each(|disk| disk.written_since_hold().map(drop)));
+    within(PATIENCE, "every disk holds a flush", || disks().try_for_each(|disk| disk.holds_a_flush().then_some(())));
     meanwhile();
     nodes.iter().for_each(|node| lab.node(node).power_off());
     let dropped: Vec<usize> = disks().map(|disk| disk.dropped()).collect();
@@ -83,8 +83,9 @@ fn target_of_a_sync_loses_its_cache(lab: &VmLab) {
     let planted = run_planted(lab, "target", "/bin/busybox sleep 1d");
     for (storage, planted) in FILE_SYSTEMS.iter().zip(&planted) {
         lab.ctl(&format!("storage set {storage} --sync-rate 1MiB"));
-        let (pair, disk) = ([storage, planted.as_str()], lab.disk("node-2", storage));
-        let ports = pair.map(|name| lab.container(name)["mirror"]["port"].to_string()).join(", ");
+        let pair = [storage, planted.as_str()];
+        let [sound, port] = pair.map(|name| lab.container(name)["mirror"]["port"].to_string());
+        let ports = format!("{sound}, {port}");
         lab.node("node-2").run(&format!(
             "nft 'table inet lab {{ chain in {{ type filter hook input priority 0; tcp dport {{ {ports} }} drop; tcp sport {{ {ports} }} drop; }}; }}'"
         ));
@@ -92,12 +93,17 @@ fn target_of_a_sync_loses_its_cache(lab: &VmLab) {
         lab.node("node-2")
             .run("nft delete table inet lab; until [ $(grep -c SyncTarget /proc/drbd) = 2 ]; do sleep 0.2; done");
         lab.node("node-2").run(&format!("chattr -S {}/data", lab.copy_of(planted)));
-        let syncs = || disk.written_since_hold().filter(|bytes| *bytes > 2 << 20);
-        cut(lab, &["node-2"], || _ = within(PATIENCE, "the planted sync goes on", syncs));
+        let source_hears_of_more = format!(
+            "left() {{ sed -n '/^{port}:/{{n;s/.*oos://p}}' /proc/drbd; }}; first=$(left); SECONDS=0
+            until [ $(left) -lt $((first - 512)) ]; do [ $SECONDS -lt 30 ] || exit 1; sleep 0.2; done"
+        );
+        cut(lab, &["node-2"], || drop(lab.node("node-1").run(&source_hears_of_more)));
         lab.ctl(&format!("storage set {storage} --sync-rate 200MiB"));
         lab.boot("node-2");
         lab.await_whole();
-        await_alarm(lab, &format!("the copies of {planted} differ"));
+        let is_verified = |mirror: &serde_json::Value| tests::processes::number(&mirror["verifiedUnixMs"]) > 0;
+        within(PATIENCE, "it is verified", || is_verified(&lab.container(planted)["mirror"]).then_some(()));
+        assert_says(&lab.ctl("cluster status"), &format!("the copies of {planted} differ"));
         assert!(lab.stop_and_compare(planted).is_err());
         lab.ctl(&format!("container delete {planted} --wait"));
     }
