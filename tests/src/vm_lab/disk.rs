@@ -35,6 +35,7 @@ struct State {
     holds_flushes: bool,
     /// The number of writes that came before that flush.
     held_at: Option<usize>,
+    keeps_single_blocks: bool,
     /// It cannot be read until it is written.
     bad_byte: Option<u64>,
     /// The writes that the last power cut has dropped.
@@ -124,10 +125,13 @@ impl FaultyDisk {
     /// Keeps a random half of the writes that a held flush was about, never the first, and none of the later ones.
     fn lose_power(&self, chance: &mut Chance) {
         let mut state = self.state();
-        let State { cached, held_at, bad_byte, .. } = std::mem::take(&mut *state);
+        let State { cached, held_at, bad_byte, keeps_single_blocks, .. } = std::mem::take(&mut *state);
         let put = |data: &[u8], offset| self.file.write_all_at(data, offset).expect("its file takes it");
         cached.iter().rev().for_each(|write| put(&write.old, write.offset));
-        let kept: Vec<_> = cached.iter().take(held_at.unwrap_or(0)).skip(1).filter(|_| chance.one_in(2)).collect();
+        let kept: Vec<_> = match keeps_single_blocks {
+            true => cached.iter().filter(|write| write.new.len() <= BLOCK_BYTES).collect(),
+            false => cached.iter().take(held_at.unwrap_or(0)).skip(1).filter(|_| chance.one_in(2)).collect(),
+        };
         kept.iter().for_each(|write| put(&write.new, write.offset));
         (state.dropped, state.bad_byte) = (cached.len() - kept.len(), bad_byte);
         self.changed.notify_all();
@@ -136,6 +140,11 @@ impl FaultyDisk {
     /// Lets no flush end until the power is cut, so that the cut meets a cache with writes in it.
     pub fn hold_flushes(&self) {
         self.state().holds_flushes = true;
+    }
+
+    /// Makes the next power cut keep exactly the writes of one block, so that a bitmap overtakes the data that it describes.
+    pub fn keep_single_blocks(&self) {
+        self.state().keeps_single_blocks = true;
     }
 
     pub fn holds_a_flush(&self) -> bool {

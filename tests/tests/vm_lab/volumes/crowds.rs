@@ -43,6 +43,10 @@ fn crowd_fails_over(storages: Storages, release: &Release) {
             );
         }
         let released = fail_over(lab, "node-1", &writers).into_iter().max().expect("twenty");
+        // On one emulated processor, the released agent would lose its lease in twenty syncs at once.
+        lab.upgrade("node-2");
+        lab.await_node("node-2");
+        writers.iter().for_each(|name| drop(lab.ctl(&format!("container start {name} --wait"))));
         lab.boot("node-1");
         let times = fail_over(lab, "node-2", &writers);
         let (highest, last) = (times[CROWD - 1], *times.iter().max().expect("twenty"));

@@ -1,7 +1,7 @@
 //! Cuts the power while the disks have unflushed writes, on three file systems at once. Beside each volume lies one with a
 //! planted missing flush, which must lose data in the same cut. Otherwise the cut would prove nothing.
 
-use tests::vm_lab::at_once;
+use tests::vm_lab::{at_once, hold};
 
 use super::*;
 
@@ -97,7 +97,12 @@ fn target_of_a_sync_loses_its_cache(lab: &VmLab) {
             "left() {{ sed -n '/^{port}:/{{n;s/.*oos://p}}' /proc/drbd; }}; first=$(left); SECONDS=0
             until [ $(left) -lt $((first - 512)) ]; do [ $SECONDS -lt 30 ] || exit 1; sleep 0.2; done"
         );
-        cut(lab, &["node-2"], || drop(lab.node("node-1").run(&source_hears_of_more)));
+        lab.disk("node-2", storage).keep_single_blocks();
+        cut(lab, &["node-2"], || {
+            lab.node("node-1").run(&source_hears_of_more);
+            // The target writes its bitmap every two seconds.
+            hold(3);
+        });
         lab.ctl(&format!("storage set {storage} --sync-rate 200MiB"));
         lab.boot("node-2");
         lab.await_whole();
