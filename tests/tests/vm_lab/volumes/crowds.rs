@@ -11,6 +11,10 @@ const CROWD: usize = 20;
 
 /// Cuts the power of `node`, and returns the time until each writer has written on the other one.
 fn fail_over(lab: &VmLab, node: &str, writers: &[String]) -> Vec<Duration> {
+    // The copies catch up two at a time, so each gets the full patience.
+    for name in writers {
+        within(PATIENCE, "it has two copies", || (lab.usable_copies(name).len() == 2).then_some(()));
+    }
     lab.await_whole();
     assert!(writers.iter().all(|name| lab.node_of(name) == node));
     let epochs: Vec<u64> = writers.iter().map(|name| tests::processes::number(&lab.container(name)["epoch"])).collect();

@@ -228,7 +228,7 @@ fn last_blocks_are_synced_after_a_reboot_of_the_source(lab: &VmLab) {
     lab.node("node-2").cut(&[Network::Storage]);
     let (data, copy) = (lab.data_of("last"), lab.copy_of("last"));
     lab.node("node-1").run(&format!(
-        "yes | dd of={data}/all bs=1M count=105 iflag=fullblock conv=fsync; test $(tail -c 256K {copy}/data | tr -cd y | wc -c) -gt 0"
+        "yes | dd of={data}/all bs=1M count=90 iflag=fullblock conv=fsync; test $(tail -c 256K {copy}/data | tr -cd y | wc -c) -gt 0"
     ));
     lab.ctl("container stop last --wait");
     lab.node("node-1").power_off();
