@@ -226,10 +226,9 @@ fn last_blocks_are_synced_after_a_reboot_of_the_source(lab: &VmLab) {
     lab.run_records("last", OWN, &format!("{ON_FIRST_TWO} -- /bin/busybox sleep 1d"));
     lab.await_whole();
     lab.node("node-2").cut(&[Network::Storage]);
-    let (data, copy) = (lab.data_of("last"), lab.copy_of("last"));
-    lab.node("node-1").run(&format!(
-        "yes | dd of={data}/all bs=1M count=90 iflag=fullblock conv=fsync; test $(tail -c 256K {copy}/data | tr -cd y | wc -c) -gt 0"
-    ));
+    let mirror = lab.container("last")["mirror"].take();
+    let (port, last) = (&mirror["port"], number(&mirror["sizeBytes"]) / 4096 - 1);
+    lab.node("node-1").run(&format!("dd if=/dev/urandom of=/dev/drbd{port} bs=4K seek={last} count=1 conv=fsync"));
     lab.ctl("container stop last --wait");
     lab.node("node-1").power_off();
     lab.node("node-2").heal(&[Network::Storage]);
