@@ -35,7 +35,7 @@ struct State {
     holds_flushes: bool,
     /// The number of writes that came before that flush.
     held_at: Option<usize>,
-    keeps_single_blocks: bool,
+    awaits_bitmap: bool,
     /// It cannot be read until it is written.
     bad_byte: Option<u64>,
     /// The writes that the last power cut has dropped.
@@ -46,6 +46,23 @@ struct Cached {
     offset: u64,
     old: Vec<u8>,
     new: Vec<u8>,
+}
+
+impl State {
+    fn holds_next_flush(&self) -> bool {
+        let has_data = || self.cached.iter().any(|write| write.new.len() > 16 * BLOCK_BYTES);
+        self.holds_flushes && !self.cached.is_empty()
+            || self.awaits_bitmap && has_data() && self.cached.iter().any(Cached::clears_bits)
+    }
+}
+
+impl Cached {
+    /// Whether it looks like a page of DRBD's bitmap in the middle of a sync.
+    fn clears_bits(&self) -> bool {
+        self.new.len() == BLOCK_BYTES
+            && self.new.iter().zip(&self.old).all(|(new, old)| new & !old == 0)
+            && self.new.chunks(32).any(|part| part == [u8::MAX; 32])
+    }
 }
 
 impl FaultyDisk {
@@ -112,7 +129,7 @@ impl FaultyDisk {
                 state.cached.extend((old != data).then_some(Cached { offset, old, new: data }));
                 state.bad_byte.take_if(|_| is_bad);
             }
-            FLUSH if state.holds_flushes && !state.cached.is_empty() => {
+            FLUSH if state.holds_next_flush() => {
                 state.held_at = state.held_at.or(Some(state.cached.len()));
                 return Ok(None);
             }
@@ -125,12 +142,13 @@ impl FaultyDisk {
     /// Keeps a random half of the writes that a held flush was about, never the first, and none of the later ones.
     fn lose_power(&self, chance: &mut Chance) {
         let mut state = self.state();
-        let State { cached, held_at, bad_byte, keeps_single_blocks, .. } = std::mem::take(&mut *state);
+        let State { cached, held_at, bad_byte, awaits_bitmap, .. } = std::mem::take(&mut *state);
         let put = |data: &[u8], offset| self.file.write_all_at(data, offset).expect("its file takes it");
         cached.iter().rev().for_each(|write| put(&write.old, write.offset));
-        let kept: Vec<_> = match keeps_single_blocks {
-            true => cached.iter().filter(|write| write.new.len() <= BLOCK_BYTES).collect(),
-            false => cached.iter().take(held_at.unwrap_or(0)).skip(1).filter(|_| chance.one_in(2)).collect(),
+        let before_flush = cached.iter().take(held_at.unwrap_or(0));
+        let kept: Vec<_> = match awaits_bitmap {
+            true => before_flush.filter(|write| write.clears_bits()).collect(),
+            false => before_flush.skip(1).filter(|_| chance.one_in(2)).collect(),
         };
         kept.iter().for_each(|write| put(&write.new, write.offset));
         (state.dropped, state.bad_byte) = (cached.len() - kept.len(), bad_byte);
@@ -142,9 +160,9 @@ impl FaultyDisk {
         self.state().holds_flushes = true;
     }
 
-    /// Makes the next power cut keep exactly the writes of one block, so that a bitmap overtakes the data that it describes.
-    pub fn keep_single_blocks(&self) {
-        self.state().keeps_single_blocks = true;
+    /// Holds the first flush that meets data of a sync and its bitmap. The power cut then keeps only the bitmap.
+    pub fn let_a_bitmap_overtake(&self) {
+        self.state().awaits_bitmap = true;
     }
 
     pub fn holds_a_flush(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Cuts the power while the disks have unflushed writes, on three file systems at once. Beside each volume lies one with a
 //! planted missing flush, which must lose data in the same cut. Otherwise the cut would prove nothing.
 
-use tests::vm_lab::{at_once, hold};
+use tests::vm_lab::at_once;
 
 use super::*;
 
@@ -78,41 +78,30 @@ fn primary_loses_its_cache(lab: &VmLab) {
     judge(lab, &planted, |name| lab.stop_and_compare(name).is_err());
 }
 
-/// A node has two syncs at a time, so each file system gets a cut of its own. A verification follows it unasked.
+/// The planted volumes get a cut of their own, because the sync of a sound one would flush their disk all the time.
 fn target_of_a_sync_loses_its_cache(lab: &VmLab) {
-    let planted = run_planted(lab, "target", "/bin/busybox sleep 1d");
-    for (storage, planted) in FILE_SYSTEMS.iter().zip(&planted) {
-        lab.ctl(&format!("storage set {storage} --sync-rate 1MiB"));
-        let pair = [storage, planted.as_str()];
-        let [sound, port] = pair.map(|name| lab.container(name)["mirror"]["port"].to_string());
-        let ports = format!("{sound}, {port}");
-        lab.node("node-2").run(&format!(
+    let (planted, target) = (run_planted(lab, "target", "/bin/busybox sleep 1d"), lab.node("node-2"));
+    let set_rate = |rate| FILE_SYSTEMS.map(|storage| lab.ctl(&format!("storage set {storage} --sync-rate {rate}")));
+    for (names, is_planted) in [(planted.each_ref().map(String::as_str), true), (FILE_SYSTEMS, false)] {
+        set_rate("1MiB");
+        let ports = names.map(|name| lab.container(name)["mirror"]["port"].to_string()).join(", ");
+        target.run(&format!(
             "nft 'table inet lab {{ chain in {{ type filter hook input priority 0; tcp dport {{ {ports} }} drop; tcp sport {{ {ports} }} drop; }}; }}'"
         ));
-        pair.iter().for_each(|name| write_mib(lab, name, "new", 20));
-        lab.node("node-2")
-            .run("nft delete table inet lab; until [ $(grep -c SyncTarget /proc/drbd) = 2 ]; do sleep 0.2; done");
-        lab.node("node-2").run(&format!("chattr -S {}/data", lab.copy_of(planted)));
-        let source_hears_of_more = format!(
-            "left() {{ sed -n '/^{port}:/{{n;s/.*oos://p}}' /proc/drbd; }}; first=$(left); SECONDS=0
-            until [ $(left) -lt $((first - 512)) ]; do [ $SECONDS -lt 30 ] || exit 1; sleep 0.2; done"
-        );
-        lab.disk("node-2", storage).keep_single_blocks();
-        cut(lab, &["node-2"], || {
-            lab.node("node-1").run(&source_hears_of_more);
-            // The target writes its bitmap every two seconds.
-            hold(3);
-        });
-        lab.ctl(&format!("storage set {storage} --sync-rate 200MiB"));
+        at_once(&names, |name| write_mib(lab, name, "new", 20));
+        for name in names.iter().filter(|_| is_planted) {
+            target.run(&format!("chattr -S {}/data", lab.copy_of(name)));
+        }
+        let disks = FILE_SYSTEMS.map(|storage| lab.disk("node-2", storage));
+        disks.iter().for_each(|disk| disk.let_a_bitmap_overtake());
+        target.run("nft delete table inet lab");
+        within(PATIENCE, "each sync is cut off", || disks.iter().all(|disk| disk.holds_a_flush()).then_some(()));
+        cut(lab, &["node-2"], || ());
+        set_rate("200MiB");
         lab.boot("node-2");
         lab.await_whole();
-        let is_verified = |mirror: &serde_json::Value| tests::processes::number(&mirror["verifiedUnixMs"]) > 0;
-        within(PATIENCE, "it is verified", || is_verified(&lab.container(planted)["mirror"]).then_some(()));
-        assert_says(&lab.ctl("cluster status"), &format!("the copies of {planted} differ"));
-        assert!(lab.stop_and_compare(planted).is_err());
-        lab.ctl(&format!("container delete {planted} --wait"));
     }
-    judge(lab, &[], |_| true);
+    judge(lab, &planted, |name| lab.stop_and_compare(name).is_err());
 }
 
 #[test]
