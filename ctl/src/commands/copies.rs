@@ -42,7 +42,7 @@ pub struct Repair {
     /// Keep the version of this node
     #[arg(long, value_name = "NODE")]
     keep: String,
-    /// Let blocks that this node cannot read become zeros
+    /// Keep that copy even if it has lost data; blocks that it cannot read become zeros
     #[arg(long)]
     accept_data_loss: bool,
 }

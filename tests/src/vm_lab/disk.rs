@@ -36,6 +36,7 @@ struct State {
     /// The number of writes that came before that flush.
     held_at: Option<usize>,
     awaits_bitmap: bool,
+    has_seen_bitmap: bool,
     /// It cannot be read until it is written.
     bad_byte: Option<u64>,
     /// The writes that the last power cut has dropped.
@@ -51,8 +52,7 @@ struct Cached {
 impl State {
     fn holds_next_flush(&self) -> bool {
         let has_data = || self.cached.iter().any(|write| write.new.len() > 16 * BLOCK_BYTES);
-        self.holds_flushes && !self.cached.is_empty()
-            || self.awaits_bitmap && has_data() && self.cached.iter().any(Cached::clears_bits)
+        self.holds_flushes && !self.cached.is_empty() || self.has_seen_bitmap && has_data()
     }
 }
 
@@ -127,6 +127,7 @@ impl FaultyDisk {
                 let mut old = vec![0; data.len()];
                 self.file.read_exact_at(&mut old, offset).and_then(|()| self.file.write_all_at(&data, offset))?;
                 state.cached.extend((old != data).then_some(Cached { offset, old, new: data }));
+                state.has_seen_bitmap |= state.awaits_bitmap && state.cached.last().is_some_and(Cached::clears_bits);
                 state.bad_byte.take_if(|_| is_bad);
             }
             FLUSH if state.holds_next_flush() => {
@@ -160,7 +161,7 @@ impl FaultyDisk {
         self.state().holds_flushes = true;
     }
 
-    /// Holds the first flush that meets data of a sync and its bitmap. The power cut then keeps only the bitmap.
+    /// Holds the first flush of data after a sync has written its bitmap. The power cut then keeps only the bitmap.
     pub fn let_a_bitmap_overtake(&self) {
         self.state().awaits_bitmap = true;
     }

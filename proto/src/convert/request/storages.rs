@@ -108,14 +108,14 @@ pub(super) fn verify(asked: v1::VerifyCopiesRequest, state: &State) -> Result<Co
 }
 
 pub(super) fn repair(asked: v1::RepairCopiesRequest, state: &State) -> Result<Command> {
-    let (volume, storage) = mirrored(state, &asked.container, &asked.disk)?;
     let (keeps, accepts_loss) = (super::node(state, "keep", &asked.keep)?.id, asked.accept_data_loss);
+    let (volume, storage) = mirrored(state, &asked.container, &asked.disk)?;
     Ok(Command::Mirror { volume, storage, command: MirrorCommand::Repair { keeps, accepts_loss } })
 }
 
 pub(super) fn promote(asked: v1::PromoteCopyRequest, state: &State) -> Result<Command> {
-    let (volume, storage) = mirrored(state, &asked.container, &asked.disk)?;
     let node = super::node(state, "node", &asked.node)?.id;
+    let (volume, storage) = mirrored(state, &asked.container, &asked.disk)?;
     if !asked.accept_data_loss {
         let problem = "is required: every write that this copy lacks is lost for good, even if it was acknowledged";
         return Err(ConvertError::invalid("accept_data_loss", problem));

@@ -182,7 +182,7 @@ pub const ROWS: &[Row] = &[
     row("cluster whatif --lose node-1 --add 2 --like r", Message("ForeseeReply")),
     row("storage promote --container r --node n --accept-data-loss", Rejected(4, "not-found")),
     row("storage set r --overcommit off", Rejected(4, "not-found")),
-    row("storage verify --container r", Rejected(4, "not-found")),
+    row("storage verify --container r", Rejected(5, "invalid-field")),
     row("storage repair --container r --keep n", Rejected(4, "not-found")),
     row("container move r --plan", Message("ForeseeReply")),
     row("container move r", Message("Container")),
