@@ -114,9 +114,9 @@ impl Step<'_> {
         mirror.dropped.retain(|copy| !finding.has_removed || copy.node != node);
         let Some(copy) = mirror.copies.iter_mut().find(|copy| copy.node == node) else { return Ok(()) };
         let before = std::mem::replace(&mut copy.state, finding.state.clone());
-        // The disk of a target that has lost its power may have dropped blocks of the sync.
-        let was_cut_off = matches!(before, CopyState::Syncing(_)) && copy.reported != given;
-        if was_cut_off && self.state.has_level(DISK_FAULTS) {
+        // The disk of a target may drop blocks of the sync, when it fails or loses its power now or soon after.
+        let is_cut_off = copy.reported != given || matches!(copy.state, CopyState::Unknown | CopyState::Failed(_));
+        if matches!(before, CopyState::Syncing(_)) && is_cut_off && self.state.has_level(DISK_FAULTS) {
             mirror.work.verification.request();
         }
         (copy.reported, copy.address, copy.usage) = (given, Arc::clone(&finding.address), finding.usage);

@@ -63,7 +63,7 @@ pub struct Seed {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, StableHash)]
 pub struct MirrorVerification {
-    /// An operator, a move or a reboot during a sync has asked for one.
+    /// An operator, a move or a sync that was cut off has asked for one.
     pub is_requested: bool,
     /// The offset up to which the present one has come.
     pub position: u64,

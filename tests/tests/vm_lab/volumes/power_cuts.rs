@@ -79,10 +79,11 @@ fn primary_loses_its_cache(lab: &VmLab) {
 }
 
 /// The planted volumes get a cut of their own, because the sync of a sound one would flush their disk all the time.
+/// It comes last, because no sync runs once their damage is found.
 fn target_of_a_sync_loses_its_cache(lab: &VmLab) {
     let (planted, target) = (run_planted(lab, "target", "/bin/busybox sleep 1d"), lab.node("node-2"));
     let set_rate = |rate| FILE_SYSTEMS.map(|storage| lab.ctl(&format!("storage set {storage} --sync-rate {rate}")));
-    for (names, is_planted) in [(planted.each_ref().map(String::as_str), true), (FILE_SYSTEMS, false)] {
+    for (names, is_planted) in [(FILE_SYSTEMS, false), (planted.each_ref().map(String::as_str), true)] {
         set_rate("1MiB");
         let ports = names.map(|name| lab.container(name)["mirror"]["port"].to_string()).join(", ");
         target.run(&format!(

@@ -251,3 +251,34 @@ fn device_of_an_older_mirror_gets_one_block_more() {
     story.plan();
     assert_eq!([new.bytes, mirror(&story, web).bytes], [GIB + 4096; 2]);
 }
+
+#[test]
+fn sync_that_was_cut_off_is_verified() {
+    for (loses_link, is_rebooted) in [(false, false), (false, true), (true, true)] {
+        let mut story = recent_cluster(2);
+        let web = story.run(mirrored("web"));
+        says(&mut story, web, N[2], CopyState::Syncing(50), None);
+        if loses_link {
+            says(&mut story, web, N[2], CopyState::Unknown, None);
+        }
+        if is_rebooted {
+            story.lose(N[2]);
+            story.register(N[2], 99, true, crate::story::facts(8)).expect("it is back");
+            has_disk(&mut story, N[2], 50, "");
+        }
+        catch_up(&mut story, web);
+        assert_eq!(start_due(&mut story), Vec::from_iter(is_rebooted.then_some(web)));
+    }
+}
+
+#[test]
+fn pool_raises_an_alarm_above_90_percent() {
+    let mut story = Story::with_nodes(1);
+    let [path, pool, user, config] = ["/srv", "containers", "quorate", "/etc/ceph/ceph.conf"].map(Arc::from);
+    let kind = StorageKind::Rbd { path, bytes: GIB, pool, user, config };
+    story.done(Command::RegisterStorage { name: name("own"), kind });
+    has_disk(&mut story, N[1], 10, "");
+    assert_eq!(alarms(&story.state, &|_| false), []);
+    has_disk(&mut story, N[1], 9, "");
+    assert_alarm(&story, "is over 90 % full");
+}
