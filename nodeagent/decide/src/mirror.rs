@@ -202,6 +202,12 @@ impl Device {
         self.link == Link::Connected && [self.disk, self.peer_disk] == [Disk::UpToDate; 2]
     }
 
+    /// Whether its files may be read for a sync or a verification. A primary whose link broke just before it was demoted
+    /// stays frozen until the next connection, which waits for those tasks.
+    pub fn allows_tasks(&self) -> bool {
+        !(self.is_frozen && self.is_primary || matches!(self.disk, Disk::Missing | Disk::Unknown))
+    }
+
     fn is_connected(&self) -> bool {
         matches!(self.link, Link::Syncing | Link::Connected)
     }

@@ -62,6 +62,11 @@ pub fn state() -> io::Result<String> {
     missing_is_fine(File::open(STATE).and_then(|mut file| file.read_to_string(&mut text)).map(drop)).map(|()| text)
 }
 
+/// Whether a device of that state is connected, or may connect by itself.
+pub fn has_links(state: &str) -> bool {
+    state.split(" cs:").skip(1).any(|rest| !rest.starts_with("StandAlone"))
+}
+
 /// Whether two states differ in more than their counters.
 pub fn differ(one: &str, other: &str) -> bool {
     let is_header = |line: &&str| !line.starts_with("    ") && !line.starts_with('\t');
@@ -428,6 +433,12 @@ fn attach(path: &Path) -> Result<(File, PathBuf)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn secondary_that_is_still_frozen_can_prepare_its_sync() {
+        let state = |role| format!("1: cs:WFConnection ro:{role}/Unknown ds:UpToDate/DUnknown C s-----");
+        assert_eq!(["Secondary", "Primary"].map(|role| parse(&state(role))[&1].allows_tasks()), [true, false]);
+    }
 
     #[test]
     fn state_of_the_kernel_is_read() {

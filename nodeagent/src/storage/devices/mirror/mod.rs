@@ -21,7 +21,7 @@ use cluster::agent::Watch;
 use cluster::volumes::MirrorOrder;
 use cluster::{CopyState, CopyStep, CopyTaskResult, CopyUsage, Generation, MirrorFinding, Name, Storage, VolumeId};
 use decide::Input;
-use decide::mirror::{Action, Device, Disk, Fault, Keeper, Notes, Stage, Turn};
+use decide::mirror::{Action, Device, Fault, Keeper, Link, Notes, Stage, Turn};
 use serde::{Deserialize, Serialize};
 
 use self::drbd::Resource;
@@ -222,15 +222,16 @@ impl Mirrors {
 
     /// Waits while containers are being started, until it is this one's turn. After the loss of a node all its peers'
     /// copies would be promoted at once, each with several programs, and the first start would end as late as the last.
-    fn yield_to_starts(&self, id: &Id) {
+    fn yield_to_starts(&self, id: &Id, limit: Duration) {
         let (began, mut shared) = (Instant::now(), self.lock());
         let is_busy = |shared: &Shared| shared.asked.map_or(began, |asked| asked.max(began)).elapsed() < YIELDS_FOR;
         while is_busy(&shared)
             && !shared.wanted.contains(id)
             && shared.stage == Stage::Staying
-            && began.elapsed() < PROMOTED_WITHIN / 3
+            && began.elapsed() < limit
         {
-            shared = self.asked.wait_timeout(shared, YIELDS_FOR).unwrap_or_else(PoisonError::into_inner).0;
+            let pause = YIELDS_FOR.min(limit.saturating_sub(began.elapsed()));
+            shared = self.asked.wait_timeout(shared, pause).unwrap_or_else(PoisonError::into_inner).0;
         }
     }
 
@@ -256,8 +257,10 @@ impl Mirrors {
                     UNUSED_EVERY
                 } else if is_idle {
                     REPORT_EVERY
-                } else {
+                } else if drbd::has_links(&seen) {
                     LOOK_EVERY
+                } else {
+                    UNCHANGED_EVERY
                 },
                 |shared| shared.is_stirred.then_some(()),
             );
@@ -383,11 +386,10 @@ fn begin_task(
         return;
     };
     let is_own = order.own.as_ref().is_some_and(|own| own.born == kept.keeper.notes.born);
-    let is_attached = device.is_some_and(|it| !it.is_frozen && !matches!(it.disk, Disk::Missing | Disk::Unknown));
     // Nothing may promote a copy whose blocks are written. For a seed, its generation must have settled.
     let is_exclusive = task.step == CopyStep::PutBack;
     let has_settled = kept.turn.1 == order.version && matches!(kept.turn.0.action, None | Some(Action::Knock));
-    if !is_own || !is_attached || !is_exclusive && !has_settled {
+    if !is_own || !device.is_some_and(Device::allows_tasks) || !is_exclusive && !has_settled {
         return;
     }
     kept.is_busy = is_exclusive;
@@ -463,9 +465,17 @@ fn step(
     kept.is_busy = true;
     let (id, is_spare) =
         (kept.id.clone(), !is_wanted && !resource.order.is_peer_up && kept.keeper.stage == Stage::Staying);
+    let has_lost_peer =
+        device.is_some_and(|it| it.link == Link::Listening && !it.is_primary) && !resource.order.is_peer_leaving;
+    let yields_for = match action {
+        Action::Promote { .. } => Some(PROMOTED_WITHIN / 3),
+        // This one is short, because the copy cannot outlive a reboot until the log has it as the only one.
+        Action::Disconnect if has_lost_peer => Some(YIELDS_FOR),
+        _ => None,
+    };
     std::thread::spawn(move || {
-        if is_spare && matches!(action, Action::Promote { .. }) {
-            storages.mirrors.yield_to_starts(&id);
+        if let Some(limit) = yields_for.filter(|_| is_spare) {
+            storages.mirrors.yield_to_starts(&id, limit);
         }
         // DRBD lets a frozen write succeed if the own disk had taken it.
         let writers = if action == Action::FailWrites { storages.mounts.workloads_of(&key) } else { Vec::new() };
