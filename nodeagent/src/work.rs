@@ -23,7 +23,7 @@ use crate::host::error::{DriverError, StepError};
 use crate::runtime::check::Unsuited;
 use crate::storage::StorageError;
 use crate::storage::claims::ClaimFault;
-use crate::workers::{self, Rank, Workers};
+use crate::workers::{self, Ticket, Workers};
 
 /// Maximum number of stops at the same time. Most of them only wait for a container to end.
 const STOPS: usize = 256;
@@ -320,20 +320,27 @@ impl Work {
         let _ = self.inputs.send(Input::Happened { container, epoch, what });
     }
 
+    pub fn workers(&self) -> &Arc<Workers> {
+        &self.workers
+    }
+
     /// Number of containers with orders under way.
     pub fn busy(&self) -> usize {
         self.lanes().len()
     }
 
     fn take(&self, container: ContainerId, operation: Operation) {
+        let start = if let Operation::Start(order) = &operation { Some(order.spec.clone()) } else { None };
         let taken = self.lanes().entry(container).or_default().take(container, operation);
         let work = self.clone();
         match taken {
             Taken::Waits => {}
             Taken::Begins => {
+                // The tasks begin in any order, so a start takes its place in the queue here.
+                let mut ticket = start.map(|spec| self.ticket_for(&spec));
                 self.runtime.spawn(async move {
                     while let Some(operation) = work.next(container) {
-                        work.carry_out(container, operation).await;
+                        work.carry_out(container, operation, ticket.take()).await;
                     }
                 });
             }
@@ -364,17 +371,18 @@ impl Work {
         operation
     }
 
-    async fn carry_out(&self, container: ContainerId, operation: Operation) {
+    /// A start on a device takes two workers, because it also runs the programs of its engine and replays a journal.
+    fn ticket_for(&self, spec: &WantedSpec) -> Ticket {
+        self.workers.ticket(workers::rank_of(&spec.spec), if spec.storage.kind.has_devices() { 2 } else { 1 })
+    }
+
+    async fn carry_out(&self, container: ContainerId, operation: Operation, ticket: Option<Ticket>) {
         let driver = self.driver.clone();
         let (epoch, what) = match operation {
             Operation::Start(order) => {
                 let epoch = order.key.1;
-                // It also runs the programs of its engine and replays a journal.
-                let weight = if order.spec.storage.kind.has_devices() { 2 } else { 1 };
-                let what = match self
-                    .work_as((workers::rank_of(&order.spec.spec), weight), move || driver.start(&order))
-                    .await
-                {
+                let ticket = ticket.unwrap_or_else(|| self.ticket_for(&order.spec));
+                let what = match self.work_with(ticket, move || driver.start(&order)).await {
                     Ok(()) => Happened::Started,
                     Err(NotStarted::Claim(reason)) => Happened::ClaimRefused { reason: reason.into() },
                     Err(NotStarted::Failed(reason)) => Happened::StartFailed { reason: reason.into() },
@@ -425,22 +433,21 @@ impl Work {
 
     /// Runs `operation` once a worker is free.
     async fn work<T: Send + 'static>(&self, operation: impl FnOnce() -> T + Send + 'static) -> T {
-        self.work_as((workers::FIRST, 1), operation).await
+        self.work_with(self.workers.ticket(workers::FIRST, 1), operation).await
     }
 
-    /// Does the same with that rank and number of workers.
-    async fn work_as<T: Send + 'static>(
+    async fn work_with<T: Send + 'static>(
         &self,
-        (rank, count): (Rank, usize),
+        mut ticket: Ticket,
         operation: impl FnOnce() -> T + Send + 'static,
     ) -> T {
-        let worker = self.workers.take(rank, count).await;
+        ticket.turn().await;
         let _place = self.starts.acquire().await;
         let mut done = std::pin::pin!(blocking(operation));
         match tokio::time::timeout(self.at_work, &mut done).await {
             Ok(done) => done,
             Err(_) => {
-                drop(worker);
+                drop(ticket);
                 done.await
             }
         }

@@ -3,7 +3,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cluster::{Class, ContainerSpec};
 use decide::Effect;
@@ -14,6 +14,9 @@ pub type Rank = (bool, Reverse<u16>);
 
 /// The rank of work on containers that run.
 pub const FIRST: Rank = (false, Reverse(u16::MAX));
+
+/// Number of rounds in a row that [`Upkeep`] may skip.
+const SKIPS_MAX: u32 = 3;
 
 pub fn rank_of(spec: &ContainerSpec) -> Rank {
     (spec.class != Class::Guaranteed, Reverse(spec.priority))
@@ -33,55 +36,92 @@ pub fn starts_by_rank(mut effects: Vec<Effect>) -> Vec<Effect> {
 
 pub struct Workers(Mutex<Queue>);
 
+/// A rank, and the number of the arrival.
+type Place = (Rank, u64);
+
 struct Queue {
     count: usize,
-    free: usize,
-    /// Keyed by rank and arrival, each with the number of workers that it takes.
-    waiting: BTreeMap<(Rank, u64), (usize, oneshot::Sender<()>)>,
+    /// Both have the number of workers that each operation takes.
+    working: BTreeMap<Place, usize>,
+    waiting: BTreeMap<Place, (usize, oneshot::Sender<()>)>,
     arrivals: u64,
 }
 
-/// Workers that are free again when this is dropped.
-pub struct Taken<'a>(&'a Workers, usize);
+/// A place in the queue, and then the workers. Both are free again when this is dropped.
+pub struct Ticket {
+    workers: Arc<Workers>,
+    place: Place,
+    woken: oneshot::Receiver<()>,
+}
+
+/// Lets a regular look at all containers leave the processors to the starts of a failover.
+pub struct Upkeep {
+    workers: Arc<Workers>,
+    skipped: u32,
+}
 
 impl Workers {
     pub fn new(count: usize) -> Workers {
-        Workers(Mutex::new(Queue { count, free: count, waiting: BTreeMap::new(), arrivals: 0 }))
+        Workers(Mutex::new(Queue { count, working: BTreeMap::new(), waiting: BTreeMap::new(), arrivals: 0 }))
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for `count` workers, or for all if there are fewer. The future must not be dropped before its end.
-    pub async fn take(&self, rank: Rank, count: usize) -> Taken<'_> {
-        let ((wake, woken), count) = (oneshot::channel(), count.min(self.queue().count));
-        {
-            let queue = &mut *self.queue();
-            queue.arrivals += 1;
-            queue.waiting.insert((rank, queue.arrivals), (count, wake));
-            queue.hand_out();
-        }
-        let _ = woken.await;
-        Taken(self, count)
+    /// Queues for `count` workers, or for all if there are fewer.
+    pub fn ticket(self: &Arc<Self>, rank: Rank, count: usize) -> Ticket {
+        let ((wake, woken), queue) = (oneshot::channel(), &mut *self.queue());
+        queue.arrivals += 1;
+        let place = (rank, queue.arrivals);
+        queue.waiting.insert(place, (count.min(queue.count), wake));
+        queue.hand_out();
+        Ticket { workers: Arc::clone(self), place, woken }
+    }
+
+    pub fn upkeep(self: &Arc<Self>) -> Upkeep {
+        Upkeep { workers: Arc::clone(self), skipped: 0 }
     }
 }
 
 impl Queue {
+    /// Half of the workers stay idle beside a more important start, which would otherwise share its processor.
     fn hand_out(&mut self) {
-        while let Some((count, wake)) =
-            self.waiting.first_entry().filter(|it| it.get().0 <= self.free).map(|it| it.remove())
-        {
-            self.free -= wake.send(()).map_or(0, |()| count);
+        while let Some(next) = self.waiting.first_entry() {
+            let is_outranked = self.working.keys().any(|(rank, _)| *rank != FIRST && *rank < next.key().0);
+            let most = if is_outranked { self.count / 2 } else { self.count };
+            if self.working.values().sum::<usize>() + next.get().0 > most {
+                return;
+            }
+            let (place, (count, wake)) = next.remove_entry();
+            self.working.insert(place, count);
+            let _ = wake.send(());
         }
     }
 }
 
-impl Drop for Taken<'_> {
+impl Ticket {
+    /// Waits until it has its workers. Call it once.
+    pub async fn turn(&mut self) {
+        let _ = (&mut self.woken).await;
+    }
+}
+
+impl Drop for Ticket {
     fn drop(&mut self) {
-        let mut queue = self.0.queue();
-        queue.free += self.1;
+        let mut queue = self.workers.queue();
+        queue.waiting.remove(&self.place);
+        queue.working.remove(&self.place);
         queue.hand_out();
+    }
+}
+
+impl Upkeep {
+    /// Whether this round is to be left out, because operations wait for workers.
+    pub fn skips_round(&mut self) -> bool {
+        let skips = self.skipped < SKIPS_MAX && !self.workers.queue().waiting.is_empty();
+        self.skipped = if skips { self.skipped + 1 } else { 0 };
+        skips
     }
 }
 
@@ -89,15 +129,36 @@ impl Drop for Taken<'_> {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn free_worker_goes_to_the_highest_priority_and_then_to_the_first() {
-        let (workers, order) = (Workers::new(1), Mutex::new(Vec::new()));
-        let first = workers.take(FIRST, 2).await;
-        let wait = async |name, priority| {
-            let _worker = workers.take((true, Reverse(priority)), 1).await;
-            order.lock().expect("no panic").push(name);
-        };
-        tokio::join!(wait("low", 1), wait("high", 9), wait("later", 9), async { drop(first) });
-        assert_eq!(*order.lock().expect("no panic"), ["high", "later", "low"]);
+    fn works(ticket: &Ticket) -> bool {
+        !ticket.woken.is_empty()
+    }
+
+    #[test]
+    fn free_worker_goes_to_the_highest_priority_and_then_to_the_first() {
+        let workers = Arc::new(Workers::new(1));
+        let first = workers.ticket(FIRST, 2);
+        let [low, high, later] = [1, 9, 9].map(|priority| workers.ticket((true, Reverse(priority)), 1));
+        drop(first);
+        assert_eq!([&low, &high, &later].map(works), [false, true, false]);
+        drop(high);
+        assert_eq!([&low, &later].map(works), [false, true]);
+    }
+
+    #[test]
+    fn more_important_start_has_its_processor_to_itself() {
+        let workers = Arc::new(Workers::new(4));
+        let [high, others @ ..] = [9, 1, 1, 1].map(|priority| workers.ticket((true, Reverse(priority)), 2));
+        assert_eq!((works(&high), others.each_ref().map(works)), (true, [false; 3]));
+        drop(high);
+        assert_eq!(others.each_ref().map(works), [true, true, false]);
+    }
+
+    #[test]
+    fn upkeep_skips_a_few_rounds_while_starts_wait() {
+        let workers = Arc::new(Workers::new(1));
+        let (mut upkeep, _working) = (workers.upkeep(), workers.ticket(FIRST, 1));
+        assert!(!upkeep.skips_round());
+        let _waiting = workers.ticket(FIRST, 1);
+        assert_eq!([(); 5].map(|()| upkeep.skips_round()), [true, true, true, false, true]);
     }
 }

@@ -44,6 +44,7 @@ use crate::tasks::machine_check::MachineCheck;
 use crate::tasks::streams::Inside;
 use crate::tasks::updates::Updater;
 use crate::work::{Departure, StartOrder, Work};
+use crate::workers::{self, Upkeep};
 
 /// The lowest real-time priority: before all containers, and after the guard.
 const HEARTBEAT_PRIORITY: i32 = 1;
@@ -262,7 +263,7 @@ impl AgentLoop {
             }
         };
         threads.spawn_blocking(prove);
-        threads.spawn(reconcile(config.run_dir.clone(), kept.clone()));
+        threads.spawn(reconcile(config.run_dir.clone(), kept.clone(), work.workers().upkeep()));
 
         let seeds: Vec<String> =
             [identity::known_members(&config.state_dir), config.members.clone(), identity.members.clone()].concat();
@@ -292,7 +293,7 @@ impl AgentLoop {
             NodeReport { runs_systems, has_update_program: config.update_program.is_some(), ..NodeReport::default() },
             threads,
         );
-        host_checks.watch_containers(kept.clone()).map_err(start_error("start a thread"))?;
+        host_checks.watch_containers(kept.clone(), work.workers()).map_err(start_error("start a thread"))?;
         // Never 0, because a version 4 UUID has fixed bits.
         let run = AgentRun(uuid::Uuid::new_v4().as_u64_pair().0);
         let settings = decide::Config {
@@ -409,7 +410,7 @@ impl AgentLoop {
             let left = clock::duration(end.since(now));
             self.least_left = Some(self.least_left.map_or(left, |least| least.min(left)));
         }
-        for effect in crate::workers::starts_by_rank(effects) {
+        for effect in workers::starts_by_rank(effects) {
             self.carry_out(effect);
         }
     }
@@ -541,9 +542,12 @@ fn with_class(facts: NodeFacts, guarding: &Guarding) -> NodeFacts {
 
 /// Restores what others on this machine take away from containers: their bridges and the firewall rules for their
 /// ports. Also does the upkeep of containers.
-async fn reconcile(run_dir: PathBuf, containers: Arc<Containers>) {
+async fn reconcile(run_dir: PathBuf, containers: Arc<Containers>, mut upkeep: Upkeep) {
     loop {
         sleep(MEND_EVERY).await;
+        if upkeep.skips_round() {
+            continue;
+        }
         let (run_dir, containers) = (run_dir.clone(), containers.clone());
         let reconcile = move || {
             forwards::reconcile(&run_dir);

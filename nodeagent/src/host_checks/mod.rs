@@ -30,6 +30,7 @@ use crate::containers::Containers;
 use crate::link::path_health::PathHealth;
 use crate::network;
 use crate::storage::templates::inventory::TemplateInventory;
+use crate::workers::Workers;
 
 /// Looks at templates read their manifests, so they are rare enough for a storage that a thousand nodes look at. A
 /// task that adds a template reports it at once.
@@ -94,11 +95,15 @@ impl HostChecks {
     }
 
     /// Also reports which of these containers can move live, and what happens to their mounts.
-    pub fn watch_containers(&self, containers: Arc<Containers>) -> std::io::Result<()> {
-        let (findings, watched) = (self.findings.clone(), containers.clone());
-        std::thread::Builder::new().name("moves".to_owned()).spawn(move || live::attend(&findings, &watched))?;
-        let findings = self.findings.clone();
-        std::thread::Builder::new().name("mounts".to_owned()).spawn(move || mounts::attend(&findings, &containers))?;
+    pub fn watch_containers(&self, containers: Arc<Containers>, workers: &Arc<Workers>) -> std::io::Result<()> {
+        let (findings, watched, upkeep) = (self.findings.clone(), containers.clone(), workers.upkeep());
+        std::thread::Builder::new()
+            .name("moves".to_owned())
+            .spawn(move || live::attend(&findings, &watched, upkeep))?;
+        let (findings, upkeep) = (self.findings.clone(), workers.upkeep());
+        std::thread::Builder::new()
+            .name("mounts".to_owned())
+            .spawn(move || mounts::attend(&findings, &containers, upkeep))?;
         Ok(())
     }
 
@@ -107,7 +112,11 @@ impl HostChecks {
         if let Some(held) = &mut self.findings.report.lock().unwrap_or_else(PoisonError::into_inner).held {
             held.watch(watch.clone());
         }
-        self.watch.send_replace(watch);
+        // No check reads the volumes, which change with every step of a mirror.
+        let watch = Watch { volumes: Default::default(), ..Watch::clone(&watch) };
+        if **self.watch.borrow() != watch {
+            self.watch.send_replace(Arc::new(watch));
+        }
     }
 }
 

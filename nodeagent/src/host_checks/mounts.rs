@@ -14,6 +14,7 @@ use super::Findings;
 use crate::containers::Containers;
 use crate::host::progress;
 use crate::storage::block::watch;
+use crate::workers::Upkeep;
 
 const EVERY: Duration = Duration::from_secs(1);
 /// File systems are checked in every third round, because each check asks the file server.
@@ -24,7 +25,7 @@ const SERVER_WAS_AWAY: Duration = Duration::from_secs(2);
 const ROUNDS_PER_RETURN: u64 = 20 * ROUNDS_PER_CHECK;
 
 /// Looks again and again until the agent ends. Needs a thread of its own.
-pub fn attend(findings: &Findings, containers: &Arc<Containers>) {
+pub fn attend(findings: &Findings, containers: &Arc<Containers>, mut upkeep: Upkeep) {
     // A check hangs with its storage, so each has a thread. Keyed by the note of the mount.
     let mut checks: BTreeMap<PathBuf, JoinHandle<()>> = BTreeMap::new();
     for round in (0..).take_while(|_| !findings.inputs.is_closed()) {
@@ -53,5 +54,10 @@ pub fn attend(findings: &Findings, containers: &Arc<Containers>) {
             checks.entry(note.clone()).or_insert_with(|| std::thread::spawn(move || check(note)));
         }
         std::thread::sleep(EVERY);
+        // The limits and the stalls of volumes cannot wait.
+        while upkeep.skips_round() {
+            containers.storages().keep_up();
+            std::thread::sleep(EVERY);
+        }
     }
 }

@@ -35,9 +35,11 @@ pub fn run(plan: &Plan) -> io::Result<()> {
         speakers.push((prober, end.address, None::<Instant>));
     }
     for round in ROUNDS {
+        // Several interfaces take turns.
+        let turn = if speakers.len() == 1 { round } else { ROUNDS[0] };
         while began.elapsed() < round {
             for (prober, address, defended) in &mut speakers {
-                let until = (began + round).min(Instant::now() + ROUNDS[0]);
+                let until = (began + round).min(Instant::now() + turn);
                 let Some(conflict) = prober.listen(until)? else { continue };
                 if defended.is_none_or(|at| at.elapsed() >= DEFENCE_EVERY) {
                     eprintln!("quorate-agent: {conflict} claims {address}, which is ours");

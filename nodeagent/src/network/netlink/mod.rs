@@ -2,6 +2,7 @@
 //! In: names and numbers. Out: success or the kernel's error. A socket stays in the network namespace in which it was
 //! opened, even if its process moves to another one.
 
+mod links;
 mod sources;
 mod vlans;
 
@@ -11,12 +12,13 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
 use netlink_packet_core::{
-    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage, NetlinkPayload,
+    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REQUEST, NetlinkBuffer, NetlinkDeserializable,
+    NetlinkMessage, NetlinkPayload,
 };
 use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use netlink_packet_route::link::{
-    BridgePortState, InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoVeth, InfoVlan, LinkAttribute, LinkFlags,
-    LinkInfo, LinkMessage,
+    BridgePortState, InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoVeth, LinkAttribute, LinkFlags, LinkInfo,
+    LinkMessage,
 };
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
@@ -165,42 +167,6 @@ impl Netlink {
         });
         let forwarding = InfoBridgePort::State(BridgePortState::Forwarding);
         Ok(states.flatten().any(|part| *part == forwarding))
-    }
-
-    pub fn links(&mut self) -> io::Result<Vec<Link>> {
-        let replies = self.ask(RouteNetlinkMessage::GetLink(LinkMessage::default()), NLM_F_DUMP)?;
-        let link = |reply| match reply {
-            RouteNetlinkMessage::NewLink(link) => {
-                let is_up = link.header.flags.contains(LinkFlags::Up);
-                let has_carrier = link.header.flags.contains(LinkFlags::LowerUp);
-                let kind = infos(&link).find_map(|info| match info {
-                    LinkInfo::Kind(InfoKind::Veth) => Some(LinkKind::Veth),
-                    LinkInfo::Kind(InfoKind::Tun | InfoKind::Dummy) => Some(LinkKind::Local),
-                    _ => None,
-                });
-                let (index, kind) = (link.header.index, kind.unwrap_or_default());
-                let data = infos(&link)
-                    .filter_map(|info| if let LinkInfo::Data(InfoData::Vlan(data)) = info { Some(data) } else { None });
-                let vlan = data
-                    .flatten()
-                    .find_map(|it| if let InfoVlan::Id(tag) = it { Some(*tag) } else { None })
-                    .unwrap_or(0);
-                let mut found = Link { index, is_up, has_carrier, kind, vlan, ..Link::default() };
-                for attribute in link.attributes {
-                    match attribute {
-                        LinkAttribute::IfName(name) => found.name = name,
-                        LinkAttribute::IfAlias(alias) => found.alias = alias,
-                        LinkAttribute::Mtu(mtu) => found.mtu = mtu,
-                        LinkAttribute::Controller(index) => found.controller = index,
-                        LinkAttribute::Link(index) => found.parent = index,
-                        _ => {}
-                    }
-                }
-                Some(found)
-            }
-            _ => None,
-        };
-        Ok(replies.into_iter().filter_map(link).collect())
     }
 
     /// Lists the hardware addresses of all Ethernet interfaces, each with the interface's index.
@@ -354,6 +320,10 @@ impl Netlink {
 
     /// Sends a request and collects all answers.
     fn ask(&mut self, message: RouteNetlinkMessage, flags: u16) -> io::Result<Vec<RouteNetlinkMessage>> {
+        self.ask_as(message, flags)
+    }
+
+    fn ask_as<T: NetlinkDeserializable>(&mut self, message: RouteNetlinkMessage, flags: u16) -> io::Result<Vec<T>> {
         self.sequence += 1;
         let mut request = NetlinkMessage::from(message);
         request.header.flags = NLM_F_REQUEST | flags;
@@ -370,7 +340,7 @@ impl Netlink {
             while !rest.is_empty() {
                 let header = NetlinkBuffer::new_checked(rest).map_err(io::Error::other)?;
                 let (length, sequence) = (header.length() as usize, header.sequence_number());
-                let reply = NetlinkMessage::<RouteNetlinkMessage>::deserialize(rest);
+                let reply = NetlinkMessage::<T>::deserialize(rest);
                 // Messages are aligned to four bytes.
                 rest = &rest[length.next_multiple_of(4).clamp(1, rest.len())..];
                 if sequence != self.sequence {

@@ -59,7 +59,7 @@ fn crowd_fails_over(storages: Storages, release: &Release) {
             highest.div_duration_f64(alone),
             last.div_duration_f64(released)
         );
-        assert!(times.iter().filter(|time| **time < highest).count() < 2, "it shares the workers with one other");
+        assert_eq!(times.iter().min(), Some(&highest));
         assert!(last < released);
         assert_eq!(writers.iter().find_map(|name| lab.records.disorder(name)), None);
     });
