@@ -35,9 +35,21 @@ fn update_all(lab: &Booted) {
         (number(&lab.json("cluster status")["featureLevel"]) == u64::from(cluster::level::NEWEST)).then_some(())
     });
 
+    assert_volumes_are_like_new_ones(lab);
+
     switching_off::poweroff_of_all_together(lab);
     lab.await_well();
     starts(lab);
+}
+
+/// They get the block that keeps DRBD's bitmap whole, and the layer for block snapshots, and can be verified.
+fn assert_volumes_are_like_new_ones(lab: &Booted) {
+    for name in WRITERS {
+        let device = format!("/sys/block/drbd{}", lab.container(name)["mirror"]["port"]);
+        let sectors = ((128 << 20) + 4096) / 512;
+        lab.machine_of(name).await_success(&format!("grep -x {sectors} {device}/holders/dm-*/size"));
+        assert_says(&lab.ctl(&format!("storage verify --container {name}")), "no damage is known");
+    }
 }
 
 /// Gives a machine the manual's update program. Its agent must not run yet.
