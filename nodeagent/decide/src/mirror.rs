@@ -89,8 +89,11 @@ pub enum Action {
     Resize {
         is_connected: bool,
     },
-    /// Makes each write to the files durable before it ends, or stops that. DRBD never flushes what a sync has written.
+    /// Makes each write to the files durable before it ends, or stops that. The primary forgets a write before the
+    /// secondary has flushed it (`receive_Barrier` in Linux), and nobody flushes the blocks of a sync.
     WriteThrough(bool),
+    /// Makes a sync durable also on a file system that does not write through.
+    Flush,
     /// Sets the rate of syncs and the time limits of the link.
     Tune,
     PauseSync(bool),
@@ -173,6 +176,8 @@ pub struct Keeper {
     /// It has been primary since the pair was closed. So it has a newer generation in DRBD's metadata than its peer.
     has_led: bool,
     writes_through: Option<bool>,
+    /// Its files were flushed after its last sync.
+    is_flushed: bool,
 }
 
 /// Why a step has failed.
@@ -281,6 +286,7 @@ impl Keeper {
                 self.fail(now, fault.text);
             }
             (Action::WriteThrough(is_on), result) => self.writes_through = result.ok().map(|()| is_on),
+            (Action::Flush, Ok(())) => self.is_flushed = true,
             (Action::Tune, Ok(())) => self.notes.sync_rate = order.sync_rate,
             (Action::Enlarge, Ok(())) => self.notes.bytes = order.bytes,
             (Action::OutdatePeer, _) => self.outdated = Some(order.version),
@@ -324,6 +330,8 @@ impl Keeper {
     fn look_at_copy(&mut self, sight: Sight<'_>) -> Turn {
         let Sight { now, order, own, device, is_wanted } = sight;
         self.judge(sight);
+        let is_synced = (device.link, device.disk) == (Link::Connected, Disk::UpToDate);
+        self.is_flushed &= is_synced;
         if device.disk == Disk::Missing && !self.notes.is_deposed && self.fault.is_none() {
             self.fail(now, "its disk has failed or is full; the kernel's log of its node says more".into());
         }
@@ -336,7 +344,7 @@ impl Keeper {
         let state = match device.disk {
             _ if self.stage == Stage::Leaving && order.can_seal && is_left_behind => CopyState::Leaving,
             // The blocks of its sync are yet to be flushed.
-            _ if self.notes.is_proven && !own.is_current && self.writes_through != Some(false) => CopyState::Unproven,
+            _ if self.notes.is_proven && !own.is_current && !self.is_flushed => CopyState::Unproven,
             _ if self.notes.is_proven => CopyState::Ready,
             Disk::Inconsistent if device.is_connected() => CopyState::Syncing(device.percent / 10 * 10),
             Disk::Inconsistent | Disk::Unknown => CopyState::Unknown,
@@ -355,8 +363,9 @@ impl Keeper {
             Link::Syncing => false,
             Link::StandAlone | Link::Listening => device.is_primary && !device.is_frozen,
         };
-        let may_be_target = !device.is_primary && (device.link, device.disk) != (Link::Connected, Disk::UpToDate);
-        let caching = (self.writes_through != Some(may_be_target)).then_some(Action::WriteThrough(may_be_target));
+        let may_receive = !(device.is_primary && is_wanted);
+        let caching = (self.writes_through != Some(may_receive)).then_some(Action::WriteThrough(may_receive));
+        let flush = (is_synced && !own.is_current && !self.is_flushed).then_some(Action::Flush);
         let resize = Action::Resize { is_connected: device.is_connected() };
         let growth = match self.notes.bytes < order.bytes {
             true => Some(Action::Enlarge),
@@ -367,7 +376,9 @@ impl Keeper {
         let pause = Some(self.pauses_sync(sight)).filter(|it| *it != device.is_sync_paused).map(Action::PauseSync);
         let tuning = (self.notes.sync_rate != order.sync_rate).then_some(Action::Tune).filter(is_due);
         let upkeep = pause.or(growth.filter(is_due)).or(tuning).filter(|_| !device.is_frozen);
-        let action = action.filter(is_urgent).or(caching).or(upkeep).or(action);
+        // The peer may begin to write as soon as this copy is demoted.
+        let first = caching.filter(|it| action == Some(Action::Demote) && is_due(it));
+        let action = first.or(action.filter(is_urgent)).or(caching).or(flush).or(upkeep).or(action);
         let is_writable = device.is_primary && !device.is_frozen && is_wanted;
         Turn { action, state, ask, has_removed: false, is_writable }
     }

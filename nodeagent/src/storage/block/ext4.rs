@@ -230,8 +230,13 @@ pub fn grow(tree: &OwnedFd, blocks: u64) -> io::Result<()> {
 pub fn keep_back(device: &Path, bytes: u64, kept: u64, least: u64) -> io::Result<()> {
     // The kernel's own reserve is a fiftieth, and 16 MiB at most.
     let blocks = (kept / BLOCK_BYTES + (bytes / BLOCK_BYTES / 50).min(4_096)).max(least / BLOCK_BYTES);
-    let setting = Path::new("/sys/fs/ext4").join(device.file_name().unwrap_or_default()).join("reserved_clusters");
-    std::fs::write(setting, blocks.to_string())
+    tune(device, "reserved_clusters", blocks)
+}
+
+/// Changes a setting of the mounted file system on `device`.
+pub fn tune(device: &Path, setting: &str, value: u64) -> io::Result<()> {
+    let folder = Path::new("/sys/fs/ext4").join(device.file_name().unwrap_or_default());
+    std::fs::write(folder.join(setting), value.to_string())
 }
 
 /// Whether `device` has the first copy of a superblock. It has had a file system then, and must not get a new one.

@@ -502,6 +502,10 @@ fn mount_device(mount: &Path, note: &mut Note, is_read_only: bool, progress: &Pr
         note.layer = layer::add(device).inspect_err(warn).ok();
     }
     let tree = ext4::mount(note.mounted(), if is_read_only { READING } else { WRITING }, MountAttrFlags::empty())?;
+    if note.storage.kind.is_mirror() {
+        // A secondary writes data through, but not the ranges that it is told to zero.
+        ext4::tune(note.mounted(), "extent_max_zeroout_kb", 0).step("set up its file system")?;
+    }
     growth.map(|blocks| ext4::grow(&tree, blocks)).transpose().step("grow its file system")?;
     let point = mount.join("mount");
     make_folder(&point, 0o700)?;

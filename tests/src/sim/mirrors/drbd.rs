@@ -53,6 +53,7 @@ struct Kernel {
     listens: Option<(u128, String)>,
     discards: bool,
     is_sync_paused: bool,
+    writes_through: bool,
 }
 
 pub fn address_of(node: usize) -> String {
@@ -134,6 +135,7 @@ impl Drbd {
         if self.content(node).is_some() {
             self.acknowledged.insert(write);
             for taker in &takers {
+                assert!(*taker == node || self.kernel(*taker).writes_through, "a power cut would lose this unnoticed");
                 self.files(*taker).writes.insert(write);
                 self.files(*taker).is_ahead |= takers.len() == 1;
             }
@@ -247,7 +249,8 @@ impl Drbd {
         match action {
             Action::Up { creates } => return self.attach(node, creates, order),
             Action::RemoveDropped => self.nodes[node].files = None,
-            Action::Enlarge | Action::Resize { .. } | Action::WriteThrough(_) | Action::Tune => {}
+            Action::Enlarge | Action::Resize { .. } | Action::Flush | Action::Tune => {}
+            Action::WriteThrough(is_on) => self.kernel(node).writes_through = is_on,
             Action::PauseSync(is_on) => self.kernel(node).is_sync_paused = is_on,
             Action::Knock => {
                 let answers = |(at, side): (usize, &Side)| {

@@ -30,6 +30,7 @@ fn plant(lab: &VmLab, node: &str, planted: &[String], files: &str) {
     let paths: Vec<String> = planted.iter().map(|name| format!("{}/{files}", lab.copy_of(name))).collect();
     lab.node(node).run(&format!(
         "sync; for file in {}; do
+            chattr -S $file
             device=$(grep -lx $file /sys/block/loop*/loop/backing_file)
             echo write through >${{device%/loop/*}}/queue/write_cache
         done",
@@ -78,6 +79,24 @@ fn primary_loses_its_cache(lab: &VmLab) {
     judge(lab, &planted, |name| lab.stop_and_compare(name).is_err());
 }
 
+/// The primary forgets a write as soon as the secondary begins to flush it, so no later sync would send it again. All
+/// volumes are at rest and then get one write, which nothing overwrites.
+fn secondary_loses_its_cache(lab: &VmLab) {
+    let (planted, primary) = (run_planted(lab, "secondary", "/bin/busybox sleep 1d"), lab.node("node-1"));
+    let write = |names: [&str; 3]| {
+        let dd = "dd if=/dev/urandom bs=4k count=1 oflag=direct conv=notrunc status=none";
+        names.map(|name| format!("{dd} of={}/block >/dev/null 2>&1 & ", lab.data_of(name))).concat()
+    };
+    let [to_sound, to_planted] = [FILE_SYSTEMS, planted.each_ref().map(String::as_str)].map(write);
+    primary.run(&format!("pkill -STOP -x records; {to_sound} {to_planted} wait; sync; sync"));
+    let files = planted.each_ref().map(|name| format!("{}/data", lab.copy_of(name))).join(" ");
+    lab.node("node-2").run(&format!("chattr -S {files}; sync"));
+    cut(lab, &["node-2"], || drop(primary.run(&format!("({to_sound}); {to_planted} wait; sleep 1"))));
+    primary.run("pkill -CONT -x records");
+    lab.boot("node-2");
+    judge(lab, &planted, |name| lab.stop_and_compare(name).is_err());
+}
+
 /// The planted volumes get a cut of their own, because the sync of a sound one would flush their disk all the time.
 /// It comes last, because no sync runs once their damage is found.
 fn target_of_a_sync_loses_its_cache(lab: &VmLab) {
@@ -109,5 +128,13 @@ fn target_of_a_sync_loses_its_cache(lab: &VmLab) {
 #[ignore = "tests/group mirror-power-cuts"]
 fn synced_data_outlasts_disks_that_lose_their_cache() {
     let options = Options { storages: Storages::Mirror, faulty_disks: &FILE_SYSTEMS, ..Options::relaxed() };
-    tell(&options, stories![both_lose_their_caches, primary_loses_its_cache, target_of_a_sync_loses_its_cache]);
+    tell(
+        &options,
+        stories![
+            both_lose_their_caches,
+            primary_loses_its_cache,
+            secondary_loses_its_cache,
+            target_of_a_sync_loses_its_cache
+        ],
+    );
 }

@@ -93,7 +93,7 @@ pub fn parse(text: &str) -> BTreeMap<u32, Device> {
             device.out_of_sync =
                 field("oos:").and_then(|kib| kib.parse::<u64>().ok()).map_or(device.out_of_sync, |kib| kib << 10);
         }
-        // After a flush that has failed, DRBD calls the disk up to date and never flushes it again (`drbd_flush_after_epoch`).
+        // After a flush that has failed, DRBD calls the disk up to date and never flushes it again (`drbd_flush`).
         if field("wo:").is_some_and(|ordering| ordering != "f") {
             devices.last_mut().filter(|(_, it)| !it.is_primary).into_iter().for_each(|(_, it)| it.disk = Disk::Missing);
         }
@@ -268,8 +268,9 @@ impl Resource {
                     Err(Errno::NOTTY | Errno::OPNOTSUPP) => {}
                     switched => switched.step("set the flags of its file")?,
                 }
-                Ok(if is_on { Ok(()) } else { file.sync_all() }?)
+                Ok(if is_on { file.sync_all() } else { Ok(()) }?)
             }
+            Action::Flush => Ok(File::open(self.data())?.sync_all()?),
             Action::Tune => self.tune(),
             Action::PauseSync(is_on) => self.setup(if is_on { "pause-sync" } else { "resume-sync" }, ""),
             Action::Knock => Ok(TcpStream::connect_timeout(&self.ends()?[1], KNOCK_WITHIN).map(drop)?),

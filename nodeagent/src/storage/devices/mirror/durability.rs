@@ -1,5 +1,5 @@
-//! Tells whether the kernel and the file system beneath a mirror keep what was synced through a power cut. DRBD never
-//! flushes the blocks of a sync, so the file of a copy must obey the flag `S`.
+//! Tells whether the kernel and the file system beneath a mirror keep what was synced through a power cut. DRBD counts
+//! on writes that a secondary has not flushed, so the file of a copy must obey the flag `S`.
 
 use std::path::Path;
 
