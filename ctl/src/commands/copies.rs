@@ -121,24 +121,28 @@ pub async fn verify(session: &Session, asked: Verify) -> Result<()> {
         from,
         about: v1::EventFilter::default(),
     };
-    let ended = session.until(awaited, async || {
+    let look = async || {
         let mut storage = storage(session, name).await?;
         storage.mirrors.retain(|mirror| ports.contains(&mirror.port));
-        Ok(match storage.mirrors.iter().find(|mirror| !mirror.verifying.is_empty() && !asked.no_wait) {
+        anyhow::Ok(storage)
+    };
+    let ended = session.until(awaited, async || {
+        let storage = look().await?;
+        Ok(match storage.mirrors.iter().find(|mirror| !mirror.verifying.is_empty()) {
             Some(open) => Look::NotYet(format!("{}: {}", name_of(open), open.verifying)),
             None => Look::Reached(storage),
         })
     });
-    let storage = ended.await?;
+    let storage = if asked.no_wait { look().await? } else { ended.await? };
     if !ports.is_empty() {
         session.print("Storage", &storage, || storage.mirrors.iter().map(verified).collect::<Vec<_>>().join("\n"));
     }
     let damaged: Vec<String> = storage.mirrors.iter().filter(|it| !it.damage.is_empty()).map(name_of).collect();
-    match refusal {
-        Some(refusal) => Err(refusal),
-        None if damaged.is_empty() || asked.no_wait => Ok(()),
-        None => bail!("damage was found in {}", damaged.join(", ")),
+    if damaged.is_empty() || asked.no_wait {
+        return refusal.map_or(Ok(()), Err);
     }
+    let refused = refusal.map(|refusal| format!("; {refusal:#}")).unwrap_or_default();
+    bail!("damage was found in {}{refused}", damaged.join(", "))
 }
 
 pub async fn repair(session: &Session, Repair { container, disk, keep, accept_data_loss }: Repair) -> Result<()> {

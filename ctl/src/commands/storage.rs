@@ -219,7 +219,7 @@ pub async fn run(session: &Session, command: Storage) -> Result<()> {
             });
             let request = v1::UpdateStorageRequest { request_id: String::new(), storage: name.clone(), settings };
             session
-                .change(request, &format!("change storage {name}"), &format!("storage {name} has these settings now"))
+                .change(request, &format!("change storage {name}"), &format!("storage {name} has the new settings"))
                 .await
         }
         Storage::Verify(asked) => copies::verify(session, asked).await,

@@ -50,6 +50,8 @@ const SETUP_FACTOR: u32 = 3;
 const LATENCIES: usize = 5;
 /// Number of steps in which free space is reported.
 const STEPS: u64 = 128;
+/// This many of the lowest steps of a mirror are divided again by as much.
+const LOW_STEPS: u64 = 8;
 
 struct Watched {
     storage: Arc<Storage>,
@@ -194,10 +196,13 @@ impl Watched {
             let (from, to) = (said(&before.fault), said(&fault));
             tracing::info!(storage = %self.storage.name, "storage: {from} -> {to}");
         }
+        // The limits of a mirror's writers and syncs lie within the last few steps.
+        let is_low = self.storage.kind.is_mirror() && bytes_free < bytes_total / STEPS * LOW_STEPS;
+        let step = bytes_total / STEPS / if is_low { LOW_STEPS } else { 1 };
         self.finding = Some(StorageFinding {
             fault,
             bytes_total,
-            bytes_free: steady(before.bytes_free, bytes_free, bytes_total / STEPS),
+            bytes_free: steady(before.bytes_free, bytes_free, step),
             latency: decade(median(&self.latencies)),
             areas,
             hazard: hazard.unwrap_or_default().into(),

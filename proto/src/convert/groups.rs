@@ -5,6 +5,7 @@ use std::sync::Arc;
 use cluster::groups::{Members, is_optional, needs, runs_on};
 use cluster::planner::why_no_failback;
 use cluster::readiness::is_ready;
+use cluster::volumes::{awaited_copies, move_obstacle};
 use cluster::{
     Container, Desired, Failback, Group, GroupMember, GroupSpec, Name, Names as _, NodeId, Placement, Span, State,
     Tell as _, Unplaced, WallTime,
@@ -165,7 +166,14 @@ pub(super) fn waits(state: &State, container: &Container) -> Option<String> {
     let group = state.group_of(container)?;
     let members = Members::of(state, group, state.clock());
     if container.assignment().is_some() {
-        let turn = || "it stops after the members that need it".to_owned();
+        let awaits_copies = |node| members.all.iter().any(|it| awaited_copies(state, it, node).next().is_some());
+        let turn = || match move_obstacle(state, container) {
+            _ if container.desired != Desired::Running || !group.node.is_some_and(awaits_copies) => {
+                "it stops after the members that need it".to_owned()
+            }
+            Some((obstacle, _)) => obstacle,
+            None => "it waits for the copies of its volumes there".to_owned(),
+        };
         return members
             .why_stop(container)
             .map(|why| if container.desired == Desired::Running { format!("{why}; {}", turn()) } else { turn() });

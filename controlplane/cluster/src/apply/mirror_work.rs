@@ -11,7 +11,7 @@ use crate::model::mirror_work::{
     Seed, SyncStage,
 };
 use crate::names::Names as _;
-use crate::volumes::{self, MirrorNews, Reach};
+use crate::volumes::{self, MirrorNews, Reach, room};
 
 pub(super) fn check_result(result: &CopyTaskResult) -> Result<(), Rejected> {
     let CopyTaskResult { extents, blocks, files, generations, fault, .. } = result;
@@ -40,6 +40,13 @@ pub(super) fn interrupt(mirror: &mut Mirror) {
         (mirror.work.task, mirror.work.fault) = Default::default();
     }
     (mirror.work.sync, mirror.work.sync_bytes) = Default::default();
+}
+
+/// Gives the present part of a verification back to the queue, unless it has found blocks to save.
+pub(super) fn put_off_comparison(mirror: &mut Mirror) {
+    if matches!(mirror.work.step(), Some(CopyStep::Read | CopyStep::Compare)) {
+        (mirror.work.task, mirror.work.fault) = Default::default();
+    }
 }
 
 pub(super) fn note_stale_copies(Mirror { copies, work, .. }: &mut Mirror) {
@@ -205,9 +212,17 @@ impl Step<'_> {
     pub(super) fn repair(&mut self, mirror: &mut Mirror, keeps: NodeId, accepts_loss: bool) -> Result<(), Rejected> {
         let (name, called, damage) =
             (self.state.volume_name(mirror.volume), self.node(keeps)?.name, &mirror.work.damage);
+        if mirror.dropped.iter().any(|it| it.node == keeps && it.is_complete) {
+            return Err(wrong_state(format!(
+                "the copy of {name} on {called} was replaced; `quoratectl storage promote` goes back to it, without the \
+                 writes since then"
+            )));
+        }
         let copy = mirror.copy_on(keeps).ok_or_else(|| invalid("keep", format!("{called} has no copy of {name}")))?;
         let (holder, unreadable) = (volumes::holder(self.state, mirror), damage.unreadable_on(keeps));
         let writes = unreadable > 0 || damage.differing() > 0 && damage.synced.contains(&keeps);
+        let too_full =
+            mirror.peer_of(keeps).filter(|it| it.is_current && !room::has_room_for_renewal(self.state, mirror, it));
         let refusal = match holder {
             _ if damage.is_empty() => format!("no damage of {name} is known; `quoratectl storage verify` looks for it"),
             _ if !volumes::takes_tasks(self.state, mirror) => {
@@ -230,6 +245,10 @@ impl Step<'_> {
             _ if unreadable > 0 && !accepts_loss => format!(
                 "{called} cannot read {unreadable} of the blocks of {name}, which would become zeros; keep the other \
                  copy, or add --accept-data-loss"
+            ),
+            _ if let Some(other) = too_full => format!(
+                "{} would lose its copy of {name}, and has no room for a new one; make room there first",
+                self.state.node_name(other.node)
             ),
             Some(_) if writes => {
                 format!("blocks of {name} must be written on {called}; stop it, or free the disk, first")

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use planted::planted;
 
-use super::mirror_work::{awaits_turn, check_result, interrupt, note_renewal, note_stale_copies};
+use super::mirror_work::{awaits_turn, check_result, interrupt, note_renewal, note_stale_copies, put_off_comparison};
 use super::{Done, Outcome, Rejected, Step, invalid, valid, wrong_state};
 use crate::event::Event;
 use crate::level::DISK_FAULTS;
@@ -77,9 +77,7 @@ impl Step<'_> {
             MirrorCommand::Grow { bytes } => {
                 mirror.bytes = mirror.bytes.max(*bytes);
                 // DRBD cannot resize while it compares.
-                if mirror.work.step() == Some(CopyStep::Compare) {
-                    (mirror.work.task, mirror.work.fault) = Default::default();
-                }
+                put_off_comparison(&mut mirror);
             }
             MirrorCommand::StartSync => self.start_sync(&mut mirror)?,
             MirrorCommand::CancelSwap => {
@@ -135,7 +133,10 @@ impl Step<'_> {
         let own = mirror.copies.iter().position(|it| it.node == node).expect("it was found above");
         match finding.ask.filter(|ask| check_ask(self.state, mirror, &copy, *ask, &copy.state).is_ok()) {
             Some(MirrorAsk::Alone) => self.leave_alone(mirror, node),
-            Some(MirrorAsk::Seal) => mirror.copies[own].is_sealed = true,
+            Some(MirrorAsk::Seal) => {
+                mirror.copies[own].is_sealed = true;
+                put_off_comparison(mirror);
+            }
             Some(MirrorAsk::Open) if awaits_turn(self.state, mirror) => {
                 mirror.work.sync = SyncStage::Mapping;
                 self.order_task(mirror, mirror.copies[1 - own].node, CopyStep::MapTarget, CopyTask::default());

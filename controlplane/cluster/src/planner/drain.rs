@@ -19,6 +19,7 @@ use crate::model::planned_work::AtDeadline;
 use crate::moves::{self, Method};
 use crate::placement::{self, Unplaceable};
 use crate::state::{Claim, State};
+use crate::volumes::move_obstacle;
 
 /// The reason why a container stays, and its remedy.
 type Obstacle = (String, String);
@@ -262,6 +263,7 @@ fn stuck(state: &State, container: &Container) -> Option<Obstacle> {
         Order::Blocked { .. } => ("its handover is stuck: it could not be made to stop", confirm()),
         Order::AwaitingReceipt { .. } => ("it may still run: proof that the machine is off is needed", confirm()),
         Order::Job => ("there is work on its private area, which will end by itself", String::new()),
+        Order::Run | Order::Prepare { .. } => return move_obstacle(state, container),
         _ => return None,
     };
     Some((text.to_owned(), remedy))
@@ -293,13 +295,16 @@ pub(super) fn movable(state: &State, node: NodeId) -> Vec<Arc<Container>> {
 /// Returns the number of moves in progress for each source. A group counts once. A blocked handover waits for an operator
 /// and does not delay others.
 fn under_way(state: &State, draining: &[Arc<Node>]) -> BTreeMap<NodeId, u32> {
-    let mut counts = BTreeMap::new();
+    let (mut counts, goes_on) = (BTreeMap::new(), |it: &Container| move_obstacle(state, it).is_none());
     for node in draining {
-        let groups = state.claims(node.id).filter_map(|(container, _)| state.shared_group_of(container));
+        let groups = state
+            .claims(node.id)
+            .filter(|(it, _)| goes_on(it))
+            .filter_map(|(container, _)| state.shared_group_of(container));
         let leaving: BTreeSet<&Name> = groups.filter(|it| it.node != Some(node.id)).map(|it| &it.name).collect();
         counts.insert(node.id, leaving.len() as u32);
     }
-    for assignment in state.handovers().filter_map(|container| container.assignment()) {
+    for assignment in state.handovers().filter(|it| goes_on(it)).filter_map(|container| container.assignment()) {
         if assignment.target().is_some() {
             *counts.entry(assignment.node).or_default() += 1;
         }

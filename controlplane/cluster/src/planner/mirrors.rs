@@ -14,7 +14,7 @@ use crate::model::node::{Intent, Node, Role};
 use crate::names::Names as _;
 use crate::placement;
 use crate::state::State;
-use crate::volumes::{self, MirrorCommand, Owner, Reach};
+use crate::volumes::{self, MirrorCommand, Reach, users};
 
 /// The node that is to get a copy, and why.
 type Wish = (NodeId, String);
@@ -120,15 +120,6 @@ fn staying(state: &State, mirror: &Mirror) -> Option<NodeId> {
     mirror.copies.iter().map(|copy| copy.node).filter(is_good).max_by_key(rank)
 }
 
-/// Returns the containers that need the mirror on their node.
-fn users<'s>(state: &'s State, mirror: &Mirror) -> Vec<&'s Container> {
-    match state.owner_of(mirror.volume) {
-        Some(Owner::Container(container)) => vec![container],
-        Some(Owner::Disk(disk)) => state.disk_members(&disk.name).map(|member| &**member).collect(),
-        None => Vec::new(),
-    }
-}
-
 /// Gives a mirror a second copy if it has none, if that is lost, or if its companions have theirs elsewhere.
 fn repair(draft: &Draft, mirror: &Mirror, copies: &BTreeMap<NodeId, u32>) -> Option<MirrorCommand> {
     let state = &draft.scratch;
@@ -148,6 +139,8 @@ fn repair(draft: &Draft, mirror: &Mirror, copies: &BTreeMap<NodeId, u32>) -> Opt
         let is_heard = !draft.observed.suspects.contains(&node.id);
         mirror.copy_on(node.id).is_none()
             && is_heard
+            // A new copy would take the place of the files with that node's version of damaged blocks.
+            && !mirror.work.damage.is_saved_on(node.id)
             && volumes::offers(state, node, &mirror.storage)
             && volumes::room::lack_of_room(state, node.id, storage, mirror.volume, size).is_none()
     };

@@ -354,6 +354,10 @@ impl Comparison<'_> {
         let one_copy =
             to.filter(|_| from.is_some() && from != to).and_then(|to| time_on_one_copy(self.before, container, to));
         notes.extend(one_copy.as_deref());
+        let is_damaged = self.before.mirrors_for(container.id, &container.spec).any(|it| !it.work.damage.is_empty());
+        if is_damaged && to.is_some() && from != to {
+            notes.push("its copies are damaged; choose one with `quoratectl storage repair` first");
+        }
         let decided = self.after.state.container(container.id).and_then(|it| self.after.state.decision(it.decision?));
         if let Some(Trigger::Rebalance { why }) = decided.map(|decision| &decision.trigger) {
             notes.insert(0, why);

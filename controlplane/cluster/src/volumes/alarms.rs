@@ -74,8 +74,8 @@ pub fn of_storage(state: &State, storage: &Storage) -> Vec<Alarm> {
     let full = findings().filter(|(node, _)| room::is_nearly_full(state, node.id, name)).map(|(node, found)| {
         let (node, free, floor) = (&node.name, size_text(found.bytes_free), size_text(room::floor(found.bytes_total)));
         let text = format!(
-            "the disk of {node} for storage {name} is nearly full, with {free} free; make room, because its containers \
-             cannot use the last {floor}"
+            "the disk of {node} for storage {name} is nearly full, with about {free} free; make room, because its \
+             containers cannot use the last {floor}"
         );
         AlarmKind::MIRROR_DISK_FULL.about(format_args!("{name}/{node}"), text)
     });

@@ -22,7 +22,7 @@ pub use self::alarms::{
 };
 pub use self::damage::{damage_text, verification_text};
 pub use self::orders::{Loan, MirrorOrder, WatchedVolume, is_news, loan, watched};
-pub use self::queue::{due_work, next_verification};
+pub use self::queue::{due_work, move_obstacle, next_verification};
 pub use self::reach::{Reach, awaited_copies, reach, state_of, wanted_node};
 use crate::digest::StableHash;
 use crate::model::backup::{StorageMove, Subject, Work};
@@ -286,6 +286,15 @@ pub fn reader(state: &State, owner: Owner<'_>) -> Option<NodeId> {
 pub fn offers(state: &State, node: &Node, storage: &Name) -> bool {
     let report = state.node_report(node.id).filter(|kept| kept.report.feature_level >= crate::level::VOLUMES);
     node.up().is_some() && report.and_then(|kept| kept.report.storages.get(storage)).is_some_and(|it| it.is_usable())
+}
+
+/// Returns the containers that need the mirror on their node.
+pub(crate) fn users<'s>(state: &'s State, mirror: &Mirror) -> Vec<&'s Container> {
+    match state.owner_of(mirror.volume) {
+        Some(Owner::Container(container)) => vec![container],
+        Some(Owner::Disk(disk)) => state.disk_members(&disk.name).map(|member| &**member).collect(),
+        None => Vec::new(),
+    }
 }
 
 /// Whether the node's agent carries out tasks on copies, and reports their room.

@@ -4,18 +4,24 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::{MirrorCommand, Owner, Reach, offers, reach, room, state_of, takes_tasks};
+use super::damage::option_for;
+use super::{MirrorCommand, Reach, offers, reach, room, state_of, takes_tasks, users, wanted_node};
 use crate::model::container::{Class, Container};
 use crate::model::ids::NodeId;
 use crate::model::mirror::{CopyState, Mirror};
 use crate::model::mirror_work::{CopyStep, SyncStage};
 use crate::model::time::{Span, WallTime};
+use crate::names::Names as _;
 use crate::state::State;
 
 /// Syncs up to this size have a queue of their own, so that they never wait for hours.
 const SHORT_BYTES: u64 = 1 << 30;
 /// Time that a new copy needs at most to reach the queue of syncs, if its port is open.
 const QUEUED_WITHIN: Span = Span::seconds(30);
+/// Things that a sync can wait for.
+const VERIFICATION: &str = "a verification";
+const REPAIR: &str = "`quoratectl storage repair`";
+const ROOM: &str = "room on its disk";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Queue {
@@ -55,12 +61,7 @@ fn queue_of(mirror: &Mirror) -> Queue {
 /// Sorts as placement does. A shared disk counts as its most important member.
 fn rank(state: &State, mirror: &Mirror) -> (bool, Reverse<u16>) {
     let of = |it: &Container| (it.spec.class != Class::Guaranteed, Reverse(it.spec.priority));
-    let best = match state.owner_of(mirror.volume) {
-        Some(Owner::Container(container)) => Some(of(container)),
-        Some(Owner::Disk(disk)) => state.disk_members(&disk.name).map(|it| of(it)).min(),
-        None => None,
-    };
-    best.unwrap_or((true, Reverse(0)))
+    users(state, mirror).into_iter().map(of).min().unwrap_or((true, Reverse(0)))
 }
 
 fn can_sync(state: &State, mirror: &Mirror) -> bool {
@@ -71,8 +72,50 @@ fn can_sync(state: &State, mirror: &Mirror) -> bool {
     nodes(mirror, Queue::LongSyncs).all(works)
 }
 
-/// Returns what keeps a queued sync from its turn, other than further syncs.
+/// Returns the mirrors that a container needs on one node, with those of its group.
+fn mirrors_with<'s>(state: &'s State, container: &'s Container) -> impl Iterator<Item = &'s Mirror> {
+    let others = state.shared_group_of(container).into_iter().flat_map(|group| state.group_members(&group.name));
+    let all = [container].into_iter().chain(others.map(|it| &**it).filter(|it| it.id != container.id));
+    all.flat_map(|it| state.mirrors_for(it.id, &it.spec)).map(|it| &**it)
+}
+
+fn is_queued_for(mirror: &Mirror, node: NodeId) -> bool {
+    mirror.work.sync == SyncStage::Queued && nodes(mirror, Queue::LongSyncs).any(|it| it == node)
+}
+
+/// Returns why the move of a container waits for an operator, and the remedy.
+pub fn move_obstacle(state: &State, container: &Container) -> Option<(String, String)> {
+    let node =
+        wanted_node(state, container).filter(|node| container.assignment().is_some_and(|it| it.node != *node))?;
+    mirrors_with(state, container).filter(|it| is_queued_for(it, node)).find_map(|mirror| {
+        let (name, node) = (state.volume_name(mirror.volume), state.node_name(node));
+        Some(match own_hindrance(state, mirror)? {
+            REPAIR => (
+                format!("the copies of {name} are damaged"),
+                format!("`quoratectl storage repair {} --keep NODE`", option_for(state, mirror)),
+            ),
+            ROOM => (format!("{node} lacks room for a copy of {name}"), "make room there".to_owned()),
+            VERIFICATION if !mirror.work.fault.is_empty() => (
+                format!("the copies of {name} cannot be verified: {}", mirror.work.fault),
+                format!("mend that, or `quoratectl storage set {} --verify-every never`", mirror.storage),
+            ),
+            _ => return None,
+        })
+    })
+}
+
+/// Returns what keeps a queued sync from its turn, other than further syncs. Volumes that run together give up their copies
+/// only when all can, because no node could take them over in between.
 pub(super) fn hindrance(state: &State, mirror: &Mirror) -> Option<&'static str> {
+    own_hindrance(state, mirror).or_else(|| {
+        let (comes, users) = (mirror.swap?.comes, users(state, mirror));
+        let mut companions = users.into_iter().flat_map(|user| mirrors_with(state, user));
+        let is_held_up = companions.any(|it| is_queued_for(it, comes) && own_hindrance(state, it).is_some());
+        is_held_up.then_some("another volume that moves with it")
+    })
+}
+
+fn own_hindrance(state: &State, mirror: &Mirror) -> Option<&'static str> {
     let (work, is_whole) = (&mirror.work, mirror.is_whole());
     let spares_source = |node: NodeId| mirror.swap.is_some_and(|it| it.leaves == node);
     let needs_choice = || work.damage.blocks.iter().any(|it| it.digest.is_some() || !spares_source(it.node));
@@ -84,14 +127,10 @@ pub(super) fn hindrance(state: &State, mirror: &Mirror) -> Option<&'static str> 
     let verifies =
         work.verification.is_requested && !is_waived || matches!(work.step(), Some(CopyStep::Save | CopyStep::Confirm));
     match () {
-        () if is_whole && verifies && takes_tasks(state, mirror) => Some("a verification"),
+        () if is_whole && verifies && takes_tasks(state, mirror) => Some(VERIFICATION),
         () if super::holder(state, mirror).is_some_and(spares_source) => Some("the end of the other copy's use"),
-        () if is_whole && needs_choice() || work.damage.is_partial && overwrites() => {
-            Some("`quoratectl storage repair`")
-        }
-        () if nodes(mirror, Queue::LongSyncs).any(|node| !room::has_room_for_sync(state, mirror, node)) => {
-            Some("room on its disk")
-        }
+        () if is_whole && needs_choice() || work.damage.is_partial && overwrites() => Some(REPAIR),
+        () if nodes(mirror, Queue::LongSyncs).any(|node| !room::has_room_for_sync(state, mirror, node)) => Some(ROOM),
         () => None,
     }
 }

@@ -4,7 +4,7 @@
 use super::{Owner, bytes, size_text};
 use crate::model::container::ContainerSpec;
 use crate::model::ids::{Name, NodeId, VolumeId};
-use crate::model::mirror::Mirror;
+use crate::model::mirror::{Mirror, MirrorCopy};
 use crate::model::report::StorageFinding;
 use crate::model::storage::{Storage, StorageKind};
 use crate::names::Names as _;
@@ -49,8 +49,17 @@ fn lacking(mirror: &Mirror, node: NodeId) -> u64 {
 /// Whether the sync to `node` leaves half of its floor. A full disk must still let a copy catch up.
 pub fn has_room_for_sync(state: &State, mirror: &Mirror, node: NodeId) -> bool {
     let needed = lacking(mirror, node).min(mirror.copy_on(node).map_or(u64::MAX, |_| mirror.work.sync_bytes));
-    finding(state, node, &mirror.storage)
-        .is_none_or(|it| needed <= it.bytes_free.saturating_sub(floor(it.bytes_total) / 2))
+    leaves_half_of_floor(state, node, &mirror.storage, needed, 0)
+}
+
+/// Whether the copy could be made anew in place of its files.
+pub fn has_room_for_renewal(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> bool {
+    leaves_half_of_floor(state, copy.node, &mirror.storage, mirror.content_bytes(), copy.usage.bytes)
+}
+
+fn leaves_half_of_floor(state: &State, node: NodeId, storage: &Name, needed: u64, freed: u64) -> bool {
+    finding(state, node, storage)
+        .is_none_or(|it| needed <= it.bytes_free.saturating_add(freed).saturating_sub(floor(it.bytes_total) / 2))
 }
 
 /// Returns why `node` cannot take a copy of the volume, which may grow to `size`.

@@ -144,8 +144,12 @@ impl Starters {
     /// Clears away exited tasks of the container. Fails if something of it still lives.
     pub fn make_way(&self, workload: &Workload) -> Result<(), DriverError> {
         let unreachable = |source| DriverError::Unreachable { operation: "look for leftovers", source };
-        self.end_guests(|label| label.container == workload.container.0).map_err(unreachable)?;
-        for (place, task) in self.tasks(|label| label.container == workload.container.0).map_err(unreachable)? {
+        let is_own = |label: &Label| label.container == workload.container.0;
+        if self.tasks(is_own).map_err(unreachable)?.is_empty() {
+            return Ok(());
+        }
+        self.end_guests(is_own).map_err(unreachable)?;
+        for (place, task) in self.tasks(is_own).map_err(unreachable)? {
             if !matches!(task.state, TaskState::Exited { .. }) {
                 return Err(DriverError::StillLives { workload: *workload, living: workload_of(place, &task.label) });
             }

@@ -282,3 +282,84 @@ fn pool_raises_an_alarm_above_90_percent() {
     has_disk(&mut story, N[1], 9, "");
     assert_alarm(&story, "is over 90 % full");
 }
+
+#[test]
+fn group_keeps_all_its_copies_while_one_is_damaged_and_the_drain_says_so() {
+    for differs in [false, true] {
+        let mut story = recent_cluster(3);
+        story.done(Command::Group(GroupCommand::Add { group: name("shop"), spec: Arc::default() }));
+        let group = Arc::new(GroupMember { group: name("shop"), after: "".parse().expect("none"), optional: false });
+        let [db, web] = ["db", "web"]
+            .map(|it| run_synced(&mut story, ContainerSpec { group: Some(group.clone()), ..mirrored(it) }));
+        story.done(Command::SetNodeIntent { node: N[2], intent: IntentOrder::Cordon });
+        story.done(Command::SetNodeIntent { node: N[1], intent: IntentOrder::Drain });
+        story.plan();
+        for (id, differs) in [(db, false), (web, differs)] {
+            assert_eq!(start_due(&mut story), [id], "only its verification");
+            work_off(&mut story, id, differs);
+        }
+        let (due, blockers) = (start_due(&mut story), planner::drain_blockers(&story.state, N[1]));
+        assert_eq!((due.len(), blockers.len()), if differs { (0, 2) } else { (2, 0) });
+        assert!(blockers.iter().all(|it| it.remedy.contains("storage repair --container web")), "{blockers:?}");
+    }
+}
+
+#[test]
+fn plan_warns_of_a_move_to_a_copy_that_differs() {
+    let mut story = recent_cluster(2);
+    let web = run_synced(&mut story, mirrored("web"));
+    find_difference(&mut story, web);
+    let command = Some(Command::SetNodeIntent { node: N[1], intent: IntentOrder::Drain });
+    let question = Question { command, ..Question::default() };
+    let plan = planner::foresee(&story.state, &planner::Observed::default(), story.now, &question).expect("a plan");
+    assert!(plan.moves[0].note.contains("its copies are damaged"), "{plan:?}");
+}
+
+#[test]
+fn verification_that_a_shutdown_cuts_off_raises_no_alarm_and_stays_requested() {
+    let mut story = recent_cluster(2);
+    let web = run_synced(&mut story, mirrored("web"));
+    story.done(Command::SetDesired { container: web, desired: Desired::Stopped });
+    story.close(web, End::Stopped);
+    story.done(about(web, MirrorCommand::Verify));
+    start_due(&mut story);
+    let task = mirror(&story, web).work.task.expect("it has begun");
+    let result = CopyTaskResult { number: task.number, fault: "not connected".into(), ..CopyTaskResult::default() };
+    reports(&mut story, web, task.node, |finding| finding.result = Some(Arc::new(result)));
+    says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Seal));
+    assert_eq!((start_due(&mut story), alarms(&story.state, &|_| false)), (vec![], vec![]));
+    assert!(mirror(&story, web).work.verification.is_requested);
+}
+
+#[test]
+fn repair_gives_up_no_copy_that_could_not_be_made_anew() {
+    let mut story = recent_cluster(2);
+    let web = run_synced(&mut story, mirrored("web"));
+    N[1..3].iter().for_each(|node| reports(&mut story, web, *node, |finding| finding.usage.bytes = GIB / 2));
+    find_difference(&mut story, web);
+    let repair = about(web, MirrorCommand::Repair { keeps: N[1], accepts_loss: false });
+    has_disk(&mut story, N[2], 0, "");
+    assert!(story.refused(repair.clone()).to_string().contains("node-2 would lose its copy"));
+    has_disk(&mut story, N[2], 1, "");
+    story.done(repair);
+}
+
+#[test]
+fn replaced_copy_keeps_its_version_of_a_damaged_block() {
+    let mut story = recent_cluster(3);
+    let web = run_synced(&mut story, mirrored("web"));
+    find_difference(&mut story, web);
+    let lose_disk = |story: &mut Story, node| {
+        has_disk(story, node, 50, "it does not answer");
+        says(story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
+        story.pass(DAY);
+        story.plan();
+        assert_eq!(nodes_of(story, web), [N[1], N[3]]);
+    };
+    lose_disk(&mut story, N[2]);
+    catch_up(&mut story, web);
+    has_disk(&mut story, N[2], 50, "");
+    lose_disk(&mut story, N[3]);
+    let refusal = story.refused(about(web, MirrorCommand::Repair { keeps: N[2], accepts_loss: false }));
+    assert!(refusal.to_string().contains("storage promote"), "{refusal}");
+}
