@@ -213,7 +213,11 @@ impl VmLab {
         });
         let loops = nfs::VERSIONS.map(|version| format!("{} --loop {}", storage(version), nfs::mount_point(version)));
         let places: Vec<String> = loops.into_iter().filter(|_| server.is_some()).chain(self.own_storages()).collect();
-        places.iter().for_each(|place| drop(self.ctl(&format!("storage add {place} --size 128MiB"))));
+        for error in places.iter().filter_map(|place| self.try_ctl(&format!("storage add {place} --size 128MiB")).err())
+        {
+            // Under emulation, a released agent takes longer for its first check of Ceph than it allows itself.
+            assert!(options.released.is_some() && error.contains("has not answered"), "{error}");
+        }
         names.iter().for_each(|name| self.await_node(name));
         self.ctl("template register records --path templates/records");
         if options.postgres {

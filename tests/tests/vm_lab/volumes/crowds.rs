@@ -12,7 +12,7 @@ const CROWD: usize = 20;
 /// Cuts the power of `node`, and returns the time until each writer has written on the other one.
 fn fail_over(lab: &VmLab, node: &str, writers: &[String]) -> Vec<Duration> {
     // The copies catch up two at a time, so each gets the full patience.
-    for name in writers {
+    for name in writers.iter().filter(|_| lab.storages == Storages::Mirror) {
         within(PATIENCE, "it has two copies", || (lab.usable_copies(name).len() == 2).then_some(()));
     }
     lab.await_whole();
