@@ -31,7 +31,7 @@ const STOPS: usize = 256;
 /// leaves threads for other work.
 const STARTS: usize = 128;
 /// Time after which a start no longer counts as working but as waiting, perhaps for a storage that hangs. It then
-/// holds up no other start.
+/// holds up no other start. It counts once for each worker that the start takes.
 const AT_WORK: Duration = Duration::from_secs(5);
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
@@ -444,7 +444,7 @@ impl Work {
         ticket.turn().await;
         let _place = self.starts.acquire().await;
         let mut done = std::pin::pin!(blocking(operation));
-        match tokio::time::timeout(self.at_work, &mut done).await {
+        match tokio::time::timeout(self.at_work * ticket.count as u32, &mut done).await {
             Ok(done) => done,
             Err(_) => {
                 drop(ticket);

@@ -51,6 +51,7 @@ struct Queue {
 pub struct Ticket {
     workers: Arc<Workers>,
     place: Place,
+    pub count: usize,
     woken: oneshot::Receiver<()>,
 }
 
@@ -76,7 +77,7 @@ impl Workers {
         let place = (rank, queue.arrivals);
         queue.waiting.insert(place, (count.min(queue.count), wake));
         queue.hand_out();
-        Ticket { workers: Arc::clone(self), place, woken }
+        Ticket { workers: Arc::clone(self), place, count, woken }
     }
 
     pub fn upkeep(self: &Arc<Self>) -> Upkeep {

@@ -407,10 +407,7 @@ pub fn why(state: &State, of: &Container, suspect: impl Fn(NodeId) -> bool) -> v
     lines.extend(failures::pauses(state, of));
     lines.extend(storages::loss(state, of));
     lines.extend(storages::start_wait(state, of));
-    for mirror in state.mirrors_for(of.id, &of.spec) {
-        lines.extend(cluster::volumes::swap_text(state, mirror));
-        lines.extend(cluster::volumes::damage_text(state, mirror));
-    }
+    lines.extend(storages::mirror_lines(state, of));
     if is_bound(state, of) {
         let home = of.home.map_or_else(|| "the node it is first given to".to_owned(), |home| state.node_name(home));
         let storage = &of.spec.storage;

@@ -278,6 +278,12 @@ fn seen_by<'s>(state: &'s State, name: &Name) -> impl Iterator<Item = (&'s Node,
     nodes.filter_map(move |node| Some((&**node, state.node_report(node.id)?.report.storages.get(&name)?)))
 }
 
+/// Returns what new copies of the container's volumes wait for, and the damage that is known.
+pub(super) fn mirror_lines(state: &State, of: &Container) -> Vec<String> {
+    let mirrors = state.mirrors_for(of.id, &of.spec);
+    mirrors.flat_map(|it| [volumes::swap_text(state, it), volumes::damage_text(state, it)]).flatten().collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::skew;

@@ -70,7 +70,8 @@ pub fn member_on_a_full_disk_starts_and_is_whole_once_there_is_room(lab: &Booted
     let fill = "for size in 1G 32M 1M 32K 4K; do while fallocate -l $size $(mktemp -p /ballast); do :; done; done 2>&1";
     let works =
         || machine.await_success("systemctl is-active quorated && quoratectl storage set mirrored --sync-rate 100MiB");
-    machine.run(&format!("mkdir /ballast; {fill}; systemctl restart quorated; ! test -e {reserve}"));
+    machine.run(&format!("mkdir /ballast; systemctl stop quorated; {fill}; systemctl start quorated"));
+    machine.await_success(&format!("! test -e {reserve}"));
     works();
     machine.run(&format!("systemctl stop quorated; {fill}; systemctl start --no-block quorated"));
     machine.await_success("test $(systemctl show --value -p NRestarts quorated) -gt 5");

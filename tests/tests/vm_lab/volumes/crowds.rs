@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use tests::processes::releases::{self, Release};
+use tests::vm_lab::hold;
 
 use super::*;
 
@@ -16,12 +17,20 @@ fn fail_over(lab: &VmLab, node: &str, writers: &[String]) -> Vec<Duration> {
         within(PATIENCE, "it has two copies", || (lab.usable_copies(name).len() == 2).then_some(()));
     }
     lab.await_whole();
+    // An agent that has just started is still trying out its machine, which takes all of an emulated processor.
+    hold(30);
     assert!(writers.iter().all(|name| lab.node_of(name) == node));
     let epochs: Vec<u64> = writers.iter().map(|name| tests::processes::number(&lab.container(name)["epoch"])).collect();
     let cut = Instant::now();
     lab.node(node).power_off();
-    let back = |(name, epoch): (&String, u64)| lab.records.first(name, |ack| ack.epoch > epoch).at - cut;
-    let times = writers.iter().zip(epochs).map(back).collect();
+    let back =
+        |(name, epoch): (&String, &u64)| Some(lab.records.acks(name).iter().find(|it| it.epoch > *epoch)?.at - cut);
+    let mut times = Vec::new();
+    // The released agent takes many minutes on Ceph, and starts them in any order.
+    while times.len() < writers.len() {
+        let now = || writers.iter().zip(&epochs).filter_map(back).collect::<Vec<_>>();
+        times = within(PATIENCE, "another writer is back", || Some(now()).filter(|now| now.len() > times.len()));
+    }
     println!("{} from {node}: {times:.1?}", writers.len());
     times
 }
