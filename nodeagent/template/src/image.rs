@@ -41,6 +41,9 @@ pub struct Image {
     pub working_dir: String,
     /// Empty and `root` mean root.
     pub user: String,
+    /// Empty means SIGTERM.
+    #[serde(default)]
+    pub stop_signal: String,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -225,6 +228,7 @@ struct Defaults {
     env: Option<Vec<String>>,
     working_dir: Option<String>,
     user: Option<String>,
+    stop_signal: Option<String>,
 }
 
 /// Reads an image's configuration. Returns the defaults and the digests of the layers before compression.
@@ -247,6 +251,7 @@ pub fn configuration(text: &[u8]) -> Result<(Image, Vec<Digest>), ImportError> {
         env: defaults.env.unwrap_or_default(),
         working_dir: defaults.working_dir.unwrap_or_default(),
         user: defaults.user.unwrap_or_default(),
+        stop_signal: defaults.stop_signal.unwrap_or_default(),
     };
     Ok((image, layers))
 }

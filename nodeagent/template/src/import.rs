@@ -405,7 +405,7 @@ impl<'m> Import<'_, 'm> {
 /// Returns the remarks for the user, one sentence each.
 fn notes(image: Option<&Image>, left_out: &LeftOut, high_ids: &[TreePath]) -> Vec<String> {
     let user = image.map(|image| image.user.as_str()).filter(|user| !matches!(*user, "" | "root" | "0" | "0:0"));
-    let user = user.map(|user| format!("the image wants to run as {user:?}; its containers run as root"));
+    let user = user.map(|user| format!("new containers of this image run as {user:?}; `--user root` changes that"));
     let counts = left_out.counts.iter().map(|(what, count)| format!("left out: {what} ({count})"));
     let about_files = [
         listing(

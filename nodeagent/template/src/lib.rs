@@ -63,6 +63,7 @@ mod store;
 mod survey;
 mod tree;
 mod xattrs;
+pub mod copy;
 
 pub use catalogue::{CatalogueEntry, catalogue};
 pub use digest::Digest;

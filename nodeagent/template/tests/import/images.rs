@@ -61,9 +61,10 @@ fn an_image_is_the_tree_its_layers_make_and_says_how_it_is_run() {
         env: vec!["A=b".into()],
         working_dir: "/srv".into(),
         user: "web".into(),
+        stop_signal: String::new(),
     };
     assert_eq!(imported.image, Some(said.clone()));
-    assert_eq!(imported.notes, ["the image wants to run as \"web\"; its containers run as root"]);
+    assert!(imported.notes.is_empty(), "{:?}", imported.notes);
     let again = room.import(room.beside("layout")).expect("imports");
     assert!(again.was_there && again.image == Some(said));
 }

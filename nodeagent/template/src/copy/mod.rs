@@ -1,0 +1,18 @@
+//! Both ends of `container cp`: a file or folder as a tar stream, in which each folder is followed by its content. The
+//! first entry is the file or folder itself, or `.` for the content of a folder.
+
+mod receive;
+mod send;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::path::Path;
+
+pub use self::receive::{Links, Owners, Receiver};
+pub use self::send::{name_of, send};
+
+/// Returns a function that puts the path before an error.
+fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
