@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-const PUBLIC: [&str; 22] = [
+const PUBLIC: [&str; 23] = [
     "common",
     "access",
     "cluster",
@@ -18,6 +18,7 @@ const PUBLIC: [&str; 22] = [
     "disks",
     "events",
     "dashboard",
+    "operations",
     "manifests",
     "validation",
     "plans",
@@ -27,7 +28,7 @@ const PUBLIC: [&str; 22] = [
     "backups",
     "notifications",
 ];
-const WIRE: [&str; 13] = [
+const WIRE: [&str; 14] = [
     "model",
     "services",
     "disks",
@@ -36,6 +37,7 @@ const WIRE: [&str; 13] = [
     "notifications",
     "shutdown",
     "upkeep",
+    "repairs",
     "log",
     "snapshot",
     "agent",

@@ -66,6 +66,7 @@ fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
         .chain(persistent.updates.current.iter().map(|update| Record::Update((&**update).into())))
         .chain(persistent.updates.nodes.values().map(|update| Record::NodeUpdate((&**update).into())))
         .chain(persistent.mirrors.values().map(|mirror| Record::Mirror((&**mirror).into())))
+        .chain(persistent.deleted.values().map(|deleted| Record::Deleted((&**deleted).into())))
         .chain(persistent.accounts.values().map(|account| Record::Account((&**account).into())))
         .chain(persistent.join_tokens.values().map(|token| Record::JoinToken((&**token).into())))
         .chain(authorities.map(|authorities| Record::Authorities(authorities.into())))
@@ -130,6 +131,7 @@ fn header(persistent: &PersistentState) -> wire::SnapshotHeader {
         rebalancing: _,
         site: _,
         power: _,
+        deleted: _,
         updates: _,
         mirrors: _,
         accounts: _,
@@ -326,6 +328,10 @@ impl Reader {
                 let before = std::mem::replace(&mut persistent.site, part("site", Some(it))?);
                 once(Some(before).filter(|it| *it != cluster::Site::default()), "site")
             }
+            Record::Deleted(it) => {
+                let deleted: cluster::DeletedContainer = part("deleted", Some(it))?;
+                once(persistent.deleted.insert(deleted.container.id, Arc::new(deleted)), "deleted container")
+            }
             Record::Power(it) => {
                 let before = std::mem::replace(&mut persistent.power, part("power", Some(it))?);
                 once(Some(before).filter(|it| *it != cluster::Power::default()), "power")
@@ -426,6 +432,7 @@ impl Reader {
             rebalancing: Default::default(),
             site: Default::default(),
             power: Default::default(),
+            deleted: Default::default(),
             updates: Default::default(),
             mirrors: Default::default(),
             accounts: Default::default(),

@@ -128,6 +128,14 @@ impl ContainerService for Mirror {
     type ExecStream = Replies<v1::ExecReply>;
     type LogsStream = Replies<v1::LogsReply>;
 
+    async fn undelete(&self, _: Call<v1::UndeleteContainerRequest>) -> Result<Reply<v1::CreateContainerReply>, Status> {
+        Err(Status::unimplemented("not mirrored"))
+    }
+
+    async fn rescue(&self, _: Call<v1::RescueContainerRequest>) -> Result<Reply<v1::Change>, Status> {
+        Err(Status::unimplemented("not mirrored"))
+    }
+
     async fn rename(&self, _: Call<v1::RenameContainerRequest>) -> Result<Reply<v1::Change>, Status> {
         Err(Status::unimplemented("not mirrored"))
     }

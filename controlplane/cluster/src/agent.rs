@@ -340,6 +340,8 @@ pub enum AreaOperation {
     Adopt { from: ContainerId },
     /// Replace the area by the root file system in an uploaded archive.
     MoveIn { upload: Name, name: Name },
+    /// Start the container with the node's busybox in place of its program.
+    Rescue,
 }
 
 impl Wanted {
@@ -374,6 +376,7 @@ impl AreaJob {
                 }
             }
             Job::Adopt { from } => AreaOperation::Adopt { from: *from },
+            Job::Rescue => AreaOperation::Rescue,
             Job::MoveIn { upload, .. } => {
                 AreaOperation::MoveIn { upload: upload.clone(), name: container.spec.name.clone() }
             }
@@ -495,7 +498,9 @@ impl WantedSpec {
             live: live_order(state, container, claim).map(Arc::new),
             disks: wanted_disks(state, container, claim)?,
         };
-        if container.failure_history().hold.is_none() {
+        if container.is_in_rescue() {
+            (wanted.interfaces, wanted.folders) = Default::default();
+        } else if container.failure_history().hold.is_none() {
             let settings = &state.settings().health;
             let policy = &container.spec.health;
             let runs_init = wanted.command().is_none() && !wanted.template.path.is_empty();
@@ -511,6 +516,10 @@ impl WantedSpec {
     pub fn command(&self) -> Option<&[Box<str>]> {
         let of_layers = self.layers().rev().map(|template| &template.defaults.command);
         std::iter::once(&self.spec.command).chain(of_layers).find(|command| !command.is_empty()).map(|it| &**it)
+    }
+
+    pub fn is_rescue(&self) -> bool {
+        self.job.as_ref().is_some_and(|job| job.operation == AreaOperation::Rescue)
     }
 
     /// Returns the time to end after the stop signal. A job has nothing to put in order and gets none.

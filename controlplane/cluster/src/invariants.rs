@@ -99,7 +99,14 @@ pub fn check_step(before: &State, after: &State) -> Vec<Violation> {
     }
     for new in after.containers() {
         let old = before.container(new.id);
-        let is_known = old.is_some() || new.id.0 >= before.persistent().next_container;
+        // An undeleted container goes on from its last epoch.
+        let is_back = || {
+            before
+                .deleted()
+                .get(&new.id)
+                .is_some_and(|it| it.container.created == new.created && it.container.epoch <= new.epoch)
+        };
+        let is_known = old.is_some() || is_back() || new.id.0 >= before.persistent().next_container;
         found.unless(is_known, "IdsAreNew", || format!("{} is used again", new.id));
         // Whether it is sound depends on its node and on that node's last report.
         let as_before = old.is_some_and(|old| Arc::ptr_eq(old, new))
@@ -414,7 +421,9 @@ fn sound_change(before: &State, after: &State, old: &Container, new: &Container,
             // A change of its networks writes the addresses in use into the spec of the epoch, so those are compared.
             let links = |it: &Container| it.links(after.cluster(), it.spec_in_force());
             let networks = Arc::clone(&if links(old) == links(new) { old } else { new }.spec_in_force().networks);
-            let as_before = ContainerSpec { resources, networks, ..(**new.spec_in_force()).clone() };
+            // A forced stop takes its grace away.
+            let stop_grace = if new.desired == Desired::Running { new } else { old }.spec_in_force().stop_grace;
+            let as_before = ContainerSpec { resources, networks, stop_grace, ..(**new.spec_in_force()).clone() };
             found.unless(as_before.runs_like(old.spec_in_force()), "SpecOfTheEpoch", || {
                 format!("{id} {} runs as something else than it was begun as", was.epoch)
             });

@@ -73,6 +73,7 @@ pub use model::planned_work::*;
 pub use model::port::*;
 pub use model::privileges::*;
 pub use model::rebalancing::*;
+pub use model::repairs::*;
 pub use model::report::*;
 pub use model::resources::Resources;
 pub use model::service::*;

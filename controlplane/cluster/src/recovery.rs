@@ -94,6 +94,15 @@ pub fn recover(state: &State, recovery: &Recovery) -> Result<State, CannotRecove
         nodes,
         containers,
         statuses: persistent.statuses.clone(),
+        deleted: persistent
+            .deleted
+            .iter()
+            .map(|(id, it)| {
+                let container = Arc::new(carried_over(&it.container, None, jump));
+                let mirror = it.mirror.as_ref().map(|mirror| Arc::new(in_doubt(mirror, *logs, revision)));
+                (*id, Arc::new(crate::DeletedContainer { container, mirror, ..(**it).clone() }))
+            })
+            .collect(),
         node_reports: persistent.node_reports.clone(),
         templates: persistent.templates.clone(),
         storages: persistent.storages.clone(),

@@ -66,6 +66,7 @@ pub struct PersistentState {
     pub node_reports: OrdMap<NodeId, Arc<KeptReport>>,
     pub containers: OrdMap<ContainerId, Arc<Container>>,
     pub statuses: OrdMap<ContainerId, Arc<Status>>,
+    pub deleted: OrdMap<ContainerId, Arc<crate::DeletedContainer>>,
     pub templates: OrdMap<Name, Arc<Template>>,
     pub storages: OrdMap<Name, Arc<Storage>>,
     pub networks: OrdMap<Name, Arc<Network>>,
@@ -200,6 +201,7 @@ impl State {
             node_reports: OrdMap::new(),
             containers: OrdMap::new(),
             statuses: OrdMap::new(),
+            deleted: OrdMap::new(),
             templates: OrdMap::new(),
             storages: OrdMap::new(),
             networks: OrdMap::new(),
@@ -381,6 +383,10 @@ impl State {
 
     pub fn container_named(&self, name: &Name) -> Option<&Arc<Container>> {
         self.derived.container_names.get(name).and_then(|id| self.container(*id))
+    }
+
+    pub fn deleted(&self) -> &OrdMap<ContainerId, Arc<crate::DeletedContainer>> {
+        &self.persistent.deleted
     }
 
     pub fn container_count(&self) -> usize {

@@ -179,6 +179,7 @@ impl From<&Command> for log_entry::Command {
                 upload: upload.to_string(),
             }),
             Command::Power(command) => Said::Power(command.into()),
+            Command::Repair(command) => Said::Repair(command.into()),
             Command::Site(command) => Said::Site(command.into()),
             Command::SetOnQuorumLoss { container, on_quorum_loss } => Said::SetOnQuorumLoss(wire::SetOnQuorumLoss {
                 container: container.0,
@@ -235,6 +236,8 @@ impl From<&Command> for log_entry::Command {
                     command: defaults.command.iter().map(ToString::to_string).collect(),
                     environment: (*defaults.environment).clone(),
                     working_dir: text(&defaults.working_dir),
+                    user: text(&defaults.user),
+                    stop_signal: defaults.stop_signal,
                     origin: text(origin),
                     architecture: text(architecture),
                 })
@@ -443,6 +446,7 @@ impl TryFrom<log_entry::Command> for Command {
                 upload: name("upload", &said.upload)?,
             },
             Said::Power(said) => Command::Power(said.try_into()?),
+            Said::Repair(said) => Command::Repair(said.try_into()?),
             Said::Site(said) => Command::Site(said.try_into()?),
             Said::SetOnQuorumLoss(said) => Command::SetOnQuorumLoss {
                 container: ContainerId(said.container),
@@ -494,7 +498,12 @@ impl TryFrom<log_entry::Command> for Command {
                 kind: choice::<wire::TemplateKind, _>("kind", said.kind)?,
                 path: said.path.into(),
                 bytes: said.bytes,
-                defaults: template_defaults(said.command, said.environment, said.working_dir),
+                defaults: template_defaults(
+                    said.command,
+                    said.environment,
+                    said.working_dir,
+                    (said.user, said.stop_signal),
+                ),
                 origin: said.origin.into(),
                 architecture: said.architecture.into(),
             },

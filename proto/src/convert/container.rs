@@ -128,6 +128,8 @@ same_fields! {
         hardware,
         revised,
         node_history,
+        oom_kills,
+        deleted_by,
         id,
         spec,
         begun_as,

@@ -22,6 +22,7 @@ pub fn run_inside(start: v1::ExecStart, container: ContainerId, epoch: Epoch) ->
         working_dir,
         user: Some(user).filter(|user| !user.is_empty()).map(|user| user_and_group(&user)).transpose()?,
         terminal: terminal.map(|size| window_size("start.terminal", size)).transpose()?,
+        copy: None,
     })
 }
 

@@ -123,6 +123,11 @@ impl Import {
     pub fn registration(&self, imported: &wire::TemplateImported, reads: u32) -> Command {
         let origin = if reads < TEMPLATE_REPLICATION { String::new() } else { origin(&self.order, &imported.manifest) };
         let architecture = if reads < CAPACITY { "" } else { &imported.architecture };
+        let runs_as = if reads < cluster::level::REPAIRS {
+            Default::default()
+        } else {
+            (imported.user.clone(), imported.stop_signal)
+        };
         let variable = |text: &String| {
             let (name, value) = text.split_once('=').unwrap_or((text, ""));
             (name.to_owned(), value.to_owned())
@@ -135,7 +140,7 @@ impl Import {
             kind: self.kind,
             path: imported.path.as_str().into(),
             bytes: imported.bytes,
-            defaults: template_defaults(imported.command.clone(), environment, imported.working_dir.clone()),
+            defaults: template_defaults(imported.command.clone(), environment, imported.working_dir.clone(), runs_as),
             origin: origin.into(),
             architecture: architecture.into(),
         }

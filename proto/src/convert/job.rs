@@ -40,6 +40,7 @@ impl From<&Job> for wire::Job {
                 })
             }
             Job::Adopt { from } => job::Job::Adopt(from.0),
+            Job::Rescue => job::Job::Rescue(NOTHING),
             Job::MoveIn { node, upload } => job::Job::MoveIn(wire::Upload { node: node.0, name: upload.to_string() }),
         };
         wire::Job { job: Some(job) }
@@ -60,6 +61,7 @@ impl TryFrom<wire::Job> for Job {
                 let target = name("retrieve.target", &target)?;
                 Job::Retrieve { target, backup: backup.into(), bytes, is_new, origin: origin.into(), is_copy }
             }
+            job::Job::Rescue(_) => Job::Rescue,
             job::Job::Adopt(from) => Job::Adopt { from: ContainerId(from) },
             job::Job::MoveIn(it) => {
                 Job::MoveIn { node: cluster::NodeId(it.node), upload: name("move_in.name", &it.name)? }
@@ -78,6 +80,7 @@ impl From<&AreaJob> for wire::AreaJob {
             AreaOperation::Take => area_job::Operation::Take(NOTHING),
             AreaOperation::Fill { from, snapshot } => area_job::Operation::Fill(source(*from, *snapshot)),
             AreaOperation::Tidy => area_job::Operation::Tidy(NOTHING),
+            AreaOperation::Rescue => area_job::Operation::Rescue(NOTHING),
             AreaOperation::Pack { archive } => area_job::Operation::Pack(archive.to_string()),
             AreaOperation::Unpack { archive } => area_job::Operation::Unpack(archive.to_string()),
             AreaOperation::Retrieve { repository, backup, bytes, is_original, is_copy } => {
@@ -112,6 +115,7 @@ impl TryFrom<wire::AreaJob> for AreaJob {
                 AreaOperation::Fill { from: ContainerId(from.container), snapshot: from.snapshot.map(Epoch) }
             }
             area_job::Operation::Tidy(_) => AreaOperation::Tidy,
+            area_job::Operation::Rescue(_) => AreaOperation::Rescue,
             area_job::Operation::Pack(archive) => AreaOperation::Pack { archive: name("pack", &archive)? },
             area_job::Operation::Unpack(archive) => AreaOperation::Unpack { archive: name("unpack", &archive)? },
             area_job::Operation::Retrieve(area_job::Retrieve { repository, backup, bytes, is_original, is_copy }) => {

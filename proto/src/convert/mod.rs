@@ -31,6 +31,8 @@ mod outcome;
 mod drains_and_groups;
 pub mod groups;
 pub mod shutdown;
+pub mod repairs;
+pub mod signals;
 pub mod upkeep;
 pub mod site;
 pub mod hidden;

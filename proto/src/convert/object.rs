@@ -28,6 +28,8 @@ impl From<&Template> for wire::Template {
             command: defaults.command.iter().map(ToString::to_string).collect(),
             environment: (*defaults.environment).clone(),
             working_dir: text(&defaults.working_dir),
+            user: text(&defaults.user),
+            stop_signal: defaults.stop_signal,
             origin: text(origin),
             architecture: text(architecture),
         }
@@ -46,7 +48,12 @@ impl TryFrom<wire::Template> for Template {
             path: template.path.into(),
             registered: Revision(template.registered),
             bytes: template.bytes,
-            defaults: template_defaults(template.command, template.environment, template.working_dir),
+            defaults: template_defaults(
+                template.command,
+                template.environment,
+                template.working_dir,
+                (template.user, template.stop_signal),
+            ),
             origin: template.origin.into(),
             architecture: template.architecture.into(),
         })
@@ -57,11 +64,14 @@ pub(super) fn template_defaults(
     command: Vec<String>,
     environment: BTreeMap<String, String>,
     working_dir: String,
+    (user, stop_signal): (String, u32),
 ) -> Arc<TemplateDefaults> {
     Arc::new(TemplateDefaults {
         command: command.into_iter().map(String::into_boxed_str).collect(),
         environment: Arc::new(environment),
         working_dir: working_dir.into(),
+        user: user.into(),
+        stop_signal,
     })
 }
 

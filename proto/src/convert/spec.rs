@@ -50,7 +50,10 @@ same_fields! {
         ssh_keys,
         moves with optional_moves,
         pause_max: pause_max_ns,
-        backup with omit_default, folders, }
+        backup with omit_default, folders,
+        is_protected,
+        user,
+        stop_signal, }
     AntiAffinity = wire::Apart { group, strictly }
 }
 
@@ -123,6 +126,9 @@ pub(super) fn asked(
         pause_max_ms,
         backup,
         folders,
+        protected,
+        user,
+        stop_signal,
     } = spec;
     super::hidden::not_hidden(&environment)?;
     let v1::Resources { cpu_millis, memory_bytes } = resources.unwrap_or_default();
@@ -205,13 +211,26 @@ pub(super) fn asked(
         pause_max: millis("pause_max_ms", pause_max_ms)?,
         backup: backup.map_or_else(|| Ok(defaults.backup.clone()), request::backups::wishes)?,
         folders: super::site::mounts(state, &folders)?,
+        is_protected: protected.unwrap_or(defaults.is_protected),
+        user: Arc::default(),
+        stop_signal: 0,
     };
+    let (usual_user, usual_signal) = defaults.runs_as.clone().unwrap_or_else(|| of_image(state, &spec));
+    let stop_signal = stop_signal.map_or(Ok(usual_signal), |name| super::signals::number(&name))?;
+    let spec = ContainerSpec { user: user.map_or(usual_user, |user| user.trim().into()), stop_signal, ..spec };
     let default_privileges = defaults.privileges.unwrap_or_else(|| super::privileges::of_new(state, &spec));
     let privileges = unset_or::<v1::Privileges, _>("privileges", privileges, default_privileges)?;
     let spec = ContainerSpec { privileges, ..spec };
     let default_policy = defaults.on_quorum_loss.unwrap_or_else(|| policy_of_new(state, &spec));
     let on_quorum_loss = unset_or::<v1::OnQuorumLoss, _>("on_quorum_loss", on_quorum_loss, default_policy)?;
     Ok((ContainerSpec { on_quorum_loss, ..spec }, annotations))
+}
+
+/// Returns the user and the stop signal of the uppermost template that has a command.
+fn of_image(state: &State, spec: &ContainerSpec) -> (Arc<str>, u32) {
+    let all = spec.templates().filter_map(|name| state.template(name)).map(|it| &it.defaults);
+    let image = all.filter(|it| !it.command.is_empty() || !it.user.is_empty() && !spec.command.is_empty()).last();
+    image.map(|it| (Arc::clone(&it.user), it.stop_signal)).unwrap_or_default()
 }
 
 /// With fewer than three voters the end of a lease proves nothing, so it would stop containers for no use *(b12)*.
@@ -281,6 +300,9 @@ pub(super) struct SpecDefaults {
     ssh_keys: Arc<[Box<str>]>,
     /// Older clients do not know this field, so leaving it out must not remove it.
     backup: cluster::BackupSpec,
+    is_protected: bool,
+    /// User and stop signal; `None` for those of its image.
+    runs_as: Option<(Arc<str>, u32)>,
 }
 
 impl SpecDefaults {
@@ -297,7 +319,14 @@ impl SpecDefaults {
             privileges: None,
             ssh_keys: Arc::default(),
             backup: Default::default(),
+            is_protected: false,
+            runs_as: None,
         }
+    }
+
+    /// Returns the defaults for a container whose files exist already. A saved definition without a user means root.
+    pub fn of_restored(state: &State) -> SpecDefaults {
+        SpecDefaults { runs_as: Some(Default::default()), ..SpecDefaults::of_new(state) }
     }
 
     /// Returns the values of the existing container. Changed defaults apply to new containers only.
@@ -311,6 +340,8 @@ impl SpecDefaults {
             privileges: Some(*privileges),
             ssh_keys: Arc::clone(ssh_keys),
             backup: backup.clone(),
+            is_protected: there.spec.is_protected,
+            runs_as: Some((Arc::clone(&there.spec.user), there.spec.stop_signal)),
         }
     }
 }
@@ -347,6 +378,7 @@ pub(super) fn failover_policy(policy: v1::FailoverPolicy) -> Result<Budget> {
 pub fn shown(state: &State, container: &Container, spec: &ContainerSpec) -> v1::ContainerSpec {
     let names = |nodes: &[NodeId]| nodes.iter().map(|id| state.node_name(*id)).collect();
     let Resources { cpu_millis, memory_bytes } = spec.resources;
+    let (image_user, image_signal) = of_image(state, spec);
     v1::ContainerSpec {
         name: spec.name.to_string(),
         template: spec.template.to_string(),
@@ -387,6 +419,9 @@ pub fn shown(state: &State, container: &Container, spec: &ContainerSpec) -> v1::
         pause_max_ms: spec.pause_max.as_millis(),
         backup: view::backups::wishes(&spec.backup),
         folders: spec.folders.iter().map(super::site::shown_mount).collect(),
+        protected: spec.is_protected.then_some(true),
+        user: (!spec.user.is_empty() || !image_user.is_empty()).then(|| spec.user.to_string()),
+        stop_signal: (spec.stop_signal != 0 || image_signal != 0).then(|| super::signals::name(spec.stop_signal)),
     }
 }
 

@@ -89,7 +89,7 @@ fn every_refusal_names_its_field() {
         (refused(v1::CreateContainerRequest::default()), Fault::Invalid, "request_id"),
         (refused(v1::CreateContainerRequest { desired: 3, ..create(spec()) }), Fault::Invalid, "desired"),
         (
-            refused(v1::StopContainerRequest { request_id: ID.into(), container: "nobody".into() }),
+            refused(v1::StopContainerRequest { force: false, request_id: ID.into(), container: "nobody".into() }),
             Fault::NotFound,
             "container",
         ),
@@ -165,7 +165,7 @@ fn a_word_about_another_incarnation_is_not_taken() {
 fn a_change_in_a_stream_is_the_same_request() {
     let change = v1::submit_request::Change::Create(create(v1::ContainerSpec { name: "X".into(), ..spec() }));
     assert_eq!(refused(v1::SubmitRequest { change: Some(change) }).field, "create.spec.name");
-    let stop = v1::StopContainerRequest { request_id: ID.into(), container: "web-0".into() };
+    let stop = v1::StopContainerRequest { force: false, request_id: ID.into(), container: "web-0".into() };
     let said = v1::SubmitRequest { change: Some(v1::submit_request::Change::Stop(stop)) };
     let (_, command) = proposal(said, &samples::state()).expect("a good request");
     assert_eq!(command, Command::SetDesired { container: ContainerId(1), desired: Desired::Stopped });

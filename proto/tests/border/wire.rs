@@ -246,6 +246,7 @@ fn how_a_template_is_run_comes_back_from_the_log() {
         command: ["/init".into(), "--loud".into()].into(),
         environment: std::sync::Arc::new([("LANG".to_owned(), "C".to_owned())].into()),
         working_dir: "/srv".into(),
+        ..Default::default()
     });
     assert_eq!(log::decode(&log::encode(&entry)).expect("reads"), entry);
     let cluster::Command::RegisterTemplate { origin, .. } = &mut entry.command else { panic!("it was one") };

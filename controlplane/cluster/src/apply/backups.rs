@@ -175,6 +175,11 @@ impl Step<'_> {
             (_, Some(it)) if it.desired == Desired::Deleted => {
                 Err(wrong_state(format!("{} is being deleted", it.spec.name)))
             }
+            (Work::RestoreFiles(files), Some(it))
+                if it.desired == Desired::Stopped && self.state.has_level(crate::level::REPAIRS) =>
+            {
+                it.spec.check_path_at_rest(&files.to).map_err(wrong_state)
+            }
             (Work::Snapshot { .. } | Work::RestoreFiles(_), Some(it)) if it.desired != Desired::Running => {
                 Err(wrong_state(format!("{} does not run; start it first", it.spec.name)))
             }
@@ -359,6 +364,16 @@ impl Step<'_> {
         }
     }
 
+    /// Ends the restores of files that wait for a rescue of `container`, which would otherwise ask for the next one.
+    pub(super) fn end_file_restores(&mut self, container: &Container, reason: &str) {
+        let waits = |run: &&Arc<Run>| {
+            container.is_in_rescue() && matches!(&run.work, Work::RestoreFiles(it) if it.container == container.id)
+        };
+        for run in self.state.backups().runs.clone().values().filter(waits) {
+            self.fail(Run::clone(run), reason);
+        }
+    }
+
     /// Ends the verification for which `copy` could not be restored.
     pub(super) fn drill_failed(&mut self, copy: ContainerId, reason: &str) {
         if let Some(run) = self.state.backups().runs.values().find(|run| run.copy == Some(copy)) {
@@ -432,7 +447,7 @@ impl Step<'_> {
     }
 
     /// Gives a new member of a group on a local storage its home at once. Its group can run only where all files are.
-    fn keep_with_group(&mut self, id: ContainerId) {
+    pub(super) fn keep_with_group(&mut self, id: ContainerId) {
         let is_local =
             |it: &Container| self.state.storage(&it.spec.storage).is_some_and(|storage| storage.kind.is_local());
         let Some(new) = self.state.container(id).filter(|it| is_local(it) && it.home.is_none()) else { return };

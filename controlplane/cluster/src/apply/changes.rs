@@ -61,7 +61,8 @@ impl Step<'_> {
         self.note_given(&taken.0, &taken.1);
         let name = spec.name.clone();
         if there.spec != container.spec {
-            self.events.push(Event::ContainerChanged { container: id, name: name.clone(), waits });
+            let fields = there.spec.differences(spec).join(", ").into();
+            self.events.push(Event::ContainerChanged { container: id, name: name.clone(), waits, fields });
         }
         if there.annotations != container.annotations {
             self.events.push(Event::ContainerAnnotated { container: id, name });
@@ -132,7 +133,8 @@ impl Step<'_> {
         let spec = Arc::clone(&container.spec);
         container.begun_as = container.begun_as.filter(|begun_as| !begun_as.runs_like(&spec));
         let waits = container.awaits_start();
-        self.events.push(Event::ContainerChanged { container: id, name, waits });
+        let fields = format!("resources ({resources})").into();
+        self.events.push(Event::ContainerChanged { container: id, name, waits, fields });
         self.put(container);
         Ok(Done::Container(id))
     }

@@ -63,6 +63,8 @@ impl Step<'_> {
             hardware: Arc::default(),
             revised: crate::Revision(0),
             node_history: None,
+            oom_kills: None,
+            deleted_by: None,
         });
         self.events.push(Event::ContainerCreated { container: id, name: spec.name.clone() });
         Ok(Done::Container(id))
@@ -92,6 +94,9 @@ impl Step<'_> {
             return Err(wrong_state(format!("{} is being deleted", container.spec.name)));
         }
         self.allows_jobs(&container, desired)?;
+        if desired == Desired::Deleted {
+            self.begin_deletion(&mut container)?;
+        }
         // It is stopped already and waits for its data.
         if desired == Desired::Stopped && container.is_unborn() {
             return Ok(Done::Container(id));
@@ -99,6 +104,7 @@ impl Step<'_> {
         let wanted_anew = container.desired != desired;
         container.desired = desired;
         if wanted_anew {
+            container = container.with_kills_acknowledged();
             let name = container.spec.name.clone();
             self.events.push(Event::ContainerDesired { container: id, name, desired });
         }
@@ -168,7 +174,7 @@ impl Step<'_> {
     }
 
     pub(super) fn restart_container(&mut self, id: ContainerId) -> Outcome {
-        let mut container = self.container(id)?;
+        let mut container = self.container(id)?.with_kills_acknowledged();
         wanted_running(&container)?;
         let Placement::Assigned(assignment) = &mut container.placement else {
             self.start(container, true);
@@ -419,7 +425,10 @@ impl Step<'_> {
     ) {
         let deliberate = matches!(decision.trigger, Trigger::Created | Trigger::Moved { by_request: true });
         // The node of a job says nothing about where the container should run.
-        if deliberate || container.home.is_none() && container.job.is_none() {
+        // A rescue on a local storage leaves files there, however it ends.
+        let binds = container.is_in_rescue()
+            && self.state.storage(&container.spec.storage).is_some_and(|it| it.kind.is_local());
+        if deliberate || container.home.is_none() && (container.job.is_none() || binds) {
             container.home = Some(node);
         }
         container.decision = Some(self.index);
@@ -494,8 +503,9 @@ impl Step<'_> {
         container.placement = Placement::Unplaced { since: self.index, reason };
         self.put(container);
         if deleted {
+            let by = self.keep_deleted(id);
             self.state.drop_container(id);
-            self.events.push(Event::ContainerDeleted { container: id, name });
+            self.events.push(Event::ContainerDeleted { container: id, name, by });
             member.into_iter().for_each(|member| self.note_lost_member(&member.group));
         }
     }

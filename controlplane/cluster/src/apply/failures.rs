@@ -235,7 +235,8 @@ impl Step<'_> {
     }
 
     pub(super) fn reset_budget(&mut self, id: ContainerId) -> Outcome {
-        let container = self.container(id)?.with_node_history(|history| history.failures.clear());
+        let container =
+            self.container(id)?.with_kills_acknowledged().with_node_history(|history| history.failures.clear());
         let (had_failed, name) = (container.has_failed(), container.spec.name.clone());
         self.events.push(Event::ContainerBudgetReset { container: id, name });
         // A container that ended as it should has nothing to be forgiven and does not run again.

@@ -19,8 +19,9 @@ impl Step<'_> {
     pub(super) fn begin_job(&mut self, id: ContainerId, job: &Job) -> Outcome {
         let mut container = self.container(id)?;
         match job {
-            // A backup also fills a container that was never started.
-            Job::Retrieve { .. } if container.epoch == Epoch(0) && container.rests() => {}
+            // A backup or a rescue also fills a container that was never started.
+            Job::Retrieve { .. } | Job::Rescue if container.epoch == Epoch(0) && container.rests() => {}
+            Job::Rescue if container.is_in_rescue() => return Ok(Done::Container(id)),
             _ => self.at_rest(&container)?,
         }
         match job {
@@ -28,6 +29,16 @@ impl Step<'_> {
             Job::Restore { snapshot } => fits(&container, known(&container, snapshot)?)?,
             Job::RemoveSnapshot { name } => self.may_remove(&container, name)?,
             Job::Export { .. } => self.has_archives(&container.spec)?,
+            Job::Rescue => {
+                if self.state.move_of(id).is_some() {
+                    return Err(wrong_state(format!(
+                        "{} is moving to another storage; try again afterwards",
+                        container.spec.name
+                    )));
+                }
+                self.keep_with_group(id);
+                container = self.container(id)?;
+            }
             Job::Retrieve { is_new: false, .. } => self.check_retrieve(job)?,
             Job::Clone { .. } | Job::Import { .. } | Job::Retrieve { .. } | Job::Adopt { .. } | Job::MoveIn { .. } => {
                 return Err(invalid("job", "a container begins with what it is given, or never has it"));
@@ -92,6 +103,7 @@ impl Step<'_> {
             networks: networks.collect(),
             ports: Arc::default(),
             group: None,
+            is_protected: false,
             services: if self.has_new_rules() { Arc::default() } else { Arc::clone(&from.spec.services) },
             disks: Arc::default(),
             ..(*from.spec).clone()
@@ -198,6 +210,7 @@ impl Step<'_> {
         if container.is_unborn() && container.desired != Desired::Deleted {
             return false;
         }
+        self.end_file_restores(container, "the container was stopped");
         let Some(job) = container.job.take() else { return false };
         let name = container.spec.name.clone();
         self.events.push(Event::JobFailed { container: container.id, name, job, reason: "called off".into() });
@@ -251,7 +264,8 @@ impl Step<'_> {
             | Job::Import { .. }
             | Job::Retrieve { .. }
             | Job::Adopt { .. }
-            | Job::MoveIn { .. } => {}
+            | Job::MoveIn { .. }
+            | Job::Rescue => {}
         }
         let name = container.spec.name.clone();
         self.events.push(Event::JobDone { container: container.id, name, job, bytes });
@@ -261,6 +275,7 @@ impl Step<'_> {
     /// The job has failed for good. A container that was to begin with its result is removed.
     pub(super) fn job_failed(&mut self, mut container: Container, reason: Arc<str>) {
         let is_unborn = container.is_unborn();
+        self.end_file_restores(&container, &reason);
         if let Some(job) = container.job.take() {
             let name = container.spec.name.clone();
             self.events.push(Event::JobFailed { container: container.id, name, job, reason: Arc::clone(&reason) });

@@ -310,7 +310,7 @@ impl Step<'_> {
         else {
             return;
         };
-        let taken: BTreeSet<u32> = self.state.mirrors().map(|mirror| mirror.port).collect();
+
         // No version of an earlier mirror of this volume is as high.
         let version = self.index.0;
         let mut work = MirrorWork::default();
@@ -320,7 +320,7 @@ impl Step<'_> {
         self.state.put_mirror(Mirror {
             volume,
             storage: storage.name.clone(),
-            port: (first_port..).find(|port| !taken.contains(port)).unwrap_or(first_port),
+            port: self.free_port(first_port),
             bytes: volumes::mirror_bytes(self.state, owner, storage),
             version,
             term: version,
@@ -332,6 +332,15 @@ impl Step<'_> {
             behind_since: self.state.clock(),
             work,
         });
+    }
+
+    /// A deleted container keeps its port while there are others, because a node may not have taken its device down yet.
+    pub(super) fn free_port(&self, first: u32) -> u32 {
+        let taken: BTreeSet<u32> = self.state.mirrors().map(|mirror| mirror.port).collect();
+        let kept: BTreeSet<u32> =
+            self.state.deleted().values().filter_map(|it| Some(it.mirror.as_ref()?.port)).collect();
+        let unused = (first..first + MIRROR_PORTS).find(|port| !taken.contains(port) && !kept.contains(port));
+        unused.or_else(|| (first..).find(|port| !taken.contains(port))).unwrap_or(first)
     }
 
     /// Errs if `storage` is a mirror, and the ports of mirrors are used up.

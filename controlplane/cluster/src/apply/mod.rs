@@ -19,6 +19,8 @@ mod fencing;
 mod pauses;
 mod containers;
 mod changes;
+mod deleted;
+mod repairs;
 mod handover;
 mod live;
 mod reports;
@@ -281,7 +283,7 @@ impl Rejected {
 pub fn apply(state: &mut State, index: Revision, entry: &Entry) -> Applied {
     assert!(index > state.revision(), "entry {index} after {} was applied", state.revision());
     state.advance(index, entry.at);
-    let Some(request) = entry.request else { return Step::begin(state, index).carry_out(&entry.command) };
+    let Some(request) = entry.request else { return Step::begin(state, index, entry).carry_out(&entry.command) };
     let refused = |rejected| Applied {
         revision: index,
         outcome: Err(rejected),
@@ -301,7 +303,7 @@ pub fn apply(state: &mut State, index: Revision, entry: &Entry) -> Applied {
             refused(Rejected::Invalid { field: "request_id", problem: problem.into() })
         }
         Seen::Never => {
-            let applied = Step::begin(state, index).carry_out(&entry.command);
+            let applied = Step::begin(state, index, entry).carry_out(&entry.command);
             let fingerprint = state.has_level(RULES).then_some(request.fingerprint);
             let (outcome, changed) = (applied.outcome.clone(), applied.changed);
             state.remember(request, Remembered { revision: index, outcome, fingerprint, changed });
@@ -329,6 +331,8 @@ pub fn apply_membership(state: &mut State, index: Revision, membership: Membersh
 struct Step<'a> {
     state: &'a mut State,
     index: Revision,
+    /// The account that has asked for the command.
+    actor: Option<&'a Arc<str>>,
     events: Vec<Event>,
     /// Nodes that may have lost their last container in this step.
     touched: BTreeSet<NodeId>,
@@ -337,8 +341,15 @@ struct Step<'a> {
 }
 
 impl<'a> Step<'a> {
-    fn begin(state: &'a mut State, index: Revision) -> Step<'a> {
-        Step { state, index, events: Vec::new(), touched: BTreeSet::new(), redefines: false }
+    fn begin(state: &'a mut State, index: Revision, entry: &'a Entry) -> Step<'a> {
+        Step {
+            state,
+            index,
+            actor: entry.actor.as_ref(),
+            events: Vec::new(),
+            touched: BTreeSet::new(),
+            redefines: false,
+        }
     }
 
     fn carry_out(mut self, command: &Command) -> Applied {
@@ -347,6 +358,9 @@ impl<'a> Step<'a> {
         checked!(outcome.is_ok() || self.events.is_empty(), "a refusal left events: {outcome:?}");
         self.note_drained();
         let is_changed = self.state.hash() != before;
+        if is_changed && self.actor.is_some() && self.events.is_empty() {
+            self.tell_of_request(command);
+        }
         if is_changed
             && (self.redefines || backup_records::changes_manifest(command))
             && self.state.has_level(BACKUP_RECORDS)
@@ -469,6 +483,7 @@ impl<'a> Step<'a> {
             Group(command) => self.group_command(command),
             Rebalance(command) => self.rebalance(command),
             Power(command) => self.change_power(command),
+            Repair(command) => self.carry_out_repair(command),
             Update(command) => self.update(command),
 
             BeginJob { container, job } => self.begin_job(*container, job),

@@ -155,6 +155,7 @@ impl Step<'_> {
             let by = format!("disk {}", disk.name).into();
             return Err(Rejected::InUse { kind: Kind::Storage, what: name.as_str().into(), by });
         }
+        self.forget_deleted_on(name);
         self.state.drop_storage(name);
         self.events.push(Event::StorageRemoved { name: name.clone() });
         Ok(Done::Nothing)

@@ -220,6 +220,11 @@ impl Step<'_> {
                 container.displacements += 1;
                 self.lose_place(container, on);
             }
+            End::Exited(Exit::OutOfMemory) if self.state.has_level(crate::level::REPAIRS) => {
+                let count = container.oom_kills_of_epoch().max(1);
+                let container = self.with_oom_kills(container, count);
+                self.ended(container, on, Exit::OutOfMemory);
+            }
             End::Exited(exit) => self.ended(container, on, *exit),
             // Reported about an epoch that was to run the container, not a job.
             End::Done { .. } => self.ended(container, on, Exit::Unknown),

@@ -52,6 +52,7 @@ impl Step<'_> {
                 | BeginHandoff { .. }
                 | MoveContainer { .. }
                 | MoveBy { .. }
+                | BeginJob { job: crate::Job::Rescue, .. }
                 | FailOver { .. }
                 | Group(GroupCommand::Move { .. } | GroupCommand::Place { .. })
                 | Rebalance(RebalanceCommand::Begin { .. })

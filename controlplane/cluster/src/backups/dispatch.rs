@@ -53,6 +53,12 @@ pub fn steps(state: &State, now: WallTime) -> Steps {
             None if state.is_going_off() => {
                 steps.queued.insert(number, "the cluster is shut down".to_owned()).and(None)
             }
+            None if let Work::RestoreFiles(files) = work
+                && state.has_level(crate::level::REPAIRS)
+                && state.container(files.container).is_some_and(|it| it.rests()) =>
+            {
+                Some(Command::BeginJob { container: files.container, job: Job::Rescue })
+            }
             None => match load.admit(state, work) {
                 Ok((node, epoch)) => Some(Command::Backup(BackupCommand::Begin { run: number, losses, node, epoch })),
                 Err(Wait::Never(fault)) => Some(run.ending(fault)),
@@ -182,7 +188,7 @@ pub(super) fn venue(state: &State, work: &Work, load: &Load) -> Venue {
             at_files(state, container(id)?, load)
         }
         Work::Snapshot { container: id, .. } => beside(state, container(id)?),
-        Work::RestoreFiles(files) => beside(state, container(&files.container)?),
+        Work::RestoreFiles(files) => for_files(state, container(&files.container)?),
         Work::Save { subject: Subject::Disk(id), .. } => {
             at_disk(state, state.disk_with_id(*id).ok_or_else(gone)?, load)
         }
@@ -220,6 +226,25 @@ fn for_move(state: &State, container: &Container, order: &StorageMove, load: &Lo
             Err(Wait::Queued(format!("{name} is being stopped")))
         }
         Ok(_) => at_files(state, container, load),
+    }
+}
+
+fn for_files(state: &State, container: &Container) -> Venue {
+    match state.open_rescue(container) {
+        Some(held) => Ok((able(state, held.node)?, held.epoch)),
+        None if container.desired == Desired::Stopped && state.has_level(crate::level::REPAIRS) => {
+            Err(Wait::Stuck(format!("the files of {} are being opened", container.spec.name)))
+        }
+        None => beside(state, container),
+    }
+}
+
+impl State {
+    /// Returns the assignment of a container whose rescue can be entered.
+    pub fn open_rescue<'c>(&self, container: &'c Container) -> Option<&'c crate::Assignment> {
+        let status =
+            self.status(container.id).filter(|it| it.observed == Observed::Running && container.is_in_rescue())?;
+        container.assignment().filter(|held| held.epoch == status.epoch)
     }
 }
 

@@ -297,6 +297,7 @@ pub enum Command {
     /// Changes the catalogue or a folder.
     Site(crate::SiteCommand),
     Power(crate::PowerCommand),
+    Repair(crate::RepairCommand),
     /// Changes a balanced service.
     Service {
         service: Name,

@@ -82,6 +82,7 @@ pub(crate) enum Table {
     Site,
     /// Absent while it has its default.
     Power,
+    Deleted,
 }
 
 /// The fields that exist once.

@@ -5,6 +5,7 @@ mod subjects;
 mod text;
 mod drains_and_groups;
 mod shutdown;
+mod repairs;
 mod site;
 
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use crate::model::node::Role;
 use crate::model::time::Span;
 
 pub use drains_and_groups::PlannedEvent;
+pub use repairs::{RepairEvent, RepairNews};
 pub use shutdown::ShutdownEvent;
 pub use site::SiteEvent;
 pub use text::confirm_down;
@@ -184,6 +186,9 @@ pub enum Event {
         container: ContainerId,
         name: Name,
         waits: bool,
+        /// The fields that have changed.
+        #[added(4)]
+        fields: Arc<str>,
     },
     ContainerPolicyChanged {
         container: ContainerId,
@@ -247,6 +252,9 @@ pub enum Event {
     ContainerDeleted {
         container: ContainerId,
         name: Name,
+        /// The account that asked for it, perhaps in an earlier entry.
+        #[added(3)]
+        by: Arc<str>,
     },
 
     HandoverBegun {
@@ -460,4 +468,5 @@ pub enum Event {
     StorageChanged {
         name: Name,
     },
+    Repair(RepairEvent),
 }

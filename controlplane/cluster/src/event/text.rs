@@ -92,10 +92,12 @@ impl Tell for Event {
             ContainerCreated { container, name } => write!(f, "{name} ({container}) created"),
             ContainerDesired { name, desired, .. } => write!(f, "{name} should now be {desired}"),
             ContainerAnnotated { name, .. } => write!(f, "{name} annotated"),
-            ContainerChanged { name, waits: false, .. } => write!(f, "{name} has a new spec"),
-            ContainerChanged { name, waits: true, .. } => {
-                write!(f, "{name} has a new spec; part of it takes effect at the next start")
+            ContainerChanged { name, waits, fields, .. } => {
+                let colon = if fields.is_empty() { "" } else { ": " };
+                let later = if *waits { "; part of it takes effect at the next start" } else { "" };
+                write!(f, "{name} has a new spec{colon}{fields}{later}")
             }
+            Repair(event) => f.write_str(&event.text),
             ContainerPolicyChanged { name, on_quorum_loss, .. } => {
                 let does = match on_quorum_loss {
                     OnQuorumLoss::Stop => "is stopped",
@@ -128,7 +130,7 @@ impl Tell for Event {
                 write!(f, "{name} {epoch} closed on {}: {end}", names.node_name(*node))
             }
             ContainerHeld { name, reason, .. } => write!(f, "{name} held: {reason}"),
-            ContainerDeleted { name, container } => write!(f, "{name} ({container}) deleted"),
+            ContainerDeleted { name, container, .. } => write!(f, "{name} ({container}) deleted"),
             HandoverBegun { name, from, to, epoch, .. } => {
                 write!(f, "{name} {epoch} begins to move from {} to {}", names.node_name(*from), names.node_name(*to))
             }

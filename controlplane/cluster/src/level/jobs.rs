@@ -12,6 +12,7 @@ impl Level for Job {
             Job::Retrieve { origin, is_copy, .. } if !origin.is_empty() || *is_copy => super::BACKUP_RECORDS,
             Job::Retrieve { .. } | Job::Adopt { .. } => BACKUPS,
             Job::MoveIn { .. } => super::SITE,
+            Job::Rescue => super::REPAIRS,
         }
     }
 }

@@ -113,6 +113,8 @@ pub const BACKUP_RECORDS: u32 = 16;
 /// Syncs of mirrors queue, copies are verified and report their room, and storages have settings.
 pub const DISK_FAULTS: u32 = 16;
 
+/// Containers are rescued, protected and undeleted, and have a user and a stop signal. OOM kills and calls are recorded.
+pub const REPAIRS: u32 = 16;
 /// The highest level that this build reads.
 pub const NEWEST: u32 = 16;
 

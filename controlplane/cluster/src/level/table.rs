@@ -7,8 +7,8 @@
 use super::{
     ACCESS, BACKUPS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DISK_FAULTS, DISKS, DRAINS, FILTERS, FIRST, GROUPS,
     LATE_WRITES, Level, MIGRATION, NETWORK_CHANGES, NETWORK_LOSS, NOTIFICATIONS, PAUSES, PORTS_AND_USERS, PRIVILEGES,
-    READINESS, REBALANCE, RECOVERY, REHEARSALS, REVISIONS, SHUTDOWN, SITE, SYSTEM, TEMPLATE_REPLICATION, TEMPLATES,
-    UPDATES, VOLUMES, newest,
+    READINESS, REBALANCE, RECOVERY, REHEARSALS, REPAIRS, REVISIONS, SHUTDOWN, SITE, SYSTEM, TEMPLATE_REPLICATION,
+    TEMPLATES, UPDATES, VOLUMES, newest,
 };
 use crate::command::{HealthChange, Registration, Report};
 use crate::model::container::{Assignment, Container, ContainerSpec, RestartPolicy, Status};
@@ -22,7 +22,7 @@ use crate::model::node::{Node, NodeFacts};
 use crate::model::report::{KeptReport, NodeReport, StorageFinding};
 use crate::model::site::Site;
 use crate::model::storage::Storage;
-use crate::model::template::Template;
+use crate::model::template::{Template, TemplateDefaults};
 use crate::placement::Score;
 use crate::state::PersistentState;
 
@@ -110,6 +110,9 @@ since_for_members_and_agents! {
         group: GROUPS, GROUPS;
         backup: BACKUPS inside, FIRST;
         folders: SITE, SITE;
+        is_protected: REPAIRS, FIRST;
+        user: REPAIRS, REPAIRS;
+        stop_signal: REPAIRS, REPAIRS;
     }
 }
 
@@ -123,6 +126,14 @@ since! {
         probes: inside,
         grace: FIRST,
         failures: FIRST,
+    }
+
+    TemplateDefaults {
+        command: FIRST,
+        environment: FIRST,
+        working_dir: FIRST,
+        user: REPAIRS,
+        stop_signal: REPAIRS,
     }
 
     HealthChange {
@@ -158,6 +169,8 @@ since! {
         hardware: NETWORK_CHANGES,
         revised: REVISIONS,
         node_history: READINESS,
+        oom_kills: REPAIRS,
+        deleted_by: REPAIRS,
     }
 
     FailureHistory {
@@ -235,7 +248,7 @@ since! {
         path: FIRST,
         registered: FIRST,
         bytes: TEMPLATES,
-        defaults: TEMPLATES,
+        defaults: TEMPLATES inside,
         origin: TEMPLATE_REPLICATION,
         architecture: CAPACITY,
     }
@@ -394,6 +407,7 @@ since! {
         rebalancing: REBALANCE,
         site: inside,
         power: SHUTDOWN,
+        deleted: REPAIRS,
         updates: UPDATES,
         join_tokens: ACCESS,
         authorities: ACCESS,

@@ -56,10 +56,13 @@ kinds! {
     MIRROR_UNUSABLE: "mirror-unusable", Critical, 30;
     MIRROR_DAMAGED: "mirror-damaged", Critical, 10;
     STORAGE_FULL: "storage-full", Critical, 10;
+    VOLUME_FULL: "volume-full", Critical, 10;
     CONTAINER_DOWN: "container-down", Critical, 30;
     MOVE_STUCK: "move-stuck", Critical, 10;
     STOP_OVERDUE: "stop-overdue", Critical, 10;
     PLANNER_FAILED: "planner-failed", Critical, 10;
+    OUT_OF_MEMORY: "out-of-memory", Warning, 10;
+    VOLUME_NEARLY_FULL: "volume-nearly-full", Warning, 60;
     MEMBER_UNREACHABLE: "member-unreachable", Warning, 300;
     NODE_FAULT: "node-fault", Warning, 60;
     NODE_OFF: "node-off", Warning, 900;

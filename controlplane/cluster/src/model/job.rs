@@ -91,6 +91,8 @@ pub enum Job {
         node: NodeId,
         upload: Name,
     },
+    /// Run the node's busybox on the container's files, without networks, for as long as somebody uses it.
+    Rescue,
 }
 
 impl Container {
@@ -101,6 +103,10 @@ impl Container {
     /// Whether it is stopped and its area is not in use, now or soon.
     pub fn rests(&self) -> bool {
         self.desired == Desired::Stopped && self.job.is_none() && matches!(self.placement, Placement::Unplaced { .. })
+    }
+
+    pub fn is_in_rescue(&self) -> bool {
+        self.job.as_deref() == Some(&Job::Rescue)
     }
 
     /// Whether it is a new container whose data does not exist yet.
@@ -137,6 +143,7 @@ impl Tell for Job {
             Job::Retrieve { target, backup, .. } => write!(f, "restoring backup {backup:.8} from {target}"),
             Job::Adopt { from } => write!(f, "adopting the files of {from} of another cluster"),
             Job::MoveIn { .. } => f.write_str("unpacking the uploaded archive"),
+            Job::Rescue => f.write_str("rescuing its files"),
             Job::Clone { source, snapshot: None } => write!(f, "copying {}", names.container_name(*source)),
             Job::Clone { source, snapshot: Some(_) } => {
                 write!(f, "copying a snapshot of {}", names.container_name(*source))

@@ -33,6 +33,7 @@ pub mod notification;
 pub mod rebalancing;
 pub mod site;
 pub mod shutdown;
+pub mod repairs;
 pub mod update;
 pub mod inventory;
 pub mod machine;

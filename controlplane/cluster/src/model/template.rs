@@ -74,6 +74,11 @@ pub struct TemplateDefaults {
     pub environment: Arc<BTreeMap<String, String>>,
     /// Working directory of the first program; empty for the private area.
     pub working_dir: Arc<str>,
+    /// The user and the stop signal that new containers get.
+    #[added(4)]
+    pub user: Arc<str>,
+    #[added(5)]
+    pub stop_signal: u32,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, StableHash, Serialize, Deserialize)]

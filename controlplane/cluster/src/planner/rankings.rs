@@ -115,6 +115,9 @@ impl Shape {
             moves: _,
             pause_max: _,
             backup: _,
+            is_protected: _,
+            user: _,
+            stop_signal: _,
         } = spec;
         // Its place changes the scores of every node for the other containers of its groups and disks.
         let has_partners = !apart.is_empty() || group.is_some() || !disks.is_empty();

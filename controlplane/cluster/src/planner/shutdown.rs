@@ -25,6 +25,9 @@ pub(super) fn wind_down(draft: &mut Draft) {
             draft.propose(Command::AbortHandover { container, epoch, reason }, None);
         }
     }
+    for container in draft.scratch.containers().filter(|it| it.is_in_rescue()).map(|it| it.id).collect::<Vec<_>>() {
+        draft.propose(Command::Repair(crate::RepairCommand::CancelJob { container }), None);
+    }
     let silent = draft.observed.suspects.iter().copied().collect();
     draft.propose(Command::Power(PowerCommand::Advance { silent }), None);
     let (state, now) = (&draft.scratch, draft.now);

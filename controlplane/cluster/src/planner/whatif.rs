@@ -430,7 +430,9 @@ impl Comparison<'_> {
                 "the reboot adds to each pause; if {} is not back within {within}, its containers fail over",
                 self.before.node_name(*node)
             )),
-            Some(Command::Unhold { container }) => {
+            Some(Command::SetDesired { container, desired: crate::Desired::Deleted }) => Some(format!(
+"{} is deleted; its files stay, and `quoratectl container undelete` brings it back until they are discarded", name(container))),
+Some(Command::Unhold { container }) => {
                 Some(format!("{} is started again after failures, with full budgets", name(container)))
             }
             Some(Command::SetNodeIntent { node, intent: IntentOrder::Return | IntentOrder::Uncordon }) => {

@@ -1,10 +1,12 @@
 //! Volumes on storages of the kinds mirror and rbd: who holds each, how large it is, and which node reads one that nobody
 //! holds. `reach` says which nodes can use the copies of a mirror, `orders` what a node must know, and `alarms` what is
-//! wrong. `room` counts disk room, `queue` orders syncs and verifications, and `damage` tells what those have found.
+//! wrong. `room` counts disk room, `fill` warns of full file systems on every kind,
+//! `queue` orders syncs and verifications, and `damage` tells what those have found.
 //! See docs/design/volumes.md.
 
 mod alarms;
 mod damage;
+pub mod fill;
 mod orders;
 mod queue;
 mod reach;

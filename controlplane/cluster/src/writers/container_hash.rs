@@ -29,6 +29,8 @@ impl StableHash for ContainerHashFields<'_> {
             hardware,
             revised,
             node_history,
+            oom_kills,
+            deleted_by,
         } = self.0;
         (id, desired, placement, epoch, home, restarts, start_failures, displacements, decision, created).feed(stream);
         added(25, addresses, stream);
@@ -37,6 +39,8 @@ impl StableHash for ContainerHashFields<'_> {
         added(42, hardware, stream);
         added(43, revised, stream);
         added(44, node_history, stream);
+        added(45, oom_kills, stream);
+        added(46, deleted_by, stream);
         // Containers without it keep the hash of older snapshots.
         if let Some(failure_history) = failure_history {
             failure_history.feed(stream);

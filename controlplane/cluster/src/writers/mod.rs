@@ -186,6 +186,10 @@ impl State {
         }
     }
 
+    pub(crate) fn set_deleted(&mut self, id: ContainerId, deleted: Option<crate::DeletedContainer>) {
+        backups::set(&mut self.persistent.deleted, (Table::Deleted, &mut self.derived.hash), id, deleted);
+    }
+
     pub(crate) fn put_status(&mut self, id: ContainerId, status: Status) {
         let status = Arc::new(status);
         self.derived.hash.add(Table::Status, &id, &status);
@@ -330,6 +334,7 @@ impl Derived {
         persistent.networks.iter().for_each(|(name, network)| hash.add(Table::Network, name, network));
         persistent.services.iter().for_each(|(name, service)| hash.add(Table::Service, name, service));
         persistent.disks.iter().for_each(|(name, disk)| hash.add(Table::Disk, name, disk));
+        persistent.deleted.iter().for_each(|(id, deleted)| hash.add(Table::Deleted, id, deleted));
         persistent.sessions.hash_into(hash);
         backups::hash_into(&persistent.backups, hash);
         notifications::hash_into(&persistent.notifications, hash);

@@ -192,7 +192,7 @@ pub(super) fn restore_path(field: &str) -> String {
 
 fn create(state: &State, said: v1::ContainerSpec, job: Job, home: Option<NodeId>) -> Result<Command> {
     let (spec, annotations) =
-        spec::asked(said, state, &SpecDefaults::of_new(state)).map_err(|error| error.under("spec"))?;
+        spec::asked(said, state, &SpecDefaults::of_restored(state)).map_err(|error| error.under("spec"))?;
     let creation = Creation {
         spec: Arc::new(spec),
         annotations: Arc::new(annotations),
@@ -228,7 +228,7 @@ pub fn drill(
         preferred_owners,
         ..saved
     };
-    let (mut spec, _) = spec::asked(alone, state, &SpecDefaults::of_new(state))?;
+    let (mut spec, _) = spec::asked(alone, state, &SpecDefaults::of_restored(state))?;
     spec.possible_owners = Arc::clone(&original.spec.possible_owners);
     let spec = Arc::new(cluster::backups::drill_spec(&spec, run));
     Ok(Command::Backup(BackupCommand::Create(Box::new(Creation {

@@ -67,7 +67,7 @@ fn move_in(said: v1::ImportContainerRequest, state: &State) -> Result<Command> {
     Ok(Command::MoveIn { spec: Arc::new(spec), annotations: Arc::new(annotations), node, upload })
 }
 
-fn begin(state: &State, reference: &str, job: Job) -> Result<Command> {
+pub fn begin(state: &State, reference: &str, job: Job) -> Result<Command> {
     Ok(Command::BeginJob { container: container(state, "container", reference)?.id, job })
 }
 

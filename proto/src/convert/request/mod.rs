@@ -210,6 +210,7 @@ macro_rules! identified {
 
 identified!(
     CarryOutRequest,
+    CancelOperationRequest,
     JoinRequest,
     AddMemberRequest,
     ImportTemplateRequest,
@@ -310,7 +311,9 @@ mutations! {
     CreateContainerRequest "spec", said, state => create_container(said, state);
     ApplyContainerRequest "spec", said, state => apply_container(said, state);
     StartContainerRequest, said, state => desired(state, &said.container, Desired::Running);
-    StopContainerRequest, said, state => desired(state, &said.container, Desired::Stopped);
+    StopContainerRequest, said, state => super::repairs::stop(&said, state);
+    UndeleteContainerRequest, said, state => super::repairs::undelete(&said, state);
+    RescueContainerRequest, said, state => jobs::begin(state, &said.container, cluster::Job::Rescue);
     DeleteContainerRequest, said, state => desired(state, &said.container, Desired::Deleted);
     RestartContainerRequest, said, state => {
         Ok(Command::RestartContainer { container: container(state, "container", &said.container)?.id })

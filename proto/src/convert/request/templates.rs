@@ -19,6 +19,8 @@ pub(super) fn register(template: v1::Template) -> Result<Command> {
         command,
         environment,
         working_dir,
+        user,
+        stop_signal,
         origin,
         architecture,
         ..
@@ -31,7 +33,12 @@ pub(super) fn register(template: v1::Template) -> Result<Command> {
         kind: unset_or::<v1::TemplateKind, _>("kind", kind, TemplateKind::Os)?,
         path: path.into(),
         bytes,
-        defaults: template_defaults(command, environment, working_dir),
+        defaults: template_defaults(
+            command,
+            environment,
+            working_dir,
+            (user, crate::convert::signals::number(&stop_signal)?),
+        ),
         origin: origin.into(),
         architecture: architecture.into(),
     })

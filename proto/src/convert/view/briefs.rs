@@ -46,6 +46,16 @@ impl<'s> Glance<'s> {
             troubled: self.troubled,
             memory_bytes: spec.resources.memory_bytes,
             template: spec.template.to_string(),
+            address: self
+                .container
+                .addresses
+                .iter()
+                .find(|it| **it != cluster::Address::PENDING)
+                .map(ToString::to_string)
+                .unwrap_or_default(),
+            on_hold: self.container.failure_history().hold.is_some(),
+            usage: None,
+            volume: None,
         }
     }
 }

@@ -3,9 +3,9 @@
 
 use cluster::placement::{Score, after_return};
 use cluster::{
-    Assignment, Container, Decision, End, Event, Exit, Health, Intent, Member, Membership, Names as _, Node, NodeId,
-    Observed, Order, Placement, Proof, Receipt, ReceiptScope, Revision, Span, State, Status, Tell as _, Template,
-    TemplateSight, Unplaced, WallTime,
+    Assignment, Container, Decision, Health, Intent, Member, Membership, Names as _, Node, NodeId, Observed, Order,
+    Placement, Proof, Receipt, ReceiptScope, Revision, Span, State, Status, Tell as _, Template, TemplateSight,
+    Unplaced,
 };
 
 use self::storages::is_bound;
@@ -18,6 +18,7 @@ pub mod definitions;
 mod storages;
 mod jobs;
 mod drain;
+mod events;
 pub(super) mod networks;
 pub(super) mod services;
 pub(super) mod disks;
@@ -26,6 +27,7 @@ pub(super) mod failures;
 pub use super::settings::{brake, lease_terms, shown as settings};
 pub use super::spec::shown as spec;
 pub use disks::disk;
+pub use events::event;
 pub use networks::network;
 pub use services::service;
 pub use storages::{
@@ -208,6 +210,7 @@ pub fn container(state: &State, container: &Container, suspect: impl Fn(NodeId) 
         since_revision: since.0,
         unready: unready(container, status).to_owned(),
         is_ready: cluster::readiness::is_ready(state, container),
+        is_in_rescue: state.open_rescue(container).is_some(),
         addresses: networks::addresses(state, container),
         upkeep: Some(failures::failure_history(state, container, status)),
         snapshots: container.snapshots.iter().map(jobs::snapshot).collect(),
@@ -463,6 +466,8 @@ pub fn template(template: &Template) -> v1::Template {
         command: defaults.command.iter().map(ToString::to_string).collect(),
         environment: (*defaults.environment).clone(),
         working_dir: defaults.working_dir.to_string(),
+        user: defaults.user.to_string(),
+        stop_signal: super::signals::name(defaults.stop_signal),
         origin: origin.to_string(),
         architecture: architecture.to_string(),
         ..v1::Template::default()
@@ -535,64 +540,4 @@ pub fn container_counts(state: &State, suspect: impl Fn(NodeId) -> bool) -> v1::
         *count += 1;
     }
     counts
-}
-
-/// Returns event number `ordinal` of `revision`, with the leader's time `at` and the names in `state`.
-pub fn event(state: &State, revision: Revision, ordinal: u32, at: WallTime, event: &Event) -> v1::Event {
-    let (node, container) = match event {
-        // The object is gone from the state, so its name comes from the event.
-        Event::NodeRemoved { name, .. } => (name.to_string(), String::new()),
-        Event::ContainerDeleted { name, .. } => (String::new(), name.to_string()),
-        event => (
-            event.node().map_or_else(String::new, |id| state.node_name(id)),
-            event.container().map_or_else(String::new, |id| state.container_name(id)),
-        ),
-    };
-    v1::Event {
-        revision: revision.0,
-        ordinal,
-        kind: event.kind().to_owned(),
-        text: format!("{}{}", event.told(state), next_step(event)),
-        node,
-        container,
-        epoch: epoch(event),
-        time_unix_ms: i64::try_from(at.0).unwrap_or(i64::MAX),
-        actor: String::new(),
-        container_id: event.container().map(|id| id.to_string()).unwrap_or_default(),
-    }
-}
-
-/// Returns what an operator may want to do about `event`.
-fn next_step(event: &Event) -> String {
-    match event {
-        Event::ContainerHeld { name, .. } => format!("; `quoratectl container unhold {name}` starts it again"),
-        Event::ContainerClosed { name, end: End::Exited(Exit::PoweredOff), .. } => {
-            format!("; `quoratectl container start {name}` starts it again")
-        }
-        _ => String::new(),
-    }
-}
-
-/// Returns the epoch of an event; 0 if it has none.
-fn epoch(event: &Event) -> u64 {
-    use Event::*;
-    match event {
-        ContainerAssigned { epoch, .. }
-        | ContainerDisplaced { epoch, .. }
-        | ContainerAwaitsReceipt { epoch, .. }
-        | ContainerStarting { epoch, .. }
-        | ContainerRunning { epoch, .. }
-        | ContainerStopping { epoch, .. }
-        | ContainerClosed { epoch, .. }
-        | HandoverBegun { epoch, .. }
-        | HandoverReady { epoch, .. }
-        | HandoffBegun { epoch, .. }
-        | HandoverAborted { epoch, .. }
-        | LiveMoveBegun { epoch, .. }
-        | MovesByRestart { epoch, .. }
-        | MemoryResumed { epoch, .. }
-        | MemoryLost { epoch, .. }
-        | HandoverBlocked { epoch, .. } => epoch.0,
-        _ => 0,
-    }
 }

@@ -83,6 +83,8 @@ fn containers() -> Vec<Container> {
         hardware: Default::default(),
         revised: Default::default(),
         node_history: None,
+        oom_kills: None,
+        deleted_by: None,
     };
     placements().into_iter().enumerate().map(container).collect()
 }
@@ -176,6 +178,7 @@ pub fn state() -> State {
         backups: Default::default(),
         notifications: Default::default(),
         mirrors: Default::default(),
+        deleted: Default::default(),
         next_member: 5,
         next_node: 40,
         next_container: 41,

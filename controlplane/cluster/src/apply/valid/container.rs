@@ -34,6 +34,12 @@ pub(in crate::apply) fn spec(state: &State, spec: &ContainerSpec) -> Result<(), 
     resources(spec.resources)?;
     command(&spec.command)?;
     environment(&spec.environment)?;
+    super::user_and_signal(&spec.user, spec.stop_signal)?;
+    let has_command = || spec.templates().filter_map(|it| state.template(it)).any(|it| !it.defaults.command.is_empty());
+    if (!spec.user.is_empty() || spec.stop_signal != 0) && spec.command.is_empty() && !has_command() {
+        let field = if spec.user.is_empty() { "stop_signal" } else { "user" };
+        return Err(invalid(field, "it needs a command; an init runs as root, and gets its own signal"));
+    }
     if spec.priority > PRIORITY_MAX {
         return Err(invalid("priority", format!("{} is above {PRIORITY_MAX}", spec.priority)));
     }

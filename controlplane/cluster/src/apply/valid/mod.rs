@@ -117,7 +117,22 @@ pub(super) fn architecture(name: &str) -> Result<(), Rejected> {
 pub(super) fn template_defaults(defaults: &TemplateDefaults) -> Result<(), Rejected> {
     command(&defaults.command)?;
     environment(&defaults.environment)?;
+    user_and_signal(&defaults.user, defaults.stop_signal)?;
     absolute(&defaults.working_dir)
+}
+
+fn user_and_signal(user: &str, stop_signal: u32) -> Result<(), Rejected> {
+    const USER_BYTES: usize = 256;
+    const SIGRTMAX: u32 = 64;
+    let is_name =
+        |word: &str| !word.is_empty() && !word.contains(|it: char| it == ':' || it.is_control() || it.is_whitespace());
+    if user.len() > USER_BYTES || !user.is_empty() && !user.splitn(2, ':').all(is_name) {
+        return Err(invalid("user", "give a user, or a user and a group, by name or number: www-data or 33:33"));
+    }
+    if stop_signal > SIGRTMAX {
+        return Err(invalid("stop_signal", format!("{stop_signal} is above {SIGRTMAX}")));
+    }
+    Ok(())
 }
 
 fn absolute(working_dir: &str) -> Result<(), Rejected> {

@@ -61,6 +61,9 @@ pub struct Container {
     pub revised: Revision,
     /// `None` for most containers.
     pub node_history: Option<Arc<NodeHistory>>,
+    pub oom_kills: Option<Arc<super::repairs::OomKills>>,
+    /// The account that has deleted it; empty without accounts. `None` unless its files can be brought back.
+    pub deleted_by: Option<Arc<str>>,
 }
 
 /// Hashes a later field unless it has its default. `number` is the number of the field in the API.

@@ -86,6 +86,12 @@ pub struct ContainerSpec {
     pub backup: BackupSpec,
     /// Folders of the nodes that it mounts.
     pub folders: Arc<[FolderUse]>,
+    /// It cannot be deleted. Changes take effect at once.
+    pub is_protected: bool,
+    /// `USER` or `USER:GROUP` of its command; empty for root.
+    pub user: Arc<str>,
+    /// The signal that asks its command to end; 0 for SIGTERM.
+    pub stop_signal: u32,
 }
 
 /// Maximum number of SSH keys of a container. More people than this have a directory service.
@@ -153,6 +159,9 @@ impl StableHash for ContainerSpec {
             group,
             backup,
             folders,
+            is_protected,
+            user,
+            stop_signal,
         } = self;
         (name, template, storage, command, environment, resources).feed(stream);
         (class, priority, possible_owners, preferred_owners, restart, on_quorum_loss, stop_grace).feed(stream);
@@ -180,6 +189,9 @@ impl StableHash for ContainerSpec {
         added(200, disks, stream);
         added(250, backup, stream);
         added(251, folders, stream);
+        added(252, is_protected, stream);
+        added(253, user, stream);
+        added(254, stop_signal, stream);
     }
 }
 
@@ -225,6 +237,9 @@ impl ContainerSpec {
             group: None,
             backup: BackupSpec::default(),
             folders: Arc::default(),
+            is_protected: false,
+            user: Arc::default(),
+            stop_signal: 0,
         }
     }
 
@@ -244,6 +259,7 @@ impl ContainerSpec {
             pause_max: other.pause_max,
             group: other.group.clone(),
             backup: other.backup.clone(),
+            is_protected: other.is_protected,
             services: Arc::clone(&other.services),
             // Of no use after the first start, so a change asks for no restart.
             ssh_keys: Arc::clone(&other.ssh_keys),
@@ -266,6 +282,38 @@ impl ContainerSpec {
     /// Whether a node would do the same with both specs.
     pub fn runs_like(&self, other: &ContainerSpec) -> bool {
         self.governed_as(other) == *other
+    }
+
+    /// Returns the names of the fields in which `other` differs. Their values may be secret.
+    pub fn differences(&self, other: &ContainerSpec) -> Vec<String> {
+        macro_rules! differing {
+            ($($field:ident)+) => {{
+                let ContainerSpec { $($field),+ } = self;
+                [$((*$field != other.$field).then_some(stringify!($field))),+]
+            }};
+        }
+        let fields = differing!(
+            name template storage command environment resources class priority possible_owners preferred_owners restart
+            on_quorum_loss stop_grace application_templates networks failover health ports io_weight user_namespace
+            privileges fuse disk_bytes pids_max apart services disks ssh_keys moves pause_max group backup folders
+            is_protected user stop_signal
+        );
+        let words = |field: &str| match field {
+            "resources" => format!("resources ({})", other.resources),
+            "is_protected" => format!("protection ({})", if other.is_protected { "on" } else { "off" }),
+            field => field.trim_end_matches("_bytes").replace('_', " "),
+        };
+        fields.into_iter().flatten().map(words).collect()
+    }
+
+    /// Errs if `path` lies on one of its shared disks or folders, which a rescue does not mount.
+    pub fn check_path_at_rest(&self, path: &str) -> Result<(), String> {
+        let parts = |path| str::split(path, '/').filter(|part| !["", "."].contains(part)).collect::<Vec<_>>();
+        let mut points = self.disks.iter().map(|it| &*it.path).chain(self.folders.iter().map(|it| &*it.path));
+        match points.find(|point| parts(path).starts_with(&parts(point))) {
+            Some(point) => Err(format!("{point} is mounted only while {} runs; start it first", self.name)),
+            None => Ok(()),
+        }
     }
 
     /// Returns all its templates, the lowest first.

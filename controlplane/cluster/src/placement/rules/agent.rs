@@ -6,7 +6,7 @@ use crate::level;
 use crate::placement::Rejection;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
-    let needs = case.request.agent_level;
+    let needs = case.request.agent_level.max(if case.container.is_in_rescue() { level::REPAIRS } else { level::FIRST });
     if needs == level::FIRST || knows(case) >= needs { Ok(()) } else { Err(Rejection::AgentTooOld) }
 }
 

@@ -1,0 +1,34 @@
+//! Events of repairs, and of requests that have no other event.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::digest::StableHash;
+use crate::model::ids::ContainerId;
+
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+pub struct RepairEvent {
+    pub what: RepairNews,
+    pub container: Option<ContainerId>,
+    pub text: Arc<str>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+pub enum RepairNews {
+    Undeleted,
+    Discarded,
+    OutOfMemory,
+    Requested,
+}
+
+impl RepairEvent {
+    pub(super) fn kind(&self) -> &'static str {
+        match self.what {
+            RepairNews::Undeleted => "container-undeleted",
+            RepairNews::Discarded => "leftover-discarded",
+            RepairNews::OutOfMemory => "container-out-of-memory",
+            RepairNews::Requested => "requested",
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Deleted containers, OOM kills, and the commands that mend trouble inside a container.
+
+use std::sync::Arc;
+
+use cluster::{Command, ContainerId, DeletedContainer, Epoch, NodeId, OomKills, RepairCommand, State};
+
+use super::fields::{Field, same_fields};
+use super::{ConvertError, Result, name, required};
+use crate::v1;
+use crate::wire;
+use crate::wire::repair_command::{self, What};
+
+same_fields! {
+    OomKills = wire::OomKills { epoch, count, at: at_unix_ms, limit_bytes, is_acknowledged }
+    DeletedContainer = wire::DeletedContainer {
+        container, at: at_unix_ms, revision, digests, next_id, mirror, discarded_on,
+    }
+}
+
+impl From<&RepairCommand> for wire::RepairCommand {
+    fn from(command: &RepairCommand) -> wire::RepairCommand {
+        let what = match command {
+            RepairCommand::Undelete { container, name } => {
+                What::Undelete(repair_command::Undelete { container: container.0, name: name.write() })
+            }
+            RepairCommand::Discard { storage, node, containers } => What::Discard(repair_command::Discard {
+                storage: storage.write(),
+                node: node.write(),
+                containers: containers.write(),
+            }),
+            RepairCommand::Kill { container } => What::Kill(container.0),
+            RepairCommand::CancelJob { container } => What::CancelJob(container.0),
+            &RepairCommand::NoteOomKills { container, epoch, count } => {
+                What::NoteOomKills(repair_command::NoteOomKills { container: container.0, epoch: epoch.0, count })
+            }
+            RepairCommand::NoteCall { container, text } => {
+                What::NoteCall(repair_command::NoteCall { container: container.write(), text: text.write() })
+            }
+        };
+        wire::RepairCommand { what: Some(what) }
+    }
+}
+
+impl TryFrom<wire::RepairCommand> for RepairCommand {
+    type Error = ConvertError;
+
+    fn try_from(message: wire::RepairCommand) -> Result<RepairCommand> {
+        Ok(match required("what", message.what)? {
+            What::Undelete(it) => {
+                RepairCommand::Undelete { container: ContainerId(it.container), name: name("name", &it.name)? }
+            }
+            What::Discard(it) => RepairCommand::Discard {
+                storage: name("storage", &it.storage)?,
+                node: it.node.map(NodeId),
+                containers: Field::read(it.containers)?,
+            },
+            What::Kill(container) => RepairCommand::Kill { container: ContainerId(container) },
+            What::CancelJob(container) => RepairCommand::CancelJob { container: ContainerId(container) },
+            What::NoteOomKills(it) => RepairCommand::NoteOomKills {
+                container: ContainerId(it.container),
+                epoch: Epoch(it.epoch),
+                count: it.count,
+            },
+            What::NoteCall(it) => {
+                RepairCommand::NoteCall { container: it.container.map(ContainerId), text: it.text.into() }
+            }
+        })
+    }
+}
+
+/// Returns the container with that name, or that id behind an `@`, that was deleted last.
+pub fn deleted<'s>(state: &'s State, text: &str) -> Option<&'s Arc<DeletedContainer>> {
+    let id = text.strip_prefix("@c").and_then(|digits| digits.parse().ok()).map(ContainerId);
+    let named =
+        state.deleted().values().filter(|it| Some(it.container.id) == id || it.container.spec.name.as_str() == text);
+    named.max_by_key(|it| it.revision)
+}
+
+pub(super) fn stop(request: &v1::StopContainerRequest, state: &State) -> Result<Command> {
+    let container = super::request::container(state, "container", &request.container)?.id;
+    Ok(match request.force {
+        true => Command::Repair(RepairCommand::Kill { container }),
+        false => Command::SetDesired { container, desired: cluster::Desired::Stopped },
+    })
+}
+
+pub(super) fn undelete(request: &v1::UndeleteContainerRequest, state: &State) -> Result<Command> {
+    let text = &request.container;
+    let alive = super::request::container(state, "container", text);
+    // An earlier namesake must not come back in its place.
+    if alive.as_ref().is_ok_and(|it| it.desired == cluster::Desired::Deleted) {
+        let hint = format!("try again after `quoratectl container wait {text} --for deleted`");
+        return Err(ConvertError::invalid("container", format!("{text} is still being stopped")).hint(hint));
+    }
+    let Some(deleted) = deleted(state, text) else {
+        return Err(match alive {
+            Ok(_) => ConvertError::invalid("container", format!("{text} is not deleted")),
+            Err(_) => ConvertError::not_found(
+                "container",
+                format!("there is no deleted container {text} whose files are kept"),
+            )
+            .hint("`quoratectl storage leftovers STORAGE` lists those; `quoratectl backup restore` brings back others"),
+        });
+    };
+    let name = if request.name.is_empty() { deleted.container.spec.name.clone() } else { name("name", &request.name)? };
+    Ok(Command::Repair(RepairCommand::Undelete { container: deleted.container.id, name }))
+}
+
+impl From<&v1::VolumeUsage> for cluster::volumes::fill::Fill {
+    fn from(volume: &v1::VolumeUsage) -> Self {
+        use cluster::volumes::fill::percent;
+        Self {
+            bytes_percent: percent(volume.used_bytes, volume.free_bytes),
+            inodes_percent: percent(volume.used_inodes, volume.inodes.saturating_sub(volume.used_inodes)),
+            is_shared: volume.is_shared,
+        }
+    }
+}
+
+impl v1::ContainerUsage {
+    /// Returns its memory without file caches, if its node can tell them apart.
+    pub fn held_bytes(&self) -> u64 {
+        if self.memory_held_bytes > 0 { self.memory_held_bytes } else { self.memory_bytes }
+    }
+
+    /// Returns the room that its own files take; 0 if that is not known.
+    pub fn files_bytes(&self) -> u64 {
+        self.volume.filter(|it| !it.is_shared).map_or(self.area_bytes, |it| it.used_bytes)
+    }
+}
+
+impl v1::VolumeUsage {
+    /// Returns how full it is, in bytes or in inodes; `None` for a file system that others use too.
+    pub fn own_percent(&self) -> Option<u64> {
+        let fill = cluster::volumes::fill::Fill::from(self);
+        (!self.is_shared).then_some(fill.bytes_percent.max(fill.inodes_percent))
+    }
+}
