@@ -86,6 +86,9 @@ enum Order {
     /// Announce the addresses of a container (used by the agent itself)
     #[command(hide = true)]
     Announce { plan: String },
+    /// Copy files into a container or out of it (used by the agent itself)
+    #[command(hide = true)]
+    CopyFiles { plan: String },
     /// Look up a user of a container by name (used by the agent itself)
     #[command(hide = true)]
     LookUpUser { pid: i32, user: String },
@@ -272,6 +275,7 @@ fn carry_out(order: Order) -> anyhow::Result<()> {
             println!("{}", serde_json::to_string(&users::look_up(pid, &user)?)?);
             Ok(())
         }
+        Order::CopyFiles { plan } => nodeagent::runtime::copy::run(&serde_json::from_str(&plan)?),
         Order::ShiftUsers { plan } => user_namespace::run(&serde_json::from_str(&plan)?),
         Order::ServeNumbers { plan } => lxcfs::serve(&serde_json::from_str(&plan)?),
         Order::ResizeTmpfs { plan } => tmpfs::resize(&serde_json::from_str(&plan)?),

@@ -67,6 +67,7 @@ impl Agent {
             return;
         }
         self.end_interrupted(now);
+        self.force_stops(now);
         let must_stop = |key| !self.is_wanted(key) || self.disks.is_ending(key);
         self.stop_gracefully(now, self.actual.keys_where(|key, work| work.is_living() && must_stop(key)));
         self.forget_departures();
@@ -93,6 +94,24 @@ impl Agent {
             let stays_down = spec.is_some_and(|it| it.spec.class == Class::None || it.spec.priority == 0);
             let end = if stays_down { End::StartFailed { reason: INTERRUPTED.into() } } else { End::Stopped };
             self.stop(now, key, end, Span::ZERO);
+        }
+    }
+
+    /// Kills the containers whose grace an operator has taken away.
+    fn force_stops(&mut self, now: Moment) {
+        let is_forced = |(container, epoch): Key, work: &Work| {
+            let item = self.desired.item(container).filter(|item| item.epoch == epoch && item.wanted == Wanted::Stop);
+            let spec = item.and_then(|item| self.desired.spec(item.spec));
+            work.stop_grace > Span::ZERO && spec.is_some_and(|spec| spec.stop_grace() == Span::ZERO)
+        };
+        for key @ (container, epoch) in self.actual.keys_where(is_forced) {
+            let Some(work) = self.actual.get_mut(key) else { continue };
+            work.stop_grace = Span::ZERO;
+            if matches!(work.phase, Phase::Stopping { .. }) {
+                self.out.push(Effect::Stop { container, epoch, grace: Span::ZERO });
+            } else if work.is_living() {
+                self.kill(now, key, End::Stopped);
+            }
         }
     }
 

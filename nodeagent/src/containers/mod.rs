@@ -8,6 +8,7 @@ mod start;
 mod outages;
 mod reconcile;
 mod usage;
+mod rescues;
 mod moves;
 mod disks;
 mod thaw;
@@ -94,6 +95,8 @@ pub struct Containers {
     backups: backups::Backups,
     /// Held while paused containers are killed or released for a thaw.
     thawing: Mutex<()>,
+    rescues: rescues::Rescues,
+    fill_levels: usage::FillLevels,
 }
 
 /// A workload that this agent has started.
@@ -163,6 +166,8 @@ impl Containers {
             clearing: Mutex::default(),
             backups: backups::Backups::default(),
             thawing: Mutex::default(),
+            rescues: Mutex::default(),
+            fill_levels: Default::default(),
         }
     }
 
@@ -326,7 +331,7 @@ impl Containers {
 
     /// Result of a finished job. `None` if `key` was no job, or was killed first.
     pub fn job_over(&self, key: Key) -> Option<End> {
-        jobs::outcome(&self.room_of_job(key))
+        if self.is_rescue(key) { Some(End::Done { bytes: 0 }) } else { jobs::outcome(&self.room_of_job(key)) }
     }
 
     /// Returns this node's claim on the volume or disk with that id, under `epoch` or the number of a reservation.
@@ -422,6 +427,7 @@ impl Driver for Containers {
             let swept = network::sweep(self.link.run_dir(), &known);
             swept.step("look for interfaces of ended containers")?;
             progress::sweep(self.link.run_dir());
+            found.iter().for_each(|(_, found)| self.end_if_rescue(&found.workload));
             let _ = fs::remove_dir_all(crate::storage::backup::Tools::folder(&self.state_dir).join("files"));
             self.abandon_remains(&known).step("note what is left of ended containers")?;
             known.extend(self.abandoned());

@@ -57,6 +57,9 @@ impl Containers {
                 .zip(spec.folders.iter().map(|it| PathBuf::from(&*it.path)))
                 .collect(),
             memory: None,
+            user: spec.user.to_string(),
+            stop_signal: spec.stop_signal,
+            rescue: None,
         }
     }
 
@@ -125,7 +128,8 @@ impl Containers {
 
     fn take_steps(&self, order: &StartOrder, memory: Option<Memory>, progress: &Progress) -> Result<(), WorkError> {
         let (runtime, spec) = (self.chosen()?, &order.spec);
-        if spec.job.is_none() {
+        let job = spec.job.as_ref().filter(|_| !spec.is_rescue());
+        if job.is_none() {
             check::suits(runtime.as_ref(), spec)?;
         }
         self.await_namespace(order.incarnation, order.policy)?;
@@ -142,7 +146,7 @@ impl Containers {
                 .map(|_| self.tools().map(|tools| (tools, self.templates_of(spec))))
                 .transpose()?,
         };
-        if let Some(job) = &spec.job {
+        if let Some(job) = job {
             return self.start_job(order, storage.take_for_job(&claim, &wanted, job)?);
         }
         for folder in spec.folders.iter() {
@@ -168,7 +172,8 @@ impl Containers {
         progress.waits_for("its root file system and its runtime");
         self.note_started(order, runtime);
         self.storages.note_volume(&leaf(order.key.0, order.key.1), &volume);
-        Ok(runtime.start(&StartSpec { memory, ..self.start_spec(order, volume, layers) })?)
+        let start = StartSpec { memory, ..self.start_spec(order, volume, layers) };
+        if spec.is_rescue() { self.start_rescue(order.key, start) } else { Ok(runtime.start(&start)?) }
     }
 }
 

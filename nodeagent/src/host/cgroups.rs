@@ -42,15 +42,32 @@ impl Hierarchies {
         Some(mount.join(path.strip_prefix("/").unwrap_or(path)))
     }
 
-    /// Whether the kernel has killed a process of the group at `path` for want of memory.
-    pub fn ran_out_of_memory(&self, path: &Path) -> bool {
-        let below = |mount: &Path| mount.join(path.strip_prefix("/").unwrap_or(path));
-        let file = match (self.controllers.get("memory"), &self.unified) {
-            (Some(mount), _) => below(mount).join("memory.oom_control"),
-            (None, Some(mount)) => below(mount).join("memory.events"),
-            (None, None) => return false,
+    /// Number of processes of the group at `path` that the kernel has killed for want of memory.
+    pub fn oom_kills(&self, path: &Path) -> u64 {
+        let text =
+            self.read("memory", path, "memory.oom_control").or_else(|| self.read("memory", path, "memory.events"));
+        text.map_or(0, |text| killed(&text))
+    }
+
+    fn read(&self, controller: &str, path: &Path, file: &str) -> Option<String> {
+        fs::read_to_string(self.group(controller, path)?.join(file)).ok()
+    }
+
+    /// Moves this process into the groups of `pid`, in every hierarchy that is mounted here.
+    pub fn join_groups_of(&self, pid: i32) -> std::io::Result<()> {
+        let (own, theirs) =
+            (fs::read_to_string("/proc/self/cgroup")?, fs::read_to_string(format!("/proc/{pid}/cgroup"))?);
+        let group = |line: &str| {
+            let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
+            let mount = if controllers.is_empty() {
+                self.unified.as_ref()
+            } else {
+                self.controllers.get(controllers.split(',').next()?)
+            };
+            Some(mount?.join(path))
         };
-        fs::read_to_string(file).is_ok_and(|text| killed(&text) > 0)
+        let others = theirs.lines().filter(|line| own.lines().all(|own| own != *line));
+        others.filter_map(group).try_for_each(|group| fs::write(group.join("cgroup.procs"), "0"))
     }
 
     /// Memory of the group at `path` that the kernel cannot take back by forgetting cached files.
@@ -61,12 +78,13 @@ impl Hierarchies {
         let statistics = text("memory.stat")?;
         // Version 1 counts the groups below in lines of their own.
         let cached = |name: &str| field(&statistics, &format!("total_{name}")).or_else(|| field(&statistics, name));
-        let cached = ["active_file ", "inactive_file "].into_iter().filter_map(cached).sum();
+        let cached = ["active_file ", "inactive_file ", "slab_reclaimable "].into_iter().filter_map(cached).sum();
         Some(used.trim().parse::<u64>().ok()?.saturating_sub(cached))
     }
 
-    /// Usage of the group at `path`. `None` if no hierarchy has such a group. `with_processes` adds its processes.
-    pub fn usage(&self, path: &Path, with_processes: bool) -> Option<wire::ContainerUsage> {
+    /// Usage of the group at `path`, and its first process. `None` if no hierarchy has such a group. `with_processes` adds
+    /// its processes.
+    pub fn usage(&self, path: &Path, with_processes: bool) -> Option<(wire::ContainerUsage, Option<u32>)> {
         let below = |mount: &Path| mount.join(path.strip_prefix("/").unwrap_or(path));
         let unified = self.unified.as_deref().map(below).unwrap_or_default();
         let counted = |controller: &&str| self.controllers.get(*controller).map(|mount| below(mount));
@@ -79,7 +97,7 @@ impl Hierarchies {
         let of =
             |controller: &str, file: &str| fs::read_to_string(below(self.controllers.get(controller)?).join(file)).ok();
         let own = |file: &str| fs::read_to_string(unified.join(file)).ok();
-        let members = members(&group);
+        let members = inside(members(&group));
         let described = || members.iter().copied().filter_map(process).take(PROCESSES_MAX);
         let cpu_ns = || of("cpuacct", "cpuacct.usage").and_then(|text| text.trim().parse::<u64>().ok());
         let cpu_us = own("cpu.stat").and_then(|text| field(&text, "usage_usec")).or_else(|| Some(cpu_ns()? / 1_000));
@@ -89,9 +107,25 @@ impl Hierarchies {
             Some(text) => (blkio(&text, "Read"), blkio(&text, "Write")),
             None => own("io.stat").map_or((0, 0), |text| (pairs(&text, "rbytes="), pairs(&text, "wbytes="))),
         };
-        let network = first(&members).and_then(|pid| fs::read_to_string(format!("/proc/{pid}/net/dev")).ok());
+        let namespace = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
+        let first = members.first().copied();
+        let throttling = self.read("cpu", path, "cpu.stat").unwrap_or_default();
+        let throttled_us =
+            field(&throttling, "throttled_usec ").or_else(|| Some(field(&throttling, "throttled_time ")? / 1_000));
+        // A plain process has the network of the node.
+        let network = first
+            .filter(|pid| namespace(&pid.to_string()) != namespace("self"))
+            .and_then(|pid| fs::read_to_string(format!("/proc/{pid}/net/dev")).ok());
         let (received_bytes, sent_bytes) = network.map_or((0, 0), |text| traffic(&text, |name| name != "lo"));
-        Some(wire::ContainerUsage {
+        let usage = wire::ContainerUsage {
+            oom_kills: self.oom_kills(path),
+            forks_refused: self
+                .read("pids", path, "pids.events")
+                .and_then(|text| field(&text, "max "))
+                .unwrap_or_default(),
+            throttled_us: throttled_us.unwrap_or_default(),
+            // Version 1 charges buffered writes to no group.
+            is_io_unknown: !unified.join("io.stat").exists(),
             cpu_us: cpu_us.unwrap_or_default(),
             memory_held_bytes: self.held_memory(path).unwrap_or_default(),
             memory_bytes: memory.and_then(|text| text.trim().parse().ok()).unwrap_or_else(summed),
@@ -102,7 +136,8 @@ impl Hierarchies {
             sent_bytes,
             processes: if with_processes { described().collect() } else { Vec::new() },
             ..wire::ContainerUsage::default()
-        })
+        };
+        Some((usage, first))
     }
 }
 
@@ -166,10 +201,18 @@ fn members(group: &Path) -> Vec<u32> {
     found
 }
 
-/// The first process of a workload. The others in its group began later.
-fn first(members: &[u32]) -> Option<u32> {
-    let began = |pid: &u32| Some((Stat::of(*pid)?.number(22), *pid));
-    members.iter().filter_map(began).min().map(|(_, pid)| pid)
+/// Returns the members in the container's pid namespace or below it, its process 1 first. The others serve its console
+/// and its /proc. Without such a namespace all count.
+fn inside(members: Vec<u32>) -> Vec<u32> {
+    let rank = |pid: u32| {
+        let status = String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/status")).ok()?).into_owned();
+        let mut pids = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?.split_whitespace();
+        Some((pids.next_back() != Some("1"), pids.count(), pid))
+    };
+    let mut ranked: Vec<_> = members.into_iter().filter_map(rank).collect();
+    ranked.sort_unstable();
+    let depth = ranked.first().map_or(0, |(_, depth, _)| *depth);
+    ranked.into_iter().filter(|(_, own, _)| *own >= depth).map(|(.., pid)| pid).collect()
 }
 
 /// The line that the kernel gives about a process, with fields as numbered in proc(5).
@@ -315,7 +358,7 @@ mod tests {
         }
         let controllers = files.map(|(controller, ..)| (controller.to_owned(), root.path().join(controller))).into();
         let hierarchies = Hierarchies { controllers, unified: None };
-        let used = hierarchies.usage(Path::new("/quorate/i1/stop/c1"), false).expect("it is there");
+        let (used, _) = hierarchies.usage(Path::new("/quorate/i1/stop/c1"), false).expect("it is there");
         assert_eq!((used.process_count, used.cpu_us, used.memory_bytes), (1, 5_000, 4_096));
         assert_eq!(hierarchies.usage(Path::new("/quorate/i1/stop/c2"), false), None);
     }

@@ -133,10 +133,11 @@ fn prove_process(run_dir: &Path) -> Result<(), RuntimeFault> {
 pub fn suits(runtime: &dyn Runtime, spec: &WantedSpec) -> Result<(), Unsuited> {
     let is_process = runtime.name() == "process";
     let needs_oci = |is_so: bool, what| if is_so && is_process { Err(Unsuited::NeedsOci(what)) } else { Ok(()) };
-    if spec.command().is_none() && (is_process || spec.template.path.is_empty()) {
+    if spec.command().is_none() && !spec.is_rescue() && (is_process || spec.template.path.is_empty()) {
         return Err(Unsuited::NoProgram(runtime.name()));
     }
     needs_oci(!spec.interfaces.is_empty(), "it has networks")?;
+    needs_oci(!spec.spec.user.is_empty() && !spec.is_rescue(), "it has a user")?;
     needs_oci(spec.spec.has_own_users(), "it needs a user namespace")?;
     needs_oci(spec.storage.kind.has_sizes() && !spec.storage.kind.has_devices(), "its storage is of kind loop")?;
     if !spec.disks.is_empty() && (is_process || !rustix::process::geteuid().is_root()) {

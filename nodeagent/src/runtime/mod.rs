@@ -6,6 +6,8 @@
 pub mod check;
 pub mod oci;
 pub mod process;
+pub mod copy;
+pub(crate) mod rescue;
 pub mod fake;
 
 use std::net::IpAddr;
@@ -72,6 +74,12 @@ pub struct StartSpec {
     pub disks: Arc<[Arc<cluster::disks::WantedDisk>]>,
     /// Saved processes, which are resumed in place of `command`. `process` cannot do this.
     pub memory: Option<Memory>,
+    /// `USER` or `USER:GROUP` of `command`; empty for root. `process` accepts none.
+    pub user: String,
+    /// The signal that asks `command` to end; 0 for SIGTERM, which is all that `process` sends.
+    pub stop_signal: u32,
+    /// The busybox that runs in place of `command` or the init.
+    pub rescue: Option<PathBuf>,
 }
 
 impl StartSpec {
@@ -100,6 +108,9 @@ impl StartSpec {
             ssh_keys: Vec::new(),
             disks: Arc::default(),
             memory: None,
+            user: String::new(),
+            stop_signal: 0,
+            rescue: None,
             folders: Default::default(),
         }
     }
@@ -110,7 +121,7 @@ impl StartSpec {
 
     /// Whether its host name and SSH keys are plain files in its root file system.
     pub fn has_identity(&self) -> bool {
-        self.command.is_empty() || self.is_system()
+        (self.command.is_empty() || self.is_system()) && self.rescue.is_none()
     }
 }
 
@@ -152,6 +163,11 @@ pub trait Runtime: Send + Sync {
     /// Whether its first program is the init of a system. If a system reboots itself, its init ends by SIGHUP; if it
     /// powers off, by SIGINT.
     fn runs_init(&self, _workload: &Workload) -> bool {
+        false
+    }
+
+    /// Whether its files are in a file system of their own, which lies in an image file.
+    fn has_image(&self, _workload: &Workload) -> bool {
         false
     }
 

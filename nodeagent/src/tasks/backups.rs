@@ -117,6 +117,7 @@ impl Backups {
                 }
                 _ => {
                     let (plan, beside) = plan(&containers, task)?;
+                    let _visit = beside.as_ref().and_then(|it| containers.visit(it.key));
                     containers.back_up(plan, beside.as_ref(), &own.control).map(|it| done(it, disks))
                 }
             });

@@ -431,6 +431,8 @@ fn imported_there(imported: Imported) -> wire::TemplateImported {
         command: image.command,
         environment: image.env,
         working_dir: image.working_dir,
+        user: if matches!(&*image.user, "root" | "0" | "0:0" | "root:root") { String::new() } else { image.user },
+        stop_signal: proto::convert::signals::number(&image.stop_signal).unwrap_or_default(),
         notes,
         was_there,
         manifest: manifest.map_or_else(String::new, |manifest| manifest.to_string()),

@@ -145,9 +145,14 @@ impl Inside {
             return exec_stream.fail("busy", all_taken()).await;
         };
         let key = (ContainerId(asked.container), Epoch(asked.epoch));
-        let (containers, program) = (self.containers.clone(), program(asked));
-        tracing::info!(container = %key.0, epoch = %key.1, command = ?program.command, "running a program in a container");
-        let begun = tokio::task::spawn_blocking(move || containers.run_inside(key, &program)).await;
+        let (containers, copy, program) = (self.containers.clone(), asked.copy.clone(), program(asked));
+        let (_visit, last_words) = (self.containers.visit(key), if copy.is_some() { FAREWELL } else { Duration::ZERO });
+        tracing::info!(container = %key.0, epoch = %key.1, program = program.command.first(), "running a program in a container");
+        let begun = tokio::task::spawn_blocking(move || match copy {
+            Some(copy) => containers.copy_files(key, copy),
+            None => containers.run_inside(key, &program),
+        })
+        .await;
         let begun = match begun {
             Ok(Ok(begun)) => begun,
             Ok(Err(NotRun::Refused(text) | NotRun::Unable(text))) => {
@@ -173,11 +178,19 @@ impl Inside {
         let complained = errors.map(|errors| {
             tokio::spawn(tell(errors, say.clone(), |bytes| from_inside::Message::Errors(bytes.into()), ends))
         });
-        let mut code = begun.guest.code;
+        let mut end = begun.guest.code;
         let code = tokio::select! {
-            code = &mut code => code.unwrap_or(KILLED),
-            _ = &mut listening => return drop(tokio::task::spawn_blocking(begun.guest.end).await),
-            () = say.closed() => return drop(tokio::task::spawn_blocking(begun.guest.end).await),
+            code = &mut end => Some(code.unwrap_or(KILLED)),
+            _ = &mut listening => None,
+            () = say.closed() => None,
+        };
+        let Some(code) = code else {
+            // A copy sees the end of its input, and removes the file that it has begun.
+            if !last_words.is_zero() {
+                listening.abort();
+                let _ = timeout(last_words, end).await;
+            }
+            return drop(tokio::task::spawn_blocking(begun.guest.end).await);
         };
         over.send_replace(true);
         let _ = told.await;
@@ -249,7 +262,7 @@ impl Inside {
             logs.read(&of, asked.tail).map(|reader| (borrowed, reader))
         });
         let opened = opened.await;
-        let (_borrowed, reader) = match opened.unwrap_or_else(|failed| Err(io::Error::other(failed))) {
+        let (_borrowed, mut reader) = match opened.unwrap_or_else(|failed| Err(io::Error::other(failed))) {
             Ok(opened) => opened,
             Err(error) => {
                 return exec_stream
@@ -261,6 +274,9 @@ impl Inside {
         let (say, containers) = (exec_stream.say.clone(), self.containers.clone());
         // Reading a file blocks, perhaps on a slow storage.
         let read = tokio::task::spawn_blocking(move || {
+            if asked.since_ms != 0 {
+                reader.skip_older(Duration::from_millis(asked.since_ms));
+            }
             let lives = || asked.follow_epoch != 0 && containers.lives(key);
             recite(reader, lives, &say)
         });
@@ -335,7 +351,7 @@ fn from(message: from_inside::Message) -> wire::FromInside {
 }
 
 fn program(asked: wire::RunInside) -> Program {
-    let wire::RunInside { container: _, epoch: _, command, environment, working_dir, user, terminal } = asked;
+    let wire::RunInside { container: _, epoch: _, command, environment, working_dir, user, terminal, copy: _ } = asked;
     Program {
         command,
         env: environment.into_iter().collect(),

@@ -88,6 +88,9 @@ pub(super) struct Bundle<'a> {
     pub init: Option<Init>,
     /// It has a terminal as its console. Otherwise it inherits its output from the runtime.
     pub console: bool,
+    pub user: super::users::User,
+    /// 0 for SIGTERM, or for the signal of its init.
+    pub stop_signal: u32,
 }
 
 impl Bundle<'_> {
@@ -106,9 +109,11 @@ impl Bundle<'_> {
             .inheritable(Capabilities::new())
             .ambient(Capabilities::new())
             .build()?;
+        let mut user = UserBuilder::default().uid(self.user.uid).gid(self.user.gid).build()?;
+        user.set_additional_gids(Some(self.user.groups).filter(|groups| !groups.is_empty()));
         let mut process = ProcessBuilder::default()
             .terminal(self.console)
-            .user(UserBuilder::default().uid(0u32).gid(0u32).build()?)
+            .user(user)
             .args(self.command)
             .env(self.env)
             .cwd(self.working_dir)
@@ -165,7 +170,7 @@ impl Bundle<'_> {
             .hostname(self.hostname)
             .process(process)
             .mounts(mounts(self.data, self.memory_bytes, groups, &self.prepared)?)
-            .annotations(system::annotations(self.init))
+            .annotations(system::annotations(self.init, self.stop_signal))
             .linux(linux)
             .build()
     }

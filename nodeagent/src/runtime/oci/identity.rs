@@ -313,6 +313,11 @@ pub(super) fn write(root: &Path, folder: &str, name: &str, mode: u32, text: &str
 }
 
 fn write_bytes(root: &Path, folder: &str, name: &str, mode: u32, bytes: &[u8]) -> io::Result<()> {
+    // On a full volume the new file could not be written, and the old one would be gone.
+    let is_same = |old: Vec<u8>| old == bytes && !bytes.is_empty();
+    if link(root, folder, name).is_none() && read_whole(root, &format!("{folder}/{name}")).is_ok_and(is_same) {
+        return Ok(());
+    }
     remove(root, folder, name)?;
     let folder = beneath(root, folder, OFlags::PATH | OFlags::DIRECTORY)?;
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;

@@ -26,7 +26,7 @@ use self::privileges::{cores, two_step_start};
 use self::state::Place;
 use self::system::{INIT, Init, POWER_OFF};
 use super::check::RuntimeFault;
-use super::{Runtime, StartSpec};
+use super::{Runtime, StartSpec, rescue};
 use crate::host::cgroups::Hierarchies;
 use crate::host::console::TERMINAL;
 use crate::host::error::DriverError;
@@ -118,6 +118,8 @@ impl OciRuntime {
             memory_bytes: 0,
             init: None,
             console: false,
+            user: users::User::default(),
+            stop_signal: 0,
         };
         place.write(spec)?;
         let mut argv = self.argv(greeting, place);
@@ -170,8 +172,12 @@ impl OciRuntime {
         let greeting = client.greeting().map_err(failed)?;
         let label = label_of(&workload, self.name, &spec.name);
         place.make()?;
-        let init = spec.command.is_empty().then(|| Init::of_container(&spec.layers, &spec.volume));
-        let (prepared, volume) = self.prepare(client, &greeting, place, spec, &label)?;
+        let init =
+            (spec.command.is_empty() && spec.rescue.is_none()).then(|| Init::of_container(&spec.layers, &spec.volume));
+        let (mut prepared, volume) = self.prepare(client, &greeting, place, spec, &label)?;
+        let tools = spec.rescue.as_deref().map(rescue::mounts).transpose().map_err(std::io::Error::other);
+        prepared.mounts.extend(tools.map_err(DriverError::io("describe", &place.bundle))?.into_iter().flatten());
+        let user = users::prepare(&mut self.starter(client, workload, &label, place), spec)?;
         // Without a group of its own, the process that holds the console would look like a rest of the container.
         let can_have_console = init.is_some() && greeting.cgroup.is_some() && greeting.pid_namespace;
         let console = can_have_console.then(|| console::holder(&self.agent)).flatten();
@@ -182,7 +188,11 @@ impl OciRuntime {
         let within = if birth.is_some() { BEGIN + network::PLUG_WITHIN } else { BEGIN };
         let bundle = Bundle {
             prepared,
-            command: if init.is_some() { vec![INIT.to_owned()] } else { spec.command.clone() },
+            command: match init {
+                _ if spec.rescue.is_some() => rescue::command(),
+                Some(_) => vec![INIT.to_owned()],
+                None => spec.command.clone(),
+            },
             env: bundle::environment(spec),
             data: &volume.data,
             working_dir: spec.working_dir.as_deref().unwrap_or(if init.is_some() { "/" } else { DATA }),
@@ -192,6 +202,8 @@ impl OciRuntime {
             memory_bytes: spec.memory_bytes,
             init,
             console: console.is_some(),
+            user,
+            stop_signal: spec.stop_signal,
         };
         if let Some(memory) = &spec.memory {
             return self.resume(client, (&greeting, place), spec, bundle, resume::Saved { memory, console });
@@ -217,7 +229,7 @@ impl OciRuntime {
             argv.extend(["--console-socket", TERMINAL].map(Into::into));
         }
         argv.push(place.id.clone().into());
-        if spec.has_identity() {
+        if spec.has_identity() || birth.is_some() {
             let console = console.map(|holder| spec.volume.prepare_log().map(|log| (holder, log))).transpose()?;
             let plan = system::Plan { console, identity, root, config: place.config(), birth };
             let around = system::around(&self.agent, &plan, argv);
@@ -242,7 +254,9 @@ impl OciRuntime {
             (error, _) => failed(error),
         })?;
         self.finish_limits(&greeting, place, spec);
-        if let Err(error) = note_start(spec) {
+        if spec.rescue.is_none()
+            && let Err(error) = note_start(spec)
+        {
             tracing::warn!(%error, "this container may get its host name and SSH keys again at its next start");
         }
         Ok(id)
@@ -422,6 +436,7 @@ impl Runtime for OciRuntime {
         // The program lives until the stop is over. With its output closed it might end too early.
         let _power_off = (signal == Some(SIGTERM) && !grace.is_zero())
             .then(|| self.run_inside(workload, &Program { command: vec![POWER_OFF.to_owned()], ..Program::default() }));
+        let signal = signal.or_else(|| system::signal_of_command(&place.config()));
         let end = || self.starters.end(workload, signal.unwrap_or(SIGTERM), grace);
         privileges::aborting_fuse(&place.bundle, grace, end)?;
         cores::give_back(&place.bundle);
@@ -460,6 +475,10 @@ impl Runtime for OciRuntime {
 
     fn runs_init(&self, workload: &Workload) -> bool {
         system::stop_signal(&self.place(workload).config()).is_some()
+    }
+
+    fn has_image(&self, workload: &Workload) -> bool {
+        mount_points::image(&self.place(workload).bundle).exists()
     }
 
     fn netns(&self, workload: &Workload) -> Option<PathBuf> {

@@ -153,15 +153,27 @@ pub fn begin(plan: &Plan, runtime: &[OsString]) -> Result<Infallible> {
 /// Standard annotation for the signal in a bundle.
 const STOP_SIGNAL: &str = "org.opencontainers.image.stopSignal";
 
-pub(super) fn annotations(init: Option<Init>) -> std::collections::HashMap<String, String> {
-    init.map(|init| (STOP_SIGNAL.to_owned(), init.stop_signal().to_string())).into_iter().collect()
+/// Annotation for the signal of a command. Older agents take the standard one for the sign of an init.
+const COMMAND_SIGNAL: &str = "quorate.stopSignal";
+
+pub(super) fn annotations(init: Option<Init>, signal: u32) -> std::collections::HashMap<String, String> {
+    let of_command = (signal != 0).then(|| (COMMAND_SIGNAL.to_owned(), signal.to_string()));
+    init.map(|init| (STOP_SIGNAL.to_owned(), init.stop_signal().to_string())).into_iter().chain(of_command).collect()
 }
 
 /// The signal that shuts down the system of that bundle. `None` if the bundle runs no init.
 pub(super) fn stop_signal(config: &Path) -> Option<i32> {
+    signal_in(config, STOP_SIGNAL)
+}
+
+pub(super) fn signal_of_command(config: &Path) -> Option<i32> {
+    signal_in(config, COMMAND_SIGNAL)
+}
+
+fn signal_in(config: &Path, annotation: &str) -> Option<i32> {
     let text = fs::read(config).unwrap_or_default();
     let bundle: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
-    bundle["annotations"][STOP_SIGNAL].as_str()?.parse().ok()
+    bundle["annotations"][annotation].as_str()?.parse().ok()
 }
 
 #[cfg(test)]
@@ -192,7 +204,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("temporary folder");
         let config = folder.path().join("config.json");
         assert_eq!(stop_signal(&config), None);
-        let text = serde_json::json!({ "annotations": annotations(Some(Init::Systemd)) });
+        let text = serde_json::json!({ "annotations": annotations(Some(Init::Systemd), 0) });
         fs::write(&config, text.to_string()).expect("write");
         assert_eq!(stop_signal(&config), Some(37));
     }

@@ -11,6 +11,10 @@ use anyhow::{Context, bail, ensure};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use serde::{Deserialize, Serialize};
 
+use crate::host::error::DriverError;
+use crate::runtime::StartSpec;
+use crate::storage::volume::Starter;
+
 /// Largest file that is read. Far above any real list of users.
 const FILE_MAX: u64 = 16 << 20;
 /// Number of attempts. The kernel says "again" while somebody renames folders.
@@ -31,6 +35,21 @@ pub fn look_up(pid: i32, who: &str) -> anyhow::Result<User> {
     let root = rustix::fs::openat(CWD, root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
     let root = root.context("open the container's root")?;
     find(who, |path| read(root.as_fd(), path).with_context(|| format!("read the container's /{path}")))
+}
+
+/// Returns the user of the container's command, by the names in its templates, and gives it /data and the log.
+pub(super) fn prepare(starter: &mut Starter<'_>, spec: &StartSpec) -> Result<User, DriverError> {
+    if matches!(&*spec.user, "" | "root") {
+        return Ok(User::default());
+    }
+    let layers = if spec.layers.is_empty() { &["/".into()][..] } else { &spec.layers };
+    let uppermost = |path: &str| layers.iter().rev().find_map(|layer| read(File::open(layer).ok()?.as_fd(), path).ok());
+    let user = find(&spec.user, |path| Ok(uppermost(path).unwrap_or_default())).map_err(|_| {
+        let reason = format!("its templates do not know the user {:?}; give numbers, as in 1000:1000", spec.user);
+        DriverError::Runtime { operation: "start", workload: spec.workload, reason }
+    })?;
+    spec.volume.give_to(starter, user.uid, user.gid)?;
+    Ok(user)
 }
 
 /// `read` returns the text of a file of the container. Only files that are needed are read.

@@ -139,7 +139,8 @@ impl Plan {
             AreaOperation::Fill { from, snapshot } => {
                 Operation::Fill { from: from.0, snapshot: snapshot.map(|epoch| epoch.0) }
             }
-            AreaOperation::Tidy => Operation::Tidy,
+            // A rescue mounts the volume as a start does, and never comes here.
+            AreaOperation::Tidy | AreaOperation::Rescue => Operation::Tidy,
             AreaOperation::Pack { archive } => Operation::Pack { archive: archive.clone() },
             AreaOperation::Unpack { archive } => Operation::Unpack { archive: archive.clone() },
             &AreaOperation::Retrieve { ref backup, bytes, is_original, is_copy, .. } => {

@@ -10,16 +10,19 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
 
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 
-use super::Volume;
+use super::{Volume, log_times};
 use crate::storage::LOG;
 
 /// Bytes after which a log is cut.
 const LENGTH_MAX: u64 = 8 << 20;
 /// Pieces are cut off in multiples of this, which is a multiple of the block size of every file system.
 const GRAIN: u64 = 1 << 20;
+/// A log that has not changed for this long needs no new mark. It allows for the clock of a file server.
+const QUIET: Duration = Duration::from_secs(60);
 const PIECE_BYTES: u64 = 64 << 10;
 
 /// The logs that this agent has looked at. Clones share them.
@@ -67,6 +70,13 @@ impl Logs {
     pub fn shorten(&self, volume: &Volume) -> io::Result<()> {
         let folder = volume.notes();
         let path = folder.join(LOG);
+        if let Ok(found) = fs::symlink_metadata(&path)
+            && found.len() > 0
+            && found.modified()?.elapsed().unwrap_or_default() < QUIET
+        {
+            // Without a mark, `--since` prints more than it was asked for.
+            let _ = log_times::note(&folder, log_times::unix_ms(SystemTime::now()), found.len(), 0);
+        }
         if length(&path)? <= LENGTH_MAX {
             return Ok(());
         }
@@ -87,7 +97,7 @@ impl Logs {
             log.set_len(0)?;
         }
         *cut += piece;
-        Ok(())
+        log_times::note(&folder, log_times::unix_ms(SystemTime::now()), length.saturating_sub(piece), piece)
     }
 
     fn cut_of(&self, folder: &Path) -> io::Result<Cut> {
@@ -106,6 +116,17 @@ impl Logs {
 }
 
 impl Reader {
+    /// Skips the output that is known to be older than `age`.
+    pub fn skip_older(&mut self, age: Duration) {
+        let (cut, time) = (lock(&self.cut), SystemTime::now().checked_sub(age).unwrap_or(SystemTime::UNIX_EPOCH));
+        let at_rest = fs::symlink_metadata(self.folder.join(LOG))
+            .ok()
+            .filter(|it| it.modified().is_ok_and(|at| at + QUIET < time));
+        let length =
+            at_rest.map(|it| it.len() as i64).or_else(|| log_times::length_at(&self.folder, log_times::unix_ms(time)));
+        self.position = self.position.max(length.map_or(0, |length| cut.saturating_add_signed(length)));
+    }
+
     /// Reads the next bytes; none if there are no more yet. What was cut off twice before it was read is left out.
     pub fn next(&mut self, piece: &mut [u8]) -> io::Result<usize> {
         let cut = lock(&self.cut);

@@ -12,6 +12,7 @@ pub(super) mod hard_links;
 pub mod mount_points;
 pub mod last_start;
 pub mod logs;
+mod log_times;
 pub mod usage;
 
 use std::path::{Path, PathBuf};
@@ -120,6 +121,30 @@ impl Volume {
         let top = self.attach(starter)?;
         let root = overlay::mount_root(starter, &self.notes(), top.as_deref(), layers)?;
         Ok(Mounts { root, data: top.map_or_else(|| self.folder.clone(), |top| top.join(DATA)), notes: self.notes() })
+    }
+
+    /// Makes a user the owner of the mounted /data, and of the log, which programs open again as /dev/stdout.
+    pub fn give_to(&self, starter: &mut Starter<'_>, user: u32, group: u32) -> std::result::Result<(), DriverError> {
+        let log = self.prepare_log()?;
+        guard::nfs::append(&log).map_err(DriverError::io("make", &log))?;
+        let data =
+            if self.image.is_some() { mount_points::image(starter.bundle).join(DATA) } else { self.folder.clone() };
+        let argv = vec![
+            "chown".into(),
+            "--no-dereference".into(),
+            format!("+{user}:+{group}").into(),
+            data.into(),
+            log.into(),
+        ];
+        let chown = crate::host::starters::exec(argv, starter.log);
+        match starter.client.run(starter.label.clone(), chown, mount_points::MOUNT_WITHIN) {
+            Ok(0) => Ok(()),
+            Ok(_) => {
+                let reason = crate::host::starters::stderr_tail(starter.log).unwrap_or_default();
+                Err(DriverError::Runtime { operation: "give /data to the user of", workload: starter.workload, reason })
+            }
+            Err(source) => Err(DriverError::starter("start", starter.workload)(source)),
+        }
     }
 
     /// Mounts the file system of a volume that has one of its own, and returns its top. Creates it if it is missing.

@@ -23,6 +23,8 @@ const OPTIONS_MAX: usize = 4095;
 const XINO: &str = "xino=on";
 /// Lets a container rename folders of its template. The overlay notes the old path, which holds in every copy of the area.
 const RENAMES: &str = "redirect_dir=on";
+/// A mount needs three inodes at once.
+const SPARE_INODES: u32 = 8;
 const COPY_WITHIN: Duration = Duration::from_secs(300);
 
 /// Builds the root file system and returns its path. First choice is an overlay with the changes in `notes`. Where the
@@ -45,8 +47,13 @@ pub(super) fn mount_root(
     for folder in [UPPER, WORK].map(|name| changes.join(name)).iter().filter(|_| top.is_none()) {
         make_folder(folder, 0o755).map_err(DriverError::io("make folder", folder))?;
     }
-    let Some(refused) = overlay(starter, layers, Some(changes))? else { return Ok(root) };
-    if top.is_some() {
+    let Some(refused) = overlay(starter, layers, Some(changes))? else {
+        let touch = ["touch".into()].into_iter().chain(spare_inodes(changes).map(Into::into));
+        let _ = starter.client.run(starter.label.clone(), exec(touch.collect(), Path::new("/dev/null")), MOUNT_WITHIN);
+        return Ok(root);
+    };
+    // A fresh copy of the templates would hide the changes that the container has made.
+    if top.is_some() || fs::read_dir(changes.join(UPPER)).is_ok_and(|mut names| names.next().is_some()) {
         return Err(failed(refused));
     }
     if layers[0] == node_root[0] {
@@ -75,6 +82,12 @@ pub(super) fn mount_root(
         Err(error) => return Err(failed(crate::chain(&error))),
     }
     Ok(copy)
+}
+
+/// Returns the empty files that keep inodes back for the next mount, which needs some for its checks. They are made after
+/// each mount, and the kernel removes them at the beginning of the next (`ovl_workdir_cleanup`).
+pub(super) fn spare_inodes(changes: &Path) -> impl Iterator<Item = PathBuf> {
+    (0..SPARE_INODES).map(|number| changes.join(WORK).join(format!("work/spare-{number}")))
 }
 
 /// Mounts an overlay of `layers` as the root, with its upper and work folder in `changes`, or read-only. `Some` is the

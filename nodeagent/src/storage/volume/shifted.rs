@@ -144,8 +144,11 @@ impl Plan {
             |error: &io::Error| eprintln!("quorate-agent: keep the hard links of its template together: {error}");
         let is_due =
             self.boots && hard_links::release(&self.changes, &self.layers).inspect_err(complain).unwrap_or(false);
-        mount("overlay", &target, "overlay", MountFlags::empty(), options.as_c_str())
-            .step("mount an overlay in a user namespace, which needs Linux 5.19 or later")?;
+        match mount("overlay", &target, "overlay", MountFlags::empty(), options.as_c_str()) {
+            full @ Err(rustix::io::Errno::NOSPC) => full.step("mount its root file system")?,
+            mounted => mounted.step("mount an overlay in a user namespace, which needs Linux 5.19 or later")?,
+        }
+        let _ = overlay::spare_inodes(&self.changes).try_for_each(|path| File::create_new(path).map(drop));
         if is_due && is_system && self.layers[0] != Path::new("/") {
             let _ = hard_links::join(&target, &self.changes, &self.layers, shown).inspect_err(complain);
         }
