@@ -12,6 +12,8 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_stream::Stream;
 use tonic::Status;
 
+use crate::long_tasks::{self, LongTasks};
+
 /// Maximum number of requests that wait for one agent.
 const ASKS_MAX: usize = 32;
 /// Maximum number of messages that wait for a slow caller. Further progress messages are dropped.
@@ -33,6 +35,7 @@ struct Table {
     next_errand: u64,
     next_session: u64,
     open: HashMap<NodeId, Open>,
+    long_tasks: LongTasks,
 }
 
 struct Open {
@@ -125,12 +128,32 @@ impl Sessions {
         if open.level < level_of(&what) {
             return Err(DispatchError::TooOld);
         }
+        let work = long_tasks::work_of(&what);
         let order = to_agent::Message::Errand(wire::Errand { id, what: Some(what) });
         open.asks.try_send(order).map_err(|_| DispatchError::Busy)?;
         let (words, heard) = mpsc::channel(WORDS_MAX);
         open.agent_tasks.insert(id, words);
         open.talks.extend(exec_stream.map(|exec_stream| (id, exec_stream)));
+        work.into_iter().for_each(|work| table.long_tasks.begin(id, node, work));
         Ok(Awaited { sessions: self.clone(), node, id, heard })
+    }
+
+    pub(crate) fn long_tasks(&self) -> LongTasks {
+        self.table().long_tasks.clone()
+    }
+
+    /// Tells the agent to end a task, and its caller that it has failed.
+    pub(crate) fn cancel(&self, node: NodeId, number: u64) {
+        let word =
+            Word::Failed(wire::ErrandFailed { reason: "called-off".to_owned(), text: "it was cancelled".to_owned() });
+        let mut table = self.table();
+        table.long_tasks.note(number, Some(&word));
+        if let Some(open) = table.open.get_mut(&node)
+            && let Some(words) = open.agent_tasks.remove(&number)
+        {
+            let _ = open.asks.try_send(to_agent::Message::CancelErrand(number));
+            tokio::spawn(async move { words.send(word).await });
+        }
     }
 
     /// Hands the stream of an agent to the caller of `send_task`. Returns false if nobody waits for it.
@@ -183,8 +206,9 @@ impl Entered {
     /// Passes on a message about a task. Nobody may be waiting for it.
     pub fn said(&self, said: wire::ErrandWord) {
         let Some(word) = said.word else { return };
-        let mut table = self.sessions.table();
+        let table = &mut *self.sessions.table();
         let Some(open) = table.open.get_mut(&self.node).filter(|open| open.number == self.number) else { return };
+        table.long_tasks.note(said.errand, Some(&word));
         if matches!(word, Word::Progress(_)) {
             // A dropped progress message is replaced by the next one.
             if let Some(words) = open.agent_tasks.get(&said.errand) {
@@ -224,6 +248,7 @@ impl Awaited {
 impl Drop for Awaited {
     fn drop(&mut self) {
         let mut table = self.sessions.table();
+        table.long_tasks.note(self.id, None);
         let Some(open) = table.open.get_mut(&self.node) else { return };
         open.talks.remove(&self.id);
         if open.agent_tasks.remove(&self.id).is_some() {
@@ -253,6 +278,8 @@ fn level_of(what: &errand::What) -> u32 {
         {
             proto::level::SITE
         }
+        errand::What::RunInside(wire::RunInside { copy: Some(_), .. })
+        | errand::What::ReadLog(wire::ReadLog { since_ms: 1.., .. }) => cluster::level::REPAIRS,
         errand::What::Reboot(_) => proto::level::DRAINS,
         errand::What::CountServices(_) => proto::level::BALANCE,
         errand::What::SurveyAreas(_) | errand::What::DiscardAreas(_) => proto::level::CAPACITY,

@@ -75,6 +75,7 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     alarms.extend(cluster::volumes::alarms(state, &|node| status.nodes.get(&node).is_some_and(|it| it.suspect)));
     alarms.extend(cluster::backups::alarms(state, clock::cluster_time(state)));
     alarms.extend(cluster::notifications::alarms(state));
+    alarms.extend(inside_containers(active, state));
     alarms.extend(cluster::updates::alarm(state));
     alarms.extend(cluster::planner::misplaced(state));
     alarms.extend(cluster::leader::alarms(state, &active.hindrances.all()));
@@ -108,6 +109,25 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     alarms.extend(active.handle.gap().map(|gap| AlarmKind::NO_RESERVE.in_general(no_room(gap))));
     alarms.extend(cluster::shutdown::alarm(state));
     alarms.retain(|alarm| !cluster::shutdown::explains(state, alarm.kind));
+    alarms
+}
+
+/// Returns the alarms about full file systems and about OOM kills.
+fn inside_containers(active: &ActiveMember, state: &State) -> Vec<Alarm> {
+    let mut alarms = cluster::volumes::fill::alarms(state, &active.usage.low_on_room());
+    alarms.sort_by_key(|alarm| alarm.kind.rank());
+    if let Some(kind) = alarms.get(NAMED_MAX).map(|alarm| alarm.kind) {
+        let more = alarms.split_off(NAMED_MAX).len();
+        alarms.push(kind.in_general(format!("{more} more file systems lack room: see `quoratectl container stats`")));
+    }
+    let now = clock::cluster_time(state);
+    let killed = state.containers().filter_map(|container| {
+        let (name, kills) = (&container.spec.name, container.open_oom_kills(now)?.text());
+        let remedy =
+            format!("check its services, and raise its memory or run `quoratectl container reset-budget {name}`");
+        Some((name.to_string(), format!("{name} ran out of memory: {kills}; {remedy}")))
+    });
+    alarms.extend(named(AlarmKind::OUT_OF_MEMORY, killed));
     alarms
 }
 

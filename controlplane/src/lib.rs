@@ -16,6 +16,7 @@ pub mod events;
 pub mod runtime;
 mod private_file;
 pub mod identity_file;
+mod long_tasks;
 pub mod agent_sessions;
 pub mod usage_history;
 mod hindrances;

@@ -32,6 +32,19 @@ pub fn replace(path: &Path, content: &[u8]) -> Result<(), NotReplaced> {
     File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed("sync", folder))
 }
 
+/// Does the same for a file that the member can do without. It leaves the last room of the disk to the log.
+pub fn replace_if_room(path: &Path, content: &[u8]) -> io::Result<()> {
+    const SPARED_BYTES: u64 = 48 << 20;
+    let room = rustix::fs::statvfs(path.parent().unwrap_or(Path::new(".")))?;
+    if room.f_bavail.saturating_mul(room.f_frsize) < SPARED_BYTES + content.len() as u64 {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
+    replace(path, content).map_err(|failed| {
+        let _ = fs::remove_file(path.with_added_extension("new"));
+        failed.source
+    })
+}
+
 fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> NotReplaced + use<> {
     let path = path.display().to_string();
     move |source| NotReplaced { operation, path, source }

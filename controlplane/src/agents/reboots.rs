@@ -27,6 +27,7 @@ pub async fn reboot(active: Arc<ActiveMember>, asked: v1::RebootRequest) -> Resu
         let problem = Problem::new(Code::FailedPrecondition, "wrong-state", format!("no reboot of {name} is expected"));
         return Err(problem.hint("call `ExpectReboot` first").into());
     }
+    crate::rpc::audit::record(&active, None, &format!("reboot of {name}")).await?;
     let mut awaited = tasks::ask_one(&active, node, errand::What::Reboot(wire::Nothing {})).await?;
     match awaited.next().await {
         Some(Word::Rebooting(_)) => Ok(v1::Change { revision: state.revision().0, changed: None }),

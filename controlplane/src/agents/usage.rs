@@ -58,8 +58,8 @@ pub async fn leaves_memory(gateway: &Gateway, call: &Request<v1::SetResourcesReq
     let asked = v1::UsageRequest { container: container.clone(), ..v1::UsageRequest::default() };
     let asked = Request::from_parts(call.metadata().clone(), call.extensions().clone(), asked);
     let used = usage(gateway, asked).await?.into_inner();
-    let held = |it: &v1::ContainerUsage| if it.memory_held_bytes > 0 { it.memory_held_bytes } else { it.memory_bytes };
-    match used.containers.iter().map(held).max() {
+
+    match used.containers.iter().map(v1::ContainerUsage::held_bytes).max() {
         Some(held) if held > *wanted => {
             let mib = |bytes: u64| bytes.div_ceil(1 << 20);
             let text = format!("{container} uses {} MiB of memory, more than {} MiB", mib(held), mib(*wanted));
@@ -126,13 +126,17 @@ fn shown(state: &State, node: &str, used: wire::ContainerUsage) -> Option<v1::Co
         memory_bytes: it.memory_bytes,
         command: it.command,
     };
+    let is_device = state.storage(&container.spec.storage).is_some_and(|it| it.kind.has_devices());
+    let volume = |wire::FileSystemUsage { bytes, used_bytes, free_bytes, inodes, used_inodes, is_image }| {
+        v1::VolumeUsage { bytes, used_bytes, free_bytes, inodes, used_inodes, is_shared: !is_image && !is_device }
+    };
     Some(v1::ContainerUsage {
         container: container.spec.name.to_string(),
         node: node.to_owned(),
         epoch: used.epoch,
         cpu_us: used.cpu_us,
         memory_bytes: used.memory_bytes,
-        memory_limit_bytes: container.spec.resources.memory_bytes,
+        memory_limit_bytes: container.spec_in_force().resources.memory_bytes,
         process_count: used.process_count,
         read_bytes: used.read_bytes,
         written_bytes: used.written_bytes,
@@ -143,5 +147,10 @@ fn shown(state: &State, node: &str, used: wire::ContainerUsage) -> Option<v1::Co
         copy_bytes: used.copy_bytes,
         area_bytes: used.area_bytes,
         memory_held_bytes: used.memory_held_bytes,
+        volume: used.volume.map(volume),
+        oom_kills: used.oom_kills,
+        forks_refused: used.forks_refused,
+        throttled_us: used.throttled_us,
+        is_io_unknown: used.is_io_unknown,
     })
 }

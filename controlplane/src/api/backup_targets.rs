@@ -85,6 +85,7 @@ impl BackupTargetService for BackupTargets {
         let read = async |active: Arc<ActiveMember>, asked: v1::GetBackupPasswordRequest| {
             let state = active.handle.read().await?;
             let target = request::backup_target(&state, &asked.target).map_err(Problem::from)?;
+            crate::rpc::audit::record(&active, None, &format!("password of backup target {}", target.name)).await?;
             Ok(v1::GetBackupPasswordReply { password: target.repository.password.to_string() })
         };
         self.0

@@ -436,6 +436,7 @@ async fn transfer(active: &ActiveMember, asked: v1::TransferLeaderRequest) -> Re
     if to == Some(me) {
         return Ok(v1::TransferLeaderReply { leader: me.0, term });
     }
+    crate::rpc::audit::record(active, None, "transfer of the leadership").await?;
     active.handle.transfer_leader(to).await?;
     // The member has stepped down; the leader of the next term is the answer.
     let mut statuses = active.handle.statuses();

@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use cluster::apply::Done;
-use cluster::{Applied, ContainerId, Names as _, Tell as _};
+use cluster::{Applied, ContainerId, Names as _};
 use proto::convert::{request, view};
 use proto::v1::container_service_server::ContainerService;
 use proto::{Problem, methods, v1};
@@ -99,6 +99,17 @@ impl ContainerService for Containers {
         self.0.mutate(call, methods::container::DELETE, change).await
     }
 
+    async fn undelete(
+        &self,
+        call: Request<v1::UndeleteContainerRequest>,
+    ) -> Result<Response<v1::CreateContainerReply>, Status> {
+        self.0.mutate(call, methods::container::UNDELETE, created).await
+    }
+
+    async fn rescue(&self, call: Request<v1::RescueContainerRequest>) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, methods::container::RESCUE, change).await
+    }
+
     async fn why(&self, call: Request<v1::WhyRequest>) -> Result<Response<v1::WhyReply>, Status> {
         self.0
             .look(call, methods::container::WHY, |active, state, asked| {
@@ -107,14 +118,12 @@ impl ContainerService for Containers {
                 let mut why = view::why(state, container, |node| sight(node).suspect);
                 why.lines.extend(waits_for_node(&active.handle.status(), state, container));
                 why.lines.extend(active.hindrances.of_leases().remove(&container.id));
-                if let Some((batch, place)) = active.handle.events.last_asked(container.id) {
-                    let (actor, event) = (batch.actor.as_deref().unwrap_or_default(), &batch.events[place]);
-                    why.lines.push(format!(
-                        "{actor} asked for the last change: {} ({})",
-                        event.told(state),
-                        batch.revision
-                    ));
-                }
+                why.lines.splice(1..1, trouble_inside(active, state, container));
+                why.lines.extend(active.handle.events.last_asked(state, container.id).map(|event| {
+                    let what =
+                        if event.kind == "requested" { "made the last request" } else { "asked for the last change" };
+                    format!("{} {what}: {} ({})", event.actor, event.text, cluster::Revision(event.revision))
+                }));
                 Ok(why)
             })
             .await
@@ -267,6 +276,21 @@ impl ContainerService for Containers {
     async fn usage(&self, call: Request<v1::UsageRequest>) -> Result<Response<v1::UsageReply>, Status> {
         usage::usage(&self.0, call).await
     }
+}
+
+/// Returns the lines about its OOM kills and about its file system, if that is nearly full.
+fn trouble_inside(active: &ActiveMember, state: &cluster::State, container: &cluster::Container) -> Vec<String> {
+    let kills = container.oom_kills.iter().map(|kills| {
+        let ago = cluster::volumes::time_text(crate::clock::cluster_time(state).since(kills.at).as_millis() / 1_000);
+        format!("it ran out of memory {ago} ago: {}", kills.text())
+    });
+    let room = active.usage.low_on_room().remove(&container.id).map(|fill| match fill.is_shared {
+        true => {
+            format!("its storage {} is {} % full", container.spec.storage, fill.bytes_percent.max(fill.inodes_percent))
+        }
+        false => cluster::volumes::fill::of_volume(container, &fill).text,
+    });
+    kills.chain(room).collect()
 }
 
 /// Returns why the leader does not fail `container` over yet.

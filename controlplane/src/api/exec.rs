@@ -21,12 +21,16 @@ use crate::acting;
 use crate::agent_sessions::{Awaited, DispatchError, ExecStream};
 use crate::agents::tasks::{self, QUEUE, dispatch_failed, failed_there, off_topic, told};
 use crate::member::ActiveMember;
+use crate::rpc::audit;
 use crate::rpc::error::{self, status};
 use crate::rpc::forwarding::CallContext;
 use crate::rpc::gateway::{Failure, Gateway, leader, onward_refused, without_leader};
 
 /// Time to wait, after the end of the input, for the sign that the caller has broken off.
 const BROKEN_OFF: Duration = Duration::from_millis(50);
+
+/// Longest path that the kernel takes.
+const PATH_MAX: usize = 4_095;
 
 pub type Spoken = tasks::Replies<v1::ExecReply>;
 pub type Logged = tasks::Replies<v1::LogsReply>;
@@ -84,25 +88,54 @@ async fn begin(active: &ActiveMember, asked: &mut impl Said, until: Instant) -> 
     let first = timeout_at(until, asked.next()).await.map_err(|_| error::deadline())?.transpose();
     let first = first.map_err(|broken| Problem::from(&broken))?.and_then(|first| first.message);
     let state = active.handle.read().await?;
-    let (node, what) = match first {
+    let (node, what, container, text) = match first {
         Some(exec_request::Message::Start(start)) => {
             let command: Vec<Box<str>> = start.command.iter().map(|word| word.as_str().into()).collect();
             cluster::apply::program(&command, &start.environment, &start.working_dir)
                 .map_err(|refusal| error::rejected(&refusal, Some(&state)))?;
             let container = request::container(&state, "start.container", &start.container).map_err(Problem::from)?;
             let (node, epoch) = running(&state, container)?;
+            // Arguments may be secret.
+            let text = format!(
+                "exec of {:?} in {}",
+                start.command[0].split(' ').next().unwrap_or_default(),
+                container.spec.name
+            );
             let order = exec::run_inside(start, container.id, epoch).map_err(Problem::from)?;
-            (node, errand::What::RunInside(order))
+            (node, errand::What::RunInside(order), container, text)
+        }
+        Some(exec_request::Message::Copy(v1::CopyStart { container, path, is_inward, keeps_owners })) => {
+            let container = request::container(&state, "copy.container", &container).map_err(Problem::from)?;
+            if !path.starts_with('/') || path.contains('\0') || path.len() > PATH_MAX {
+                return Err(Problem::invalid(
+                    "copy.path",
+                    format!("must be an absolute path of at most {PATH_MAX} bytes"),
+                )
+                .into());
+            } else if container.desired == cluster::Desired::Stopped {
+                container.spec.check_path_at_rest(&path).map_err(|text| Problem::invalid("copy.path", text))?;
+            }
+            let (node, epoch) = running(&state, container)?;
+            let text = format!("copy {} {}:{path}", if is_inward { "to" } else { "from" }, container.spec.name);
+            let copy = Some(wire::CopyFiles {
+                path,
+                is_inward,
+                keeps_owners,
+                user: container.spec_in_force().user.to_string(),
+            });
+            let order = wire::RunInside { container: container.id.0, epoch: epoch.0, copy, ..Default::default() };
+            (node, errand::What::RunInside(order), container, text)
         }
         Some(exec_request::Message::Attach(start)) => {
             let container = request::container(&state, "attach.container", &start.container).map_err(Problem::from)?;
             let (node, epoch) = running(&state, container)?;
             let order = exec::attach_console(start, container.id, epoch).map_err(Problem::from)?;
-            (node, errand::What::AttachConsole(order))
+            (node, errand::What::AttachConsole(order), container, format!("console of {}", container.spec.name))
         }
         _ => return Err(Problem::invalid("start", "the first message must say what to run or attach to").into()),
     };
     tasks::meet(active, [&*node]).await?;
+    audit::record(active, Some(container.id), &text).await?;
     let asked = active.sessions.exec_stream(node.id, what);
     let exec_stream = opened(&node, asked.map_err(|why| dispatch_failed(why, &node.name))?, until).await?;
     Ok(Begun { node, exec_stream })
@@ -112,6 +145,7 @@ async fn begin(active: &ActiveMember, asked: &mut impl Said, until: Instant) -> 
 fn running(state: &State, container: &Container) -> Result<(Arc<Node>, Epoch), Problem> {
     let assignment = match &container.placement {
         Placement::Assigned(assignment) if matches!(assignment.order, Order::Run | Order::Prepare { .. }) => assignment,
+        Placement::Assigned(assignment) if state.open_rescue(container).is_some() => assignment,
         _ => {
             let name = &container.spec.name;
             let problem = Problem::new(Code::FailedPrecondition, "not-running", format!("{name} is not running"));
@@ -256,6 +290,7 @@ async fn read_log(
         loan: loan.as_ref().map(Into::into),
         storage: Some((&**storage).into()),
         tail: asked.tail,
+        since_ms: asked.since_ms,
         follow_epoch: runs.as_ref().filter(|_| asked.follow).map_or(0, |(_, epoch)| epoch.0),
     };
     // Ask the node that runs the container, else a node that can read its files.
@@ -266,6 +301,7 @@ async fn read_log(
         let home = container.home.filter(|_| storage.kind.is_local())?;
         state.node(home).cloned()
     });
+    audit::record(active, Some(container.id), &format!("log of {}", container.spec.name)).await?;
     let (node, asked) = ask_any(active, &state, only, &errand::What::ReadLog(order)).await?;
     let mut exec_stream = opened(&node, asked, until).await?;
     let (out, replies) = mpsc::channel(QUEUE);

@@ -1,5 +1,5 @@
 //! Files of deleted containers on storages. A node lists and removes them; this module decides which ones belong to
-//! nobody. Ids are never reused, so an id that was given out and has no container now will never have one.
+//! nobody. A deleted container can come back, so a discard goes into the log before any file is removed.
 
 use std::sync::Arc;
 
@@ -35,11 +35,17 @@ pub async fn list(
         let found = match gone.is_empty() {
             true => Vec::new(),
             // Ask the same node again: a local storage differs between nodes.
-            false => Place { nodes: vec![Arc::clone(&node)], ..place }.ask(&active, What::SurveyAreas, gone).await?.1,
+            false => {
+                Place { nodes: vec![Arc::clone(&node)], ..place.clone() }.ask(&active, What::SurveyAreas, gone).await?.1
+            }
         };
         // Another cluster that uses the same folder also numbers its containers from 1.
         let found = found.into_iter().filter(|area| area.fault.is_empty());
-        Ok(v1::LeftoversReply { leftovers: found.map(shown).collect(), node: node.name.to_string(), more })
+        Ok(v1::LeftoversReply {
+            leftovers: found.map(|it| shown(&place, it)).collect(),
+            node: node.name.to_string(),
+            more,
+        })
     };
     gateway.on_leader(context, path, Repeat::Reads, call.into_inner(), looked).await
 }
@@ -55,13 +61,18 @@ pub async fn discard(
     let discarded = async |active: Arc<ActiveMember>, asked: v1::DiscardRequest| {
         let place = Place::of(&active, &asked.storage, &asked.node).await?;
         let gone = named(&place.state, &asked.containers)?;
+        place.note_discard(&active, &gone).await?;
         let (node, found) = place.ask(&active, What::DiscardAreas, gone).await?;
-        Ok(v1::DiscardReply { leftovers: found.into_iter().map(shown).collect(), node: node.name.to_string() })
+        Ok(v1::DiscardReply {
+            leftovers: found.into_iter().map(|it| v1::Leftover { can_undelete: false, ..shown(&place, it) }).collect(),
+            node: node.name.to_string(),
+        })
     };
     identity.said(gateway.on_leader(context, path, Repeat::Harmless, asked, discarded).await)
 }
 
 /// A storage, and the nodes that can read it.
+#[derive(Clone)]
 pub(super) struct Place {
     state: State,
     pub storage: Arc<Storage>,
@@ -85,6 +96,19 @@ impl Place {
             node => vec![Arc::clone(request::node(&state, "node", node).map_err(Problem::from)?)],
         };
         Ok(Place { state, storage, nodes })
+    }
+
+    /// Ends the time in which these containers can be undeleted, unless no node could remove their files.
+    async fn note_discard(&self, active: &ActiveMember, containers: &[u64]) -> Result<(), Failure> {
+        if !self.state.has_level(cluster::level::REPAIRS) {
+            return Ok(());
+        }
+        let (node, _) = self.ask(active, What::SurveyAreas, Vec::new()).await?;
+        let node = Some(node.id).filter(|_| self.nodes.len() == 1);
+        let (storage, containers) = (self.storage.name.clone(), containers.iter().copied().map(ContainerId).collect());
+        let command = cluster::Command::Repair(cluster::RepairCommand::Discard { storage, node, containers });
+        let outcome = active.handle.propose(None, command).await?.outcome;
+        Ok(outcome.map(drop).map_err(|refusal| crate::rpc::error::rejected(&refusal, Some(&self.state)))?)
     }
 
     /// Asks for the files of `containers`. Returns the answer and the node that gave it.
@@ -161,7 +185,18 @@ fn named(state: &State, containers: &[String]) -> Result<Vec<u64>, Problem> {
     gone.collect()
 }
 
-fn shown(found: AreaFound) -> v1::Leftover {
+fn shown(place: &Place, found: AreaFound) -> v1::Leftover {
     let AreaFound { container, bytes, changed_unix_ms, fault } = found;
-    v1::Leftover { container: ContainerId(container).to_string(), bytes, changed_unix_ms, fault }
+    let deleted = place.state.deleted().get(&ContainerId(container));
+    v1::Leftover {
+        container: ContainerId(container).to_string(),
+        bytes,
+        changed_unix_ms,
+        fault,
+        name: deleted.map(|it| it.container.spec.name.to_string()).unwrap_or_default(),
+        deleted_unix_ms: deleted.map_or(0, |it| it.at.0 as i64),
+        deleted_by: deleted.and_then(|it| it.container.deleted_by.as_deref()).unwrap_or_default().to_owned(),
+        can_undelete: deleted
+            .is_some_and(|it| it.discarded_on.is_empty() && it.container.spec.storage == place.storage.name),
+    }
 }

@@ -27,6 +27,8 @@ mod exec;
 mod terminals;
 mod login;
 pub(crate) mod dashboard;
+mod verdict;
+pub(crate) mod operations;
 pub(crate) mod validation;
 pub(crate) mod peer;
 

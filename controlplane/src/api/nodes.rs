@@ -125,6 +125,7 @@ impl NodeService for Nodes {
                         return Err(Failure::Final(never_seen(&node.name)));
                     }
                     tasks::meet(&active, [&**node]).await?;
+                    crate::rpc::audit::record(&active, None, &format!("leave of {}", node.name)).await?;
                     ask_to_leave(&active, node.id, node.name.as_str())?;
                     Ok(v1::Change { revision: state.revision().0, changed: None })
                 },

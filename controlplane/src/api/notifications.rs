@@ -55,6 +55,22 @@ impl NotificationService for Notifications {
 
     async fn test(&self, call: Request<v1::TestNotificationRequest>) -> Answer<v1::TestNotificationReply> {
         let active = self.0.active().map_err(status)?;
+        // The member that is asked sends the message, also without a majority. The leader only records that.
+        let context = CallContext::of(&call);
+        if crate::rpc::audit::is_on(&active) {
+            let record = async |active: Arc<ActiveMember>, asked: v1::TestNotificationRequest| {
+                crate::rpc::audit::record(&active, None, &format!("test of notification target {}", asked.target))
+                    .await?;
+                Ok(v1::TestNotificationReply::default())
+            };
+            let recorded = self
+                .0
+                .on_leader(context.clone(), methods::notification::TEST, Repeat::Reads, call.get_ref().clone(), record)
+                .await;
+            if context.passed_on {
+                return recorded;
+            }
+        }
         test(&active, &call.get_ref().target).await.map(Response::new).map_err(status)
     }
 }

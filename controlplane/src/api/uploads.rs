@@ -40,6 +40,10 @@ pub async fn upload(gateway: &Gateway, call: Request<v1::UploadRequest>) -> Resu
                 state.nodes().find(|node| node.accepts_new_work() && has_storage(node) && active.sessions.has(node.id))
             };
             let node = node.transpose().map_err(Problem::from)?.or_else(usable);
+            if asked.offset == 0 {
+                crate::rpc::audit::record(&active, None, &format!("upload {upload} on storage {}", storage.name))
+                    .await?;
+            }
             match tasks::answer(&active, &state, node, || errand::What::WriteUpload(part.clone())).await? {
                 (node, Word::Uploaded(_)) => Ok(v1::UploadReply { node: node.to_string() }),
                 (node, _) => Err(tasks::off_topic(&node).into()),

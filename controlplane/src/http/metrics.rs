@@ -168,11 +168,38 @@ impl<T, L: Clone + Eq + Hash + EncodeLabelSet + Debug + Send + Sync + 'static> S
     }
 }
 
+/// Returns `None` for a figure that is not known.
+type Measure = fn(&v1::ContainerUsage) -> Option<u64>;
+
+const CONTAINER_GAUGES: [(&str, &str, Measure); 10] = [
+    ("memory_bytes", "memory of a container, with file caches", |it| Some(it.memory_bytes)),
+    ("memory_held_bytes", "memory of a container without file caches", |it| Some(it.held_bytes())),
+    ("memory_limit_bytes", "limit of memory that is in force", |it| Some(it.memory_limit_bytes)),
+    ("processes", "processes a container has", |it| Some(it.process_count.into())),
+    ("area_bytes", "what a container's private area takes on its storage, as of the last look", |it| {
+        Some(it.area_bytes).filter(|bytes| *bytes > 0)
+    }),
+    ("volume_size_bytes", "size of its root file system", |it| Some(it.volume?.bytes)),
+    ("volume_used_bytes", "room in use on its root file system", |it| Some(it.volume?.used_bytes)),
+    ("volume_free_bytes", "room left on its root file system", |it| Some(it.volume?.free_bytes)),
+    ("volume_inodes", "inodes of its root file system", |it| Some(it.volume?.inodes)),
+    ("volume_inodes_used", "inodes in use on its root file system", |it| Some(it.volume?.used_inodes)),
+];
+
 fn usage_of_containers(registry: &mut Registry, containers: &[v1::ContainerUsage]) {
-    let memory: Family<Place, Gauge> = Family::default();
-    let cpu: Family<Place, Seconds> = Family::default();
-    let processes: Family<Place, Gauge> = Family::default();
-    let area: Family<Place, Gauge> = Family::default();
+    let (cpu, throttled): (Family<Place, Seconds>, Family<Place, Seconds>) = Default::default();
+    let (kills, forks): (Family<Place, Counter>, Family<Place, Counter>) = Default::default();
+    let place_of = |it: &v1::ContainerUsage| Place { container: it.container.clone(), node: it.node.clone() };
+    for (name, help, measure) in CONTAINER_GAUGES {
+        let (gauges, help) = (Family::<Place, Gauge>::default(), format!("leader only: {help}"));
+        for (it, value) in containers.iter().filter_map(|it| Some((it, measure(it)?))) {
+            gauges.get_or_create(&place_of(it)).set(value as i64);
+        }
+        match name.strip_suffix("_bytes") {
+            Some(name) => registry.register_with_unit(format!("container_{name}"), help, Unit::Bytes, gauges),
+            None => registry.register(format!("container_{name}"), help, gauges),
+        }
+    }
     let sums: [Sum<v1::ContainerUsage, Place>; 4] = [
         Sum::new("container_disk_read", "leader only: read from disks by a container's present epoch", |it| {
             it.read_bytes
@@ -186,21 +213,19 @@ fn usage_of_containers(registry: &mut Registry, containers: &[v1::ContainerUsage
         Sum::new("container_network_sent", "leader only: sent by a container's present epoch", |it| it.sent_bytes),
     ];
     for it in containers {
-        let place = Place { container: it.container.clone(), node: it.node.clone() };
+        let place = place_of(it);
         cpu.get_or_create(&place).inc_by(it.cpu_us as f64 / 1e6);
-        memory.get_or_create(&place).set(it.memory_bytes as i64);
-        processes.get_or_create(&place).set(i64::from(it.process_count));
-        if it.area_bytes > 0 {
-            area.get_or_create(&place).set(it.area_bytes as i64);
-        }
+        throttled.get_or_create(&place).inc_by(it.throttled_us as f64 / 1e6);
+        kills.get_or_create(&place).inc_by(it.oom_kills);
+        forks.get_or_create(&place).inc_by(it.forks_refused);
         sums.iter().for_each(|sum| sum.count(&place, it));
     }
     let epoch = "leader only: processor time of a container's present epoch";
     registry.register_with_unit("container_cpu", epoch, Unit::Seconds, cpu);
-    registry.register_with_unit("container_memory", "leader only: memory a container holds", Unit::Bytes, memory);
-    registry.register("container_processes", "leader only: processes a container has", processes);
-    let room = "leader only: what a container's private area takes on its storage, as of the last look";
-    registry.register_with_unit("container_area", room, Unit::Bytes, area);
+    let held_back = "leader only: time for which its limit of CPU has held a container's present epoch back";
+    registry.register_with_unit("container_cpu_throttled", held_back, Unit::Seconds, throttled);
+    registry.register("container_oom_kills", "leader only: processes of its present epoch killed for memory", kills);
+    registry.register("container_forks_refused", "leader only: forks of its present epoch refused by pidsMax", forks);
     sums.into_iter().for_each(|sum| sum.register(registry));
 }
 

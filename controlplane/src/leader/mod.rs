@@ -7,3 +7,4 @@ pub(crate) mod template_sync;
 pub(crate) mod backups;
 pub(crate) mod files;
 pub(crate) mod dhcp;
+pub(crate) mod catch_up;

@@ -317,6 +317,7 @@ pub async fn discard(
                 let text = format!("template {} uses it", user.name);
                 return Err(Problem::new(Code::FailedPrecondition, "in-use", text).at("digest").into());
             }
+            crate::rpc::audit::record(&active, None, &format!("discard of template files {}", asked.digest)).await?;
             let what = || errand::What::DiscardTemplates(orders(&places));
             let (node, mut awaited) = tasks::ask(&active, &state, Some(&node), what).await?;
             let found = found(&node.name, &mut awaited, places.len()).await?;

@@ -218,7 +218,7 @@ impl Running {
             });
         }
         // Leaving a field out costs less than an entry that an older member refuses.
-        let known = [level::CAPACITY, level::TEMPLATE_REPLICATION];
+        let known = [cluster::level::REPAIRS, level::CAPACITY, level::TEMPLATE_REPLICATION];
         let reads = known.into_iter().find(|reads| self.active.handle.levels().below(&state, *reads).is_none());
         let command = self.import.registration(&imported, reads.unwrap_or(level::TEMPLATES));
         let applied = self.active.handle.propose(Some(self.id), command).await?;

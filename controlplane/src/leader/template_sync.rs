@@ -70,6 +70,7 @@ async fn begin(
     place: OwnedSemaphorePermit,
 ) -> Result<Replies, Failure> {
     let lock = Arc::clone(&active.imports).read_owned().await;
+    crate::rpc::audit::record(&active, None, "sync of templates").await?;
     let syncing = Syncing::new(active, format!("{}/{}", id.session, id.sequence), asked, Some(lock)).await?;
     let (out, replies) = mpsc::channel(QUEUE);
     acting::spawn(syncing.run(out, place));

@@ -4,25 +4,25 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use cluster::{Name, State};
+use cluster::{Command, ContainerId, Epoch, Name, NodeId, State};
 use proto::v1::dashboard_service_client::DashboardServiceClient;
 use proto::{v1, wire};
-use tonic::Request;
 
 use crate::agents::usage;
 use crate::clock;
 use crate::member::ActiveMember;
-use crate::rpc::auth::OnBehalf;
+
 use crate::rpc::gateway::{ANSWER_BYTES, Gateway, leader};
 use crate::runtime::View;
 
 /// Shortest and longest time between two points.
 const INTERVAL_MIN: Duration = Duration::from_secs(10);
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// Number of points a second above which the interval grows. An hour of them takes 29 MB.
+/// Number of points a second above which the interval grows. An hour of them takes 52 MB.
 const POINTS_PER_SECOND: usize = 200;
 
 /// The use of a container or node since its counters began.
+#[derive(Default)]
 struct Totals {
     /// Epoch of a container; 0 for a node.
     epoch: u64,
@@ -30,6 +30,8 @@ struct Totals {
     memory_bytes: u64,
     network_bytes: u64,
     disk_bytes: u64,
+    volume_bytes: u64,
+    volume: Option<v1::VolumeUsage>,
 }
 
 /// Returns the time between two points.
@@ -40,17 +42,19 @@ pub fn interval(state: &State) -> Duration {
 
 /// Records usage for as long as this process runs.
 pub async fn record(gateway: Gateway) {
-    let (mut before, mut measured) = (HashMap::new(), Instant::now());
+    let (mut before, mut measured, mut saved) = (HashMap::new(), Instant::now(), Instant::now());
     loop {
         let wait = gateway.active().ok().and_then(|active| active.handle.view().state.as_ref().map(interval));
         tokio::time::sleep(wait.unwrap_or(INTERVAL_MIN)).await;
         let Ok(active) = gateway.active() else { continue };
         let view = active.handle.view();
         let Some(state) = &view.state else { continue };
-        let now_ms = i64::try_from(clock::wall().0).unwrap_or(i64::MAX);
+        let now_ms = i64::try_from(clock::cluster_time(state).0).unwrap_or(i64::MAX);
         let series = if view.leads {
             let apart = std::mem::replace(&mut measured, Instant::now()).elapsed();
-            let now = totals(state, usage::gather(&active, state, None, wire::Measure::default()).await);
+            let used = usage::gather(&active, state, None, wire::Measure::default()).await;
+            note_oom_kills(&active, state, &used);
+            let now = totals(state, used);
             let series = rates(&before, &now, apart, now_ms);
             before = now;
             series
@@ -58,20 +62,44 @@ pub async fn record(gateway: Gateway) {
             before.clear();
             copy(&gateway, &active, &view).await.unwrap_or_default()
         };
-        active.usage.add(series, now_ms);
+        active.usage.add(series, now_ms, |id| name_of(state, id).is_some());
         active.handle.loads.measure(&active.usage, state, now_ms);
+        if saved.elapsed() >= active.usage.save_every() {
+            saved = Instant::now();
+            let _ = tokio::task::spawn_blocking(move || active.usage.save()).await;
+        }
+    }
+}
+
+/// Returns the name of the container or node with the id of a series.
+pub fn name_of<'s>(state: &'s State, id: &str) -> Option<&'s Name> {
+    match id.split_at_checked(1)? {
+        ("c", number) => Some(&state.container(ContainerId(number.parse().ok()?))?.spec.name),
+        (_, number) => Some(&state.node(NodeId(number.parse().ok()?))?.name),
+    }
+}
+
+/// An entry that is lost is proposed again after the next measurement.
+fn note_oom_kills(active: &ActiveMember, state: &State, used: &v1::UsageReply) {
+    let note = |it: &v1::ContainerUsage| {
+        let container = state.container_named(&Name::new(&it.container).ok()?)?;
+        container.note_oom_kills(Epoch(it.epoch), it.oom_kills, clock::cluster_time(state))
+    };
+    for note in used
+        .containers
+        .iter()
+        .filter(|it| it.oom_kills > 0 && state.has_level(cluster::level::REPAIRS))
+        .filter_map(note)
+    {
+        let handle = active.handle.clone();
+        tokio::spawn(async move { handle.propose(None, Command::Repair(note)).await });
     }
 }
 
 /// Asks the leader for its newest points. `None` if it does not answer, which leaves a gap.
 async fn copy(gateway: &Gateway, active: &ActiveMember, view: &View) -> Option<Vec<v1::UsageSeries>> {
     let channel = gateway.channel(&leader(view)?.api_address).ok()?;
-    let mut call = Request::new(v1::HistoryRequest::default());
-    call.set_timeout(INTERVAL_MIN);
-    if active.credentials.encryption.is_on() {
-        let actor = format!("root@{}", active.admission.name);
-        OnBehalf::member(active.handle.id, &active.credentials.secret, Some(&actor)).mark(&mut call);
-    }
+    let call = super::catch_up::own_call(active, v1::HistoryRequest::default());
     let mut client = DashboardServiceClient::new(channel).max_decoding_message_size(ANSWER_BYTES);
     Some(client.history(call).await.ok()?.into_inner().series)
 }
@@ -84,19 +112,30 @@ fn totals(state: &State, used: v1::UsageReply) -> HashMap<String, Totals> {
         let disk_bytes = it.read_bytes.saturating_add(it.written_bytes);
         Some((
             id,
-            Totals { epoch: it.epoch, cpu_us: it.cpu_us, memory_bytes: it.memory_bytes, network_bytes, disk_bytes },
+            Totals {
+                epoch: it.epoch,
+                cpu_us: it.cpu_us,
+                memory_bytes: it.held_bytes(),
+                network_bytes,
+                disk_bytes,
+                volume_bytes: it.files_bytes(),
+                volume: it.volume,
+            },
         ))
     });
     let nodes = used.nodes.into_iter().filter_map(|it| {
         let id = state.node_named(&Name::new(&it.node).ok()?)?.id.to_string();
         let network_bytes = it.received_bytes.saturating_add(it.sent_bytes);
         let disk_bytes = it.read_bytes.saturating_add(it.written_bytes);
-        Some((id, Totals { epoch: 0, cpu_us: it.cpu_us, memory_bytes: it.memory_bytes, network_bytes, disk_bytes }))
+        Some((
+            id,
+            Totals { cpu_us: it.cpu_us, memory_bytes: it.memory_bytes, network_bytes, disk_bytes, ..Totals::default() },
+        ))
     });
     containers.chain(nodes).collect()
 }
 
-/// Returns one point for everything that was measured twice in the same epoch.
+/// Returns the volume of everything, and a point for what was measured twice in the same epoch.
 fn rates(
     before: &HashMap<String, Totals>,
     now: &HashMap<String, Totals>,
@@ -105,17 +144,24 @@ fn rates(
 ) -> Vec<v1::UsageSeries> {
     let each_second = |now: u64, then: u64| (now.saturating_sub(then) as f64 / apart.as_secs_f64()) as u64;
     let series = |(id, now): (&String, &Totals)| {
-        let then = before.get(id).filter(|then| then.epoch == now.epoch)?;
-        let point = v1::UsagePoint {
+        let then = before.get(id).filter(|then| then.epoch == now.epoch);
+        let point = |then: &Totals| v1::UsagePoint {
             time_unix_ms,
             cpu_millis: each_second(now.cpu_us, then.cpu_us) / 1_000,
             memory_bytes: now.memory_bytes,
             network_bytes: each_second(now.network_bytes, then.network_bytes),
             disk_bytes: each_second(now.disk_bytes, then.disk_bytes),
+            volume_bytes: now.volume_bytes,
+            ..Default::default()
         };
-        Some(v1::UsageSeries { id: id.clone(), points: vec![point] })
+        v1::UsageSeries {
+            id: id.clone(),
+            points: then.map(point).into_iter().collect(),
+            name: String::new(),
+            volume: now.volume,
+        }
     };
-    now.iter().filter_map(series).collect()
+    now.iter().map(series).collect()
 }
 
 #[cfg(test)]
@@ -125,11 +171,11 @@ mod tests {
     #[test]
     fn rates_are_of_one_epoch() {
         let at = |epoch, cpu_us| {
-            let totals = Totals { epoch, cpu_us, memory_bytes: 7, network_bytes: cpu_us, disk_bytes: 0 };
+            let totals = Totals { epoch, cpu_us, memory_bytes: 7, network_bytes: cpu_us, ..Totals::default() };
             HashMap::from([("c1".to_owned(), totals)])
         };
         let point = rates(&at(1, 1_000_000), &at(1, 6_000_000), INTERVAL_MIN, 5)[0].points[0];
         assert_eq!((point.cpu_millis, point.memory_bytes, point.network_bytes), (500, 7, 500_000));
-        assert_eq!(rates(&at(1, 1_000_000), &at(2, 6_000_000), INTERVAL_MIN, 5), []);
+        assert_eq!(rates(&at(1, 1_000_000), &at(2, 6_000_000), INTERVAL_MIN, 5)[0].points, []);
     }
 }

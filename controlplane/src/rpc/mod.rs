@@ -10,3 +10,4 @@ mod reads;
 pub(crate) mod mutations;
 mod redaction;
 pub(crate) mod pagination;
+pub(crate) mod audit;

@@ -64,6 +64,7 @@ pub struct OutgoingSnapshot {
 pub struct SnapshotThread {
     pub folder: Box<dyn SnapshotFolder>,
     pub staging: Staging,
+    pub events: Arc<crate::events::Events>,
     pub disk: Sender<disk::Job>,
     pub tell: Box<dyn Fn(Input) + Send>,
     /// Sends a snapshot and reports the result.
@@ -87,6 +88,7 @@ impl SnapshotThread {
     }
 
     fn build(&self, point: LogPoint, membership: Vec<u8>, state: &State) {
+        self.events.save(state);
         let body = proto::snapshot::encode(state).fold(Vec::new(), |mut body, record| {
             body.extend_from_slice(&record);
             body

@@ -13,7 +13,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use cluster::agent::{HeartbeatReply, ToAgent};
-use cluster::{Member, MemberId, Moment, Revision, Span, State};
+use cluster::{Member, MemberId, Moment, Span};
 use record::{RaftDisk, StoreError};
 use replica::{
     Answer, CannotStart, Config, Effect, Halt, Input, Level, Link, PeerMessage, Replica, Start, Status, Ticket,
@@ -31,7 +31,7 @@ use super::peers::{Credentials, Peers};
 use super::planning;
 use super::snapshots::{self, Arrivals, SnapshotThread, Staging};
 use crate::clock;
-use crate::events::{Batch, Events, KEPT};
+use crate::events::{Batch, Events};
 
 /// Maximum number of messages taken before the replica speaks: enough for a full group of writes, few enough that no
 /// tick is late.
@@ -49,6 +49,8 @@ pub struct MemberSetup {
     pub seeds: Vec<Arc<Member>>,
     pub meter: StoreMeter,
     pub fences: Fences,
+    /// The events up to the state of `start`.
+    pub events: Events,
     /// Runtime for the streams to other members.
     pub streams: tokio::runtime::Handle,
 }
@@ -74,11 +76,11 @@ pub struct Runtime {
 impl Runtime {
     /// Starts the threads of a member. Errs if Raft cannot start from what the disk holds.
     pub fn start(member_setup: MemberSetup) -> Result<Runtime, CannotStart> {
-        let MemberSetup { config, start, disk, credentials, seeds, meter, fences, streams } = member_setup;
+        let MemberSetup { config, start, disk, credentials, seeds, meter, fences, events, streams } = member_setup;
         let id = config.id;
         let replica = Replica::new(config, start, clock::lease_clock())?;
-        let applied = replica.state().map_or(Revision(0), State::revision);
-        let events = Arc::new(Events::new(applied, KEPT));
+
+        let events = Arc::new(events);
         let (messages, inbox) = channel();
         let waiting = Arc::new(AtomicUsize::new(0));
         let view = watch::Sender::new(Arc::new(view_of(&replica, None)));
@@ -108,6 +110,7 @@ impl Runtime {
             staging,
             disk: disk.clone(),
             tell: Box::new(tell(&handle)),
+            events: Arc::clone(&handle.events),
             deliver: Box::new(move |parcel| deliver.deliver(parcel)),
         }
         .start();
@@ -430,11 +433,16 @@ impl Task {
         for effect in effects {
             match effect {
                 Effect::Applied { revision, events, at, actor } => {
-                    happened.push(Batch { revision, at, actor, events: events.into() });
+                    happened.push(Batch { revision, at, actor, events: events.into(), saved: Box::default() });
                 }
                 Effect::Installed { revision } => {
                     self.handle.events.extend(happened.drain(..));
-                    self.handle.events.forget_before(revision);
+                    self.handle.events.skip_to(revision);
+                }
+                // Its thread saves the events first.
+                build @ Effect::BuildSnapshot { .. } => {
+                    self.handle.events.extend(happened.drain(..));
+                    self.order(build);
                 }
                 Effect::Halt { reason } => {
                     over = Some(Over(Ended::Halted(reason)));

@@ -29,14 +29,16 @@ use self::ports::{bind, describing, http, incoming, said_end};
 use crate::clock;
 use crate::config::Config;
 use crate::encryption::{Encryption, EncryptionError, HostNames};
+use crate::events::{self, Events};
 use crate::http::router::{self, Router};
 use crate::identity_file::{Admission, AdmissionError, Seed};
-use crate::leader::usage_sampling;
+use crate::leader::{catch_up, usage_sampling};
 use crate::member::{ActiveMember, Damaged, MemberRole, Order, PendingChanges};
 use crate::rpc::gateway::Gateway;
 use crate::runtime::fencing::Fences;
 use crate::runtime::{Credentials, Ended, MemberSetup, Runtime, StoreMeter};
 use crate::store::{Folder, OpenOutcome, Quarantine};
+use crate::usage_history::UsageHistory;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
@@ -149,7 +151,8 @@ impl Server {
         .named(names);
         let incoming =
             incoming(api_listener).map_err(|source| ServerError::Listen { key: "listen", address: api, source })?;
-        let mut ports = vec![tokio::spawn(usage_sampling::record(gateway.clone()))];
+        let mut ports =
+            vec![tokio::spawn(usage_sampling::record(gateway.clone())), tokio::spawn(catch_up::run(gateway.clone()))];
         if let Some(path) = &config.socket {
             let failed = |source| ServerError::Socket { path: path.display().to_string(), source };
             let (router, connections) = (router.clone(), acceptor::local(path).map_err(failed)?);
@@ -242,6 +245,8 @@ impl Server {
             let _ = tokio::time::timeout(Duration::from_secs(1), transfer).await;
         }
         running.runtime.stop();
+        let active = self.role.borrow().active().cloned();
+        let _ = tokio::task::spawn_blocking(move || active.map(|active| active.usage.save())).await;
         match running.runtime.ended().await {
             Ended::Store(error) => Err(ServerError::Disk(error)),
             Ended::Panicked => Err(ServerError::Panicked),
@@ -377,6 +382,15 @@ impl Server {
             encryption: self.encryption.clone(),
         };
         let meter = StoreMeter::default();
+        let history = self.config.data_dir.join(format!("history/{}", admission.cluster));
+        let applied = state.as_ref().map(State::revision).unwrap_or_default();
+        let open = move || {
+            Ok::<_, ServerError>((
+                Events::open(history.join("events"), applied, events::KEPT),
+                UsageHistory::open(history.join("usage")),
+            ))
+        };
+        let (events, usage) = blocking(open).await?;
         let member_setup = MemberSetup {
             config: replica::Config {
                 id: admission.member,
@@ -390,6 +404,7 @@ impl Server {
             credentials: credentials.clone(),
             seeds: admission.members(),
             meter: meter.clone(),
+            events,
             fences: Fences::new(self.config.fence.clone(), self.streams.clone()),
             streams: self.streams.clone(),
         };
@@ -402,7 +417,7 @@ impl Server {
             meter,
             secrets: Default::default(),
             sessions: Default::default(),
-            usage: Default::default(),
+            usage,
             runs: Default::default(),
             hindrances: Default::default(),
             notify_programs: self.config.notify_programs.clone(),

@@ -1,85 +1,205 @@
-//! Keeps what containers and nodes used in the last hour, in memory. `leader::usage_sampling` adds the points.
+//! Keeps what containers and nodes have used: every measurement of an hour, and means and peaks of two days and of 35.
+//! `leader::usage_sampling` adds the points. Each member saves all of it in one file, outside the log.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+mod loads;
+mod steps;
 
-use cluster::{ContainerId, State};
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use cluster::ContainerId;
+use cluster::volumes::fill::Fill;
+use prost::Message;
 use proto::v1;
+use tracing::warn;
 
-/// Age at which a point is dropped.
-const KEPT_MS: i64 = 3_600_000;
+pub use self::loads::Loads;
+use crate::private_file;
 
-/// Time over which the use of CPU counts as lasting, and the part of it that must have been measured.
-const LASTING_MS: i64 = 600_000;
-const MEASURED_MS: i64 = LASTING_MS / 2;
-/// Step of a lasting load, in thousandths of a core, so that a plan is still the same when it is carried out.
-const LOAD_STEP: u64 = 50;
+pub const HOUR_MS: i64 = 3_600_000;
+/// The times that are kept in steps, and the length of their steps.
+pub const LONG_SPANS_MS: [i64; 2] = [48 * HOUR_MS, 35 * 24 * HOUR_MS];
+const STEPS_MS: [i64; 2] = [HOUR_MS / 12, HOUR_MS];
+/// Number of series above which the steps grow in proportion. So they never take more than 55 MB.
+const SERIES_AT_FULL_DETAIL: usize = 500;
 
-/// The lasting use of CPU by container, in thousandths of a core. Clones share it.
-#[derive(Clone, Default)]
-pub struct Loads(Arc<Mutex<Arc<BTreeMap<ContainerId, u64>>>>);
-
-impl Loads {
-    pub fn get(&self) -> Arc<BTreeMap<ContainerId, u64>> {
-        Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    pub(crate) fn measure(&self, history: &UsageHistory, state: &State, now_ms: i64) {
-        let (before, all) = (self.get(), history.all());
-        let load = |id: ContainerId| Some((id, lasting(all.get(&id.to_string())?, before.get(&id).copied(), now_ms)?));
-        let loads = state.containers().filter_map(|container| load(container.id)).collect();
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(loads);
-    }
-}
-
-/// Returns the median of the recent points. It stays as `before` until it has really changed.
-fn lasting(points: &VecDeque<v1::UsagePoint>, before: Option<u64>, now_ms: i64) -> Option<u64> {
-    let recent = || points.iter().filter(|point| now_ms - point.time_unix_ms <= LASTING_MS);
-    recent().next().filter(|oldest| now_ms - oldest.time_unix_ms >= MEASURED_MS)?;
-    let mut used: Vec<u64> = recent().map(|point| point.cpu_millis).collect();
-    let middle = used.len() / 2;
-    let median = *used.select_nth_unstable(middle).1;
-    let is_near = |before: &u64| before.abs_diff(median) <= LOAD_STEP.max(before / 8);
-    Some(before.filter(is_near).unwrap_or((median + LOAD_STEP / 2) / LOAD_STEP * LOAD_STEP))
-}
-
-/// The points of each container and node by its id, oldest first.
 #[derive(Default)]
-pub struct UsageHistory(Mutex<HashMap<String, VecDeque<v1::UsagePoint>>>);
+pub struct UsageHistory {
+    all: Mutex<All>,
+    file: Mutex<PathBuf>,
+    is_caught_up: AtomicBool,
+}
+
+/// The content of the file.
+#[derive(Message)]
+struct All {
+    /// By the id of a container or a node.
+    #[prost(btree_map = "string, message", tag = 1)]
+    series: BTreeMap<String, Series>,
+    #[prost(int64, tag = 2)]
+    newest_ms: i64,
+}
+
+#[derive(PartialEq, Message)]
+struct Series {
+    #[prost(message, repeated, tag = 1)]
+    recent: Vec<v1::UsagePoint>,
+    #[prost(message, repeated, tag = 2)]
+    days: Vec<v1::UsagePoint>,
+    #[prost(message, repeated, tag = 3)]
+    month: Vec<v1::UsagePoint>,
+    #[prost(message, tag = 4)]
+    volume: Option<v1::VolumeUsage>,
+    #[prost(bool, tag = 5)]
+    is_low: bool,
+}
+
+impl All {
+    fn steps_ms(&self) -> [i64; 2] {
+        STEPS_MS.map(|step| step * self.series.len().div_ceil(SERIES_AT_FULL_DETAIL).max(1) as i64)
+    }
+}
+
+impl Series {
+    /// Returns the sums of the finest steps that cover `span_ms`.
+    fn within(&self, span_ms: i64, now_ms: i64) -> impl Iterator<Item = v1::UsagePoint> {
+        let points = long_span(span_ms).map_or(&self.recent, |place| [&self.days, &self.month][place]);
+        points.iter().copied().filter(move |it| (now_ms - span_ms..now_ms + HOUR_MS).contains(&it.time_unix_ms))
+    }
+
+    fn shown(&self, id: &str, sums: impl IntoIterator<Item = v1::UsagePoint>) -> Option<v1::UsageSeries> {
+        let points: Vec<_> = sums.into_iter().map(steps::means).collect();
+        (!points.is_empty()).then(|| v1::UsageSeries {
+            id: id.to_owned(),
+            points,
+            name: String::new(),
+            volume: self.volume,
+        })
+    }
+}
+
+/// Returns the place in [`LONG_SPANS_MS`] that covers `span_ms`; `None` if single measurements do.
+fn long_span(span_ms: i64) -> Option<usize> {
+    (span_ms > HOUR_MS).then_some(usize::from(span_ms > LONG_SPANS_MS[0]))
+}
 
 impl UsageHistory {
-    /// Returns the series with this id, if there is one.
-    pub fn of(&self, id: &str) -> Vec<v1::UsageSeries> {
-        let points = self.all().get(id).map(|points| points.iter().copied().collect());
-        points.map(|points| v1::UsageSeries { id: id.to_owned(), points }).into_iter().collect()
+    /// Returns the history in `file`, or an empty one.
+    pub fn open(file: PathBuf) -> UsageHistory {
+        let all = All::decode(&*fs::read(&file).unwrap_or_default());
+        let all = all.inspect_err(|error| warn!(file = %file.display(), %error, "the history of usage is damaged"));
+        UsageHistory { all: Mutex::new(all.unwrap_or_default()), file: Mutex::new(file), ..UsageHistory::default() }
+    }
+
+    pub fn save(&self) {
+        let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let content = self.all().encode_to_vec();
+        let made = file.parent().map_or(Ok(()), |it| fs::DirBuilder::new().recursive(true).mode(0o700).create(it));
+        if let Err(error) = made.and_then(|()| private_file::replace_if_room(&file, &content)) {
+            warn!(file = %file.display(), %error, "the history of usage is not saved");
+        }
+    }
+
+    /// Returns the time between two saves. It grows with the file, so that a disk takes about 2 GB a day at most.
+    pub fn save_every(&self) -> Duration {
+        Duration::from_secs((3 * self.all().series.len() as u64).clamp(60, 3_600))
+    }
+
+    /// Returns the length of the steps that cover `span_ms`; `None` for single measurements.
+    pub fn step_ms(&self, span_ms: i64) -> Option<i64> {
+        long_span(span_ms).map(|place| self.all().steps_ms()[place])
+    }
+
+    pub fn of(&self, id: &str, span_ms: i64, now_ms: i64) -> Option<v1::UsageSeries> {
+        self.all().series.get(id).and_then(|it| it.shown(id, it.within(span_ms, now_ms)))
+    }
+
+    /// Returns one point of every series, for the whole span.
+    pub fn summaries(&self, span_ms: i64, now_ms: i64) -> Vec<v1::UsageSeries> {
+        self.all()
+            .series
+            .iter()
+            .filter_map(|(id, it)| it.shown(id, it.within(span_ms, now_ms).reduce(steps::joined)))
+            .collect()
     }
 
     /// Returns the last two points of every series. A member that asks once an interval then misses none.
     pub fn newest(&self) -> Vec<v1::UsageSeries> {
-        let series = |(id, points): (&String, &VecDeque<v1::UsagePoint>)| v1::UsageSeries {
-            id: id.clone(),
-            points: points.iter().skip(points.len().saturating_sub(2)).copied().collect(),
-        };
-        self.all().iter().map(series).collect()
+        let last_two = |it: &Series| it.recent[it.recent.len().saturating_sub(2)..].to_vec();
+        self.all().series.iter().filter_map(|(id, it)| it.shown(id, last_two(it))).collect()
     }
 
-    /// Adds the points that are new, and drops those that are more than an hour older than `now_ms`.
-    pub(crate) fn add(&self, series: Vec<v1::UsageSeries>, now_ms: i64) {
-        let mut all = self.all();
-        for v1::UsageSeries { id, points } in series {
-            let kept = all.entry(id).or_default();
-            let last = kept.back().map_or(0, |point| point.time_unix_ms);
-            kept.extend(points.into_iter().filter(|point| point.time_unix_ms > last));
+    pub fn last(&self, container: ContainerId) -> (Option<v1::UsagePoint>, Option<v1::VolumeUsage>) {
+        self.all()
+            .series
+            .get(&container.to_string())
+            .map(|it| (it.recent.last().copied(), it.volume))
+            .unwrap_or_default()
+    }
+
+    /// Returns the containers whose file system was nearly full when it was last measured.
+    pub fn low_on_room(&self) -> BTreeMap<ContainerId, Fill> {
+        let fill = |(id, it): (&String, &Series)| {
+            Some((ContainerId(id.strip_prefix('c')?.parse().ok()?), it.volume.as_ref()?.into()))
+        };
+        self.all().series.iter().filter(|(_, it)| it.is_low).filter_map(fill).collect()
+    }
+
+    /// Adds the points that are new. Drops old ones, and after an hour the series whose object no longer `exists`.
+    pub(crate) fn add(&self, series: Vec<v1::UsageSeries>, now_ms: i64, exists: impl Fn(&str) -> bool) {
+        let all = &mut *self.all();
+        if !series.is_empty() && now_ms - std::mem::replace(&mut all.newest_ms, now_ms) > STEPS_MS[0] {
+            self.is_caught_up.store(false, Ordering::Relaxed);
         }
-        all.retain(|_, points| {
+        let steps_ms = all.steps_ms();
+        for v1::UsageSeries { id, points, volume, name: _ } in series {
+            let kept = all.series.entry(id).or_default();
+            let last = kept.recent.last().map_or(0, |point| point.time_unix_ms);
+            for point in points.into_iter().filter(|point| point.time_unix_ms > last).map(steps::sums) {
+                steps::put(&mut kept.recent, 1, point, steps::joined);
+                steps::put(&mut kept.days, steps_ms[0], point, steps::joined);
+                steps::put(&mut kept.month, steps_ms[1], point, steps::joined);
+            }
+            kept.volume = volume.or(kept.volume);
+            kept.is_low = kept.volume.is_some_and(|it| Fill::from(&it).is_low(kept.is_low));
+        }
+        all.series.retain(|id, kept| {
             // A point from the far future, after a wrong clock, would keep all later ones out.
-            points.retain(|point| (now_ms - point.time_unix_ms).abs() <= KEPT_MS);
-            !points.is_empty()
+            kept.recent.retain(|point| (now_ms - point.time_unix_ms).abs() <= HOUR_MS);
+            steps::limit(&mut kept.days, steps_ms[0], LONG_SPANS_MS[0]);
+            steps::limit(&mut kept.month, steps_ms[1], LONG_SPANS_MS[1]);
+            !kept.recent.is_empty() || exists(id)
         });
     }
 
-    fn all(&self) -> MutexGuard<'_, HashMap<String, VecDeque<v1::UsagePoint>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Whether this member may have missed points that others have.
+    pub(crate) fn has_gap(&self) -> bool {
+        !self.is_caught_up.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_caught_up(&self) {
+        self.is_caught_up.store(true, Ordering::Relaxed);
+    }
+
+    /// Takes the steps of another member, where those have more measurements.
+    pub(crate) fn fill_gaps(&self, span_ms: i64, series: Vec<v1::UsageSeries>) {
+        let (Some(step_ms), mut all) = (self.step_ms(span_ms), self.all()) else { return };
+        for v1::UsageSeries { id, points, .. } in series {
+            let kept = all.series.entry(id).or_default();
+            let own = if span_ms > LONG_SPANS_MS[0] { &mut kept.month } else { &mut kept.days };
+            for point in points.into_iter().map(steps::sums) {
+                steps::put(own, step_ms, point, |own, theirs| if theirs.samples > own.samples { theirs } else { own });
+            }
+        }
+    }
+
+    fn all(&self) -> MutexGuard<'_, All> {
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -87,35 +207,59 @@ impl UsageHistory {
 mod tests {
     use super::*;
 
-    #[test]
-    fn load_lasts_when_it_has_filled_half_of_ten_minutes() {
-        let load = |minutes: &[u64], before| {
-            let point = |(minute, used): (i64, &u64)| v1::UsagePoint {
-                time_unix_ms: minute * 60_000,
-                cpu_millis: *used,
-                ..Default::default()
-            };
-            lasting(&(0..).zip(minutes).map(point).collect(), before, (minutes.len() as i64 - 1) * 60_000)
-        };
-        assert_eq!(load(&[900; 4], None), None, "too young");
-        assert_eq!(load(&[10, 10, 10, 10, 10, 10, 4_000, 4_000, 4_000], None), Some(0), "a burst");
-        assert_eq!(load(&[10, 10, 10, 1_990, 1_990, 1_990, 1_990, 1_990], Some(0)), Some(2_000));
-        assert_eq!(load(&[1_800; 8], Some(2_000)), Some(2_000), "a small change");
+    const MONTH_MS: i64 = LONG_SPANS_MS[1];
+
+    fn series(id: usize, times: &[i64], cpu_millis: u64) -> v1::UsageSeries {
+        let points = times
+            .iter()
+            .map(|&time_unix_ms| steps::sums(v1::UsagePoint { time_unix_ms, cpu_millis, ..Default::default() }));
+        v1::UsageSeries { id: format!("c{id}"), points: points.collect(), ..Default::default() }
     }
 
     #[test]
     fn points_are_kept_once_and_for_an_hour() {
-        let series = |times: &[i64]| {
-            let points = times.iter().map(|&time_unix_ms| v1::UsagePoint { time_unix_ms, ..Default::default() });
-            vec![v1::UsageSeries { id: "c1".into(), points: points.collect() }]
-        };
         let history = UsageHistory::default();
-        history.add(series(&[1, 2]), 2);
-        history.add(series(&[2, 3]), 3);
-        assert_eq!((history.of("c1"), history.newest()), (series(&[1, 2, 3]), series(&[2, 3])));
-        history.add(Vec::new(), KEPT_MS + 3);
-        assert_eq!(history.of("c1"), series(&[3]));
-        history.add(Vec::new(), KEPT_MS + 4);
+        history.add(vec![series(1, &[1, 2], 0)], 2, |_| true);
+        history.add(vec![series(1, &[2, 3], 0)], 3, |_| true);
+        assert_eq!(
+            (history.of("c1", HOUR_MS, 3), history.newest()),
+            (Some(series(1, &[1, 2, 3], 0)), vec![series(1, &[2, 3], 0)])
+        );
+        history.add(Vec::new(), HOUR_MS + 3, |_| true);
+        assert_eq!(history.of("c1", HOUR_MS, 3), Some(series(1, &[3], 0)));
+        history.add(Vec::new(), HOUR_MS + 4, |_| true);
         assert_eq!(history.newest(), []);
+    }
+
+    #[test]
+    fn month_outlasts_a_restart_and_a_wrong_clock_and_reaches_a_new_member() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (open, now) = (|| UsageHistory::open(folder.path().join("of/usage")), 40 * 24 * HOUR_MS);
+        let history = open();
+        for time in (1..now).step_by(HOUR_MS as usize / 4) {
+            history.add(vec![series(1, &[time], if time % HOUR_MS == 1 { 7 } else { 3 })], time, |_| true);
+        }
+        history.add(vec![series(1, &[100 * now], 9)], 100 * now, |_| true);
+        history.save();
+        let month = open().of("c1", MONTH_MS, now).expect("it was saved");
+        assert_eq!(month.points.len(), 35 * 24);
+        assert!(month.points.iter().all(|it| (it.cpu_millis, it.cpu_peak_millis, it.samples) == (4, 7, 4)));
+        let new = UsageHistory::default();
+        new.add(vec![series(1, &[now - 1], 3)], now, |_| true);
+        (0..2).for_each(|_| new.fill_gaps(MONTH_MS, vec![month.clone()]));
+        assert_eq!(new.of("c1", MONTH_MS, now), Some(month));
+    }
+
+    #[test]
+    fn more_containers_get_longer_steps_and_no_more_memory() {
+        let history = UsageHistory::default();
+        let times: Vec<i64> = (1..MONTH_MS).step_by(HOUR_MS as usize).collect();
+        history.add(vec![series(0, &times, 5)], MONTH_MS, |_| true);
+        for _ in 0..2 {
+            history.add((1..5_000).map(|id| series(id, &[MONTH_MS], 0)).collect(), MONTH_MS, |_| true);
+        }
+        assert_eq!(history.summaries(MONTH_MS, MONTH_MS)[0].points[0].samples as usize, times.len());
+        let oldest = &history.all().series["c0"];
+        assert!((oldest.days.capacity() + oldest.month.capacity()) * size_of::<v1::UsagePoint>() * 5_000 < 55_000_000);
     }
 }

@@ -5,8 +5,8 @@ mod kinds;
 use std::pin::Pin;
 use std::time::Duration;
 
-use cluster::{ContainerId, NodeId, Revision, State};
-use proto::convert::{request, view};
+use cluster::{ContainerId, NodeId, Revision, State, WallTime};
+use proto::convert::{repairs, request};
 use proto::v1::event_service_server::EventService;
 use proto::{Problem, methods, v1};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -14,7 +14,7 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
 
-use crate::events::{Batch, Compacted};
+use crate::events::{Batch, Compacted, Line};
 use crate::member::ActiveMember;
 use crate::rpc::error::{no_state, status};
 use crate::rpc::gateway::Gateway;
@@ -61,7 +61,9 @@ impl EventService for EventApi {
 
 fn list(active: &ActiveMember, state: &State, asked: &v1::ListEventsRequest) -> Result<v1::ListEventsReply, Problem> {
     let page = Page::of(asked.page.as_ref(), &format!("events {} {:?}", asked.from_revision, asked.filter))?;
-    let filter = filter(active, asked.filter.clone())?;
+    let now = crate::clock::cluster_time(state);
+    let since = WallTime(if asked.since_ms == 0 { 0 } else { now.0.saturating_sub(asked.since_ms) });
+    let filter = Filter { since, ..filter(active, asked.filter.clone())? };
     let events = &active.handle.events;
     let oldest = events.oldest();
     if asked.last > 0 {
@@ -70,11 +72,14 @@ fn list(active: &ActiveMember, state: &State, asked: &v1::ListEventsRequest) -> 
     }
     // The key of an event is its revision and its number within that revision.
     let after = page.after.as_deref().map(key).transpose()?;
-    let mut next =
-        after.map_or(if asked.from_revision == 0 { oldest } else { Revision(asked.from_revision) }, |(at, _)| at);
+    let mut next = after.map_or(Revision(asked.from_revision), |(at, _)| at);
     let mut found: Vec<v1::Event> = Vec::new();
     while found.len() <= page.size {
-        let part = events.from(next, PART).map_err(compacted)?;
+        let part = if asked.from_revision == 0 {
+            events.kept_from(next, PART)
+        } else {
+            events.from(next, PART).map_err(compacted)?
+        };
         let shown = part.batches.iter().flat_map(|batch| filter.shown(state, batch));
         found.extend(shown.filter(|event| after.is_none_or(|after| (Revision(event.revision), event.ordinal) > after)));
         if part.batches.len() < PART {
@@ -122,6 +127,7 @@ struct Filter {
     node: Option<NodeId>,
     container: Option<ContainerId>,
     kinds: Vec<&'static str>,
+    since: WallTime,
 }
 
 fn filter(active: &ActiveMember, asked: Option<v1::EventFilter>) -> Result<Filter, Problem> {
@@ -132,27 +138,34 @@ fn filter(active: &ActiveMember, asked: Option<v1::EventFilter>) -> Result<Filte
     let container = Some(container).filter(|container| !container.is_empty());
     Ok(Filter {
         node: node.map(|node| request::node(state, "filter.node", &node).map(|node| node.id)).transpose()?,
-        container: container
-            .map(|name| request::container(state, "filter.container", &name).map(|container| container.id))
-            .transpose()?,
+        container: container.map(|name| container_id(active, state, &name)).transpose()?,
         kinds: kinds::checked(&kinds)?,
+        since: WallTime(0),
+    })
+}
+
+/// Returns the container that `text` names, or else the last one that was deleted under that name.
+fn container_id(active: &ActiveMember, state: &State, text: &str) -> Result<ContainerId, Problem> {
+    let past_id =
+        || text.strip_prefix("@c")?.parse().ok().filter(|id| *id < state.persistent().next_container).map(ContainerId);
+    let in_events = || {
+        let is_it = |line: &Line| line.kind() == "container-deleted" && line.shown(state).container == text;
+        active.handle.events.all().iter().rev().flat_map(|batch| batch.lines()).find(is_it)?.container()
+    };
+    request::container(state, "filter.container", text).map(|container| container.id).or_else(|error| {
+        past_id().or_else(in_events).or_else(|| Some(repairs::deleted(state, text)?.container.id)).ok_or(error.into())
     })
 }
 
 impl Filter {
     fn shown(&self, state: &State, batch: &Batch) -> Vec<v1::Event> {
-        let passes = |event: &cluster::Event| {
-            self.node.is_none_or(|node| event.node() == Some(node))
-                && self.container.is_none_or(|container| event.container() == Some(container))
-                && (self.kinds.is_empty() || self.kinds.contains(&event.kind()))
+        let passes = |line: &Line| {
+            batch.at >= self.since
+                && self.node.is_none_or(|node| line.node() == Some(node))
+                && self.container.is_none_or(|container| line.container() == Some(container))
+                && (self.kinds.is_empty() || self.kinds.contains(&line.kind()))
         };
-        let numbered = (0_u32..).zip(batch.events.iter()).filter(|(_, event)| passes(event));
-        numbered
-            .map(|(ordinal, event)| {
-                let actor = batch.actor.as_deref().unwrap_or_default().to_owned();
-                v1::Event { actor, ..view::event(state, batch.revision, ordinal, batch.at, event) }
-            })
-            .collect()
+        batch.lines().filter(passes).map(|line| line.shown(state)).collect()
     }
 }
 

@@ -27,6 +27,7 @@ use proto::v1::manifest_service_server::ManifestServiceServer;
 use proto::v1::network_service_server::NetworkServiceServer;
 use proto::v1::node_service_server::NodeServiceServer;
 use proto::v1::notification_service_server::NotificationServiceServer;
+use proto::v1::operation_service_server::OperationServiceServer;
 use proto::v1::plan_service_server::PlanServiceServer;
 use proto::v1::storage_service_server::StorageServiceServer;
 use proto::v1::template_service_server::TemplateServiceServer;
@@ -109,6 +110,7 @@ impl Router {
             ))
             .add_service(limited!(BackupServiceServer, crate::api::backups::Backups(gateway.clone())))
             .add_service(limited!(NotificationServiceServer, crate::api::notifications::Notifications(gateway.clone())))
+            .add_service(limited!(OperationServiceServer, crate::api::operations::Operations(gateway.clone())))
             .add_service(limited!(EventServiceServer, EventApi(gateway.clone())))
             .add_service(limited!(ManifestServiceServer, Manifests(gateway.clone())))
             .add_service(limited!(PlanServiceServer, Plans(gateway.clone())))

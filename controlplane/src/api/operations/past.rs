@@ -1,0 +1,116 @@
+//! Finds the beginnings and ends of operations in the events, for the kinds that the state forgets when they end.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cluster::State;
+use proto::v1::{self, OperationState};
+
+use crate::events::{Batch, Line};
+
+/// The kind of an operation, and the id or name of its object. An object has one of a kind at a time.
+pub type Key = (&'static str, String);
+
+#[derive(Default)]
+pub struct Past<'b> {
+    pub open: BTreeMap<Key, Line<'b>>,
+    /// In the order of their ends.
+    pub ended: Vec<Ended<'b>>,
+}
+
+pub struct Ended<'b> {
+    pub key: Key,
+    pub first: Line<'b>,
+    last: Line<'b>,
+    state: OperationState,
+}
+
+pub fn id_of((kind, object): &Key, revision: u64) -> String {
+    if object.is_empty() { format!("{kind}-{revision}") } else { format!("{kind}-{object}-{revision}") }
+}
+
+/// Returns what the first event says of an operation. Without that event its id ends in 0.
+pub fn begun(state: &State, key: &Key, first: Option<Line>) -> v1::Operation {
+    let v1::Event { revision, text, node, container, actor, time_unix_ms, .. } =
+        first.map(|it| it.shown(state)).unwrap_or_default();
+    let (id, kind, state) = (id_of(key, revision), key.0.to_owned(), OperationState::Running.into());
+    v1::Operation {
+        id,
+        kind,
+        work: text,
+        state,
+        container,
+        node,
+        actor,
+        begun_unix_ms: time_unix_ms,
+        ..Default::default()
+    }
+}
+
+impl Ended<'_> {
+    pub fn shown(&self, state: &State) -> v1::Operation {
+        let v1::Event { text, time_unix_ms: ended_unix_ms, .. } = self.last.shown(state);
+        v1::Operation { state: self.state.into(), text, ended_unix_ms, ..begun(state, &self.key, Some(self.first)) }
+    }
+}
+
+impl<'b> Past<'b> {
+    pub fn of(state: &State, batches: &'b [Arc<Batch>]) -> Past<'b> {
+        let mut past = Past::default();
+        for line in batches.iter().filter(|it| it.revision <= state.revision()).flat_map(|batch| batch.lines()) {
+            let Some((key, next)) = step(state, line) else { continue };
+            // The epoch that leaves is closed, and may report its start late.
+            let is_of_source = |first: &Line| {
+                matches!(line.kind(), "container-running" | "container-closed")
+                    && line.shown(state).epoch <= first.shown(state).epoch
+            };
+            match (next, past.open.get(&key).copied()) {
+                (OperationState::Running, Some(_)) if line.kind() == "drain-begun" => {}
+                (OperationState::Running, _) => drop(past.open.insert(key, line)),
+                (_, Some(first)) if !is_of_source(&first) => {
+                    past.open.remove(&key);
+                    past.ended.push(Ended { key, first, last: line, state: next });
+                }
+                _ => {}
+            }
+        }
+        past
+    }
+}
+
+/// Returns the operation that an event may begin or end, and its state afterwards.
+fn step(state: &State, line: Line) -> Option<(Key, OperationState)> {
+    use OperationState::{Done, Failed, Running};
+    let text = || line.shown(state).text;
+    let (kind, next) = match line.kind() {
+        "job-begun" => ("job", Running),
+        "job-done" => ("job", Done),
+        "job-failed" => ("job", Failed),
+        "disk-job-begun" => ("disk-job", Running),
+        "disk-job-done" => ("disk-job", Done),
+        "disk-job-failed" => ("disk-job", Failed),
+        "handover-begun" => ("move", Running),
+        "container-running" | "rehearsal-passed" => ("move", Done),
+        "handover-aborted" | "container-closed" | "container-displaced" | "container-desired" | "container-held" => {
+            ("move", Failed)
+        }
+        "drain-begun" => ("drain", Running),
+        "node-intent-changed" if text().ends_with(" draining") => ("drain", Running),
+        "node-drained" => ("drain", Done),
+        "node-intent-changed" | "node-removed" => ("drain", Failed),
+        "rebalance-begun" => ("rebalance", Running),
+        "rebalance-ended" => ("rebalance", if text().ends_with(super::ABORTED) { Failed } else { Done }),
+        "shutdown-begun" => ("shutdown", Running),
+        "shutdown-done" => ("shutdown", Done),
+        "cluster-resumed" => ("shutdown", Failed),
+        _ => return None,
+    };
+    let object = match kind {
+        "job" | "move" => line.container()?.to_string(),
+        "drain" => line.node()?.to_string(),
+        // The text begins with `disk NAME`.
+        "disk-job" => text().split([' ', ':']).nth(1)?.to_owned(),
+        _ => String::new(),
+    };
+    Some(((kind, object), next))
+}
