@@ -75,6 +75,19 @@ pub fn span(text: &str) -> Result<Duration, String> {
     positive_millis(text).map(Duration::from_millis)
 }
 
+/// Reads a span such as `2h`, or a time in UTC such as `2026-11-22 03:00`, as milliseconds before now.
+pub fn since(text: &str) -> Result<u64, String> {
+    const MIDNIGHT: &str = "0000-00-00 00:00:00";
+    let text = text.trim();
+    if text.get(4..5) != Some("-") {
+        return positive_millis(text.trim_end_matches(" ago"));
+    }
+    let text = text.trim_end_matches("UTC").trim_end_matches([' ', 'Z']);
+    let time = humantime::parse_rfc3339_weak(&format!("{text}{}", MIDNIGHT.get(text.len()..).unwrap_or_default()));
+    let time = time.map_err(|_| "is no time in UTC, such as '2026-11-22 03:00', and no span, such as 2h")?;
+    Ok(time.elapsed().map_err(|_| "is in the future; times are in UTC")?.as_millis() as u64 + 1)
+}
+
 /// Returns the name of this machine without its domain, as clusters take names.
 pub fn host_name() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().to_ascii_lowercase();
@@ -217,6 +230,17 @@ pub fn forward(text: &str) -> Result<v1::PortForward, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn since_takes_spans_and_times() {
+        assert_eq!(since("1h30m"), Ok(5_400_000));
+        let hours_after = |text| (since("2020-02-03").expect("a day") + 60_000 - since(text).expect(text)) / 3_600_000;
+        assert_eq!(
+            ["2020-02-03 04:00", "2020-02-03T04:00:00Z", "2020-02-03 04:00:00.123 UTC"].map(hours_after),
+            [4; 3]
+        );
+        assert!(["2999-01-01", "2020-02-03 04:00:00+02:00", "soon"].iter().all(|it| since(it).is_err()));
+    }
 
     #[test]
     fn sizes_are_read_to_the_nearest_byte_or_refused() {

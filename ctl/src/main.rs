@@ -23,6 +23,7 @@ use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
 use serde_json::json;
 
+use commands::status::Monitoring;
 use commands::{
     account, api_calls, apply, cluster, container, dev, events, group, join, member, network, node, service, storage,
     template, validate,
@@ -57,7 +58,7 @@ enum Command {
     /// Shows as whom this program uses the cluster
     Whoami,
     /// Says whether everything is well, and lists what is not, worst first
-    Status,
+    Status(Monitoring),
     /// Manages accounts: who may use the cluster
     #[command(subcommand)]
     Account(account::Account),
@@ -108,21 +109,22 @@ enum Command {
     /// Checks the cluster: clocks, disks, connections, storages, spare room; takes ten seconds
     Validate(validate::Validate),
     /// Lists the active alarms, worst first
-    Alarms,
+    Alarms(Monitoring),
     /// Manages notifications: who is told of alarms, by webhook, mail or a program
     #[command(subcommand)]
     Notify(commands::notify::Notify),
     /// Lists the events of the cluster, or follows them
     Events(events::Events),
+    /// Lists, awaits and cancels long work: moves, drains, backups, imports, updates
+    #[command(subcommand)]
+    Operation(commands::operation::Operation),
+    /// Packs what a bug report needs into one file, without secrets
+    Report(commands::report::Report),
     /// Runs a cluster of real processes on this machine, to try things out
     #[command(subcommand)]
     Dev(dev::Dev),
-    /// Prints the script that completes commands in a shell
-    Completion {
-        /// Shell to print it for
-        #[arg(value_enum)]
-        shell: clap_complete::Shell,
-    },
+    /// Prints the script that completes commands and names in a shell
+    Completion(commands::completion::Completion),
     /// Writes a manual page for each command
     #[command(hide = true)]
     Manual {
@@ -184,10 +186,12 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Service(command) => service::run(&session, command).await,
         Command::Disk(command) => commands::disk::run(&session, command).await,
         Command::Folder(command) => commands::folder::run(&session, command).await,
-        Command::Status => commands::status::run(&session).await,
+        Command::Status(monitoring) => monitoring.end(&session, commands::status::run(&session).await),
+        Command::Operation(command) => commands::operation::run(&session, command).await,
+        Command::Report(asked) => Box::pin(commands::report::run(&session, asked)).await,
         Command::Container(command) => Box::pin(container::run(&session, command)).await,
         Command::Group(command) => group::run(&session, command).await,
-        Command::Alarms => commands::notify::alarms(&session).await,
+        Command::Alarms(monitoring) => monitoring.end(&session, commands::notify::alarms(&session).await),
         Command::Notify(command) => commands::notify::run(&session, command).await,
         Command::Backup(command) => commands::backup::run(&session, command).await,
         Command::Apply(asked) => apply::apply(&session, asked).await,
@@ -201,14 +205,7 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Validate(asked) => validate::run(&session, asked).await,
         Command::Events(asked) => events::run(&session, asked).await,
         Command::Dev(dev) => dev::run(session.format, dev).await,
-        Command::Completion { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "quoratectl", &mut script);
-            let script = String::from_utf8(script)?;
-            let programs = || json!({ "shell": shell.to_string(), "script": script });
-            output::answer(session.format, programs, || script.clone());
-            Ok(())
-        }
+        Command::Completion(asked) => commands::completion::run(&session, asked, Cli::command()).await,
         Command::Manual { folder } => {
             std::fs::create_dir_all(&folder)
                 .and_then(|()| clap_mangen::generate_to(Cli::command(), &folder))

@@ -221,6 +221,11 @@ pub fn time(millis: u64) -> String {
     }
 }
 
+/// Returns a time in UTC to the second; empty for 0, which means that it is not known.
+pub fn moment(unix_ms: i64) -> String {
+    utc(unix_ms).split('.').next().filter(|_| unix_ms != 0).unwrap_or_default().to_owned()
+}
+
 /// Returns a wall-clock time in UTC: `2026-11-22 09:58:12.123`. Source: `civil_from_days` in Howard Hinnant,
 /// chrono-compatible low-level date algorithms.
 pub fn utc(unix_ms: i64) -> String {

@@ -67,12 +67,22 @@ pub struct Global {
 /// Whether to wait until the order has been carried out.
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub struct Wait {
-    /// Wait until it is done, and show the events meanwhile
+    /// Wait until it is done, and show the events meanwhile [default]
     #[arg(long, overrides_with = "no_wait")]
     wait: bool,
     /// Return as soon as the cluster has accepted the order
     #[arg(long, overrides_with = "wait")]
     no_wait: bool,
+}
+
+/// Corrects the help of [`Wait`] for a command that does not wait by itself.
+pub fn returns_at_once(arg: clap::Arg) -> clap::Arg {
+    let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
+    match arg.get_id().as_str() {
+        "wait" => arg.help(help.replace(" [default]", "")),
+        "no_wait" => arg.help(help + " [default]"),
+        _ => arg,
+    }
 }
 
 impl Wait {

@@ -44,6 +44,7 @@ impl Role {
 #[derive(Subcommand)]
 pub enum Account {
     /// Creates an account and prints its token, or changes the role of an existing one
+    #[command(visible_alias = "add")]
     Create {
         /// Name of the account
         account: String,

@@ -129,7 +129,7 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ),
     ("container batch-create EMPTY-ITEMS", &["ContainerService.BatchCreate"]),
     ("container list", &["ContainerService.List"]),
-    ("container show c", &["ContainerService.Get"]),
+    ("container show c", &["ContainerService.Get", "DashboardService.History"]),
     ("container start c", &["ContainerService.Start", "ClusterService.GetShutdown"]),
     ("container stop c", &["ContainerService.Stop"]),
     ("container restart c", &["ContainerService.Restart", "ClusterService.GetShutdown"]),
@@ -150,7 +150,33 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("container set c --fuse", &["ContainerService.Get", "ContainerService.Apply"]),
     ("container rename c d", &["ContainerService.Get", "ContainerService.Rename"]),
     ("container wait c", &["ContainerService.Wait"]),
-    ("container cp EMPTY c:/", &[EXEC]),
+    ("container cp EMPTY c:/", &["ContainerService.Get", EXEC]),
+    ("container rescue c", &["ContainerService.Get", EXEC]),
+    ("container undelete c", &["ContainerService.Undelete", "EventService.List"]),
+    ("container stats --since 1d", &["DashboardService.History"]),
+    ("container set c --cpu 2 --plan", &["ContainerService.Get", "ManifestService.Plan"]),
+    ("operation list", &["OperationService.List"]),
+    ("operation show o", &["OperationService.Get"]),
+    ("operation wait o", &["OperationService.Get"]),
+    ("operation cancel o", &["OperationService.Cancel"]),
+    (
+        "report NEW",
+        &[
+            "BalanceService.List",
+            "ClusterService.GetSettings",
+            "ContainerService.List",
+            "DashboardService.History",
+            "DashboardService.Overview",
+            "DiskService.List",
+            "EventService.List",
+            "GroupService.List",
+            "NetworkService.List",
+            "NodeService.List",
+            "OperationService.List",
+            "StorageService.List",
+            "TemplateService.List",
+        ],
+    ),
     ("container create c --template debian/13", &["NetworkService.List", "TemplateService.Fetch"]),
     ("container hold c --reason r", &["ContainerService.Hold"]),
     ("container unhold c", &["ContainerService.Unhold"]),
@@ -231,9 +257,9 @@ const SYNC: &str = "TemplateService.Sync";
 const EXEC: &str = "ContainerService.Exec";
 const LOGS: &str = "ContainerService.Logs";
 
-/// Methods that the recorder of the test never sees: one is for the cluster of a token alone, and the other follows only
+/// Methods that the recorder of the test never sees: one is for the cluster of a token alone, and the others follow only
 /// an answer that is not empty.
-const UNRECORDED: [&str; 2] = ["AccessService.ReplaceToken", "BackupService.Adopt"];
+const UNRECORDED: [&str; 3] = ["AccessService.ReplaceToken", "BackupService.Adopt", "ContainerService.Rescue"];
 
 /// Returns all methods that commands call, as `NodeService.Drain`, sorted.
 pub fn methods() -> Vec<&'static str> {

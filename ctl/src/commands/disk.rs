@@ -13,6 +13,7 @@ use crate::session::{Awaited, Look, PATIENCE, Session, Wait};
 pub enum Disk {
     /// Creates a shared disk: an image on a shared storage, or a whole device
     #[command(after_help = "Example: quoratectl disk add pg --storage shared --size 20GiB")]
+    #[command(visible_alias = "create")]
     Add {
         /// Name of the disk
         name: String,

@@ -15,10 +15,16 @@ pub struct Events {
     /// First revision to print [default: the oldest that is kept; with --follow, the next one]
     #[arg(long, value_name = "REVISION")]
     from: Option<u64>,
+    /// Only events of this last span, for example 2h, or from this time in UTC, for example '2026-11-22 03:00'
+    #[arg(long, value_name = "TIME", value_parser = crate::args::since, conflicts_with = "from")]
+    since: Option<u64>,
+    /// Only the newest events, at most 1000
+    #[arg(short = 'n', long, visible_alias = "tail", value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1000), conflicts_with = "from")]
+    last: Option<u32>,
     /// Only events about this node
     #[arg(long, default_value = "", hide_default_value = true)]
     node: String,
-    /// Only events about this container
+    /// Only events about this container, which may have been deleted
     #[arg(long, default_value = "", hide_default_value = true)]
     container: String,
     /// Only events of these kinds, for example node-fenced
@@ -31,18 +37,30 @@ pub struct Events {
 
 pub async fn run(session: &Session, asked: Events) -> Result<()> {
     let filter = v1::EventFilter { node: asked.node, container: asked.container, kinds: asked.kind };
-    if asked.follow {
-        return follow(session, asked.from, filter).await;
-    }
-    let from_revision = asked.from.unwrap_or_default();
     let request = v1::ListEventsRequest {
-        page: None,
-        from_revision,
-        filter: Some(filter),
+        from_revision: asked.from.unwrap_or(0),
+        since_ms: asked.since.unwrap_or(0),
+        last: asked.last.unwrap_or(0),
+        filter: Some(filter.clone()),
         stale: asked.stale,
         ..Default::default()
     };
-    let reply = session.client.ask_all(request).await.context("list the events")?;
+    let list = async || {
+        if asked.last.is_some() {
+            session.client.ask(request.clone()).await
+        } else {
+            session.client.ask_all(request.clone()).await
+        }
+        .context("list the events")
+    };
+    if asked.follow && (asked.since.is_some() || asked.last.is_some()) {
+        let past = list().await?;
+        past.events.iter().for_each(|event| print(session, event));
+        return follow(session, Some(past.revision + 1), filter).await;
+    } else if asked.follow {
+        return follow(session, asked.from, filter).await;
+    }
+    let reply = list().await?;
     session.print("ListEventsReply", &reply, || {
         let rows = reply.events.iter().map(|event| {
             let mut row = vec![utc(event.time_unix_ms), event.revision.to_string(), event.kind.clone()];
@@ -69,14 +87,16 @@ async fn follow(session: &Session, from: Option<u64>, filter: v1::EventFilter) -
     let mut watch = session.client.watch(from, filter);
     loop {
         let reply = watch.next().await.context("follow the events")?;
-        for event in &reply.events {
-            match session.format {
-                Format::Table => emit(&escaped(&line(event, ""))),
-                Format::Wide => emit(&escaped(&line(event, &about(event)))),
-                Format::Json => emit(&line_of_json("Event", event)),
-                Format::Yaml => emit(&format!("---\n{}", yaml(&json("Event", event)))),
-            }
-        }
+        reply.events.iter().for_each(|event| print(session, event));
+    }
+}
+
+fn print(session: &Session, event: &v1::Event) {
+    match session.format {
+        Format::Table => emit(&escaped(&line(event, ""))),
+        Format::Wide => emit(&escaped(&line(event, &about(event)))),
+        Format::Json => emit(&line_of_json("Event", event)),
+        Format::Yaml => emit(&format!("---\n{}", yaml(&json("Event", event)))),
     }
 }
 

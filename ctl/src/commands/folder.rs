@@ -11,6 +11,7 @@ use crate::session::Session;
 pub enum Folder {
     /// Registers a folder that nodes have at the same path; operators can then mount it with --folder
     #[command(after_help = "Example: quoratectl folder add media /mnt/nas/media --mount-point /mnt/nas")]
+    #[command(visible_alias = "create")]
     Add {
         /// Name of the folder
         name: String,

@@ -36,8 +36,10 @@ pub enum Group {
         stale: bool,
     },
     /// Starts all members, each when those that it needs are ready
+    #[command(mut_args(crate::session::returns_at_once))]
     Start(Target),
     /// Stops all members, each after those that need it
+    #[command(mut_args(crate::session::returns_at_once))]
     Stop(Target),
     /// Moves all members to another node, which becomes the group's home, and waits until they run there
     Move {

@@ -26,3 +26,6 @@ mod upload;
 pub mod status;
 pub mod folder;
 pub mod validate;
+pub mod operation;
+pub mod report;
+pub mod completion;

@@ -14,6 +14,7 @@ pub enum Network {
     #[command(
         after_help = "Example: quoratectl network add lan --subnet 10.78.0.0/16 --bridge br0 --pool 10.78.1.1-10.78.1.250"
     )]
+    #[command(visible_alias = "create")]
     Add {
         /// Name of the network
         name: String,

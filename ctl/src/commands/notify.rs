@@ -80,14 +80,15 @@ pub struct Target {
     login_file: Option<PathBuf>,
 }
 
-pub async fn alarms(session: &Session) -> Result<()> {
+/// Returns the worst severity.
+pub async fn alarms(session: &Session) -> Result<v1::Severity> {
     let reply = session.client.ask(v1::ListAlarmsRequest {}).await.context("list the alarms")?;
     let row = |it: &v1::Alarm| vec![severity(it.severity()), it.id.clone(), escaped(&it.text)];
     session.print("ListAlarmsReply", &reply, || match reply.alarms.is_empty() {
         true => "there are no alarms".to_owned(),
         false => table(&["severity", "id", "alarm"], reply.alarms.iter().map(row)),
     });
-    Ok(())
+    Ok(reply.alarms.iter().map(v1::Alarm::severity).max().unwrap_or_default())
 }
 
 pub async fn run(session: &Session, command: Notify) -> Result<()> {

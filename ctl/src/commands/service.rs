@@ -17,6 +17,7 @@ const BUCKETS: u32 = 1_024;
 pub enum Service {
     /// Creates a service, and waits until nodes receive its addresses
     #[command(after_help = "Example: quoratectl service add web --address lan=10.78.0.80 --port 443 --port 53/udp")]
+    #[command(visible_alias = "create")]
     Add {
         /// Name of the service
         name: String,
@@ -76,6 +77,7 @@ pub enum Service {
         rank: Option<u32>,
     },
     /// Takes a container out of a service. Its open connections get the drain time to end
+    #[command(mut_args(crate::session::returns_at_once))]
     Part {
         #[command(flatten)]
         member: Member,
@@ -83,6 +85,7 @@ pub enum Service {
         wait: Wait,
     },
     /// Sends no new connections to a member until `service resume`. Open ones go on without a time limit
+    #[command(mut_args(crate::session::returns_at_once))]
     Drain {
         #[command(flatten)]
         member: Member,

@@ -137,6 +137,17 @@ pub struct Options {
     /// Time between the stop signal and the kill [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = args::millis)]
     stop_grace: Option<u64>,
+    /// Signal that asks its program to end, for example SIGINT [default: that of its image, else SIGTERM]
+    #[arg(long, value_name = "SIGNAL")]
+    stop_signal: Option<String>,
+    /// User of its program, optionally with a group, by the names or numbers in the container [default: that of its image,
+    /// else root]
+    #[arg(long, value_name = "USER[:GROUP]")]
+    user: Option<String>,
+    /// Refuse to delete it, until --protected=false
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+    protected: Option<bool>,
     /// File with public SSH keys that may log in as root, for example ~/.ssh/id_ed25519.pub; may be repeated. They are
     /// written when a system, or any container with an init, starts for the first time
     #[arg(long, value_name = "FILE")]
@@ -325,6 +336,9 @@ impl Options {
             ssh_keys: self.ssh_key.iter().map(|file| keys(file)).collect::<Result<Vec<_>>>()?.concat(),
             moves: self.moves.map_or(v1::Moves::Unspecified, Moves::message) as i32,
             pause_max_ms: self.pause_max.unwrap_or(0),
+            protected: self.protected,
+            user: self.user,
+            stop_signal: self.stop_signal,
         })
     }
 }

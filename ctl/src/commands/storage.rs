@@ -9,7 +9,7 @@ use proto::v1::storage::Kind;
 use super::copies::{self, name_of};
 use crate::args;
 use crate::errors::CliError;
-use crate::output::{count, facts, memory, table, time, utc, word};
+use crate::output::{count, dash, facts, memory, moment, table, time, utc, word};
 use crate::session::{Awaited, Look, PATIENCE, Session};
 
 /// A storage with less than this part (1/20) free is shown as nearly full.
@@ -30,6 +30,7 @@ pub enum Storage {
     /// Registers a storage, and waits until every node that is up has checked it
     #[command(after_help = "Examples:\n  quoratectl storage add mirrored --mirror /var/lib/quorate/mirror\n  \
                             quoratectl storage add ceph --rbd containers\n  quoratectl storage add shared --loop /mnt/nfs")]
+    #[command(visible_alias = "create")]
     Add {
         /// Name of the storage
         name: String,
@@ -316,9 +317,10 @@ fn left(leftovers: &[v1::Leftover], more: bool) -> String {
     let rows = leftovers.iter().map(|it| {
         let size = if it.bytes == 0 { "-".to_owned() } else { memory(it.bytes) };
         let changed = if it.changed_unix_ms == 0 { "-".to_owned() } else { utc(it.changed_unix_ms) };
-        vec![it.container.clone(), size, changed]
+        let (name, at, by) = (dash(&it.name), dash(&moment(it.deleted_unix_ms)), dash(&it.deleted_by));
+        vec![it.container.clone(), size, changed, name, at, by, if it.can_undelete { "yes" } else { "no" }.to_owned()]
     });
-    let table = table(&["container", "takes", "last changed"], rows);
+    let table = table(&["container", "takes", "last changed", "name", "deleted (utc)", "by", "undelete"], rows);
     if more { format!("{table}\nand more; discard these to see them") } else { table }
 }
 

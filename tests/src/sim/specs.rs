@@ -93,6 +93,9 @@ pub fn draw(state: &State, own: Name, seed: u64) -> ContainerSpec {
         folders: rarely(chance, |chance| {
             [FolderUse { folder: name("media"), path: "/media".into(), read_only: chance.one_in(2) }].into()
         }),
+        is_protected: chance.one_in(10),
+        user: rarely(chance, |_| if is_system { "" } else { "33:33" }.into()),
+        stop_signal: rarely(chance, |_| 2),
     }
 }
 

@@ -12,7 +12,7 @@ const ORDER: [(&str, &str); 2] = [
     ),
     (
         "controlplane/src/",
-        "clock secret acting private_file identity_file events agent_sessions usage_history hindrances run_progress store encryption runtime member \
+        "clock secret acting private_file identity_file events long_tasks agent_sessions usage_history hindrances run_progress store encryption runtime member \
          ca_sync rpc agents alarms notify leader loops api http config telemetry server recovery",
     ),
 ];

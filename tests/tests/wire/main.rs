@@ -129,6 +129,8 @@ fn agent_says() -> Vec<from_agent::Message> {
     let progress =
         wire::ErrandProgress { phase: wire::ErrandPhase::Reading.into(), bytes: 300, bytes_total: 4096, entries: 9 };
     let imported = wire::TemplateImported {
+        user: String::new(),
+        stop_signal: Default::default(),
         digest: "sha256:ab".into(),
         path: "templates/sha256-ab/rootfs".into(),
         bytes: 300,
@@ -231,6 +233,7 @@ fn agent_hears() -> Vec<to_agent::Message> {
         errand::What::VerifyTemplates(places()),
         errand::What::DiscardTemplates(places()),
         errand::What::RunInside(wire::RunInside {
+            copy: None,
             container: 12,
             epoch: 3,
             command: vec!["sh".into()],
@@ -240,6 +243,7 @@ fn agent_hears() -> Vec<to_agent::Message> {
             terminal: Some(wire::WindowSize { rows: 24, columns: 80 }),
         }),
         errand::What::ReadLog(wire::ReadLog {
+            since_ms: 0,
             storage: None,
             loan: None,
             container: 12,

@@ -31,7 +31,7 @@ pub struct Adopt {
     #[arg(long)]
     stopped: bool,
     /// Print what would be taken over, without doing it
-    #[arg(long, conflicts_with = "old_cluster_is_off")]
+    #[arg(long, visible_alias = "dry-run", conflicts_with = "old_cluster_is_off")]
     plan: bool,
 }
 

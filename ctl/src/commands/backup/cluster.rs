@@ -50,7 +50,7 @@ pub struct RestoreCluster {
     #[arg(long)]
     stopped: bool,
     /// Print what would be restored, without doing it
-    #[arg(long)]
+    #[arg(long, visible_alias = "dry-run")]
     plan: bool,
     #[command(flatten)]
     on: On,

@@ -117,6 +117,7 @@ impl<'s> Rebuild<'s> {
         // The same files may be registered with another command or environment.
         let is_equal = |it: &&v1::Template| {
             (&it.command, &it.environment, &it.working_dir) == (&saved.command, &saved.environment, &saved.working_dir)
+                && (&it.user, &it.stop_signal) == (&saved.user, &saved.stop_signal)
         };
         if let Some(found) = same().find(|it| it.name == saved.name).or(same().find(is_equal)) {
             return Ok(found.name.clone());

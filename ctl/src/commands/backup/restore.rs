@@ -38,13 +38,13 @@ pub struct Restore {
     /// Give a new container no networks
     #[arg(long)]
     no_network: bool,
-    /// Restore only this file or folder, into the running container
+    /// Restore only this file or folder, into the container, running or stopped
     #[arg(long, value_name = "PATH", conflicts_with_all = ["new_name", "storage", "no_network"])]
     path: Option<String>,
     /// With --path: the path that it gets, or with a slash at the end its folder [default: the same]
     #[arg(long, value_name = "PATH", requires = "path")]
     to: Option<String>,
-    /// With --path: the running container that gets it [default: the same]
+    /// With --path: the container that gets it [default: the same]
     #[arg(long, value_name = "NAME", requires = "path")]
     into: Option<String>,
     /// With --path: replace what is there
@@ -116,12 +116,16 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
             request_id,
             target,
             backup: backup.id,
-            container,
+            container: container.clone(),
             path,
             to,
             replace: asked.replace,
         };
-        return runs::order(session, request, &doing, asked.wait).await;
+        let restored = runs::order(session, request, &doing, asked.wait).await;
+        if asked.wait.or(true) {
+            crate::commands::container::rescue::until_closed(session, &container).await;
+        }
+        return restored;
     }
     let request = v1::GetContainerRequest { container: saved_name.clone(), ..Default::default() };
     let present = unless_missing(session.client.ask(request).await).with_context(|| format!("look at {saved_name}"))?;

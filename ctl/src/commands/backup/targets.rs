@@ -28,6 +28,7 @@ pub enum Target {
         and that of a REST server from RESTIC_REST_USERNAME and RESTIC_REST_PASSWORD.\n\n\
         Example: quoratectl backup target add offsite s3:https://s3.example.org/backups"
     )]
+    #[command(visible_alias = "create")]
     Add {
         /// Name of the target
         name: String,

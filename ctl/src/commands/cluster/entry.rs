@@ -37,7 +37,7 @@ pub struct Secure {
     #[arg(long)]
     finish: bool,
     /// Only show who has not moved
-    #[arg(long, conflicts_with = "finish")]
+    #[arg(long, visible_alias = "plan", conflicts_with = "finish")]
     dry_run: bool,
 }
 

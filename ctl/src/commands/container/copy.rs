@@ -1,8 +1,8 @@
-//! `container cp`: copies files as a tar stream, which `tar` in the container writes or reads. What comes out of a container
-//! is unpacked in a folder of its own first, so that it can reach nothing but its target.
+//! `container cp`: this machine's end of a copy. The agent has the other, and `template::copy` the rules of both.
 
-use std::fs::{self, File};
-use std::io::{self, BufWriter, Write};
+use std::fs;
+use std::io::{self, BufReader, BufWriter, Write};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -10,8 +10,10 @@ use clap::Args;
 use proto::Problem;
 use proto::v1::{self, exec_reply, exec_request};
 use serde_json::json;
+use template::copy::{Links, Owners, Receiver, name_of, send};
 use tokio::sync::mpsc;
 
+use super::rescue::with_files;
 use crate::client::Failure;
 use crate::errors::CliError;
 use crate::output;
@@ -22,32 +24,46 @@ const PIECE_BYTES: usize = 16 << 10;
 /// Maximum size of the program's messages that are shown.
 const ERRORS_MAX: usize = 2 << 10;
 
-/// Without these options GNU tar changes the folders that exist, and replaces a link such as /lib by a folder.
-const KEEP_FOLDERS: [&str; 2] = ["--keep-directory-symlink", "--no-overwrite-dir"];
+const STANDARD_INPUT: [&str; 2] = ["-", "/dev/stdin"];
+const STANDARD_OUTPUT: [&str; 3] = ["-", "/dev/stdout", "/dev/fd/1"];
 
 #[derive(Args)]
-#[command(
-    after_help = "If the target is a folder, the copy is put into it. Modes and times are kept, owners are not. The container \
-                        needs the programs tar and test.\n\nExample: quoratectl container cp nginx.conf web:/etc/nginx/"
-)]
+#[command(after_help = "If the target is a folder, the copy is put into it. A file is replaced only when its copy is \
+    complete, and keeps its owner. Modes and times are copied.\n\n\
+    Example: quoratectl container cp nginx.conf web:/etc/nginx/")]
 pub struct Copy {
-    /// A path on this machine, or CONTAINER:PATH
+    /// A path on this machine, - for standard input, or CONTAINER:PATH
     source: String,
-    /// CONTAINER:PATH, or a path on this machine
+    /// CONTAINER:PATH, a path on this machine, or - for standard output
     target: String,
+    /// Copy the owners too, by their numbers
+    #[arg(short, long)]
+    archive: bool,
 }
 
-pub async fn run(session: &Session, Copy { source, target }: Copy) -> Result<()> {
+pub async fn run(session: &Session, Copy { source, target, archive }: Copy) -> Result<()> {
+    let start = |(container, path): (&str, PathBuf), is_inward| v1::CopyStart {
+        container: container.to_owned(),
+        path: path.display().to_string(),
+        is_inward,
+        keeps_owners: archive,
+    };
     let copied = async {
         match (inside(&source), inside(&target)) {
-            (None, Some((container, path))) => put(session, Path::new(&source), container, &path).await,
-            (Some((container, path)), None) => get(session, container, &path, Path::new(&target)).await,
+            (None, Some(there)) if STANDARD_INPUT.contains(&&*source) => put_input(session, start(there, true)).await,
+            (None, Some(there)) => put(session, source.as_ref(), start(there, true)).await,
+            (Some(there), None) => {
+                with_files(session, there.0, get(session, start(there.clone(), false), &target)).await
+            }
             _ => bail!(CliError::usage(
                 "exactly one side must be CONTAINER:PATH; begin a local path that has a colon with ./"
             )),
         }
     };
     let doing = || format!("copy {source} to {target}");
+    if STANDARD_OUTPUT.contains(&&*target) {
+        return copied.await.with_context(doing);
+    }
     with_spinner(doing, copied).await.with_context(doing)?;
     output::answer(
         session.format,
@@ -63,141 +79,81 @@ fn inside(text: &str) -> Option<(&str, PathBuf)> {
     Some((container, Path::new("/").join(path)))
 }
 
-/// Returns the folder and the name of a copy of `source`.
-fn place(source: &Path, target: &Path, is_folder: bool) -> Result<(PathBuf, PathBuf)> {
-    if is_folder {
-        // `site/.` means the content of `site`, as for cp.
-        let name = source.file_name().filter(|_| !source.as_os_str().as_encoded_bytes().ends_with(b"/."));
-        return Ok((target.into(), name.map_or(".".into(), PathBuf::from)));
-    }
-    let name = target.file_name().filter(|_| !target.as_os_str().as_encoded_bytes().ends_with(b"/"));
-    let name =
-        name.ok_or_else(|| CliError::missing(format!("there is no folder {}", target.display()), "create it first"))?;
-    Ok((Path::new(".").join(target.parent().unwrap_or(Path::new(""))), name.into()))
+/// A stream states the size of a file first, so the input goes through a file.
+async fn put_input(session: &Session, start: v1::CopyStart) -> Result<()> {
+    ensure!(!start.path.ends_with('/'), CliError::usage("standard input needs the name of a file as its target"));
+    let folder = tempfile::Builder::new().permissions(fs::Permissions::from_mode(0o700)).tempdir()?;
+    let file = folder.path().join("stdin");
+    io::copy(&mut io::stdin(), &mut fs::File::create(&file)?).context("keep the input in a temporary file")?;
+    put(session, &file, start).await
 }
 
-async fn put(session: &Session, source: &Path, container: &str, target: &Path) -> Result<()> {
+async fn put(session: &Session, source: &Path, start: v1::CopyStart) -> Result<()> {
     fs::metadata(source)?;
-    let probe = ["test", "-d", &target.to_string_lossy()];
-    let is_folder = start(session, container, &probe, false).await?.end(io::sink()).await?.0 == 0;
-    let (folder, name) = place(source, target, is_folder)?;
-    let is_gnu = start(session, container, &[&["tar"], &KEEP_FOLDERS[..], &["--version"]].concat(), false)
-        .await?
-        .end(io::sink())
-        .await?
-        .0
-        == 0;
-    let folder = folder.to_string_lossy();
-    let command =
-        [&["tar", "-xf", "-", "-C", &folder], &KEEP_FOLDERS[..if is_gnu { KEEP_FOLDERS.len() } else { 0 }]].concat();
-    let mut tar = start(session, container, &command, true).await?;
-    let (input, source) = (Input(tar.input.take().expect("it listens")), fs::canonicalize(source)?);
-    let packing = tokio::task::spawn_blocking(move || {
-        let mut archive = tar::Builder::new(BufWriter::with_capacity(PIECE_BYTES, input));
-        pack(&mut archive, &source, &name)?;
-        anyhow::Ok(archive.into_inner()?.flush()?)
-    });
-    let ended = tar.end(io::sink()).await;
-    let packed = packing.await?;
-    let is_cut_off = packed
-        .as_ref()
-        .is_err_and(|error| error.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::BrokenPipe));
-    if !is_cut_off {
-        packed?;
-    }
-    succeeded(ended?)
-}
-
-/// Adds `path` under `name`, with root as the owner of everything.
-fn pack(archive: &mut tar::Builder<impl Write>, path: &Path, name: &Path) -> Result<()> {
-    let reading = || format!("read {}", path.display());
-    let found = fs::symlink_metadata(path).with_context(reading)?;
-    let mut header = tar::Header::new_gnu();
-    header.set_metadata(&found);
-    header.set_uid(0);
-    header.set_gid(0);
-    // Set-id bits would now give the rights of root.
-    header.set_mode(header.mode()? & 0o1777);
-    if found.is_symlink() {
-        archive.append_link(&mut header, name, fs::read_link(path).with_context(reading)?)?;
-    } else if found.is_dir() {
-        // The target keeps its own owner and mode.
-        if name != Path::new(".") {
-            archive.append_data(&mut header, name, io::empty())?;
+    let (container, source) = (start.container.clone(), source.to_owned());
+    let visit = async {
+        let mut receiver = Program::start(session, start).await?;
+        let input = BufWriter::with_capacity(PIECE_BYTES, Input(receiver.input.take().expect("it listens")));
+        let sending = tokio::task::spawn_blocking(move || send(&source, &[], input));
+        let ended = receiver.end(io::sink()).await;
+        match sending.await? {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
+            left_out => left_out?
+                .iter()
+                .for_each(|it| note(&format!("{} is left out: it is no file, folder or link", it.display()))),
         }
-        for entry in fs::read_dir(path).with_context(reading)? {
-            let entry = entry?;
-            pack(archive, &entry.path(), &name.join(entry.file_name()))?;
-        }
-    } else {
-        ensure!(found.is_file(), CliError::refused(format!("{} is no file, folder or link", path.display()), ""));
-        let mut content = io::Read::take(File::open(path).with_context(reading)?, found.len());
-        archive.append_data(&mut header, name, &mut content)?;
-        ensure!(content.limit() == 0, "{} has shrunk while it was read", path.display());
-    }
-    Ok(())
+        succeeded(ended?)
+    };
+    with_files(session, &container, visit).await
 }
 
-async fn get(session: &Session, container: &str, source: &Path, target: &Path) -> Result<()> {
-    let (folder, name) = place(source, target, target.is_dir())?;
-    let room = tempfile::Builder::new()
-        .prefix(".quorate-cp-")
-        .tempdir_in(&folder)
-        .with_context(|| format!("write to {}", folder.display()))?;
-    let packed = Path::new(".").join(source.file_name().unwrap_or_default());
-    let parent = source.parent().filter(|_| source.file_name().is_some()).unwrap_or(source);
-    let tar = start(
-        session,
-        container,
-        &["tar", "-cf", "-", "-C", &parent.to_string_lossy(), &packed.to_string_lossy()],
-        false,
-    )
-    .await?;
-    let ((stream, output), into) = (io::pipe()?, room.path().to_owned());
-    let unpacking = tokio::task::spawn_blocking(move || {
-        let mut archive = tar::Archive::new(stream);
-        let unpacked = archive.unpack(into);
-        io::copy(&mut archive.into_inner(), &mut io::sink()).and(unpacked)
+async fn get(session: &Session, start: v1::CopyStart, target: &str) -> Result<()> {
+    let ((stream, output), source, target) = (io::pipe()?, PathBuf::from(&start.path), target.to_owned());
+    let owners = if start.keeps_owners { Owners::OfStream } else { Owners::OfTarget(None) };
+    let sender = Program::start(session, start).await?;
+    let receiving = tokio::task::spawn_blocking(move || {
+        let mut stream = BufReader::with_capacity(PIECE_BYTES, stream);
+        let receiver =
+            Receiver { target: target.as_ref(), name: Some(name_of(&source)), links: Links::OfTargetOnly, owners };
+        if STANDARD_OUTPUT.contains(&&*target) { print(&mut stream) } else { receiver.receive(&mut stream) }?;
+        io::copy(&mut stream, &mut io::sink())
     });
-    let ended = tar.end(output).await;
-    let unpacked = unpacking.await?;
-    succeeded(ended?)?;
-    unpacked.context("unpack")?;
-    merge(&room.path().join(packed), &folder.join(name))
+    let (ended, received) = (sender.end(output).await, receiving.await?);
+    // The side that failed first has the cause; the other only saw the stream end.
+    if received.is_ok() || !ended.as_ref().is_err_and(|error| error.is::<io::Error>()) {
+        succeeded(ended?)?;
+    }
+    match received {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => bail!(CliError::missing(error.to_string(), "")),
+        received => Ok(received.map(drop)?),
+    }
 }
 
-/// Moves `new` to `target`. Folders are joined, and no link is followed.
-fn merge(new: &Path, target: &Path) -> Result<()> {
-    let is_folder = |path| fs::symlink_metadata(path).is_ok_and(|found| found.is_dir());
-    if !is_folder(new) || !is_folder(target) {
-        return fs::rename(new, target).with_context(|| format!("write {}", target.display()));
-    }
-    for entry in fs::read_dir(new)? {
-        let entry = entry?;
-        merge(&entry.path(), &target.join(entry.file_name()))?;
-    }
-    Ok(())
+/// Writes the only file of a stream to standard output.
+fn print(stream: impl io::Read) -> io::Result<()> {
+    let mut archive = tar::Archive::new(stream);
+    let file = archive.entries()?.next().transpose()?.filter(|it| it.header().entry_type().is_file());
+    io::copy(&mut file.ok_or_else(|| io::Error::other("only a file can go to standard output"))?, &mut io::stdout())?;
+    io::stdout().flush()
 }
 
-/// A program that runs in the container.
+fn note(text: &str) {
+    eprintln!("note: {}", output::escaped(text));
+}
+
+/// The container's end.
 struct Program {
     input: Option<mpsc::Sender<v1::ExecRequest>>,
     replies: tonic::Streaming<v1::ExecReply>,
 }
 
-async fn start(session: &Session, container: &str, command: &[&str], listens: bool) -> Result<Program> {
-    let start = v1::ExecStart {
-        container: container.to_owned(),
-        command: command.iter().map(|word| (*word).to_owned()).collect(),
-
-        ..Default::default()
-    };
-    let started = session.client.exec(container, exec_request::Message::Start(start), listens).await;
-    let (input, replies) = started.with_context(|| format!("run {} in {container}", command[0]))?;
-    Ok(Program { input, replies })
-}
-
 impl Program {
+    async fn start(session: &Session, start: v1::CopyStart) -> Result<Program> {
+        let (container, listens) = (start.container.clone(), start.is_inward);
+        let (input, replies) = session.client.exec(&container, exec_request::Message::Copy(start), listens).await?;
+        Ok(Program { input, replies })
+    }
+
     /// Writes its output to `output`, and returns its exit code and its messages.
     async fn end(mut self, mut output: impl Write) -> Result<(i32, String)> {
         let mut errors = Vec::new();
@@ -216,7 +172,15 @@ impl Program {
 }
 
 fn succeeded((code, errors): (i32, String)) -> Result<()> {
-    ensure!(code == 0, CliError::refused(format!("tar ended with code {code} in the container: {errors}"), ""));
+    match errors.trim_start_matches("quorate-agent: ") {
+        notes if code == 0 => notes.lines().for_each(note),
+        "" => bail!(CliError::refused(
+            format!("the copy was ended in the container, with code {code}"),
+            "repeat the command"
+        )),
+        text if text.starts_with("there is no folder") => bail!(CliError::missing(text, "")),
+        text => bail!(CliError::refused(text, "")),
+    }
     Ok(())
 }
 

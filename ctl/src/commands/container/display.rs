@@ -56,7 +56,9 @@ pub(super) fn listed(containers: &[v1::Container], wide: bool) -> String {
                 dash(&container.home),
             ]);
         }
-        row.push(dash(&container.text));
+        let hold = container.upkeep.as_ref().filter(|it| !it.hold.is_empty() && !container.text.contains("on hold"));
+        let what = [container.text.clone(), hold.map_or(String::new(), |it| format!("on hold: {}", it.hold))];
+        row.push(dash(&what.into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join("; ")));
         row
     });
     let mut headings = vec!["name", "state", "node", "epoch", "restarts", "id", "address"];
@@ -67,7 +69,7 @@ pub(super) fn listed(containers: &[v1::Container], wide: bool) -> String {
     table(&headings, rows)
 }
 
-pub(super) fn shown(container: &v1::Container) -> String {
+pub(super) fn shown(container: &v1::Container, volume: Option<v1::VolumeUsage>) -> String {
     let spec = container.spec.clone().unwrap_or_default();
     let asks = spec.resources.unwrap_or_default();
     let restart = spec.restart.unwrap_or_default();
@@ -102,6 +104,7 @@ pub(super) fn shown(container: &v1::Container) -> String {
         ("application templates", spec.application_templates.join(", ")),
         ("storage", spec.storage.clone()),
         ("disk", if spec.disk_bytes == 0 { String::new() } else { memory(spec.disk_bytes) }),
+        ("volume", volume.map_or(String::new(), super::usage::described)),
         (
             "snapshots",
             if container.snapshots.is_empty() { String::new() } else { snapshots::listed(&container.snapshots) },
@@ -109,6 +112,7 @@ pub(super) fn shown(container: &v1::Container) -> String {
         ("addresses", container.addresses.iter().map(address).collect::<Vec<_>>().join("\n")),
         ("ports", spec.ports.iter().map(port).collect::<Vec<_>>().join("\n")),
         ("command", words(&spec.command)),
+        ("user", spec.user().to_owned()),
         ("reserves", format!("{} cpu, {} memory", cores(asks.cpu_millis), memory(asks.memory_bytes))),
         ("io weight", if spec.io_weight == 0 { String::new() } else { spec.io_weight.to_string() }),
         ("processes", if spec.pids_max == 0 { String::new() } else { format!("at most {}", spec.pids_max) }),
@@ -152,6 +156,8 @@ pub(super) fn shown(container: &v1::Container) -> String {
         ("on hold", container.upkeep.as_ref().map_or(String::new(), |it| it.hold.clone())),
         ("failed recently on", container.upkeep.as_ref().map_or(String::new(), |it| it.failed_on.join(", "))),
         ("stop grace", time(spec.stop_grace_ms.unwrap_or_default())),
+        ("stop signal", spec.stop_signal().to_owned()),
+        ("protected", if spec.protected() { "against deletion" } else { "" }.to_owned()),
         ("ssh keys", spec.ssh_keys.join("\n")),
         ("environment", lines(&spec.environment)),
         ("annotations", lines(&spec.annotations)),
@@ -294,7 +300,7 @@ mod tests {
 
     #[test]
     fn a_container_is_shown_whole() {
-        let text = shown(&example());
+        let text = shown(&example(), None);
         for part in [
             "web (c12)",
             "running on node-2",

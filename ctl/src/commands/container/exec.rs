@@ -69,9 +69,19 @@ pub struct Logs {
     /// Print only this number of lines from the end
     #[arg(short = 'n', long, value_name = "LINES")]
     tail: Option<u32>,
+    /// Print only the output of this last span, for example 10m, or from this time in UTC; up to 5 seconds more may appear
+    #[arg(long, value_name = "TIME", value_parser = args::since)]
+    since: Option<u64>,
     /// Wait for new output and print it, until the container stops or moves
     #[arg(short, long)]
     follow: bool,
+}
+
+impl Exec {
+    /// Returns the order to run `command` as root, with standard input.
+    pub(super) fn in_rescue(container: String, command: Vec<String>) -> Exec {
+        Exec { container, interactive: true, env: Vec::new(), workdir: String::new(), user: String::new(), command }
+    }
 }
 
 /// Runs the program. Errs with [`Exited`] if its exit code is not 0.
@@ -108,10 +118,17 @@ pub async fn exec(session: &Session, asked: Exec) -> Result<()> {
             _ => {}
         }
     };
+    if !interactive && has_unread_pipe() {
+        eprintln!("note: the program did not get the data on standard input; -i passes it on");
+    }
     match code {
         0 => Ok(()),
         code => Err(Exited(code).into()),
     }
+}
+
+fn has_unread_pipe() -> bool {
+    !io::stdin().is_terminal() && rustix::io::ioctl_fionread(io::stdin()).is_ok_and(|bytes| bytes > 0)
 }
 
 /// Connects this terminal to the console of a system container, until either side ends it.
@@ -258,9 +275,9 @@ impl Drop for Raw {
     }
 }
 
-pub async fn logs(session: &Session, Logs { container, tail, follow }: Logs) -> Result<()> {
+pub async fn logs(session: &Session, Logs { container, tail, since, follow }: Logs) -> Result<()> {
     let doing = || format!("read the output of {container}");
-    let request = v1::LogsRequest { container: container.clone(), tail, follow };
+    let request = v1::LogsRequest { container: container.clone(), tail, follow, since_ms: since.unwrap_or(0) };
     let mut replies = session.client.logs(request).await.with_context(doing)?;
     let mut whole = v1::LogsReply::default();
     while let Some(reply) =

@@ -12,14 +12,15 @@ mod moves;
 mod exec;
 mod display;
 mod usage;
+mod deletion;
+pub(super) mod rescue;
 
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand, ValueEnum};
 use proto::convert::import::is_alias;
-use proto::{Problem, v1};
-use tonic::Code;
+use proto::v1;
 
 use super::cluster::shutdown::note_delayed_start;
 use super::health::Probes;
@@ -28,15 +29,15 @@ use super::plan::Planning;
 use super::spec::{OnQuorumLoss, Spec};
 use super::template;
 use crate::args;
-use crate::client::Failure;
 use crate::errors::CliError;
-use crate::session::{Awaited, Look, PATIENCE, Session, Wait};
+use crate::session::{Awaited, Look, PATIENCE, Session, Wait, returns_at_once};
 use before::Before;
 use display::{listed, node_of, runs, shown, state, why};
 
 #[derive(Subcommand)]
 pub enum Container {
     /// Creates a container without starting it; `container start` starts it
+    #[command(visible_alias = "add")]
     Create {
         #[command(flatten)]
         spec: Box<Spec>,
@@ -68,10 +69,19 @@ pub enum Container {
         stale: bool,
     },
     /// Starts a container
+    #[command(mut_args(returns_at_once))]
     Start(Target),
     /// Stops a container and releases its room on the node; its definition and data are kept
-    Stop(Target),
+    #[command(mut_args(returns_at_once))]
+    Stop {
+        #[command(flatten)]
+        target: Target,
+        /// Kill it without its stop grace, also if a stop is under way
+        #[arg(short, long)]
+        force: bool,
+    },
     /// Stops a container and starts it again
+    #[command(mut_args(returns_at_once))]
     Restart(Target),
     /// Moves a container to another node or storage, and waits; live if possible, else by restart
     Move {
@@ -119,7 +129,7 @@ pub enum Container {
     },
     /// Waits until a container runs and its probes pass, has stopped, or is gone
     Wait(wait::Wait),
-    /// Copies a file or a folder into a running container, or out of it
+    /// Copies a file or a folder into a container, running or stopped, or out of it
     Cp(copy::Copy),
     /// Changes the health probes of a container, effective immediately; omitted options keep their values
     SetHealth {
@@ -151,9 +161,14 @@ pub enum Container {
     },
     #[command(flatten)]
     Data(snapshots::Data),
-    /// Stops and deletes a container; its data and snapshots stay on the storage until `storage discard`
+    /// Stops and deletes a container; `container undelete` brings it back, until `storage discard` removes its files
     #[command(visible_aliases = ["remove", "rm"])]
+    #[command(mut_args(returns_at_once))]
     Delete(Target),
+    /// Brings a deleted container back with its files and snapshots, stopped
+    Undelete(deletion::Undelete),
+    /// Stops a container and opens a shell on its files, also if it cannot boot
+    Rescue(rescue::Rescue),
     /// Explains why a container runs where it does, or why it does not run
     Why {
         /// Name of the container, or its id behind an @
@@ -168,7 +183,7 @@ pub enum Container {
     Console(exec::Console),
     /// Prints the output of a container
     Logs(exec::Logs),
-    /// Shows the CPU, memory, network and disk use of containers
+    /// Shows what containers use of CPU, memory, network, disk and their volume, now or in the past
     Stats(usage::Stats),
     /// Lists the processes of a container
     Top {
@@ -299,11 +314,12 @@ pub async fn run(session: &Session, command: Container) -> Result<()> {
         Container::Show { container, stale } => {
             let request = v1::GetContainerRequest { container: container.clone(), stale, ..Default::default() };
             let reply = session.client.ask(request).await.with_context(|| format!("show {container}"))?;
-            session.print("GetContainerReply", &reply, || shown(&reply.container.clone().unwrap_or_default()));
+            let volume = if session.format.is_for_programs() { None } else { usage::volume(session, &container).await };
+            session.print("GetContainerReply", &reply, || shown(&reply.container.clone().unwrap_or_default(), volume));
             Ok(())
         }
         Container::Start(target) => start(session, target).await,
-        Container::Stop(target) => stop(session, target).await,
+        Container::Stop { target, force } => stop(session, target, force).await,
         Container::Restart(target) => restart(session, target).await,
         Container::Move { target, to, storage: Some(storage), disk, .. } => {
             moves::to_storage(session, target, storage, to, disk.unwrap_or(0)).await
@@ -344,7 +360,9 @@ pub async fn run(session: &Session, command: Container) -> Result<()> {
             session.change(request, &doing, &format!("{container} has its full budgets again")).await
         }
         Container::Data(command) => snapshots::run(session, command).await,
-        Container::Delete(target) => delete(session, target).await,
+        Container::Delete(target) => deletion::delete(session, target).await,
+        Container::Undelete(asked) => deletion::undelete(session, asked).await,
+        Container::Rescue(asked) => rescue::run(session, asked).await,
         Container::Why { container, stale } => {
             let request = v1::WhyRequest { container: container.clone(), stale, ..Default::default() };
             let reply = session.client.ask(request).await.with_context(|| format!("ask why about {container}"))?;
@@ -387,6 +405,7 @@ async fn create(session: &Session, spec: Spec, desired: v1::DesiredState, wait: 
     if wait {
         let reference = format!("@{}", reply.container);
         let found = running(session, &name, &reference, (reply.revision, 0)).await?;
+        template::warn_of_plain_process(session, &found).await;
         let chosen = left_out.chosen(&found.spec.clone().unwrap_or_default());
         session.print("Container", &found, || runs(&name, &found) + &chosen);
         return Ok(());
@@ -440,8 +459,8 @@ async fn restart(session: &Session, Target { container, wait, planning }: Target
     Ok(())
 }
 
-async fn stop(session: &Session, Target { container, wait, planning }: Target) -> Result<()> {
-    let request = v1::StopContainerRequest { request_id: String::new(), container: container.clone() };
+async fn stop(session: &Session, Target { container, wait, planning }: Target, force: bool) -> Result<()> {
+    let request = v1::StopContainerRequest { request_id: String::new(), container: container.clone(), force };
     let Some(change) = planning.order(session, request, &format!("stop {container}")).await? else { return Ok(()) };
     if !wait.or(false) {
         return ordered(session, &change, &format!("{container} is being stopped"));
@@ -487,36 +506,6 @@ async fn moved(session: &Session, container: &str, before: &v1::Container, from:
         Ok(Look::Reached(now))
     });
     moved.await
-}
-
-async fn delete(session: &Session, Target { container, wait, planning }: Target) -> Result<()> {
-    // By id, since a new container may get the name meanwhile.
-    // One that is not found was deleted by an earlier call with this request id, or the order is refused.
-    let id = match wait.or(false) {
-        true => get(session, &container).await.map(|found| found.id).map(Some).or_else(|error| {
-            matches!(error.downcast_ref(), Some(Failure::Problem(Problem { code: Code::NotFound, .. })))
-                .then_some(None)
-                .ok_or(error)
-        })?,
-        false => None,
-    };
-    let request = v1::DeleteContainerRequest { request_id: String::new(), container: container.clone() };
-    let Some(change) = planning.order(session, request, &format!("delete {container}")).await? else { return Ok(()) };
-    if !wait.or(false) {
-        return ordered(session, &change, &format!("{container} is being deleted"));
-    }
-    let reference = id.map_or_else(|| container.clone(), |id| format!("@{id}"));
-    let awaited = awaited("deleting", &container, &reference, change.revision);
-    let gone = session.until(awaited, async || {
-        let request = v1::GetContainerRequest { container: reference.clone(), ..Default::default() };
-        match session.client.ask(request).await {
-            Ok(reply) => Ok(Look::NotYet(state(&reply.container.unwrap_or_default()))),
-            Err(Failure::Problem(Problem { code: Code::NotFound, .. })) => Ok(Look::Reached(())),
-            Err(failure) => Err(failure.into()),
-        }
-    });
-    gone.await?;
-    ordered(session, &change, &format!("{container} is deleted"))
 }
 
 async fn annotate(session: &Session, container: String, annotations: Vec<Annotation>) -> Result<()> {
@@ -581,7 +570,9 @@ fn ensure_may_run(name: &str, now: &v1::Container) -> Result<()> {
         bail!("{name} is held: {}{end}", now.text);
     }
     if let Some(reason) = now.upkeep.as_ref().map(|upkeep| &upkeep.cannot_start).filter(|reason| !reason.is_empty()) {
-        let next = format!("`quoratectl container delete {name}` removes it; otherwise the cluster goes on trying");
+        let next = format!(
+            "the cluster goes on trying; `quoratectl container set {name}` changes it, and `quoratectl container rescue {name}` opens its files"
+        );
         bail!(CliError::refused(format!("{name} is not started: {reason}"), next));
     }
     if matches!(now.desired(), v1::DesiredState::Stopped | v1::DesiredState::Deleted) {

@@ -7,7 +7,8 @@ use prost_reflect::{DynamicMessage, MapKey, ReflectMessage as _, Value};
 use proto::manifest::short_key;
 use proto::v1;
 
-use super::{display, get};
+use super::{display, get, running, usage};
+
 use crate::args;
 use crate::commands::network::name_by_address;
 use crate::commands::spec::Options;
@@ -18,6 +19,9 @@ use crate::session::Session;
 const SPEC: &str = "quorate.v1.ContainerSpec";
 /// Keys that the cluster keeps when they are left out.
 const ALWAYS_SET: [&str; 6] = ["name", "template", "storage", "resources", "privileges", "onQuorumLoss"];
+
+/// Keys that the cluster keeps too, unless they are given with an empty value.
+const KEPT_UNLESS_EMPTY: [&str; 3] = ["protected", "user", "stopSignal"];
 
 #[derive(Args)]
 #[command(
@@ -39,8 +43,14 @@ pub struct Set {
     #[arg(long, value_name = "KEY")]
     unset: Vec<String>,
     /// Restart it if a change needs that
-    #[arg(long)]
+    #[arg(long, visible_alias = "restart")]
     now: bool,
+    /// With --now: wait until it runs with the change
+    #[arg(long, requires = "now")]
+    wait: bool,
+    /// Show what would change, and change nothing
+    #[arg(long, visible_alias = "dry-run", conflicts_with = "wait")]
+    plan: bool,
     #[command(flatten)]
     options: Options,
 }
@@ -52,7 +62,7 @@ fn without_default(arg: Arg) -> Arg {
 }
 
 pub async fn run(session: &Session, asked: Set) -> Result<()> {
-    let Set { container, mut add_network, remove_network, unset, now, options } = asked;
+    let Set { container, mut add_network, remove_network, unset, now, wait, plan, options } = asked;
     let mut given = options.message()?;
     let v1::Resources { cpu_millis, memory_bytes } = given.resources.take().unwrap_or_default();
     let [cpu_millis, memory_bytes] = [cpu_millis, memory_bytes].map(|it| Some(it).filter(|it| *it > 0));
@@ -63,7 +73,11 @@ pub async fn run(session: &Session, asked: Set) -> Result<()> {
         memory_bytes,
     });
     let doing = format!("set the memory and CPU of {container}");
-    if given == v1::ContainerSpec::default() && add_network.is_empty() && remove_network.is_empty() && unset.is_empty()
+    if given == v1::ContainerSpec::default()
+        && add_network.is_empty()
+        && remove_network.is_empty()
+        && unset.is_empty()
+        && !plan
     {
         let limits = limits.ok_or_else(|| CliError::usage("nothing is to be changed; --help lists the options"))?;
         return session.change(limits, &doing, &format!("{container} has its new limits")).await;
@@ -71,9 +85,12 @@ pub async fn run(session: &Session, asked: Set) -> Result<()> {
     name_by_address(session, &mut given.networks).await?;
     name_by_address(session, &mut add_network).await?;
     let there = get(session, &container).await?;
-    let before = there.spec.unwrap_or_default();
-    if (1..before.disk_bytes).contains(&given.disk_bytes) {
-        let text = format!("the disk of {container} has {}, and cannot shrink", memory(before.disk_bytes));
+    let before = there.spec.clone().unwrap_or_default();
+    if given.disk_bytes > 0
+        && let size = size_in_force(session, &there).await?
+        && given.disk_bytes < size
+    {
+        let text = format!("the disk of {container} has {}, and cannot shrink", memory(size));
         bail!(CliError::refused(
             text,
             "`quoratectl container move --storage NAME --disk SIZE` copies it to a smaller one"
@@ -92,6 +109,11 @@ pub async fn run(session: &Session, asked: Set) -> Result<()> {
         spec.networks.retain(|it| it.network != network);
     }
     spec.networks.append(&mut add_network);
+    if plan {
+        let resources =
+            Some(v1::Resources { cpu_millis: cpu_millis.unwrap_or(0), memory_bytes: memory_bytes.unwrap_or(0) });
+        return show_plan(session, overlaid(&spec, &v1::ContainerSpec { resources, ..Default::default() }), now).await;
+    }
     let request = v1::ApplyContainerRequest {
         spec: Some(spec),
         restart: now,
@@ -104,11 +126,64 @@ pub async fn run(session: &Session, asked: Set) -> Result<()> {
         let limited = session.order(limits, &format!("the rest is changed, but {doing}")).await?;
         change = v1::Change { changed: limited.changed.max(change.changed), ..limited };
     }
+    if wait
+        && let after = get(session, &container).await?
+        && after.desired() == v1::DesiredState::Running
+    {
+        running(session, &container, &container, (reply.revision, after.epoch + u64::from(after.runs_as.is_some())))
+            .await?;
+    }
     let awaited = if now { String::new() } else { display::awaited(&get(session, &container).await?) };
     session.print("Change", &change, || {
         let is = if change.changed == Some(false) { "was like that already" } else { "is changed" };
         let later: String = awaited.lines().map(|line| format!("\nat its next start: {line}")).collect();
         format!("{container} {is} (revision {}){later}", change.revision)
+    });
+    Ok(())
+}
+
+/// Returns the size that its volume has, which a definition that waits for the next start does not tell.
+async fn size_in_force(session: &Session, container: &v1::Container) -> Result<u64> {
+    use v1::storage::Kind;
+    let spec = container.runs_as.clone().or(container.spec.clone()).unwrap_or_default();
+    let measured = usage::volume(session, &spec.name).await.filter(|it| !it.is_shared).map(|it| it.bytes);
+    let defined = match (&container.mirror, measured) {
+        (Some(mirror), _) => mirror.size_bytes,
+        _ if container.epoch == 0 => 0,
+        // A file system is smaller than its volume, but never by half.
+        (_, Some(bytes)) if spec.disk_bytes > 2 * bytes => bytes,
+        _ if spec.disk_bytes > 0 => spec.disk_bytes,
+        _ => {
+            let request = v1::GetStorageRequest { storage: spec.storage, ..Default::default() };
+            match session.client.ask(request).await.context("look at its storage")?.storage.and_then(|it| it.kind) {
+                Some(Kind::Loop(it)) => it.size_bytes,
+                Some(Kind::Rbd(it)) => it.size_bytes,
+                _ => 0,
+            }
+        }
+    };
+    Ok(defined.max(measured.unwrap_or(0)))
+}
+
+async fn show_plan(session: &Session, spec: v1::ContainerSpec, restart: bool) -> Result<()> {
+    let doing = format!("plan to change {}", spec.name);
+    let manifest = Some(v1::Manifest { containers: vec![spec], ..Default::default() });
+    let reply =
+        session.client.ask(v1::PlanManifestRequest { manifest, restart, ..Default::default() }).await.context(doing)?;
+    let change = reply.changes.first().cloned().unwrap_or_default();
+    if let Some(problem) = change.problem {
+        bail!(CliError::refused(problem.message, problem.hint));
+    }
+    let line = |it: &v1::FieldChange| {
+        let when = match it.awaits_start && !it.field.starts_with("resources") {
+            true if restart => "by a restart",
+            true => "at its next start",
+            false => "at once",
+        };
+        format!("{when}: {}\n", crate::manifest::difference(SPEC, &it.field, &it.before, &it.after))
+    };
+    session.print("PlanManifestReply", &reply, || {
+        change.fields.iter().map(line).collect::<String>() + "nothing was changed"
     });
     Ok(())
 }
@@ -150,6 +225,7 @@ fn without(spec: &v1::ContainerSpec, keys: &[String]) -> Result<v1::ContainerSpe
             (Some(entry), Value::Map(map)) => drop(map.remove(&MapKey::String(entry.to_owned()))),
             // Only an empty message removes the wishes for backups.
             (_, Value::Message(inner)) => inner.clear(),
+            _ if KEPT_UNLESS_EMPTY.contains(&field.json_name()) => spec.set_field(field, field.default_value()),
             _ => spec.clear_field(field),
         }
     }

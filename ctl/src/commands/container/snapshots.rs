@@ -95,7 +95,7 @@ pub enum Data {
         #[arg(long, value_name = "PATH", conflicts_with_all = ["archive", "template", "apps"])]
         from: Option<PathBuf>,
         /// Print the manifest and each setting that cannot be carried over, and change nothing
-        #[arg(long, requires = "from")]
+        #[arg(long, visible_alias = "dry-run", requires = "from")]
         plan: bool,
         /// Node that unpacks it [default: any that is up]
         #[arg(long, value_name = "NODE", requires = "from")]

@@ -1,13 +1,15 @@
 //! `stats` and `top`: what containers use, and the processes of one.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use clap::Args;
+use clap::{Args, ValueEnum};
+use cluster::volumes::fill::Fill;
 use proto::v1;
 
-use crate::output::{dash, memory, table};
+use crate::output::{cores, dash, memory, moment, table};
 use crate::session::Session;
 
 /// Interval between the two measurements that a rate is made of.
@@ -21,11 +23,39 @@ pub struct Stats {
     /// Only containers on this node
     #[arg(long, default_value = "", hide_default_value = true)]
     node: String,
+    /// Put those first that use most of this
+    #[arg(long, value_enum, ignore_case = true)]
+    sort: Option<Figure>,
+    /// Show the past instead, up to 35 days: averages and peaks of all containers, or the course of one
+    #[arg(long, value_name = "TIME", value_parser = crate::args::since, conflicts_with = "node")]
+    since: Option<u64>,
 }
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Figure {
+    Cpu,
+    Memory,
+    Network,
+    Disk,
+    Volume,
+}
+
+/// A row of a table, behind its figures in the order of [`Figure`].
+type Row = ([u64; 5], Vec<String>);
 
 /// Measures twice, a second apart, for people; once for programs, which can compare the sums with those of their next
 /// call.
-pub async fn stats(session: &Session, Stats { container, node }: Stats) -> Result<()> {
+pub async fn stats(session: &Session, Stats { container, node, sort, since }: Stats) -> Result<()> {
+    if let Some(since_ms) = since {
+        let is_course = !container.is_empty();
+        let reply = session
+            .client
+            .ask(v1::HistoryRequest { container, node, since_ms })
+            .await
+            .context("ask what containers have used")?;
+        session.print("HistoryReply", &reply, || past(&reply, is_course, sort));
+        return Ok(());
+    }
     let request = v1::UsageRequest { container, node, processes: false };
     let look = async || session.client.ask(request.clone()).await.context("ask what containers use");
     let mut reply = look().await?;
@@ -38,35 +68,88 @@ pub async fn stats(session: &Session, Stats { container, node }: Stats) -> Resul
     }
     session.print("UsageReply", &reply, || {
         let (before, apart) = before.unwrap_or_default();
-        used(&before, &reply, apart)
+        used(&before, &reply, apart, sort)
     });
     Ok(())
 }
 
-fn used(before: &v1::UsageReply, now: &v1::UsageReply, apart: Duration) -> String {
+fn used(before: &v1::UsageReply, now: &v1::UsageReply, apart: Duration, sort: Option<Figure>) -> String {
     let earlier: BTreeMap<_, _> = before.containers.iter().map(|it| ((&it.container, it.epoch), it)).collect();
     let rows = now.containers.iter().map(|it| {
         let then = earlier.get(&(&it.container, it.epoch)).copied().unwrap_or(it);
         let rate = |of: fn(&v1::ContainerUsage) -> u64| {
             of(it).saturating_sub(of(then)) as f64 / apart.as_secs_f64().max(f64::EPSILON)
         };
-        vec![
+        let (cpu, network, disk) = (
+            rate(|it| it.cpu_us),
+            rate(|it| it.received_bytes + it.sent_bytes) as u64,
+            rate(|it| it.read_bytes + it.written_bytes) as u64,
+        );
+        let own = it.volume.filter(|volume| !volume.is_shared);
+        let cells = vec![
             it.container.clone(),
             it.node.clone(),
-            format!("{:.2}", rate(|it| it.cpu_us) / 1_000_000.0),
-            memory(it.memory_bytes),
+            format!("{:.2}", cpu / 1_000_000.0),
+            memory(it.held_bytes()),
             memory(it.memory_limit_bytes),
             it.process_count.to_string(),
-            format!("{}/s", memory(rate(|it| it.received_bytes + it.sent_bytes) as u64)),
-            format!("{}/s", memory(rate(|it| it.read_bytes + it.written_bytes) as u64)),
-            if it.area_bytes > 0 { memory(it.area_bytes) } else { "-".to_owned() },
-        ]
+            format!("{}/s", memory(network)),
+            if it.is_io_unknown { "-".to_owned() } else { format!("{}/s", memory(disk)) },
+            size(it.files_bytes()),
+            size(own.map_or(0, |it| it.bytes)),
+            own.map_or("-".to_owned(), |it| format!("{}%", Fill::from(&it).bytes_percent)),
+            own.filter(|it| it.inodes > 0).map_or("-".to_owned(), |it| format!("{}%", Fill::from(&it).inodes_percent)),
+        ];
+        ([cpu as u64, it.held_bytes(), network, disk, it.files_bytes()], cells)
     });
-    let mut text = table(&["name", "node", "cores", "memory", "of", "processes", "network", "disk", "area"], rows);
+    let headings =
+        ["name", "node", "cores", "memory", "of", "processes", "network", "disk", "volume", "of", "full", "inodes"];
+    let mut text = sorted(&headings, rows.collect(), sort);
     if !now.silent.is_empty() {
         text.push_str(&format!("\nno answer from {}", now.silent.join(", ")));
     }
     text
+}
+
+fn past(reply: &v1::HistoryReply, is_course: bool, sort: Option<Figure>) -> String {
+    let containers = reply.series.iter().filter(|series| series.id.starts_with('c'));
+    let rows =
+        containers.flat_map(|series| series.points.iter().map(move |point| (series, point))).map(|(series, it)| {
+            let cells = vec![
+                if is_course { moment(it.time_unix_ms) } else { series.name.clone() },
+                cores(it.cpu_millis),
+                cores(it.cpu_peak_millis),
+                memory(it.memory_bytes),
+                memory(it.memory_peak_bytes),
+                format!("{}/s", memory(it.network_bytes)),
+                format!("{}/s", memory(it.disk_bytes)),
+                size(it.volume_bytes),
+            ];
+            ([it.cpu_millis, it.memory_bytes, it.network_bytes, it.disk_bytes, it.volume_bytes], cells)
+        });
+    let first = if is_course { "until (utc)" } else { "name" };
+    sorted(&[first, "cores", "peak", "memory", "peak", "network", "disk", "volume"], rows.collect(), sort)
+}
+
+fn sorted(headings: &[&str], mut rows: Vec<Row>, sort: Option<Figure>) -> String {
+    rows.sort_by_key(|(figures, _)| Reverse(sort.map(|figure| figures[figure as usize])));
+    table(headings, rows.into_iter().map(|(_, cells)| cells))
+}
+
+fn size(bytes: u64) -> String {
+    if bytes > 0 { memory(bytes) } else { "-".to_owned() }
+}
+
+/// Returns the root file system of a container as it was last measured.
+pub(super) async fn volume(session: &Session, container: &str) -> Option<v1::VolumeUsage> {
+    let request = v1::HistoryRequest { container: container.to_owned(), ..Default::default() };
+    session.client.ask(request).await.ok()?.series.pop()?.volume
+}
+
+pub(super) fn described(it: v1::VolumeUsage) -> String {
+    let inodes = if it.inodes > 0 { format!(", {} of {} inodes", it.used_inodes, it.inodes) } else { String::new() };
+    let whose = if it.is_shared { ", together with all else on its storage" } else { "" };
+    format!("{} of {} used{inodes}{whose}", memory(it.used_bytes), memory(it.bytes))
 }
 
 pub async fn top(session: &Session, container: String) -> Result<()> {
@@ -95,7 +178,7 @@ mod tests {
             ..Default::default()
         };
         let cores = |before: &v1::UsageReply, now: &v1::UsageReply| {
-            let text = used(before, now, Duration::from_secs(2));
+            let text = used(before, now, Duration::from_secs(2), None);
             text.lines().nth(1).expect("a row").split_whitespace().nth(1).expect("cores").to_owned()
         };
         assert_eq!(cores(&at(1, 1_000_000), &at(1, 2_000_000)), "0.50");

@@ -73,6 +73,7 @@ pub enum Node {
         planning: Planning,
     },
     /// Has a node stop its containers and leave the cluster; they start elsewhere at once
+    #[command(mut_args(crate::session::returns_at_once))]
     Leave {
         /// Name of the node, or its id behind an @
         node: String,

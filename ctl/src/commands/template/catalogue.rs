@@ -72,3 +72,20 @@ pub async fn warn_of_ssh(session: &Session, spec: &v1::ContainerSpec) {
         );
     }
 }
+
+/// Tells the user if a container does not see the files of its template.
+pub async fn warn_of_plain_process(session: &Session, container: &v1::Container) {
+    let (Some(held), Some(spec)) = (&container.assignment, &container.spec) else { return };
+    let node = session.client.ask(v1::GetNodeRequest { node: held.node.clone(), ..Default::default() }).await;
+    if node.ok().and_then(|it| it.node).is_none_or(|it| it.runtimes.first().is_none_or(|it| it != "process")) {
+        return;
+    }
+    let templates = session.client.ask_all(v1::ListTemplatesRequest::default()).await.unwrap_or_default().templates;
+    if templates.iter().any(|it| it.name == spec.template && !it.digest.is_empty()) {
+        eprintln!(
+            "note: {} runs as a plain process on the files of {}, without its template and /data, because that node has no \
+             container runtime; `quoratectl node show {1}` says why",
+            spec.name, held.node
+        );
+    }
+}

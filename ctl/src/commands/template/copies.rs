@@ -40,6 +40,8 @@ pub async fn show(session: &Session, name: &str) -> Result<()> {
             ("size", if template.bytes == 0 { String::new() } else { memory(template.bytes) }),
             ("command", template.command.join(" ")),
             ("working dir", template.working_dir.clone()),
+            ("user", template.user.clone()),
+            ("stop signal", template.stop_signal.clone()),
         ]);
         match reply.templates.first().map(|it| it.copies.as_slice()) {
             None | Some([]) => told,

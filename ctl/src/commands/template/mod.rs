@@ -19,7 +19,7 @@ use crate::errors::CliError;
 use crate::output::{Format, dash, memory, part, table, word};
 use crate::progress::Progress;
 use crate::session::Session;
-pub use catalogue::{fetch, warn_of_ssh};
+pub use catalogue::{fetch, warn_of_plain_process, warn_of_ssh};
 
 #[derive(Subcommand)]
 pub enum Template {

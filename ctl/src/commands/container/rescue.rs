@@ -1,0 +1,97 @@
+//! `container rescue`, and the rescue that `cp` needs for a container that does not run.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail, ensure};
+use clap::Args;
+use proto::v1::{self, ContainerState, DesiredState};
+
+use super::display::state;
+use super::exec::{self, Exec};
+use super::{get, wait};
+use crate::errors::CliError;
+use crate::progress::with_spinner;
+use crate::session::{PATIENCE, Session};
+
+const LOOK: Duration = Duration::from_millis(100);
+/// A rescue that lasts longer after this visit has other visitors.
+const CLOSING: Duration = Duration::from_secs(10);
+
+#[derive(Args)]
+#[command(
+    after_help = "The shell and its programs are the busybox of the node, so the container needs none. It has no \
+    networks, shared disks or folders meanwhile, and stays stopped afterwards.\n\n\
+    Example: quoratectl container rescue web -- rm -r /var/spool/old"
+)]
+pub struct Rescue {
+    /// Name of the container, or its id behind an @
+    container: String,
+    /// Program to run, with its arguments [default: sh]
+    #[arg(last = true, value_name = "COMMAND")]
+    command: Vec<String>,
+}
+
+pub(super) async fn run(session: &Session, Rescue { container, mut command }: Rescue) -> Result<()> {
+    let was_wanted = get(session, &container).await?.desired() == DesiredState::Running;
+    if was_wanted {
+        let request = v1::StopContainerRequest { container: container.clone(), ..Default::default() };
+        session.order(request, &format!("stop {container}")).await?;
+    }
+    if command.is_empty() {
+        command.push("sh".to_owned());
+    }
+    let visited =
+        with_files(session, &container, exec::exec(session, Exec::in_rescue(container.clone(), command))).await;
+    if was_wanted && !session.format.is_for_programs() {
+        eprintln!("note: {container} stays stopped; `quoratectl container start {container}` starts it");
+    }
+    visited
+}
+
+/// Runs `visit`, within a rescue if the container is to be stopped.
+pub(super) async fn with_files(
+    session: &Session,
+    container: &str,
+    visit: impl Future<Output = Result<()>>,
+) -> Result<()> {
+    let now = get(session, container).await?;
+    if now.is_in_rescue || now.desired() != DesiredState::Stopped {
+        let is_down =
+            matches!(now.state(), ContainerState::Held | ContainerState::Unplaced | ContainerState::Recovering);
+        let next = format!("after `quoratectl container stop {container}` its files can be reached");
+        ensure!(!is_down, CliError::refused(format!("{container} is {}", state(&now)), next));
+        return visit.await;
+    }
+    wait::until(session, container, DesiredState::Stopped, Instant::now()).await?;
+    let request = v1::RescueContainerRequest { request_id: String::new(), container: container.to_owned() };
+    session.order(request, &format!("open the files of {container}")).await?;
+    with_spinner(|| format!("opening the files of {container}"), until_open(session, container)).await?;
+    let visited = visit.await;
+    until_closed(session, container).await;
+    visited
+}
+
+async fn until_open(session: &Session, container: &str) -> Result<()> {
+    let began = Instant::now();
+    loop {
+        let now = get(session, container).await?;
+        let next = format!("`quoratectl container why {container}` says more");
+        match now.state() {
+            _ if now.is_in_rescue => return Ok(()),
+            ContainerState::Stopped => bail!(CliError::refused(format!("rescue {container}: {}", now.last_end), next)),
+            _ if began.elapsed() > session.patience().unwrap_or(PATIENCE) => {
+                bail!(CliError::late(format!("the rescue has not begun; {container} is {}", state(&now)), next))
+            }
+            _ => tokio::time::sleep(LOOK).await,
+        }
+    }
+}
+
+/// Waits for the end of a rescue, if there is one, so that the next command finds the container stopped.
+pub async fn until_closed(session: &Session, container: &str) {
+    let began = Instant::now();
+    let is_open = |now: v1::Container| now.desired() == DesiredState::Stopped && now.assignment.is_some();
+    while began.elapsed() < CLOSING && get(session, container).await.is_ok_and(is_open) {
+        tokio::time::sleep(LOOK).await;
+    }
+}
