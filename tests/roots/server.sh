@@ -23,7 +23,7 @@ printf '[Match]\nName=eth0\n[Network]\nDHCP=true\n[DHCP]\nClientIdentifier=mac\n
 
 # An emulated machine would take minutes to install these.
 printf '#!/bin/sh\nexit 101\n' | install /dev/stdin tree/usr/sbin/policy-rc.d
-recommended=(bridge-utils ca-certificates criu crun curl e2fsprogs lxcfs nftables restic rsync zstd)
+recommended=(bridge-utils busybox-static ca-certificates criu crun curl e2fsprogs lxcfs nftables restic rsync zstd)
 echo "${recommended[@]}" >recommended
 add apparmor dhcpcd-base ifupdown kmod linux-base sudo udev xz-utils drbd-utils netplan.io nut-client nut-server "${recommended[@]}"
 rm tree/usr/sbin/policy-rc.d tree/etc/dpkg/dpkg.cfg.d/99mmdebstrap

@@ -304,6 +304,14 @@ impl Story {
             assert!(applied.events.is_empty(), "{:?} left {:?}", entry.command, applied.events);
             assert_eq!(but_for_the_entry(&before), but_for_the_entry(&self.state), "{:?} left a trace", entry.command);
         }
+        if applied.events.is_empty() && applied.changed == Some(true) && !applied.repeated {
+            let asked = Entry { actor: Some("alice".into()), ..entry.clone() };
+            assert_ne!(
+                apply(&mut before.clone(), index, &asked).events,
+                [],
+                "no event would name the account of {asked:?}"
+            );
+        }
         for old in before.containers().filter(|old| old.assignment().is_some()) {
             let freed = |event: &Event| match event {
                 Event::ContainerClosed { container, .. } | Event::ContainerDisplaced { container, .. } => {

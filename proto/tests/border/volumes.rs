@@ -43,3 +43,24 @@ fn mirror_keeps_its_work_and_its_damage() {
     let mirror = samples::volumes::mirror_at_work();
     assert_eq!(Mirror::try_from(wire::Mirror::from(&mirror)).expect("reads"), mirror);
 }
+
+#[test]
+fn snapshot_holds_deleted_containers() {
+    let mut persistent = samples::state().persistent().clone();
+    let kills = OomKills { epoch: Epoch(2), count: 3, at: WallTime(4), limit_bytes: 5, is_acknowledged: true };
+    let (id, alive) = (ContainerId(40), Container::clone(&persistent.containers[&ContainerId(1)]));
+    let deleted = DeletedContainer {
+        container: Container { id, oom_kills: Some(kills.into()), deleted_by: Some("".into()), ..alive }.into(),
+        at: WallTime(6),
+        revision: Revision(7),
+        digests: ["sha256:0".into()].into(),
+        next_id: 41,
+        mirror: None,
+        discarded_on: [NodeId(1)].into(),
+    };
+    persistent.deleted.insert(id, deleted.into());
+    let state = State::restore(persistent);
+    let read = snapshot::decode(&snapshot::encode(&state).flatten().collect::<Vec<u8>>()).expect("whole");
+    assert_eq!(read.persistent(), state.persistent());
+    assert_eq!(level::Level::level(read.persistent()), level::REPAIRS);
+}

@@ -98,6 +98,12 @@ impl Lab {
         lab.start(&["--witness", "--profile", profile], "F1")
     }
 
+    /// Starts three members and three nodes, with encryption and accounts.
+    pub fn up_encrypted(dir: &Path, runtime: &'static str) -> Lab {
+        let lab = Lab { dir: dir.to_owned(), switch: 0, runtime, nodes: 3, without_node: 3 };
+        lab.start(&["--secure", "--nodes", "3", "--profile", "relaxed"], "F1")
+    }
+
     fn start(mut self, layout: &[&str], class: &str) -> Lab {
         let lab = &mut self;
         lab.dev("up", &[&["--net", "--runtime", lab.runtime], layout].concat());
@@ -164,6 +170,11 @@ impl Lab {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/proc/{}/ns/net", self.switch)).arg(program("quoratectl"));
         command.args(["--server", &servers]).args(words);
+        let known: Option<Value> =
+            fs::read(self.dir.join("dev.json")).ok().and_then(|it| serde_json::from_slice(&it).ok());
+        command.envs(
+            known.unwrap_or_default()["token"].as_str().filter(|it| !it.is_empty()).map(|it| ("QUORATE_TOKEN", it)),
+        );
         command
     }
 

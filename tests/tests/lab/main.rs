@@ -18,6 +18,8 @@ mod users;
 mod pauses;
 mod updates;
 mod witness;
+mod repairs;
+mod accounts;
 
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::process::CommandExt;

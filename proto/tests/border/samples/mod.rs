@@ -9,6 +9,7 @@ pub mod backups;
 pub mod notifications;
 pub mod updates;
 mod shutdown;
+mod repairs;
 pub mod site;
 pub mod volumes;
 pub mod disks;
@@ -408,6 +409,7 @@ pub fn commands() -> Vec<(String, Command)> {
         ("lease_address", vec![site::lease(container)]),
         ("move_in", vec![site::move_in(node)]),
         ("power", shutdown::commands(node, container)),
+        ("repair", repairs::commands(node, container)),
         (
             "note_template_brought",
             [None, Some("no room".into())]

@@ -26,7 +26,7 @@ const USUAL: &str = "--template shell --memory 128MiB --cpu 500m --stop-grace 0s
 const PLANTED: [&str; 4] = ["/usr/bin/setfacl", "/usr/bin/getfacl", "/usr/sbin/setcap", "/usr/sbin/getcap"];
 
 /// Whether the programs for backups are installed. Otherwise reports that `test` was not run.
-fn has_tools(test: &str, more: &[&str]) -> bool {
+pub fn has_tools(test: &str, more: &[&str]) -> bool {
     let needed = ["restic", "rsync", "busybox", "setfacl", "setcap"].iter().chain(more);
     let missing: Vec<&str> = needed.copied().filter(|name| !namespaces::tool(name)).collect();
     if !missing.is_empty() {
@@ -36,7 +36,7 @@ fn has_tools(test: &str, more: &[&str]) -> bool {
 }
 
 /// Runs `story` on a lab with the template `shell` and the target `vault`, which has room for `mib`.
-fn with_vault(test: &str, mib: u64, story: impl FnOnce(&Lab)) {
+pub fn with_vault(test: &str, mib: u64, story: impl FnOnce(&Lab)) {
     if has_tools(test, &[]) {
         namespaces::tell_with_disk(test, mib << 20, |lab| {
             import_shell(lab);
@@ -47,7 +47,7 @@ fn with_vault(test: &str, mib: u64, story: impl FnOnce(&Lab)) {
 }
 
 /// Imports busybox with [`PLANTED`] and a few files in /etc.
-fn import_shell(lab: &Lab) {
+pub fn import_shell(lab: &Lab) {
     let tree = lab.dir.join("shell");
     loads::plant(&tree, &[&["/bin/busybox"][..], &PLANTED].concat());
     let applets = Command::new("busybox").arg("--list").output().expect("busybox runs").stdout;
@@ -73,7 +73,7 @@ fn add_vault(lab: &Lab) {
 }
 
 /// Adds the storages `images` and `local` in the folder of the lab.
-fn add_storages(lab: &Lab) {
+pub fn add_storages(lab: &Lab) {
     for (name, kind) in [("images", "--size 256MiB --loop"), ("local", "--local")] {
         fs::create_dir(lab.dir.join(name)).expect("a folder");
         lab.line(&format!("storage add {name} {kind} {}", lab.dir.join(name).display()));
@@ -81,12 +81,12 @@ fn add_storages(lab: &Lab) {
 }
 
 #[track_caller]
-fn run(lab: &Lab, name: &str, more: &str) {
+pub fn run(lab: &Lab, name: &str, more: &str) {
     lab.line(&format!("container run {name} {USUAL} {more} -- sleep 99999"));
 }
 
 #[track_caller]
-fn script(lab: &Lab, container: &str, script: &str) -> String {
+pub fn script(lab: &Lab, container: &str, script: &str) -> String {
     let script = format!("PATH=/usr/sbin:/usr/bin:/bin; {script}");
     lab.inside(container, &["/bin/sh", "-ec", &script]).unwrap_or_else(|error| panic!("{error}"))
 }

@@ -67,6 +67,9 @@ impl Fixture {
             "DARK" => self.dark(),
             // Older events may be in a snapshot of the member that answers, and no longer in its log.
             "LATELY" => self.lately(),
+            "OPERATION" => {
+                self.cluster.read("/v1/operations?all=true")["operations"][0]["id"].as_str().expect("an id").to_owned()
+            }
             "PRINTED" => written(file("printed"), &self.printed),
             "NEW-FILE" => file("identity.json").display().to_string(),
             "NEW-COPY" => file("copy").display().to_string(),
@@ -166,7 +169,7 @@ impl Fixture {
             "NEW-FILE" => self.cluster.path().join("never.json").display().to_string(),
             "PRINTED" => self.cluster.path().join("printed").display().to_string(),
             "DARK" => "dark".to_owned(),
-            "LATELY" => "1".to_owned(),
+            "LATELY" | "OPERATION" => "1".to_owned(),
             word => self.word(word),
         };
         let words: Vec<String> = line.split(' ').map(word).collect();

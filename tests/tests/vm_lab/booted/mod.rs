@@ -4,6 +4,7 @@
 mod bridge;
 mod leaving;
 mod readme;
+mod trouble;
 mod repairs;
 mod switching_off;
 mod update;

@@ -57,6 +57,30 @@ fn keeps_files(lab: &VmLab) {
     assert_eq!(leftovers(), 0);
 }
 
+fn comes_back(lab: &VmLab) {
+    lab.run_records("box", OWN, "--preferred-owner node-1");
+    lab.await_whole();
+    inside(lab, "box", "echo kept >/etc/note");
+    lab.ctl("container snapshot box first");
+    for (name, back, node) in [("box", "old", "node-2"), ("old", "box", "node-1")] {
+        lab.ctl(&format!("container delete {name} --wait"));
+        assert_says(&lab.ctl(&format!("storage leftovers {OWN} --node node-1")), name);
+        lab.ctl(&format!("container undelete {name} --as {back}"));
+        assert_says(&lab.ctl(&format!("container rescue {back} -- cat /etc/note")), "kept");
+        lab.ctl(&format!("container start {back} --wait"));
+        lab.await_whole();
+        if lab.node_of(back) != node {
+            lab.ctl(&format!("container move {back} --to {node} --restart"));
+        }
+    }
+    inside(lab, "box", "i=0; while true >/data/mail-$i; do i=$((i+1)); done; /bin/busybox sync");
+    within(PATIENCE, "an alarm is raised", || lab.ctl("alarms").contains("volume-full").then_some(()));
+    lab.node("node-1").power_off();
+    within(PATIENCE, "it is fenced", || lab.events("node-fenced").pop());
+    assert_says(&lab.ctl("container rescue box -- cat /etc/note"), "kept");
+    lab.ctl("container restore box first");
+}
+
 fn shares_a_disk(lab: &VmLab) {
     lab.ctl(&format!("disk add shared --storage {OWN} --size 64MiB"));
     for (name, node, rank) in [("holder", "node-1", 1), ("standby", "node-2", 2)] {
@@ -177,4 +201,16 @@ fn rbd_is_waited_for_if_all_lose_it_and_given_up_by_a_node_that_loses_it_alone()
             lab.ctl(&format!("storage show {OWN}")).contains("ceph auth get-or-create client.quorate").then_some(())
         });
     });
+}
+
+#[test]
+#[ignore = "tests/group mirror-features"]
+fn mirror_has_undelete_and_rescue() {
+    with_lab(&Options { storages: Storages::Mirror, ..Options::relaxed() }, comes_back);
+}
+
+#[test]
+#[ignore = "tests/group ceph-features"]
+fn rbd_has_undelete_and_rescue() {
+    with_lab(&Options { storages: Storages::Rbd, ..Options::relaxed() }, comes_back);
 }

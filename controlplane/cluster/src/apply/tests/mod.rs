@@ -17,3 +17,4 @@ mod random;
 mod jobs;
 mod live;
 mod disks;
+mod repairs;

@@ -1,0 +1,111 @@
+//! Trouble inside a container: it is seen, and can be mended.
+
+use std::fs;
+
+use super::backups::{add_storages, run, script, with_vault};
+use super::*;
+
+fn say(lab: &Lab, line: &str) -> Result<String, String> {
+    lab.say(&line.split(' ').collect::<Vec<_>>())
+}
+
+#[track_caller]
+fn says(lab: &Lab, line: &str, part: &str) {
+    let text = say(lab, line).unwrap_or_else(|error| error);
+    assert!(text.contains(part), "{line}: {text}");
+}
+
+fn await_alarm(lab: &Lab, id: &str, is_raised: bool) {
+    until_so(id, || say(lab, "alarms").is_ok_and(|alarms| alarms.contains(id) == is_raised));
+}
+
+fn code_of_status(lab: &Lab) -> Option<i32> {
+    lab.client(&["status", "--exit-code"]).output().expect("it runs").status.code()
+}
+
+#[test]
+fn a_broken_or_deleted_container_comes_back_on_every_folder_storage() {
+    with_vault("repairs::a_broken_or_deleted_container_comes_back_on_every_folder_storage", 256, |lab| {
+        add_storages(lab);
+        lab.line("template sync shell --storage images");
+        lab.line("template sync shell --storage local");
+        let file = lab.dir.join("copy").display().to_string();
+        for (name, more) in [("shared", ""), ("images", "--privileges system"), ("local", "--user-namespace")] {
+            run(lab, name, &format!("--storage {name} --protected {more}"));
+            script(lab, name, &format!("echo saved >/etc/note; chown 33:33 /etc/note; ln -s {file}.outside /etc/link"));
+            lab.line(&format!("backup now {name}"));
+            script(lab, name, "echo today >/data/note; mv /bin/busybox /busybox");
+            says(lab, &format!("container rescue {name} -- cat /data/note"), "today");
+            lab.line(&format!("backup restore {name} --path /bin/busybox"));
+            lab.line(&format!("container cp {name}:/data/note {file}"));
+            lab.line(&format!("container cp {file} {name}:/etc/note"));
+            let _ = say(lab, &format!("container cp {file} {name}:/etc/link"));
+            assert!(fs::metadata(format!("{file}.outside")).is_err(), "a link has led out of the container");
+
+            says(lab, &format!("container delete {name}"), "is protected");
+            lab.line(&format!("container set {name} --unset protected"));
+            lab.line(&format!("container delete {name} --wait"));
+            says(lab, &format!("events --container {name} --since 1h"), "container-deleted");
+            lab.line(&format!("container undelete {name} --as {name}-back"));
+            lab.line(&format!("container start {name}-back --wait"));
+            assert_eq!(script(lab, &format!("{name}-back"), "cat /etc/note; stat -c %u /etc/note").trim(), "today\n33");
+        }
+        lab.line("container delete shared-back --wait");
+        says(lab, "storage leftovers shared", "shared-back");
+        lab.line("storage discard shared --all");
+        says(lab, "container undelete shared-back", "there is no deleted container");
+    });
+}
+
+#[test]
+#[ignore = "tests/group lab-long"]
+fn a_full_container_raises_an_alarm_and_still_fails_over() {
+    with_vault("repairs::a_full_container_raises_an_alarm_and_still_fails_over", 64, |lab| {
+        add_storages(lab);
+        lab.line("template sync shell --storage images");
+        let names = ["program", "system"];
+        let fill =
+            "mkdir -p /mail; i=0; while true >/mail/$$-$i; do i=$((i+1)); done; cat /dev/zero >>/data/big || sync";
+        for name in names {
+            run(lab, name, &format!("--storage images --disk 64MiB --privileges {name} --preferred-owner node-1"));
+            script(lab, name, &format!("touch /data/big; {fill}"));
+        }
+        await_alarm(lab, "volume-full", true);
+        assert_eq!(code_of_status(lab), Some(2));
+        lab.dev("kill", &["node-1"]);
+        lab.await_health("node-1", "FENCED");
+        for name in names {
+            lab.line(&format!("container wait {name}"));
+            for _ in 0..3 {
+                script(lab, name, fill);
+                lab.line(&format!("container restart {name} --wait"));
+            }
+            say(lab, &format!("container rescue {name} -- rm -r /mail /data/big")).expect("it makes room");
+            lab.line(&format!("container start {name} --wait"));
+        }
+        await_alarm(lab, "volume-full", false);
+
+        script(lab, "program", "tail /dev/zero || true");
+        await_alarm(lab, "out-of-memory", true);
+        says(lab, "container why program", "the kernel has killed a process");
+        assert_eq!(code_of_status(lab), Some(1));
+        lab.line("container set program --memory 256MiB");
+        await_alarm(lab, "out-of-memory", false);
+    });
+}
+
+#[test]
+#[ignore = "tests/group lab-long"]
+fn a_program_has_its_user_and_its_signal_and_a_stop_can_be_forced() {
+    with_vault("repairs::a_program_has_its_user_and_its_signal_and_a_stop_can_be_forced", 64, |lab| {
+        let line = "container run app --template shell --user 33:34 --stop-signal usr1 --stop-grace 10m -- sh -c";
+        let program = "trap 'echo signalled' USR1; id >/data/id; while :; do sleep 0.1; done";
+        lab.ctl(&line.split(' ').chain([program]).collect::<Vec<_>>());
+        until_so("it writes", || say(lab, "container cp app:/data/id -").is_ok_and(|it| it.contains("uid=33 gid=34")));
+        lab.line("container stop app");
+        until_so("it gets the signal", || {
+            say(lab, "container logs app --since 1m").is_ok_and(|it| it.contains("signalled"))
+        });
+        lab.line("container stop app --force --wait --timeout 20s");
+    });
+}
