@@ -3,9 +3,10 @@
 import { call, requestId } from './api.js';
 import { h } from './dom.js';
 import { live, mayOperate, refresh } from './live.js';
-import { badge, link, prose, quiet, table, trouble } from './parts.js';
+import { address, badge, link, prose, quiet, table, trouble } from './parts.js';
 import { Dialog, followMoves, planned } from './plan.js';
-import { bytes, capital, clock, count, span } from './words.js';
+import { restoreBackup } from './restore.js';
+import { capital, count, span } from './words.js';
 /** @import { Child, Children } from './dom.js' */
 
 /** @typedef {Api.Asked<Api.Action>} Action */
@@ -29,22 +30,33 @@ const otherNodes = (own) => (live.cluster?.nodes ?? [])
 const target = (own) => (_, onchange) => h('label', {}, 'To',
   h('select', { onchange }, h('option', { value: '' }, 'the best node'), otherNodes(own).map((name) => h('option', { key: name }, name))));
 
-/** @param {Api.Container} it */
-export function containerActions(it) {
+/** @param {Api.Container} it @param {() => unknown} [rescue] Opens a rescue shell. */
+export function containerActions(it, rescue) {
   const container = it.spec?.name ?? '';
   const [isWanted, runs] = [it.desired === 'DESIRED_STATE_RUNNING', it.state === 'CONTAINER_STATE_RUNNING'];
   const isHeld = it.upkeep?.hold || it.state === 'CONTAINER_STATE_HELD';
   /** @type {Field} */
   const reason = (value, onchange) => h('label', {}, 'Reason', h('input', { value, onchange, maxlength: 200 }));
+  const protect = (/** @type {string} */ requestId) =>
+    call('PUT /v1/containers/{spec.name}', { requestId, spec: { ...it.spec, protected: !it.spec?.protected }, ifRevision: it.revision });
+  const storage = it.spec?.storage ?? '';
+  const undo = `This can be undone under Leftovers of storage ${storage}, for as long as it has files there.`;
+  const showLeftovers = () => (location.hash = `${address('storages', storage)}?node=${it.assignment?.node ?? it.home}`);
   return buttons([
     ['Start', !isWanted, () => act(`Start ${container}`, () => ({ start: { container } }))],
     ['Stop', isWanted, () => act(`Stop ${container}`, () => ({ stop: { container } }))],
+    ['Force stop', it.state === 'CONTAINER_STATE_STOPPING', () => order(`Force ${container} to stop`, 'Its processes are killed at once. Data that they have not written is lost.',
+      (requestId) => call('POST /v1/containers/{container}:stop', { requestId, container, force: true }))],
+    ['Rescue shell', rescue && (it.state === 'CONTAINER_STATE_STOPPED' || it.isInRescue), () => rescue?.()],
     ['Restart', runs, () => act(`Restart ${container}`, () => ({ restart: { container } }))],
     ['Move', runs, () => act(`Move ${container}`, (node) => ({ move: { container, node } }), '', target(it.assignment?.node))],
     ['Hold', isWanted && !isHeld, () => act(`Hold ${container}`, (text) => ({ hold: { container, reason: text || 'no reason given' } }),
       'It keeps running, but is not started again after a failure until it is released.', reason)],
     ['Release', isHeld, () => act(`Release ${container}`, () => ({ unhold: { container } }), 'Its hold ends, and its failures are forgiven.')],
     ['Failover drill', runs, () => drill(container, it.assignment?.node ?? '', it.spec?.possibleOwners ?? [])],
+    ['Protect', !it.spec?.protected, () => order(`Protect ${container}`, 'It cannot be deleted while it is protected.', protect)],
+    ['Unprotect', it.spec?.protected, () => order(`Unprotect ${container}`, 'It can be deleted again.', protect)],
+    ['Delete', !it.spec?.protected, () => act(`Delete ${container}`, () => ({ delete: { container: `@${it.id}` } }), undo, undefined, showLeftovers)],
   ]);
 }
 
@@ -79,30 +91,8 @@ export function backupActions(target, hasBackup, container) {
     ['Verify', hasBackup, () => order(`Verify ${container ?? 'all running containers'} on ${target}`,
       'The newest backup is restored as a copy without networks, which must start and pass its probes. The copy is then deleted.',
       (requestId) => call('POST /v1/backups:verify', { requestId, ...request }))],
-    ['Restore', hasBackup && container, () => restoreBackup(target, container ?? '')],
+    ['Restore', hasBackup && container, () => restoreBackup(target, container ?? '', live.cluster?.status.clusterId)],
   ]);
-}
-
-/** Lets the user choose one of this cluster's backups of a container. @param {string} target @param {string} container */
-async function restoreBackup(target, container) {
-  const dialog = new Dialog(`Restore ${container} from ${target}`);
-  dialog.show(quiet('Reading the repository…'), false);
-  try {
-    const listed = await call('GET /v1/backups', { target, name: container, clusterId: live.cluster?.status.clusterId }, 120_000);
-    // Another container may have had its name before. Agents of 0.4.0 do not tell.
-    const backups = listed.backups.filter((it) => it.kind === 'BACKUP_KIND_CONTAINER' && (it.currentName === container || !it.subjectId));
-    if (!backups.length) return dialog.show(quiet(`${container} has no backup.`), false, 'Close');
-    const option = (/** @type {Api.Backup} */ it, /** @type {number} */ value) =>
-      h('option', { value }, `${clock(it.takenUnixMs)}, ${bytes(it.bytes)}${it.smeared ? ', not of one moment' : ''}`);
-    const restore = (/** @type {string} */ requestId, /** @type {string} */ value) => {
-      const { id: backup, bytes } = backups[Number(value)];
-      return call('POST /v1/backups:restore', { requestId, target, backup, bytes, container }, 120_000);
-    };
-    order(dialog, 'Its present files are replaced, and lost. It must be stopped. Its shared disks stay as they are.', restore,
-      (_, onchange) => h('label', {}, 'Backup', h('select', { onchange }, backups.map(option))));
-  } catch (problem) {
-    dialog.show(trouble(problem), false, 'Close');
-  }
 }
 
 /** @param {Api.Run} it */
@@ -132,8 +122,9 @@ export function order(title, meaning, send, field, value = '') {
 /**
  * Shows the plan of an action, and carries out exactly that plan.
  * @param {string} title @param {(value: string) => Action} actionOf @param {Field} [field] Asks for the value.
+ * @param {() => unknown} [leave] Runs in place of showing the progress.
  */
-function act(title, actionOf, meaning = '', field) {
+function act(title, actionOf, meaning = '', field, leave) {
   const dialog = new Dialog(title);
   let value = '';
   /** @type {Api.ForeseeReply | undefined} */
@@ -167,6 +158,7 @@ function act(title, actionOf, meaning = '', field) {
     dialog.show(quiet('Sending…'), false, 'Close');
     try {
       const { revision } = await call('POST /v1/plans:carryOut', { requestId: id, action: actionOf(value), digest }, 20_000);
+      if (leave) return void leave();
       const stay = blockers.length > 0 && h('p.note.warn', {}, `${count(blockers.length, 'container is', 'containers are')} blocked: ${blockers[0].text}`);
       await followMoves(moves, revision, dialog.signal, (progress) => dialog.show([progress, stay], false, 'Close'));
     } catch (problem) {

@@ -4,6 +4,7 @@ import { backupActions, runActions } from './actions.js';
 import { call } from './api.js';
 import { h } from './dom.js';
 import { KINDS, pages } from './kinds.js';
+import { leftoversCard } from './leftovers.js';
 import { PAGE_SIZE, offsetOf, pager } from './lists.js';
 import { lazily } from './live.js';
 import { genericPage } from './object.js';
@@ -81,8 +82,8 @@ export const targetPage = genericPage(KINDS.backups, (route) => {
   return [runsCard((run) => run.target === route.name), coverage];
 });
 
-/** Shows the moves to a storage too. A run names its storage only in words. */
-export const storagePage = genericPage(KINDS.storages, (route) => [runsCard((run) => run.work.includes(` to storage ${route.name} on `))]);
+/** Shows the moves to a storage and its leftovers too. A run names its storage only in words. */
+export const storagePage = genericPage(KINDS.storages, (route) => [runsCard((run) => run.work.includes(` to storage ${route.name} on `)), leftoversCard(route)]);
 
 /** Returns the functions that draw the cards of a container. @param {string} container Its name, or its id with `@`. @param {() => string} name */
 export const containerCards = (container, name) => [

@@ -3,18 +3,18 @@
 import { containerActions } from './actions.js';
 import { call } from './api.js';
 import { containerCards } from './backups.js';
-import { figures } from './charts.js';
+import { figures, usageHistory } from './charts.js';
 import { h } from './dom.js';
 import { editor } from './editor.js';
-import { lazily, mayOperate } from './live.js';
+import { mayOperate } from './live.js';
 import { logs } from './logs.js';
 import { manifest } from './manifest.js';
 import { copies, withCopies } from './mirrors.js';
 import { objectPage } from './object.js';
-import { badge, card, facts, link, links, prose, quiet, table, timeline } from './parts.js';
+import { address, badge, card, facts, inodeBar, link, links, prose, quiet, table, timeline, volumeBar } from './parts.js';
 import { snapshotsCard } from './snapshots.js';
 import { terminal } from './terminal.js';
-import { bytes, containerState, cores, count, sentence, word } from './words.js';
+import { bytes, containerState, cores, count, sentence, sorted, word } from './words.js';
 /** @import { Children } from './dom.js' */
 /** @import { View } from './main.js' */
 
@@ -30,15 +30,21 @@ const LOST_BY = {
   'cpu-headroom-permille': 'It would have less CPU left.',
 };
 
+/** Carries a click on "Rescue shell" to the console. It is not part of the address, so that no link starts a rescue. */
+let isRescueAsked = false;
+
 /** @type {View} */
 export function containerPage(route) {
   const container = route.name;
-  const usage = lazily(() => call('GET /v1/containers:usageHistory', { container }), 5000);
+  const usage = usageHistory(route, { container });
   let name = '';
   const backups = containerCards(container, () => name);
-  /** @type {Element | undefined} The log or the terminal, which keeps itself current. */
-  let streaming;
-  const edit = editor();
+  /** @type {Element | undefined} The log, which keeps itself current. */
+  let log;
+  const drawTerminal = route.tab === 'console' && terminal(container, route.signal, isRescueAsked);
+  isRescueAsked = false;
+  const rescue = () => ((isRescueAsked = true), (location.hash = `${address('containers', container)}/console`));
+  const edit = editor(route);
   return async () => {
     const tab = mayOperate() || route.tab === 'manifest' ? route.tab : '';
     const [{ container: it }, why, history] = await Promise.all([
@@ -50,17 +56,19 @@ export function containerPage(route) {
     name = it.spec.name;
     const head = {
       state: withCopies(containerState(it.state, Boolean(it.unready)), it.mirror),
-      detail: [it.assignment && ['on ', link('nodes', it.assignment.node)], it.upkeep?.hold && [' ', badge(['on hold', 'warn'])]],
-      actions: containerActions(it),
+      detail: [it.assignment && ['on ', link('nodes', it.assignment.node)], it.upkeep?.hold && [' ', badge(['on hold', 'warn'])],
+        it.isInRescue && [' ', badge(['in rescue', 'warn'])], it.spec.protected && [' ', badge(['protected', 'idle'])]],
+      actions: containerActions(it, drawTerminal ? undefined : rescue),
       tabs: mayOperate() ? ['logs', 'console', 'manifest'] : ['manifest'],
     };
-    if (tab === 'logs' || tab === 'console') streaming ??= (tab === 'logs' ? logs : terminal)(container, route.signal);
-    if (!why || !history) return objectPage(route, head, streaming ?? (mayOperate() ? edit(it, it.spec) : manifest(route, it.spec)));
+    if (tab === 'logs') return objectPage(route, head, (log ??= logs(container, route.signal)));
+    if (tab && drawTerminal) return objectPage(route, head, drawTerminal(it));
+    if (!why || !history) return objectPage(route, head, mayOperate() ? edit(it, it.spec) : manifest(route, it.spec));
     return objectPage(route, head, h('div.columns', {},
-      h('div', {}, it.mirror && card('Copies', copies(it.mirror)), reason(why), figures(usage(), it.spec.resources),
+      h('div', {}, it.mirror && card('Copies', copies(it.mirror)), reason(why), figures(route, usage(), (it.runsAs ?? it.spec).resources),
         backups.map((draw) => draw()), snapshotsCard(it, name), card('History', timeline(history.events))),
-      h('div', {}, card('Facts', details(it, it.spec)),
-        Object.keys(it.spec.annotations).length > 0 && card('Annotations', facts(Object.entries(it.spec.annotations))))));
+      h('div', {}, card('Facts', details(it, it.spec, usage()?.series[0]?.volume)),
+        Object.keys(it.spec.annotations).length > 0 && card('Annotations', facts(sorted(it.spec.annotations))))));
   };
 }
 
@@ -90,11 +98,13 @@ function choices({ candidates, chosen, examples, rejections, feasible }) {
   return [table(['Node', 'Result', 'Reason'], rows, 'There were no nodes.'), others > 0 && quiet(`${count(others, 'more node')} could have taken it.`)];
 }
 
-/** @param {Api.Container} it @param {Api.ContainerSpec} spec */
-function details(it, spec) {
+/** @param {Api.Container} it @param {Api.ContainerSpec} spec @param {Api.VolumeUsage | undefined} volume */
+function details(it, spec, volume) {
   return facts([
     ['Memory', bytes(spec.resources?.memoryBytes)],
     ['CPU', cores(spec.resources?.cpuMillis)],
+    ['Volume', volume && volumeBar(volume)],
+    ['Inodes', volume && inodeBar(volume)],
     ['Addresses', it.addresses.map((one) => h('div', {}, `${one.address || 'pending'} in `, link('networks', one.network)))],
     ['Ports', spec.ports.map((port) => `${port.nodePort} → ${port.containerPort}`).join(', ')],
     ['Template', links('templates', [spec.template, ...spec.applicationTemplates])],

@@ -22,6 +22,14 @@ async function choices() {
   return { template: names(templates), storage: names(shared), network: [...names(usual), ''] };
 }
 
+/** Returns a size for a manifest. Refuses a bare number, which would mean bytes, and a unit of one letter. @param {string} label */
+function size(label, text = '') {
+  const [, number, letter] = /^([\d.]+)\s*([kmgt]?)$/i.exec(text.toUpperCase()) ?? [];
+  if (letter) throw new Error(`${label}: the unit of ${text} is ambiguous. Write ${number}${letter}iB (powers of 1024) or ${number}${letter}B (powers of 1000).`);
+  if (number) throw new Error(`${label}: ${text} has no unit. Write ${number}MiB or ${number}GiB.`);
+  return text || null;
+}
+
 export async function create() {
   const dialog = new Dialog('Create the container');
   dialog.show(quiet('Loading…'), false);
@@ -38,16 +46,21 @@ export async function create() {
   const draw = () => dialog.show([h('div.form', {},
     input('Name', 'name'), input('Template', 'template', 'a template, or a name in the catalogue such as debian/13'),
     input('Memory', 'memory', 'the default, or a size such as 2GiB'), input('CPU cores', 'cpu', 'the default, or a number such as 1.5'),
+    input('Disk size', 'disk', 'the default, or a size such as 20GiB'),
     select('Network', 'network'), select('Storage', 'storage'), input('SSH key', 'key', 'a public key for root; optional'),
     h('datalist', { id: 'templates' }, offered.template.map((value) => h('option', { value })))), remark], !isBusy && confirm);
   const say = (/** @type {Child} */ text, busy = true) => (([remark, isBusy] = [text, busy]), draw());
 
   async function confirm() {
-    const { name, template, storage, memory, cpu, network, key } = values;
+    const { name, template, storage, memory, cpu, disk, network, key } = values;
     say(quiet('Sending…'));
     try {
-      const wanted = { name, template, storage, memory: memory || null, cpu: cpu || null, networks: network ? [{ network }] : [], sshKeys: key ? [key] : [] };
-      const spec = await readContainer(JSON.stringify({ containers: [wanted] }));
+      const amounts = { memory: size('Memory', memory), cpu: cpu || null, disk: size('Disk size', disk) };
+      const wanted = { name, template, storage, ...amounts, networks: network ? [{ network }] : [], sshKeys: key ? [key] : [] };
+      const spec = await readContainer(JSON.stringify({ containers: [wanted] })).catch((problem) => {
+        // The user sees a form, and no lines of a manifest.
+        throw new Error(problem.message.replace(/(text: )?line \d+: containers\[0\]\.?/g, ''));
+      });
       if (template.includes('/')) {
         for await (const step of stream('POST /v1/templates:fetch', { requestId: requestId(), alias: template, storage }, dialog.signal)) {
           say(quiet(`Fetching ${template}: ${bytes(step.bytes)} of ${bytes(step.bytesTotal)}`));
@@ -62,5 +75,6 @@ export async function create() {
   }
 
   draw();
+  dialog.element.querySelector('input')?.focus();
   call('GET /v1/catalogue', {}, 30_000).then(({ entries }) => (offered.template.push(...entries.map((it) => it.aliases[0])), draw()), () => {});
 }

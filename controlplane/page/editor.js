@@ -4,10 +4,11 @@ import { buttons } from './actions.js';
 import { call, requestId } from './api.js';
 import { h } from './dom.js';
 import { refresh } from './live.js';
-import { saveButton, yaml } from './manifest.js';
+import { difference, saveButton, yaml } from './manifest.js';
 import { card, quiet, table, trouble } from './parts.js';
 import { Dialog } from './plan.js';
 /** @import { Child } from './dom.js' */
+/** @import { Route } from './main.js' */
 
 /** Returns the only container in the text of a manifest. @param {string} text */
 export async function readContainer(text) {
@@ -18,27 +19,31 @@ export async function readContainer(text) {
   return manifest.containers[0];
 }
 
-/** Returns a function that draws the editor. The text follows the cluster until somebody types. */
-export function editor() {
+/** Returns a function that draws the editor. The text follows the cluster while it has neither edits nor the focus.
+ * @param {Route} route */
+export function editor(route) {
   const area = Object.assign(document.createElement('textarea'), { spellcheck: false, wrap: 'off', ariaLabel: 'Manifest' });
   let [shown, revision] = ['', ''];
   const forget = () => ((shown = area.value), refresh());
+  const rebase = (/** @type {string} */ own) => (revision = own);
+  route.hasEdits = () => area.value !== shown;
   return (/** @type {Api.Container} */ it, /** @type {Api.ContainerSpec} */ spec) => {
-    if (area.value === shown) {
+    if (area.value === shown && document.activeElement !== area) {
       [shown, revision] = [yaml('containers', spec), it.revision];
       if (area.value !== shown) area.value = shown;
       area.rows = Math.min(40, shown.split('\n').length + 2);
     }
     return card('Manifest', quiet('Change the text, then look at the plan. Nothing happens before you confirm it.'), area,
-      revision !== it.revision && h('p.note.warn', { role: 'alert' }, 'The container has changed since you began. Discard your text to see how.'),
-      h('div.buttons', {}, buttons([['Show the plan', true, () => plan(spec.name, area.value, revision, forget)], ['Discard my text', true, forget]]),
+      Number(revision) < Number(it.revision) && h('p.note.warn', { role: 'alert' }, 'The container has changed since you began. Discard your text to see how.'),
+      h('div.buttons', {}, buttons([['Show the plan', true, () => plan(spec.name, area.value, revision, rebase, forget)], ['Discard my text', true, forget]]),
         saveButton(spec.name, () => area.value)));
   };
 }
 
-/** @param {string} name @param {string} text @param {string} ifRevision @param {() => unknown} done */
-async function plan(name, text, ifRevision, done) {
-  const [dialog, id] = [new Dialog(`Change ${name}`), requestId()];
+/** @param {string} name @param {string} text @param {string} ifRevision
+ * @param {(revision: string) => unknown} rebase Takes the revision of the user's own change, which is no conflict. @param {() => unknown} done */
+async function plan(name, text, ifRevision, rebase, done) {
+  const dialog = new Dialog(`Change ${name}`);
   dialog.show(quiet('Planning…'), false);
   try {
     const spec = await readContainer(text);
@@ -46,14 +51,34 @@ async function plan(name, text, ifRevision, done) {
     const { changes: [{ fields, problem, kind }] } = await call('POST /v1/manifest:plan', { manifest: { containers: [spec] } });
     if (problem) throw new Error([problem.field.replace(/^containers\[0\]\.?/, ''), problem.message, problem.hint].filter(Boolean).join(': '));
     if (kind === 'CHANGE_KIND_NONE' && !fields.length) return dialog.show(quiet('This changes nothing.'), false, 'Close');
-    let restart = false;
-    const choice = fields.some((field) => field.awaitsStart) && h('label', {}, 'Restart', h('select', { onchange: ({ target }) => (restart = Boolean(target.value)) },
+    let [restart, id] = [false, requestId()];
+    const limits = fields.filter((it) => it.field.startsWith('resources.'));
+    const waits = (/** @type {Api.FieldChange} */ it) => it.awaitsStart && !limits.includes(it);
+    const choice = fields.some(waits) && h('label', {}, 'Restart', h('select', { onchange: ({ target }) => ([restart, id] = [Boolean(target.value), requestId()]) },
       h('option', { value: '' }, 'later, by hand'), h('option', { value: 'now' }, 'now')));
-    const rows = fields.map((it) => [it.field, h('code', {}, it.before), h('code', {}, it.after), it.awaitsStart ? 'with its next start' : 'at once']);
-    /** @type {(remark: Child) => void} */
-    const draw = (/** @type {Child} */ remark) => dialog.show([table(['Setting', 'Before', 'After', 'When'], rows), choice, remark], confirm);
-    const confirm = () => call('PUT /v1/containers/{spec.name}', { requestId: id, spec, restart, ifRevision }, 20_000)
-      .then(() => (dialog.element.close(), done()), (problem) => draw(trouble(problem)));
+    const rows = fields.map((it) => {
+      const [setting, ...values] = difference(it);
+      return [setting, ...values.map((value) => h('span.value', {}, value)), waits(it) ? 'with its next start' : 'at once'];
+    });
+    const apply = async () => {
+      // Limits in a definition wait for a start, so without a restart they have a call of their own.
+      const request = { requestId: id, spec: restart ? spec : { ...spec, resources: undefined }, restart, ifRevision };
+      ifRevision = (await call('PUT /v1/containers/{spec.name}', request, 20_000)).revision;
+      id = requestId();
+      rebase(ifRevision);
+      if (restart || !limits.length) return;
+      const resources = Object.fromEntries(Object.entries(spec.resources ?? {}).filter(([, amount]) => amount !== '0'));
+      await call('POST /v1/containers/{container}:setResources', { requestId: requestId(), container: name, ...resources }, 20_000).catch((problem) => {
+        problem.message = `${limits.length < fields.length ? 'the rest is changed, but ' : ''}setting memory and CPU has failed: ${problem.message}`;
+        throw problem;
+      });
+    };
+    /** @type {(remark: Child, isBusy?: boolean) => void} */
+    const draw = (remark, isBusy) => dialog.show([table(['Setting', 'Before', 'After', 'When'], rows), choice, remark], !isBusy && confirm);
+    const confirm = () => {
+      draw(quiet('Sending…'), true);
+      apply().then(() => (dialog.signal.aborted || dialog.element.close(), done()), (problem) => draw(trouble(problem)));
+    };
     draw('');
   } catch (problem) {
     dialog.show(trouble(problem), false, 'Close');

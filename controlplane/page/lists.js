@@ -1,24 +1,44 @@
-// Lists of objects and of events, with a filter and in pages. Filter and page are part of the address.
+// Lists of objects and of events, with a filter and in pages. Filter, order and page are part of the address.
 
 import { buttons } from './actions.js';
 import { call } from './api.js';
 import { create } from './create.js';
 import { h } from './dom.js';
 import { degradedCard, degradedOf, withCopies } from './mirrors.js';
-import { badge, link, prose, table, timeline } from './parts.js';
-import { bytes, capital, containerState, count } from './words.js';
-/** @import { Child, Children } from './dom.js' */
+import { badge, inodeBar, link, prose, table, timeline, usedBar, volumeBar } from './parts.js';
+import { bytes, capital, containerState, cores, count, rate } from './words.js';
+/** @import { Child } from './dom.js' */
 /** @import { Kind } from './kinds.js' */
 /** @import { Route, View } from './main.js' */
 
 export const PAGE_SIZE = 50;
-export const CONTAINER_HEADINGS = ['Name', 'State', 'Node', 'Memory', 'Template', 'Note'];
 
-/** @param {Api.ContainerBrief} it @returns {Children} */
-export function containerRow(it) {
-  const state = badge(withCopies(containerState(it.state, it.troubled), degradedOf(it.name)));
-  return [link('containers', it.name), state, link('nodes', it.node), bytes(it.memoryBytes), link('templates', it.template), it.text && prose(it.text)];
-}
+/** @type {Record<string, (it: Api.ContainerBrief) => Child>} */
+const COLUMNS = {
+  Name: (it) => link('containers', it.name),
+  State: (it) => [badge(withCopies(containerState(it.state, it.troubled), degradedOf(it.name))), it.onHold && [' ', badge(['on hold', 'warn'])],
+    it.text && h('small.fault', {}, prose(it.text))],
+  Node: (it) => link('nodes', it.node),
+  Address: (it) => it.address,
+  CPU: (it) => it.usage && cores(it.usage.cpuMillis),
+  Memory: (it) => (it.usage ? usedBar(it.usage.memoryBytes, it.memoryBytes) : h('small', {}, `limit ${bytes(it.memoryBytes)}`)),
+  Network: (it) => it.usage && rate(it.usage.networkBytes),
+  // The figures of a shared file system would be the same in every row.
+  Volume: ({ volume, usage }) => (volume && !volume.isShared ? volumeBar(volume) : Number(usage?.volumeBytes) ? bytes(usage?.volumeBytes) : volume && h('small', {}, 'shared')),
+  Inodes: ({ volume }) => volume && !volume.isShared && inodeBar(volume),
+  Template: (it) => link('templates', it.template),
+};
+const ORDERS = {
+  Name: 'name', State: 'state', Node: 'node', Address: 'address', CPU: '-cpu', Memory: '-memory', Network: '-network', Volume: '-volume', Template: 'template',
+};
+
+/** Returns the order and the page that the address asks for. @param {Route} route */
+export const searchOf = (route) => ({ sort: route.query.get('sort') ?? '', offset: offsetOf(route), size: PAGE_SIZE });
+
+/** @param {Route} route @param {Api.ContainerBrief[]} containers @param {string} empty */
+export const containerTable = (route, containers, empty, headings = Object.keys(COLUMNS)) =>
+  h('div.wide', {}, table(headings, containers.map((it) => headings.map((heading) => COLUMNS[heading](it))), empty,
+    { keys: ORDERS, order: searchOf(route).sort, set: (sort) => route.set({ sort, from: '' }) }));
 
 /** @param {Route} route */
 export const offsetOf = (route) => Math.max(0, Math.floor(Number(route.query.get('from'))) || 0);
@@ -35,12 +55,13 @@ export function pager(route, total) {
 }
 
 /** @param {Route} route @param {string} detail @param {Child} content @param {number} total @param {Child} [above] @param {Child} [actions] */
-function listPage(route, detail, content, total, above, actions) {
+export function listPage(route, detail, content, total, above, actions) {
   const oninput = (/** @type {{target: HTMLInputElement}} */ event) => route.set({ filter: event.target.value, from: '' });
+  const onkeyup = (/** @type {KeyboardEvent} */ { key }) => key === 'ArrowDown' && /** @type {HTMLElement | null} */ (document.querySelector('td a'))?.focus();
   const props = { type: 'search', id: 'filter', placeholder: 'Filter', 'aria-label': `Filter ${route.kind}`, 'aria-keyshortcuts': '/' };
   return [
     h('header.title', {}, h('div', {}, h('h1', {}, capital(route.kind)), h('p.quiet', {}, detail)), actions,
-      h('input', { ...props, value: route.query.get('filter') ?? '', oninput })),
+      h('input', { ...props, value: route.query.get('filter') ?? '', oninput, onkeyup })),
     above,
     h('section.card', {}, content, pager(route, total)),
   ];
@@ -49,10 +70,9 @@ function listPage(route, detail, content, total, above, actions) {
 /** @type {View} */
 export const containerList = (route) => async () => {
   const text = route.query.get('filter') ?? '';
-  const { containers, total } = await call('GET /v1/containers:search', { text, offset: offsetOf(route), size: PAGE_SIZE });
-  const empty = text ? 'No name, node, template or state matches.' : 'No containers yet.';
-  const rows = table(CONTAINER_HEADINGS, containers.map(containerRow), empty);
-  return listPage(route, `${count(total, 'container')}, those in trouble first`, rows, total, !text && degradedCard(),
+  const { containers, total } = await call('GET /v1/containers:search', { text, ...searchOf(route) });
+  const rows = containerTable(route, containers, text ? 'No name, node, template, state, address or annotation matches.' : 'No containers yet.');
+  return listPage(route, `${count(total, 'container')}${searchOf(route).sort ? '' : ', those in trouble first'}`, rows, total, !text && degradedCard(),
     buttons([['New container', true, create]]));
 };
 

@@ -3,7 +3,7 @@
 
 import { Problem, call, sleep, stream } from './api.js';
 
-/** @typedef {Api.OverviewReply & {status: Api.StatusReply, quorum: Api.QuorumReply}} Cluster */
+/** @typedef {Api.OverviewReply & {status: Api.StatusReply, quorum: Api.QuorumReply, verdict: Api.Verdict}} Cluster */
 
 export const live = {
   /** @type {Api.WhoAmIReply | undefined} */
@@ -83,18 +83,20 @@ async function watch(signal) {
 
 /**
  * Returns a function that gives the last result of `ask` at once, and asks again in the background once that is older than
- * `everyMs`, or than ten times what it took.
- * @template T @param {() => Promise<T>} ask @param {number} everyMs @returns {() => T | undefined}
+ * `everyMs`, or than ten times what it took. A new `key` drops the result and asks at once.
+ * @template T @param {(key: string) => Promise<T>} ask @param {number} everyMs @returns {(key?: string) => T | undefined}
  */
 export function lazily(ask, everyMs) {
   /** @type {T | undefined} */
   let last;
-  let next = 0;
-  return () => {
+  let [next, lastKey] = [0, ''];
+  return (key = '') => {
     const began = performance.now();
+    if (key !== lastKey) [last, next, lastKey] = [undefined, 0, key];
     if (began < next) return last;
     next = Infinity;
-    ask().catch(() => undefined).then((result) => {
+    ask(key).catch(() => undefined).then((result) => {
+      if (key !== lastKey) return;
       if (JSON.stringify(result) !== JSON.stringify(last)) refresh();
       last = result;
       next = performance.now() + Math.max(everyMs, 10 * (performance.now() - began));

@@ -7,7 +7,6 @@ import { follow, live, read } from './live.js';
 import { logIn, logOut } from './login.js';
 import { overview } from './overview.js';
 import { mark, trouble } from './parts.js';
-import { judge } from './verdict.js';
 import { capital, clock, word } from './words.js';
 /** @import { Child } from './dom.js' */
 /** @import { Cluster } from './live.js' */
@@ -20,10 +19,11 @@ import { capital, clock, word } from './words.js';
  * @property {URLSearchParams} query
  * @property {(values: Record<string, string>) => void} set Changes the query.
  * @property {AbortSignal} signal Aborted when the view is left.
+ * @property {() => boolean} [hasEdits] Set by a view whose text would be lost by leaving it.
  */
 /** @typedef {(route: Route) => (picture: Promise<Cluster>) => Promise<Child>} View Opens a view, and returns what draws it. */
 
-const SECTIONS = ['', 'containers', 'nodes', 'events', ...Object.keys(KINDS).filter((kind) => kind !== 'nodes')];
+const SECTIONS = ['', 'containers', 'nodes', 'operations', 'events', ...Object.keys(KINDS).filter((kind) => kind !== 'nodes')];
 
 /** Views that the overview does not need. They are fetched after it, so that they still open when this member has died. */
 const LATER = {
@@ -32,6 +32,7 @@ const LATER = {
   lists: () => import('./lists.js'),
   node: () => import('./node.js'),
   object: () => import('./object.js'),
+  operations: () => import('./operations.js'),
 };
 setTimeout(() => Object.values(LATER).forEach((load) => load().catch(() => {})), 500);
 
@@ -66,6 +67,7 @@ function viewOf({ kind, name }) {
   if (kind === 'nodes' && name) return loaded(LATER.node().then((it) => it.nodePage));
   if (kind === 'backups' && name) return loaded(LATER.backups().then((it) => it.targetPage));
   if (kind === 'storages' && name) return loaded(LATER.backups().then((it) => it.storagePage));
+  if (kind === 'operations') return loaded(LATER.operations().then((it) => it.operationList));
   if (kind === 'events') return loaded(LATER.lists().then((it) => it.eventList));
   if (!Object.hasOwn(KINDS, kind)) return overview;
   return loaded(name ? LATER.object().then((it) => it.genericPage(KINDS[kind])) : LATER.lists().then((it) => it.objectList(KINDS[kind])));
@@ -114,7 +116,7 @@ function flying(change) {
 /** Draws what stands around every view: the sections, the verdict in short, and the account. */
 function drawFrame() {
   const { cluster, caller, problem } = live;
-  const { tone, headline } = cluster && !problem ? judge(cluster) : { tone: /** @type {const} */ ('idle'), headline: 'No connection' };
+  const { tone, headline } = cluster && !problem ? cluster.verdict : { tone: 'idle', headline: 'No connection' };
   const name = cluster?.status.clusterName || 'Quorate';
   document.title = `${tone === 'good' ? '' : `${headline} · `}${route.name && `${route.name} · `}${name}`;
   document.body.classList.toggle('outdated', Boolean(problem && cluster));
@@ -145,7 +147,10 @@ async function round() {
   return !needsLogin();
 }
 
-addEventListener('hashchange', async () => {
+addEventListener('beforeunload', (event) => route.hasEdits?.() && event.preventDefault());
+
+addEventListener('hashchange', async ({ oldURL }) => {
+  if (route.hasEdits?.() && !confirm('Your changes to the manifest are not applied. Leave and lose them?')) return history.pushState(null, '', oldURL);
   const before = route;
   ({ route, view } = open());
   if (needsLogin()) return;
@@ -167,6 +172,7 @@ byId('skip').onclick = () => byId('main').focus();
 for (;;) {
   await follow(round);
   leaving.abort();
+  route.hasEdits = undefined;
   useToken('');
   /** @type {HTMLDialogElement} */ (byId('dialog')).close();
   for (const id of ['sections', 'verdict', 'account', 'banner']) patch(byId(id), '');

@@ -3,7 +3,7 @@
 import { h } from './dom.js';
 import { mayOperate } from './live.js';
 import { card, prose, quiet } from './parts.js';
-import { word } from './words.js';
+import { capital, sorted, word } from './words.js';
 /** @import { Route } from './main.js' */
 
 /** Fields whose keys and values users choose. */
@@ -36,13 +36,27 @@ export function manifest({ kind, name }, spec) {
     h('pre.code', { tabindex: 0 }, text), saveButton(name, () => text));
 }
 
+/** Returns the name of a changed setting in words, and its old and new value in the units of a manifest. @param {Api.FieldChange} change */
+export function difference({ field, before, after }) {
+  const values = [before, after].map((json) => JSON.parse(json || 'null'));
+  const [, map, entry] = /^(environment|annotations)\.(.*)/s.exec(field) ?? [];
+  if (map) return [`${map === 'environment' ? 'Variable' : 'Annotation'} ${entry}`, ...values.map((value) => value ?? 'not set')];
+  const key = field.replace(/.*\./, '').replace(/_(.)/g, (_, letter) => letter.toUpperCase());
+  const text = (/** @type {unknown} */ value) => {
+    if (typeof value === 'boolean') return value ? 'yes' : 'no';
+    return (Array.isArray(value) ? value.flatMap(item).join('\n') : scalar(key, value)) || 'not set';
+  };
+  const name = field.replace(/^resources\.|_(bytes|ms)$/g, '').replace('cpu_millis', 'CPU cores').replace(/[._]/g, ' ');
+  return [capital(name), ...values.map(text)];
+}
+
 /** Returns the YAML of the fields that are set. @param {object} message @returns {string[]} */
 function lines(message) {
   const indented = (/** @type {string} */ key, /** @type {string[]} */ inner) =>
     (inner.length ? [`${key}:`, ...inner.map((line) => `  ${line}`)] : []);
   return Object.entries(message).flatMap(([key, value]) => {
     if (Array.isArray(value)) return indented(key, value.flatMap(item));
-    if (MAPS.includes(key)) return indented(key, Object.entries(value).map(([name, text]) => `${plain(name)}: ${plain(String(text))}`));
+    if (MAPS.includes(key)) return indented(key, sorted(value).map(([name, text]) => `${plain(name)}: ${plain(String(text))}`));
     // These probes have no fields, so their presence says everything.
     if (value && (key === 'ping' || key === 'boot')) return [`${key}: {}`];
     if (key === 'resources') return lines(value);

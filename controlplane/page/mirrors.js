@@ -7,8 +7,8 @@ import { badge, card, link, prose, quiet, table } from './parts.js';
 import { clock, count, sentence } from './words.js';
 /** @import { Tone } from './words.js' */
 
-/** Matches the alarm of a volume that lacks a copy. Captures `disk ` for a shared disk, and the name. */
-export const COPY_ALARM = /^(disk )?(\S+) has (?:only one|only one current|no) copy/;
+/** Matches the alarm of a volume that lacks a copy. */
+const COPY_ALARM = /^(?:disk )?\S+ has (?:only one|only one current|no) copy/;
 
 const troubled = lazily(async () => {
   const { storages } = await call('GET /v1/storages', { page: { size: 1000 } });

@@ -2,24 +2,23 @@
 
 import { nodeActions } from './actions.js';
 import { call } from './api.js';
-import { figures } from './charts.js';
+import { figures, usageHistory } from './charts.js';
 import { h } from './dom.js';
-import { CONTAINER_HEADINGS, PAGE_SIZE, containerRow, offsetOf, pager } from './lists.js';
-import { lazily } from './live.js';
+import { containerTable, pager, searchOf } from './lists.js';
 import { manifest } from './manifest.js';
 import { objectPage } from './object.js';
-import { card, facts, link, links, memoryBar, prose, table, timeline } from './parts.js';
-import { cores, count, nodeState, sentence, span, word } from './words.js';
+import { card, facts, link, links, memoryBar, prose, timeline } from './parts.js';
+import { cores, count, nodeState, sentence, sorted, span, word } from './words.js';
 /** @import { View } from './main.js' */
 
 /** @type {View} */
 export function nodePage(route) {
   const node = route.name;
-  const usage = lazily(() => call('GET /v1/containers:usageHistory', { node }), 5000);
+  const usage = usageHistory(route, { node });
   return async (picture) => {
     const [{ node: it }, { containers, total }, { events }, cluster] = await Promise.all([
       call('GET /v1/nodes/{node}', { node }),
-      call('GET /v1/containers:search', { node, offset: offsetOf(route), size: PAGE_SIZE }),
+      call('GET /v1/containers:search', { node, ...searchOf(route) }),
       call('GET /v1/events', { last: 30, filter: { node } }),
       picture,
     ]);
@@ -27,12 +26,10 @@ export function nodePage(route) {
     const head = { state: nodeState(it), detail: count(total, 'container'), actions: nodeActions(it), tabs: ['manifest'] };
     if (route.tab === 'manifest') return objectPage(route, head, manifest(route, { name: it.name, role: it.role }));
     const why = reasons(it, cluster.nodes.find((brief) => brief.name === it.name)?.faults ?? []);
-    const elsewhere = (/** @type {unknown} */ _, /** @type {number} */ at) => CONTAINER_HEADINGS[at] !== 'Node';
-    const rows = containers.map((container) => containerRow(container).filter(elsewhere));
     return objectPage(route, head, h('div.columns', {},
       h('div', {}, why.length > 0 && card('Why', why.map((line) => h('p', {}, line))),
-        card('Containers', table(CONTAINER_HEADINGS.filter(elsewhere), rows), pager(route, total)),
-        figures(usage(), it.report?.machine?.total), card('History', timeline(events))),
+        card('Containers', containerTable(route, containers, 'None.', ['Name', 'State', 'CPU', 'Memory', 'Network', 'Volume']), pager(route, total)),
+        figures(route, usage(), it.report?.machine?.total), card('History', timeline(events))),
       h('div', {}, card('Facts', details(it)))));
   };
 }
@@ -61,7 +58,7 @@ function details(it) {
     ['Role', word(it.role)],
     ['Fencing', `${word(it.fencingClass).toUpperCase()}${it.fencingClassReason && `: ${it.fencingClassReason}`}`],
     ['Failure domain', it.failureDomain],
-    ['Labels', Object.entries(it.labels).map(([key, value]) => h('div', {}, `${key}=${value}`))],
+    ['Labels', sorted(it.labels).map(([key, value]) => h('div', {}, `${key}=${value}`))],
     ['Lacks templates', links('templates', it.report?.templatesMissing ?? [])],
     ['Runtimes', it.runtimes.join(', ')],
     ['Kernel', it.report?.machine?.kernel],

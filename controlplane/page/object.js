@@ -30,13 +30,13 @@ export function objectPage(route, { state, detail, actions, tabs }, content) {
   ];
 }
 
-/** @param {Kind<any>} kind @param {(route: Route) => (() => Child)[]} [open] Returns what draws further cards. @returns {View} */
+/** @param {Kind<any>} kind @param {(route: Route) => ((it: any) => Child)[]} [open] Returns what draws further cards. @returns {View} */
 export const genericPage = (kind, open) => (route) => {
   const cards = open?.(route) ?? [];
   return async (picture) => drawPage(kind, route, await picture, cards);
 };
 
-/** @param {Kind<any>} kind @param {Route} route @param {Cluster} cluster @param {(() => Child)[]} cards */
+/** @param {Kind<any>} kind @param {Route} route @param {Cluster} cluster @param {((it: any) => Child)[]} cards */
 async function drawPage(kind, route, cluster, cards) {
   const { name } = route;
   const it = kind.get ? await kind.get(name) : (await kind.all(cluster)).find((one) => one.name === name);
@@ -46,7 +46,7 @@ async function drawPage(kind, route, cluster, cards) {
   const { events } = await call('GET /v1/events', { last: 1000, filter: { kinds: kind.events } });
   const columns = Object.entries(kind.columns).map(([label, cell]) => /** @type {[string, Child]} */ ([label, cell(it)]));
   return objectPage(route, head, h('div.columns', {},
-    h('div', {}, cards.map((draw) => draw()), kind.cards?.(it).map(([title, content]) => content && card(title, content)),
+    h('div', {}, cards.map((draw) => draw(it)), kind.cards?.(it).map(([title, content]) => content && card(title, content)),
       card('History', timeline(events.filter((event) => event.text.split(/[^\w-]+/).includes(name)).slice(-30)))),
     h('div', {}, card('Facts', facts([...columns, ...kind.facts?.(it, cluster) ?? []])))));
 }

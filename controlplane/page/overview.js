@@ -6,11 +6,9 @@ import { lazily, live } from './live.js';
 import { degradedCard, degradedOf, withCopies } from './mirrors.js';
 import { address, badge, card, link, mark, memoryBar, prose, quiet, timeline } from './parts.js';
 import { shutdownActions } from './shutdown.js';
-import { judge } from './verdict.js';
-import { bytes, capital, containerState, count, memberState, nodeState, some } from './words.js';
+import { bytes, capital, containerState, count, memberState, nodeState, sentence, some } from './words.js';
 /** @import { Cluster } from './live.js' */
 /** @import { View } from './main.js' */
-/** @import { Finding } from './verdict.js' */
 /** @import { Tone } from './words.js' */
 
 /** Maximum number of nodes that get a card. With more, all are tiles, and only those that stand out get a card too. */
@@ -25,7 +23,7 @@ export function overview() {
   return async (picture) => {
     const recent = call('GET /v1/events', { last: 10 }).catch(() => undefined);
     const cluster = await picture;
-    const { tone, headline, detail, findings } = judge(cluster);
+    const { tone, headline, detail, findings } = cluster.verdict;
     const actions = shutdownActions(cluster);
     return [
       h(`section.verdict.${tone}`, {},
@@ -39,9 +37,10 @@ export function overview() {
   };
 }
 
-/** @param {Finding} finding */
-function finding({ tone, title, text, href }) {
-  return h('li', { key: title }, mark(tone), h('div', {}, h('b', {}, href ? h('a', { href }, prose(title)) : prose(title)), h('p', {}, prose(text))));
+/** @param {Api.VerdictFinding} finding */
+function finding({ tone, title, text, kind, name }) {
+  const href = kind && (name ? address(kind, name) : `#/${kind}`);
+  return h('li', { key: title }, mark(tone), h('div', {}, h('b', {}, href ? h('a', { href }, prose(title)) : prose(title)), h('p', {}, prose(sentence(text)))));
 }
 
 /** @param {Cluster} cluster */

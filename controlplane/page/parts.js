@@ -14,7 +14,7 @@ export const link = (kind, name) => (name ? h('a', { href: address(kind, name) }
 export const links = (kind, names) => names.slice(0, 50).map((name, at) => [at ? ', ' : '', link(kind, name)]);
 /** @param {[string, Tone]} state */
 export const badge = ([text, tone]) => h(`span.badge.${tone}`, {}, text);
-/** @param {Tone} tone */
+/** @param {string} tone */
 export const mark = (tone) => h(`span.mark.${tone}`, { 'aria-hidden': 'true' });
 /** @param {Children} text */
 export const quiet = (...text) => h('p.quiet', {}, text);
@@ -31,12 +31,26 @@ export function trouble(error) {
   return h('p.note.bad', { role: 'alert' }, prose(capital(text)), hint && h('small', {}, prose(capital(hint))));
 }
 
+/** @param {number} share From 0 to 1. @param {string} text */
+const meter = (share, text) => h('div.meter', {}, h('span.bar', { '--share': (Number.isFinite(share) ? share : 0).toFixed(3) }), h('small', {}, text));
+
 /** Shows how much memory is promised to containers, which is not what they use.
  * @param {string | undefined} part @param {string | undefined} whole */
-export function memoryBar(part, whole) {
-  const share = Number(whole) ? Number(part) / Number(whole) : 0;
-  const bar = h('span.bar', { '--share': share.toFixed(3) });
-  return h('div.meter', {}, bar, h('small', {}, `${bytes(part)} of ${bytes(whole)} assigned`));
+export const memoryBar = (part, whole) => meter(Number(part) / Number(whole), `${bytes(part)} of ${bytes(whole)} assigned`);
+
+/** @param {string} used @param {string} limit */
+export const usedBar = (used, limit) => meter(Number(used) / Number(limit), `${bytes(used)} of ${bytes(limit)}`);
+
+/** Shows a volume as `df` does: reserved blocks do not count as free. @param {Api.VolumeUsage} it */
+export const volumeBar = (it) => meter(Number(it.usedBytes) / (Number(it.usedBytes) + Number(it.freeBytes)),
+  `${bytes(it.usedBytes)} of ${bytes(it.bytes)}${it.isShared ? ', shared' : ''}`);
+
+const COMPACT = new Intl.NumberFormat('en', { notation: 'compact' });
+
+/** @param {Api.VolumeUsage} it */
+export function inodeBar(it) {
+  const [used, all] = [Number(it.usedInodes), Number(it.inodes)];
+  return all > 0 && meter(used / all, `${COMPACT.format(used)} of ${COMPACT.format(all)}`);
 }
 
 /** Shows labelled values; empty ones are left out. @param {[string, Child][]} rows */
@@ -45,12 +59,28 @@ export function facts(rows) {
   return h('dl', {}, given.map(([label, value]) => h('div', { key: label }, h('dt', {}, label), h('dd', {}, value))));
 }
 
-/** Shows rows; empty columns are left out. @param {string[]} headings @param {Children[]} rows @param {string} [empty] */
-export function table(headings, rows, empty = 'None.') {
+/** @typedef {{keys: Record<string, string>, order: string, set: (order: string) => void}} Sorting
+ * `keys` has the first order of each heading that sorts. An order with `-` before it is descending. */
+
+/** Shows rows; empty columns are left out.
+ * @param {string[]} headings @param {Children[]} rows @param {string} [empty] @param {Sorting} [sorting] */
+export function table(headings, rows, empty = 'None.', sorting) {
   if (!rows.length) return quiet(empty);
-  const used = [...headings.keys()].filter((at) => rows.some((cells) => cells[at] || cells[at] === 0));
+  const heads = headings.map((label) => heading(label, sorting));
+  const used = [...headings.keys()].filter((at) => heads[at].props['aria-sort'] || rows.some((cells) => cells[at] || cells[at] === 0));
   const row = (/** @type {Children} */ cells) => h('tr', {}, used.map((at) => h('td', { 'data-label': headings[at] }, cells[at])));
-  return h('table', {}, h('thead', {}, h('tr', {}, used.map((at) => h('th', { scope: 'col' }, headings[at])))), h('tbody', {}, rows.map(row)));
+  return h(sorting ? 'table.sortable' : 'table', {}, h('thead', {}, h('tr', {}, used.map((at) => heads[at]))), h('tbody', {}, rows.map(row)));
+}
+
+/** A heading that sorts goes through its first order, the reverse, and none. @param {string} label @param {Sorting} [sorting] */
+function heading(label, sorting) {
+  const [props, first] = [{ key: label, scope: 'col' }, sorting?.keys[label]];
+  if (!sorting || !first) return h('th', props, label);
+  const orders = [first, first.startsWith('-') ? first.slice(1) : `-${first}`, ''];
+  const at = sorting.order ? orders.indexOf(sorting.order) : -1;
+  const isDescending = sorting.order.startsWith('-');
+  return h('th', { ...props, 'aria-sort': at >= 0 && (isDescending ? 'descending' : 'ascending') },
+    h('button', { onclick: () => sorting.set(orders[at + 1]) }, label, at >= 0 && h('span', { 'aria-hidden': 'true' }, isDescending ? ' ↓' : ' ↑')));
 }
 
 /** Shows events, newest first. @param {Api.Event[]} events Oldest first. */

@@ -3,7 +3,7 @@
 import { call, sleep } from './api.js';
 import { byId, h, patch } from './dom.js';
 import { badge, prose, quiet, table } from './parts.js';
-import { bytes, capital, containerState, cores, span, word } from './words.js';
+import { bytes, capital, containerState, cores, sentence, span, word } from './words.js';
 /** @import { Child } from './dom.js' */
 /** @import { Tone } from './words.js' */
 
@@ -32,6 +32,7 @@ export class Dialog {
       confirm && h('button.primary', { onclick: confirm }, this.title))]);
     if (!this.element.open) this.element.showModal();
     else if (!this.element.contains(document.activeElement)) this.element.querySelector('button')?.focus();
+    this.element.querySelector('[role=alert]')?.scrollIntoView({ block: 'nearest' });
   }
 }
 
@@ -48,7 +49,7 @@ export function planned({ summary, moves, blockers, notes, left, gap }) {
       h('b', {}, staysOn ? `${container} stays on ${staysOn}: ` : `${container} will not run: `), prose(text), remedy && h('small', {}, prose(capital(remedy))))),
     moves.length > 0 && table(['Container', 'Where', 'How', 'Pause'], moves.slice(0, SHOWN).map(row)),
     moves.length > SHOWN && quiet(`And ${moves.length - SHOWN} more.`),
-    notes.map((note) => h('p', {}, prose(capital(note)))),
+    notes.map((note) => h('p', {}, prose(sentence(note)))),
     quiet(`Room afterwards: ${bytes(left?.memoryBytes)} and ${cores(left?.cpuMillis)}.`),
     gap && h('p.note.warn', {}, 'The next loss of a node would not be covered: ', prose(gap)),
   ];

@@ -5,12 +5,12 @@ import { call } from './api.js';
 import { live } from './live.js';
 import { quiet, table, trouble } from './parts.js';
 import { Dialog } from './plan.js';
-import { SHUTDOWN_ALARM } from './verdict.js';
 import { span } from './words.js';
 /** @import { Cluster } from './live.js' */
 
 /** Maximum number of containers in the table of the plan. */
 const SHOWN = 100;
+const SHUTDOWN_ALARM = /^the cluster (is shut|shuts) down/;
 
 /** @param {Cluster} cluster */
 export function shutdownActions({ status }) {

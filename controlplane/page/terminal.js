@@ -1,8 +1,9 @@
-// A terminal in the browser: the console of a container with an init, or a shell in any container.
+// A terminal in the browser: the console of a container with an init, a shell in a running container, or a rescue shell
+// in a stopped one.
 
-import { call, stream, toBase64, toBytes } from './api.js';
+import { call, requestId, sleep, stream, toBase64, toBytes } from './api.js';
 import { h, patch } from './dom.js';
-import { trouble } from './parts.js';
+import { prose, quiet, trouble } from './parts.js';
 import { Screen } from './screen.js';
 /** @import { Tag } from './dom.js' */
 /** @import { Cell } from './screen.js' */
@@ -18,9 +19,24 @@ const CURSOR_KEYS = { ArrowUp: 'A', ArrowDown: 'B', ArrowRight: 'C', ArrowLeft: 
 const BUTTONS = { Esc: '\x1b', Tab: '\t', 'Ctrl+C': '\x03', '↑': '\x1b[A' };
 /** Maximum number of bytes in one call. */
 const INPUT_MAX = 16_384;
+/** Becomes the user's login shell, in the home folder. ctl/src/commands/container/exec.rs has the same script. */
+const LOGIN_SHELL = ['/bin/sh', '-c', `
+while read -r key uid rest; do [ "$key" = Uid: ] && break; done </proc/self/status
+if [ -r /etc/passwd ]; then
+    while IFS=: read -r USER secret id group about HOME SHELL; do [ "$id" = "$uid" ] && break; done </etc/passwd
+fi
+[ "$id" = "$uid" ] || { USER=$uid HOME=/ SHELL=; }
+[ -x "$SHELL" ] || SHELL=/bin/sh
+export USER HOME SHELL LOGNAME="$USER"
+cd "$HOME" 2>/dev/null || cd /
+exec "$SHELL" -l`];
+const COMMANDS = { Console: [], Shell: LOGIN_SHELL, 'Rescue shell': ['sh'] };
+const PASSWORD_HINT = 'If the console asks for a password, set one first: open a shell, which needs none, and run `passwd`.';
+const RESCUE_HINT = 'A rescue shell runs the busybox of the node on the files of this container, without networks, shared disks and folders. The container stays stopped.';
 
-/** @param {string} container @param {AbortSignal} left Aborted when the view is left. */
-export function terminal(container, left) {
+/** Returns a function that draws the terminal.
+ * @param {string} container @param {AbortSignal} left Aborted when the view is left. @param {boolean} beginsWithRescue */
+export function terminal(container, left, beginsWithRescue) {
   const root = Object.assign(document.createElement('section'), { className: 'card' });
   const box = () => /** @type {HTMLElement} */ (root.querySelector('.screen'));
   const keyboard = () => /** @type {HTMLTextAreaElement} */ (root.querySelector('textarea'));
@@ -34,7 +50,7 @@ export function terminal(container, left) {
   let [isSending, isResized, isDue, hasTyped] = [false, false, false, false];
   /** @type {WeakMap<Cell[], Tag>} Rows of the past do not change, so each is described once. */
   const drawn = new WeakMap();
-  let rowCount = 0;
+  let [rowCount, isStopped, isOpen] = [0, false, false];
 
   function draw() {
     isDue = false;
@@ -44,7 +60,9 @@ export function terminal(container, left) {
     const onclick = () => getSelection()?.isCollapsed && keyboard().focus({ preventScroll: true });
     patch(root, [
       h('header.toolbar', {}, h('span.quiet', { role: 'status' }, status), h('div.buttons', {},
-        h('button', { onclick: () => open([]) }, 'Attach to console'), h('button', { onclick: () => open(['/bin/sh']) }, 'Open a shell'))),
+        isStopped ? h('button', { onclick: () => open('Rescue shell'), disabled: isOpen }, 'Open a rescue shell')
+          : [h('button', { onclick: () => open('Console') }, 'Attach to console'), h('button', { onclick: () => open('Shell') }, 'Open a shell')])),
+      quiet(prose(isStopped ? RESCUE_HINT : PASSWORD_HINT)),
       Boolean(problem) && trouble(problem),
       h('div.terminal', {},
         h('div.screen', { onclick, role: 'region', 'aria-label': 'Output' }, h('span.ruler', { 'aria-hidden': 'true' }),
@@ -74,18 +92,22 @@ export function terminal(container, left) {
 
   const size = () => ({ rows: screen.rows.length, columns: screen.columns });
 
-  /** @param {string[]} command */
-  async function open(command) {
+  /** @param {keyof typeof COMMANDS} kind */
+  async function open(kind) {
+    const command = COMMANDS[kind];
     session.abort();
     const { signal } = (session = new AbortController());
     [screen, name, status, problem, unsent, hasTyped] = [new Screen(), '', 'Connecting…', undefined, [], command.length > 0];
+    isOpen = true;
     fit();
+    drawSoon();
     const decoder = new TextDecoder();
     try {
+      if (kind === 'Rescue shell') await rescue(container, signal, (text) => ((status = text), drawSoon()));
       for await (const reply of stream('POST /v1/containers/{container}:terminal', { container, command, size: size() }, signal)) {
         if (reply.terminal) {
           name = reply.terminal;
-          status = `${command.length ? 'Shell' : 'Console'} of ${container}. Paste with Ctrl+V, leave with Shift+Tab.`;
+          status = `${kind} of ${container}. Paste with Ctrl+V, leave with Shift+Tab.`;
           keyboard().focus({ preventScroll: true });
         }
         screen.write(decoder.decode(toBytes(reply.output), { stream: true }));
@@ -97,7 +119,7 @@ export function terminal(container, left) {
     } catch (error) {
       problem = error;
     }
-    if (!signal.aborted) [name, status] = ['', 'Not connected.'];
+    if (!signal.aborted) [name, status, isOpen] = ['', 'Not connected.', false];
     drawSoon();
   }
 
@@ -121,7 +143,7 @@ export function terminal(container, left) {
         if (name !== request.terminal) return;
         // Input after a lost piece could be a different command.
         session.abort();
-        [problem, name, status] = [error, '', 'Not connected.'];
+        [problem, name, status, isOpen] = [error, '', 'Not connected.', false];
         drawSoon();
       });
     }
@@ -155,12 +177,38 @@ export function terminal(container, left) {
     type(screen.modes.has(2004) ? `\x1b[200~${text}\x1b[201~` : text);
   }
 
+  function begin() {
+    status = 'Not connected.';
+    if (!isStopped) open('Console');
+    else if (beginsWithRescue) open('Rescue shell');
+  }
+
   draw();
   // The first call comes when the box is in the document and has a size.
-  const observer = new ResizeObserver(() => root.isConnected && (status ? fit() : open([])));
+  const observer = new ResizeObserver(() => root.isConnected && (status ? fit() : begin()));
   observer.observe(box());
   left.addEventListener('abort', () => (session.abort(), observer.disconnect()));
-  return root;
+  return (/** @type {Api.Container} */ it) => {
+    const wasStopped = isStopped;
+    isStopped = it.desired === 'DESIRED_STATE_STOPPED';
+    if (isStopped !== wasStopped) drawSoon();
+    return root;
+  };
+}
+
+/** Begins a rescue once the container has stopped, unless one is open, and waits until its files can be reached.
+ * @param {string} container @param {AbortSignal} signal @param {(status: string) => void} show */
+async function rescue(container, signal, show) {
+  for (let isOrdered = false; ; await sleep(250)) {
+    const { container: it } = await call('GET /v1/containers/{container}', { container });
+    if (!it || it.isInRescue || signal.aborted) return;
+    if (it.desired !== 'DESIRED_STATE_STOPPED') throw new Error('The container is no longer stopped.');
+    show(`Waiting for the files of ${container}${it.text ? `: ${it.text}` : '…'}`);
+    if (it.state !== 'CONTAINER_STATE_STOPPED') continue;
+    if (isOrdered) throw new Error(`The rescue has ended: ${it.lastEnd}`);
+    await call('POST /v1/containers/{container}:rescue', { requestId: requestId(), container });
+    isOrdered = true;
+  }
 }
 
 /** Describes a row, with one element for each run of the same pen.

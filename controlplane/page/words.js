@@ -23,6 +23,9 @@ export function bytes(amount = 0) {
   return `${rounded(Number(amount) / 1024 ** power)} ${['B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB'][power]}`;
 }
 
+/** @param {string | number} amount Bytes a second. */
+export const rate = (amount) => `${bytes(amount)}/s`;
+
 /** @param {string | number | undefined} millis */
 export const cores = (millis = 0) => `${rounded(Number(millis) / 1000)} ${Number(millis) === 1000 ? 'core' : 'cores'}`;
 
@@ -43,6 +46,9 @@ export function clock(unixMs) {
   const time = new Date(Number(unixMs));
   return `${time.toDateString() === new Date().toDateString() ? '' : `${DAY.format(time)} `}${TIME.format(time)}`;
 }
+
+/** Returns the entries of a map by key. The API gives them in any order. @param {Record<string, string>} map */
+export const sorted = (map) => Object.entries(map).sort(([one], [other]) => (one < other ? -1 : 1));
 
 /** Names up to three, and counts the others. @param {string[]} all */
 export function some(all) {

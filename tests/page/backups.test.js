@@ -37,6 +37,7 @@ describe('backups', { skip }, () => {
     [browser] = await Promise.all([launch(), cluster.up()]);
     await cluster.importSystem();
     await Promise.all([cluster.runSystem('db'), cluster.runSystem('web')]);
+    await cluster.ctl('container', 'exec', 'db', '--', '/bin/sh', '-c', 'echo precious >/root/saved');
     await cluster.ctl('backup', 'target', 'add', 'vault', join(cluster.folder, 'vault'));
     ({ page, faults } = await visit(browser, `${cluster.url()}#/backups`));
   });
@@ -61,6 +62,18 @@ describe('backups', { skip }, () => {
     await act('Cancel', /^Cancel run \d+$/);
     await card('Runs').waitFor({ state: 'hidden' });
     await card('History').locator('li.bad', { hasText: 'backup of db to vault has failed' }).waitFor();
+  });
+
+  test('an operation is cancelled after its effect is shown, and stays in the list', async () => {
+    await cluster.ctl('backup', 'now', 'db', '--no-wait');
+    const [{ id, onCancel }] = (await cluster.json('operation', 'list')).operations;
+    await go('operations');
+    const operation = page.getByRole('row', { name: id });
+    await operation.getByRole('button', { name: 'Cancel' }).click();
+    await page.getByRole('dialog').getByText(onCancel).waitFor();
+    await page.getByRole('button', { name: `Cancel ${id}` }).click();
+    await operation.getByText('failed', { exact: true }).waitFor();
+    assert.equal(await operation.getByRole('button').count(), 0);
   });
 
   test('a failure is shown as text, and first in the list', async () => {
@@ -97,6 +110,24 @@ describe('backups', { skip }, () => {
     await cluster.ctl('container', 'wait', 'db', '--for', 'stopped');
     await cluster.ctl('container', 'start', 'db', '--wait');
     assert.doesNotMatch(await cluster.ctl('container', 'exec', 'db', '--', '/bin/ls', '/root'), /later/);
+  });
+
+  test('a backup is restored as one file, and as a copy', async () => {
+    /** @param {string} what @param {Record<string, string>} fields */
+    const restore = async (what, fields) => {
+      await go('containers/db');
+      await row('Backups', /^vault/).getByRole('button', { name: 'Restore' }).click();
+      await page.getByLabel('What').selectOption(what);
+      for (const [label, text] of Object.entries(fields)) await page.getByLabel(label).fill(text);
+      await page.getByRole('button', { name: 'Restore db from vault' }).click();
+    };
+    await restore('file', { Path: '/root/saved', Destination: '/root/back' });
+    await page.getByRole('row', { name: /\/root\/back.* done/ }).waitFor();
+    assert.equal(await cluster.ctl('container', 'exec', 'db', '--', '/bin/cat', '/root/back'), 'precious\n');
+    await restore('copy', { 'New name': 'twin' });
+    await page.locator('.named', { hasText: /^twinstopped/ }).waitFor();
+    await cluster.ctl('container', 'start', 'twin', '--wait');
+    assert.equal(await cluster.ctl('container', 'exec', 'twin', '--', '/bin/cat', '/root/saved'), 'precious\n');
   });
 
   test('a schedule is shown, and the manifests would change nothing', async () => {

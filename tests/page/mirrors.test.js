@@ -33,14 +33,18 @@ const syncing = (syncPercent) => ({ text: `catching up, ${syncPercent} % done`, 
 
 /** @param {string} path @param {any} reply */
 function rewrite(path, reply) {
-  if (path === '/v1/cluster:overview') reply.status.alarms = mirrors.flatMap((it) => it.alarm || []);
+  if (path.endsWith(':leftovers')) return reply;
+  if (path === '/v1/cluster:overview') {
+    reply.status.alarms = mirrors.flatMap((it) => it.alarm || []);
+    const findings = mirrors.filter((it) => it.alarm).map((it) => ({ tone: 'warn', title: it.alarm.split(' (')[0], text: '', kind: 'containers', name: it.container }));
+    reply.verdict = { tone: findings[0]?.tone ?? 'good', headline: findings[0] ? `All containers run, but ${findings[0].title}` : 'Everything is well', findings };
+  }
   if (path === '/v1/storages/mirrored') reply.storage.mirrors = mirrors;
   if (path === '/v1/runs') reply.runs = runs;
   if (reply.container?.spec) reply.container.mirror = mirrors.find((it) => it.container === reply.container.spec.name);
   for (const disk of path.startsWith('/v1/disks') ? reply.disks ?? [reply.disk] : []) disk.mirror = mirrors.find((it) => it.disk === disk.name);
   // Nodes without DRBD and Ceph cannot use these storages.
   for (const storage of path.startsWith('/v1/storages') ? reply.storages ?? [reply.storage] : []) storage.nodesLost = 0;
-  if (path === '/v1/cluster:overview') for (const node of reply.nodes) node.faults = [];
   if (path === '/v1/events') {
     reply.events = ['degraded', 'copy-failed', 'loss-accepted', 'copy-added', 'whole'].map((kind, ordinal) =>
       ({ kind: `mirror-${kind}`, text: `the copy of db on node-2: ${kind}`, container: 'db', node: 'node-2', revision: '1', ordinal, timeUnixMs: '1' }));

@@ -17,6 +17,10 @@ const cluster = new Playground();
 const tokenOf = async (account, role) => (await cluster.json('account', 'create', account, '--role', role)).token;
 /** @param {string} container @returns {Promise<string | undefined>} */
 const nodeOf = async (container) => (await cluster.json('container', 'show', container)).container.assignment?.node;
+/** @param {string} container @returns {Promise<Api.Container>} */
+const show = async (container) => (await cluster.json('container', 'show', container)).container;
+/** @param {string | RegExp} name */
+const row = (name) => page.getByRole('row', { name });
 /** @param {string} name */
 const button = (name) => page.getByRole('button', { name, exact: true });
 /** @param {string | RegExp} name */
@@ -75,7 +79,7 @@ test('a viewer sees no actions and no secrets, and logging out ends the session'
   await viewer.page.getByText(MARKUP).waitFor();
   assert.equal(await viewer.page.locator('main button, main img, #injected').count(), 0);
   assert.equal(await viewer.page.getByRole('link', { name: /Logs|Console/ }).count(), 0);
-  for (const [path, shows] of [['containers/db/manifest', '(hidden)'], ['', 'If a node fails'], ['containers', 'in trouble first'], ['nodes', '3 nodes'], ['nodes/node-1', 'Fencing'], ['events', 'The latest'], ['members/member-1', 'If it is lost'], ['storages/shared', 'As the nodes find it'], ['networks', '0 networks'], ['groups', '0 groups'], ['services', '0 services'], ['disks', '1 disk'], ['disks/data', 'no members'], ['templates', '1 template'], ['backups', '0 backup targets'], ['containers/none', 'no container none']]) {
+  for (const [path, shows] of [['containers/db/manifest', '(hidden)'], ['', 'If a node fails'], ['containers', 'in trouble first'], ['nodes', '3 nodes'], ['nodes/node-1', 'Fencing'], ['operations', 'under way'], ['events', 'The latest'], ['members/member-1', 'If it is lost'], ['storages/shared', 'As the nodes find it'], ['networks', '0 networks'], ['groups', '0 groups'], ['services', '0 services'], ['disks', '1 disk'], ['disks/data', 'no members'], ['templates', '1 template'], ['backups', '0 backup targets'], ['containers/none', 'no container none']]) {
     await go(path, viewer.page);
     await viewer.page.locator('main').getByText(shows).first().waitFor();
     assert.ok(await viewer.page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `#/${path} is wider than a phone`);
@@ -108,14 +112,19 @@ test('the manifest of an object would change nothing', async () => {
 test('a container is created by the form, changed in the editor, and put back to a snapshot', async () => {
   await go('containers');
   await button('New container').click();
-  await page.getByLabel('Name', { exact: true }).fill('new');
-  await page.getByLabel('Memory').fill('much');
-  await button('Create the container').click();
-  await inDialog('memory must be a size');
+  await page.getByLabel('Name', { exact: true }).waitFor();
+  await page.keyboard.type('new');
+  for (const [size, message] of Object.entries({ much: /^Memory must be a size/, 512: /^Memory: 512 has no unit. Write 512MiB/, '256M': /^Memory: .* Write 256MiB/ })) {
+    await page.getByLabel('Memory').fill(size);
+    await button('Create the container').click();
+    await inDialog(message);
+  }
+  await page.getByLabel('Disk size').fill('2GiB');
   await page.getByLabel('Memory').fill('64MiB');
   await page.getByLabel('CPU cores').fill('0.1');
   await button('Create the container').click();
   await heading('new');
+  assert.equal((await show('new')).spec?.diskBytes, String(2 ** 31));
   await cluster.ctl('container', 'delete', 'new', '--wait');
 
   await cluster.run('new', '--memory', '64MiB');
@@ -129,7 +138,7 @@ test('a container is created by the form, changed in the editor, and put back to
   await inDialog(/memroy/);
   await button('Close').click();
   await edit('memroy', 'memory');
-  await inDialog('with its next start');
+  await row('Memory 64MiB 96MiB at once').waitFor();
   await cluster.ctl('container', 'annotate', 'new', 'by=another');
   await button('Change new').click();
   await inDialog(/changed/);
@@ -153,6 +162,49 @@ test('a container is created by the form, changed in the editor, and put back to
   await cluster.ctl('container', 'delete', 'new', '--wait');
 });
 
+test('maps are sorted, and a refresh leaves a text with the focus alone', async () => {
+  const keys = [...'abcdefgh'];
+  await cluster.ctl('container', 'annotate', 'web', ...keys.map((key) => `${key}=tag-${key}`));
+  await go('containers/web/manifest');
+  const text = page.getByLabel('Manifest');
+  const before = await text.inputValue();
+  await text.evaluate((/** @type {HTMLTextAreaElement} */ area, at) => (area.focus(), area.setSelectionRange(at, at + 3)), before.indexOf('128MiB'));
+  await cluster.ctl('container', 'annotate', 'web', 'h=tag-changed');
+  for (let round = 0; round < 3; round++) await page.waitForResponse(/v1\/containers\/web\?/);
+  await page.keyboard.type('256');
+  assert.equal(await text.inputValue(), before.replace('128MiB', '256MiB'));
+  assert.deepEqual(before.match(/\w(?=: tag-)/g), keys);
+  await button('Discard my text').click();
+  await go('containers/web');
+  await page.getByText('tag-changed', { exact: true }).waitFor();
+  assert.deepEqual(await page.locator('dl', { hasText: 'tag-changed' }).locator('dt').allTextContents(), keys);
+});
+
+test('edits are not lost without a question, and limits change without a restart', async (t) => {
+  // Edits that a failure leaves behind would keep the next tests in this view.
+  t.after(() => page.keyboard.press('Escape').then(() => button('Discard my text').click()));
+  await go('containers/web/manifest');
+  const [text, { epoch }] = [page.getByLabel('Manifest'), await show('web')];
+  await text.fill((await text.inputValue()).replace('128MiB', '160MiB').replace('cpu: 0.1', 'cpu: 0.25').replace('tag-b', `"${MARKUP}"`));
+  await Promise.all([page.waitForEvent('dialog').then((question) => question.dismiss()), page.getByRole('link', { name: 'Summary' }).click()]);
+  await page.waitForURL(/manifest$/);
+  await button('Show the plan').click();
+  for (const change of ['CPU cores 0.1 0.25 at once', `Annotation b tag-b ${MARKUP}`, 'Variable KEY old-secret new-secret with its next start']) await row(change).waitFor();
+  await button('Change web').click();
+  await page.getByRole('dialog').waitFor({ state: 'hidden' });
+  const changed = await show('web');
+  assert.deepEqual([changed.epoch, changed.runsAs?.resources], [epoch, { cpuMillis: '250', memoryBytes: String(160 << 20) }]);
+});
+
+test('the verdict in the header is whole, and tabs do not break on a phone', async () => {
+  assert.ok(await page.locator('#verdict span').last().evaluate((it) => it.scrollWidth <= it.clientWidth));
+  const height = () => page.locator('.tabs').evaluate((it) => it.clientHeight);
+  const wide = await height();
+  await page.setViewportSize({ width: 375, height: 800 });
+  assert.equal(await height(), wide);
+  await page.setViewportSize({ width: 1280, height: 800 });
+});
+
 test('quoratectl status says what the overview says', async () => {
   await cluster.ctl('node', 'cordon', 'node-1');
   await cluster.ctl('container', 'hold', 'web', '--reason', 'test');
@@ -163,6 +215,9 @@ test('quoratectl status says what the overview says', async () => {
   for (const text of [detail, ...findings.flatMap((/** @type {{title: string, text: string}} */ it) => [it.title, it.text])]) {
     await page.locator('main').getByText(text).first().waitFor();
   }
+  assert.equal(await page.locator('.findings').getByRole('link', { name: 'node-1' }).getAttribute('href'), '#/nodes/node-1');
+  await go('containers');
+  await row(/^web running on hold/).waitFor();
   await cluster.ctl('node', 'uncordon', 'node-1');
   await cluster.ctl('container', 'unhold', 'web');
 });
@@ -174,7 +229,7 @@ test('the keyboard finds a container', async () => {
   await page.locator('#filter:focus').waitFor();
   await page.keyboard.type('we');
   await page.getByText('1 container,').waitFor();
-  await page.keyboard.press('Tab');
+  await page.keyboard.press('ArrowDown');
   await page.keyboard.press('Enter');
   await heading('web');
 });
@@ -237,14 +292,75 @@ test('console, shell and log show what is typed', { skip: !runsSystems && notRun
   await page.keyboard.press('Backspace');
   await page.keyboard.press('Enter');
   await shows(`${MARKUP} 42`);
+  await page.getByText('run passwd').waitFor();
+  await cluster.ctl('container', 'exec', 'system', '--', '/bin/sh', '-c', 'echo root:x:0:0::/root:/bin/ash >/etc/passwd');
   await button('Open a shell').click();
   await page.getByText('Shell of system').waitFor();
-  await page.keyboard.insertText('echo size $(stty size); exit\n');
-  await shows(/size 2\d 1\d\d/);
+  await page.keyboard.insertText('echo size $(stty size) $0 $PWD; exit\n');
+  await shows(/size 2\d 1\d\d \/bin\/ash \/root/);
   await page.getByText('Not connected').waitFor();
   await go('containers/system/logs');
   await page.getByLabel('Log of system').getByText(`${MARKUP} 42`).waitFor();
   assert.equal(await page.locator('main img, #injected').count(), 0);
+});
+
+test('the list shows use, sorts by the keyboard, and finds annotations', async () => {
+  await go('containers');
+  await row(/^db running .* cores .*B of 256 MiB .*B\/s/).waitFor();
+  await button('Name').focus();
+  for (const [order, first] of [['ascending', 'db'], ['descending', 'web']]) {
+    await page.keyboard.press('Enter');
+    await page.locator(`th[aria-sort=${order}]`, { hasText: 'Name' }).waitFor();
+    await page.locator('td').first().getByText(first).waitFor();
+  }
+  await page.getByLabel('Filter containers').fill('tag-changed');
+  await page.getByText('1 container', { exact: true }).waitFor();
+});
+
+test('a container shows its volume, and the peaks of a month', async () => {
+  await go('containers/db');
+  await page.locator('dl > div', { hasText: /^Volume.*B of .*B/ }).waitFor();
+  await page.route(/usageHistory.*sinceMs=2592000000/, async (route) => {
+    const points = [{ timeUnixMs: Date.now(), cpuMillis: 1, memoryBytes: 1 << 20, memoryPeakBytes: 200 << 20, networkBytes: 0, diskBytes: 0, cpuPeakMillis: 2 }];
+    await route.fulfill({ json: { series: [{ points }], intervalMs: 3_600_000 } });
+  });
+  await page.getByLabel('Time span').selectOption('month');
+  await page.getByText('peak 200 MiB').waitFor();
+});
+
+test('a hanging stop is forced, and a rescue shell reaches the files', { skip: !runsSystems && notRun('rescue on the web page', 'it needs root, crun and busybox') }, async () => {
+  await cluster.ctl('container', 'run', 'stuck', '--template', 'busybox', '--memory', '64MiB', '--cpu', '100m', '--stop-grace', '10m',
+    '--', '/bin/sh', '-c', 'trap "" TERM; echo precious >/root/file; sleep 9999');
+  await go('containers/stuck');
+  await cluster.ctl('container', 'stop', 'stuck');
+  await button('Force stop').click();
+  await button('Force stuck to stop').click();
+  await button('Rescue shell').click();
+  await page.getByText('Rescue shell of stuck').waitFor();
+  await page.keyboard.insertText('cat /root/file\n');
+  await page.locator('.screen').getByText('precious').waitFor();
+  await go('containers/stuck');
+  await page.locator('.named').getByText('stopped').waitFor();
+});
+
+test('a container is protected, deleted, and undeleted from the leftovers', async () => {
+  await cluster.run('shop', '--memory', '64MiB');
+  const { id } = await show('shop');
+  await go('containers/shop');
+  await heading('shop');
+  await button('Protect').click();
+  await button('Protect shop').click();
+  await page.locator('.named').getByText('protected').waitFor();
+  await assert.rejects(cluster.ctl('container', 'delete', 'shop'), /protected/);
+  await button('Unprotect').click();
+  await button('Unprotect shop').click();
+  await button('Delete').click();
+  await inDialog('This can be undone');
+  await button('Delete shop').click();
+  await row(/^shop c\d+ .*\d:\d\d alice/).getByRole('button', { name: 'Undelete' }).click();
+  await button('Undelete shop').click();
+  await heading('shop');
+  assert.equal((await show('shop')).id, id);
 });
 
 test('a power cut is seen as it happens, and the container says why it moved', async () => {

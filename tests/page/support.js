@@ -107,7 +107,7 @@ export class Playground {
     const tree = join(this.dir, 'busybox');
     for (const folder of ['bin', 'sbin', 'etc', 'root', 'tmp']) mkdirSync(join(tree, folder), { recursive: true });
     copyFileSync(onPath('busybox') ?? '', join(tree, 'bin/busybox'));
-    for (const path of ['sbin/init', ...'sh echo cat ls stty top vi sleep'.split(' ').map((it) => `bin/${it}`)]) symlinkSync('/bin/busybox', join(tree, path));
+    for (const path of ['sbin/init', ...'sh ash echo cat ls stty top vi sleep'.split(' ').map((it) => `bin/${it}`)]) symlinkSync('/bin/busybox', join(tree, path));
     writeFileSync(join(tree, 'etc/inittab'), '::sysinit:/bin/echo begins\n::respawn:-/bin/sh\n');
     await this.ctl('template', 'import', 'busybox', '--from', tree);
   }
