@@ -301,7 +301,7 @@ async fn read_log(
         let home = container.home.filter(|_| storage.kind.is_local())?;
         state.node(home).cloned()
     });
-    audit::record(active, Some(container.id), &format!("log of {}", container.spec.name)).await?;
+    audit::record_hourly(active, &state, container.id, &format!("log of {}", container.spec.name)).await?;
     let (node, asked) = ask_any(active, &state, only, &errand::What::ReadLog(order)).await?;
     let mut exec_stream = opened(&node, asked, until).await?;
     let (out, replies) = mpsc::channel(QUEUE);

@@ -210,11 +210,16 @@ impl Events {
     /// Returns the last event about `container` that somebody asked for.
     pub fn last_asked(&self, state: &State, container: ContainerId) -> Option<v1::Event> {
         let ring = self.ring();
+        let is_visit = |it: &v1::Event| {
+            it.kind == "requested"
+                && ["log ", "exec ", "console ", "copy "].iter().any(|word| it.text.starts_with(word))
+        };
         let asked = ring.batches.iter().rev().filter(|batch| batch.actor.is_some()).take(SEARCHED);
         asked
             .flat_map(|batch| batch.lines())
-            .find(|line| line.container() == Some(container))
+            .filter(|line| line.container() == Some(container))
             .map(|line| line.shown(state))
+            .find(|event| !is_visit(event))
     }
 
     /// Returns the events from `revision` on, of at most `batches_max` revisions. Errs unless all of them are kept.

@@ -29,17 +29,27 @@ pub(super) type Rescues = Mutex<BTreeMap<Key, Weak<AtomicBool>>>;
 
 impl Containers {
     /// Starts a rescue on the files of `spec`.
-    pub(super) fn start_rescue(&self, key: Key, mut spec: StartSpec) -> Result<(), WorkError> {
+    pub(super) fn start_rescue(
+        &self,
+        key: Key,
+        mut spec: StartSpec,
+        defined: &cluster::ContainerSpec,
+    ) -> Result<(), WorkError> {
         let runtime = self.chosen()?;
         if runtime.name() == self.programs.name() {
             spec.command = ["/bin/sleep", "86400"].map(str::to_owned).into();
         } else {
-            spec.rescue = Some(rescue::busybox().step("start a rescue")?);
+            spec.rescue = Some(rescue::Rescue {
+                busybox: rescue::busybox().step("start a rescue")?,
+                covered: defined.mount_points().map(PathBuf::from).collect(),
+            });
         }
         // Its own variables may be what keeps it from starting.
         spec.env.retain(|(name, _)| name.starts_with("QUORATE_"));
-        spec.env
-            .extend([("PATH".to_owned(), format!("{}:{PATH}", rescue::FOLDER)), ("HOME".to_owned(), "/".to_owned())]);
+        spec.env.extend([
+            ("PATH".to_owned(), format!("{}:{PATH}", crate::host::programs::RESCUE_FOLDER)),
+            ("HOME".to_owned(), "/".to_owned()),
+        ]);
         (spec.working_dir, spec.user, spec.stop_signal) = (Some("/".to_owned()), String::new(), 0);
         make_folder(&self.room_of_job(key), 0o700)
             .and_then(|()| fs::write(self.mark_of_rescue(key), ""))

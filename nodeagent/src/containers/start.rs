@@ -173,7 +173,7 @@ impl Containers {
         self.note_started(order, runtime);
         self.storages.note_volume(&leaf(order.key.0, order.key.1), &volume);
         let start = StartSpec { memory, ..self.start_spec(order, volume, layers) };
-        if spec.is_rescue() { self.start_rescue(order.key, start) } else { Ok(runtime.start(&start)?) }
+        if spec.is_rescue() { self.start_rescue(order.key, start, &spec.spec) } else { Ok(runtime.start(&start)?) }
     }
 }
 

@@ -2,6 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+/// The folder of the programs of a rescue. It lies in memory, so it needs no room on the volume and leaves no trace.
+pub const RESCUE_FOLDER: &str = "/dev/rescue";
+
 /// Finds a program in the agent's `PATH` or in the usual folders for administrators.
 pub fn find(name: &str) -> Option<PathBuf> {
     find_in(name, &search_path())

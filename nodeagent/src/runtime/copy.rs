@@ -65,7 +65,8 @@ pub(crate) fn start(
 /// Runs on the only thread of its process.
 pub fn run(plan: &Plan) -> Result<()> {
     let mut pid_file = File::create(&plan.pid_file)?;
-    let entered = owners(plan).and_then(|owners| enter(plan.pid).context("enter the container").map(|()| owners));
+    let owners = owners(plan);
+    let entered = enter(plan.pid).context("enter the container");
     // Only a new process enters a pid namespace. It also reports the errors so far, because nobody reads those of this one.
     // SAFETY: this process has one thread.
     match unsafe { libc::fork() } {
@@ -74,7 +75,7 @@ pub fn run(plan: &Plan) -> Result<()> {
         child => return Ok(write!(pid_file, "{child}")?),
     }
     rustix::process::setsid()?;
-    let owners = entered?;
+    entered?;
     if !plan.is_inward {
         let out = BufWriter::with_capacity(PIECE_BYTES, File::from(io::stdout().as_fd().try_clone_to_owned()?));
         for path in template::copy::send(&plan.path, &HIDDEN.map(Path::new), out)? {
@@ -84,17 +85,19 @@ pub fn run(plan: &Plan) -> Result<()> {
     }
     let nearest = plan.path.ancestors().find_map(|path| rustix::fs::statfs(path).ok());
     let is_in_memory = nearest.is_some_and(|found| found.f_type as u32 == libc::TMPFS_MAGIC as u32);
-    ensure!(!(plan.is_rescue && is_in_memory), "{} is in memory, and empty at every start", plan.path.display());
+    ensure!(
+        !(plan.is_rescue && is_in_memory),
+        "{} is not on the volume; start the container first",
+        plan.path.display()
+    );
     let receiver = Receiver { target: &plan.path, name: None, links: Links::All, owners };
     Ok(receiver.receive(BufReader::with_capacity(PIECE_BYTES, io::stdin()))?)
 }
 
-fn owners(plan: &Plan) -> Result<Owners> {
-    if plan.keeps_owners {
-        return Ok(Owners::OfStream);
-    }
-    let user = (plan.is_inward && !plan.user.is_empty()).then(|| users::look_up(plan.pid, &plan.user)).transpose()?;
-    Ok(Owners::OfTarget(user.map(|user| (user.uid, user.gid))))
+fn owners(plan: &Plan) -> Owners {
+    // A broken /etc/passwd must not keep out the copy that mends it.
+    let user = (plan.is_inward && !plan.user.is_empty()).then(|| users::look_up(plan.pid, &plan.user).ok()).flatten();
+    if plan.keeps_owners { Owners::OfStream } else { Owners::OfTarget(user.map(|user| (user.uid, user.gid))) }
 }
 
 /// Joins the control groups and namespaces of `pid` as its root, with no rights beyond those over files.

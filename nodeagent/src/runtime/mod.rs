@@ -78,8 +78,8 @@ pub struct StartSpec {
     pub user: String,
     /// The signal that asks `command` to end; 0 for SIGTERM, which is all that `process` sends.
     pub stop_signal: u32,
-    /// The busybox that runs in place of `command` or the init.
-    pub rescue: Option<PathBuf>,
+    /// Takes the place of `command` or the init.
+    pub rescue: Option<rescue::Rescue>,
 }
 
 impl StartSpec {

@@ -6,11 +6,16 @@ use std::path::{Path, PathBuf};
 use oci_spec::OciSpecError;
 use oci_spec::runtime::{Mount, MountBuilder};
 
-use crate::host::programs;
+use crate::host::programs::{self, RESCUE_FOLDER};
 
-/// The folder of its programs. It lies in memory, so it needs no room on the volume and leaves no trace.
-pub const FOLDER: &str = "/dev/rescue";
 const SLEEP: &str = "while :; do busybox sleep 86400; done";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rescue {
+    pub busybox: PathBuf,
+    /// The mount points of its shared disks and folders. The next start would hide what is written there.
+    pub covered: Vec<PathBuf>,
+}
 
 pub fn busybox() -> io::Result<PathBuf> {
     let mut found = ["busybox", "busybox.static", "busybox-static"].into_iter().filter_map(programs::find);
@@ -28,22 +33,22 @@ fn needs_loader(program: &[u8]) -> Option<bool> {
 }
 
 pub(super) fn command() -> Vec<String> {
-    vec![format!("{FOLDER}/sh"), "-c".to_owned(), format!("{FOLDER}/busybox --install -s {FOLDER}; {SLEEP}")]
+    vec![
+        format!("{RESCUE_FOLDER}/sh"),
+        "-c".to_owned(),
+        format!("{RESCUE_FOLDER}/busybox --install -s {RESCUE_FOLDER}; {SLEEP}"),
+    ]
 }
 
-pub(super) fn mounts(busybox: &Path) -> Result<Vec<Mount>, OciSpecError> {
-    let mount = |target: &str, kind: &str, source: &Path, options: &[&str]| {
-        let options: Vec<String> = options.iter().map(|option| (*option).to_owned()).collect();
-        MountBuilder::default()
-            .destination(format!("{FOLDER}{target}"))
-            .typ(kind)
-            .source(source)
-            .options(options)
-            .build()
+pub(super) fn mounts(Rescue { busybox, covered }: &Rescue) -> Result<Vec<Mount>, OciSpecError> {
+    let mount = |target: &Path, kind: &str, source: &Path, options: [&str; 2]| {
+        let options: Vec<String> = options.into_iter().chain(["nosuid", "nodev"]).map(str::to_owned).collect();
+        MountBuilder::default().destination(target).typ(kind).source(source).options(options).build()
     };
-    let folder = mount("", "tmpfs", Path::new("tmpfs"), &["nosuid", "nodev", "mode=755", "size=1m"]);
-    [folder]
-        .into_iter()
-        .chain(["/busybox", "/sh"].map(|it| mount(it, "bind", busybox, &["bind", "ro", "nosuid", "nodev"])))
-        .collect()
+    let (folder, tmpfs) = (Path::new(RESCUE_FOLDER), Path::new("tmpfs"));
+    let programs = ["busybox", "sh"].map(|it| mount(&folder.join(it), "bind", busybox, ["bind", "ro"]));
+    let outermost =
+        covered.iter().filter(|path| !covered.iter().any(|other| other != *path && path.starts_with(other)));
+    let covers = outermost.map(|path| mount(path, "tmpfs", tmpfs, ["mode=755", "ro"]));
+    [mount(folder, "tmpfs", tmpfs, ["mode=755", "size=1m"])].into_iter().chain(programs).chain(covers).collect()
 }

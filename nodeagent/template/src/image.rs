@@ -41,8 +41,7 @@ pub struct Image {
     pub working_dir: String,
     /// Empty and `root` mean root.
     pub user: String,
-    /// Empty means SIGTERM.
-    #[serde(default)]
+    /// Empty means SIGTERM. The record of an earlier import lacks it, so that image is read again.
     pub stop_signal: String,
 }
 

@@ -57,7 +57,7 @@ fn every_call_that_changes_or_opens_something_names_its_account() {
                 faults.push(format!("{methods}: no event names bob"));
             }
         }
-        
+
         assert!(faults.is_empty(), "{}", faults.join("\n"));
     });
 }

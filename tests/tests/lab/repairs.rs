@@ -29,9 +29,11 @@ fn a_broken_or_deleted_container_comes_back_on_every_folder_storage() {
         add_storages(lab);
         lab.line("template sync shell --storage images");
         lab.line("template sync shell --storage local");
+        fs::create_dir(lab.dir.join("media")).and_then(|()| fs::write(lab.dir.join("media/song"), "")).expect("a file");
+        lab.line(&format!("folder add media {}/media --mount-point /", lab.dir.display()));
         let file = lab.dir.join("copy").display().to_string();
         for (name, more) in [("shared", ""), ("images", "--privileges system"), ("local", "--user-namespace")] {
-            run(lab, name, &format!("--storage {name} --protected {more}"));
+            run(lab, name, &format!("--storage {name} --protected --folder media=/srv/media {more}"));
             script(lab, name, &format!("echo saved >/etc/note; chown 33:33 /etc/note; ln -s {file}.outside /etc/link"));
             lab.line(&format!("backup now {name}"));
             script(lab, name, "echo today >/data/note; mv /bin/busybox /busybox");
@@ -39,6 +41,7 @@ fn a_broken_or_deleted_container_comes_back_on_every_folder_storage() {
             lab.line(&format!("backup restore {name} --path /bin/busybox"));
             lab.line(&format!("container cp {name}:/data/note {file}"));
             lab.line(&format!("container cp {file} {name}:/etc/note"));
+            says(lab, &format!("container cp {}/media {name}:/srv", lab.dir.display()), "Read-only");
             let _ = say(lab, &format!("container cp {file} {name}:/etc/link"));
             assert!(fs::metadata(format!("{file}.outside")).is_err(), "a link has led out of the container");
 
@@ -99,7 +102,7 @@ fn a_full_container_raises_an_alarm_and_still_fails_over() {
 fn a_program_has_its_user_and_its_signal_and_a_stop_can_be_forced() {
     with_vault("repairs::a_program_has_its_user_and_its_signal_and_a_stop_can_be_forced", 64, |lab| {
         let line = "container run app --template shell --user 33:34 --stop-signal usr1 --stop-grace 10m -- sh -c";
-        let program = "trap 'echo signalled' USR1; id >/data/id; while :; do sleep 0.1; done";
+        let program = "trap 'echo signalled' USR1; httpd -p 80 && id >/data/id; while :; do sleep 0.1; done";
         lab.ctl(&line.split(' ').chain([program]).collect::<Vec<_>>());
         until_so("it writes", || say(lab, "container cp app:/data/id -").is_ok_and(|it| it.contains("uid=33 gid=34")));
         lab.line("container stop app");

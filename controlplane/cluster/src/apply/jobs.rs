@@ -195,6 +195,10 @@ impl Step<'_> {
     /// Errs if a job in progress does not allow the desired state.
     pub(super) fn allows_jobs(&self, container: &Container, desired: Desired) -> Result<(), Rejected> {
         match desired {
+            // Nobody is in a rescue that has no node, and its client may be gone.
+            Desired::Running if container.is_in_rescue() && container.assignment().is_none() => {
+                self.not_copied(container)
+            }
             Desired::Running => self.not_at_work(container).and_then(|()| self.not_copied(container)),
             Desired::Stopped => Ok(()),
             Desired::Deleted => match self.state.copies_of(container.id).next() {
@@ -210,7 +214,7 @@ impl Step<'_> {
         if container.is_unborn() && container.desired != Desired::Deleted {
             return false;
         }
-        self.end_file_restores(container, "the container was stopped");
+        self.end_file_restores(container, "another order for the container has ended its rescue");
         let Some(job) = container.job.take() else { return false };
         let name = container.spec.name.clone();
         self.events.push(Event::JobFailed { container: container.id, name, job, reason: "called off".into() });

@@ -55,9 +55,15 @@ pub fn steps(state: &State, now: WallTime) -> Steps {
             }
             None if let Work::RestoreFiles(files) = work
                 && state.has_level(crate::level::REPAIRS)
-                && state.container(files.container).is_some_and(|it| it.rests()) =>
+                && let Some(container) = state.container(files.container).filter(|it| it.rests()) =>
             {
-                Some(Command::BeginJob { container: files.container, job: Job::Rescue })
+                match container.spec.check_path_at_rest(&files.to) {
+                    Err(fault) => Some(run.ending(fault)),
+                    Ok(()) if load.tidied.contains(&files.target) => {
+                        steps.queued.insert(number, "its target is being tidied".to_owned()).and(None)
+                    }
+                    Ok(()) => Some(Command::BeginJob { container: container.id, job: Job::Rescue }),
+                }
             }
             None => match load.admit(state, work) {
                 Ok((node, epoch)) => Some(Command::Backup(BackupCommand::Begin { run: number, losses, node, epoch })),

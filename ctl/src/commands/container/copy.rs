@@ -81,9 +81,8 @@ fn inside(text: &str) -> Option<(&str, PathBuf)> {
 
 /// A stream states the size of a file first, so the input goes through a file.
 async fn put_input(session: &Session, start: v1::CopyStart) -> Result<()> {
-    ensure!(!start.path.ends_with('/'), CliError::usage("standard input needs the name of a file as its target"));
     let folder = tempfile::Builder::new().permissions(fs::Permissions::from_mode(0o700)).tempdir()?;
-    let file = folder.path().join("stdin");
+    let file = folder.path().join(template::copy::UNNAMED);
     io::copy(&mut io::stdin(), &mut fs::File::create(&file)?).context("keep the input in a temporary file")?;
     put(session, &file, start).await
 }
@@ -110,6 +109,17 @@ async fn put(session: &Session, source: &Path, start: v1::CopyStart) -> Result<(
 async fn get(session: &Session, start: v1::CopyStart, target: &str) -> Result<()> {
     let ((stream, output), source, target) = (io::pipe()?, PathBuf::from(&start.path), target.to_owned());
     let owners = if start.keeps_owners { Owners::OfStream } else { Owners::OfTarget(None) };
+    let container = super::get(session, &start.container).await?;
+    let spec = container.spec.filter(|_| container.is_in_rescue).unwrap_or_default();
+    for point in spec
+        .disks
+        .iter()
+        .map(|it| &it.path)
+        .chain(spec.folders.iter().map(|it| &it.path))
+        .filter(|it| Path::new(it).starts_with(&source))
+    {
+        note(&format!("{point} is empty while {} is stopped", spec.name));
+    }
     let sender = Program::start(session, start).await?;
     let receiving = tokio::task::spawn_blocking(move || {
         let mut stream = BufReader::with_capacity(PIECE_BYTES, stream);
@@ -150,7 +160,13 @@ struct Program {
 impl Program {
     async fn start(session: &Session, start: v1::CopyStart) -> Result<Program> {
         let (container, listens) = (start.container.clone(), start.is_inward);
-        let (input, replies) = session.client.exec(&container, exec_request::Message::Copy(start), listens).await?;
+        let started = session.client.exec(&container, exec_request::Message::Copy(start), listens).await;
+        let is_unknown = started.as_ref().is_err_and(|it| it.problem().message.contains("the first message must"));
+        ensure!(
+            !is_unknown,
+            CliError::refused("the members are older than this program", "use their quoratectl, or upgrade them")
+        );
+        let (input, replies) = started?;
         Ok(Program { input, replies })
     }
 

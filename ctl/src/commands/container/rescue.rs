@@ -13,6 +13,8 @@ use crate::errors::CliError;
 use crate::progress::with_spinner;
 use crate::session::{PATIENCE, Session};
 
+/// Time for which a rescue waits for a node.
+const PLACING: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(100);
 /// A rescue that lasts longer after this visit has other visitors.
 const CLOSING: Duration = Duration::from_secs(10);
@@ -34,8 +36,12 @@ pub struct Rescue {
 pub(super) async fn run(session: &Session, Rescue { container, mut command }: Rescue) -> Result<()> {
     let was_wanted = get(session, &container).await?.desired() == DesiredState::Running;
     if was_wanted {
-        let request = v1::StopContainerRequest { container: container.clone(), ..Default::default() };
-        session.order(request, &format!("stop {container}")).await?;
+        let level = session.client.ask(v1::StatusRequest::default()).await?.feature_level;
+        ensure!(
+            level >= cluster::level::REPAIRS,
+            CliError::refused("some members are too old for a rescue", "upgrade them")
+        );
+        stop(session, &container).await?;
     }
     if command.is_empty() {
         command.push("sh".to_owned());
@@ -46,6 +52,11 @@ pub(super) async fn run(session: &Session, Rescue { container, mut command }: Re
         eprintln!("note: {container} stays stopped; `quoratectl container start {container}` starts it");
     }
     visited
+}
+
+async fn stop(session: &Session, container: &str) -> Result<()> {
+    let request = v1::StopContainerRequest { container: container.to_owned(), ..Default::default() };
+    session.order(request, &format!("stop {container}")).await.map(drop)
 }
 
 /// Runs `visit`, within a rescue if the container is to be stopped.
@@ -79,7 +90,12 @@ async fn until_open(session: &Session, container: &str) -> Result<()> {
         match now.state() {
             _ if now.is_in_rescue => return Ok(()),
             ContainerState::Stopped => bail!(CliError::refused(format!("rescue {container}: {}", now.last_end), next)),
-            _ if began.elapsed() > session.patience().unwrap_or(PATIENCE) => {
+            _ if began.elapsed()
+                > session.patience().unwrap_or(if now.assignment.is_some() { PATIENCE } else { PLACING }) =>
+            {
+                if now.desired() == DesiredState::Stopped {
+                    stop(session, container).await?;
+                }
                 bail!(CliError::late(format!("the rescue has not begun; {container} is {}", state(&now)), next))
             }
             _ => tokio::time::sleep(LOOK).await,

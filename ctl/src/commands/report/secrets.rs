@@ -58,6 +58,7 @@ impl Secrets {
     }
 
     pub fn without(&self, text: &str) -> String {
+        let text: String = text.split_inclusive('\n').map(without_arguments).collect();
         let text: String = text.split_inclusive(char::is_whitespace).map(without_credentials).collect();
         let pieces = text.split_inclusive(is_separator).flat_map(|piece| {
             let word = piece.trim_end_matches(is_separator);
@@ -66,6 +67,15 @@ impl Secrets {
             [if is_token || is_known && !self.names.contains(word) { HIDDEN } else { word }, &piece[word.len()..]]
         });
         pieces.collect()
+    }
+}
+
+/// Events quote the commands of probes, also of earlier ones, and the journal of an older agent has those of `exec`.
+fn without_arguments(line: &str) -> String {
+    let command = ["exec:", "command=["].iter().filter_map(|it| line.find(it)).min();
+    match command.and_then(|at| Some(at + line[at..].find(' ')?)) {
+        Some(end) => format!("{} {HIDDEN}{}", &line[..end], &line[line.trim_end().len()..]),
+        None => line.to_owned(),
     }
 }
 
@@ -106,6 +116,7 @@ mod tests {
             "lastEnd": "database: wrong password \"***\", key ***",
         }]);
         assert_eq!(answer, expected);
+        assert_eq!(secrets.without("probe exec:mysql -pold failed\nnext"), "probe exec:mysql ***\nnext");
         assert_eq!(
             secrets.without("token=qt1_abc rest:https://me:p@ss@host/x /well?key=1\nwhy? é"),
             "token=*** rest:https://***@host/x /well?***\nwhy? é"

@@ -101,13 +101,14 @@ impl Bundle<'_> {
         let system = self.prepared.system();
         let wider = system.into_iter().flat_map(System::capabilities);
         let capabilities: Capabilities = CAPABILITIES.into_iter().chain(reboots).chain(wider).collect();
-        // No ambient capabilities, so that a program run as another user starts without any.
+        // A program that root runs as another user starts without any. The user of an image may use low ports, as in Docker.
+        let ambient: Capabilities = (self.user.uid != 0).then_some(Capability::NetBindService).into_iter().collect();
         let capabilities = LinuxCapabilitiesBuilder::default()
             .bounding(capabilities.clone())
             .effective(capabilities.clone())
             .permitted(capabilities)
-            .inheritable(Capabilities::new())
-            .ambient(Capabilities::new())
+            .inheritable(ambient.clone())
+            .ambient(ambient)
             .build()?;
         let mut user = UserBuilder::default().uid(self.user.uid).gid(self.user.gid).build()?;
         user.set_additional_gids(Some(self.user.groups).filter(|groups| !groups.is_empty()));

@@ -175,7 +175,7 @@ impl OciRuntime {
         let init =
             (spec.command.is_empty() && spec.rescue.is_none()).then(|| Init::of_container(&spec.layers, &spec.volume));
         let (mut prepared, volume) = self.prepare(client, &greeting, place, spec, &label)?;
-        let tools = spec.rescue.as_deref().map(rescue::mounts).transpose().map_err(std::io::Error::other);
+        let tools = spec.rescue.as_ref().map(rescue::mounts).transpose().map_err(std::io::Error::other);
         prepared.mounts.extend(tools.map_err(DriverError::io("describe", &place.bundle))?.into_iter().flatten());
         let user = users::prepare(&mut self.starter(client, workload, &label, place), spec)?;
         // Without a group of its own, the process that holds the console would look like a rest of the container.
@@ -330,7 +330,8 @@ impl OciRuntime {
             return Ok((Prepared { root, users, mounts: folders, netns: None }, volume));
         }
         let hostname = (!spec.command.is_empty()).then_some(&*spec.hostname);
-        let mut mounts = names::mounts(&spec.volume, &volume.notes, hostname, &spec.interfaces)?;
+        let mut mounts =
+            names::mounts(&spec.volume, &volume.notes, hostname, spec.rescue.is_none().then_some(&spec.interfaces))?;
         let tmp = tmp::mount(spec)
             .map_err(|error| DriverError::io("describe", &place.bundle)(std::io::Error::other(error)))?;
         mounts.extend(tmp.into_iter().chain(folders));

@@ -24,12 +24,12 @@ const SERVERS: [&str; 2] = ["/run/systemd/resolve/resolv.conf", "/etc/resolv.con
 const OWN_ADDRESS: &str = "127.0.1.1";
 
 /// Writes missing files, and resolv.conf at every start. Mounts them from our own folder, as the runtime sees it. Without
-/// a `hostname` that is resolv.conf alone.
+/// a `hostname` that is resolv.conf alone. Without `interfaces` that file is left out, which needs no room.
 pub(super) fn mounts(
     volume: &Volume,
     found_at: &Path,
     hostname: Option<&str>,
-    interfaces: &[Interface],
+    interfaces: Option<&[Interface]>,
 ) -> Result<Vec<Mount>, DriverError> {
     let folder = last_start::folder(volume);
     make_folder(&folder, 0o755).map_err(DriverError::io("make folder", &folder))?;
@@ -42,7 +42,7 @@ pub(super) fn mounts(
     });
     let mut mounts = Vec::new();
     for (name, text, keeps) in
-        named.into_iter().flatten().chain([("resolv.conf", resolver(interfaces), Keeps::Nothing)])
+        named.into_iter().flatten().chain(interfaces.map(|it| ("resolv.conf", resolver(it), Keeps::Nothing)))
     {
         // On NFS, replacing a file would wait for a lost node that has read it. So each content has a file of its own.
         let file = match keeps {
@@ -165,17 +165,18 @@ mod tests {
     #[test]
     fn what_a_container_changed_stays() {
         let area = tempfile::tempdir().expect("temporary folder");
-        let made = mounts(&Volume::of_folder(area.path()), &area.path().join(OWN), Some("web"), &[]).expect("files");
+        let made =
+            mounts(&Volume::of_folder(area.path()), &area.path().join(OWN), Some("web"), Some(&[])).expect("files");
         let targets: Vec<_> = made.iter().map(|mount| mount.destination().display().to_string()).collect();
         assert_eq!(targets, ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf"]);
         let hosts = area.path().join(OWN).join("etc/hosts");
         assert!(fs::read_to_string(&hosts).expect("a file").contains("127.0.1.1\tweb\n"));
         fs::write(&hosts, "10.0.0.1 db\n").expect("write");
-        mounts(&Volume::of_folder(area.path()), &area.path().join(OWN), Some("web"), &[]).expect("files");
+        mounts(&Volume::of_folder(area.path()), &area.path().join(OWN), Some("web"), Some(&[])).expect("files");
         assert_eq!(fs::read_to_string(&hosts).expect("a file"), "10.0.0.1 db\n");
         let note = r#"{"name": "web", "machine_id": 1, "ssh_keys": []}"#;
         fs::write(hosts.with_file_name(last_start::NOTE), note).expect("write");
-        mounts(&Volume::of_folder(area.path()), &area.path().join(OWN), Some("copy"), &[]).expect("files");
+        mounts(&Volume::of_folder(area.path()), &area.path().join(OWN), Some("copy"), Some(&[])).expect("files");
         assert_eq!(fs::read_to_string(&hosts).expect("a file"), "10.0.0.1 db\n127.0.1.1\tcopy\n");
         assert_eq!(fs::read_to_string(hosts.with_file_name("hostname")).expect("a file"), "copy\n");
     }

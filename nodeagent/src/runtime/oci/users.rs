@@ -44,12 +44,19 @@ pub(super) fn prepare(starter: &mut Starter<'_>, spec: &StartSpec) -> Result<Use
     }
     let layers = if spec.layers.is_empty() { &["/".into()][..] } else { &spec.layers };
     let uppermost = |path: &str| layers.iter().rev().find_map(|layer| read(File::open(layer).ok()?.as_fd(), path).ok());
-    let user = find(&spec.user, |path| Ok(uppermost(path).unwrap_or_default())).map_err(|_| {
+    let who = with_groups(&spec.user, &uppermost("etc/passwd").unwrap_or_default());
+    let user = find(&who, |path| Ok(uppermost(path).unwrap_or_default())).map_err(|_| {
         let reason = format!("its templates do not know the user {:?}; give numbers, as in 1000:1000", spec.user);
         DriverError::Runtime { operation: "start", workload: spec.workload, reason }
     })?;
     spec.volume.give_to(starter, user.uid, user.gid)?;
     Ok(user)
+}
+
+/// A bare number has the groups of its line in `passwd`, or else group 0, as images expect.
+fn with_groups(who: &str, passwd: &str) -> String {
+    let name = passwd.lines().find(|line| line.split(':').nth(2) == Some(who)).and_then(|line| line.split(':').next());
+    if who.parse::<u32>().is_ok() { name.map_or(format!("{who}:0"), str::to_owned) } else { who.to_owned() }
 }
 
 /// `read` returns the text of a file of the container. Only files that are needed are read.
@@ -171,5 +178,11 @@ mod tests {
         }
         let outside = folder.path().join("secret").display().to_string();
         assert!(read("far", &outside).is_err());
+    }
+
+    #[test]
+    fn the_number_of_an_image_has_its_own_groups_or_those_of_root() {
+        let found = ["33", "1001", "33:7", "ann"].map(|who| with_groups(who, "www:x:33:34::/:"));
+        assert_eq!(found, ["www", "1001:0", "33:7", "ann"]);
     }
 }

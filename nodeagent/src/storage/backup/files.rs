@@ -26,6 +26,7 @@ use super::{BASE, BackupError, DISKS, Result, excludes, extract, repository};
 use crate::host::error::Step as _;
 use crate::host::files::make_folder;
 use crate::host::mountinfo;
+use crate::host::programs::RESCUE_FOLDER;
 use crate::storage::disks::namespace::Container;
 use crate::storage::volume::shifted::{STORED, STORES};
 use crate::storage::volume::{COPY, DATA, UPPER};
@@ -76,6 +77,10 @@ pub fn run(stage: &Stage, restic: &Restic, link: &mut Link, plan: &FilesPlan) ->
     }
     if mountinfo::of(plan.pid)?.iter().any(|mount| mount.point.starts_with(real.join(name))) {
         return Err(BackupError::Path(plan.to.clone(), "is or holds a mount point; give another path with --to"));
+    }
+    let is_rescue = mountinfo::of(plan.pid)?.iter().any(|mount| mount.point == Path::new(RESCUE_FOLDER));
+    if is_rescue && rustix::fs::statfs(&place.folder).is_ok_and(|it| it.f_type as u32 == libc::TMPFS_MAGIC as u32) {
+        return Err(BackupError::Path(plan.to.clone(), "is not on the volume; start the container first"));
     }
     let room = plan.room(&restic.tools);
     let incoming = format!(".quorate-restore-{}", plan.run);

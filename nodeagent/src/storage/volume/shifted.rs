@@ -145,7 +145,9 @@ impl Plan {
         let is_due =
             self.boots && hard_links::release(&self.changes, &self.layers).inspect_err(complain).unwrap_or(false);
         match mount("overlay", &target, "overlay", MountFlags::empty(), options.as_c_str()) {
-            full @ Err(rustix::io::Errno::NOSPC) => full.step("mount its root file system")?,
+            full @ Err(rustix::io::Errno::NOSPC) => {
+                full.step("mount its full volume, which `quoratectl container set --disk` grows")?
+            }
             mounted => mounted.step("mount an overlay in a user namespace, which needs Linux 5.19 or later")?,
         }
         let _ = overlay::spare_inodes(&self.changes).try_for_each(|path| File::create_new(path).map(drop));

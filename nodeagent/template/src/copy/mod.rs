@@ -12,6 +12,9 @@ use std::path::Path;
 pub use self::receive::{Links, Owners, Receiver};
 pub use self::send::{name_of, send};
 
+/// The name of an entry that has only content. It needs a file as its target, and leaves the mode of that.
+pub const UNNAMED: &str = ".quorate-input";
+
 /// Returns a function that puts the path before an error.
 fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))

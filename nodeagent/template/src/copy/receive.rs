@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rustix::fs::{OFlags, XattrFlags, fsetxattr, getxattr, listxattr};
 use tar::{EntryType, Header};
 
-use super::at;
+use super::{UNNAMED, at};
 
 /// Number of links in a row that the kernel follows, and the largest extended attribute that it takes.
 const LINKS_MAX: usize = 40;
@@ -90,7 +90,11 @@ impl Receiver<'_> {
                     made.map(|()| folders.push(Folder { name, path: path.clone(), header: is_new.then_some(header) }))
                 }
                 _ if old.as_ref().is_some_and(Metadata::is_dir) => Err(io::ErrorKind::IsADirectory.into()),
-                EntryType::Regular if is_first && old.as_ref().is_some_and(is_special) => {
+                EntryType::Regular
+                    if is_first
+                        && fs::metadata(&path).is_ok_and(|it| is_special(&it))
+                        && (self.links == Links::All || !self.target.is_dir()) =>
+                {
                     File::options().write(true).open(&path).and_then(|mut device| write_all(&mut entry, &mut device))
                 }
                 _ if old.as_ref().is_some_and(is_special) => {
@@ -118,7 +122,7 @@ impl Receiver<'_> {
 
     fn first_path(&self, name: &Path) -> io::Result<PathBuf> {
         let target = followed(&Path::new(".").join(self.target))?;
-        if target.is_dir() {
+        if target.is_dir() && name != Path::new(UNNAMED) {
             return Ok(target.join(self.name.unwrap_or(name)));
         }
         let folder = if self.target.as_os_str().as_encoded_bytes().ends_with(b"/") {
@@ -144,7 +148,11 @@ impl Receiver<'_> {
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(fresh)?;
         write_all(entry, &mut file)?;
         old.iter().for_each(|(path, _)| copy_attributes(path, &file));
-        self.set_metadata(&file, entry.header(), old.as_ref().map(|(_, found)| found))?;
+        let mut header = entry.header().clone();
+        old.iter()
+            .filter(|_| *entry.path_bytes() == *UNNAMED.as_bytes())
+            .for_each(|(_, it)| header.set_mode(it.mode()));
+        self.set_metadata(&file, &header, old.as_ref().map(|(_, found)| found))?;
         // A share may report a full disk only now.
         if old.is_some() { file.sync_all() } else { Ok(()) }
     }
@@ -191,6 +199,10 @@ fn plain(name: &Path) -> io::Result<PathBuf> {
 /// Returns what `path` links to, which need not exist.
 fn followed(path: &Path) -> io::Result<PathBuf> {
     let mut end = path.to_owned();
+    // A link such as /dev/fd/63 leads to a pipe that has no name.
+    if fs::metadata(path).is_ok_and(|it| is_special(&it)) {
+        return Ok(end);
+    }
     for _ in 0..LINKS_MAX {
         let Ok(link) = fs::read_link(&end) else { return Ok(end) };
         end.set_file_name(link);

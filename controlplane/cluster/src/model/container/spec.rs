@@ -309,11 +309,20 @@ impl ContainerSpec {
     /// Errs if `path` lies on one of its shared disks or folders, which a rescue does not mount.
     pub fn check_path_at_rest(&self, path: &str) -> Result<(), String> {
         let parts = |path| str::split(path, '/').filter(|part| !["", "."].contains(part)).collect::<Vec<_>>();
-        let mut points = self.disks.iter().map(|it| &*it.path).chain(self.folders.iter().map(|it| &*it.path));
-        match points.find(|point| parts(path).starts_with(&parts(point))) {
+
+        match self.mount_points().find(|point| parts(path).starts_with(&parts(point))) {
             Some(point) => Err(format!("{point} is mounted only while {} runs; start it first", self.name)),
             None => Ok(()),
         }
+    }
+
+    /// Returns the paths of its shared disks and folders, without devices.
+    pub fn mount_points(&self) -> impl Iterator<Item = &str> {
+        self.disks
+            .iter()
+            .map(|it| &*it.path)
+            .chain(self.folders.iter().map(|it| &*it.path))
+            .filter(|it| !it.starts_with("/dev/"))
     }
 
     /// Returns all its templates, the lowest first.

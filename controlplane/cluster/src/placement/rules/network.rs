@@ -26,7 +26,8 @@ pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
         let mut reports = state.nodes().filter(|it| it.up().is_some()).filter_map(|it| case.request.report_of(it.id));
         reports.all(|report| report.networks.get(network).is_some_and(|fault| !fault.is_empty()))
     };
-    let is_waived = |network| is_restore && state.has_level(BACKUP_RECORDS) && is_nowhere(network);
+    let is_waived =
+        |network| case.container.is_in_rescue() || is_restore && state.has_level(BACKUP_RECORDS) && is_nowhere(network);
     match networks.iter().find_map(|it| Some((&it.network, fault(&it.network).filter(|_| !is_waived(&it.network))?))) {
         Some((network, fault)) => missing(network, fault),
         None => Ok(()),

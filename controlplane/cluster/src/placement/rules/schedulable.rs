@@ -14,7 +14,8 @@ pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
 
 fn belongs_there(case: &Case) -> bool {
     let (node, state) = (case.node, case.request.state());
-    let returns = node.intent == Intent::Cordoned && last_node(case) == Some(node.id);
+    let is_rescued = case.container.is_in_rescue() && case.container.home == Some(node.id);
+    let returns = node.intent == Intent::Cordoned && (is_rescued || last_node(case) == Some(node.id));
     let joins = case.request.group.filter(|group| group.node == Some(node.id)).is_some_and(|group| {
         let others = state.group_members(&group.name).filter(|it| it.id != case.container.id);
         others.filter_map(|it| it.assignment()).any(|held| held.node == node.id && held.order == Order::Run)
