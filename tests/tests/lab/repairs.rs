@@ -82,6 +82,7 @@ fn a_full_container_raises_an_alarm_and_still_fails_over() {
             for _ in 0..3 {
                 script(lab, name, fill);
                 lab.line(&format!("container restart {name} --wait"));
+                script(lab, name, "rm /mail/*-0");
             }
             say(lab, &format!("container rescue {name} -- rm -r /mail /data/big")).expect("it makes room");
             lab.line(&format!("container start {name} --wait"));

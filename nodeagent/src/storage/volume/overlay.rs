@@ -48,8 +48,8 @@ pub(super) fn mount_root(
         make_folder(folder, 0o755).map_err(DriverError::io("make folder", folder))?;
     }
     let Some(refused) = overlay(starter, layers, Some(changes))? else {
-        let touch = ["touch".into()].into_iter().chain(spare_inodes(changes).map(Into::into));
-        let _ = starter.client.run(starter.label.clone(), exec(touch.collect(), Path::new("/dev/null")), MOUNT_WITHIN);
+        let mkdir = ["mkdir".into()].into_iter().chain(spare_inodes(changes).map(Into::into));
+        let _ = starter.client.run(starter.label.clone(), exec(mkdir.collect(), Path::new("/dev/null")), MOUNT_WITHIN);
         return Ok(root);
     };
     // A fresh copy of the templates would hide the changes that the container has made.
@@ -84,8 +84,9 @@ pub(super) fn mount_root(
     Ok(copy)
 }
 
-/// Returns the empty files that keep inodes back for the next mount, which needs some for its checks. They are made after
-/// each mount, and the kernel removes them at the beginning of the next (`ovl_workdir_cleanup`).
+/// Returns the empty folders that keep inodes and blocks back for the next mount, which needs some for its checks. They are made after
+/// each mount, and the kernel removes them at the beginning of the next (`ovl_workdir_cleanup`). Files would not do: the block of a
+/// work folder that had entries is freed only after the mount, which then silently turns read-only on a full volume.
 pub(super) fn spare_inodes(changes: &Path) -> impl Iterator<Item = PathBuf> {
     (0..SPARE_INODES).map(|number| changes.join(WORK).join(format!("work/spare-{number}")))
 }

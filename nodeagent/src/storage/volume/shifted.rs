@@ -150,7 +150,7 @@ impl Plan {
             }
             mounted => mounted.step("mount an overlay in a user namespace, which needs Linux 5.19 or later")?,
         }
-        let _ = overlay::spare_inodes(&self.changes).try_for_each(|path| File::create_new(path).map(drop));
+        let _ = overlay::spare_inodes(&self.changes).try_for_each(std::fs::create_dir);
         if is_due && is_system && self.layers[0] != Path::new("/") {
             let _ = hard_links::join(&target, &self.changes, &self.layers, shown).inspect_err(complain);
         }
