@@ -56,7 +56,7 @@ pub async fn usage(gateway: &Gateway, call: Request<v1::UsageRequest>) -> Result
 pub async fn leaves_memory(gateway: &Gateway, call: &Request<v1::SetResourcesRequest>) -> Result<(), Status> {
     let v1::SetResourcesRequest { container, memory_bytes: Some(wanted), .. } = call.get_ref() else { return Ok(()) };
     let asked = v1::UsageRequest { container: container.clone(), ..v1::UsageRequest::default() };
-    let asked = Request::from_parts(call.metadata().clone(), call.extensions().clone(), asked);
+    let asked = crate::rpc::forwarding::beside(call, asked);
     let used = usage(gateway, asked).await?.into_inner();
 
     match used.containers.iter().map(v1::ContainerUsage::held_bytes).max() {

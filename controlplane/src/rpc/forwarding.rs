@@ -47,6 +47,13 @@ pub struct CallContext {
     on_behalf: Option<OnBehalf>,
 }
 
+/// Returns another call of the same client. It must not be passed on with the encoded message of `call`.
+pub fn beside<Q, R>(call: &Request<Q>, request: R) -> Request<R> {
+    let mut extensions = call.extensions().clone();
+    extensions.remove::<Encoded>();
+    Request::from_parts(call.metadata().clone(), extensions, request)
+}
+
 impl CallContext {
     pub fn of<Q>(call: &Request<Q>) -> CallContext {
         CallContext::of_parts(call.metadata(), call.extensions())

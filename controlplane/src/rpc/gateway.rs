@@ -317,7 +317,7 @@ impl Gateway {
         if let Some((channel, _)) = self.channels().get(address).filter(|(_, then)| *then == authorities) {
             return Ok(channel.clone());
         }
-        let channel = self.connection(address)?;
+        let channel = self.connect(address, false)?;
         self.channels().insert(Arc::clone(address), (channel.clone(), authorities));
         Ok(channel)
     }
@@ -326,6 +326,11 @@ impl Gateway {
     /// streaming call needs one: data that its client does not read fills the window of the whole connection (RFC 9113,
     /// 5.2).
     pub fn connection(&self, address: &str) -> Result<Channel, Problem> {
+        // hyper takes a connection whose channel is dropped for idle, although a stream is open.
+        self.connect(address, true)
+    }
+
+    fn connect(&self, address: &str, pings_while_idle: bool) -> Result<Channel, Problem> {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| {
             Problem::new(Code::Internal, "internal", format!("the leader is registered with {address:?}: {error}"))
         })?;
@@ -334,6 +339,7 @@ impl Gateway {
             .connect_timeout(CONNECT + tls::HANDSHAKE)
             .http2_keep_alive_interval(Duration::from_secs(2))
             .keep_alive_timeout(Duration::from_secs(2))
+            .keep_alive_while_idle(pings_while_idle)
             .connect_with_connector_lazy(connector))
     }
 

@@ -242,3 +242,18 @@ fn inside_a_container_of_crun() {
 fn inside_a_container_of_processes() {
     inside("inside-process", "process");
 }
+
+#[test]
+fn a_follower_passes_on_a_new_limit_and_notices_a_leader_that_hangs() {
+    let Some(cluster) = with_runtime("exec-follower", "process") else { return };
+    let leader = cluster.leader();
+    let follower = (leader + 1) % 3;
+    cluster.members[follower].order("POST", "/v1/containers/web:setResources", json!({ "memoryBytes": 96 << 20 }));
+    assert_eq!(ask(&cluster, follower, &["container", "set", "web", "--memory", "128MiB"]).code, Some(0));
+
+    let mut client = speak(&cluster, follower, &["container", "exec", "web", "--", "sh", "-c", "echo; sleep 300"]);
+    client.stdout.as_mut().expect("it is piped").read_exact(&mut [0]).expect("the program runs");
+    cluster.members[leader].signal(rustix::process::Signal::STOP);
+    until_so("the client ends", || client.try_wait().expect("a child").is_some());
+    assert!(!client.wait().expect("a child").success());
+}
