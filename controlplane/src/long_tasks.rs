@@ -17,25 +17,26 @@ const KEPT: usize = 100;
 pub struct LongTasks(pub BTreeMap<u64, (NodeId, v1::Operation)>);
 
 /// Returns `None` for a task that is short, or is a step of a run or an update. Sources may hold passwords.
-pub fn work_of(what: &What) -> Option<&'static str> {
-    Some(match what {
-        What::ImportTemplate(_) => "import or copy of a template",
+pub fn work_of(what: &What) -> Option<String> {
+    let work = match what {
+        What::ImportTemplate(it) => &format!("import of a template into {}", it.storage_path),
         What::VerifyTemplates(_) => "verification of templates",
         What::DiscardTemplates(_) => "removal of the files of a template",
         What::DiscardAreas(_) => "removal of leftovers",
         What::CheckMachine(_) => "check of the machine",
         _ => return None,
-    })
+    };
+    Some(work.to_owned())
 }
 
 impl LongTasks {
-    pub fn begin(&mut self, number: u64, node: NodeId, work: &str) {
+    pub fn begin(&mut self, number: u64, node: NodeId, work: String) {
         let begun_unix_ms = clock::wall().0 as i64;
         let operation = v1::Operation {
             // Every leader counts from 1.
             id: format!("task-{number}-{}", begun_unix_ms % 10_000),
             kind: "task".to_owned(),
-            work: work.to_owned(),
+            work,
             state: OperationState::Running.into(),
             actor: acting::actor().map(|it| it.name.to_string()).unwrap_or_default(),
             begun_unix_ms,

@@ -88,7 +88,7 @@ impl Place {
             "" if storage.kind.is_local() || storage.kind.is_mirror() => {
                 let how = if storage.kind.is_local() { "is local to" } else { "has copies on" };
                 let text = format!("is required: storage {} {how} each node", storage.name);
-                return Err(Problem::invalid("node", text).into());
+                return Err(Problem::invalid("node", text).hint("ask each of its nodes in turn, with --node").into());
             }
             "" => {
                 state.nodes().filter(|node| node.up().is_some() && may_see(&state, node, &storage)).cloned().collect()

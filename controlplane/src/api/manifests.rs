@@ -145,8 +145,16 @@ fn plan(active: &ActiveMember, state: &State, asked: &v1::PlanManifestRequest) -
             false => registered(&mut scratch, change, request),
         });
     }
-    for (place, template) in templates.into_iter().enumerate() {
+    for (place, mut template) in templates.into_iter().enumerate() {
         let change = named("templates", place, &template.name);
+        // Earlier clients, and the manifests that they wrote, lack these two.
+        if template.user.is_empty()
+            && template.stop_signal.is_empty()
+            && let Some(there) = Name::new(&template.name).ok().and_then(|name| state.template(&name))
+        {
+            (template.user, template.stop_signal) =
+                (there.defaults.user.to_string(), proto::convert::signals::name(there.defaults.stop_signal));
+        }
         let there = Name::new(&template.name).ok().and_then(|name| state.template(&name)).is_some();
         let request =
             v1::RegisterTemplateRequest { template: Some(template), ..v1::RegisterTemplateRequest::default() };

@@ -7,8 +7,8 @@ use cluster::{Revision, State};
 use proto::v1;
 use proto::v1::dashboard_service_client::DashboardServiceClient;
 use proto::v1::event_service_client::EventServiceClient;
+use tonic::Request;
 use tonic::transport::Channel;
-use tonic::{Code, Request};
 
 use crate::member::ActiveMember;
 use crate::rpc::auth::OnBehalf;
@@ -98,11 +98,11 @@ async fn fetch_usage(active: &ActiveMember, state: &State, channel: Channel) -> 
         let is_node = state.nodes().any(|node| node.id.to_string() == id);
         let (node, container) =
             if is_node { (format!("@{id}"), String::new()) } else { (String::new(), format!("@{id}")) };
-        for span_ms in LONG_SPANS_MS {
+        for span_ms in LONG_SPANS_MS.into_iter().chain([0]) {
             let request =
                 v1::HistoryRequest { container: container.clone(), node: node.clone(), since_ms: span_ms as u64 };
             match client.history(own_call(active, request)).await {
-                Err(status) if status.code() == Code::NotFound => {}
+                Err(status) if &*proto::Problem::from(&status).reason == "not-found" => {}
                 reply => active.usage.fill_gaps(span_ms, reply.ok()?.into_inner().series),
             }
         }

@@ -42,6 +42,7 @@ pub fn interval(state: &State) -> Duration {
 
 /// Records usage for as long as this process runs.
 pub async fn record(gateway: Gateway) {
+    let mut was_off = false;
     let (mut before, mut measured, mut saved) = (HashMap::new(), Instant::now(), Instant::now());
     loop {
         let wait = gateway.active().ok().and_then(|active| active.handle.view().state.as_ref().map(interval));
@@ -64,7 +65,9 @@ pub async fn record(gateway: Gateway) {
         };
         active.usage.add(series, now_ms, |id| name_of(state, id).is_some());
         active.handle.loads.measure(&active.usage, state, now_ms);
-        if saved.elapsed() >= active.usage.save_every() {
+        // After a shutdown of the cluster, the power may be cut without a stop of this member.
+        let is_off = active.handle.view().state.as_ref().is_some_and(|it| it.shutdown().is_some());
+        if std::mem::replace(&mut was_off, is_off) != is_off || saved.elapsed() >= active.usage.save_every() {
             saved = Instant::now();
             let _ = tokio::task::spawn_blocking(move || active.usage.save()).await;
         }

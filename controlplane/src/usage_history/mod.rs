@@ -188,10 +188,14 @@ impl UsageHistory {
 
     /// Takes the steps of another member, where those have more measurements.
     pub(crate) fn fill_gaps(&self, span_ms: i64, series: Vec<v1::UsageSeries>) {
-        let (Some(step_ms), mut all) = (self.step_ms(span_ms), self.all()) else { return };
+        let (step_ms, mut all) = (self.step_ms(span_ms).unwrap_or(1), self.all());
         for v1::UsageSeries { id, points, .. } in series {
             let kept = all.series.entry(id).or_default();
-            let own = if span_ms > LONG_SPANS_MS[0] { &mut kept.month } else { &mut kept.days };
+            let own = match long_span(span_ms) {
+                None => &mut kept.recent,
+                Some(0) => &mut kept.days,
+                Some(_) => &mut kept.month,
+            };
             for point in points.into_iter().map(steps::sums) {
                 steps::put(own, step_ms, point, |own, theirs| if theirs.samples > own.samples { theirs } else { own });
             }

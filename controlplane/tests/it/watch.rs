@@ -47,7 +47,7 @@ async fn a_watch_sees_everything_once_wherever_it_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_of_before_the_snapshot_are_compacted() {
+async fn events_of_before_the_snapshot_last_as_long_as_their_files() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut member = single(dir.path()).await;
     furnish(&member, "web").await;
@@ -56,6 +56,13 @@ async fn events_of_before_the_snapshot_are_compacted() {
     member.start_again().await;
     crate::support::until("it leads", async || member.status().await.standing() == v1::MemberStanding::Leader).await;
     let request = v1::WatchRequest { from_revision: 2, filter: None };
+    let first = member.events().watch(request.clone()).await.expect("kept").into_inner().message().await;
+    assert!(first.expect("whole").expect("endless").events[0].revision < 20);
+
+    member.stop().await;
+    std::fs::remove_dir_all(member.data_dir.join("history")).expect("it is there");
+    member.start_again().await;
+    crate::support::until("it leads", async || member.status().await.standing() == v1::MemberStanding::Leader).await;
     let refusal = member.events().watch(request).await.expect_err("gone");
     assert_eq!((refusal.code(), reason(&refusal).as_str()), (tonic::Code::OutOfRange, "compacted"));
 }

@@ -74,13 +74,17 @@ async fn get(session: &Session, id: &str, wait_ms: u64) -> Result<v1::Operation>
 
 async fn until_ended(session: &Session, id: &str) -> Result<v1::Operation> {
     let (began, progress) = (Instant::now(), Progress::new(session.format, &format!("waiting for {id}")));
+    let mut shown = String::new();
     loop {
-        let now = get(session, id, TURN_MS.min(session.client.within().as_millis() as u64 / 2)).await?;
+        let now = get(session, id, TURN_MS.min(session.client.within().as_millis() as u64 / 4)).await?;
         if !matches!(now.state(), OperationState::Waiting | OperationState::Running) {
             return Ok(now);
         }
         let line = format!("{}: {}", now.work, if now.text.is_empty() { state(&now) } else { now.text });
-        progress.step(&line);
+        if line != shown {
+            progress.step(&line);
+            shown.clone_from(&line);
+        }
         let late = CliError::late(format!("{line}; the cluster goes on with it"), "");
         ensure!(began.elapsed() < session.patience().unwrap_or(UNLIMITED), late);
     }

@@ -24,6 +24,7 @@ fn methods() -> (BTreeSet<String>, BTreeSet<String>) {
         include_str!("../../../proto/quorate/v1/manifests.proto"),
         include_str!("../../../proto/quorate/v1/folders.proto"),
         include_str!("../../../proto/quorate/v1/plans.proto"),
+        include_str!("../../../proto/quorate/v1/operations.proto"),
         include_str!("../../../proto/quorate/v1/validation.proto"),
     ];
     let (mut plain, mut streamed) = (BTreeSet::new(), BTreeSet::new());

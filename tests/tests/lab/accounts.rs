@@ -59,6 +59,16 @@ fn every_call_that_changes_or_opens_something_names_its_account() {
         }
 
         assert!(faults.is_empty(), "{}", faults.join("\n"));
+
+        lab.line("template verify shell");
+        let operations = lab.line("operation list --all")["operations"].take();
+        let own = operations
+            .as_array()
+            .expect("a list")
+            .iter()
+            .filter(|it| it["actor"] != "" && it["state"] == "OPERATION_STATE_DONE");
+        let kinds: BTreeSet<&str> = own.filter_map(|it| it["kind"].as_str()).collect();
+        assert_eq!(kinds, ["disk-job", "drain", "job", "move", "rebalance", "run", "shutdown", "task"].into());
     });
 }
 

@@ -127,9 +127,10 @@ fn status_codes_stay_where_calls_are_answered_or_made() {
     bites(codes(&tree), &["runtime/task.rs:1", "session.rs:1"]);
 }
 
-/// The files that may, with no word of a user in their scripts. One asks for the login shell in a container. The other
-/// notes the exit code of the update program, which may outlive the agent.
-const FIXED_SCRIPTS: [&str; 2] = ["ctl/src/commands/container/exec.rs", "nodeagent/src/tasks/updates.rs"];
+/// The files that may, with no word of a user in their scripts. One asks for the login shell in a container. One
+/// notes the exit code of the update program, which may outlive the agent. One is the first process of a rescue.
+const FIXED_SCRIPTS: [&str; 3] =
+    ["ctl/src/commands/container/exec.rs", "nodeagent/src/runtime/rescue.rs", "nodeagent/src/tasks/updates.rs"];
 
 /// Programs are started with argument lists. A shell could take a name for a command.
 fn shells(tree: &Tree) -> Vec<String> {
@@ -157,6 +158,7 @@ fn few_files_of_a_member_read_the_wall_clock() {
         "api/peer",
         "api/validation",
         "leader/usage_sampling",
+        "long_tasks",
         "notify/mod",
         "notify/no_majority",
     ];

@@ -237,6 +237,7 @@ impl Step<'_> {
         match self.carrier(&container) {
             Some(reason) if container.job.is_some() => self.job_failed(container, reason),
             Some(reason) => self.hold(container, reason, Retry::Never),
+            None if container.is_in_rescue() => self.job_failed(container, "its node was lost".into()),
             // It has waited for proof about an earlier incarnation.
             None if self.state.node(from).is_some_and(|node| node.up().is_some() && self.takes_back(node)) => {
                 self.await_return(container, from);

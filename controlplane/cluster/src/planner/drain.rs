@@ -262,6 +262,9 @@ fn stuck(state: &State, container: &Container) -> Option<Obstacle> {
     let (text, remedy) = match held.order {
         Order::Blocked { .. } => ("its handover is stuck: it could not be made to stop", confirm()),
         Order::AwaitingReceipt { .. } => ("it may still run: proof that the machine is off is needed", confirm()),
+        Order::Job if container.is_in_rescue() => {
+            ("a rescue has its files open", format!("`quoratectl container stop {}` ends that", container.spec.name))
+        }
         Order::Job => ("there is work on its private area, which will end by itself", String::new()),
         Order::Run | Order::Prepare { .. } => return move_obstacle(state, container),
         _ => return None,

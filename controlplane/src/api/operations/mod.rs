@@ -121,7 +121,7 @@ async fn get(active: Arc<ActiveMember>, request: v1::GetOperationRequest) -> Res
         if is_over(&operation) || Instant::now() >= until {
             return Ok(operation);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep_until(until.min(Instant::now() + LOOK)).await;
     }
 }
 

@@ -33,23 +33,25 @@ pub fn id_of((kind, object): &Key, revision: u64) -> String {
 pub fn begun(state: &State, key: &Key, first: Option<Line>) -> v1::Operation {
     let v1::Event { revision, text, node, container, actor, time_unix_ms, .. } =
         first.map(|it| it.shown(state)).unwrap_or_default();
+    let work = match key.0 {
+        "move" => format!("move of {container}"),
+        "drain" => format!("drain of {node}"),
+        "rebalance" => "rebalancing".to_owned(),
+        "shutdown" => "shutdown of the cluster".to_owned(),
+        _ => text.trim_end_matches(" has been ordered").to_owned(),
+    };
     let (id, kind, state) = (id_of(key, revision), key.0.to_owned(), OperationState::Running.into());
-    v1::Operation {
-        id,
-        kind,
-        work: text,
-        state,
-        container,
-        node,
-        actor,
-        begun_unix_ms: time_unix_ms,
-        ..Default::default()
-    }
+    v1::Operation { id, kind, work, state, container, node, actor, begun_unix_ms: time_unix_ms, ..Default::default() }
 }
 
 impl Ended<'_> {
     pub fn shown(&self, state: &State) -> v1::Operation {
         let v1::Event { text, time_unix_ms: ended_unix_ms, .. } = self.last.shown(state);
+        let text = match self.last.kind() {
+            "job-done" => String::new(),
+            "node-intent-changed" => format!("it was called off: {text}"),
+            _ => text,
+        };
         v1::Operation { state: self.state.into(), text, ended_unix_ms, ..begun(state, &self.key, Some(self.first)) }
     }
 }

@@ -53,7 +53,7 @@ pub async fn run(session: &Session, Copy { source, target, archive }: Copy) -> R
             (None, Some(there)) if STANDARD_INPUT.contains(&&*source) => put_input(session, start(there, true)).await,
             (None, Some(there)) => put(session, source.as_ref(), start(there, true)).await,
             (Some(there), None) => {
-                with_files(session, there.0, get(session, start(there.clone(), false), &target)).await
+                with_files(session, there.0, Box::pin(get(session, start(there.clone(), false), &target))).await
             }
             _ => bail!(CliError::usage(
                 "exactly one side must be CONTAINER:PATH; begin a local path that has a colon with ./"
@@ -103,7 +103,7 @@ async fn put(session: &Session, source: &Path, start: v1::CopyStart) -> Result<(
         }
         succeeded(ended?)
     };
-    with_files(session, &container, visit).await
+    with_files(session, &container, Box::pin(visit)).await
 }
 
 async fn get(session: &Session, start: v1::CopyStart, target: &str) -> Result<()> {

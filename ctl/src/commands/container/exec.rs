@@ -103,8 +103,8 @@ pub async fn exec(session: &Session, asked: Exec) -> Result<()> {
         std::thread::spawn(move || pass_on(&say));
     }
     let code = loop {
-        let reply =
-            replies.message().await.map_err(|status| Failure::from(Problem::from(&status))).with_context(doing)?;
+        let reply = replies.message().await.map_err(|status| Failure::from(Problem::from(&status)));
+        let reply = reply.with_context(|| format!("the connection to the program in {container} is lost"))?;
         let Some(reply) = reply else {
             return Err(CliError::refused("the connection ended before the program did", "").into());
         };

@@ -335,10 +335,10 @@ pub async fn run(session: &Session, command: Container) -> Result<()> {
         }
         Container::Failover { target, drill: true, .. } => drill::drill(session, &target.container).await,
         Container::Failover { target, to, drill: false } => fail_over(session, target, to).await,
-        Container::Set(asked) => set::run(session, *asked).await,
+        Container::Set(asked) => Box::pin(set::run(session, *asked)).await,
         Container::Rename { container, name } => moves::rename(session, container, name).await,
         Container::Wait(asked) => wait::run(session, asked).await,
-        Container::Cp(asked) => copy::run(session, asked).await,
+        Container::Cp(asked) => Box::pin(copy::run(session, asked)).await,
         Container::SetHealth { container, probes, no_probes } => {
             let request = probes.change(container.clone(), no_probes);
             session
@@ -362,7 +362,7 @@ pub async fn run(session: &Session, command: Container) -> Result<()> {
         Container::Data(command) => snapshots::run(session, command).await,
         Container::Delete(target) => deletion::delete(session, target).await,
         Container::Undelete(asked) => deletion::undelete(session, asked).await,
-        Container::Rescue(asked) => rescue::run(session, asked).await,
+        Container::Rescue(asked) => Box::pin(rescue::run(session, asked)).await,
         Container::Why { container, stale } => {
             let request = v1::WhyRequest { container: container.clone(), stale, ..Default::default() };
             let reply = session.client.ask(request).await.with_context(|| format!("ask why about {container}"))?;

@@ -1,5 +1,6 @@
 //! `container rescue`, and the rescue that `cp` needs for a container that does not run.
 
+use std::pin::Pin;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
@@ -34,20 +35,32 @@ pub struct Rescue {
 }
 
 pub(super) async fn run(session: &Session, Rescue { container, mut command }: Rescue) -> Result<()> {
-    let was_wanted = get(session, &container).await?.desired() == DesiredState::Running;
+    let before = get(session, &container).await?;
+    let was_wanted = before.desired() == DesiredState::Running;
     if was_wanted {
         let level = session.client.ask(v1::StatusRequest::default()).await?.feature_level;
         ensure!(
             level >= cluster::level::REPAIRS,
             CliError::refused("some members are too old for a rescue", "upgrade them")
         );
+        let is_off = session.client.ask(v1::GetShutdownRequest::default()).await?.stage() != v1::ShutdownStage::None;
+        ensure!(!is_off, CliError::refused("the cluster is shut down", "`quoratectl cluster resume` ends that"));
+        if !session.format.is_for_programs() {
+            let group = if before.spec.is_some_and(|it| !it.group.is_empty()) {
+                ", after the members of its group that need it"
+            } else {
+                ""
+            };
+            eprintln!("stopping {container}{group}");
+        }
         stop(session, &container).await?;
     }
     if command.is_empty() {
         command.push("sh".to_owned());
     }
     let visited =
-        with_files(session, &container, exec::exec(session, Exec::in_rescue(container.clone(), command))).await;
+        with_files(session, &container, Box::pin(exec::exec(session, Exec::in_rescue(container.clone(), command))))
+            .await;
     if was_wanted && !session.format.is_for_programs() {
         eprintln!("note: {container} stays stopped; `quoratectl container start {container}` starts it");
     }
@@ -63,7 +76,7 @@ async fn stop(session: &Session, container: &str) -> Result<()> {
 pub(super) async fn with_files(
     session: &Session,
     container: &str,
-    visit: impl Future<Output = Result<()>>,
+    visit: Pin<Box<impl Future<Output = Result<()>>>>,
 ) -> Result<()> {
     let now = get(session, container).await?;
     if now.is_in_rescue || now.desired() != DesiredState::Stopped {
@@ -71,7 +84,13 @@ pub(super) async fn with_files(
             matches!(now.state(), ContainerState::Held | ContainerState::Unplaced | ContainerState::Recovering);
         let next = format!("after `quoratectl container stop {container}` its files can be reached");
         ensure!(!is_down, CliError::refused(format!("{container} is {}", state(&now)), next));
-        return visit.await;
+        let is_between =
+            matches!(now.state(), ContainerState::Assigned | ContainerState::Starting | ContainerState::Moving);
+        // A system that hangs in its boot is starting too, and has files to reach.
+        let hint = |error: anyhow::Error| {
+            if is_between { error.context(format!("{container} is {}", state(&now))) } else { error }
+        };
+        return visit.await.map_err(hint);
     }
     wait::until(session, container, DesiredState::Stopped, Instant::now()).await?;
     let request = v1::RescueContainerRequest { request_id: String::new(), container: container.to_owned() };

@@ -43,7 +43,7 @@ pub struct Set {
     #[arg(long, value_name = "KEY")]
     unset: Vec<String>,
     /// Restart it if a change needs that
-    #[arg(long, visible_alias = "restart")]
+    #[arg(long)]
     now: bool,
     /// With --now: wait until it runs with the change
     #[arg(long, requires = "now")]

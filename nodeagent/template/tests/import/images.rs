@@ -64,7 +64,7 @@ fn an_image_is_the_tree_its_layers_make_and_says_how_it_is_run() {
         stop_signal: String::new(),
     };
     assert_eq!(imported.image, Some(said.clone()));
-    assert!(imported.notes.is_empty(), "{:?}", imported.notes);
+    assert_eq!(imported.notes, ["new containers of this image run as \"web\"; `--user root` changes that"]);
     let again = room.import(room.beside("layout")).expect("imports");
     assert!(again.was_there && again.image == Some(said));
 }

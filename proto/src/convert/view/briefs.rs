@@ -44,7 +44,7 @@ impl<'s> Glance<'s> {
             node: self.container.assignment().map_or_else(String::new, |held| state.node_name(held.node)),
             text: self.text,
             troubled: self.troubled,
-            memory_bytes: spec.resources.memory_bytes,
+            memory_bytes: self.container.spec_in_force().resources.memory_bytes,
             template: spec.template.to_string(),
             address: self
                 .container

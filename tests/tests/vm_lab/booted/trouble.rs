@@ -11,7 +11,7 @@ fn trouble_in_a_debian_is_seen_and_mended() {
     with_machines(3, Installed::Today, |lab| {
         lab.form_cluster(Third::Witness);
         lab.ctl(&format!("template catalogue {FILES}"));
-        lab.ctl("container run web --template debian/13 --memory 256MiB --disk 256MiB --env PASSWORD=hunter-two");
+        lab.ctl("container run web --template debian/13 --network lan --memory 256MiB --disk 256MiB --env PASSWORD=hunter-two");
         lab.ctl("container wait web");
         figures_are_those_inside(lab);
 

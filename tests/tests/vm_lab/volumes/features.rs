@@ -79,12 +79,13 @@ fn comes_back(lab: &VmLab) {
         lab.ctl("container rescue box -- rm /big");
         lab.ctl("container start box --wait");
     }
-    inside(lab, "box", "i=0; while true >/data/mail-$i; do i=$((i+1)); done; /bin/busybox sync");
+    inside(lab, "box", "/bin/busybox mkdir /data/few; cd /data/few; /bin/busybox touch $(/bin/busybox seq 2000)");
+inside(lab, "box", "i=0; while true >/data/mail-$i; do i=$((i+1)); done; /bin/busybox sync");
     within(PATIENCE, "an alarm is raised", || lab.ctl("alarms").contains("volume-full").then_some(()));
     lab.node("node-1").power_off();
     within(PATIENCE, "it is fenced", || lab.events("node-fenced").pop());
     assert_says(&lab.ctl("container rescue box -- cat /etc/note"), "kept");
-    lab.ctl("container rescue box -- find /data -maxdepth 1 -name mail-1* -delete");
+    lab.ctl("container rescue box -- rm -r /data/few");
     lab.ctl("container restore box first");
 }
 

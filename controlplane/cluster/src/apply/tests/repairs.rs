@@ -19,6 +19,10 @@ fn discard(container: ContainerId) -> Command {
 fn running(spec: ContainerSpec) -> (Story, ContainerId) {
     let mut story = Story::with_nodes(2);
     story.done(Command::RaiseLevel { level: level::REPAIRS });
+    for node in [1, 2].map(NodeId) {
+        let report = NodeReport { feature_level: level::REPAIRS, ..NodeReport::default() }.into();
+        story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
+    }
     let web = story.run(spec);
     (story, web)
 }
@@ -93,6 +97,8 @@ fn a_rescue_has_an_epoch_of_its_own_and_nothing_starts_beside_it() {
     let _ = story.outcome(want(web, Desired::Running));
     story.plan();
     assert_eq!((story.order(web), story.container(web).epoch), (Order::Job, Epoch(2)));
+    story.lose(story.on(web).expect("a node"));
+    assert!(story.container(web).rests(), "its shell is lost, so it does not fail over");
 }
 
 #[test]
