@@ -104,8 +104,10 @@ impl Hierarchies {
         let memory = of("memory", "memory.usage_in_bytes").or_else(|| own("memory.current"));
         let summed = || described().map(|process| process.memory_bytes).sum();
         let (read_bytes, written_bytes) = match of("blkio", "blkio.throttle.io_service_bytes_recursive") {
-            Some(text) => (blkio(&text, "Read"), blkio(&text, "Write")),
-            None => own("io.stat").map_or((0, 0), |text| (pairs(&text, "rbytes="), pairs(&text, "wbytes="))),
+            Some(text) => (once(&text, |it| blkio(it, "Read")), once(&text, |it| blkio(it, "Write"))),
+            None => own("io.stat").map_or((0, 0), |text| {
+                (once(&text, |it| pairs(it, "rbytes=")), once(&text, |it| pairs(it, "wbytes=")))
+            }),
         };
         let namespace = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
         let first = members.first().copied();
@@ -308,6 +310,15 @@ fn traffic(text: &str, counts: impl Fn(&str) -> bool) -> (u64, u64) {
         (numbers.first().copied().unwrap_or_default(), numbers.get(8).copied().unwrap_or_default())
     });
     counted.fold((0, 0), |(received, sent), (more, out)| (received + more, sent + out))
+}
+
+/// Sums the lines of devices. The kernel counts a byte for every layer that it passes, so devices that lie on others are left
+/// out. A loop device, which has the major number 7, may lie on a disk or on a share.
+fn once(text: &str, bytes: impl Fn(&str) -> u64) -> u64 {
+    let below = |line: &str| fs::read_dir(format!("/sys/dev/block/{}/slaves", line.split(' ').next()?)).ok()?.next();
+    let lowest = text.lines().filter(|line| below(line).is_none());
+    let (loops, disks): (Vec<&str>, Vec<&str>) = lowest.partition(|line| line.starts_with("7:"));
+    u64::max(loops.into_iter().map(&bytes).sum(), disks.into_iter().map(&bytes).sum())
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ fn trouble_in_a_debian_is_seen_and_mended() {
         inside(lab, "systemd-run --unit db tail /dev/zero");
         let first = &lab.machines[0];
         first.await_success("quoratectl alarms | grep out-of-memory && quoratectl container why web | grep killed");
+        first.await_success("quoratectl container stats web --since 7d | grep MiB");
         inside(lab, "mv /usr/lib/*/libc.so.6 /root/");
         lab.ctl("container stop web --force --wait");
         lab.ctl("container delete web --wait");
@@ -62,6 +63,7 @@ fn figures_are_those_inside(lab: &Booted) {
         ("volume/usedInodes", 4),
     ];
     lab.note(&format!("inside: {before:?} and {after:?}; outside: {}", stats["containers"][0]));
+    assert!((50 << 20..75 << 20).contains(&number(&stats["containers"][0]["writtenBytes"])), "each byte counts once");
     for (place, (key, margin)) in figures.into_iter().enumerate() {
         let (told, before, after) =
             (number(stats["containers"][0].pointer(&format!("/{key}")).expect(key)), before[place], after[place]);

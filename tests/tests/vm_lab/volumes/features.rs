@@ -80,7 +80,7 @@ fn comes_back(lab: &VmLab) {
         lab.ctl("container start box --wait");
     }
     inside(lab, "box", "/bin/busybox mkdir /data/few; cd /data/few; /bin/busybox touch $(/bin/busybox seq 2000)");
-inside(lab, "box", "i=0; while true >/data/mail-$i; do i=$((i+1)); done; /bin/busybox sync");
+    inside(lab, "box", "i=0; while true >/data/mail-$i; do i=$((i+1)); done; /bin/busybox sync");
     within(PATIENCE, "an alarm is raised", || lab.ctl("alarms").contains("volume-full").then_some(()));
     lab.node("node-1").power_off();
     within(PATIENCE, "it is fenced", || lab.events("node-fenced").pop());
