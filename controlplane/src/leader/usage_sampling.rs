@@ -63,7 +63,10 @@ pub async fn record(gateway: Gateway) {
             before.clear();
             copy(&gateway, &active, &view).await.unwrap_or_default()
         };
-        active.usage.add(series, now_ms, |id| name_of(state, id).is_some());
+        let deleted = |id: &str| state.deleted().get(&cluster::ContainerId(id.strip_prefix('c')?.parse().ok()?));
+        let may_return =
+            |id: &str| deleted(id).is_some_and(|it| now_ms - (it.at.0 as i64) < crate::usage_history::LONG_SPANS_MS[0]);
+        active.usage.add(series, now_ms, |id| name_of(state, id).is_some() || may_return(id));
         active.handle.loads.measure(&active.usage, state, now_ms);
         // After a shutdown of the cluster, the power may be cut without a stop of this member.
         let is_off = active.handle.view().state.as_ref().is_some_and(|it| it.shutdown().is_some());
