@@ -79,6 +79,8 @@ fn comes_back(lab: &VmLab) {
         lab.ctl("container rescue box -- rm /big");
         lab.ctl("container start box --wait");
     }
+    // The kernel charges the container for inodes that are not written yet.
+    lab.ctl("container set box --memory 192MiB");
     inside(lab, "box", "/bin/busybox mkdir /data/few; cd /data/few; /bin/busybox touch $(/bin/busybox seq 2000)");
     inside(lab, "box", "i=0; while true >/data/mail-$i; do i=$((i+1)); done; /bin/busybox sync");
     within(PATIENCE, "an alarm is raised", || lab.ctl("alarms").contains("volume-full").then_some(()));
