@@ -53,6 +53,9 @@ fn a_broken_or_deleted_container_comes_back_on_every_folder_storage() {
             lab.line(&format!("container start {name}-back --wait"));
             assert_eq!(script(lab, &format!("{name}-back"), "cat /etc/note; stat -c %u /etc/note").trim(), "today\n33");
         }
+        says(lab, "container set images-back --disk 100MiB", "has 256 MiB, and cannot shrink");
+        lab.line("container set images-back --disk 2TiB");
+        lab.line("container set images-back --disk 2GiB");
         lab.line("container delete shared-back --wait");
         says(lab, "storage leftovers shared", "shared-back");
         lab.line("storage discard shared --all");

@@ -106,7 +106,8 @@ fn containers_are_changed_by_commands_and_by_short_manifests() {
     site.says("storage register images --loop /srv/quorate-images", 0, &[]);
     site.says("container create db --storage images --memory 1MiB --disk 1GiB", 0, &[]);
     site.says("container set db --disk 2GiB", 0, &[]);
-    site.says("container set db --disk 1GiB", 5, &["has 2 GiB, and cannot shrink"]);
+    // It has no volume yet. The lab shows the refusal for one that has.
+    site.says("container set db --disk 1GiB", 0, &["is changed"]);
     site.says("folder add nas /srv/quorate-nas", 0, &[]);
     site.says("folder add inner /srv/quorate-nas/inner", 5, &["overlaps folder nas"]);
     site.says("container set web --priority 7", 0, &["was like that already"]);
