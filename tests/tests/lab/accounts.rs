@@ -44,7 +44,7 @@ fn every_call_that_changes_or_opens_something_names_its_account() {
             // `{POINTER}` is a part of the last answer, and `!` marks a call that has its effect although it fails.
             let word = |word: &str| match word.strip_prefix('{').and_then(|it| printed.pointer(it.strip_suffix('}')?)) {
                 Some(value) => value.to_string().replace('"', ""),
-                None => word.replace("DIR", &dir.display().to_string()).replace("TOKEN", &bob),
+                None => word.replace('+', " ").replace("DIR", &dir.display().to_string()).replace("TOKEN", &bob),
             };
             let mut command = lab.client(&["-o", "json", "--timeout", "60s"]);
             command.args(line.trim_start_matches("! ").split(' ').map(word)).current_dir(dir).env("HOME", dir);
