@@ -184,7 +184,8 @@ impl Watched {
         }
         self.found_after = self.looks_after;
         let before = self.finding.clone().unwrap_or_default();
-        let Health { fault, bytes_total, bytes_free, latency, areas, mark, late_writes, nfs, hazard } = health;
+        let Health { fault, bytes_total, bytes_free, bytes_reserved, latency, areas, mark, late_writes, nfs, hazard } =
+            health;
         if let Some(latency) = latency {
             if self.latencies.len() == LATENCIES {
                 self.latencies.pop_front();
@@ -203,6 +204,7 @@ impl Watched {
             fault,
             bytes_total,
             bytes_free: steady(before.bytes_free, bytes_free, step),
+            bytes_reserved: steady(before.bytes_reserved, bytes_reserved, bytes_total / STEPS),
             latency: decade(median(&self.latencies)),
             areas,
             hazard: hazard.unwrap_or_default().into(),
@@ -299,6 +301,24 @@ mod tests {
         drop(hang);
         watch.send_replace(Arc::new(Watch { storages: vec![storage("well")], ..Watch::default() }));
         until(&mut heard, |report| usable(report, "hung").is_none()).await;
+    }
+
+    #[tokio::test]
+    async fn folder_is_as_full_as_df_says_whatever_is_reserved_for_root() {
+        for (used, free, reserved, percent) in [(32, 12, 84, 73), (110, 14, 4, 89), (126, 0, 2, 100), (116, 12, 0, 91)]
+        {
+            let [bytes_total, bytes_free, bytes_reserved] =
+                [used + free + reserved, free, reserved].map(|gib| gib << 30);
+            let look: Look =
+                Arc::new(move |_: &Storage, _| Health { bytes_total, bytes_free, bytes_reserved, ..fine() });
+            let (inputs, mut heard) = mpsc::unbounded_channel();
+            let (watch, watched) = watch::channel(Arc::new(Watch::default()));
+            tokio::spawn(attend(watched, Findings { report: Arc::default(), inputs }, look, FAST));
+            watch.send_replace(Arc::new(Watch { storages: vec![storage("shared")], ..Watch::default() }));
+            let report = until(&mut heard, |report| usable(report, "shared").is_some()).await;
+            let found = report.storages.values().next().expect("one storage");
+            assert_eq!((found.bytes_total, cluster::volumes::fill::used_percent(found)), (bytes_total, percent));
+        }
     }
 
     #[tokio::test]

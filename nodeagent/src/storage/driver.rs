@@ -123,6 +123,8 @@ pub struct Health {
     pub fault: Option<String>,
     pub bytes_total: u64,
     pub bytes_free: u64,
+    /// Unused room that is not in `bytes_free`, because the file system keeps it for root.
+    pub bytes_reserved: u64,
     /// Time until the write was durable. `None` if nothing was written.
     pub latency: Option<Duration>,
     pub areas: AreaMethod,

@@ -46,8 +46,18 @@ impl From<&NodeReport> for wire::NodeReport {
         };
         let Forwarding { v4, v6 } = forwarding;
         let finding = |(storage, finding): (&cluster::Name, &StorageFinding)| {
-            let StorageFinding { fault, bytes_total, bytes_free, latency, areas, mark, late_writes, nfs, hazard } =
-                finding;
+            let StorageFinding {
+                fault,
+                bytes_total,
+                bytes_free,
+                latency,
+                areas,
+                mark,
+                late_writes,
+                nfs,
+                hazard,
+                bytes_reserved,
+            } = finding;
             wire::StorageFinding {
                 storage: storage.to_string(),
                 fault: text(fault),
@@ -57,6 +67,7 @@ impl From<&NodeReport> for wire::NodeReport {
                 areas: wire::AreaMethod::from(*areas).into(),
                 mark: text(mark),
                 hazard: text(hazard),
+                bytes_reserved: *bytes_reserved,
                 late_writes: (*late_writes != LateWrites::Unknown).then(|| wire::LateWrites::from(*late_writes).into()),
                 nfs: nfs.as_ref().map(|nfs| wire::NfsMount { version: text(&nfs.version), soft: nfs.is_soft }),
             }
@@ -143,6 +154,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
                 areas,
                 mark: finding.mark.into(),
                 hazard: finding.hazard.into(),
+                bytes_reserved: finding.bytes_reserved,
                 late_writes: late_writes.transpose().map_err(at)?.unwrap_or_default(),
                 nfs: finding.nfs.map(|nfs| NfsMount { version: nfs.version.into(), is_soft: nfs.soft }),
             };

@@ -40,7 +40,9 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
     }
     let mut kept = (*report).clone();
     if level < super::DISK_FAULTS {
-        Arc::make_mut(&mut kept.storages).values_mut().for_each(|finding| finding.hazard = Arc::default());
+        for finding in Arc::make_mut(&mut kept.storages).values_mut() {
+            (finding.hazard, finding.bytes_reserved) = Default::default();
+        }
     }
     if level < READINESS {
         kept.rechecked = Default::default();

@@ -377,6 +377,7 @@ since! {
         late_writes: LATE_WRITES,
         nfs: LATE_WRITES,
         hazard: DISK_FAULTS,
+        bytes_reserved: DISK_FAULTS,
     }
 
     PersistentState {

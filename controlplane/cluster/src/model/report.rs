@@ -189,6 +189,9 @@ pub struct StorageFinding {
     /// The reason why a power cut can lose synced data there; empty if none is known.
     #[serde(default)]
     pub hazard: Arc<str>,
+    /// Unused room that the file system keeps for root, rounded down. It is not in `bytes_free`.
+    #[serde(default)]
+    pub bytes_reserved: u64,
 }
 
 /// Whether a storage refuses the writes of this node to an image that another node has taken over, and if not, why.
@@ -223,7 +226,18 @@ pub struct NfsMount {
 /// Hashed like [`NodeReport`].
 impl StableHash for StorageFinding {
     fn feed(&self, stream: &mut Stream) {
-        let StorageFinding { fault, bytes_total, bytes_free, latency, areas, mark, late_writes, nfs, hazard } = self;
+        let StorageFinding {
+            fault,
+            bytes_total,
+            bytes_free,
+            latency,
+            areas,
+            mark,
+            late_writes,
+            nfs,
+            hazard,
+            bytes_reserved,
+        } = self;
         (fault, bytes_total, bytes_free, latency, areas).feed(stream);
         if !mark.is_empty() {
             ("mark", mark).feed(stream);
@@ -231,6 +245,7 @@ impl StableHash for StorageFinding {
         super::container::added(41, late_writes, stream);
         super::container::added(42, nfs, stream);
         super::container::added(43, hazard, stream);
+        super::container::added(44, bytes_reserved, stream);
     }
 }
 

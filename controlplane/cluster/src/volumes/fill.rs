@@ -6,6 +6,7 @@ use super::size_text;
 use crate::model::alarm::{Alarm, AlarmKind};
 use crate::model::container::{Container, Desired};
 use crate::model::ids::ContainerId;
+use crate::model::report::StorageFinding;
 use crate::state::State;
 
 /// An alarm begins at the first share and ends below the second, so that it does not come and go.
@@ -25,6 +26,12 @@ pub struct Fill {
 /// Returns the share that is in use, rounded up as by `df`.
 pub fn percent(used: u64, free: u64) -> u64 {
     (u128::from(used) * 100).div_ceil((u128::from(used) + u128::from(free)).max(1)) as u64
+}
+
+/// Returns how full a folder's file system is. As for `df`, the room that is reserved for root is neither used nor free.
+pub fn used_percent(finding: &StorageFinding) -> u64 {
+    let unused = finding.bytes_free.saturating_add(finding.bytes_reserved);
+    percent(finding.bytes_total.saturating_sub(unused), finding.bytes_free)
 }
 
 impl Fill {
@@ -54,7 +61,7 @@ pub fn alarms(state: &State, low: &BTreeMap<ContainerId, Fill>) -> Vec<Alarm> {
                 .filter(|(it, fill)| fill.is_shared && is_here(it))
                 .map(|(_, fill)| fill.inodes_percent)
                 .max();
-            let bytes = percent(found.bytes_total.saturating_sub(found.bytes_free), found.bytes_free);
+            let bytes = used_percent(found);
             let worst =
                 fullest.entry((name, Some(&node.name).filter(|_| storage.kind.is_local()))).or_insert((0, None));
             *worst = (*worst).max((bytes, Some(found.bytes_free))).max((inodes.unwrap_or(0), None));

@@ -94,6 +94,7 @@ fn look(folder: &Folder, own: &str, health: &mut Health) -> Result<()> {
     let room = statvfs(path).step("ask for its room")?;
     health.bytes_total = room.f_blocks.saturating_mul(room.f_frsize);
     health.bytes_free = room.f_bavail.saturating_mul(room.f_frsize);
+    health.bytes_reserved = room.f_bfree.saturating_sub(room.f_bavail).saturating_mul(room.f_frsize);
     let probes = path.join(OWN).join("probes");
     match write(&probes, own) {
         // A full storage is not lost: containers there run on, and a start has its own room or reports the error
