@@ -14,17 +14,15 @@ pub enum ImportError {
     Source { source_text: String, why: &'static str },
     #[error("{found} {why}")]
     Unusable { found: PathBuf, why: &'static str },
-    #[error(
-        "{path} is {what}, which cannot be imported; give a folder, or a tar archive as it is or compressed by gzip, xz or \
-         zstd"
-    )]
+    #[error("{path} is {what}, which cannot be imported; {}", conversion(what))]
     Format { path: PathBuf, what: &'static str },
     #[error("entry {path:?}")]
     Entry { path: String, source: EntryError },
     #[error("{}", damaged(after))]
     Damaged { after: String, source: io::Error },
     #[error(
-        "reading the archive takes more than {max_mib} MiB of memory; compress it with a smaller dictionary, as `xz -9` does"
+        "reading the archive takes more than {max_mib} MiB of memory; compress it with a smaller dictionary, as \
+         `xz -9` does, or `zstd` without --long"
     )]
     Memory { max_mib: u32 },
     #[error("more than {max} {what}")]
@@ -79,6 +77,13 @@ pub enum ImportError {
     Cancelled,
 }
 
+fn conversion(format: &str) -> String {
+    match format.strip_prefix("compressed by ") {
+        Some(program) => format!("decompress it with `{program} -d` first"),
+        None => "give a folder, or a tar archive as it is or compressed by gzip, xz or zstd".to_owned(),
+    }
+}
+
 fn damaged(after: &str) -> String {
     match after {
         "" => "this is not a tar archive, or its beginning is damaged".to_owned(),
@@ -109,6 +114,17 @@ impl ImportError {
             ImportError::Absent { .. } => "absent",
             ImportError::TemplateDamaged { .. } => "spoilt",
             ImportError::Cancelled => "called-off",
+        }
+    }
+
+    /// Whether the file system is full, or would have become so.
+    pub fn is_out_of_space(&self) -> bool {
+        match self {
+            ImportError::NoRoom { .. } => true,
+            ImportError::Io { source, .. } | ImportError::Entry { source: EntryError::Io { source, .. }, .. } => {
+                matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+            }
+            _ => false,
         }
     }
 
@@ -222,5 +238,18 @@ impl EntryError {
 
     pub(crate) fn at(self, path: &impl ToString) -> ImportError {
         ImportError::Entry { path: path.to_string(), source: self }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::io::Errno;
+
+    use super::*;
+
+    #[test]
+    fn a_write_that_meets_a_full_disk_counts_as_lack_of_space() {
+        let errors = [Errno::NOSPC, Errno::DQUOT, Errno::IO].map(|errno| EntryError::io("write")(errno).at(&"file"));
+        assert_eq!(errors.map(|error| error.is_out_of_space()), [true, true, false]);
     }
 }
