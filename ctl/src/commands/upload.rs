@@ -5,7 +5,9 @@ use std::io::Read;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use ::template::{ImportError, system};
 use anyhow::{Context, Result, ensure};
+use flate2::read::GzEncoder;
 use proto::v1;
 use uuid::Uuid;
 
@@ -32,10 +34,19 @@ pub struct Upload {
 impl Upload {
     /// Sends `source`, a folder as a tar archive, through `node` or any node. Leaves nothing behind if that fails.
     pub async fn send(session: &Session, source: &Path, storage: &str, node: &str) -> Result<Upload> {
+        Upload::send_as(session, source, &source.display().to_string(), storage, node).await
+    }
+
+    /// As [`Upload::send`], for a source that the user knows as `label`.
+    pub async fn send_as(session: &Session, source: &Path, label: &str, storage: &str, node: &str) -> Result<Upload> {
         let name = format!("u{}", Uuid::now_v7().simple());
         let mut upload = Upload { storage: storage.to_owned(), name, node: node.to_owned() };
-        let what = format!("upload {}", source.display());
+        let what = format!("upload {label}");
         let sent = async {
+            if needs_more_memory_than_nodes_give(source) {
+                let content = system::decompressed(source, &system::CLIENT_LIMITS)?;
+                return upload.write(session, &what, 0, GzEncoder::new(content, flate2::Compression::fast())).await;
+            }
             if !source.is_dir() {
                 let file = File::open(source)?;
                 return upload.write(session, &what, file.metadata()?.len(), file).await;
@@ -86,4 +97,9 @@ impl Upload {
             ..Default::default()
         }
     }
+}
+
+/// Whether `source` is compressed with a very large window, as by `zstd --long=30`.
+fn needs_more_memory_than_nodes_give(source: &Path) -> bool {
+    source.is_file() && matches!(system::decompressed(source, &system::NODE_LIMITS), Err(ImportError::Memory { .. }))
 }

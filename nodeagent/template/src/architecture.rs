@@ -7,8 +7,8 @@ use crate::confined::ConfinedFolder;
 use crate::path::TreePath;
 
 /// Maximum number of programs to look at.
-const ASKED_MAX: usize = 63;
-const OWN: [&[u8]; 4] = [b"bin/", b"sbin/", b"usr/bin/", b"usr/sbin/"];
+pub const ASKED_MAX: usize = 63;
+pub const OWN: [&[u8]; 4] = [b"bin/", b"sbin/", b"usr/bin/", b"usr/sbin/"];
 
 /// Returns the architecture, or an empty text if the tree has only scripts or programs of an unknown architecture.
 pub fn of(description: &str, root: &mut ConfinedFolder) -> &'static str {
@@ -45,7 +45,7 @@ fn program(line: &str) -> Option<TreePath> {
 }
 
 /// Reads the architecture from the start of an ELF file: class, byte order and `e_machine` (System V ABI, chapter 4).
-fn made_for(head: &[u8; 20]) -> Option<&'static str> {
+pub fn made_for(head: &[u8; 20]) -> Option<&'static str> {
     let [0x7f, b'E', b'L', b'F', class, order, ..] = *head else { return None };
     let number = [head[18], head[19]];
     let (wide, little) = (class == 2, order == 1);

@@ -39,22 +39,38 @@ pub fn unpack(content: impl Read, build: &mut Build<'_, '_>) -> Result<(), Impor
     Ok(())
 }
 
-/// Shows the path and the content of each entry to `visit`, until that returns false.
+/// An entry as [`look`] shows it.
+pub struct Listed<'a> {
+    pub path: TreePath,
+    pub attributes: Attributes,
+    /// Size of its content without holes.
+    pub bytes: u64,
+    pub content: &'a mut dyn Read,
+}
+
+/// Shows each entry to `visit`, until that returns false.
 pub fn look(
     content: impl Read,
-    visit: &mut dyn FnMut(&TreePath, &mut dyn Read) -> io::Result<bool>,
+    limits: &Limits,
+    visit: &mut dyn FnMut(Listed<'_>) -> io::Result<bool>,
 ) -> Result<(), ImportError> {
     let (mut stream, mut at) = (Stream { inner: content, left: 0, padding: 0, headers: 0 }, String::new());
     let mut all = || -> Result<(), Fault> {
         while let Some(entry) = stream.next_entry()? {
             at = escaped(&entry.name());
-            if !visit(&TreePath::new(&entry.name())?, &mut stream)? {
-                break;
+            // The blocks of its map do not count in the entry's size.
+            if entry.header.entry_type() == EntryType::GNUSparse {
+                pieces_of_header(&entry.header, &mut stream)?;
+            }
+            let (path, attributes) = (TreePath::new(&entry.name())?, entry.attributes()?);
+            if !visit(Listed { path, attributes, bytes: stream.left, content: &mut stream })? {
+                return Ok(());
             }
         }
+        io::copy(&mut stream.inner, &mut io::sink())?;
         Ok(())
     };
-    all().map_err(|fault| fault.at(at, &Limits::default()))
+    all().map_err(|fault| fault.at(at, limits))
 }
 
 enum Fault {

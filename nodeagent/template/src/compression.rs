@@ -31,9 +31,6 @@ const UNSUPPORTED: [(&[u8], &str); 8] = [
 /// Offset of the word `ustar` in a tar archive. It tells an archive whose first file is called "hsqs" from a squashfs image.
 const USTAR_AT: usize = 257;
 const BUFFER: usize = 128 << 10;
-/// KiB of memory that reading one xz file may take. `xz -9` makes files that need 65 MiB; a damaged or hostile header can
-/// ask for 4 GiB.
-const XZ_MEMORY_MAX: u32 = 128 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Compression {
@@ -49,6 +46,8 @@ impl Compression {
         match start {
             _ if start.starts_with(&GZIP) => Compression::Gzip,
             _ if start.starts_with(&ZSTD) => Compression::Zstd,
+            // pzstd begins with a skippable frame (RFC 8878, 3.1.2).
+            [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Compression::Zstd,
             _ if start.starts_with(&XZ) => Compression::Xz,
             _ => Compression::Plain,
         }
@@ -78,8 +77,12 @@ pub fn open<'a>(
     let content: Box<dyn Read + 'a> = match compression {
         Compression::Plain => return Ok(Box::new(compressed)),
         Compression::Gzip => Box::new(MultiGzDecoder::new(compressed)),
-        Compression::Zstd => Box::new(Frames { source: compressed, decoder: FrameDecoder::new(), open: false }),
-        Compression::Xz => Box::new(XzReader::new_mem_limit(compressed, true, XZ_MEMORY_MAX)),
+        Compression::Zstd => {
+            let mut decoder = FrameDecoder::new();
+            decoder.set_max_window_size(u64::from(limits.window_mib) << 20);
+            Box::new(Frames { source: compressed, decoder, open: false })
+        }
+        Compression::Xz => Box::new(XzReader::new_mem_limit(compressed, true, limits.window_mib << 10)),
     };
     Ok(Box::new(Bounded { content, taken, given: 0, ratio: limits.ratio, from: limits.ratio_from }))
 }
@@ -115,7 +118,7 @@ pub fn read_error(source: io::Error, at: &str, limits: &Limits) -> ImportError {
         return ImportError::Bomb { at: at.to_owned(), ratio: limits.ratio };
     }
     if source.kind() == io::ErrorKind::OutOfMemory {
-        return ImportError::Memory { max_mib: XZ_MEMORY_MAX / 1024 };
+        return ImportError::Memory { max_mib: limits.window_mib };
     }
     ImportError::Damaged { after: at.to_owned(), source }
 }
@@ -175,6 +178,7 @@ impl<R: BufRead> Frames<R> {
                         return Err(io::ErrorKind::UnexpectedEof.into());
                     }
                 }
+                Err(FrameDecoderError::WindowSizeTooBig { .. }) => return Err(io::ErrorKind::OutOfMemory.into()),
                 Err(error) => return Err(io::Error::other(error)),
             }
         }
@@ -252,6 +256,7 @@ mod tests {
             [gzip(first), gzip(second)].concat(),
             zstd(&content),
             [zstd(first), skipped.to_vec(), zstd(second)].concat(),
+            [skipped.to_vec(), zstd(first), skipped.to_vec(), zstd(second)].concat(),
             xz(&content),
             // Streams may have padding between them.
             [xz(first), vec![0; 8], xz(second)].concat(),
@@ -324,6 +329,15 @@ mod tests {
         let limits = Limits::default();
         let error = read_error(read(&bytes(HUNGRY), limits).expect_err("too much"), "", &limits);
         assert!(matches!(error, ImportError::Memory { max_mib: 128 }), "{error}");
+    }
+
+    #[test]
+    fn zstd_file_with_a_long_window_is_not_called_damaged() {
+        // This frame has a window of 1 GiB and one raw block.
+        let (file, limits) = (bytes("28b52ffd00a031000068656c6c6f0a"), Limits::default());
+        let error = read_error(read(&file, limits).expect_err("too much"), "", &limits);
+        assert!(error.line().contains("without --long"), "{error}");
+        assert_eq!(read(&file, Limits { window_mib: 1024, ..limits }).expect("reads"), b"hello\n");
     }
 
     #[test]

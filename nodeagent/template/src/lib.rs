@@ -43,6 +43,7 @@ mod build;
 mod catalogue;
 mod download;
 pub mod system;
+pub mod system_scan;
 pub mod upload;
 mod compression;
 mod digest;

@@ -73,6 +73,9 @@ pub struct Limits {
     /// Space to leave free for containers, in percent of the storage's size, but at most `spare_max` bytes.
     pub spare_percent: u64,
     pub spare_max: u64,
+    /// Maximum size of the window of zstd or the dictionary of xz, which the reader holds in memory. `xz -9` needs
+    /// 65 MiB; a damaged or hostile header can ask for gigabytes.
+    pub window_mib: u32,
 }
 
 impl Default for Limits {
@@ -84,6 +87,7 @@ impl Default for Limits {
             ratio_from: 256 << 20,
             spare_percent: 5,
             spare_max: 1 << 30,
+            window_mib: 128,
         }
     }
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use proto::manifest::yaml;
 use serde::{Deserialize, Serialize};
-use template::system::{self, Contents, Format, IdRange};
+use template::system::{self, NODE_LIMITS, Selection};
 
 use super::sources::fill_image;
 use super::stage::Stage;
@@ -30,17 +30,6 @@ pub struct Plan {
     /// `None` if the area is a folder.
     pub image: Option<Image>,
     pub is_system: bool,
-}
-
-/// One range of `volatile.last_state.idmap` of Incus.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct IncusRange {
-    isuid: bool,
-    isgid: bool,
-    hostid: u32,
-    nsid: u32,
-    maprange: u32,
 }
 
 /// Makes the area `to` from an upload on `storage`. `scratch` is a folder beside it.
@@ -72,16 +61,20 @@ pub fn area(plan: &Plan, [storage, scratch, to]: [&Path; 3], tell: &mut dyn FnMu
 /// Fills `top` as the top of an image is laid out. Returns the name of the container's init.
 fn fill(plan: &Plan, archive: &Path, top: &Path, tell: &mut dyn FnMut(u64, u64)) -> Result<String> {
     let failed = |error: template::ImportError| BackupError::from(io::Error::other(error.with_remedy()));
-    let (root, contents) = (top.join(UPPER), system::inspect(archive).map_err(failed)?);
+    let (root, settings) = (top.join(UPPER), system::incus_settings(archive, &NODE_LIMITS).map_err(failed)?);
+    let selection = settings.as_deref().map(incus_selection).unwrap_or_default();
     [&root, &top.join(STORED)].iter().try_for_each(|folder| make_folder(folder, 0o755))?;
     fs::set_permissions(&root, fs::Permissions::from_mode(0o755))?;
-    let unpacked = system::unpack(archive, (contents.format, id_ranges(&contents)), &root, &mut |progress| {
+    let unpacked = system::unpack(archive, selection, &root, &mut |progress| {
         tell(progress.bytes, progress.bytes_total);
         ControlFlow::Continue(())
     });
     unpacked.map_err(|error| match error {
-        template::ImportError::NoRoom { .. } if plan.image.is_some() => {
+        error if error.is_out_of_space() && plan.image.is_some() => {
             io::Error::other("its files do not fit; give it a larger --disk").into()
+        }
+        error if error.is_out_of_space() => {
+            io::Error::other(format!("{}; free some space, or choose another --storage", error.line())).into()
         }
         error => failed(error),
     })?;
@@ -124,22 +117,13 @@ fn folder_in(root: &Path, path: &str) -> Option<PathBuf> {
     path.split('/').try_fold(root.to_owned(), step)
 }
 
-/// Returns by how much Incus had shifted the owners on its disk. An export has them as they were there.
-fn id_ranges(contents: &Contents) -> Vec<IdRange> {
-    let documents = if contents.format == Format::Incus {
-        yaml::documents(&contents.settings).unwrap_or_default()
-    } else {
-        Vec::new()
-    };
-    let instance = documents.iter().find_map(|it| it.get("config").unwrap_or(it).get("container"));
+/// An export has the owners as Incus had shifted them on its disk.
+fn incus_selection(settings: &str) -> Selection {
+    let documents = yaml::documents(settings).unwrap_or_default();
+    let instance = documents.iter().find_map(|it| {
+        let config = it.get("config").unwrap_or(it);
+        config.get("container").or(config.get("instance"))
+    });
     let json = instance.and_then(|it| it.get("config")?.get("volatile.last_state.idmap")?.text());
-    let ranges: Vec<IncusRange> = json.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default();
-    let range = |it: IncusRange| IdRange {
-        is_users: it.isuid,
-        is_groups: it.isgid,
-        outside: it.hostid,
-        inside: it.nsid,
-        count: it.maprange,
-    };
-    ranges.into_iter().map(range).collect()
+    Selection::of_incus(json.unwrap_or_default())
 }

@@ -1,0 +1,62 @@
+//! Reads /etc/network/interfaces and the files that it includes, for ifupdown and its relatives.
+
+use super::{DhcpClient, Profile, Texts, in_folder, lines};
+
+/// Words that begin a stanza, beside those that begin with `allow-`.
+const STANZAS: [&str; 6] = ["auto", "iface", "mapping", "rename", "source", "source-directory"];
+
+pub fn profiles(files: &Texts) -> Vec<Profile> {
+    let (mut profiles, mut waiting, mut done) = (Vec::new(), vec!["etc/network/interfaces"], Vec::new());
+    while let Some(path) = waiting.pop() {
+        let Some(text) = files.get(path).filter(|_| !done.contains(&path)) else { continue };
+        done.push(path);
+        let text = text.replace("\\\n", " ");
+        let lines: Vec<Vec<&str>> = lines(&text)
+            .map(|line| line.split_whitespace().take_while(|word| !word.starts_with('#')).collect())
+            .collect();
+        for stanza in lines.chunk_by(|_, next| !STANZAS.contains(&next[0]) && !next[0].starts_with("allow-")) {
+            match &stanza[0][..] {
+                ["iface", name, method @ ..] => read(method, &stanza[1..], Profile::named(&mut profiles, name, path)),
+                ["source", pattern] => waiting.extend(included(files, path, pattern)),
+                ["source-directory", folder] => {
+                    let all = included(files, path, &format!("{}/*", folder.trim_end_matches('/')));
+                    waiting.extend(all.into_iter().filter(|path| std::path::Path::new(path).extension().is_none()));
+                }
+                _ => {}
+            }
+        }
+    }
+    profiles
+}
+
+/// Returns the files that `pattern` names in the file `from`. Its last part may have one `*`.
+fn included<'a>(files: &'a Texts, from: &str, pattern: &str) -> Vec<&'a str> {
+    let parent = |path: &str| path.rsplit_once('/').unwrap_or_default().0.to_owned();
+    let pattern = pattern.strip_prefix('/').map_or_else(|| format!("{}/{pattern}", parent(from)), str::to_owned);
+    let fits = |path: &&str| {
+        pattern.split_once('*').map_or(*path == pattern, |(start, end)| path.starts_with(start) && path.ends_with(end))
+    };
+    in_folder(files, &parent(&pattern), "").into_iter().map(|(path, _)| path).filter(fits).collect()
+}
+
+fn read(method: &[&str], options: &[Vec<&str>], profile: &mut Profile) {
+    let values = |key: &'static str| {
+        options.iter().filter(move |line| line[0] == key).flat_map(|line| line[1..].iter().copied())
+    };
+    if method == ["inet", "dhcp"] || values("use").any(|it| it == "dhcp") {
+        profile.addressing.asks_dhcp = true;
+        if values("client").next().is_none() {
+            profile.client = DhcpClient::OfIfupdown;
+        }
+    }
+    profile.addressing.has_automatic_ipv6 |= matches!(method, ["inet6", "auto" | "dhcp"]);
+    if matches!(method, [] | [_] | [_, "static"]) {
+        values("address")
+            .for_each(|address| profile.add_address(address, values("netmask").next().unwrap_or_default()));
+        values("gateway").for_each(|gateway| profile.add_gateway(gateway));
+    }
+    for hook in options.iter().filter(|line| ["up", "post-up"].contains(&line[0])) {
+        profile.add_route(hook);
+    }
+    profile.name_servers.extend(values("dns-nameservers").chain(values("dns-nameserver")).map(str::to_owned));
+}
