@@ -87,7 +87,7 @@ async function specOfCopy(target, backup, name) {
   const spec = definition?.manifest?.containers[0];
   if (!spec) throw new Error('The backup holds no definition of a container.');
   return {
-    ...spec, name, networks: spec.networks.map((it) => ({ ...it, address: '', mac: '' })), folders: spec.folders.filter((it) => it.readOnly),
+    ...spec, name, networks: spec.networks.map((it) => ({ ...it, address: '', mac: '', clientId: '' })), folders: spec.folders.filter((it) => it.readOnly),
     ports: [], services: [], disks: [], group: '', after: '', isOptional: false,
   };
 }

@@ -82,6 +82,7 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     let dhcp = active.hindrances.of_leases();
     let dhcp = dhcp.into_iter().filter_map(|(id, fault)| Some((state.container(id)?.spec.name.to_string(), fault)));
     alarms.extend(named(AlarmKind::DHCP_FAILED, dhcp));
+    alarms.extend(named(AlarmKind::INTERFACE_DOWN, interfaces_down(state)));
     let blocked =
         state.handovers().filter(|it| it.assignment().is_some_and(|held| matches!(held.order, Order::Blocked { .. })));
     let stuck = blocked.map(|it| &it.spec.name);
@@ -142,6 +143,20 @@ pub fn waiting_for_you(state: &State) -> impl Iterator<Item = Alarm> {
         Some(AlarmKind::AWAITS_OPERATOR.about(format_args!("{}/keep", node.name), view::kept_containers(state, node)?))
     };
     state.fencing().filter_map(move |node| fencing(node)).chain(state.nodes().filter_map(move |node| kept(node)))
+}
+
+/// Returns the name of each system that has left an interface down, with the text of its alarm.
+fn interfaces_down(state: &State) -> impl Iterator<Item = (String, String)> {
+    let reports = state.nodes().filter_map(|node| Some((node.id, &state.node_report(node.id)?.report)));
+    reports.flat_map(move |(node, report)| {
+        report.interfaces_down.iter().filter_map(move |(id, interface)| {
+            let container = state.container(*id)?;
+            container.assignment().filter(|held| held.node == node && held.order == Order::Run)?;
+            let name = &container.spec.name;
+            let next = format!("check its network settings with `quoratectl container exec {name}`");
+            Some((name.to_string(), format!("{name} runs, but its interface {interface} is down; {next}")))
+        })
+    })
 }
 
 /// Returns an alarm for each of the first subjects with their texts, and one for the others.

@@ -21,7 +21,7 @@ impl Hindrances {
     /// Returns why the leader has failed to get or renew addresses.
     pub fn of_leases(&self) -> BTreeMap<ContainerId, String> {
         let lease = |(subject, hindrance): (&Subject, &Hindrance)| match subject {
-            Subject::Lease(id, _) => Some((*id, hindrance.reason.clone())),
+            Subject::Lease(id, ..) => Some((*id, hindrance.reason.clone())),
             _ => None,
         };
         self.all().iter().filter_map(lease).collect()

@@ -188,26 +188,35 @@ pub fn tier(text: &str) -> Result<v1::OwnerTier, String> {
     Ok(v1::OwnerTier { nodes })
 }
 
-/// Parses a network, optionally with the address and the MAC address wanted there: `lan`, `lan=10.0.0.5`,
-/// `lan,mac=02:00:5e:10:00:01`. An address alone leaves the network empty.
+/// Parses a network, optionally with the address wanted there and with options: `lan`, `lan=10.0.0.5`,
+/// `lan,mac=02:00:5e:10:00:01,interface=eth0`. An address alone leaves the network empty.
 pub fn attachment(text: &str) -> Result<v1::NetworkAttachment, String> {
-    let (text, mac) = match text.split_once(',').map(|(text, option)| (text, option.trim().strip_prefix("mac="))) {
-        None => (text, String::new()),
-        Some((text, Some(mac))) => {
-            (text, mac.parse::<cluster::HardwareAddress>().map_err(|problem| format!("{mac:?} {problem}"))?.to_string())
+    fn canonical<T: std::str::FromStr<Err = &'static str> + ToString>(text: &str) -> Result<String, String> {
+        text.parse::<T>().map(|value| value.to_string()).map_err(|problem| format!("{text:?} {problem}"))
+    }
+    let (mut parts, mut options) = (text.split(',').map(str::trim), v1::NetworkAttachment::default());
+    let text = parts.next().unwrap_or_default();
+    for option in parts {
+        match option.split_once('=') {
+            Some(("mac", mac)) => options.mac = canonical::<cluster::HardwareAddress>(mac)?,
+            Some(("interface", name)) => name.clone_into(&mut options.interface),
+            Some(("gateway", gateway)) => options.gateway = canonical::<cluster::Gateway>(gateway)?,
+            Some(("client-id", id)) => options.client_id = canonical::<cluster::ClientId>(id)?,
+            _ => {
+                return Err(format!(
+                    "has an unknown option {option:?}; there are mac=, interface=, gateway= and client-id="
+                ));
+            }
         }
-        Some((_, None)) => {
-            return Err("has an unknown option; give a MAC address as lan,mac=02:00:5e:10:00:01".to_owned());
-        }
-    };
+    }
     if text.parse::<std::net::IpAddr>().is_ok() {
-        return Ok(v1::NetworkAttachment { network: String::new(), address: text.to_owned(), mac });
+        return Ok(v1::NetworkAttachment { address: text.to_owned(), ..options });
     }
     let (network, address) = text.split_once('=').unwrap_or((text, ""));
     if network.is_empty() || text.ends_with('=') {
         return Err("is not a network; give its name, or a name and an address as lan=10.0.0.5".to_owned());
     }
-    Ok(v1::NetworkAttachment { network: network.to_owned(), address: address.to_owned(), mac })
+    Ok(v1::NetworkAttachment { network: network.to_owned(), address: address.to_owned(), ..options })
 }
 
 /// Parses a port of the node and the port of the container behind it: `8080:80`, `53:53/udp`.

@@ -66,6 +66,7 @@ fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
         .chain(persistent.updates.current.iter().map(|update| Record::Update((&**update).into())))
         .chain(persistent.updates.nodes.values().map(|update| Record::NodeUpdate((&**update).into())))
         .chain(persistent.mirrors.values().map(|mirror| Record::Mirror((&**mirror).into())))
+        .chain(persistent.leases.values().map(|lease| Record::Lease((&**lease).into())))
         .chain(persistent.deleted.values().map(|deleted| Record::Deleted((&**deleted).into())))
         .chain(persistent.accounts.values().map(|account| Record::Account((&**account).into())))
         .chain(persistent.join_tokens.values().map(|token| Record::JoinToken((&**token).into())))
@@ -132,6 +133,7 @@ fn header(persistent: &PersistentState) -> wire::SnapshotHeader {
         site: _,
         power: _,
         deleted: _,
+        leases: _,
         updates: _,
         mirrors: _,
         accounts: _,
@@ -328,6 +330,10 @@ impl Reader {
                 let before = std::mem::replace(&mut persistent.site, part("site", Some(it))?);
                 once(Some(before).filter(|it| *it != cluster::Site::default()), "site")
             }
+            Record::Lease(it) => {
+                let lease: cluster::DhcpLease = part("lease", Some(it))?;
+                once(persistent.leases.insert(lease.grant.address, Arc::new(lease)), "lease")
+            }
             Record::Deleted(it) => {
                 let deleted: cluster::DeletedContainer = part("deleted", Some(it))?;
                 once(persistent.deleted.insert(deleted.container.id, Arc::new(deleted)), "deleted container")
@@ -433,6 +439,7 @@ impl Reader {
             site: Default::default(),
             power: Default::default(),
             deleted: Default::default(),
+            leases: Default::default(),
             updates: Default::default(),
             mirrors: Default::default(),
             accounts: Default::default(),

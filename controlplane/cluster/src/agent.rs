@@ -6,8 +6,9 @@ use std::sync::Arc;
 use crate::command::{Registration, Report};
 use crate::digest::{StableHash, Stream};
 use crate::disks::{WantedDisk, WatchedDevice, wanted_disks, watched_devices};
+pub use crate::interface::Interface;
 use crate::model::backup::Repository;
-use crate::model::container::{AddressedLink, Container, ContainerSpec, OnQuorumLoss, Order, added};
+use crate::model::container::{Container, ContainerSpec, OnQuorumLoss, Order, added};
 use crate::model::disk::DiskFinding;
 use crate::model::fence::{FencingClass, Proof};
 use crate::model::health::Probing;
@@ -15,7 +16,7 @@ use crate::model::ids::{BootId, ContainerId, Epoch, Generation, Incarnation, Mem
 use crate::model::job::Job;
 use crate::model::lease::LeaseTerms;
 use crate::model::live::{LiveOrder, LiveStage};
-use crate::model::network::{Address, HardwareAddress, NameService, Network, Subnet};
+use crate::model::network::{Address, Network, Subnet};
 use crate::model::report::NodeReport;
 use crate::model::service::ServiceFinding;
 use crate::model::site::Folder;
@@ -410,34 +411,6 @@ pub struct WantedSpec {
     pub folders: Arc<[Folder]>,
 }
 
-/// A network interface of a container.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Interface {
-    pub network: Name,
-    pub bridge: Arc<str>,
-    pub address: Address,
-    /// Length of the network prefix in bits.
-    pub prefix: u8,
-    pub gateway: Option<Address>,
-    pub hardware: HardwareAddress,
-    pub names: NameService,
-    /// Its network is [strict](crate::Access::strict).
-    pub strict: bool,
-    /// Unless this is 0, the node makes `bridge` for that VLAN: see [`vlan_bridge`](crate::vlan_bridge).
-    pub vlan: u16,
-}
-
-/// An interface of a network without name servers keeps the digest it always had.
-impl StableHash for Interface {
-    fn feed(&self, stream: &mut Stream) {
-        let Interface { network, bridge, address, prefix, gateway, hardware, names, strict, vlan } = self;
-        (network, bridge, address, prefix, gateway, hardware).feed(stream);
-        added(8, names, stream);
-        added(230, strict, stream);
-        added(231, vlan, stream);
-    }
-}
-
 /// A container without applications, probes, networks or a job keeps the digest it always had.
 impl StableHash for WantedSpec {
     fn feed(&self, stream: &mut Stream) {
@@ -545,29 +518,6 @@ fn live_order(state: &State, container: &Container, claim: Claim) -> Option<Live
         }
         (LiveStage::Arriving { attempt, .. }, Claim::Owner, _) => Some(LiveOrder::Resume { attempt: *attempt }),
         _ => None,
-    }
-}
-
-impl Interface {
-    /// Returns the interfaces of `container` under `spec`, which is its own or that of its epoch; `None` if a network is no
-    /// longer registered.
-    pub fn all_of(state: &State, container: &Container, spec: &ContainerSpec) -> Option<Arc<[Interface]>> {
-        let interface = |AddressedLink { network, address, hardware }| {
-            let plan = &state.network(&network)?.plan;
-            let access = plan.access()?;
-            Some(Interface {
-                network,
-                bridge: access.bridge_of_containers(),
-                address,
-                prefix: plan.subnet.prefix(),
-                gateway: access.gateway,
-                hardware,
-                names: access.names.clone(),
-                strict: access.strict,
-                vlan: access.vlan,
-            })
-        };
-        container.links(state.cluster(), spec).into_iter().map(interface).collect()
     }
 }
 

@@ -94,6 +94,7 @@ pub fn recover(state: &State, recovery: &Recovery) -> Result<State, CannotRecove
         nodes,
         containers,
         statuses: persistent.statuses.clone(),
+        leases: persistent.leases.clone(),
         deleted: persistent
             .deleted
             .iter()

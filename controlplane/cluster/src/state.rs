@@ -67,6 +67,7 @@ pub struct PersistentState {
     pub containers: OrdMap<ContainerId, Arc<Container>>,
     pub statuses: OrdMap<ContainerId, Arc<Status>>,
     pub deleted: OrdMap<ContainerId, Arc<crate::DeletedContainer>>,
+    pub leases: OrdMap<crate::Address, Arc<crate::DhcpLease>>,
     pub templates: OrdMap<Name, Arc<Template>>,
     pub storages: OrdMap<Name, Arc<Storage>>,
     pub networks: OrdMap<Name, Arc<Network>>,
@@ -202,6 +203,7 @@ impl State {
             containers: OrdMap::new(),
             statuses: OrdMap::new(),
             deleted: OrdMap::new(),
+            leases: OrdMap::new(),
             templates: OrdMap::new(),
             storages: OrdMap::new(),
             networks: OrdMap::new(),
@@ -387,6 +389,10 @@ impl State {
 
     pub fn deleted(&self) -> &OrdMap<ContainerId, Arc<crate::DeletedContainer>> {
         &self.persistent.deleted
+    }
+
+    pub fn leases(&self) -> &OrdMap<crate::Address, Arc<crate::DhcpLease>> {
+        &self.persistent.leases
     }
 
     pub fn container_count(&self) -> usize {

@@ -28,6 +28,10 @@ impl NetworkService for Networks {
         self.0.mutate(call, methods::network::SET_DEFAULT, change).await
     }
 
+    async fn set_name_servers(&self, call: Request<v1::SetNameServersRequest>) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, methods::network::SET_NAME_SERVERS, change).await
+    }
+
     async fn discover(
         &self,
         call: Request<v1::DiscoverNetworkRequest>,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::leader::{LeaseRequest, Reply};
-use cluster::{Address, Node, Span, State, Subnet};
+use cluster::leader::{LeasePurpose, LeaseRequest, Reply};
+use cluster::{Address, DhcpGrant, Node, Span, State, Subnet};
 use futures_util::future::join_all;
 use proto::wire::errand_word::Word;
 use proto::wire::{self, errand};
@@ -15,24 +15,45 @@ use crate::agents::tasks;
 use crate::member::ActiveMember;
 
 /// Time for a node to report an exchange, which it gives up sooner.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(12);
+const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
 /// Number of nodes that look for a server before there is taken to be none.
 const DISCOVERERS: usize = 3;
 
-pub async fn lease(active: &ActiveMember, state: &State, request: LeaseRequest) -> Result<Reply, String> {
-    let LeaseRequest { node, bridge, vlan, hardware, address, host_name, from_bridge } = request;
-    let order = wire::AskDhcp {
-        bridge: bridge.to_string(),
-        vlan: vlan.into(),
-        hardware: hardware.0.to_vec().into(),
-        address: if address == Address::PENDING { String::new() } else { address.to_string() },
-        host_name: host_name.to_string(),
-        from_bridge,
+pub async fn lease(active: &ActiveMember, state: &State, request: &LeaseRequest) -> Result<Reply, String> {
+    let text = |address: Option<Address>| address.map(|it| it.to_string()).unwrap_or_default();
+    let purpose = match request.purpose {
+        LeasePurpose::Keep => wire::LeasePurpose::Keep,
+        LeasePurpose::KeepUnlessRefused => wire::LeasePurpose::KeepUnlessRefused,
+        LeasePurpose::Acquire => wire::LeasePurpose::Acquire,
+        LeasePurpose::Release => wire::LeasePurpose::Release,
     };
-    let answer =
-        ask(active, state, state.node(node).ok_or("its node was removed")?, order).await.map_err(|it| it.message)?;
+    let order = wire::AskDhcp {
+        bridge: request.bridge.to_string(),
+        vlan: request.vlan.into(),
+        hardware: request.link.hardware.0.to_vec().into(),
+        address: text(Some(request.link.address).filter(|it| *it != Address::PENDING)),
+        host_name: request.host_name.as_ref().map(ToString::to_string).unwrap_or_default(),
+        from_bridge: request.from_bridge,
+        purpose: purpose.into(),
+        client_id: request.link.options.client_id.0.to_vec().into(),
+        server: text(request.server),
+        next_hop: request.next_hop.map(|it| it.0.to_vec()).unwrap_or_default().into(),
+        rebinds: request.rebinds,
+        is_bound: request.is_bound,
+        taken: text(request.taken),
+    };
+    let node = state.node(request.node).ok_or("its node was removed")?;
+    let answer = ask(active, state, node, order).await.map_err(|it| it.message)?;
+    if request.purpose == LeasePurpose::Release {
+        return Ok(Reply::Done);
+    }
     let address = Address(answer.address.parse().map_err(|_| "the node has reported no address")?);
-    Ok(Reply::Lease { address, length: Span::seconds(answer.lease_seconds.into()) })
+    // An agent of an earlier version takes any address, and reports no grant.
+    if request.purpose == LeasePurpose::Keep && address != request.link.address {
+        return Err(format!("a server refuses it, and offers {address}"));
+    }
+    let grant = answer.grant.map(DhcpGrant::try_from).transpose().map_err(|error| error.to_string())?;
+    Ok(Reply::Lease(grant.unwrap_or_else(|| DhcpGrant::new(address, None, Span::seconds(answer.lease_seconds.into())))))
 }
 
 async fn ask(

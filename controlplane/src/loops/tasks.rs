@@ -36,7 +36,7 @@ pub(super) async fn carry_out(active: Arc<ActiveMember>, state: State, task: Tas
             copy_template(active, &template, &storage, state.node_name(node)).await
         }
         Task::MeasureCpu(node) => measure_cpu(&active, &state, node).await,
-        Task::Lease(request) => dhcp::lease(&active, &state, request).await.map_err(Failure::Refused),
+        Task::Lease(request) => dhcp::lease(&active, &state, &request).await.map_err(Failure::Refused),
         Task::Attempt { run, losses, is_new, .. } => {
             let end = attempts::follow(&active, (run, losses), !is_new).await;
             Ok(end.map_or(Reply::Done, |command| Reply::Ended(Box::new(command))))

@@ -90,6 +90,7 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("status", &["DashboardService.Overview"]),
     ("network show n", &["NetworkService.Get"]),
     ("network set n --default", &["NetworkService.SetDefault"]),
+    ("network set n --name-server 10.0.0.2", &["NetworkService.Get", "NetworkService.SetNameServers"]),
     ("network list", &["NetworkService.List"]),
     ("network remove n", &["NetworkService.Remove"]),
     ("service add s --address n --port 80", &["BalanceService.Create", "BalanceService.Get", WATCH]),

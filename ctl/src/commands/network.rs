@@ -21,13 +21,26 @@ pub enum Network {
         #[command(flatten)]
         plan: Plan,
     },
-    /// Changes whether a network is the default
+    /// Changes the name servers of a network, or whether it is the default
+    #[command(group = clap::ArgGroup::new("changes").required(true).multiple(true))]
     Set {
         /// Name of the network
         name: String,
         /// Give it to new containers that name no network, in place of the earlier default
-        #[arg(long, required = true, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
-        default: bool,
+        #[arg(long, group = "changes", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
+        default: Option<bool>,
+        /// DNS servers that its containers get at their next start; '' for those of the DHCP server or the node
+        #[arg(
+            long = "name-server",
+            group = "changes",
+            conflicts_with = "default",
+            value_name = "ADDRESS,…",
+            value_delimiter = ','
+        )]
+        name_servers: Option<Vec<String>>,
+        /// DNS search domain that its containers get at their next start; '' for that of the DHCP server or the node
+        #[arg(long, group = "changes", conflicts_with = "default", value_name = "DOMAIN")]
+        search_domain: Option<String>,
     },
     /// Shows a network, and what each node reports about it
     Show {
@@ -65,8 +78,8 @@ pub struct Plan {
     #[arg(long, value_name = "INTERFACE", required_unless_present = "private")]
     bridge: Option<String>,
     /// Addresses for containers that ask for none in particular, for example 10.78.1.1-10.78.1.250; nothing else may
-    /// use them
-    #[arg(long, value_name = "FIRST-LAST", required_unless_present_any = ["private", "dhcp"])]
+    /// use them [required, unless the subnet has only one or two addresses]
+    #[arg(long, value_name = "FIRST-LAST")]
     pool: Option<String>,
     /// Get the containers' addresses from the site's DHCP server instead of a pool
     #[arg(long, conflicts_with = "pool")]
@@ -74,7 +87,7 @@ pub struct Plan {
     /// VLAN tag with which its frames leave through the uplink of the bridge [default: none]
     #[arg(long, value_name = "TAG", value_parser = clap::value_parser!(u32).range(1..=4094))]
     vlan: Option<u32>,
-    /// Default gateway of the containers [default: none]
+    /// Default gateway of the containers; it may lie outside the subnet [default: none]
     #[arg(long, value_name = "ADDRESS")]
     gateway: Option<String>,
     /// DNS servers of the containers, at most 3 [default: those of the node]
@@ -118,7 +131,10 @@ impl Plan {
 pub async fn run(session: &Session, command: Network) -> Result<()> {
     match command {
         Network::Add { name, plan } => add(session, &name, plan).await,
-        Network::Set { name, default } => set(session, &name, default).await,
+        Network::Set { name, default: Some(default), .. } => set_default(session, &name, default).await,
+        Network::Set { name, default: None, name_servers, search_domain } => {
+            set_name_servers(session, &name, name_servers, search_domain).await
+        }
         Network::Show { name, stale } => {
             let request = v1::GetNetworkRequest { network: name.clone(), stale, ..Default::default() };
             let reply = session.client.ask(request).await.with_context(|| format!("show network {name}"))?;
@@ -139,7 +155,28 @@ pub async fn run(session: &Session, command: Network) -> Result<()> {
     }
 }
 
-async fn set(session: &Session, name: &str, is_default: bool) -> Result<()> {
+async fn set_name_servers(
+    session: &Session,
+    name: &str,
+    servers: Option<Vec<String>>,
+    domain: Option<String>,
+) -> Result<()> {
+    let doing = format!("change network {name}");
+    let request = v1::GetNetworkRequest { network: name.to_owned(), ..Default::default() };
+    let network = session.client.ask(request).await.context(doing.clone())?.network.unwrap_or_default();
+    let servers = servers.unwrap_or(network.name_servers);
+    let request = v1::SetNameServersRequest {
+        request_id: String::new(),
+        network: name.to_owned(),
+        name_servers: servers.iter().map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()).collect(),
+        search_domain: domain.unwrap_or(network.search_domain),
+    };
+    session
+        .change(request, &doing, &format!("network {name} is changed; its containers follow at their next start"))
+        .await
+}
+
+async fn set_default(session: &Session, name: &str, is_default: bool) -> Result<()> {
     let doing = format!("change network {name}");
     let mut request = v1::SetDefaultNetworkRequest { request_id: String::new(), network: name.to_owned() };
     if !is_default {
@@ -211,6 +248,10 @@ pub async fn why_no_node_has(session: &Session, name: &str) -> Result<Option<Str
 
 /// A node without the bridge is no error: it takes no containers of this network until the bridge exists.
 async fn add(session: &Session, name: &str, plan: Plan) -> Result<()> {
+    let subnet = plan.subnet.as_ref().and_then(|subnet| subnet.parse::<cluster::Subnet>().ok());
+    if plan.pool.is_none() && !plan.dhcp && !plan.private && subnet.is_some_and(|it| it.hosts().is_some()) {
+        return Err(CliError::usage("give the addresses for containers with --pool FIRST-LAST, or use --dhcp").into());
+    }
     let (is_default, mut network) = (plan.default, plan.network(name));
     let (is_strict, vlan, request_id) = (network.strict, network.vlan, session.client.request_id());
     if network.subnet.is_empty() {
@@ -303,6 +344,13 @@ fn bridge(network: &v1::Network) -> String {
     if network.vlan == 0 { dash(&network.bridge) } else { format!("{}, VLAN {}", network.bridge, network.vlan) }
 }
 
+fn gateway(network: &v1::Network) -> String {
+    match network.gateway.is_empty() || contains(network, &network.gateway) {
+        true => dash(&network.gateway),
+        false => format!("{}, outside the subnet but on the same link", network.gateway),
+    }
+}
+
 fn pool(network: &v1::Network) -> String {
     if network.dhcp { "DHCP".to_owned() } else { dash(&network.pool) }
 }
@@ -323,7 +371,7 @@ fn shown(network: &v1::Network) -> String {
         ("default", if network.is_default { "for new containers".to_owned() } else { String::new() }),
         ("subnet", network.subnet.clone()),
         ("bridge", bridge(network)),
-        ("gateway", dash(&network.gateway)),
+        ("gateway", gateway(network)),
         ("pool", pool(network)),
         ("name servers", network.name_servers.join(", ")),
         ("search domain", network.search_domain.clone()),

@@ -34,8 +34,8 @@ pub struct Options {
     /// Storage for its data [default: the only shared one]
     #[arg(long, value_name = "NAME")]
     storage: Option<String>,
-    /// Network to attach it to, optionally with a fixed address or MAC address, for example lan, lan=10.0.0.5 or
-    /// lan,mac=02:00:5e:10:00:01; may be repeated [default: the default network, if there is one]
+    /// Network to attach it to, optionally with a fixed address and with mac=, interface=, gateway= or client-id=, for
+    /// example lan, lan=10.0.0.5 or six,interface=eth0; may be repeated [default: the default network, if there is one]
     #[arg(long = "network", value_name = "NAME[=ADDRESS]", value_parser = args::attachment)]
     networks: Vec<v1::NetworkAttachment>,
     /// Open a port on the node that runs the container, for example 8080:80 (node 8080 to container 80) or 53:53/udp;
@@ -148,8 +148,8 @@ pub struct Options {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
     protected: Option<bool>,
-    /// File with public SSH keys that may log in as root, for example ~/.ssh/id_ed25519.pub; may be repeated. They are
-    /// written when a system, or any container with an init, starts for the first time
+    /// File with public SSH keys that may log in as root, for example ~/.ssh/id_ed25519.pub; may be repeated. New keys
+    /// are added when a system, or any container with an init, starts
     #[arg(long, value_name = "FILE")]
     ssh_key: Vec<PathBuf>,
     /// Program to run, with its arguments [default: from the template]

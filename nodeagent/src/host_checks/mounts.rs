@@ -1,5 +1,6 @@
 //! Watches the mounts of containers: tells the core of a file system that has failed, reports starts that wait or have
-//! repaired something, has abandoned containers cleared away, and volumes grown.
+//! repaired something, has abandoned containers cleared away, and volumes grown. It also reports interfaces
+//! that systems have left down.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,6 +14,7 @@ use decide::{Happened, Input};
 use super::Findings;
 use crate::containers::Containers;
 use crate::host::progress;
+use crate::network::carriers::Carriers;
 use crate::storage::block::watch;
 use crate::workers::Upkeep;
 
@@ -28,6 +30,7 @@ const ROUNDS_PER_RETURN: u64 = 20 * ROUNDS_PER_CHECK;
 pub fn attend(findings: &Findings, containers: &Arc<Containers>, mut upkeep: Upkeep) {
     // A check hangs with its storage, so each has a thread. Keyed by the note of the mount.
     let mut checks: BTreeMap<PathBuf, JoinHandle<()>> = BTreeMap::new();
+    let mut carriers = Carriers::default();
     for round in (0..).take_while(|_| !findings.inputs.is_closed()) {
         containers.clear_abandoned();
         let stalled = containers.storages().keep_up();
@@ -37,6 +40,11 @@ pub fn attend(findings: &Findings, containers: &Arc<Containers>, mut upkeep: Upk
             starts.entry(container).or_insert(StartFinding { epoch, waits_for, ..StartFinding::default() });
         }
         findings.note(|report| report.starts = Arc::new(starts));
+        if round % ROUNDS_PER_CHECK == 0
+            && let Ok(down) = carriers.check(containers.run_dir())
+        {
+            findings.note(|report| report.interfaces_down = Arc::new(down));
+        }
         checks.retain(|_, check| !check.is_finished());
         for ((container, epoch), note) in
             if round % ROUNDS_PER_CHECK == 0 { containers.storages().watched() } else { Vec::new() }

@@ -75,11 +75,21 @@ impl AddressProber {
 
     /// Waits for a rival until the given time.
     pub fn listen(&self, until: Instant) -> io::Result<Option<Conflict>> {
+        self.listen_to(until, |_| true)
+    }
+
+    /// Waits for a machine that has an IPv4 address, and passes over those that only probe for it.
+    pub fn owner(&self, until: Instant) -> io::Result<Option<Conflict>> {
+        const SENDER: std::ops::Range<usize> = 28..32;
+        self.listen_to(until, |frame| frame[SENDER] != [0; 4])
+    }
+
+    fn listen_to(&self, until: Instant, counts: fn(&[u8; HEARD]) -> bool) -> io::Result<Option<Conflict>> {
         loop {
             let mut frame = [0; HEARD];
             match rustix::net::recv(&self.socket, &mut frame[..], RecvFlags::empty()) {
                 Ok((_, length)) => {
-                    if let Some(conflict) = self.conflict(&frame[..length.min(HEARD)]) {
+                    if let Some(conflict) = self.conflict(&frame[..length.min(HEARD)]).filter(|_| counts(&frame)) {
                         return Ok(Some(conflict));
                     }
                 }

@@ -30,8 +30,8 @@ pub fn run(plan: &Plan) -> io::Result<()> {
     let began = Instant::now();
     let mut own = Netlink::open()?;
     let mut speakers = Vec::new();
-    for (place, end) in plan.ends.iter().enumerate() {
-        let prober = AddressProber::open(own.index(&format!("eth{place}"))?, end.hardware, end.address)?;
+    for (end, name) in plan.ends.iter().zip(super::layout::names(&plan.ends)) {
+        let prober = AddressProber::open(own.index(&name)?, end.hardware, end.address)?;
         speakers.push((prober, end.address, None::<Instant>));
     }
     for round in ROUNDS {

@@ -85,11 +85,14 @@ pub fn open(run_dir: &Path, leaf: &str, ports: &[PortForward], interfaces: &[Int
         let rule = json!({"family": "inet", "table": table, "chain": chain, "comment": leaf, "expr": what});
         json!({"insert": {"rule": rule}})
     };
+    // A container that chooses its gateways may not route through this node.
+    let follows_networks = interfaces.iter().all(|it| it.options.gateway == cluster::Gateway::OfNetwork);
+    let gateways = if follows_networks { &own[..] } else { &[] };
     for interface in first_of_each_family(interfaces) {
         for forward in ports {
             let leads = leads(forward, interface);
             orders.extend([rule("arriving", leads.clone()), rule("own", leads)]);
-            orders.push(rule("leaving", comes_back(forward, interface, &own)));
+            orders.push(rule("leaving", comes_back(forward, interface, gateways)));
         }
     }
     // Written first, so that the end of the workload finds what to remove.

@@ -10,7 +10,8 @@
 //! `pause` takes a container out of its bridges for a live move;
 //! `forwards` leads ports of the node to a container; `firewall` reads the host's own rules;
 //! `balance` is the packet path of services; `filter` drops what a system forges;
-//! `vlans` makes the bridges of VLANs; `dhcp` asks for addresses;
+//! `vlans` makes the bridges of VLANs; `dhcp` asks for addresses; `layout` works out interfaces and routes;
+//! `carriers` finds interfaces that are down;
 //! `netlink`, `flows` and `tables` speak to the kernel.
 
 pub mod plug;
@@ -18,6 +19,8 @@ pub mod announce;
 pub mod pause;
 pub mod filter;
 pub mod dhcp;
+pub mod layout;
+pub mod carriers;
 pub mod vlans;
 mod settings;
 mod uplinks;
@@ -101,16 +104,12 @@ pub(super) fn plan(order: &Order<'_>) -> Plan {
         OnQuorumLoss::Pause => guard::network::pause_group(run_dir),
         OnQuorumLoss::Keep => 0,
     };
+    let names = cluster::interface_names(interfaces.iter().map(|it| &*it.options.interface));
     let end = |(place, interface): (usize, &Interface)| End {
-        host: end_name(run_dir, &leaf_of(workload), place),
+        host: end_name(run_dir, &leaf_of(workload), names.iter().position(|it| *it == names[place]).unwrap_or(place)),
         alias: alias(run_dir, &leaf_of(workload), &format!("{out}{}", interface.bridge)),
         group,
-        bridge: interface.bridge.to_string(),
-        address: interface.address.0,
-        prefix: interface.prefix,
-        gateway: interface.gateway.map(|gateway| gateway.0),
-        hardware: interface.hardware.0,
-        strict: interface.strict,
+        ..interface.into()
     };
     Plan {
         netns: netns.to_owned(),
@@ -210,11 +209,13 @@ pub fn socket_in(
         move_into_link_name_space(netns.as_fd(), Some(LinkNameSpaceType::Network))?;
         let mut netlink = Netlink::open()?;
         let (first, addresses) = (netlink.index("eth0").ok(), netlink.addresses()?);
-        let own = |(index, address): (u32, IpAddr)| {
-            let is_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
-            (Some(index) == first && !is_local).then_some(address)
+        let cards =
+            if first.is_some() { Vec::from_iter(first) } else { netlink.cards()?.iter().map(|it| it.0).collect() };
+        let is_own = |(index, address): &(u32, IpAddr)| {
+            cards.contains(index) && !matches!(address, IpAddr::V6(address) if address.is_unicast_link_local())
         };
-        let at = addresses.into_iter().find_map(own).unwrap_or(loopback);
+        // Without an eth0, the interface that was made first counts.
+        let at = addresses.into_iter().filter(is_own).min_by_key(|(index, _)| *index).map_or(loopback, |it| it.1);
         Ok((open(at)?, at))
     };
     let gone = |_| Err(io::Error::other("the thread that opens the socket has failed"));

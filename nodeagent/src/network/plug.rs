@@ -11,11 +11,14 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use cluster::agent::Interface;
+use cluster::{LeasedRouting, LinkOptions};
 use rustix::mount::MountFlags;
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space};
 use serde::{Deserialize, Serialize};
 
 use super::address_prober::{AddressProber, Conflict};
+use super::layout::{self, Card};
 use super::netlink::{Bridge, Changes, Netlink, Pair};
 use super::{announce, settings};
 
@@ -35,7 +38,7 @@ const LEAVING: Duration = Duration::from_secs(5);
 pub struct Plan {
     /// Mount point of the namespace; made if it is missing.
     pub netns: PathBuf,
-    /// The interfaces eth0, eth1 and so on.
+    /// One for each network.
     pub ends: Vec<End>,
     /// Time for which an old copy of this container that is being ended elsewhere may still answer.
     pub patience_ms: u64,
@@ -45,7 +48,7 @@ pub struct Plan {
     pub is_paused: bool,
 }
 
-/// One interface.
+/// One address with its interface. Ends that share an interface have the same `host`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct End {
     /// Name of the node's end, and the alias noted there.
@@ -62,6 +65,29 @@ pub struct End {
     /// A system may use only assigned addresses in its network.
     #[serde(default)]
     pub strict: bool,
+    #[serde(default)]
+    pub options: LinkOptions,
+    #[serde(default)]
+    pub routing: LeasedRouting,
+}
+
+/// Leaves out the node's end.
+impl From<&Interface> for End {
+    fn from(interface: &Interface) -> End {
+        End {
+            host: String::new(),
+            alias: String::new(),
+            group: 0,
+            bridge: interface.bridge.to_string(),
+            address: interface.address.0,
+            prefix: interface.prefix,
+            gateway: interface.gateway.map(|gateway| gateway.0),
+            hardware: interface.hardware.0,
+            strict: interface.strict,
+            options: interface.options.clone(),
+            routing: interface.routing.clone(),
+        }
+    }
 }
 
 /// Must run on the only thread of its process.
@@ -90,32 +116,36 @@ pub fn run(plan: &Plan) -> anyhow::Result<()> {
     let loopback = own.index("lo").context("find lo")?;
     own.switch_on(loopback).context("switch lo on")?;
     let mut connected = Vec::new();
-    for (place, end) in plan.ends.iter().enumerate() {
-        let (index, bridge) = connect(&mut node, &mut own, &netns, &format!("eth{place}"), end)
-            .with_context(|| format!("bridge {}", end.bridge))?;
+    for (end, card) in layout::cables(&plan.ends) {
+        let (index, bridge) =
+            connect(&mut node, &mut own, &netns, &card, end).with_context(|| format!("bridge {}", end.bridge))?;
         let port = node.index(&end.host).context("find the node's end")?;
         let joined = if plan.is_paused { node.switch_on(port) } else { super::plug_into(&mut node, port, bridge) };
         joined.with_context(|| format!("bridge {}: connect to the bridge", end.bridge))?;
-        connected.push((index, bridge, end));
+        connected.push((index, bridge, card, end));
     }
     // All bridges learn at the same time.
     let until = Instant::now() + FORWARDS_WITHIN;
     for (.., end) in connected.iter().filter(|_| !plan.is_paused) {
         forwards(&mut node, &changes, &end.host, until).with_context(|| format!("bridge {}", end.bridge))?;
     }
-    // Each family gets one default route.
-    let mut routed = Vec::new();
-    for (index, bridge, end) in connected {
-        let prober = (!plan.is_paused).then(|| AddressProber::open(index, end.hardware, end.address)).transpose();
-        let prober =
-            prober.context("listen for neighbours")?.map(|it| it.asking_as(asker(end.hardware, bridge.hardware)));
-        prober.iter().try_for_each(|prober| claim(prober, end, Duration::from_millis(plan.patience_ms)))?;
-        own.add_address(index, end.address, end.prefix).with_context(|| format!("take {}", end.address))?;
-        prober.iter().try_for_each(AddressProber::announce).context("announce")?;
-        let family = end.address.is_ipv4();
-        if let Some(gateway) = end.gateway.filter(|_| !routed.contains(&family)) {
-            own.add_default_route(index, gateway).with_context(|| format!("route by {gateway}"))?;
-            routed.push(family);
+    for (index, bridge, card, first) in connected {
+        for end in plan.ends.iter().filter(|end| end.host == first.host) {
+            let prober = (!plan.is_paused).then(|| AddressProber::open(index, end.hardware, end.address)).transpose();
+            let prober =
+                prober.context("listen for neighbours")?.map(|it| it.asking_as(asker(end.hardware, bridge.hardware)));
+            prober.iter().try_for_each(|prober| claim(prober, end, Duration::from_millis(plan.patience_ms)))?;
+            own.add_address(index, end.address, end.prefix).with_context(|| format!("take {}", end.address))?;
+            prober.iter().try_for_each(AddressProber::announce).context("announce")?;
+        }
+        for route in &card.routes {
+            let added =
+                own.add_route(index, route).with_context(|| format!("add the route to {}/{}", route.to, route.prefix));
+            match added {
+                // A wrong route of a DHCP server is no reason not to start.
+                Err(error) if route.prefix > 0 => eprintln!("quorate-agent: {error:#}"),
+                added => added?,
+            }
         }
     }
     if !is_there {
@@ -139,22 +169,24 @@ fn connect(
     node: &mut Netlink,
     own: &mut Netlink,
     netns: &File,
-    name: &str,
+    card: &Card,
     end: &End,
 ) -> anyhow::Result<(u32, Bridge)> {
-    let bridge: Bridge = node.bridge(&end.bridge)?;
+    let (bridge, name) = (node.bridge(&end.bridge)?, card.name.as_str());
     let (near, hardware, mtu, group) = (end.host.as_str(), end.hardware, bridge.mtu, end.group);
     node.make_pair(&Pair { near, far: name, netns: netns.as_fd(), hardware, mtu, group }).context("make interfaces")?;
     // The link-local address follows from the hardware address. If an old copy of the container still has it, the
     // kernel's check for duplicates would disable the address for good. Without IPv6 there is no such file.
     let _ = fs::write(format!("/proc/sys/net/ipv6/conf/{name}/accept_dad"), "0");
-    // In an IPv6 network without a gateway, only routers can give it a default route.
-    let needs_routes = end.address.is_ipv6() && end.gateway.is_none();
-    let set = if needs_routes { settings::take_only_routes(name) } else { settings::ignore_routers(name) };
+    let set = if card.takes_router_routes { settings::take_only_routes(name) } else { settings::ignore_routers(name) };
     set.context("switch IPv6 autoconfiguration off")?;
     let port = node.index(near).context("find the node's end")?;
     node.note(port, &end.alias).context("set its alias")?;
     let index = own.index(name).context("find the container's end")?;
+    // The node's end keeps its MTU, because a bridge takes the lowest of its ports.
+    if let Some(lower) = card.mtu.filter(|lower| *lower < mtu) {
+        own.set_mtu(index, lower).context("set its MTU")?;
+    }
     own.switch_on(index).context("switch the container's end on")?;
     Ok((index, bridge))
 }

@@ -63,18 +63,9 @@ fn write_upload(part: &wire::WriteUpload) -> Result<(), ImportError> {
 
 fn ask_dhcp(asked: &wire::AskDhcp) -> io::Result<Word> {
     let vlan = u16::try_from(asked.vlan).map_err(io::Error::other)?;
-    let lease = match <[u8; 6]>::try_from(&asked.hardware[..]) {
-        Ok(hardware) => vlans::ensure(&asked.bridge, vlan).and_then(|()| {
-            dhcp::lease(&asked.bridge, (hardware, asked.from_bridge), asked.address.parse().ok(), &asked.host_name)
-        })?,
-        Err(_) => vlans::briefly(&asked.bridge, vlan, || dhcp::offer(&asked.bridge))?,
+    let answer = match asked.hardware.is_empty() {
+        true => vlans::briefly(&asked.bridge, vlan, || dhcp::exchange(asked)),
+        false => vlans::ensure(&asked.bridge, vlan).and_then(|()| dhcp::exchange(asked)),
     };
-    Ok(Word::Dhcp(wire::DhcpAnswer {
-        address: lease.address.to_string(),
-        lease_seconds: lease.seconds,
-        prefix: lease.prefix,
-        gateway: lease.gateway.map(|it| it.to_string()).unwrap_or_default(),
-        name_servers: lease.name_servers.iter().map(ToString::to_string).collect(),
-        domain: lease.domain,
-    }))
+    answer.map(Word::Dhcp)
 }

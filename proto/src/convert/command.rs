@@ -167,6 +167,7 @@ impl From<&Command> for log_entry::Command {
             Command::RenameContainer { container, name } => {
                 Said::RenameContainer(wire::RenameContainer { container: container.0, name: name.to_string() })
             }
+            Command::Network(command) => Said::Network(command.into()),
             Command::LeaseAddress { container, hardware, address } => Said::LeaseAddress(wire::LeaseAddress {
                 container: container.0,
                 hardware: hardware.0.to_vec().into(),
@@ -434,6 +435,7 @@ impl TryFrom<log_entry::Command> for Command {
             Said::RenameContainer(said) => {
                 Command::RenameContainer { container: ContainerId(said.container), name: name("name", &said.name)? }
             }
+            Said::Network(command) => Command::Network(command.try_into()?),
             Said::LeaseAddress(said) => Command::LeaseAddress {
                 container: ContainerId(said.container),
                 hardware: super::network::hardware("hardware", &said.hardware)?,

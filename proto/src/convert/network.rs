@@ -4,13 +4,15 @@ use std::sync::Arc;
 
 use cluster::agent::{Interface, WatchedNetwork};
 use cluster::{
-    Access, Address, Attachment, HardwareAddress, NameService, Network, NetworkPlan, NetworkRole, NodePort, Pool,
+    Access, Address, Attachment, ClientId, ContainerId, DhcpGrant, DhcpLease, Gateway, HardwareAddress, LeasedRoute,
+    LeasedRouting, LinkOptions, NameService, Network, NetworkCommand, NetworkPlan, NetworkRole, NodePort, Pool,
     PortForward, Protocol, Subnet,
 };
 
 use super::fields::{empty_is_none, field_types, nested, number, omit_default, same_fields};
-use super::{ConvertError, Result, maybe, name, required, same_variants, text};
+use super::{ConvertError, Result, maybe, name, part, required, same_variants, text};
 use crate::wire;
+use crate::wire::network_command::{Command, ForgetLease, SetNameService, StoreLease};
 use crate::wire::network_plan::Role;
 
 same_variants! {
@@ -36,6 +38,10 @@ pub(super) fn subnet(field: &str, text: &str) -> Result<Subnet> {
     text.parse().map_err(|bad| ConvertError::invalid(field, format!("{text:?} {bad}")))
 }
 
+pub(super) fn parsed<T: std::str::FromStr<Err = &'static str>>(field: &str, text: &str) -> Result<T> {
+    text.parse().map_err(|problem| ConvertError::invalid(field, format!("{text:?} {problem}")))
+}
+
 /// 0 means that none is set.
 pub(super) fn mtu(said: u32) -> Option<u32> {
     Some(said).filter(|mtu| *mtu != 0)
@@ -46,7 +52,21 @@ fn shown(address: Option<Address>) -> String {
 }
 
 same_fields! {
-    Attachment = wire::Attachment { network, address with empty_is_none, hardware with empty_is_none }
+    Attachment = wire::Attachment {
+        network, address with empty_is_none, hardware with empty_is_none, options with omit_default
+    }
+    LinkOptions = wire::LinkOptions { interface, gateway, client_id }
+    Interface = wire::Interface {
+        network, bridge, address, prefix, gateway with empty_is_none, hardware, vlan with number,
+        names with omit_default, strict, options with omit_default, routing with omit_default
+    }
+    DhcpLease = wire::DhcpLease { container, epoch, network, hardware, client_id, since: since_unix_ms, grant }
+    DhcpGrant = wire::DhcpGrant {
+        address, server with empty_is_none, renew_after: renew_after_ns, rebind_after: rebind_after_ns,
+        length: length_ns, next_hop with empty_is_none, names with omit_default, routing with omit_default
+    }
+    LeasedRouting = wire::LeasedRouting { mtu with empty_is_none, routes }
+    LeasedRoute = wire::LeasedRoute { to, via with empty_is_none }
     NodePort = wire::NodePort { protocol, port }
     PortForward = wire::PortForward { from, to }
     NameService = wire::NameService { servers, search }
@@ -59,6 +79,8 @@ field_types! {
     u16 as u32: |number| u32::from(*number), |sent| port("", sent);
     Address as String: |address| address.to_string(), |sent| address("", &sent);
     Subnet as String: |subnet| subnet.to_string(), |sent| subnet("", &sent);
+    Gateway as String: |gateway| gateway.to_string(), |sent| parsed("", &sent);
+    ClientId as prost::bytes::Bytes: |id| id.0.to_vec().into(), |sent| Ok(ClientId(sent[..].into()));
 
 }
 
@@ -134,37 +156,40 @@ pub(super) fn addresses(field: &str, said: &[String]) -> Result<Arc<[Address]>> 
     said.iter().enumerate().map(|(place, text)| address(&format!("{field}[{place}]"), text)).collect()
 }
 
-impl From<&Interface> for wire::Interface {
-    fn from(interface: &Interface) -> wire::Interface {
-        let Interface { network, bridge, address, prefix, gateway, hardware, names, strict, vlan } = interface;
-        wire::Interface {
-            network: network.to_string(),
-            bridge: text(bridge),
-            address: address.to_string(),
-            prefix: u32::from(*prefix),
-            gateway: shown(*gateway),
-            hardware: hardware.0.to_vec().into(),
-            names: omit_default::write(names),
-            strict: *strict,
-            vlan: u32::from(*vlan),
-        }
+impl From<&NetworkCommand> for wire::NetworkCommand {
+    fn from(command: &NetworkCommand) -> wire::NetworkCommand {
+        let command = match command {
+            NetworkCommand::SetNameService { network, names } => {
+                Command::SetNameService(SetNameService { network: network.to_string(), names: Some(names.into()) })
+            }
+            NetworkCommand::StoreLease { lease, former } => {
+                Command::StoreLease(StoreLease { lease: Some((&**lease).into()), former: former.to_string() })
+            }
+            NetworkCommand::ForgetLease { container, address } => {
+                Command::ForgetLease(ForgetLease { container: container.0, address: address.to_string() })
+            }
+        };
+        wire::NetworkCommand { command: Some(command) }
     }
 }
 
-impl TryFrom<wire::Interface> for Interface {
+impl TryFrom<wire::NetworkCommand> for NetworkCommand {
     type Error = ConvertError;
 
-    fn try_from(said: wire::Interface) -> Result<Interface> {
-        Ok(Interface {
-            network: name("network", &said.network)?,
-            bridge: said.bridge.into(),
-            address: address("address", &said.address)?,
-            prefix: u8::try_from(said.prefix).map_err(|_| ConvertError::invalid("prefix", "is above 128"))?,
-            gateway: maybe_address("gateway", &said.gateway)?,
-            hardware: hardware("hardware", &said.hardware)?,
-            vlan: port("vlan", said.vlan)?,
-            names: maybe("names", said.names)?.unwrap_or_default(),
-            strict: said.strict,
+    fn try_from(message: wire::NetworkCommand) -> Result<NetworkCommand> {
+        Ok(match required("command", message.command)? {
+            Command::SetNameService(it) => NetworkCommand::SetNameService {
+                network: name("network", &it.network)?,
+                names: part("names", it.names)?,
+            },
+            Command::StoreLease(it) => NetworkCommand::StoreLease {
+                lease: Arc::new(part("lease", it.lease)?),
+                former: address("former", &it.former)?,
+            },
+            Command::ForgetLease(it) => NetworkCommand::ForgetLease {
+                container: ContainerId(it.container),
+                address: address("address", &it.address)?,
+            },
         })
     }
 }

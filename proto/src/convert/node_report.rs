@@ -39,6 +39,7 @@ impl From<&NodeReport> for wire::NodeReport {
             can_pause,
             has_update_program,
             rechecked,
+            interfaces_down,
         } = report;
         let path = |(address, path): (&Arc<str>, &PathFinding)| {
             let PathFinding { member, works } = *path;
@@ -103,6 +104,7 @@ impl From<&NodeReport> for wire::NodeReport {
             can_pause: *can_pause,
             has_update_program: *has_update_program,
             rechecked: rechecked.0,
+            interfaces_down: interfaces_down.iter().map(|(id, name)| (id.0, text(name))).collect(),
         }
     }
 }
@@ -136,6 +138,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
             can_pause,
             has_update_program,
             rechecked,
+            interfaces_down,
         } = report;
         let path =
             |it: wire::PathFinding| (it.address.into(), PathFinding { member: MemberId(it.member), works: it.works });
@@ -188,6 +191,9 @@ impl TryFrom<wire::NodeReport> for NodeReport {
             can_pause,
             has_update_program,
             rechecked: cluster::Revision(rechecked),
+            interfaces_down: Arc::new(
+                interfaces_down.into_iter().map(|(id, name)| (cluster::ContainerId(id), name.into())).collect(),
+            ),
         })
     }
 }

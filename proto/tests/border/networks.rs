@@ -22,7 +22,12 @@ fn pool() -> cluster::Pool {
 fn attached(state: &State) -> cluster::Container {
     let mut container = cluster::Container::clone(state.containers().next().expect("a container"));
     let (network, pool) = (samples::name("lan"), pool());
-    let attachment = |address| Attachment { network: network.clone(), address, hardware: Default::default() };
+    let attachment = |address| Attachment {
+        network: network.clone(),
+        address,
+        hardware: Default::default(),
+        options: Default::default(),
+    };
     Arc::make_mut(&mut container.spec).networks = [attachment(None), attachment(Some(pool.first))].into();
     container.addresses = [pool.last, pool.first].into();
     Arc::make_mut(&mut container.spec).ports = [forward(Protocol::Tcp), forward(Protocol::Udp)].into();
@@ -175,6 +180,8 @@ fn a_node_is_told_of_interfaces_and_bridges() {
         names: NameService { servers: [pool.last].into(), search: "example.org".into() },
         strict: true,
         vlan: 0,
+        options: Default::default(),
+        routing: Default::default(),
     };
     let order = samples::to_agent().into_iter().find_map(|said| match said {
         ToAgent::Desired(set) => Some(set),

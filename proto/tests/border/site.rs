@@ -35,3 +35,14 @@ fn snapshot_holds_the_default_network_and_a_shutdown() {
     assert_eq!(read.persistent(), state.persistent());
     assert_eq!(level::Level::level(read.persistent()), level::SHUTDOWN);
 }
+
+#[test]
+fn snapshot_holds_the_leases() {
+    let mut persistent = samples::state().persistent().clone();
+    let lease = samples::site::stored_lease(cluster::ContainerId(1));
+    persistent.leases.insert(lease.grant.address, lease.into());
+    let state = State::restore(persistent);
+    let read = snapshot::decode(&snapshot::encode(&state).flatten().collect::<Vec<u8>>()).expect("whole");
+    assert_eq!(read.persistent(), state.persistent());
+    assert_eq!(level::Level::level(read.persistent()), level::MOVING_IN);
+}

@@ -388,6 +388,7 @@ fn entries_and_snapshots_ask_for_no_higher_level_than_they_need() {
     let level_of = |entry: &cluster::Entry| wire::LogEntry::from(entry).feature_level;
     for (name, mut entry) in samples::entries() {
         let since = match entry.command {
+            _ if name.starts_with("network.") => cluster::level::MOVING_IN,
             _ if name.starts_with("repair") => cluster::level::REPAIRS,
             _ if name.starts_with("power") => cluster::level::SHUTDOWN,
             cluster::Command::ReportNode { .. }

@@ -445,7 +445,8 @@ pub(crate) fn spec(
     policy: OnQuorumLoss,
     preferred: Option<NodeId>,
 ) -> Option<ContainerSpec> {
-    let attachment = Attachment { network: Name::new("lan").ok()?, address: None, hardware: None };
+    let attachment =
+        Attachment { network: Name::new("lan").ok()?, address: None, hardware: None, options: Default::default() };
     let pair = AntiAffinity { group: Name::new("pair").ok()?, strictly: false };
     let is_apart = name.starts_with("replica") || name.starts_with("c-") && name.ends_with(['2', '3', '5']);
     let media = cluster::FolderUse { folder: Name::new("media").ok()?, path: "/media".into(), read_only: true };

@@ -172,10 +172,16 @@ impl World {
             Task::MeasureCpu(node) if reaches(&node) => {
                 ("CPU measured", Reply::Cpu(self.nodes[&node].works.keys().map(|key| (*key, Span::ZERO)).collect()))
             }
+            Task::Lease(request) if request.purpose == cluster::leader::LeasePurpose::Release => {
+                ("address released", Reply::Done)
+            }
             Task::Lease(request) if reaches(&request.node) => {
                 let next = 10 + self.site.leases.len() as u8;
-                let host = *self.site.leases.entry(request.hardware).or_insert(next);
-                ("address leased", Reply::Lease { address: Address([10, 0, 1, host].into()), length: DHCP_LEASE })
+                let host = *self.site.leases.entry(request.link.hardware).or_insert(next);
+                let is_kept = request.purpose == cluster::leader::LeasePurpose::Keep;
+                let address = if is_kept { request.link.address } else { Address([10, 0, 1, host].into()) };
+                let server = Some(Address([10, 0, 1, 1].into()));
+                ("address leased", Reply::Lease(cluster::DhcpGrant::new(address, server, DHCP_LEASE)))
             }
             Task::Attempt { run, losses, node, .. } if reaches(&node) => {
                 let run = state.backups().runs.get(&run).filter(|run| run.losses == losses)?;

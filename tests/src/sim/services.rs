@@ -52,7 +52,12 @@ pub(crate) fn add_service() -> Option<Command> {
         mode: RuleMode::Spread,
         affinity: Affinity::Connection,
     };
-    let addresses = vec![Attachment { network: Name::new("lan").ok()?, address: None, hardware: None }];
+    let addresses = vec![Attachment {
+        network: Name::new("lan").ok()?,
+        address: None,
+        hardware: None,
+        options: Default::default(),
+    }];
     let spec = Arc::new(ServiceSpec { addresses, rules: vec![rule], drain: Span::seconds(5) });
     Some(Command::Service { service: web(), command: ServiceCommand::Apply(spec) })
 }

@@ -109,6 +109,10 @@ fn attachment(chance: &mut Chance) -> Attachment {
         network: name(if is_leased { "leased" } else { "lan" }),
         address: rarely(chance, |_| Some(Address([10, 0, is_leased.into(), host].into()))),
         hardware: rarely(chance, |_| Some(HardwareAddress([2, 0, 0, 0, 0, host]))),
+        options: cluster::LinkOptions {
+            interface: if host % 8 == 0 { "lan0" } else { "" }.into(),
+            ..Default::default()
+        },
     }
 }
 

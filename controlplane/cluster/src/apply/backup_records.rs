@@ -28,6 +28,7 @@ pub(super) fn changes_manifest(command: &Command) -> bool {
         UpdateSettings { .. } | SetAccount { .. } | RemoveAccount { .. } | SetNodeRole { .. } | Site(_) => true,
         RegisterTemplate { .. } | RemoveTemplate { .. } | RegisterStorage { .. } | RemoveStorage { .. } => true,
         ConfigureStorage { .. } | RegisterNetwork { .. } | RemoveNetwork { .. } | LeaseAddress { .. } => true,
+        Network(command) => matches!(command, crate::NetworkCommand::SetNameService { .. }),
         Service { command, .. } => {
             matches!(command, ServiceCommand::Create(_) | ServiceCommand::Apply(_) | ServiceCommand::Remove)
         }

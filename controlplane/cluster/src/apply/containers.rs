@@ -80,6 +80,7 @@ impl Step<'_> {
         super::services::memberships(self.state, spec)?;
         super::disks::uses(self.state, spec)?;
         super::site::uses(self.state, spec)?;
+        self.check_interfaces(spec)?;
         self.check_hardware(spec)?;
         valid::annotations(annotations)?;
         self.state.template(&spec.template).ok_or_else(|| not_found(Kind::Template, &spec.template))?;

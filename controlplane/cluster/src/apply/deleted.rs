@@ -157,15 +157,26 @@ impl Step<'_> {
     fn reclaim_links(&self, before: &Container, spec: &mut ContainerSpec, lost: &mut Vec<String>) -> Vec<Attachment> {
         let (mut networks, mut links) = (Vec::new(), Vec::new());
         let had = before.spec.networks.iter().cloned().zip(before.links(self.state.cluster(), &before.spec));
+        // Without a network that is gone, unnamed interfaces would move up, and join or leave the named ones.
+        let chosen = || before.spec.networks.iter().map(|it| &*it.options.interface);
+        let lacks_network = before.spec.networks.iter().any(|it| self.access_of(it).is_err());
+        let names = (lacks_network && chosen().any(|name| !name.is_empty())).then(|| crate::interface_names(chosen()));
         for (place, (mut wish, link)) in had.enumerate() {
             let Ok((network, access)) = self.access_of(&wish) else {
                 lost.push(format!("network {}", wish.network));
                 continue;
             };
-            // A lease has not been renewed meanwhile, so DHCP is asked again.
+            if let Some(names) = &names {
+                wish.options.interface = names[place].as_str().into();
+            }
+            if self.check_client_id(spec, &wish).is_err() {
+                lost.push(format!("its client id {}", std::mem::take(&mut wish.options.client_id)));
+            }
+            // A lease has been released meanwhile, so DHCP is asked again.
             let address =
                 Some(link.address).filter(|it| *it != Address::PENDING && (wish.address.is_some() || !access.dhcp));
-            let mut link = Attachment { network: link.network, address, hardware: Some(link.hardware) };
+            let mut link =
+                Attachment { network: link.network, address, hardware: Some(link.hardware), options: link.options };
             if let Some(address) = link.address.take_if(|it| self.may_have(network, access, *it).is_err()) {
                 lost.push(format!("its address {address}"));
                 wish.address = None;

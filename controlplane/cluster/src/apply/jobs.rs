@@ -97,6 +97,7 @@ impl Step<'_> {
             network: it.network.clone(),
             address: None,
             hardware: None,
+            options: it.options.for_copy(),
         });
         let spec = ContainerSpec {
             name: name.clone(),

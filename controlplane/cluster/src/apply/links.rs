@@ -6,18 +6,99 @@ use std::sync::Arc;
 use super::containers::doing;
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, wrong_state};
 use crate::event::{Event, SiteEvent};
-use crate::model::container::{AddressedLink, AfterStop, Container, ContainerSpec, Order, Placement};
+use crate::level;
+use crate::model::container::{
+    AddressedLink, AfterStop, Container, ContainerSpec, Order, Placement, chosen_hardware, interface_places,
+};
+use crate::model::dhcp::DhcpLease;
 use crate::model::ids::ContainerId;
+use crate::model::link_options::{Gateway, LinkOptions};
 use crate::model::network::{ATTACHMENTS_MAX, Address, Attachment, HardwareAddress};
 
 const FIELD: &str = "networks";
 
 impl Step<'_> {
+    /// Errs if a name, gateway or client id in `spec` cannot be used, or if networks cannot share their interface.
+    pub(super) fn check_interfaces(&self, spec: &ContainerSpec) -> Result<(), Rejected> {
+        if spec.networks.iter().all(|it| it.options == LinkOptions::default()) {
+            return Ok(());
+        }
+        super::networks::check_count(&spec.networks)?;
+        let firsts = interface_places(&spec.networks);
+        for (place, attachment) in spec.networks.iter().enumerate() {
+            self.check_options(attachment)?;
+            self.check_client_id(spec, attachment)?;
+            for earlier in (0..place).filter(|earlier| firsts[*earlier] == firsts[place]) {
+                self.check_sharing(&spec.networks[earlier], attachment)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_options(&self, attachment: &Attachment) -> Result<(), Rejected> {
+        let LinkOptions { interface, gateway, client_id: _ } = &attachment.options;
+        let (network, _) = self.access_of(attachment)?;
+        let is_plain = interface.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+        let is_reserved = interface.starts_with('-') || ["lo", "all", "default"].contains(&&**interface);
+        if interface.len() > 15 || !is_plain || is_reserved {
+            let problem =
+                format!("{interface:?} cannot name an interface; use up to 15 letters and digits, as in eth0");
+            return Err(invalid(FIELD, problem));
+        }
+        if let Gateway::Own(gateway) = *gateway
+            && (attachment.address == Some(gateway) || !super::networks::can_be_gateway(network.plan.subnet, gateway))
+        {
+            return Err(invalid(FIELD, format!("{gateway} cannot be its gateway in {}", network.name)));
+        }
+        Ok(())
+    }
+
+    /// Errs if a server could not tell this attachment of `spec` from another by its client id.
+    pub(super) fn check_client_id(&self, spec: &ContainerSpec, attachment: &Attachment) -> Result<(), Rejected> {
+        let (network, id) = (&attachment.network, &attachment.options.client_id);
+        if id.0.is_empty() {
+            return Ok(());
+        }
+        if !self.access_of(attachment)?.1.dhcp {
+            return Err(invalid(FIELD, format!("a client id is for DHCP, which {network} does not use")));
+        }
+        let uses = |spec: &ContainerSpec| {
+            spec.networks.iter().filter(|it| it.network == *network && it.options.client_id == *id).count()
+        };
+        let mut others = self.state.containers().filter(|other| other.spec.name != spec.name);
+        match others.find(|other| uses(&other.spec) + uses(other.spec_in_force()) > 0) {
+            Some(other) => Err(invalid(FIELD, format!("container {} has the client id {id}", other.spec.name))),
+            None if uses(spec) > 1 => Err(invalid(FIELD, format!("the client id {id} is named twice"))),
+            None => Ok(()),
+        }
+    }
+
+    fn check_sharing(&self, one: &Attachment, other: &Attachment) -> Result<(), Rejected> {
+        let problem =
+            if self.access_of(one)?.1.bridge_of_containers() != self.access_of(other)?.1.bridge_of_containers() {
+                "their bridges or VLANs differ"
+            } else if one.hardware.zip(other.hardware).is_some_and(|(one, other)| one != other) {
+                "their MAC addresses differ"
+            } else if self.asks_dhcp(one) && self.asks_dhcp(other) {
+                "both ask DHCP"
+            } else {
+                return Ok(());
+            };
+        let (names, interface) = (format!("{} and {}", one.network, other.network), &other.options.interface);
+        Err(invalid(FIELD, format!("{names} cannot share the interface {interface}: {problem}")))
+    }
+
+    fn asks_dhcp(&self, attachment: &Attachment) -> bool {
+        attachment.address.is_none() && self.access_of(attachment).is_ok_and(|(_, access)| access.dhcp)
+    }
+
     /// Errs if a MAC address that `spec` chooses cannot be used, or belongs to another container.
     pub(super) fn check_hardware(&self, spec: &ContainerSpec) -> Result<(), Rejected> {
         let cluster = self.state.cluster();
         let own = self.state.container_named(&spec.name);
-        let chosen: Vec<HardwareAddress> = spec.networks.iter().filter_map(|it| it.hardware).collect();
+        let (firsts, chosen) = (interface_places(&spec.networks), chosen_hardware(&spec.networks));
+        let interfaces = (0..firsts.len()).filter(|place| firsts[*place] == *place);
+        let chosen: Vec<HardwareAddress> = interfaces.filter_map(|place| chosen[place]).collect();
         if chosen.is_empty() || own.is_some_and(|own| own.spec.networks == spec.networks) {
             return Ok(());
         }
@@ -25,7 +106,9 @@ impl Step<'_> {
             let problem = match hardware.0 {
                 [0, 0, 0, 0, 0, 0] => "is no address of an interface",
                 [first, ..] if first & 1 == 1 => "is a multicast address; its first byte must be even",
-                [0xfe, ..] => "begins with fe, as the nodes' ends of interfaces do; choose another",
+                [0xfe, ..] if !self.state.has_level(level::MOVING_IN) => {
+                    "begins with fe, which needs all members upgraded"
+                }
                 _ if chosen[..place].contains(hardware) => "is named twice",
                 _ => continue,
             };
@@ -53,15 +136,16 @@ impl Step<'_> {
         if there.spec.networks == wanted {
             return Ok(Default::default());
         }
-        if wanted.len() > ATTACHMENTS_MAX {
-            return Err(invalid(FIELD, format!("{} networks; at most {ATTACHMENTS_MAX} are allowed", wanted.len())));
-        }
+        super::networks::check_count(&wanted)?;
         let before = held(there, cluster);
         let mut kept = matched(&wanted, before.clone());
-        // A lease belongs to a MAC address.
-        for (attachment, kept) in wanted.iter().zip(&mut kept).filter(|(it, _)| it.address.is_none()) {
-            let asks = self.access_of(attachment).is_ok_and(|(_, access)| access.dhcp);
-            kept.take_if(|link| asks && attachment.hardware.is_some_and(|it| it != link.hardware));
+        let (firsts, chosen) = (interface_places(&wanted), chosen_hardware(&wanted));
+        // A lease belongs to a MAC address and a client id.
+        for (place, attachment) in wanted.iter().enumerate().filter(|(_, it)| self.asks_dhcp(it)) {
+            kept[place].take_if(|link| {
+                chosen[place].is_some_and(|it| it != link.hardware)
+                    || attachment.options.client_id != link.options.client_id
+            });
         }
         let is_new = |(_, kept): &(&Attachment, &Option<AddressedLink>)| kept.is_none();
         let fresh: Vec<Attachment> = wanted.iter().zip(&kept).filter(is_new).map(|(it, _)| it.clone()).collect();
@@ -70,11 +154,17 @@ impl Step<'_> {
         let address = |kept: &Option<AddressedLink>| kept.as_ref().map(|link| link.address).or_else(|| next.next());
         container.addresses = kept.iter().filter_map(address).collect();
 
-        let chosen: Vec<HardwareAddress> = wanted.iter().filter_map(|it| it.hardware).collect();
-        let known = wanted.iter().zip(&kept).map(|(it, kept)| {
-            it.hardware.or(kept.as_ref().map(|link| link.hardware).filter(|own| !chosen.contains(own)))
-        });
-        let known: Vec<Option<HardwareAddress>> = known.collect();
+        // Where interfaces are joined or split, the MAC address stays with the lease.
+        let (mut known, mut heirs) = (chosen, Vec::from_iter(0..wanted.len()));
+        heirs.sort_by_key(|place| !self.asks_dhcp(&wanted[*place]));
+        for place in heirs {
+            let is_free = |hardware: &HardwareAddress| match self.state.has_level(level::MOVING_IN) {
+                true => !known.contains(&Some(*hardware)),
+                false => wanted.iter().all(|it| it.hardware != Some(*hardware)),
+            };
+            let former = kept[place].as_ref().map(|link| link.hardware).filter(is_free);
+            known[firsts[place]] = known[firsts[place]].or(former);
+        }
         // Addresses that its running epoch does not have come first.
         let mut free: Vec<_> =
             (0..ATTACHMENTS_MAX).map(|place| HardwareAddress::of(cluster, there.id, place)).collect();
@@ -93,10 +183,29 @@ impl Step<'_> {
         Ok((fresh, given))
     }
 
+    pub(super) fn store_lease(&mut self, lease: &DhcpLease, former: Address) -> Outcome {
+        let (container, cluster) = (self.container(lease.container)?, self.state.cluster());
+        let is_renewal = lease.grant.address == former;
+        let mut links = container.links(cluster, &container.spec);
+        if is_renewal {
+            links.extend(container.links(cluster, container.spec_in_force()));
+        }
+        if !links.iter().any(|link| link.address == former && lease.is_for(link)) {
+            return Err(wrong_state(format!("the networks of {} have changed meanwhile", container.spec.name)));
+        }
+        if !is_renewal {
+            self.lease_address(lease.container, lease.hardware, lease.grant.address)?;
+        }
+        self.state.set_lease(lease.grant.address, Some(lease.clone()));
+        Ok(Done::Nothing)
+    }
+
     pub(super) fn lease_address(&mut self, id: ContainerId, hardware: HardwareAddress, address: Address) -> Outcome {
         let mut container = self.container(id)?;
         let (cluster, name) = (self.state.cluster(), container.spec.name.clone());
-        let place = container.links(cluster, &container.spec).iter().position(|link| link.hardware == hardware);
+        let links = container.links(cluster, &container.spec);
+        let places = (0..links.len()).filter(|place| links[*place].hardware == hardware);
+        let place = places.min_by_key(|place| !self.asks_dhcp(&container.spec.networks[*place]));
         let place = place.filter(|place| container.spec.networks[*place].address.is_none());
         let place = place.ok_or_else(|| wrong_state(format!("{name} has no interface {hardware} that asks DHCP")))?;
         let former = container.addresses[place];
@@ -143,7 +252,7 @@ fn matched(wanted: &[Attachment], mut present: Vec<AddressedLink>) -> Vec<Option
     let mut order: Vec<usize> = (0..wanted.len()).collect();
     order.sort_by_key(|place| (wanted[*place].address.is_none(), wanted[*place].hardware.is_none()));
     for place in order {
-        let Attachment { network, address, hardware } = &wanted[place];
+        let Attachment { network, address, hardware, options: _ } = &wanted[place];
         let fits = |link: &AddressedLink| link.network == *network && address.is_none_or(|it| it == link.address);
         let same = present.iter().position(|link| fits(link) && Some(link.hardware) == *hardware);
         kept[place] = same.or_else(|| present.iter().position(fits)).map(|at| present.remove(at));
@@ -152,10 +261,11 @@ fn matched(wanted: &[Attachment], mut present: Vec<AddressedLink>) -> Vec<Option
 }
 
 fn written_out(links: Vec<AddressedLink>) -> Arc<[Attachment]> {
-    let attachment = |AddressedLink { network, address, hardware }| Attachment {
+    let attachment = |AddressedLink { network, address, hardware, options }| Attachment {
         network,
         address: Some(address),
         hardware: Some(hardware),
+        options,
     };
     links.into_iter().map(attachment).collect()
 }

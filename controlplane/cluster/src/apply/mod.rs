@@ -423,6 +423,7 @@ impl<'a> Step<'a> {
                 self.annotate_container(*container, changes)
             }
             RenameContainer { container, name } => self.rename_container(*container, name),
+            Network(command) => self.change_network(command),
             LeaseAddress { container, hardware, address } => self.lease_address(*container, *hardware, *address),
             Site(command) => self.change_site(command),
             MoveIn { spec, annotations, node, upload } => {

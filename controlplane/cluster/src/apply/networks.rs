@@ -7,10 +7,11 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, objects, valid};
-use crate::event::Event;
+use crate::event::{Event, SiteEvent};
 use crate::model::ids::{ContainerId, Name};
 use crate::model::network::{
-    ATTACHMENTS_MAX, Access, Address, Attachment, NAME_SERVERS_MAX, NameService, Network, NetworkPlan, Pool,
+    ATTACHMENTS_MAX, Access, Address, Attachment, NAME_SERVERS_MAX, NameService, Network, NetworkCommand, NetworkPlan,
+    NetworkRole, Pool, Subnet, is_domain,
 };
 
 /// The minimum for IPv6, and the kernel's maximum.
@@ -18,7 +19,7 @@ const MTU: RangeInclusive<u32> = 1_280..=65_535;
 
 impl Step<'_> {
     pub(super) fn register_network(&mut self, name: &Name, plan: &Arc<NetworkPlan>) -> Outcome {
-        sound(plan)?;
+        sound(plan, self.state.has_level(crate::level::MOVING_IN))?;
         if let Some(network) = self.state.network(name) {
             let holder = network.plan.subnet.to_string().into();
             return Err(Rejected::NameTaken { kind: Kind::Network, name: name.as_str().into(), holder });
@@ -37,6 +38,33 @@ impl Step<'_> {
         let (registered, plan) = (self.index, Arc::clone(plan));
         self.state.put_network(Network { name: name.clone(), plan, registered, newest: None });
         self.events.push(Event::NetworkRegistered { name: name.clone() });
+        Ok(Done::Nothing)
+    }
+
+    pub(super) fn change_network(&mut self, command: &NetworkCommand) -> Outcome {
+        match command {
+            NetworkCommand::SetNameService { network, names } => self.set_name_service(network, names),
+            NetworkCommand::StoreLease { lease, former } => self.store_lease(lease, *former),
+            NetworkCommand::ForgetLease { container, address } => {
+                if self.state.leases().get(address).is_some_and(|lease| lease.container == *container) {
+                    self.state.set_lease(*address, None);
+                }
+                Ok(Done::Nothing)
+            }
+        }
+    }
+
+    fn set_name_service(&mut self, name: &Name, names: &NameService) -> Outcome {
+        let network = self.state.network(name).ok_or_else(|| not_found(Kind::Network, name))?;
+        let private = || invalid("network", format!("{name} is private, so it has no name servers"));
+        let access = network.plan.access().ok_or_else(private)?;
+        name_service(names)?;
+        if access.names != *names {
+            let role = NetworkRole::Public(Access { names: names.clone(), ..access.clone() });
+            let network = Network { plan: Arc::new(NetworkPlan { role, ..*network.plan }), ..Network::clone(network) };
+            self.state.put_network(network);
+            self.events.push(Event::Site(SiteEvent::NameServiceSet { network: name.clone() }));
+        }
         Ok(Done::Nothing)
     }
 
@@ -59,10 +87,7 @@ impl Step<'_> {
     /// Returns the addresses of a new container or service, one in each of its networks. Changes nothing; [`Step::note_given`]
     /// does.
     pub(super) fn addresses_for(&self, attachments: &[Attachment]) -> Result<Arc<[Address]>, Rejected> {
-        if attachments.len() > ATTACHMENTS_MAX {
-            let problem = format!("{} networks; at most {ATTACHMENTS_MAX} are allowed", attachments.len());
-            return Err(invalid("networks", problem));
-        }
+        check_count(attachments)?;
         let mut given = BTreeSet::new();
         for attachment in attachments {
             let (network, access) = self.access_of(attachment)?;
@@ -106,7 +131,7 @@ impl Step<'_> {
 
     pub(super) fn may_have(&self, network: &Network, access: &Access, address: Address) -> Result<(), Rejected> {
         let subnet = network.plan.subnet;
-        if !subnet.hosts().is_some_and(|hosts| hosts.contains(address)) {
+        if !subnet.usable().contains(address) {
             return Err(invalid("networks", format!("{address} is no address of {} ({subnet})", network.name)));
         }
         if access.gateway == Some(address) {
@@ -148,18 +173,35 @@ impl Step<'_> {
     }
 }
 
-/// Checks a network without looking at others.
-fn sound(plan: &NetworkPlan) -> Result<(), Rejected> {
-    let subnet = plan.subnet;
-    let Some(hosts) = subnet.hosts() else {
+pub(super) fn check_count(attachments: &[Attachment]) -> Result<(), Rejected> {
+    if attachments.len() > ATTACHMENTS_MAX {
+        let problem = format!("{} networks; at most {ATTACHMENTS_MAX} are allowed", attachments.len());
+        return Err(invalid("networks", problem));
+    }
+    Ok(())
+}
+
+/// A gateway outside the subnet is reached by a route on the link.
+pub(super) fn can_be_gateway(subnet: Subnet, gateway: Address) -> bool {
+    match subnet.contains(gateway) {
+        true => subnet.usable().contains(gateway),
+        false => gateway.is_unicast() && gateway.0.is_ipv4() == subnet.base().0.is_ipv4(),
+    }
+}
+
+/// Checks a network without looking at others. Before `is_upgraded`, a gateway lies inside a subnet of four addresses or more.
+fn sound(plan: &NetworkPlan, is_upgraded: bool) -> Result<(), Rejected> {
+    let (subnet, hosts) = (plan.subnet, plan.subnet.usable());
+    if subnet.hosts().is_none() && !(is_upgraded && subnet.base().is_unicast()) {
         return Err(invalid("subnet", format!("{subnet} has no room for two machines")));
-    };
+    }
     if let Some(mtu) = plan.mtu.filter(|mtu| !MTU.contains(mtu)) {
         return Err(invalid("mtu", format!("{mtu} is not within {} and {}", MTU.start(), MTU.end())));
     }
     let Some(Access { bridge, gateway, pool, names, strict: _, vlan, dhcp }) = plan.access() else { return Ok(()) };
     name_service(names)?;
-    if let Some(gateway) = gateway.filter(|gateway| !hosts.contains(*gateway)) {
+    let is_sound = |gateway| hosts.contains(gateway) || is_upgraded && can_be_gateway(subnet, gateway);
+    if let Some(gateway) = gateway.filter(|gateway| !is_sound(*gateway)) {
         return Err(invalid("gateway", format!("{gateway} is no address of {subnet}")));
     }
     if pool.first > pool.last {
@@ -199,7 +241,7 @@ fn name_service(NameService { servers, search }: &NameService) -> Result<(), Rej
         return Err(invalid(FIELD, problem));
     }
     for (place, Address(server)) in servers.iter().enumerate() {
-        if server.is_loopback() || server.is_unspecified() || server.is_multicast() {
+        if !Address(*server).is_unicast() {
             return Err(invalid(
                 FIELD,
                 format!("nobody answers containers at {server}; give an address they can reach"),
@@ -209,11 +251,7 @@ fn name_service(NameService { servers, search }: &NameService) -> Result<(), Rej
             return Err(invalid(FIELD, format!("{server} is named twice")));
         }
     }
-    let label = |label: &str| {
-        let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-        (1..=63).contains(&label.len()) && label.bytes().all(plain)
-    };
-    if !search.is_empty() && (search.len() > 253 || !search.split('.').all(label)) {
+    if !search.is_empty() && !is_domain(search) {
         return Err(invalid("search_domain", format!("{search:?} is no domain; one looks like example.org")));
     }
     Ok(())

@@ -205,6 +205,7 @@ pub enum Command {
         hardware: crate::HardwareAddress,
         address: crate::Address,
     },
+    Network(crate::NetworkCommand),
     /// Takes effect with the next epoch; the current one keeps its policy *(7, a4)*.
     SetOnQuorumLoss {
         container: ContainerId,

@@ -83,6 +83,7 @@ pub(crate) enum Table {
     /// Absent while it has its default.
     Power,
     Deleted,
+    Lease,
 }
 
 /// The fields that exist once.

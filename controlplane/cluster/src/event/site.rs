@@ -17,6 +17,7 @@ pub enum SiteEvent {
     Renamed { container: ContainerId, name: Name, former: Name },
     Leased { container: ContainerId, name: Name, network: Name, address: Address, former: Option<Address> },
     DefaultNetworkSet { name: Option<Name> },
+    NameServiceSet { network: Name },
 }
 
 use SiteEvent::*;
@@ -30,13 +31,18 @@ impl SiteEvent {
             Renamed { .. } => "container-renamed",
             Leased { .. } => "address-leased",
             DefaultNetworkSet { .. } => "default-network-set",
+            NameServiceSet { .. } => "name-servers-set",
         }
     }
 
     pub(super) fn container(&self) -> Option<ContainerId> {
         match self {
             Renamed { container, .. } | Leased { container, .. } => Some(*container),
-            CatalogueSet { .. } | FolderRegistered { .. } | FolderRemoved { .. } | DefaultNetworkSet { .. } => None,
+            CatalogueSet { .. }
+            | FolderRegistered { .. }
+            | FolderRemoved { .. }
+            | NameServiceSet { .. }
+            | DefaultNetworkSet { .. } => None,
         }
     }
 }
@@ -50,6 +56,9 @@ impl fmt::Display for SiteEvent {
             FolderRemoved { name } => write!(f, "folder {name} removed"),
             DefaultNetworkSet { name: Some(name) } => write!(f, "the default network is {name}"),
             DefaultNetworkSet { name: None } => f.write_str("no network is the default any more"),
+            NameServiceSet { network } => {
+                write!(f, "network {network} has other name servers or another search domain")
+            }
             Renamed { name, former, .. } => write!(f, "{former} renamed to {name}"),
             Leased { name, network, address, former: None, .. } => {
                 write!(f, "{name} got {address} in {network} by DHCP")

@@ -15,11 +15,13 @@ mod notifications;
 mod syncs;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod dhcp_tests;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-pub use task::{Failure, LeaseRequest, Observations, Reply, Subject, Task, TaskResult};
+pub use task::{Failure, LeasePurpose, LeaseRequest, Observations, Reply, Subject, Task, TaskResult};
 use turn::{Ended, Entry, Loop, Turn};
 pub use updates::next_of_update;
 

@@ -6,10 +6,12 @@ use std::sync::Arc;
 
 use crate::command::Command;
 use crate::model::alarm::Alarm;
+use crate::model::container::AddressedLink;
+use crate::model::dhcp::DhcpGrant;
 use crate::model::ids::{BootId, ContainerId, Epoch, MemberId, Name, NodeId, Revision, VolumeId};
 use crate::model::network::{Address, HardwareAddress};
 use crate::model::notification::{Channel, Notification};
-use crate::model::time::Span;
+use crate::model::time::{Span, WallTime};
 use crate::names::{Names, Tell};
 use crate::state::State;
 use crate::updates::ProgramEnd;
@@ -28,7 +30,9 @@ pub enum Subject {
     },
     Cpu(NodeId),
     IdleGroup(Name),
-    Lease(ContainerId, HardwareAddress),
+    Lease(ContainerId, HardwareAddress, Address),
+    /// A lease that its container no longer needs.
+    Release(Address),
     Run(u64),
     Attempt {
         run: u64,
@@ -64,7 +68,7 @@ pub enum Task {
         node: NodeId,
     },
     MeasureCpu(NodeId),
-    Lease(LeaseRequest),
+    Lease(Box<LeaseRequest>),
     /// Gives the order for an attempt, and waits for its end. Unless it `is_new`, the node may have it already.
     Attempt {
         run: u64,
@@ -108,12 +112,35 @@ pub struct LeaseRequest {
     pub node: NodeId,
     pub bridge: Arc<str>,
     pub vlan: u16,
-    pub hardware: HardwareAddress,
-    /// The address to renew, or [`Address::PENDING`].
-    pub address: Address,
-    pub host_name: Name,
-    /// The frames have the MAC address of the bridge, because the machine that `hardware` comes from may still run.
+    /// Its address is [`Address::PENDING`] if it has none yet.
+    pub link: AddressedLink,
+    pub purpose: LeasePurpose,
+    /// The server that has granted the address.
+    pub server: Option<Address>,
+    /// The MAC address of that server or its relay.
+    pub next_hop: Option<HardwareAddress>,
+    /// T2 has passed, so every server may answer.
+    pub rebinds: bool,
+    /// The container runs on the node, and answers for its address.
+    pub is_bound: bool,
+    /// An address that a server has given, but that something else in the cluster has.
+    pub taken: Option<Address>,
+    pub epoch: Epoch,
+    pub sent: WallTime,
+    pub host_name: Option<Name>,
+    /// The frames have the MAC address of the bridge, because the machine that the link's comes from may still run.
     pub from_bridge: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeasePurpose {
+    /// Extends the lease, and takes no other address.
+    Keep,
+    /// Takes another address if the server refuses this one.
+    KeepUnlessRefused,
+    /// Takes another address if no server extends the lease.
+    Acquire,
+    Release,
 }
 
 #[derive(Clone, Debug)]
@@ -125,10 +152,7 @@ pub enum Reply {
     },
     /// The CPU time of each running container since its start.
     Cpu(BTreeMap<(ContainerId, Epoch), Span>),
-    Lease {
-        address: Address,
-        length: Span,
-    },
+    Lease(DhcpGrant),
     /// The command that records the end of an attempt.
     Ended(Box<Command>),
     ProgramEnded(ProgramEnd),
@@ -180,7 +204,8 @@ impl Tell for Subject {
             Subject::Template { template, storage, .. } => write!(f, "copy template {template} to storage {storage}"),
             Subject::Cpu(node) => write!(f, "measure the CPU use on {}", names.node_name(*node)),
             Subject::IdleGroup(group) => write!(f, "note that group {group} is idle"),
-            Subject::Lease(id, _) => write!(f, "lease an address for {}", names.container_name(*id)),
+            Subject::Release(address) => write!(f, "release {address}"),
+            Subject::Lease(id, ..) => write!(f, "lease an address for {}", names.container_name(*id)),
             Subject::Run(run) | Subject::Attempt { run, .. } | Subject::AttemptEnd { run, .. } => {
                 write!(f, "continue run {run}")
             }

@@ -10,7 +10,7 @@ use crate::story::*;
 use crate::{Channel, Command, MemberId, NodeId, Severity};
 
 /// All is well, but for a panic when alarms are asked for, if that is `true`.
-struct Seen(bool);
+pub(super) struct Seen(pub bool);
 
 impl Observations for Seen {
     fn leader(&self) -> MemberId {

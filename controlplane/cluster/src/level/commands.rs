@@ -45,7 +45,9 @@ impl Level for Command {
             | Command::RenameContainer { container: _, name: _ } => super::REVISIONS,
             Command::LeaseAddress { container: _, hardware: _, address: _ } => super::NETWORK_CHANGES,
             Command::Power(_) | Command::Site(SiteCommand::SetDefaultNetwork { name: _ }) => super::SHUTDOWN,
-            Command::Site(_) | Command::MoveIn { .. } => super::SITE,
+            Command::Network(_) => super::MOVING_IN,
+            Command::Site(_) => super::SITE,
+            Command::MoveIn { spec, annotations: _, node: _, upload: _ } => spec.level().max(super::SITE),
             Command::ApplyContainer { spec, annotations: _, desired: _, change: _, if_revision: None }
             | Command::ImportContainer { spec, annotations: _, archive: _ } => spec.level().max(SYSTEM),
             Command::SetDesired { container: _, desired: _ }

@@ -115,6 +115,9 @@ pub const DISK_FAULTS: u32 = 16;
 
 /// Containers are rescued, protected and undeleted, and have a user and a stop signal. OOM kills and calls are recorded.
 pub const REPAIRS: u32 = 16;
+/// Leases of DHCP are stored. Interfaces have names, several addresses and gateways of their own. Networks may be a /32,
+/// have a gateway outside, and change their name servers. Nodes report interfaces that are down.
+pub const MOVING_IN: u32 = 16;
 /// The highest level that this build reads.
 pub const NEWEST: u32 = 16;
 
@@ -170,10 +173,16 @@ pub(crate) fn of_agent(state: &State, spec: &ContainerSpec) -> u32 {
     let strict = |network: &Attachment| {
         state.network(&network.network).and_then(|network| network.plan.access()).is_some_and(|access| access.strict)
     };
+    let is_unusual = |attachment: &Attachment| {
+        attachment.options != Default::default()
+            || attachment.hardware.is_some_and(|hardware| hardware.0[0] == 0xfe)
+            || state.network(&attachment.network).is_some_and(|network| network.plan.has_gateway_outside())
+    };
     let is_filtered = spec.privileges == Privileges::System && spec.networks.iter().any(strict);
     let own = newest([
         (PORTS_AND_USERS, image() || spec.networks.iter().any(named)),
         (FILTERS, is_filtered),
+        (MOVING_IN, spec.networks.iter().any(is_unusual)),
         (BACKUPS, spec.backup.is_drill),
         (VOLUMES, crate::volumes::volumes_of(state, crate::ContainerId(0), spec).next().is_some()),
     ]);

@@ -44,6 +44,9 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
             (finding.hazard, finding.bytes_reserved) = Default::default();
         }
     }
+    if level < super::MOVING_IN {
+        kept.interfaces_down = Arc::default();
+    }
     if level < READINESS {
         kept.rechecked = Default::default();
         Arc::make_mut(&mut kept.live).findings.values_mut().for_each(|finding| finding.skips_pre_copy = false);

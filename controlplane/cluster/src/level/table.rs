@@ -6,9 +6,9 @@
 
 use super::{
     ACCESS, BACKUPS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DISK_FAULTS, DISKS, DRAINS, FILTERS, FIRST, GROUPS,
-    LATE_WRITES, Level, MIGRATION, NETWORK_CHANGES, NETWORK_LOSS, NOTIFICATIONS, PAUSES, PORTS_AND_USERS, PRIVILEGES,
-    READINESS, REBALANCE, RECOVERY, REHEARSALS, REPAIRS, REVISIONS, SHUTDOWN, SITE, SYSTEM, TEMPLATE_REPLICATION,
-    TEMPLATES, UPDATES, VOLUMES, newest,
+    LATE_WRITES, Level, MIGRATION, MOVING_IN, NETWORK_CHANGES, NETWORK_LOSS, NOTIFICATIONS, PAUSES, PORTS_AND_USERS,
+    PRIVILEGES, READINESS, REBALANCE, RECOVERY, REHEARSALS, REPAIRS, REVISIONS, SHUTDOWN, SITE, SYSTEM,
+    TEMPLATE_REPLICATION, TEMPLATES, UPDATES, VOLUMES, newest,
 };
 use crate::command::{HealthChange, Registration, Report};
 use crate::model::container::{Assignment, Container, ContainerSpec, RestartPolicy, Status};
@@ -287,6 +287,7 @@ since! {
         network: FIRST,
         address: FIRST,
         hardware: NETWORK_CHANGES,
+        options: MOVING_IN,
     }
 
     Member {
@@ -358,6 +359,7 @@ since! {
         can_pause: PAUSES,
         has_update_program: UPDATES,
         rechecked: READINESS,
+        interfaces_down: MOVING_IN,
         folders: SITE,
     }
 
@@ -409,6 +411,7 @@ since! {
         site: inside,
         power: SHUTDOWN,
         deleted: REPAIRS,
+        leases: MOVING_IN,
         updates: UPDATES,
         join_tokens: ACCESS,
         authorities: ACCESS,

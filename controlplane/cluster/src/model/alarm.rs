@@ -71,6 +71,7 @@ kinds! {
     MISPLACED: "misplaced", Warning, 3600;
     UPDATE_FAILED: "update-failed", Warning, 10;
     DHCP_FAILED: "dhcp-failed", Warning, 60;
+    INTERFACE_DOWN: "interface-down", Warning, 60;
     LEADER_TASK_FAILED: "leader-task-failed", Warning, 60;
     MIRROR_DEGRADED: "mirror-degraded", Warning, 300;
     MIRROR_DISK_FULL: "mirror-disk-full", Warning, 10;

@@ -24,6 +24,8 @@ pub mod storage;
 pub mod mirror;
 pub mod mirror_work;
 pub mod network;
+pub mod dhcp;
+pub mod link_options;
 pub mod port;
 pub mod service;
 pub mod disk;

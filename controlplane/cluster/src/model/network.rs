@@ -9,7 +9,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::container::added;
+use super::dhcp::DhcpLease;
 use super::ids::{ClusterId, ContainerId, Name, Revision, ServiceId};
+use super::link_options::LinkOptions;
 use crate::digest::{StableHash, Stream};
 
 /// Resolvers read no more than three.
@@ -99,6 +101,22 @@ pub struct NameService {
     pub search: Arc<str>,
 }
 
+/// Whether `text` can be a search domain.
+pub fn is_domain(text: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    text.len() <= 253 && text.split('.').all(|label| (1..=63).contains(&label.len()) && label.bytes().all(is_plain))
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NetworkCommand {
+    /// Containers get the change at their next start.
+    SetNameService { network: Name, names: NameService },
+    /// Stores a lease for the interface that had the address `former`. A container whose address changes is restarted.
+    StoreLease { lease: Arc<DhcpLease>, former: Address },
+    /// Removes the lease of an address, unless it is another container's by now.
+    ForgetLease { container: ContainerId, address: Address },
+}
+
 /// A range of addresses, both ends included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct Pool {
@@ -115,14 +133,17 @@ pub struct Attachment {
     /// `None` takes one that follows from the container's id.
     #[serde(default)]
     pub hardware: Option<HardwareAddress>,
+    #[serde(default)]
+    pub options: LinkOptions,
 }
 
 /// Hashed like [`Access`].
 impl StableHash for Attachment {
     fn feed(&self, stream: &mut Stream) {
-        let Attachment { network, address, hardware } = self;
+        let Attachment { network, address, hardware, options } = self;
         (network, address).feed(stream);
         added(3, hardware, stream);
+        added(4, options, stream);
     }
 }
 
@@ -151,6 +172,10 @@ pub enum BadSubnet {
 }
 
 impl NetworkPlan {
+    pub fn has_gateway_outside(&self) -> bool {
+        self.access().and_then(|access| access.gateway).is_some_and(|gateway| !self.subnet.contains(gateway))
+    }
+
     /// Returns how containers are connected; `None` for a network without containers.
     pub fn access(&self) -> Option<&Access> {
         match &self.role {
@@ -170,6 +195,11 @@ impl StableHash for Address {
 impl Address {
     /// Stands for an address that DHCP has yet to give.
     pub const PENDING: Address = Address(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+
+    /// Whether another machine can answer at it.
+    pub fn is_unicast(self) -> bool {
+        !(self.0.is_loopback() || self.0.is_unspecified() || self.0.is_multicast())
+    }
 
     pub fn number(self) -> u128 {
         match self.0 {
@@ -230,6 +260,12 @@ impl Subnet {
         let hosts = hosts(self.base, self.prefix);
         let at = |host| self.base.numbered(self.base.number() | host);
         (hosts > 1).then(|| Pool { first: at(1), last: at(hosts - 1) })
+    }
+
+    /// Returns the [`Subnet::hosts`], or all addresses of a subnet of one or two (RFC 3021).
+    pub fn usable(self) -> Pool {
+        let last = self.base.numbered(self.base.number() | hosts(self.base, self.prefix));
+        self.hosts().unwrap_or(Pool { first: self.base, last })
     }
 }
 

@@ -57,6 +57,9 @@ pub struct NodeReport {
     /// The [`Watch::recheck`](crate::agent::Watch::recheck) after which all checks of storages, networks and folders began.
     #[serde(default)]
     pub rechecked: Revision,
+    /// A name of an interface that a system has left down for a while; for at most [`NodeReport::STARTS_MAX`] systems.
+    #[serde(default)]
+    pub interfaces_down: Arc<BTreeMap<ContainerId, Arc<str>>>,
 }
 
 /// News of one start, which includes the mounts of shared disks.
@@ -98,6 +101,7 @@ impl StableHash for NodeReport {
             has_update_program,
             folders,
             rechecked,
+            interfaces_down,
         } = self;
         (storages, templates).feed(stream);
         if **machine != Machine::default() {
@@ -130,6 +134,7 @@ impl StableHash for NodeReport {
         super::container::added(243, has_update_program, stream);
         super::container::added(244, folders, stream);
         super::container::added(245, rechecked, stream);
+        super::container::added(246, interfaces_down, stream);
     }
 }
 

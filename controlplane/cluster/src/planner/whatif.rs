@@ -181,8 +181,11 @@ impl<'a> Rehearsal<'a> {
     fn add(&mut self, count: u32, like: &ContainerSpec) -> Result<(), Rejected> {
         // Leaves room for the suffix within the 63 characters of a name.
         let stem: String = like.name.as_str().chars().take(48).collect();
-        let networks: Arc<[_]> =
-            like.networks.iter().map(|it| Attachment { address: None, hardware: None, ..it.clone() }).collect();
+        let networks: Arc<[_]> = like
+            .networks
+            .iter()
+            .map(|it| Attachment { address: None, hardware: None, options: it.options.for_copy(), ..it.clone() })
+            .collect();
         let taken = self.state.clone();
         let names = (1..).filter_map(|number| Name::new(&format!("{stem}-new-{number}")).ok());
         for name in names.filter(|name| taken.container_named(name).is_none()).take(count as usize) {

@@ -335,6 +335,7 @@ impl Derived {
         persistent.services.iter().for_each(|(name, service)| hash.add(Table::Service, name, service));
         persistent.disks.iter().for_each(|(name, disk)| hash.add(Table::Disk, name, disk));
         persistent.deleted.iter().for_each(|(id, deleted)| hash.add(Table::Deleted, id, deleted));
+        persistent.leases.iter().for_each(|(address, lease)| hash.add(Table::Lease, address, lease));
         persistent.sessions.hash_into(hash);
         backups::hash_into(&persistent.backups, hash);
         notifications::hash_into(&persistent.notifications, hash);

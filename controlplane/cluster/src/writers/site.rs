@@ -1,4 +1,4 @@
-//! Writes to the catalogue and the folders, and keeps the indexes of containers' networks.
+//! Writes to the catalogue, the folders and the leases, and keeps the indexes of containers' networks.
 
 use super::one_less;
 use crate::digest::{StateHash, Table};
@@ -7,6 +7,10 @@ use crate::model::site::Site;
 use crate::state::{Derived, State};
 
 impl State {
+    pub(crate) fn set_lease(&mut self, address: crate::Address, lease: Option<crate::DhcpLease>) {
+        super::backups::set(&mut self.persistent.leases, (Table::Lease, &mut self.derived.hash), address, lease);
+    }
+
     pub(crate) fn set_site(&mut self, site: Site) {
         let old = std::mem::replace(&mut self.persistent.site, site);
         if old != Site::default() {

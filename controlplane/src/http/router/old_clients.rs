@@ -4,7 +4,7 @@
 //!
 //! They do not name their version, and are recognized by the user agent of their library. The first has no encryption.
 //! The functions below name what each release had, so a new field of these messages is kept without a change here.
-//! 0.4.0 names its version, and lacks only two wishes for backups.
+//! 0.4.0 names its version, and lacks two wishes for backups and the options of interfaces.
 
 use std::convert::Infallible;
 
@@ -143,7 +143,7 @@ async fn complete_network(api: Grpc, head: &Parts, network: &mut v1::Network) ->
 /// Returns `spec` with the fields of the existing container that came after the oldest release that can have sent it.
 async fn container(api: Grpc, head: &Parts, spec: v1::ContainerSpec) -> Result<v1::ContainerSpec, Status> {
     let releases = [
-        (is_third(&head.headers) && spec.backup.is_some(), of_third as fn(_, _) -> _),
+        (is_third(&head.headers) && (spec.backup.is_some() || !spec.networks.is_empty()), of_third as fn(_, _) -> _),
         (!is_third(&head.headers) && is_plain(&head.extensions), of_first),
         (head.headers[header::USER_AGENT] == RELEASED_AGENT, of_second),
     ];
@@ -155,11 +155,26 @@ async fn container(api: Grpc, head: &Parts, spec: v1::ContainerSpec) -> Result<v
     Ok(complete(spec, stored.and_then(|reply| reply.container?.spec).unwrap_or_default()))
 }
 
-/// Returns `spec` with the excluded paths and the pause of `stored`.
-fn of_third(spec: v1::ContainerSpec, stored: v1::ContainerSpec) -> v1::ContainerSpec {
-    let v1::BackupSpec { off, before, after, .. } = spec.backup.clone().unwrap_or_default();
+/// Returns `spec` with the excluded paths, the pause of backups and the options of interfaces that `stored` has.
+fn of_third(spec: v1::ContainerSpec, mut stored: v1::ContainerSpec) -> v1::ContainerSpec {
+    let backup = |v1::BackupSpec { off, before, after, .. }| v1::BackupSpec {
+        off,
+        before,
+        after,
+        ..stored.backup.unwrap_or_default()
+    };
+    let attachment = |v1::NetworkAttachment { network, address, mac, .. }| {
+        let place = stored.networks.iter().position(|known| known.network == network);
+        v1::NetworkAttachment {
+            network,
+            address,
+            mac,
+            ..place.map(|place| stored.networks.remove(place)).unwrap_or_default()
+        }
+    };
     v1::ContainerSpec {
-        backup: Some(v1::BackupSpec { off, before, after, ..stored.backup.unwrap_or_default() }),
+        backup: spec.backup.map(backup),
+        networks: spec.networks.into_iter().map(attachment).collect(),
         ..spec
     }
 }

@@ -258,7 +258,7 @@ pub(super) async fn unless_namesake<'b>(
 
 /// Takes from a copy everything that its original holds, or takes part in.
 pub(super) fn separate(spec: &mut v1::ContainerSpec) {
-    spec.networks.iter_mut().for_each(|network| (network.address, network.mac) = Default::default());
+    spec.networks.iter_mut().for_each(|network| (network.address, network.mac, network.client_id) = Default::default());
     spec.folders.retain(|it| it.read_only);
     (spec.ports, spec.services, spec.disks, spec.group, spec.after, spec.is_optional) = Default::default();
 }

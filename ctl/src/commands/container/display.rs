@@ -171,7 +171,15 @@ fn known(of: &v1::ContainerAddress) -> &str {
 }
 
 fn address(of: &v1::ContainerAddress) -> String {
-    format!("{} in {} ({})", known(of), of.network, of.hardware)
+    let mut line = format!("{} in {} ({})", known(of), of.network, of.hardware);
+    if !of.interface.is_empty() {
+        line += &format!(" on {}", of.interface);
+    }
+    if !of.lease_server.is_empty() {
+        line +=
+            &format!(", leased from {} until {}", of.lease_server, crate::output::moment(of.lease_ends_unix_ms as i64));
+    }
+    line
 }
 
 fn port(forward: &v1::PortForward) -> String {

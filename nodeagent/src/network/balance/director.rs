@@ -196,7 +196,14 @@ impl Director {
         self.load(service, is_muted, &rules::director_base())?;
         own.add_address(index, wanted.address.0, wanted.prefix).with_context(|| format!("take {}", wanted.address))?;
         if let Some(gateway) = wanted.gateway {
-            own.add_default_route(index, gateway.0).with_context(|| format!("route by {gateway}"))?;
+            let routes = crate::network::layout::default_routes(
+                cluster::Subnet::around(wanted.address, wanted.prefix),
+                gateway.0,
+            );
+            routes
+                .iter()
+                .try_for_each(|route| own.add_route(index, route))
+                .with_context(|| format!("route by {gateway}"))?;
         }
         fs::create_dir_all(self.path.parent().expect("it is in a folder"))
             .and_then(|()| fs::write(&self.path, []))

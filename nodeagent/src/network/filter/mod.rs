@@ -16,7 +16,7 @@ use anyhow::Context;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
 use serde::{Deserialize, Serialize};
 
-pub use self::refresh::{FilterRefresh, note};
+pub use self::refresh::{FilterRefresh, note, noted};
 use super::netlink::Netlink;
 use super::plug::End;
 
@@ -49,7 +49,7 @@ impl Filters {
     /// Gives the node's end of each new interface its filter.
     pub fn attach(&mut self, ends: &[End], plan: &Plan) -> anyhow::Result<()> {
         let of_node = self.netlink.addresses().context("list the node's addresses")?;
-        for end in ends {
+        for (end, _) in super::layout::cables(ends) {
             let program = self.program_for(end, ends, plan, &of_node).context("find the bridge")?;
             let index = self.netlink.index(&end.host).context("find the node's end")?;
             let loaded = self.make_hook(index).and_then(|()| self.load(index, &program));
@@ -74,7 +74,8 @@ impl Filters {
         let of_node = of_node.iter().filter(is_near).map(|(_, address)| *address);
         let own: Vec<IpAddr> = ends.iter().map(|own| own.address).collect();
         let mut seen: BTreeSet<IpAddr> = own.iter().copied().collect();
-        let all = end.gateway.into_iter().chain(of_node).chain(plan.guarded.iter().copied());
+        let gateways = ends.iter().filter(|it| it.host == end.host).filter_map(|it| it.gateway);
+        let all = gateways.chain(of_node).chain(plan.guarded.iter().copied());
         let guarded: Vec<IpAddr> = all.filter(|address| seen.insert(*address)).collect();
         // A gateway passes on the packets of others. A second interface on the bridge must be no way around the rule.
         let is_gateway = end.gateway == Some(end.address);

@@ -20,6 +20,11 @@ pub fn note(bundle: &Path, ends: &[End]) -> io::Result<()> {
     fs::write(bundle.join(NOTE), serde_json::to_vec(ends)?)
 }
 
+/// Returns what [`note`] has written; `None` for a container that is no system.
+pub fn noted(bundle: &Path) -> Option<Vec<End>> {
+    serde_json::from_slice(&fs::read(bundle.join(NOTE)).ok()?).ok()
+}
+
 #[derive(Default)]
 pub struct FilterRefresh {
     nodes: Mutex<Option<Vec<IpAddr>>>,
@@ -55,11 +60,8 @@ impl FilterRefresh {
         // Locked first, so that an older call cannot overtake a newer one.
         let mut loaded = lock(&self.loaded);
         let before = std::mem::take(&mut *loaded);
-        let noted = |bundle: fs::DirEntry| {
-            let ends: Vec<End> = serde_json::from_slice(&fs::read(bundle.path().join(NOTE)).ok()?).ok()?;
-            Some((bundle.file_name().into_string().ok()?, ends))
-        };
-        let systems: Vec<_> = fs::read_dir(bundles).into_iter().flatten().flatten().filter_map(noted).collect();
+        let system = |bundle: fs::DirEntry| Some((bundle.file_name().into_string().ok()?, noted(&bundle.path())?));
+        let systems: Vec<_> = fs::read_dir(bundles).into_iter().flatten().flatten().filter_map(system).collect();
         let Some(served) = lock(&self.served).clone() else { return Ok(()) };
         if systems.is_empty() || lock(&self.nodes).is_none() {
             return Ok(());
@@ -69,7 +71,7 @@ impl FilterRefresh {
         let mut outcome = Ok(());
         for (name, ends) in &systems {
             let plan = Plan { guarded: guarded.clone(), served: served.get(name).cloned().unwrap_or_default() };
-            for end in ends {
+            for (end, _) in crate::network::layout::cables(ends) {
                 // The container may have removed its interface, and the bridge may be away.
                 let Ok(index) = filters.netlink.index(&end.host) else { continue };
                 let Ok(program) = filters.program_for(end, ends, &plan, &of_node) else { continue };

@@ -12,7 +12,7 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
 use netlink_packet_core::{
-    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REQUEST, NetlinkBuffer, NetlinkDeserializable,
+    NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REQUEST, NetlinkBuffer, NetlinkDeserializable,
     NetlinkMessage, NetlinkPayload,
 };
 use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
@@ -27,6 +27,8 @@ use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use netlink_sys::protocols::NETLINK_ROUTE;
 use netlink_sys::{Socket, SocketAddr};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+use super::layout::Route;
 
 /// `RTNLGRP_LINK` of the kernel.
 const LINKS: u32 = 1;
@@ -216,7 +218,7 @@ impl Netlink {
         let mut near = LinkMessage::default();
         near.attributes = vec![
             LinkAttribute::IfName(pair.near.to_owned()),
-            LinkAttribute::Address([&[0xfe], &rest[..]].concat()),
+            LinkAttribute::Address([&[0xfe], &other_end(rest)[..]].concat()),
             LinkAttribute::Mtu(pair.mtu),
             LinkAttribute::Group(pair.group),
             LinkAttribute::LinkInfo(vec![
@@ -280,16 +282,14 @@ impl Netlink {
         self.order(RouteNetlinkMessage::NewAddress(message), NLM_F_CREATE | NLM_F_EXCL)
     }
 
-    /// Sends packets for other networks to `gateway`.
-    pub fn add_default_route(&mut self, index: u32, gateway: IpAddr) -> io::Result<()> {
-        let mut message = RouteMessage::default();
-        message.header.address_family = family(gateway);
+    pub fn add_route(&mut self, index: u32, route: &Route) -> io::Result<()> {
+        let mut message = route_message(index, route, RouteProtocol::Static);
         message.header.table = RouteHeader::RT_TABLE_MAIN;
-        message.header.protocol = RouteProtocol::Static;
-        message.header.scope = RouteScope::Universe;
-        message.header.kind = RouteType::Unicast;
-        message.attributes = vec![RouteAttribute::Gateway(RouteAddress::from(gateway)), RouteAttribute::Oif(index)];
-        self.order(RouteNetlinkMessage::NewRoute(message), NLM_F_CREATE | NLM_F_EXCL)
+        self.order(RouteNetlinkMessage::NewRoute(message), NLM_F_CREATE | NLM_F_APPEND)
+    }
+
+    pub fn set_mtu(&mut self, index: u32, mtu: u32) -> io::Result<()> {
+        self.set(index, vec![LinkAttribute::Mtu(mtu)], false)
     }
 
     fn link(&mut self, name: &str) -> io::Result<LinkMessage> {
@@ -365,6 +365,25 @@ impl Netlink {
             }
         }
     }
+}
+
+fn route_message(index: u32, route: &Route, protocol: RouteProtocol) -> RouteMessage {
+    let mut message = RouteMessage::default();
+    message.header.address_family = family(route.to);
+    message.header.destination_prefix_length = route.prefix;
+    message.header.protocol = protocol;
+    message.header.scope = if route.via.is_some() { RouteScope::Universe } else { RouteScope::Link };
+    message.header.kind = RouteType::Unicast;
+    message.attributes = vec![RouteAttribute::Destination(route.to.into()), RouteAttribute::Oif(index)];
+    message.attributes.extend(route.via.map(|via| RouteAttribute::Gateway(RouteAddress::from(via))));
+    message
+}
+
+/// Turns the last five bytes of the MAC address of one end of a cable into those of the other end. They differ, so that
+/// the MAC address of a container may begin with `fe` too.
+pub fn other_end(bytes: [u8; 5]) -> [u8; 5] {
+    const MASK: [u8; 5] = [0x9d, 0x37, 0xc1, 0x6b, 0xa5];
+    std::array::from_fn(|place| bytes[place] ^ MASK[place])
 }
 
 fn infos(link: &LinkMessage) -> impl Iterator<Item = &LinkInfo> {

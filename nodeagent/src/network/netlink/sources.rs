@@ -7,10 +7,11 @@ use cluster::{Address, Subnet};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::address::{AddressAttribute, AddressMessage};
-use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType};
+use netlink_packet_route::route::{RouteAttribute, RouteProtocol};
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
-use super::{Netlink, family};
+use super::{Netlink, family, route_message};
+use crate::network::layout::{Route, default_routes};
 
 /// Priority of the routing rules: shortly before that of the main table.
 const PRIORITY: u32 = 32_000;
@@ -59,21 +60,12 @@ impl Netlink {
         index: u32,
         table: u32,
     ) -> io::Result<()> {
-        let route = |scope, prefix, attribute| {
-            let mut route = RouteMessage::default();
-            route.header.address_family = family(source);
-            route.header.destination_prefix_length = prefix;
-            route.header.protocol = RouteProtocol::Kernel;
-            route.header.scope = scope;
-            route.header.kind = RouteType::Unicast;
-            route.attributes = vec![attribute, RouteAttribute::Oif(index), RouteAttribute::Table(table)];
-            RouteNetlinkMessage::NewRoute(route)
-        };
-        let subnet = RouteAttribute::Destination(Subnet::around(Address(source), prefix).base().0.into());
-        self.order(route(RouteScope::Link, prefix, subnet), NLM_F_CREATE | NLM_F_REPLACE)?;
-        if let Some(gateway) = gateway {
-            let default = route(RouteScope::Universe, 0, RouteAttribute::Gateway(gateway.into()));
-            self.order(default, NLM_F_CREATE | NLM_F_REPLACE)?;
+        let subnet = Subnet::around(Address(source), prefix);
+        let direct = Route { to: subnet.base().0, prefix, via: None };
+        for route in [direct].into_iter().chain(gateway.into_iter().flat_map(|it| default_routes(subnet, it))) {
+            let mut message = route_message(index, &route, RouteProtocol::Kernel);
+            message.attributes.push(RouteAttribute::Table(table));
+            self.order(RouteNetlinkMessage::NewRoute(message), NLM_F_CREATE | NLM_F_REPLACE)?;
         }
         match self.order(RouteNetlinkMessage::NewRule(rule(source, table)), NLM_F_CREATE | NLM_F_EXCL) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),

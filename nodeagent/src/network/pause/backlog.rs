@@ -62,10 +62,10 @@ impl Backlog {
         let (links, cards) = (netlink.links()?, netlink.cards()?);
         let end = |(index, _): (u32, String)| {
             let bridge = links.iter().find(|link| link.index == index)?.controller;
-            let (_, [_, hardware @ ..]) = cards.iter().find(|(card, _)| *card == index)?;
-            Some(End { hardware: *hardware, bridge, ports: outer_ports(&links, bridge) })
+            let (_, hardware) = cards.iter().find(|(card, _)| *card == index)?;
+            Some(far_ends(*hardware).map(|hardware| End { hardware, bridge, ports: outer_ports(&links, bridge) }))
         };
-        let ends: Vec<End> = ends(&mut netlink, run_dir, leaf)?.into_iter().filter_map(end).collect();
+        let ends: Vec<End> = ends(&mut netlink, run_dir, leaf)?.into_iter().filter_map(end).flatten().collect();
         let (socket, steps) = (socket()?, filter(&ends));
         set(&socket, FORCE_BUFFER, &BYTES_MAX)?;
         set(&socket, ATTACH_FILTER, &Program(steps.len() as u16, steps.as_ptr()))?;
@@ -120,7 +120,9 @@ pub fn deliver(run_dir: &Path, leaf: &str, mut frames: &[u8]) -> io::Result<()> 
         && let Some((frame, rest)) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)
     {
         frames = rest;
-        if let Some((index, _)) = cards.iter().find(|(_, [_, hardware @ ..])| is_for(frame, hardware)) {
+        if let Some((index, _)) =
+            cards.iter().find(|(_, hardware)| far_ends(*hardware).iter().any(|it| is_for(frame, it)))
+        {
             // The client repeats a segment that is lost here.
             let _ = rustix::net::sendto(&socket, frame, SendFlags::empty(), &address(*index, 0));
         }
@@ -168,6 +170,11 @@ fn filter(ends: &[End]) -> Vec<Step> {
         [Step(EQUALS, 0, 1, u32::from_be_bytes(*last)), Step(RETURN, 0, 0, u32::MAX)]
     });
     start.into_iter().chain(each).chain([Step(RETURN, 0, 0, 0)]).collect()
+}
+
+/// Returns how the MAC address behind the node's end of a cable may end. Earlier versions gave both ends the same bytes.
+fn far_ends([_, near @ ..]: [u8; 6]) -> [[u8; 5]; 2] {
+    [crate::network::netlink::other_end(near), near]
 }
 
 fn is_for(frame: &[u8], hardware: &[u8; 5]) -> bool {

@@ -15,7 +15,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use super::address_prober::AddressProber;
 use super::netlink::Netlink;
 use super::plug::Plan;
-use super::{alias, noted, settings};
+use super::{alias, filter, layout, noted, settings};
 
 /// Stands before the name of the bridge in the alias. No interface has this character in its name.
 pub(super) const OUT: &str = "/";
@@ -69,18 +69,19 @@ pub fn announce_again(netns: &File, plan: &Plan) -> io::Result<()> {
 /// Returns for each the name that it had and the name that it has now.
 pub fn take_ends(netns: &File, plan: &Plan) -> io::Result<Vec<(String, String)>> {
     let (mut inside, here) = (within(netns, Netlink::open)?, File::open("/proc/thread-self/ns/net")?);
-    let take = |(place, end): (usize, &super::plug::End)| {
-        let (before, now) = (format!("eth{place}"), end.host.replacen('q', "r", 1));
+    let take = |(end, card): (&super::plug::End, layout::Card)| {
+        let (before, now) = (card.name, end.host.replacen('q', "r", 1));
         let index = inside.index(&before)?;
         inside.move_to(index, here.as_fd(), &now).map(|()| (before, now))
     };
-    plan.ends.iter().enumerate().map(take).collect()
+    layout::cables(&plan.ends).into_iter().map(take).collect()
 }
 
-/// Returns the first interface that a workload was given and no longer has in `netns` under its name.
+/// Returns the first interface that a system was given and no longer has in `netns` under its name.
 pub fn missing_end(run_dir: &Path, leaf: &str, netns: &File) -> io::Result<Option<String>> {
-    let (given, mut inside) = (ends(&mut Netlink::open()?, run_dir, leaf)?.len(), within(netns, Netlink::open)?);
-    Ok((0..given).map(|place| format!("eth{place}")).find(|name| inside.index(name).is_err()))
+    let given = filter::noted(&run_dir.join("bundles").join(leaf)).unwrap_or_default();
+    let mut inside = within(netns, Netlink::open)?;
+    Ok(layout::names(&given).into_iter().find(|name| inside.index(name).is_err()))
 }
 
 /// Calls `work` in a network namespace.

@@ -289,6 +289,7 @@ mutations! {
         Ok(Command::Power(cluster::PowerCommand::ShutDown { within }))
     };
     ResumeClusterRequest, _said, _state => Ok(Command::Power(cluster::PowerCommand::Resume));
+    SetNameServersRequest, said, state => networks::set_name_servers(state, &said);
     SetDefaultNetworkRequest, said, _state => super::site::set_default_network(said.network).map(Command::Site);
     AbortRebalanceRequest, _said, _state => Ok(Command::Rebalance(RebalanceCommand::End { outcome: "it was aborted".into() }));
     BeginUpdateRequest, said, state => super::upkeep::begin_update(&said, state);

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use cluster::{
-    Access, Attachment, Command, NameService, NetworkPlan, NetworkRole, NodePort, Pool, PortForward, Protocol, State,
+    Access, Attachment, Command, LinkOptions, NameService, NetworkCommand, NetworkPlan, NetworkRole, NodePort, Pool,
+    PortForward, Protocol, State,
 };
 
 use super::{network, unset_or};
-use crate::convert::network::{address, addresses, maybe_address, mtu, port, subnet};
+use crate::convert::network::{address, addresses, maybe_address, mtu, parsed, port, subnet};
 use crate::convert::{ConvertError, Result, name};
 use crate::v1;
 
@@ -38,15 +39,21 @@ pub(super) fn register(network: v1::Network) -> Result<Command> {
     Ok(Command::RegisterNetwork { name: name("name", &network.name)?, plan: Arc::new(plan) })
 }
 
+pub(super) fn set_name_servers(state: &State, request: &v1::SetNameServersRequest) -> Result<Command> {
+    let network = network(state, "network", &request.network)?.name.clone();
+    let servers = addresses("name_servers", &request.name_servers)?;
+    let names = NameService { servers, search: request.search_domain.as_str().into() };
+    Ok(Command::Network(NetworkCommand::SetNameService { network, names }))
+}
+
 fn access(network: &v1::Network) -> Result<Access> {
     let v1::Network { bridge, gateway, pool, name_servers: servers, search_domain, .. } = network;
+    let subnet = subnet("subnet", &network.subnet)?;
     let pool = match pool.split_once('-') {
         _ if network.dhcp && !pool.is_empty() => {
             return Err(ConvertError::invalid("pool", "cannot be given together with dhcp"));
         }
-        None if network.dhcp => subnet("subnet", &network.subnet)?
-            .hosts()
-            .ok_or_else(|| ConvertError::invalid("subnet", "has no room for two machines"))?,
+        None if network.dhcp || pool.is_empty() && subnet.hosts().is_none() => subnet.usable(),
         Some((first, last)) => Pool { first: address("pool", first)?, last: address("pool", last)? },
         None => {
             let hint = "give the first and the last address that containers may get, as 10.78.1.1-10.78.1.250";
@@ -73,7 +80,12 @@ pub(in crate::convert) fn attachments(state: &State, said: &[v1::NetworkAttachme
         let hardware = hardware.map_err(|problem| {
             ConvertError::invalid(format!("networks[{place}].mac"), format!("{:?} {problem}", it.mac))
         })?;
-        Ok(Attachment { network, address, hardware })
+        let options = LinkOptions {
+            interface: it.interface.trim().into(),
+            gateway: parsed(&format!("networks[{place}].gateway"), &it.gateway)?,
+            client_id: parsed(&format!("networks[{place}].client_id"), &it.client_id)?,
+        };
+        Ok(Attachment { network, address, hardware, options })
     };
     said.iter().enumerate().map(attachment).collect()
 }

@@ -39,6 +39,10 @@ pub(super) fn define(
 
 fn spec(state: &State, said: &v1::Service) -> Result<ServiceSpec> {
     let address = |(place, it): (usize, &v1::NetworkAttachment)| {
+        if [&it.interface, &it.gateway, &it.client_id].iter().any(|option| !option.is_empty()) {
+            let problem = "only containers choose an interface, a gateway or a client id";
+            return Err(ConvertError::invalid(format!("addresses[{place}]"), problem));
+        }
         if !it.mac.is_empty() {
             return Err(ConvertError::invalid(
                 format!("addresses[{place}].mac"),
@@ -50,6 +54,7 @@ fn spec(state: &State, said: &v1::Service) -> Result<ServiceSpec> {
             network,
             address: maybe_address(&format!("addresses[{place}].address"), &it.address)?,
             hardware: None,
+            options: Default::default(),
         })
     };
     let rule = |(place, it)| rule(it).map_err(|error| error.under(&format!("rules[{place}]")));

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 
-use cluster::agent::Interface;
 use cluster::{Address, Container, Member, Network, State, Subnet};
 
 use crate::v1;
@@ -46,13 +45,19 @@ fn is_in(member: &Member, subnet: Subnet) -> bool {
 
 /// Returns the addresses of `container`, one in each of its networks.
 pub(super) fn addresses(state: &State, container: &Container) -> Vec<v1::ContainerAddress> {
-    let interfaces = Interface::all_of(state, container, &container.spec).unwrap_or_default();
-    let shown = |it: &Interface| v1::ContainerAddress {
-        network: it.network.to_string(),
-        address: if it.address == Address::PENDING { String::new() } else { it.address.to_string() },
-        hardware: it.hardware.to_string(),
+    let names = cluster::interface_names(container.spec.networks.iter().map(|it| &*it.options.interface));
+    let shown = |(link, interface): (cluster::AddressedLink, String)| {
+        let lease = state.leases().get(&link.address).filter(|lease| lease.container == container.id);
+        v1::ContainerAddress {
+            network: link.network.to_string(),
+            address: if link.address == Address::PENDING { String::new() } else { link.address.to_string() },
+            hardware: link.hardware.to_string(),
+            interface,
+            lease_server: lease.and_then(|it| it.grant.server).map(|it| it.to_string()).unwrap_or_default(),
+            lease_ends_unix_ms: lease.map_or(0, |lease| lease.ends().0),
+        }
     };
-    interfaces.iter().map(shown).collect()
+    container.links(state.cluster(), &container.spec).into_iter().zip(names).map(shown).collect()
 }
 
 pub(in crate::convert) fn attachments(spec: &cluster::ContainerSpec) -> Vec<v1::NetworkAttachment> {
@@ -60,6 +65,9 @@ pub(in crate::convert) fn attachments(spec: &cluster::ContainerSpec) -> Vec<v1::
         network: it.network.to_string(),
         address: it.address.map_or_else(String::new, |address| address.to_string()),
         mac: it.hardware.map_or_else(String::new, |hardware| hardware.to_string()),
+        interface: it.options.interface.to_string(),
+        gateway: it.options.gateway.to_string(),
+        client_id: it.options.client_id.to_string(),
     };
     spec.networks.iter().map(shown).collect()
 }

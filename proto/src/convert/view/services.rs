@@ -14,6 +14,7 @@ pub fn service(state: &State, service: &Service) -> v1::Service {
         network: it.network.to_string(),
         address: it.address.map_or_else(String::new, |address| address.to_string()),
         mac: Default::default(),
+        ..Default::default()
     };
     let with_backends = service.table.backends.iter().filter_map(|backend| state.container(backend.container));
     let members: BTreeMap<_, _> =

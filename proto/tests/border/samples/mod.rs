@@ -410,6 +410,7 @@ pub fn commands() -> Vec<(String, Command)> {
         ("move_in", vec![site::move_in(node)]),
         ("power", shutdown::commands(node, container)),
         ("repair", repairs::commands(node, container)),
+        ("network", site::interfaces(node, container)),
         (
             "note_template_brought",
             [None, Some("no room".into())]

@@ -179,6 +179,7 @@ pub fn state() -> State {
         notifications: Default::default(),
         mirrors: Default::default(),
         deleted: Default::default(),
+        leases: Default::default(),
         next_member: 5,
         next_node: 40,
         next_container: 41,

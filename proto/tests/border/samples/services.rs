@@ -21,7 +21,12 @@ pub fn spec() -> Arc<ServiceSpec> {
         rule(90, Protocol::Tcp, RuleMode::Drop, Affinity::Connection),
     ];
     let addresses = [None, Some(address())]
-        .map(|address| Attachment { network: web(), address, hardware: Default::default() })
+        .map(|address| Attachment {
+            network: web(),
+            address,
+            hardware: Default::default(),
+            options: Default::default(),
+        })
         .into();
     Arc::new(ServiceSpec { addresses, rules, drain: Span::seconds(5) })
 }

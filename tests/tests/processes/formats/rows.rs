@@ -144,6 +144,7 @@ pub const ROWS: &[Row] = &[
     row("backup restore-cluster --plan", Rejected(4, "not-found")),
     row("storage adopt shared --plan", Own(&["containers", "notes"])),
     row("network set w --default", CHANGE),
+    row("network set w --name-server 10.0.0.2", CHANGE),
     row("network show w", Message("GetNetworkReply")),
     row("network list", Message("ListNetworksReply")),
     row("network remove w", CHANGE),

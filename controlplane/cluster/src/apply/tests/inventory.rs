@@ -283,7 +283,8 @@ fn systems_in_a_strict_network_go_only_to_agents_that_enforce_it() {
     let access = crate::Access { bridge: "br0".into(), gateway: None, pool, names, strict: true, dhcp: false, vlan: 0 };
     let plan = Arc::new(crate::NetworkPlan { subnet, mtu: None, role: crate::NetworkRole::Public(access) });
     story.done(Command::RegisterNetwork { name: name("lan"), plan });
-    let networks = [crate::Attachment { network: name("lan"), address: None, hardware: None }].into();
+    let networks =
+        [crate::Attachment { network: name("lan"), address: None, hardware: None, options: Default::default() }].into();
     let web = story.create(ContainerSpec { privileges: crate::Privileges::System, networks, ..of("os", "shared") });
     let mut verdict_at = |feature_level| {
         let networks = Arc::new([(name("lan"), "".into())].into());

@@ -64,6 +64,7 @@ pub(super) fn at(called: &str, networks: &[(&str, Option<&str>)]) -> ContainerSp
         network: name(network),
         address: wanted.map(address),
         hardware: None,
+        options: Default::default(),
     };
     ContainerSpec { networks: networks.iter().map(attachment).collect(), ..spec(called) }
 }
@@ -134,7 +135,7 @@ fn networks_lie_apart_and_are_kept_while_they_are_used() {
     for (command, says) in [
         (network("lan", "10.1.0.0/24", ("10.1.0.1", "10.1.0.2")), "network lan exists already (10.0.0.0/24)"),
         (network("all", "10.0.0.0/8", ("10.0.0.1", "10.0.0.2")), "subnet: 10.0.0.0/8 overlaps 10.0.0.0/24, which is"),
-        (network("two", "10.1.0.0/31", ("10.1.0.0", "10.1.0.1")), "subnet: 10.1.0.0/31 is too small"),
+        (network("two", "0.0.0.0/31", ("0.0.0.0", "0.0.0.1")), "subnet: 0.0.0.0/31 is too small"),
         (of_role("own", "10.0.0.128/25", None, NetworkRole::Private), "subnet: 10.0.0.128/25 overlaps 10.0.0.0/24"),
         (of_role("own", "10.1.0.0/24", Some(576), NetworkRole::Private), "mtu: 576 is not within 1280 and 65535"),
         (network("out", "10.1.0.0/24", ("10.1.0.1", "10.1.1.2")), "pool: 10.1.0.1-10.1.1.2 is not within"),

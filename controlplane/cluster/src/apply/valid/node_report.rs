@@ -58,8 +58,13 @@ pub(in crate::apply) fn report(report: &NodeReport) -> Result<(), Rejected> {
         can_pause: _,
         has_update_program: _,
         rechecked: _,
+        interfaces_down,
         folders,
     } = report;
+    if interfaces_down.len() > NodeReport::STARTS_MAX {
+        return Err(invalid("report.interfaces_down", format!("at most {} are allowed", NodeReport::STARTS_MAX)));
+    }
+    interfaces_down.values().try_for_each(|name| line("report.interfaces_down", name, LINE_MAX))?;
     if folders.len() > crate::FOLDERS_MAX {
         return Err(invalid("report.folders", "there are more than there can be folders"));
     }

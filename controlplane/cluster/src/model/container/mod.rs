@@ -22,6 +22,7 @@ use crate::digest::{StableHash, Stream};
 use crate::names::{Ids, Names, Tell};
 
 pub use self::links::AddressedLink;
+pub(crate) use self::links::{chosen_hardware, interface_places};
 pub use self::spec::*;
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]

@@ -66,7 +66,10 @@ pub fn may_direct(state: &State, service: &Service, place: usize, node: &Node) -
     let mut tried = found.into_iter().flat_map(|found| &found.directors);
     let has_failed = tried.any(|it| usize::from(it.place) == place && it.fault.is_some());
     let has_network = kept.report.networks.get(&service.spec.addresses[place].network).is_some_and(|it| it.is_empty());
-    kept.report.feature_level >= BALANCE && has_network && !has_failed && !is_leaving(node)
+    let is_outside =
+        state.network(&service.spec.addresses[place].network).is_some_and(|it| it.plan.has_gateway_outside());
+    let level = if is_outside { crate::level::MOVING_IN } else { BALANCE };
+    kept.report.feature_level >= level && has_network && !has_failed && !is_leaving(node)
 }
 
 fn is_leaving(node: &Node) -> bool {

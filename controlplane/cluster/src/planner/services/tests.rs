@@ -26,6 +26,7 @@ fn lan(address: Option<&str>) -> Attachment {
         network: name("lan"),
         address: address.map(|text| Address(text.parse().expect("an address"))),
         hardware: None,
+        options: Default::default(),
     }
 }
 

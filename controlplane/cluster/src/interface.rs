@@ -1,0 +1,71 @@
+//! What an agent needs to connect a container to one of its networks.
+
+use std::sync::Arc;
+
+use crate::digest::{StableHash, Stream};
+use crate::model::container::{AddressedLink, Container, ContainerSpec, added};
+use crate::model::dhcp::LeasedRouting;
+use crate::model::ids::Name;
+use crate::model::link_options::LinkOptions;
+use crate::model::network::{Address, HardwareAddress, NameService};
+use crate::state::State;
+
+/// One address of a container, with its interface.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Interface {
+    pub network: Name,
+    pub bridge: Arc<str>,
+    pub address: Address,
+    /// Length of the network prefix in bits.
+    pub prefix: u8,
+    /// The gateway of the network. `options` may choose another.
+    pub gateway: Option<Address>,
+    pub hardware: HardwareAddress,
+    pub names: NameService,
+    /// Its network is [strict](crate::Access::strict).
+    pub strict: bool,
+    /// Unless this is 0, the node makes `bridge` for that VLAN: see [`vlan_bridge`](crate::vlan_bridge).
+    pub vlan: u16,
+    pub options: LinkOptions,
+    pub routing: LeasedRouting,
+}
+
+/// An interface of a network without name servers keeps the digest it always had.
+impl StableHash for Interface {
+    fn feed(&self, stream: &mut Stream) {
+        let Interface { network, bridge, address, prefix, gateway, hardware, names, strict, vlan, options, routing } =
+            self;
+        (network, bridge, address, prefix, gateway, hardware).feed(stream);
+        added(8, names, stream);
+        added(230, strict, stream);
+        added(231, vlan, stream);
+        added(232, options, stream);
+        added(233, routing, stream);
+    }
+}
+
+impl Interface {
+    /// Returns the interfaces of `container` under `spec`, which is its own or that of its epoch; `None` if a network is no
+    /// longer registered.
+    pub fn all_of(state: &State, container: &Container, spec: &ContainerSpec) -> Option<Arc<[Interface]>> {
+        let interface = |AddressedLink { network, address, hardware, options }| {
+            let plan = &state.network(&network)?.plan;
+            let access = plan.access()?;
+            let grant = state.leases().get(&address).filter(|it| it.container == container.id).map(|it| &it.grant);
+            Some(Interface {
+                network,
+                bridge: access.bridge_of_containers(),
+                address,
+                prefix: plan.subnet.prefix(),
+                gateway: access.gateway,
+                hardware,
+                names: grant.map_or_else(|| access.names.clone(), |grant| grant.names_with(&access.names)),
+                strict: access.strict,
+                vlan: access.vlan,
+                options,
+                routing: grant.map(|grant| grant.routing.clone()).unwrap_or_default(),
+            })
+        };
+        container.links(state.cluster(), spec).into_iter().map(interface).collect()
+    }
+}
