@@ -319,7 +319,7 @@ impl Lab {
 
     /// Runs `ip` in the network namespace that the machines are plugged into.
     #[track_caller]
-    fn outside(&self, words: &[&str]) {
+    pub fn outside(&self, words: &[&str]) {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/proc/{}/ns/net", self.switch)).arg("ip").args(words);
         assert!(command.status().expect("nsenter runs").success(), "ip {}", words.join(" "));

@@ -12,6 +12,8 @@ mod clusters;
 mod loads;
 mod moves;
 mod newcomers;
+mod dhcp;
+mod interfaces;
 mod limits;
 mod systems;
 mod users;
