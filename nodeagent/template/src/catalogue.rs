@@ -19,10 +19,12 @@ const INDEX: &str = "streams/v1/index.json";
 const LIST_MAX: u64 = 64 << 20;
 /// Maximum number of systems, so that all fit into one message.
 const ENTRIES_MAX: usize = 4_000;
+/// Maximum number of builds of one system that are tried. The public server keeps three.
+const BUILDS_MAX: usize = 3;
 /// The kinds of files that hold a root file system in a tar archive, best first.
 const ARCHIVES: [&str; 3] = ["root.tar.xz", "incus_combined.tar.gz", "lxd_combined.tar.gz"];
 
-/// The newest build of a system.
+/// A build of a system.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CatalogueEntry {
     /// The shortest first.
@@ -80,33 +82,55 @@ struct Item {
     sha256: String,
 }
 
-/// Returns the systems of the catalogue at `url` that this machine can run, by their first alias.
+/// Returns the newest build of each system at `url` that this machine can run, by their first alias.
 pub fn catalogue(url: &str) -> Result<Vec<CatalogueEntry>, ImportError> {
-    read(url, &Meter::new(&mut |_| ControlFlow::Continue(())))
+    let mut builds = read(url, &Meter::new(&mut |_| ControlFlow::Continue(())))?;
+    builds.dedup_by(|older, newer| older.aliases == newer.aliases);
+    Ok(builds)
 }
 
+/// Returns the newest build of `alias` that the server has. A build is often listed before it reaches the mirrors.
 pub fn find(url: &str, alias: &str, meter: &Meter<'_>) -> Result<CatalogueEntry, ImportError> {
-    let found =
-        read(url, meter)?.into_iter().find(|it| it.aliases.iter().any(|known| known.eq_ignore_ascii_case(alias)));
-    found.ok_or_else(|| ImportError::NoAlias {
-        alias: alias.to_owned(),
-        catalogue: url.to_owned(),
-        architecture: architecture(),
+    let short = alias.rsplit_once('/').filter(|(_, last)| is_own_architecture(last)).map_or(alias, |(short, _)| short);
+    let spellings = [alias, short, &format!("{short}/current")];
+    let mut builds = read(url, meter)?;
+    builds.retain(|build| build.aliases.iter().any(|name| spellings.iter().any(|it| it.eq_ignore_ascii_case(name))));
+    if builds.is_empty() {
+        let (alias, catalogue) = (alias.to_owned(), url.to_owned());
+        return Err(ImportError::NoAlias { alias, catalogue, architecture: architecture() });
+    }
+    builds.into_iter().find(|build| !download::is_missing(&build.url, meter)).ok_or_else(|| ImportError::Download {
+        url: url.to_owned(),
+        source: format!("the server lists {alias}, but delivers none of its newest builds; try again later").into(),
     })
 }
 
+/// Returns the builds by their aliases, and the newest of a system first. Errs with the reason if there is none.
 fn read(url: &str, meter: &Meter<'_>) -> Result<Vec<CatalogueEntry>, ImportError> {
     let root = download::parse(&format!("{url}/"), Http::Allowed)?;
     let index: Index = list(&root, INDEX, meter)?;
-    let mut entries = Vec::new();
+    let (mut entries, mut systems, mut has_archives) = (Vec::new(), 0, false);
     for stream in index.index.values().filter(|stream| stream.datatype == "image-downloads") {
         let listed: Products = list(&root, &stream.path, meter)?;
-        let products =
-            listed.products.into_values().filter(|it| [architecture(), std::env::consts::ARCH].contains(&&*it.arch));
-        entries.extend(products.filter_map(|product| entry(&root, product)));
-        if entries.len() > ENTRIES_MAX {
+        for product in listed.products.values().filter(|product| is_own_architecture(&product.arch)) {
+            systems += 1;
+            has_archives |= archives(product).next().is_some();
+            let builds = archives(product).filter_map(|(version, item)| entry(&root, product, version, item));
+            entries.extend(builds.take(BUILDS_MAX));
+        }
+        if systems > ENTRIES_MAX {
             return Err(ImportError::TooMuch { what: "systems in the catalogue", max: ENTRIES_MAX as u64 });
         }
+    }
+    if entries.is_empty() {
+        let reason = match systems {
+            0 => "no system",
+            _ if has_archives => "no archive with a checksum and an alias like debian/13",
+            _ => "only images that Quorate cannot read, such as squashfs, and no root.tar.xz",
+        };
+        let remedy = "name another catalogue, such as https://images.linuxcontainers.org";
+        let source = format!("for {} the server has {reason}; {remedy}", architecture()).into();
+        return Err(ImportError::Download { url: url.to_owned(), source });
     }
     entries.sort_by(|one, other| one.aliases.cmp(&other.aliases));
     Ok(entries)
@@ -125,11 +149,14 @@ fn below(root: &Url, path: &str) -> Option<Url> {
     root.join(&format!("./{}", path.trim_start_matches('/'))).ok().filter(|url| url.as_str().starts_with(root.as_str()))
 }
 
-/// Returns `None` for a product without an archive, such as a virtual machine.
-fn entry(root: &Url, product: Product) -> Option<CatalogueEntry> {
-    let (version, item) = product.versions.iter().rev().find_map(|(name, version)| {
+/// Returns the versions that have an archive, the newest first. A virtual machine has none.
+fn archives(product: &Product) -> impl Iterator<Item = (&String, &Item)> {
+    product.versions.iter().rev().filter_map(|(name, version)| {
         ARCHIVES.iter().find_map(|kind| Some((name, version.items.values().find(|item| item.ftype == *kind)?)))
-    })?;
+    })
+}
+
+fn entry(root: &Url, product: &Product, version: &str, item: &Item) -> Option<CatalogueEntry> {
     let mut aliases: Vec<String> =
         product.aliases.split(',').map(str::trim).filter(|it| it.contains('/')).map(str::to_owned).collect();
     aliases.sort_by(|one, other| (one.len(), one).cmp(&(other.len(), other)));
@@ -139,12 +166,16 @@ fn entry(root: &Url, product: Product) -> Option<CatalogueEntry> {
     let remark = if is_old { ", needs cgroups of version 1" } else { "" };
     Some(CatalogueEntry {
         description: format!("{} {release}{}{remark}", product.os, variant.unwrap_or_default()),
-        version: version.clone(),
+        version: version.to_owned(),
         bytes: item.size,
         url: below(root, &item.path)?,
         sha256: format!("sha256:{}", item.sha256).parse().ok()?,
         aliases: Some(aliases).filter(|it| !it.is_empty())?,
     })
+}
+
+fn is_own_architecture(name: &str) -> bool {
+    [architecture(), std::env::consts::ARCH].contains(&name)
 }
 
 /// Returns Debian's name of this machine's architecture, which the catalogue uses.

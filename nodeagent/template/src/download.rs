@@ -44,6 +44,18 @@ pub fn parse(text: &str, http: Http) -> Result<Url, ImportError> {
     }
 }
 
+/// Whether the server refuses the request for the file. Any other failure is left to the download.
+pub fn is_missing(url: &Url, meter: &Meter<'_>) -> bool {
+    // The limit ends the request after its headers. Not every mirror answers HEAD.
+    let probe = Download { url: url.clone(), login: None, bytes_max: 0 };
+    let Err(ImportError::Download { source, .. }) = probe.run(&mut std::io::sink(), meter, &|_| Ok(())) else {
+        return false;
+    };
+    let status = source.downcast_ref::<reqwest::Error>().and_then(reqwest::Error::status);
+    // Servers differ in their code for a missing file: object stores answer 403.
+    status.is_some_and(|status| status.is_client_error())
+}
+
 impl Download<'_> {
     /// Writes the file to `into`. `begin` gets its size first, or 0 if the server does not tell it.
     pub fn run(

@@ -66,6 +66,21 @@ pub fn serve_catalogue(archive: &[u8], promised: &[u8]) -> (String, String) {
     (format!("http://{}", listen(answers.into())), path)
 }
 
+/// Serves `archive` as `archlinux` and `debian/13` in files of type `kind`. Lists the builds 1 to 3, but has only those
+/// up to `newest`. Returns the URL of the server.
+pub fn serve_lagging_catalogue(archive: &[u8], kind: &str, newest: u8) -> String {
+    let sha256 = &digest(archive)[7..];
+    let build = |path: &str| json!({ "items": { kind: { "ftype": kind, "path": path, "sha256": sha256 } } });
+    let versions = json!({ "build1": build("1"), "build2": build("2"), "build3": build("3") });
+    let product = |aliases: &str| json!({ "aliases": aliases, "arch": std::env::consts::ARCH, "versions": versions });
+    let images = json!({ "products": { "a": product("archlinux/current,archlinux"), "d": product("debian/13") } });
+    let index = json!({ "index": { "images": { "datatype": "image-downloads", "path": "images.json" } } });
+    let lists = [("/streams/v1/index.json", index), ("/images.json", images)];
+    let lists = lists.map(|(path, list)| (path.to_owned(), ("application/json", list.to_string().into_bytes())));
+    let files = (1..=newest).map(|build| (format!("/{build}"), ("application/octet-stream", archive.to_vec())));
+    format!("http://{}", listen(files.chain(lists).collect()))
+}
+
 fn listen(answers: BTreeMap<String, (&'static str, Vec<u8>)>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("bound");

@@ -426,6 +426,8 @@ async fn whole(session: &Session, spec: Spec) -> Result<v1::ContainerSpec> {
     }
     if spec.template.is_empty() {
         spec.template = template::only(session, Vec::new()).await.with_context(|| format!("create {}", spec.name))?;
+    } else {
+        spec.template = template::resolve(session, &spec.template, &[]).await?;
     }
     if is_alias(&spec.template) {
         template::fetch(session, &spec.template, &spec.storage, "").await?;

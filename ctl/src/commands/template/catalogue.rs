@@ -1,12 +1,15 @@
 //! `template catalogue` and `search`, and templates that a container names by their alias in the catalogue.
 
 use anyhow::{Context, Result};
-use proto::convert::import::NO_CATALOGUE;
+use proto::convert::import::{NO_CATALOGUE, name_of_alias};
 use proto::v1;
 
 use super::Telling;
 use crate::output::{escaped, memory, table};
 use crate::session::Session;
+
+/// The prefix by which Incus and LXD name the public catalogue.
+const REMOTE: &str = "images:";
 
 /// Names the server, none for an empty `url`. Without `url` it shows the server.
 pub async fn name(session: &Session, url: Option<String>) -> Result<()> {
@@ -28,8 +31,12 @@ pub async fn name(session: &Session, url: Option<String>) -> Result<()> {
 }
 
 pub async fn search(session: &Session, text: String) -> Result<()> {
+    let text = without_remote(&text).to_owned();
     let reply = session.client.ask_slowly(v1::SearchTemplatesRequest { text }).await.context("search the catalogue")?;
     session.print("SearchTemplatesReply", &reply, || {
+        if reply.entries.is_empty() {
+            return "no system matches; `quoratectl template search` without words lists all".to_owned();
+        }
         let rows = reply.entries.iter().map(|it| {
             let aliases = &it.aliases[..if session.is_wide() { it.aliases.len() } else { it.aliases.len().min(1) }];
             vec![aliases.join(" "), it.description.clone(), it.version.clone(), memory(it.bytes)]
@@ -37,6 +44,42 @@ pub async fn search(session: &Session, text: String) -> Result<()> {
         table(&["template", "description", "build", "download"], rows)
     });
     Ok(())
+}
+
+/// Returns the template or alias that a container means by `text`, which may be spelled as for Incus:
+/// `images:debian/13` or `archlinux`. A template of that name, registered or among `new`, goes first.
+pub async fn resolve(session: &Session, text: &str, new: &[v1::Template]) -> Result<String> {
+    let Some(alias) = rolling_release(text) else { return Ok(without_remote(text).to_owned()) };
+    let reply = session.client.ask_all(v1::ListTemplatesRequest::default()).await.context("list the templates")?;
+    let exists = |name: &str| reply.templates.iter().chain(new).any(|template| template.name == name);
+    Ok(match exists(text) {
+        true => text.to_owned(),
+        false if exists(&name_of_alias(&alias)) => alias,
+        false => resolve_source(session, text).await,
+    })
+}
+
+/// Returns the alias for a source that is spelled as for Incus, and any other source as it is.
+pub async fn resolve_source(session: &Session, text: &str) -> String {
+    let Some(alias) = rolling_release(text) else { return without_remote(text).to_owned() };
+    if text.starts_with(REMOTE) {
+        return alias;
+    }
+    // Without a catalogue the word is no alias, and the cluster reports it as unknown.
+    let reply = session.client.ask_slowly(v1::SearchTemplatesRequest { text: alias.clone() }).await.unwrap_or_default();
+    let is_listed = reply.entries.iter().flat_map(|entry| &entry.aliases).any(|it| it.eq_ignore_ascii_case(&alias));
+    if is_listed { alias } else { text.to_owned() }
+}
+
+/// Returns the alias that a single word stands for. The public server gives one to each release named `current`.
+fn rolling_release(text: &str) -> Option<String> {
+    let word = without_remote(text);
+    (!word.is_empty() && !word.contains(['/', '.', ':'])).then(|| format!("{word}/current"))
+}
+
+/// Strips [`REMOTE`], except from a registry with a port, such as `images:5000/app`.
+fn without_remote(text: &str) -> &str {
+    text.strip_prefix(REMOTE).filter(|alias| alias.starts_with(char::is_alphabetic)).unwrap_or(text)
 }
 
 /// Imports the template of that alias, unless it is registered. Empty `storage` and `node` are chosen by the cluster.

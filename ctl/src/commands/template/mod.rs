@@ -19,7 +19,7 @@ use crate::errors::CliError;
 use crate::output::{Format, dash, memory, part, table, word};
 use crate::progress::Progress;
 use crate::session::Session;
-pub use catalogue::{fetch, warn_of_plain_process, warn_of_ssh};
+pub use catalogue::{fetch, resolve, warn_of_plain_process, warn_of_ssh};
 
 #[derive(Subcommand)]
 pub enum Template {
@@ -293,6 +293,9 @@ async fn import(session: &Session, mut request: v1::ImportTemplateRequest) -> Re
         let mut telling = Telling::new(session.format, &what);
         session.client.import(request, |reply| telling.tell_import(reply)).await
     };
+    if !Path::new(&request.source).exists() {
+        request.source = catalogue::resolve_source(session, &request.source).await;
+    }
     let source = PathBuf::from(&request.source);
     let at_node = match source.is_relative() && source.exists() {
         true => None,
