@@ -132,6 +132,8 @@ pub fn first(spec_file: &Path, own_proc: bool) -> Result<()> {
             .context("make mounts private")?;
         let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
         mount("proc", "/proc", "proc", flags, None).context("mount /proc")?;
+        // systemd does the same on a real machine. Later mounts reach containers only in this way.
+        mount_change("/", MountPropagationFlags::SHARED | MountPropagationFlags::REC).context("share its mounts")?;
     }
     // Without a namespace this makes orphans children of this process as well.
     rustix::process::set_child_subreaper(Some(rustix::process::getpid())).context("become a reaper")?;
