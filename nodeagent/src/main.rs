@@ -101,6 +101,9 @@ enum Order {
     /// Change the sizes of a container's file systems in memory (used by the agent itself)
     #[command(hide = true)]
     ResizeTmpfs { plan: String },
+    /// Mount a folder of the node together with the mounts within it (used by the agent itself)
+    #[command(hide = true)]
+    MountFolder { plan: String },
     /// Prepare the files that an init needs, then run the container runtime (used by the agent itself)
     #[command(hide = true)]
     BeginSystem {
@@ -279,6 +282,10 @@ fn carry_out(order: Order) -> anyhow::Result<()> {
         Order::ShiftUsers { plan } => user_namespace::run(&serde_json::from_str(&plan)?),
         Order::ServeNumbers { plan } => lxcfs::serve(&serde_json::from_str(&plan)?),
         Order::ResizeTmpfs { plan } => tmpfs::resize(&serde_json::from_str(&plan)?),
+        Order::MountFolder { plan } => {
+            let (folder, points, target): (_, _, PathBuf) = serde_json::from_str(&plan)?;
+            Ok(nodeagent::host::folders::mount(&folder, &points, &target, None)?)
+        }
         Order::BeginSystem { plan, runtime } => match system::begin(&serde_json::from_str(&plan)?, &runtime)? {},
         Order::Freeze { plan } => dump::run(&serde_json::from_str(&plan)?),
         Order::PreCopy { plan } => pre_copy::run(&serde_json::from_str(&plan)?),

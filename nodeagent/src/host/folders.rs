@@ -1,15 +1,18 @@
 //! Checks and mounts the registered folders of this node.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
 
 use cluster::Folder;
-use rustix::fs::{AtFlags, CWD, StatVfsMountFlags, StatxAttributes, StatxFlags, statvfs, statx};
-use rustix::mount::{MountFlags, mount_bind, mount_remount};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags, StatxAttributes, StatxFlags, open, openat2, statx};
+use rustix::io::Errno;
+use rustix::mount::{MountAttrFlags, MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 
 use super::files::make_folder;
-use super::idmap;
+use super::{idmap, mountinfo};
 
 /// Errs if the folder is missing, or if its share is not mounted. Blocks while its file system hangs.
 pub fn check(Folder { path, mount_point, .. }: &Folder) -> io::Result<()> {
@@ -22,16 +25,60 @@ pub fn check(Folder { path, mount_point, .. }: &Folder) -> io::Result<()> {
     opened.map_err(|error| io::Error::other(format!("open {path}: {error}")))
 }
 
-/// Mounts a folder at `target` for a container with the user namespace `users`. Its files show the owners that they have
-/// on the node, unless the file system cannot do that, as NFS. The container cannot lift the flags of this mount.
-pub fn mount_shifted(folder: &Folder, target: &Path, users: &File) -> io::Result<()> {
+/// Returns the mount points within a folder, relative to it. Each comes before those within it.
+pub fn inner_mounts(folder: &Folder) -> io::Result<BTreeSet<PathBuf>> {
+    let top = Path::new(&*folder.path).canonicalize()?;
+    let points = mountinfo::of("self")?.into_iter().map(|mount| mount.point).filter(|point| *point != top);
+    Ok(points.filter_map(|point| Some(point.strip_prefix(&top).ok()?.to_owned())).collect())
+}
+
+/// Mounts a folder and the mounts within it at `target`. In the user namespace `users`, files show the owners that they
+/// have on the node, unless their file system cannot do that, as NFS. The container cannot lift the mounts' flags.
+/// `points` are the [`inner_mounts`] that the agent sees. Errs if one of them has not reached this mount namespace.
+pub fn mount(folder: &Folder, points: &BTreeSet<PathBuf>, target: &Path, users: Option<&File>) -> io::Result<()> {
+    let top = Path::new(&*folder.path);
+    if let Some(point) = points.difference(&inner_mounts(folder)?).next() {
+        let remedy = "run `mount --make-rshared /` at boot, before the agent starts";
+        let point = top.join(point);
+        return Err(io::Error::other(format!("the mount at {} does not reach containers; {remedy}", point.display())));
+    }
     make_folder(target, 0o711)?;
-    let path = Path::new(&*folder.path);
-    idmap::show(path, target, users).or_else(|_| mount_bind(path, target))?;
-    let mut flags = MountFlags::BIND | MountFlags::NOSUID | MountFlags::NODEV;
-    let present = statvfs(target)?.f_flag;
-    flags.set(MountFlags::RDONLY, folder.read_only || present.contains(StatVfsMountFlags::RDONLY));
-    flags.set(MountFlags::NOEXEC, present.contains(StatVfsMountFlags::NOEXEC));
-    mount_remount(target, flags, "")?;
-    idmap::lock_flags(target)
+    let mut flags = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;
+    flags.set(MountAttrFlags::MOUNT_ATTR_RDONLY, folder.read_only);
+    // Each mount is bound by itself, because their file systems differ in whether they can map owners.
+    let bind_at = |point: &Path| bind(&open_within(top, point)?, &open_within(target, point)?, flags, users);
+    bind_at(Path::new("."))?;
+    for point in points {
+        // The mount table also lists mounts whose path a later mount has covered.
+        if let Err(error) = bind_at(point)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            return Err(io::Error::other(format!("bind {}: {error}", top.join(point).display())));
+        }
+    }
+    if users.is_some() { idmap::lock_flags(target) } else { Ok(()) }
+}
+
+/// Follows no link below `top`, because containers can put links there.
+fn open_within(top: &Path, path: &Path) -> rustix::io::Result<OwnedFd> {
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    let top = open(top, flags | OFlags::DIRECTORY, Mode::empty())?;
+    let open_with = |flags| openat2(&top, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS);
+    // An automounter does its work only if a directory is asked for.
+    match open_with(flags | OFlags::DIRECTORY) {
+        Err(Errno::NOTDIR) => open_with(flags),
+        directory => directory,
+    }
+}
+
+fn bind(source: &OwnedFd, target: &OwnedFd, flags: MountAttrFlags, users: Option<&File>) -> io::Result<()> {
+    let clone = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_EMPTY_PATH;
+    let tree = open_tree(source, "", clone)?;
+    if let Some(users) = users {
+        // A file system that cannot map owners is mounted as it is.
+        let _ = idmap::shift(&tree, users);
+    }
+    idmap::restrict(&tree, flags)?;
+    let by_descriptors = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
+    Ok(move_mount(&tree, "", target, "", by_descriptors)?)
 }

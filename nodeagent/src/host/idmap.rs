@@ -9,7 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use rustix::fs::CWD;
-use rustix::mount::{MoveMountFlags, OpenTreeFlags, UnmountFlags, move_mount, open_tree, unmount};
+use rustix::mount::{
+    MountAttrFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags, mount_change, move_mount,
+    open_tree, unmount,
+};
 use rustix::process::{Gid, Resource, Rlimit, Uid, setrlimit};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
 
@@ -83,8 +86,9 @@ pub fn show(source: &Path, target: &Path, users: &File) -> Result<(), StepError>
         .step(format_args!("mount {}", target.display()))
 }
 
-/// Replaces the mount at `target` by one whose flags nobody can lift. The kernel locks them when it copies a mount into a
-/// namespace of other users; crun binds it without such a copy. The process must have one thread.
+/// Replaces the mounts at and below `target` by ones whose flags nobody can lift. The kernel locks them when it copies
+/// a mount into a namespace of other users; crun binds it without such a copy.
+/// The process must have one thread.
 pub fn lock_flags(target: &Path) -> io::Result<()> {
     let mut holder = Command::new("cat");
     holder.stdin(Stdio::piped()).stdout(Stdio::null());
@@ -93,15 +97,27 @@ pub fn lock_flags(target: &Path) -> io::Result<()> {
     let holder = Namespaces(holder.spawn()?);
     let (own, folder) = (File::open("/proc/self/ns/mnt")?, File::open(".")?);
     move_into_link_name_space(File::open(holder.path("mnt"))?.as_fd(), Some(LinkNameSpaceType::Mount))?;
-    let tree = open_tree(CWD, target, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC);
+    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
+    let tree = open_tree(CWD, target, flags);
     move_into_link_name_space(own.as_fd(), Some(LinkNameSpaceType::Mount))?;
     rustix::process::fchdir(folder)?;
+    // The unmount would otherwise propagate to the inner mounts of the copy.
+    mount_change(target, MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
     unmount(target, UnmountFlags::DETACH)?;
     Ok(move_mount(&tree?, "", CWD, target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?)
 }
 
 pub(crate) fn shift(tree: &OwnedFd, users: &File) -> io::Result<()> {
-    let attributes = MountAttributes { set: IDMAP, users: users.as_raw_fd() as u64, ..MountAttributes::default() };
+    set_attributes(tree, MountAttributes { set: IDMAP, users: users.as_raw_fd() as u64, ..MountAttributes::default() })
+}
+
+/// Adds `flags` to a cloned mount, and keeps what is mounted on it from propagating to its source.
+pub(super) fn restrict(tree: &OwnedFd, flags: MountAttrFlags) -> io::Result<()> {
+    let propagation = MountPropagationFlags::DOWNSTREAM.bits().into();
+    set_attributes(tree, MountAttributes { set: flags.bits().into(), propagation, ..MountAttributes::default() })
+}
+
+fn set_attributes(tree: &OwnedFd, attributes: MountAttributes) -> io::Result<()> {
     let (tree, size) = (tree.as_raw_fd(), size_of::<MountAttributes>());
     // SAFETY: descriptors, path and attributes live across the call, which writes to none of them.
     match unsafe { syscall(MOUNT_SETATTR, tree, c"".as_ptr(), EMPTY_PATH, &raw const attributes, size) } {

@@ -185,6 +185,30 @@ fn a_debian_moves_live_with_its_services_and_its_network() {
     });
 }
 
+/// The init of busybox has its console open, but not as its controlling terminal.
+#[test]
+#[ignore = "tests/group lab-long"]
+fn a_busybox_moves_live_with_its_getty() {
+    let test = "moves::a_busybox_moves_live_with_its_getty";
+    if !namespaces::tool("busybox") {
+        return not_run(test, "it needs busybox");
+    }
+    tell(test, |lab| {
+        users::import_busybox(lab, "::respawn:/bin/getty 38400 console");
+        for name in ["system", "program"] {
+            lab.ctl(&["container", "run", name, "--template", "busybox", "--memory", "64MiB", "--privileges", name]);
+            let has_prompt = || systems::console(lab, name).contains("login:");
+            until_so("its console asks for a login", has_prompt);
+            for _ in 0..2 {
+                let answer = lab.say(&["container", "move", name, "--live"]).expect("it moves");
+                assert!(answer.contains("moved live"), "{answer}");
+            }
+            lab.inside(name, &["/bin/busybox", "killall", "getty"]).expect("its getty has moved along");
+            until_so("the next getty gets the console", has_prompt);
+        }
+    });
+}
+
 /// CRIU saves some of these without complaint, and then neither node can resume the system.
 #[test]
 fn an_obstacle_is_named_and_the_system_runs_on() {

@@ -78,3 +78,56 @@ fn an_image_holds_what_belongs_to_users_of_a_containers_own() {
         lab.ctl(&["container", "stop", "boxed", "--wait"]);
     });
 }
+
+/// Imports the template `busybox`, whose init reads `inittab`.
+pub(super) fn import_busybox(lab: &Lab, inittab: &str) {
+    let script = r#"mkdir busybox; cd busybox; mkdir bin sbin etc; cp "$(command -v busybox)" bin/
+        for name in sh cat getty login mount stat; do ln -s busybox bin/$name; done
+        ln -s /bin/busybox sbin/init; echo "$0" >etc/inittab"#;
+    let status = Command::new("sh").args(["-ec", script, inittab]).current_dir(&lab.dir).status();
+    assert!(status.expect("sh runs").success());
+    let tree = lab.dir.join("busybox").display().to_string();
+    lab.ctl(&["template", "import", "busybox", "--storage", "shared", "--from", &tree]);
+}
+
+#[test]
+fn folders_have_their_inner_mounts_and_a_getty_has_the_console_with_any_users() {
+    let test = "users::folders_have_their_inner_mounts_and_a_getty_has_the_console_with_any_users";
+    if !namespaces::tool("busybox") {
+        return not_run(test, "it needs busybox");
+    }
+    tell(test, |lab| {
+        let (nas, guard) = (lab.dir.join("nas").display().to_string(), lab.guard_of("node-1").to_string());
+        let on_node = |script: &str| {
+            let status = Command::new("nsenter").args(["-m", "-t", &guard, "sh", "-ec", script, &nas]).status();
+            assert!(status.expect("nsenter runs").success(), "{script}");
+        };
+        // The second mount covers the first, and ramfs cannot map owners.
+        on_node(
+            r#"mkdir $0; cd $0
+            for point in films/gone films 'films/b w'; do mkdir -p "$point"; mount -t ramfs -o mode=777 t "$point"; done
+            echo deep >'films/b w/file'; touch single; mount --bind 'films/b w/file' single"#,
+        );
+        lab.ctl(&["folder", "add", "nas", &nas, "--mount-point", "/"]);
+        import_busybox(lab, "::respawn:/bin/getty 38400 console\ntty1::respawn:/bin/getty 38400 tty1");
+        for (name, rights) in [("system", "system"), ("mapped", "program --user-namespace"), ("plain", "program")] {
+            let run = format!(
+                "container run {name} --template busybox --memory 32MiB --cpu 200m --stop-grace 1s --privileges \
+                 {rights} --possible-owner node-1 --folder nas=/var/lib/docker/volumes/m --folder nas=/ro,ro"
+            );
+            lab.ctl(&run.split(' ').collect::<Vec<_>>());
+            let script = "echo new >/var/lib/docker/volumes/m/films/$0
+                for point in /ro /ro/films; do mount -o remount,bind,rw $point; echo >$point/forbidden; done
+                cat '/ro/films/b w/file' /ro/single; stat -c %u /ro";
+            assert_eq!(lab.inside(name, &["/bin/sh", "-c", script, name]).expect("it has a shell"), "deep\ndeep\n0\n");
+            on_node(&format!("cd $0; test -e films/{name}; test ! -e forbidden; test ! -e films/forbidden"));
+            until_so("its console asks for a login", || systems::console(lab, name).contains("login:"));
+            lab.ctl(&["container", "stop", name, "--wait"]);
+        }
+        on_node("cd $0/films; mount --make-private .; mkdir late; mount -t ramfs t late");
+        lab.ctl(&["container", "start", "system"]);
+        until_so("a mount that cannot come along fails the start", || {
+            lab.say(&["events"]).is_ok_and(|events| events.contains("late does not reach containers"))
+        });
+    });
+}

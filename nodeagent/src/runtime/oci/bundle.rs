@@ -158,7 +158,10 @@ impl Bundle<'_> {
         if let Some(system) = system {
             self.resources.iter_mut().try_for_each(|resources| system.allow_devices(resources))?;
             let mounts = system.mounts()?;
-            self.prepared.mounts.extend(mounts);
+            // A folder within one of these, such as /var/lib/docker, is mounted after it, or it would be covered.
+            let is_within = |folder: &Mount| mounts.iter().any(|it| folder.destination().starts_with(it.destination()));
+            let (inner, outer): (Vec<_>, Vec<_>) = self.prepared.mounts.drain(..).partition(is_within);
+            self.prepared.mounts = [outer, mounts, inner].concat();
         }
         if let Some(path) = self.cgroups_path {
             linux = linux.cgroups_path(path);

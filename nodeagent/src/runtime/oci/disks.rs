@@ -1,5 +1,5 @@
 //! Adds the shared disks of a container to its bundle: the files that it sees of each, and devices that are passed
-//! through. The disks themselves are mounted later, into the running container. Also describes the mounts of its folders.
+//! through. The disks themselves are mounted later, into the running container.
 
 use std::fs;
 use std::io;
@@ -51,24 +51,6 @@ pub(super) fn add(run_dir: &Path, place: &Place, start: &StartSpec) -> Result<()
         fs::write(place.config(), serde_json::to_vec_pretty(&spec)?)
     };
     add().map_err(DriverError::io("add its shared disks to", place.config()))
-}
-
-pub(super) fn folders(place: &Place, start: &StartSpec) -> io::Result<Vec<Mount>> {
-    let mount = |(index, (folder, target)): (usize, &(cluster::Folder, std::path::PathBuf))| {
-        let source =
-            if start.user_namespace { user_namespace::folder_mount(place, index) } else { (*folder.path).into() };
-        let is_read_only = folder.read_only
-            || rustix::fs::statvfs(&*folder.path)?.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY);
-        // The starter's mount has its flags already, and a user namespace may not change them.
-        let options: &[&str] = if start.user_namespace {
-            &["bind"]
-        } else {
-            &["bind", "nosuid", "nodev", if is_read_only { "ro" } else { "rw" }]
-        };
-        let options: Vec<String> = options.iter().map(|it| (*it).to_owned()).collect();
-        MountBuilder::default().destination(target).typ("bind").source(source).options(options).build().map_err(wrong)
-    };
-    start.folders.iter().enumerate().map(mount).collect()
 }
 
 fn read_only(source: &Path, target: &str) -> io::Result<Mount> {

@@ -1,5 +1,6 @@
-//! Writes what a system is told before it boots: its machine id, and at its first start its host name and the SSH keys that
-//! may log in. All these files are the system's own afterwards. With the privileges of a system it also gets host keys of
+//! Writes what a system is told before it boots: its machine id, new SSH keys that may log in, and at its first start
+//! its host name.
+//! All these files are the system's own afterwards. With the privileges of a system it also gets host keys of
 //! its own, and the configuration of its network. A system that is restored or imported under its name stays what it was; a
 //! copy under another name gets a new name, machine id and host keys.
 //! In: the root file system as mounted, and the spec. Every path is resolved within that root, because the system may have
@@ -7,6 +8,7 @@
 
 use std::fs;
 use std::io::{self, Read as _, Write as _};
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -16,7 +18,9 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::addresses::Addresses;
-use super::names;
+use super::rename::Rename;
+use super::system::Init;
+use super::{getty, names};
 use crate::runtime::StartSpec;
 use crate::storage::volume::last_start;
 
@@ -59,9 +63,14 @@ pub struct Identity {
     /// Its files were restored as a copy, and it has not started since.
     is_copied: bool,
     first_start: Option<FirstStart>,
-    /// Keys of a clone or an imported container that its files were never given.
+    /// Keys that its definition did not have at its last start.
     #[serde(default)]
     new_keys: Vec<String>,
+    /// The addresses by which its own lines in /etc/hosts are recognised.
+    #[serde(default)]
+    own_addresses: Vec<IpAddr>,
+    #[serde(default)]
+    boots_busybox: bool,
     /// Only with the privileges of a system.
     addresses: Option<Addresses>,
 }
@@ -87,8 +96,7 @@ impl Identity {
             ssh_keys: spec.ssh_keys.clone(),
         });
         let before = last_start::read(&spec.volume).filter(|before| before.name.len() <= KEPT_MAX);
-        let other = before.as_ref().filter(|before| before.machine_id != spec.machine_id);
-        let new_keys = spec.ssh_keys.iter().filter(|key| other.is_some_and(|other| !other.ssh_keys.contains(key)));
+        let new_keys = spec.ssh_keys.iter().filter(|key| before.as_ref().is_some_and(|it| !it.ssh_keys.contains(key)));
         let last_id = before.as_ref().map(|before| before.machine_id);
         let has_moved_in = last_id == Some(last_start::MOVED_IN);
         let is_foreign = has_moved_in || last_id == Some(last_start::COPY_OF_MOVED_IN);
@@ -99,6 +107,10 @@ impl Identity {
             machine_id: spec.machine_id,
             name: spec.hostname.clone(),
             new_keys: new_keys.cloned().collect(),
+            own_addresses: spec.interfaces.iter().map(|interface| interface.address.0).collect(),
+            boots_busybox: spec.command.is_empty()
+                && spec.memory.is_none()
+                && Init::of_container(&spec.layers, &spec.volume) == Init::Busybox,
             is_same: has_moved_in || last_id.is_some_and(|id| [spec.machine_id, last_start::RESTORED].contains(&id)),
             is_copied: last_id == Some(last_start::COPIED),
             former_name: before.map(|before| before.name),
@@ -136,6 +148,9 @@ impl Identity {
                 complain("/var/log/journal", make_folder(&self.root, "var/log/journal"));
             }
         }
+        if self.boots_busybox {
+            complain("/etc/inittab", getty::disable_on_virtual_terminals(&self.root));
+        }
         complain("the machine id", self.write_machine_id(is_copy));
         let keys = self.first_start.as_ref().map_or(&self.new_keys, |first| &first.ssh_keys);
         if !keys.is_empty() {
@@ -148,8 +163,11 @@ impl Identity {
             complain("/etc/hosts", write(&self.root, "etc", "hosts", 0o644, hosts));
         }
         if let Some(former) = former.filter(|_| has_other_name) {
-            complain("/etc/hostname", write(&self.root, "etc", "hostname", 0o644, &format!("{}\n", self.name)));
-            complain("/etc/hosts", self.rename_in_hosts(&former));
+            let old = read(&self.root, "etc/hostname", 4 << 10).and_then(|text| host_name(&text)).unwrap_or_default();
+            let (old_host, domain) = old.split_at(old.find('.').unwrap_or(old.len()));
+            let new = host_name(&format!("{}{domain}", self.name)).unwrap_or_else(|| self.name.clone());
+            complain("/etc/hosts", self.rename_in_hosts([&former, old_host]));
+            complain("/etc/hostname", write(&self.root, "etc", "hostname", 0o644, &format!("{new}\n")));
         }
     }
 
@@ -164,10 +182,11 @@ impl Identity {
         name.map(str::to_owned)
     }
 
-    fn rename_in_hosts(&self, former: &str) -> io::Result<()> {
+    fn rename_in_hosts(&self, former: [&str; 2]) -> io::Result<()> {
         let hosts = read_whole(&self.root, "etc/hosts")?;
         let hosts = if hosts.is_empty() { names::hosts(&self.name).into_bytes() } else { hosts };
-        write_bytes(&self.root, "etc", "hosts", 0o644, &names::renamed(&hosts, former, &self.name))
+        let rename = Rename { former, name: &self.name, addresses: &self.own_addresses };
+        write_bytes(&self.root, "etc", "hosts", 0o644, &rename.in_hosts(&hosts))
     }
 
     /// Writes [`MOVABLE`]. A file that exists stays as it is, so that the system can empty it.
@@ -312,7 +331,7 @@ pub(super) fn write(root: &Path, folder: &str, name: &str, mode: u32, text: &str
     write_bytes(root, folder, name, mode, text.as_bytes())
 }
 
-fn write_bytes(root: &Path, folder: &str, name: &str, mode: u32, bytes: &[u8]) -> io::Result<()> {
+pub(super) fn write_bytes(root: &Path, folder: &str, name: &str, mode: u32, bytes: &[u8]) -> io::Result<()> {
     // On a full volume the new file could not be written, and the old one would be gone.
     let is_same = |old: Vec<u8>| old == bytes && !bytes.is_empty();
     if link(root, folder, name).is_none() && read_whole(root, &format!("{folder}/{name}")).is_ok_and(is_same) {
@@ -338,7 +357,7 @@ pub(super) fn read(root: &Path, path: &str, most: u64) -> Option<String> {
 }
 
 /// Reads a file in order to edit it. A missing one is empty, and one that is too large is an error.
-fn read_whole(root: &Path, path: &str) -> io::Result<Vec<u8>> {
+pub(super) fn read_whole(root: &Path, path: &str) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     match beneath(root, path, OFlags::RDONLY | OFlags::NONBLOCK) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(bytes),
@@ -427,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_keys_are_written_at_the_first_start_only() {
+    fn names_and_keys_are_written_once() {
         let room = tempfile::tempdir().expect("temporary folder");
         let (area, root) = (room.path().join("area"), room.path().join("root"));
         for folder in [area.join(OWN).join("etc"), root.join("etc"), root.join("root/.ssh")] {
@@ -437,7 +456,7 @@ mod tests {
         // What a template has there must not lead out of the root file system.
         symlink(room.path().join("outside"), root.join("etc/hostname")).expect("link");
         let ssh_keys = ["ssh-rsa A admin", "ssh-ed25519 B me"].map(str::to_owned).to_vec();
-        let spec =
+        let mut spec =
             StartSpec { volume: Volume::of_folder(&area), ssh_keys, ..StartSpec::new(WORKLOAD, "web".to_owned()) };
         let text = |path: &str| fs::read_to_string(root.join(path)).expect("a file");
         Identity::of(&spec, &root).write_or_complain();
@@ -454,6 +473,28 @@ mod tests {
         fs::write(&config, "{\"hostname\": \"web\"}").expect("written");
         name_host(&root, &config).expect("read");
         assert!(fs::read_to_string(&config).expect("a file").contains("\"mail\""));
+
+        // A key that the system has removed returns only if it is given anew.
+        for (keys, added) in [(&["C"][..], "C\n"), (&["C"], ""), (&["D"], "D\n"), (&["C", "D"], "C\n")] {
+            fs::write(root.join("root/.ssh/authorized_keys"), "").expect("written");
+            spec.ssh_keys = keys.iter().map(ToString::to_string).collect();
+            Identity::of(&spec, &root).write_or_complain();
+            super::super::note_start(&spec).expect("noted");
+            assert_eq!(text("root/.ssh/authorized_keys"), added, "{keys:?}");
+        }
+    }
+
+    #[test]
+    fn a_renamed_system_keeps_its_domain() {
+        let room = tempfile::tempdir().expect("temporary folder");
+        let (root, etc) = (room.path().to_owned(), room.path().join("etc"));
+        fs::create_dir(&etc).expect("folder");
+        fs::write(etc.join("hostname"), "old.example.org\r\n").expect("written");
+        fs::write(etc.join("hosts"), "10.0.0.5 old.example.org old\n").expect("written");
+        let (name, former_name, own_addresses) = ("shop".into(), Some("web".into()), vec![[10, 0, 0, 5].into()]);
+        Identity { root, name, former_name, own_addresses, ..Identity::default() }.write_or_complain();
+        let texts = ["hostname", "hosts"].map(|name| fs::read_to_string(etc.join(name)).expect("a file"));
+        assert_eq!(texts, ["shop.example.org\n", "10.0.0.5 shop.example.org shop\n"]);
     }
 
     #[test]
@@ -497,7 +538,7 @@ mod tests {
                 assert_eq!(text("etc/hostname"), format!("{}\n", expected.0));
                 assert_eq!(parse_id(text("etc/machine-id").trim()), Some(expected.1));
                 assert_eq!(text("etc/hosts"), format!("127.0.1.1 {}\n192.0.2.7 db\n", expected.2));
-                assert_eq!(text("root/.ssh/authorized_keys"), if id == 1 { "" } else { "new\n" });
+                assert_eq!(text("root/.ssh/authorized_keys"), "new\n");
             }
         }
     }

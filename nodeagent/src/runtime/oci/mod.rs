@@ -3,9 +3,10 @@
 //! The root file system and /data are mounts that the container's volume provides.
 //! Older runtimes refuse hosts with both versions of control groups. The starter hides version 2 from them and starts
 //! them in the workload's group there, by which they are killed.
-//! Modules: `state` (files in the run directory), `limits`, `tmpfs`, `bundle` (config.json) with `seccomp`, `names` and
-//! `disks`, `system` (needs of an init) with `console`, `identity` and `tmp`, `user_namespace`, `exec` with `users`,
-//! `privileges` (those of a system) with `addresses`, and `resume` for live moves.
+//! Modules: `state` (files in the run directory), `limits`, `tmpfs`, `bundle` (config.json) with `seccomp`, `names`,
+//! `disks` and `folders`, `system` (needs of an init) with `console`, `getty`, `identity`, `rename` and `tmp`,
+//! `user_namespace`, `exec` with `users`, `privileges` (those of a system) with `addresses`, and `resume` for live
+//! moves.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -46,10 +47,13 @@ mod bundle;
 pub(super) mod console;
 mod disks;
 mod exec;
+mod folders;
+mod getty;
 mod identity;
 mod limits;
 mod names;
 pub mod privileges;
+mod rename;
 mod resume;
 mod seccomp;
 pub mod user_namespace;
@@ -214,24 +218,31 @@ impl OciRuntime {
             let mark = place.booting();
             fs::write(&mark, "").map_err(DriverError::io("make", &mark))?;
         }
-        let mut argv = self.argv(&greeting, place);
-        let verb: &[&str] = if birth.is_some() { &["create"] } else { &["run", "--detach"] };
-        argv.extend(verb.iter().chain(&["--pid-file"]).map(Into::into));
-        argv.push(place.pid_file.clone().into());
-        argv.extend(["--bundle".into(), place.bundle.clone().into_os_string()]);
         // Addresses of sockets are short, so the console's socket is named by a path relative to the runtime's
         // working directory.
         let (folder, log) = match &console {
             Some(_) => (place.bundle.clone(), place.log.clone()),
             None => ("/".into(), log_of(spec, &volume)?),
         };
-        if console.is_some() {
-            argv.extend(["--console-socket", TERMINAL].map(Into::into));
-        }
-        argv.push(place.id.clone().into());
+        let launch = |verb: &[&str]| {
+            let mut argv = self.argv(&greeting, place);
+            argv.extend(verb.iter().chain(&["--pid-file"]).map(Into::into));
+            argv.extend([place.pid_file.clone().into(), "--bundle".into(), place.bundle.clone().into()]);
+            if console.is_some() {
+                argv.extend(["--console-socket", TERMINAL].map(Into::into));
+            }
+            argv.push(place.id.clone().into());
+            argv
+        };
+        let mut argv = launch(if birth.is_some() { &["create"] } else { &["run", "--detach"] });
+        let getty = (console.is_some() && init != Some(Init::Systemd)).then(|| getty::Plan {
+            pid_file: place.pid_file.clone(),
+            create: launch(&["create"]),
+            start: [self.argv(&greeting, place), vec!["start".into(), place.id.clone().into()]].concat(),
+        });
         if spec.has_identity() || birth.is_some() {
             let console = console.map(|holder| spec.volume.prepare_log().map(|log| (holder, log))).transpose()?;
-            let plan = system::Plan { console, identity, root, config: place.config(), birth };
+            let plan = system::Plan { console, identity, root, config: place.config(), birth, getty };
             let around = system::around(&self.agent, &plan, argv);
             argv = around.map_err(|error| DriverError::io("describe", &place.bundle)(error.into()))?;
         }
@@ -325,7 +336,7 @@ impl OciRuntime {
             (spec.volume.mount(starter, &spec.layers)?, None)
         };
         let root = volume.root.clone();
-        let folders = disks::folders(place, spec).map_err(DriverError::io("describe", &place.bundle))?;
+        let folders = folders::prepare(starter, place, spec)?;
         if spec.is_system() {
             return Ok((Prepared { root, users, mounts: folders, netns: None }, volume));
         }

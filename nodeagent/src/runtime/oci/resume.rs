@@ -77,7 +77,7 @@ impl OciRuntime {
             let mut create = self.argv(greeting, place);
             create.extend(["create".into(), "--pid-file".into(), place.pid_file.clone().into()]);
             create.extend(["--bundle".into(), place.bundle.clone().into(), place.id.clone().into()]);
-            let plan = system::Plan { console: None, identity: None, root, config, birth };
+            let plan = system::Plan { console: None, identity: None, root, config, birth, getty: None };
             argv = system::around(&self.agent, &plan, create).map_err(described)?;
         }
         // The processes read their own memory, so a limit on CPU would lengthen the pause. The console is in the image.

@@ -15,6 +15,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
+use super::getty;
 use super::identity::{self, Identity};
 use super::privileges::two_step_start;
 use crate::host::console;
@@ -124,6 +125,9 @@ pub struct Plan {
     pub(super) config: PathBuf,
     /// Only with the privileges of a system. The runtime then creates the container without starting it.
     pub(super) birth: Option<two_step_start::Plan>,
+    /// Only for an init that may keep its console from a getty.
+    #[serde(default)]
+    pub(super) getty: Option<getty::Plan>,
 }
 
 /// The command that prepares everything in its working directory and then runs the runtime `argv`.
@@ -143,8 +147,12 @@ pub fn begin(plan: &Plan, runtime: &[OsString]) -> Result<Infallible> {
     if let Err(error) = identity::name_host(&plan.root, &plan.config) {
         eprintln!("quorate-agent: read the system's host name: {error}");
     }
+    let getty = plan.getty.as_ref().filter(|_| getty::is_on_console(&plan.root));
     if let Some(birth) = &plan.birth {
-        return birth.carry_out(runtime, &plan.config);
+        return birth.carry_out(runtime, &plan.config, || getty.into_iter().for_each(getty::Plan::release_console));
+    }
+    if let Some(getty) = getty {
+        return getty.carry_out();
     }
     let (program, words) = runtime.split_first().context("no runtime is named")?;
     Err(Command::new(program).args(words).exec()).with_context(|| format!("execute {}", program.display()))

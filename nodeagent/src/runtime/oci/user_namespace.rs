@@ -1,6 +1,7 @@
 //! User namespaces for containers: root inside is an unprivileged user on the node. `quorate-agent shift-users` makes the
 //! namespaces in the starter, and mounts the volume for them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,6 +19,7 @@ use super::state::Place;
 use super::{CLEAR, limits};
 use crate::host::error::DriverError;
 use crate::host::files::make_folder;
+use crate::host::folders;
 use crate::host::idmap::{self, Namespaces, become_first};
 use crate::host::starters::{exec, stderr_tail};
 use crate::runtime::StartSpec;
@@ -58,6 +60,9 @@ pub struct Plan {
     /// Folders of the node, each with its mount point in the starter.
     #[serde(default)]
     folders: Vec<(cluster::Folder, PathBuf)>,
+    /// The mounts within those folders, by the folder's path.
+    #[serde(default)]
+    inner_mounts: BTreeMap<String, BTreeSet<PathBuf>>,
     #[serde(flatten)]
     mounts: shifted::Plan,
 }
@@ -92,6 +97,11 @@ pub(super) fn prepare(
         owner.note(&place.bundle).map_err(|error| refused(format!("allow FUSE: {error}")))?;
     }
     let system = spec.is_system().then(|| System::new(first, spec.fuse, plan.folder.clone()));
+    let mut inner_mounts = BTreeMap::new();
+    for (folder, _) in &spec.folders {
+        let points = folders::inner_mounts(folder).map_err(DriverError::io("mount", Path::new(&*folder.path)))?;
+        inner_mounts.insert(folder.path.to_string(), points);
+    }
     let plan = Plan {
         first,
         users: place.users(),
@@ -105,6 +115,7 @@ pub(super) fn prepare(
             .enumerate()
             .map(|(at, (folder, _))| (folder.clone(), folder_mount(place, at)))
             .collect(),
+        inner_mounts,
         mounts: plan,
     };
     let text = serde_json::to_string(&plan).map_err(|error| refused(error.to_string()))?;
@@ -145,7 +156,8 @@ pub fn run(plan: &Plan) -> anyhow::Result<()> {
     }
     let users = File::open(namespaces.path("user")).context("open its users")?;
     for (folder, target) in &plan.folders {
-        crate::host::folders::mount_shifted(folder, target, &users)
+        let points = plan.inner_mounts.get(&*folder.path).cloned().unwrap_or_default();
+        folders::mount(folder, &points, target, Some(&users))
             .with_context(|| format!("mount folder {}", folder.name))?;
     }
     plan.mounts.mount(&users, &map, plan.first, plan.system.is_some())?;

@@ -36,7 +36,7 @@ pub(crate) struct Started {
     pub name: String,
     /// Differs between a container and one that was imported under its name.
     pub machine_id: u128,
-    /// SSH keys that the files were given once. The system may have removed them since.
+    /// SSH keys of its definition, which the files were given. The system may have removed them since.
     pub ssh_keys: Vec<String>,
 }
 
@@ -52,15 +52,18 @@ pub(crate) fn is_marked(volume: &Volume) -> bool {
     folder(volume).join(MARK).exists()
 }
 
-/// Notes a start. Writes nothing if the container is the one that is noted. `is_system` sets the mark.
+/// Notes a start. Writes nothing if the note would stay the same. `is_system` sets the mark.
 pub(crate) fn note(volume: &Volume, mut started: Started, is_system: bool) -> io::Result<()> {
     let (folder, before, is_first) = (folder(volume), read(volume), is_system && !is_marked(volume));
-    if !is_first && before.as_ref().is_some_and(|it| it.machine_id == started.machine_id && it.name == started.name) {
-        return Ok(());
+    if !is_system {
+        // A program is given no keys, so its files still have the earlier ones.
+        started.ssh_keys.extend(before.iter().flat_map(|before| before.ssh_keys.clone()));
     }
-    started.ssh_keys.extend(before.into_iter().flat_map(|before| before.ssh_keys));
     started.ssh_keys.sort();
     started.ssh_keys.dedup();
+    if !is_first && before.as_ref() == Some(&started) {
+        return Ok(());
+    }
     make_folder(&folder, 0o755)?;
     write_readable(&folder.join(NOTE), &serde_json::to_vec(&started)?)?;
     if is_first { write_readable(&folder.join(MARK), &[]) } else { Ok(()) }

@@ -76,7 +76,7 @@ impl Plan {
 
     /// Runs `create` for the bundle `config`, prepares the container, and replaces this process by the runtime that
     /// starts it. Returns only the reason of a failure. The starter then kills what was created.
-    pub fn carry_out(&self, create: &[OsString], config: &Path) -> Result<Infallible> {
+    pub fn carry_out(&self, create: &[OsString], config: &Path, after_create: impl FnOnce()) -> Result<Infallible> {
         if let Some(group) = &self.group {
             enable_controllers(group);
         }
@@ -89,6 +89,7 @@ impl Plan {
             // The runtime has said why.
             std::process::exit(created.code().unwrap_or(1));
         }
+        after_create();
         let Err(error) = self.prepare().and_then(|()| Err::<Infallible, _>(command(&self.start)?.exec().into()));
         // The agent reports the last line of this log.
         let log = fs::File::options().append(true).create(true).open(&self.runtime_log);
@@ -113,7 +114,7 @@ impl Plan {
     }
 }
 
-fn command(argv: &[OsString]) -> Result<Command> {
+pub(in crate::runtime::oci) fn command(argv: &[OsString]) -> Result<Command> {
     let (program, words) = argv.split_first().context("no runtime is named")?;
     let mut command = Command::new(program);
     command.args(words);
