@@ -12,6 +12,7 @@ use super::{display, get, running, usage};
 use crate::args;
 use crate::commands::network::name_by_address;
 use crate::commands::spec::Options;
+use crate::commands::template;
 use crate::errors::CliError;
 use crate::output::memory;
 use crate::session::Session;
@@ -82,6 +83,7 @@ pub async fn run(session: &Session, asked: Set) -> Result<()> {
         let limits = limits.ok_or_else(|| CliError::usage("nothing is to be changed; --help lists the options"))?;
         return session.change(limits, &doing, &format!("{container} has its new limits")).await;
     }
+    given.template = template::resolve(session, &given.template, &[]).await?;
     name_by_address(session, &mut given.networks).await?;
     name_by_address(session, &mut add_network).await?;
     let there = get(session, &container).await?;
@@ -109,6 +111,9 @@ pub async fn run(session: &Session, asked: Set) -> Result<()> {
         spec.networks.retain(|it| it.network != network);
     }
     spec.networks.append(&mut add_network);
+    if let Some(note) = note_on_keys(&before, &spec) {
+        eprintln!("note: {note}");
+    }
     if plan {
         let resources =
             Some(v1::Resources { cpu_millis: cpu_millis.unwrap_or(0), memory_bytes: memory_bytes.unwrap_or(0) });
@@ -140,6 +145,17 @@ pub async fn run(session: &Session, asked: Set) -> Result<()> {
         format!("{container} {is} (revision {}){later}", change.revision)
     });
     Ok(())
+}
+
+/// Returns what a change of the SSH keys does not do.
+fn note_on_keys(before: &v1::ContainerSpec, after: &v1::ContainerSpec) -> Option<&'static str> {
+    let is_program = !after.command.is_empty() && after.privileges() != v1::Privileges::System;
+    if is_program {
+        let has_new = after.ssh_keys.iter().any(|key| !before.ssh_keys.contains(key));
+        return has_new.then_some("SSH keys are written only for a system, or a container that runs an init");
+    }
+    let has_dropped = before.ssh_keys.iter().any(|key| !after.ssh_keys.contains(key));
+    has_dropped.then_some("earlier SSH keys work until you remove them from /root/.ssh/authorized_keys inside")
 }
 
 /// Returns the size that its volume has, which a definition that waits for the next start does not tell.
