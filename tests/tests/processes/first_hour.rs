@@ -76,6 +76,8 @@ fn a_template_comes_from_a_catalogue_an_address_or_the_operators_machine() {
     site.write("key.pub", "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl ann\r\n");
     site.says(&format!("{create} --ssh-key key.pub"), 0, &["debian-13 is pinned to sha256:", "has no SSH server"]);
     assert_eq!(site.spec("web")["template"], "debian-13");
+    site.says("container set web --unset sshKeys", 0, &["earlier SSH keys work until"]);
+    site.says("container set web --ssh-key key.pub --privileges program -- /bin/true", 0, &["only for a system"]);
 
     site.says(&format!("template import by-url --from {url}/{path}"), 0, &["was already on"]);
     site.says("template import by-file --from root.tar.gz", 0, &["was already on"]);
@@ -84,6 +86,54 @@ fn a_template_comes_from_a_catalogue_an_address_or_the_operators_machine() {
     site.says("apply -f db.yaml --stopped", 0, &["1 created"]);
     let uploads = fs::read_dir(site.0.share().join("uploads")).into_iter().flatten();
     assert_eq!(uploads.count(), 0);
+}
+
+#[test]
+fn a_catalogue_may_lag_and_its_aliases_are_spelled_as_for_incus() {
+    let site = Site::new("lagging");
+    let archive = site.archive();
+    let serve = |kind: &str, newest: u8| {
+        site.says(&format!("template catalogue {}", registry::serve_lagging_catalogue(&archive, kind, newest)), 0, &[]);
+    };
+    serve("squashfs", 3);
+    assert!(site.ctl("template search").err.contains("such as squashfs"));
+    serve("root.tar.xz", 0);
+    assert!(site.ctl("template import none --from debian/13").err.contains("none of its newest builds"));
+    for (newest, source) in [(1, "archlinux"), (2, "images:debian/13")] {
+        serve("root.tar.xz", newest);
+        site.says(&format!("template import t{newest} --from {source}"), 0, &[]);
+        site.says(&format!("get template t{newest}"), 0, &[&format!("build{newest}")]);
+    }
+    assert_eq!(site.ctl("template search images:debian").out.matches("debian/13").count(), 1);
+    site.says("template search plan9", 0, &["no system matches"]);
+    let with_architecture = format!("debian/13/{}", std::env::consts::ARCH);
+    let aliases = [("archlinux", 0), ("images:debian/13", 0), (&with_architecture, 0), ("debian/13/vax", 4), ("no", 4)];
+    for (index, (alias, code)) in aliases.into_iter().enumerate() {
+        site.says(&format!("container create c{index}x --template {alias} --memory 1MiB --cpu 10m"), code, &[]);
+    }
+    site.says("template catalogue --off", 0, &[]);
+    site.write("db.yaml", "containers: [{name: db, template: archlinux, memory: 1MiB, cpu: 0.01}]");
+    site.says("apply -f db.yaml --stopped", 0, &[]);
+    assert_eq!(site.spec("db")["template"], "archlinux-current");
+}
+
+#[test]
+fn a_manifest_without_a_template_keeps_that_of_an_existing_container() {
+    let site = Site::new("kept-template");
+    site.archive();
+    site.says("template import empty --from tree", 0, &[]);
+    site.says(
+        "container create old --template empty --memory 1MiB --cpu 10m --privileges system",
+        0,
+        &["old has no network"],
+    );
+    site.write("both.yaml", "containers: [{name: old, memory: 2MiB}, {name: new, memory: 1MiB, cpu: 0.01}]");
+    site.says("apply -f both.yaml --stopped", 0, &["1 created, 1 changed"]);
+    assert_eq!(["old", "new"].map(|name| site.spec(name)["template"].clone()), ["empty", "plain"]);
+    site.says("template import second --from tree", 0, &[]);
+    site.says("apply -f both.yaml --exit-code", 0, &["2 as before"]);
+    site.write("third.yaml", "containers: [{name: old}, {name: third}]");
+    site.says("apply -f third.yaml", 2, &["container third", "several OS templates"]);
 }
 
 #[test]

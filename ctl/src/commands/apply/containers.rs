@@ -14,20 +14,35 @@ use crate::errors::CliError;
 use crate::manifest::{self, Object, What};
 use crate::session::Session;
 
-/// Gives containers without a template the only one that there is, as `container run` does.
+/// Gives new containers without a template the only one that there is, as `container run` does. The cluster keeps the
+/// template of an existing one. Also resolves the other spellings of aliases.
 pub(super) async fn name_templates(session: &Session, objects: &mut [Object]) -> Result<()> {
-    let lacks_one = |object: &Object| matches!(&object.what, What::Container(spec) if spec.template.is_empty());
-    let Some(first) = objects.iter().find(|object| lacks_one(object)) else { return Ok(()) };
     let new = manifest::message(objects.iter()).templates;
-    let only = template::only(session, new).await.with_context(|| format!("{}: {}", first.place, called(first)))?;
+    let lacks_one = |object: &Object| matches!(&object.what, What::Container(spec) if spec.template.is_empty());
+    let existing = if objects.iter().any(lacks_one) { storages_by_container(session).await? } else { BTreeMap::new() };
+    let mut resolved = BTreeMap::new();
     for object in objects {
-        if let What::Container(spec) = &mut object.what
-            && spec.template.is_empty()
-        {
-            spec.template.clone_from(&only);
+        let place = format!("{}: {}", object.place, called(object));
+        let What::Container(spec) = &mut object.what else { continue };
+        if spec.template.is_empty() && existing.contains_key(&spec.name) {
+            continue;
         }
+        if !resolved.contains_key(&spec.template) {
+            let name = match spec.template.as_str() {
+                "" => template::only(session, new.clone()).await,
+                text => template::resolve(session, text, &new).await,
+            };
+            resolved.insert(spec.template.clone(), name.context(place)?);
+        }
+        spec.template = resolved[&spec.template].clone();
     }
     Ok(())
+}
+
+/// Returns the storage of each container that exists, by the container's name.
+async fn storages_by_container(session: &Session) -> Result<BTreeMap<String, String>> {
+    let reply = session.client.ask_all(v1::ListContainersRequest::default()).await.context("list the containers")?;
+    Ok(reply.containers.into_iter().filter_map(|it| it.spec).map(|spec| (spec.name, spec.storage)).collect())
 }
 
 /// Fetches the templates that containers name by an alias. A dry run gets stand-ins for them instead.
@@ -37,13 +52,16 @@ pub(super) async fn fetch_templates(session: &Session, objects: &mut Vec<Object>
         if let What::Container(spec) = what
             && is_alias(&spec.template)
         {
-            aliases.entry(spec.template.clone()).or_insert((place.clone(), spec.storage.clone()));
+            aliases.entry(spec.template.clone()).or_insert((place.clone(), spec.name.clone(), spec.storage.clone()));
         }
     }
-    for (alias, (place, storage)) in aliases {
+    for (alias, (place, container, mut storage)) in aliases {
         let name = name_of_alias(&alias);
         if objects.iter().any(|it| matches!(&it.what, What::Template(own) if own.name == name)) {
             continue;
+        }
+        if storage.is_empty() && !dry_run {
+            storage = storages_by_container(session).await?.remove(&container).unwrap_or_default();
         }
         match dry_run {
             true => objects.splice(..0, stand_in(session, &name, place).await?).for_each(drop),
