@@ -28,7 +28,8 @@ pub const CAPABILITY_MAX: usize = 64;
 /// Maximum size of the extended attributes of all entries, which are held in memory.
 const XATTRS_MAX: u64 = 64 << 20;
 const SET_ID: u32 = 0o6000;
-const CHUNK: usize = 64 << 10;
+/// Files are copied in chunks of this size, and a chunk of zeros becomes a hole.
+pub(crate) const CHUNK: usize = 64 << 10;
 /// Whiteouts in the layers of images: a prefix that removes one entry, and a name that removes all content of a folder.
 const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
@@ -273,16 +274,8 @@ impl<'a, 'm> Build<'a, 'm> {
             }
         }
         // Check before the first byte is written: a header may announce more than any disk holds.
-        let bytes = sparse::bytes_needed(pieces, size);
-        self.bytes = self.bytes.saturating_add(bytes);
-        if self.bytes > self.limits.bytes {
-            return Err(ImportError::TooLarge { file: path.to_string(), bytes, max: self.limits.bytes });
-        }
-        if self.bytes > self.bytes_fit {
-            let ahead = bytes.max(free_space::LOOK_EVERY);
-            let found = self.tree.room().map_err(|bad| bad.at(&path))?;
-            free_space::fits(&found, bytes, &self.limits)?;
-            self.bytes_fit = self.bytes.saturating_add(ahead - bytes);
+        if self.selection.is_none() {
+            self.count_bytes(&path, sparse::bytes_needed(pieces, size))?;
         }
         self.clear_path(&path).map_err(|bad| bad.at(&path))?;
         let file = self.tree.make_file(&path).map_err(|bad| bad.at(&path))?;
@@ -295,20 +288,35 @@ impl<'a, 'm> Build<'a, 'm> {
         Ok(())
     }
 
+    /// Counts `bytes` more for the file at `path`. Errs if they exceed the limit or the free space.
+    fn count_bytes(&mut self, path: &TreePath, bytes: u64) -> Result<(), ImportError> {
+        self.bytes = self.bytes.saturating_add(bytes);
+        if self.bytes > self.limits.bytes {
+            return Err(ImportError::TooLarge { file: path.to_string(), bytes, max: self.limits.bytes });
+        }
+        if self.bytes > self.bytes_fit {
+            let ahead = bytes.max(free_space::LOOK_EVERY);
+            let room = self.tree.room().map_err(|bad| bad.at(path))?;
+            free_space::fits(&room, bytes, &self.limits)?;
+            self.bytes_fit = self.bytes.saturating_add(ahead - bytes);
+        }
+        Ok(())
+    }
+
     /// Copies the pieces of a file. Leaves holes for long runs of zeros too.
     fn fill(
-        &self,
+        &mut self,
         file: &File,
         path: &TreePath,
         content: &mut dyn Read,
         pieces: &[(u64, u64)],
     ) -> Result<(), ImportError> {
-        let unreadable = |source| crate::compression::read_error(source, &self.at, &self.limits);
         let (mut chunk, mut found) = (vec![0; CHUNK], 0);
         for (offset, length) in pieces {
             for done in (0..*length).step_by(CHUNK) {
                 self.meter.go_on()?;
                 let chunk = &mut chunk[..(length - done).min(CHUNK as u64) as usize];
+                let unreadable = |source| crate::compression::read_error(source, &self.at, &self.limits);
                 let read = read_full(content, chunk).map_err(unreadable)?;
                 found += read as u64;
                 if read < chunk.len() {
@@ -317,6 +325,10 @@ impl<'a, 'm> Build<'a, 'm> {
                     );
                 }
                 if chunk.iter().any(|byte| *byte != 0) {
+                    // Incus exports holes as zeros, so the headers of a container's files do not tell what they need.
+                    if self.selection.is_some() {
+                        self.count_bytes(path, chunk.len() as u64)?;
+                    }
                     let written = file.write_all_at(chunk, offset + done);
                     written.map_err(|source| EntryError::Io { operation: "write", source }.at(path))?;
                 }
@@ -561,7 +573,7 @@ fn remove_tree<T>(entries: &mut BTreeMap<TreePath, T>, path: &TreePath) {
 }
 
 /// Fills the chunk as far as the content goes, so that long runs of zeros are found whatever the source's read size is.
-fn read_full(content: &mut dyn Read, chunk: &mut [u8]) -> std::io::Result<usize> {
+pub(crate) fn read_full(content: &mut dyn Read, chunk: &mut [u8]) -> std::io::Result<usize> {
     let mut filled = 0;
     while filled < chunk.len() {
         match content.read(&mut chunk[filled..]) {

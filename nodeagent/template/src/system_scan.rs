@@ -11,6 +11,7 @@ use std::path::Path;
 use crate::architecture;
 use crate::archive::{self, Listed};
 use crate::attributes::Attributes;
+use crate::build::{CHUNK, read_full};
 use crate::error::ImportError;
 use crate::path::TreePath;
 use crate::system::{self, CLIENT_LIMITS, NO_ROOT, Selection};
@@ -25,7 +26,7 @@ const TEXTS_MAX: u64 = 64 << 20;
 pub struct Scan {
     /// The wanted files and those of vzdump, by their path without a leading slash. Empty files and links are missing.
     pub texts: BTreeMap<String, String>,
-    /// Size of all files without holes.
+    /// Size of all files without holes, and without the zeros that become holes. For a folder it may be too low.
     pub bytes: u64,
     /// Number of entries whose owner or group is above [`ID_MAX`].
     pub high_owners: u64,
@@ -44,6 +45,7 @@ pub fn scan(source: &Path, selection: Selection, is_wanted: fn(&str) -> bool) ->
         tops: BTreeSet::new(),
         architectures: Vec::new(),
         text_bytes: 0,
+        chunk: vec![0; CHUNK],
     };
     if source.is_dir() {
         scanner.walk(source)?;
@@ -79,6 +81,7 @@ struct Scanner {
     tops: BTreeSet<String>,
     architectures: Vec<&'static str>,
     text_bytes: u64,
+    chunk: Vec<u8>,
 }
 
 impl Scanner {
@@ -121,18 +124,35 @@ impl Scanner {
         self.selection.shift(&place, &mut attributes);
         self.note_owner(&name, &attributes);
         self.tops.extend(name.split('/').next().map(str::to_owned));
-        self.scan.bytes = self.scan.bytes.saturating_add(bytes);
-        if bytes > 0 && (self.is_wanted)(&name) {
+        if bytes == 0 {
+            return Ok(());
+        }
+        if (self.is_wanted)(&name) {
+            self.scan.bytes = self.scan.bytes.saturating_add(bytes);
             return self.keep_text(name.into_owned(), open()?);
         }
-        let mut head = [0; 20];
+        let (mut content, mut head) = (open()?, [0; 20]);
+        let length = read_full(&mut content, &mut head)?;
         let is_program =
-            bytes >= head.len() as u64 && architecture::OWN.iter().any(|folder| place.bytes().starts_with(folder));
+            length == head.len() && architecture::OWN.iter().any(|folder| place.bytes().starts_with(folder));
         if is_program && self.architectures.len() < architecture::ASKED_MAX {
-            open()?.read_exact(&mut head)?;
             self.architectures.extend(architecture::made_for(&head));
         }
-        Ok(())
+        // A file in a folder may have terabytes of holes, so no more is read than it occupies.
+        self.count_bytes(&mut head[..length].chain(content).take(bytes))
+    }
+
+    /// Counts the chunks that the node will write. Incus exports holes as zeros.
+    fn count_bytes(&mut self, content: &mut dyn Read) -> io::Result<()> {
+        loop {
+            let length = read_full(content, &mut self.chunk)?;
+            if self.chunk[..length].iter().any(|byte| *byte != 0) {
+                self.scan.bytes = self.scan.bytes.saturating_add(length as u64);
+            }
+            if length < CHUNK {
+                return Ok(());
+            }
+        }
     }
 
     /// The first file of a name counts: Proxmox packs its settings before a root that may have older ones.

@@ -67,3 +67,34 @@ fn high_owners_are_named_as_they_are_inside() {
     let owner = |path: &str| if path == "srv" { 1_300_000 } else { 1_000_000 };
     outcome(archive(&[(INDEX, &settings), ("srv", "")], owner)).lists(": /srv of 300000:0, 1 in all");
 }
+
+#[test]
+fn zeros_that_become_holes_need_no_disk() {
+    let (zeros, settings) = ("\0".repeat(2 << 20), index("", "root: {type: disk, path: /, size: 1MiB}"));
+    let sparse = format!("a{}b", &zeros[1..]);
+    let export = original(&[(INDEX, &settings), ("var/log/lastlog", &zeros), ("bin/sparse", &sparse)]);
+    assert_eq!(export.files.bytes, (64 << 10) + 1);
+    assert!(target().ensure_disk_holds(&Outcome::of(&export, &[], &target()).spec, export.files.bytes).is_ok());
+    assert_eq!(original(&[("srv/full", &"x".repeat(200_000))]).files.bytes, 200_000);
+
+    let root = tempfile::tempdir().expect("a folder");
+    tar::Archive::new(&archive(&[("srv/preallocated", &zeros)], |_| 0)[..]).unpack(&root).expect("it has room");
+    assert_eq!(Source::open(root.path()).and_then(|it| it.describe()).expect("it is sound").files.bytes, 0);
+}
+
+#[test]
+fn the_node_does_not_take_the_size_of_a_file_for_the_room_that_it_needs() {
+    let mut header = tar::Header::new_gnu();
+    header.set_path("lastlog").expect("it is short");
+    header.set_size(1 << 50);
+    header.set_mode(0o644);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_cksum();
+    let (file, root) = (tempfile::NamedTempFile::new().expect("a file"), tempfile::tempdir().expect("a folder"));
+    std::fs::write(&file, header.as_bytes()).expect("it has room");
+    let mut go_on = |_: &_| std::ops::ControlFlow::Continue(());
+    let error =
+        ::template::system::unpack(file.path(), Default::default(), root.path(), &mut go_on).expect_err("it is cut");
+    assert!(!error.is_out_of_space() && root.path().join("lastlog").exists(), "{error}");
+}
