@@ -162,5 +162,6 @@ fn interface(device: &str, options: &Node, config: &Node, original: &mut Origina
             _ => original.lose(Weight::Changes, &setting, value, NO_COUNTERPART),
         }
     }
+    interface.addressing.is_ipv4_unknown = !interface.is_routed && text_of(options, "ipv4.address").is_empty();
     original.interfaces.push(interface);
 }

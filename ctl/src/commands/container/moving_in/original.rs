@@ -33,6 +33,8 @@ pub struct Original {
     pub disk_bytes: Limit,
     pub processes: Limit,
     pub interfaces: Vec<Interface>,
+    /// The interfaces that `--no-network` leaves out.
+    pub disconnected: Vec<Interface>,
     pub name_servers: Vec<String>,
     pub search_domains: Vec<String>,
     pub mounts: Vec<Mount>,
@@ -67,6 +69,8 @@ pub struct Interface {
     pub addressing: Addressing,
     /// The files of the system that configure it.
     pub files: Vec<String>,
+    /// The lines with commands that ifupdown runs for it.
+    pub hooks: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -75,6 +79,8 @@ pub struct Addressing {
     /// Gateways of default routes.
     pub gateways: Vec<IpAddr>,
     pub asks_dhcp: bool,
+    /// The product left IPv4 to the system, whose files tell nothing. Most images ask DHCP.
+    pub is_ipv4_unknown: bool,
     /// What it sent to DHCP servers, as hexadecimal bytes; empty if it sent none, and `None` if that is unknown.
     pub client_id: Option<String>,
     /// It asks for SLAAC or DHCPv6.
@@ -129,10 +135,7 @@ pub enum Weight {
 
 impl Original {
     pub fn lose(&mut self, weight: Weight, setting: &str, value: &str, why: &str) {
-        let mut shown: String = value.trim().chars().take_while(|it| *it != '\n').take(VALUE_MAX).collect();
-        if shown != value.trim() {
-            shown += " …";
-        }
+        let shown = shortened(value);
         self.losses.push(Difference { weight, before: format!("{setting}: {shown}"), after: why.to_owned() });
     }
 
@@ -167,9 +170,7 @@ impl Original {
     }
 
     pub fn disconnect(&mut self) {
-        for interface in std::mem::take(&mut self.interfaces) {
-            self.lose(Weight::Changes, "interface", &interface.name, "--no-network leaves it out");
-        }
+        self.disconnected.append(&mut self.interfaces);
     }
 }
 
@@ -208,7 +209,7 @@ impl Addressing {
 
     /// Whether it needs a network that gives it an address.
     pub fn is_dynamic(&self) -> bool {
-        self.asks_dhcp || self.addresses.is_empty()
+        self.asks_dhcp || self.is_ipv4_unknown || self.addresses.is_empty()
     }
 }
 
@@ -232,6 +233,12 @@ impl fmt::Display for Address {
             None => self.ip.fmt(f),
         }
     }
+}
+
+/// Returns as much of a value as fits a remark.
+pub fn shortened(value: &str) -> String {
+    let shown: String = value.trim().chars().take_while(|it| *it != '\n').take(VALUE_MAX).collect();
+    if shown == value.trim() { shown } else { shown + " …" }
 }
 
 /// Whether a setting is switched on, in any of the spellings of these products.

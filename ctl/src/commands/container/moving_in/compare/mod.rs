@@ -24,6 +24,7 @@ pub fn differences(original: &Original, plan: &Plan<'_>, target: &Target) -> Vec
         disk_bytes,
         processes,
         interfaces,
+        disconnected,
         name_servers,
         search_domains,
         mounts,
@@ -42,8 +43,15 @@ pub fn differences(original: &Original, plan: &Plan<'_>, target: &Target) -> Vec
     comparison.architecture(if architecture.is_empty() { files.architecture } else { architecture });
     comparison.resources(memory_bytes, cpu_millis, processes);
     comparison.disk(disk_bytes);
-    comparison.interfaces(interfaces);
-    comparison.resolver(name_servers, search_domains);
+    comparison.interfaces(interfaces, disconnected);
+    for interface in interfaces.iter().chain(disconnected) {
+        comparison.hooks(interface);
+        comparison.hosts(interface, files);
+    }
+    if !plan.links.is_empty() {
+        comparison.name_servers(name_servers);
+        comparison.search_domains(search_domains, files);
+    }
     comparison.owners(files);
     for mount in mounts {
         comparison.mount(mount);

@@ -5,20 +5,24 @@ use std::collections::BTreeSet;
 use ::template::system_scan::Scan;
 use cluster::Subnet;
 
+use super::super::guest;
 use super::super::links::{Link, default_route, holds};
 use super::super::original::Weight::{Breaks, Changes, Minor};
-use super::super::original::{Address, Addressing, Interface};
+use super::super::original::{Address, Addressing, Interface, shortened};
 use super::Comparison;
 
 impl Comparison<'_> {
-    pub fn interfaces(&mut self, interfaces: &[Interface]) {
+    pub fn interfaces(&mut self, interfaces: &[Interface], disconnected: &[Interface]) {
+        for interface in disconnected {
+            self.add(Changes, format!("interface: {}", interface.name), "--no-network leaves it out");
+        }
         for (origin, interface) in interfaces.iter().enumerate() {
             let links: Vec<&Link<'_>> = self.plan.links.iter().filter(|link| link.origin == Some(origin)).collect();
             self.addressing(interface, &links);
             self.wiring(interface, &links);
         }
         if interfaces.is_empty() {
-            if self.plan.spec.networks.is_empty() && !self.has_settings {
+            if self.plan.spec.networks.is_empty() && !self.has_settings && disconnected.is_empty() {
                 self.add(Breaks, "interfaces: unknown", "it gets no network; --network gives it one");
             }
             return;
@@ -98,7 +102,7 @@ impl Comparison<'_> {
     }
 
     fn wiring(&mut self, interface: &Interface, links: &[&Link<'_>]) {
-        let Interface { name, bridge, vlan, mac, mtu, is_routed: _, addressing, files: _ } = interface;
+        let Interface { name, bridge, vlan, mac, mtu, is_routed: _, addressing, files: _, hooks: _ } = interface;
         let Some(first) = links.first() else {
             let mac = if mac.is_empty() { String::new() } else { format!(" with MAC address {mac}") };
             return self.add(Breaks, format!("interface {name}{mac}"), "it is left out, because it has no network");
@@ -176,27 +180,71 @@ impl Comparison<'_> {
         }
     }
 
-    pub fn resolver(&mut self, name_servers: &[String], search_domains: &[String]) {
-        let networks = || self.plan.links.iter().map(|link| link.network);
-        let servers: Vec<&String> = networks().flat_map(|it| &it.name_servers).collect();
-        let domains: Vec<&String> = networks().map(|it| &it.search_domain).filter(|it| !it.is_empty()).collect();
-        let fallback =
-            if self.plan.links.iter().any(Link::asks_dhcp) { "those from DHCP" } else { "those of the node, if any" };
-        for (name, option, before, mut after) in [
-            ("name servers", "--name-server", name_servers, servers),
-            ("search domains", "--search-domain", search_domains, domains),
-        ] {
-            let mut distinct = BTreeSet::new();
-            after.retain(|it| distinct.insert(*it));
-            if !before.is_empty() && !self.plan.links.is_empty() && distinct != BTreeSet::from_iter(before) {
-                let list = after.into_iter().cloned().collect::<Vec<_>>().join(" ");
-                let list = if list.is_empty() { fallback } else { &list };
-                self.add(
-                    Changes,
-                    format!("{name}: {}", before.join(" ")),
-                    format!("it gets {list}; `quoratectl network set` has {option}"),
-                );
+    pub fn hooks(&mut self, Interface { name, hooks, .. }: &Interface) {
+        if !hooks.is_empty() && self.plan.links.iter().all(|link| link.attachment.interface != *name) {
+            let after = format!("they no longer run, because it has no {name}; move them to another interface");
+            self.add(Breaks, format!("hooks of {name}: {}", shortened(&hooks.join(", "))), after);
+        }
+    }
+
+    /// Proxmox and vzctl write the container's name behind its address.
+    pub fn hosts(&mut self, interface: &Interface, files: &Scan) {
+        let links = &self.plan.links;
+        for address in interface.addressing.addresses.iter().filter(|it| !links.iter().any(|link| link.has(it))) {
+            for line in files.texts.get("etc/hosts").into_iter().flat_map(|text| text.lines()) {
+                let words: Vec<&str> = line.split_whitespace().collect();
+                if words.first().is_some_and(|first| first.parse() == Ok(address.ip)) {
+                    let after = "the line stays, but the container no longer has that address; correct it inside";
+                    self.add(Changes, format!("/etc/hosts: {}", shortened(&words.join(" "))), after);
+                }
             }
+        }
+    }
+
+    pub fn name_servers(&mut self, before: &[String]) {
+        let links = &self.plan.links;
+        let servers = links.iter().flat_map(|link| &link.network.name_servers).collect();
+        let fallback = if links.iter().any(Link::asks_dhcp) { "those from DHCP" } else { "those of the node, if any" };
+        self.resolver_list(("name servers", "--name-server"), before, servers, fallback);
+    }
+
+    /// The agent keeps the list in the system's resolv.conf, unless a network, DHCP or the node's file has one.
+    pub fn search_domains(&mut self, before: &[String], files: &Scan) {
+        let (links, own) = (&self.plan.links, guest::search_list(&files.texts));
+        let mut domains: Vec<&String> =
+            links.iter().map(|link| &link.network.search_domain).filter(|it| !it.is_empty()).collect();
+        let otherwise = if own.is_empty() { "none" } else { "keeps its own" };
+        let fallback = if links.iter().any(Link::asks_dhcp) {
+            format!("those from DHCP, if any, and otherwise {otherwise}")
+        } else if links.iter().all(|link| link.network.name_servers.is_empty()) {
+            format!("those of the node, if any, and otherwise {otherwise}")
+        } else {
+            if domains.is_empty() {
+                domains.extend(&own);
+            }
+            "none".to_owned()
+        };
+        self.resolver_list(("search domains", "--search-domain"), before, domains, &fallback);
+    }
+
+    /// `fallback` says what the container gets if `after` is empty.
+    fn resolver_list(
+        &mut self,
+        (name, option): (&str, &str),
+        before: &[String],
+        mut after: Vec<&String>,
+        fallback: &str,
+    ) {
+        let mut distinct = BTreeSet::new();
+        after.retain(|it| distinct.insert(*it));
+        if !before.is_empty() && distinct != BTreeSet::from_iter(before) {
+            let list = after.into_iter().cloned().collect::<Vec<_>>().join(" ");
+            let list = if list.is_empty() { fallback } else { &list };
+            self.add(
+                Changes,
+                format!("{name}: {}", before.join(" ")),
+                format!("it gets {list}; `quoratectl network set` has {option}"),
+            );
         }
     }
 

@@ -31,6 +31,7 @@ pub fn profiles(files: &Texts) -> Vec<Profile> {
                 }
                 "GATEWAY" if value("DEFROUTE") != "no" => profile.add_gateway(text),
                 "IPV6_DEFAULTGW" => profile.add_gateway(text),
+                "MACADDR" => profile.assigned_mac.clone_from(text),
                 "DNS" => profile.name_servers.push(text.clone()),
                 _ => {}
             }

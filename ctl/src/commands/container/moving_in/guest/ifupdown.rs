@@ -1,9 +1,10 @@
 //! Reads /etc/network/interfaces and the files that it includes, for ifupdown and its relatives.
 
-use super::{DhcpClient, Profile, Texts, in_folder, lines};
+use super::{DhcpClient, Profile, Texts, VENET, in_folder, is_default_route, lines};
 
 /// Words that begin a stanza, beside those that begin with `allow-`.
 const STANZAS: [&str; 6] = ["auto", "iface", "mapping", "rename", "source", "source-directory"];
+const HOOKS: [&str; 6] = ["pre-up", "up", "post-up", "pre-down", "down", "post-down"];
 
 pub fn profiles(files: &Texts) -> Vec<Profile> {
     let (mut profiles, mut waiting, mut done) = (Vec::new(), vec!["etc/network/interfaces"], Vec::new());
@@ -58,5 +59,22 @@ fn read(method: &[&str], options: &[Vec<&str>], profile: &mut Profile) {
     for hook in options.iter().filter(|line| ["up", "post-up"].contains(&line[0])) {
         profile.add_route(hook);
     }
+    let hooks = options.iter().filter(|line| HOOKS.contains(&line[0]) && !only_connects(&line[1..]));
+    profile.hooks.extend(hooks.map(|line| line.join(" ")));
+    if let Some(mac) = values("hwaddress").find(|word| *word != "ether") {
+        mac.clone_into(&mut profile.assigned_mac);
+    }
+    profile.search_domains.extend(values("dns-domain").chain(values("dns-search")).map(str::to_owned));
     profile.name_servers.extend(values("dns-nameservers").chain(values("dns-nameserver")).map(str::to_owned));
+}
+
+/// Whether a command only sets the addresses of venet0 or a default route, as those that vzctl writes do.
+fn only_connects(command: &[&str]) -> bool {
+    let is_single = !command.iter().any(|word| word.contains([';', '&', '|']));
+    let sets_gateway = command.iter().any(|word| is_default_route(word)) && !command.contains(&"table");
+    match command {
+        ["ifconfig", VENET, ..] | ["ip", "addr", .., VENET] => is_single,
+        ["ip" | "route", ..] => is_single && sets_gateway,
+        _ => false,
+    }
 }

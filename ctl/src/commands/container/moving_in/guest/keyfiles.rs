@@ -39,6 +39,7 @@ fn read_network(text: &str, profile: &mut Profile) {
         match (section.1, key) {
             ("Match", "Name") => profile.names.extend(items(value).map(str::to_owned)),
             ("Match", "MACAddress") => profile.mac = items(value).next().unwrap_or_default().to_owned(),
+            ("Link", "MACAddress") => value.clone_into(&mut profile.assigned_mac),
             ("Network", "Address") if value.is_empty() => profile.addressing.addresses.clear(),
             ("Network" | "Address", "Address") => profile.add_address(value, ""),
             ("Network" | "Route", "Gateway") if !is_other_route(section) => profile.add_gateway(value),
@@ -78,6 +79,7 @@ fn connection(path: &str, text: &str) -> Profile {
         match (section, key.trim_end_matches(|it: char| it.is_ascii_digit())) {
             ("connection", "interface-name") => profile.names.push(value.to_owned()),
             ("ethernet" | "802-3-ethernet", "mac-address") => value.clone_into(&mut profile.mac),
+            ("ethernet" | "802-3-ethernet", "cloned-mac-address") => value.clone_into(&mut profile.assigned_mac),
             ("ipv4", "method") => profile.addressing.asks_dhcp = value == "auto",
             ("ipv6", "method") => profile.addressing.has_automatic_ipv6 = ["auto", "dhcp"].contains(&value),
             ("ipv4", "dhcp-client-id") if value == "mac" => profile.client = DhcpClient::SendsMac,
@@ -87,6 +89,7 @@ fn connection(path: &str, text: &str) -> Profile {
             }
             ("ipv4" | "ipv6", "gateway") => profile.add_gateway(value),
             ("ipv4" | "ipv6", "route") if is_default_route(first) => profile.add_gateway(second),
+            ("ipv4" | "ipv6", "dns-search") => profile.search_domains.extend(items(value).map(str::to_owned)),
             ("ipv4" | "ipv6", "dns") => profile.name_servers.extend(items(value).map(str::to_owned)),
             _ => {}
         }

@@ -1,5 +1,6 @@
 //! Completes the description of the original from the system's own files: addresses, name servers and mounts.
-//! The product's settings come first, and what the files say against them is listed.
+//! The product's settings come first, and what the files say against them is listed. Only a MAC address that is set
+//! inside wins, as it did on the old host.
 
 mod ifupdown;
 mod netplan;
@@ -14,7 +15,7 @@ use super::openvz::VENET;
 use super::original::{Address, Addressing, Interface, NO_MOUNTS, Original, Texts, Weight, items};
 
 /// Beginnings of the paths that are read.
-const WANTED: [&str; 12] = [
+const WANTED: [&str; 13] = [
     "etc/network/",
     "etc/netplan/",
     "etc/systemd/network/",
@@ -27,6 +28,7 @@ const WANTED: [&str; 12] = [
     "var/lib/dhcp/dhclient",
     "etc/resolv.conf",
     "etc/fstab",
+    "etc/inittab",
 ];
 /// The files of wicked, netifrc and OpenWrt, which are not interpreted.
 const FOREIGN: [&str; 3] = ["etc/sysconfig/network/ifcfg-e", "etc/conf.d/net", "etc/config/network"];
@@ -37,10 +39,16 @@ const SHARES: [&str; 6] = ["nfs", "nfs4", "cifs", "smb3", "smbfs", "ceph"];
 struct Profile {
     /// A name may end with `*`. Without names it matches all.
     names: Vec<String>,
+    /// It matches only the interface with this MAC address.
     mac: String,
+    /// It gives the interface this MAC address, or one by a rule such as `random`.
+    assigned_mac: String,
     files: Vec<String>,
     addressing: Addressing,
     name_servers: Vec<String>,
+    /// Only those count that reach programs through resolv.conf.
+    search_domains: Vec<String>,
+    hooks: Vec<String>,
     client: DhcpClient,
     /// Addresses and gateways that could not be read.
     unreadable: Vec<String>,
@@ -58,6 +66,7 @@ enum DhcpClient {
 
 pub fn is_wanted(path: &str) -> bool {
     WANTED.iter().any(|start| path.starts_with(start))
+        || path == "etc/hosts"
         || path.starts_with("etc/systemd/system/") && path.ends_with(".mount")
 }
 
@@ -75,6 +84,20 @@ pub fn read(files: &Texts, original: &mut Original) {
         // Images come with DHCP, so a fixed address is what somebody chose.
         profiles.sort_by_key(|profile| profile.addressing.addresses.is_empty());
         profiles.iter().for_each(|profile| adopt(profile, interface, original));
+        if let Some(profile) = profiles.iter().find(|it| !["", "preserve", "permanent"].contains(&&*it.assigned_mac)) {
+            adopt_mac(profile, interface, original);
+        }
+        let is_own = |name: &String| name.split(':').next() == Some(&interface.name);
+        let with_aliases = managers.iter().flatten().filter(|it| it.names.iter().any(is_own));
+        interface.hooks = with_aliases.flat_map(|it| it.hooks.clone()).collect();
+        // The file is missing from the texts if it is a link, as with resolvconf.
+        if !files.contains_key("etc/resolv.conf") {
+            for domain in profiles.iter().flat_map(|it| &it.search_domains) {
+                if !original.search_domains.contains(domain) {
+                    original.search_domains.push(domain.clone());
+                }
+            }
+        }
         if let [profile] = profiles[..] {
             interface.addressing.client_id = client_id(profile, interface, files);
         }
@@ -82,6 +105,7 @@ pub fn read(files: &Texts, original: &mut Original) {
     original.interfaces = interfaces;
     resolver(files, original);
     shares(files, original);
+    terminals(files, original);
     for (path, text) in files {
         let is_fixed_by_dhcpcd = path == "etc/dhcpcd.conf" && lines(text).any(|line| line.starts_with("static ip"));
         if is_fixed_by_dhcpcd || FOREIGN.iter().any(|start| path.starts_with(start)) && !path.ends_with("netmount") {
@@ -132,6 +156,7 @@ fn adopt(profile: &Profile, interface: &mut Interface, original: &mut Original) 
             known.gateways.extend(inside.gateways.iter().filter(|it| it.is_ipv4() == is_ipv4));
         }
     }
+    known.is_ipv4_unknown &= inside.addresses.is_empty() && !inside.asks_dhcp && !inside.has_automatic_ipv6;
     known.asks_dhcp |= is_ipv4_open && inside.asks_dhcp;
     known.has_automatic_ipv6 |= is_ipv6_open && inside.has_automatic_ipv6;
     interface.files.extend(profile.files.iter().cloned());
@@ -146,6 +171,21 @@ fn adopt(profile: &Profile, interface: &mut Interface, original: &mut Original) 
     }
 }
 
+/// Takes the MAC address that the system has set itself, because its neighbours and DHCP servers know that one.
+fn adopt_mac(profile: &Profile, interface: &mut Interface, original: &mut Original) {
+    let setting = format!("MAC address of {} in /{}", interface.name, profile.files.join(", /"));
+    let is_unicast = |mac: &cluster::HardwareAddress| mac.0[0] & 1 == 0 && mac.0 != [0; 6];
+    let Some(mac) = profile.assigned_mac.parse().ok().filter(is_unicast) else {
+        let why = "it gets a fixed one; --network NAME,mac=ADDRESS chooses it";
+        return original.lose(Weight::Changes, &setting, &profile.assigned_mac, why);
+    };
+    interface.mac = mac.to_string();
+    if !profile.matches(interface) {
+        let why = format!("it has {mac} from the start, so settings that match the old one may no longer apply");
+        original.lose(Weight::Changes, &setting, &profile.mac, &why);
+    }
+}
+
 fn client_id(profile: &Profile, interface: &Interface, files: &Texts) -> Option<String> {
     let mac = interface.mac.parse::<cluster::HardwareAddress>().ok()?.0;
     let bytes = match profile.client {
@@ -157,14 +197,36 @@ fn client_id(profile: &Profile, interface: &Interface, files: &Texts) -> Option<
 }
 
 fn resolver(files: &Texts, original: &mut Original) {
-    let text = files.get("etc/resolv.conf").map_or("", String::as_str);
-    for (key, known) in [("nameserver", &mut original.name_servers), ("search", &mut original.search_domains)] {
-        if known.is_empty() {
-            let values =
-                lines(text).filter_map(|line| line.split(['#', ';']).next()?.strip_prefix(key)).flat_map(items);
-            // These two are the placeholders of systemd-resolved.
-            *known = values.filter(|value| !["127.0.0.53", "."].contains(value)).map(str::to_owned).collect();
-        }
+    if original.name_servers.is_empty() {
+        original.name_servers = resolver_lines(files, &["nameserver"]).concat();
+    }
+    if original.search_domains.is_empty() {
+        original.search_domains = search_list(files);
+    }
+}
+
+/// Returns the search domains in resolv.conf, where the last line counts.
+pub fn search_list(files: &Texts) -> Vec<String> {
+    resolver_lines(files, &["search", "domain"]).pop().unwrap_or_default()
+}
+
+/// Returns the values of each line of resolv.conf that has one of these keys.
+fn resolver_lines(files: &Texts, keys: &[&str]) -> Vec<Vec<String>> {
+    let values = |line: &str| {
+        let mut words = items(line.split(['#', ';']).next()?);
+        words.next().filter(|key| keys.contains(key))?;
+        // These two are the placeholders of systemd-resolved.
+        Some(words.filter(|value| !["127.0.0.53", "."].contains(value)).map(str::to_owned).collect())
+    };
+    lines(files.get("etc/resolv.conf").map_or("", String::as_str)).filter_map(values).collect()
+}
+
+/// Only busybox begins a line of its inittab with the terminal.
+fn terminals(files: &Texts, original: &mut Original) {
+    let mut inittab = lines(files.get("etc/inittab").map_or("", String::as_str));
+    if inittab.any(|line| line.starts_with("tty") && line.contains("getty")) {
+        let after = "there is only the console, so these lines become comments";
+        original.lose(Weight::Minor, "/etc/inittab", "gettys on tty1 and its like", after);
     }
 }
 

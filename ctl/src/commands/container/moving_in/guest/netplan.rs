@@ -32,6 +32,7 @@ fn read(key: &str, value: &Node, profile: &mut Profile) {
             profile.names = Vec::from_iter(value.get("name").and_then(Node::text).map(str::to_owned));
             profile.mac = text_of(value, "macaddress").to_owned();
         }
+        "macaddress" => text.clone_into(&mut profile.assigned_mac),
         "dhcp4" => profile.addressing.asks_dhcp = is_on(text),
         "dhcp6" | "accept-ra" => profile.addressing.has_automatic_ipv6 |= is_on(text),
         "dhcp-identifier" => profile.client = if text == "mac" { DhcpClient::SendsMac } else { DhcpClient::Unknown },

@@ -139,3 +139,104 @@ fn a_client_id_is_carried_over_only_if_it_is_sure() {
         assert_eq!(outcome.differences.concat().contains("the address may change"), id.is_none());
     }
 }
+
+#[test]
+fn a_mac_address_that_is_set_inside_is_carried_over() {
+    let with = |path: &str, text: &str| check(&[(INDEX, &index("", NIC)), (path, text)]);
+    let (networkd, keyfile) = ("etc/systemd/network/a.network", "etc/NetworkManager/system-connections/a");
+    let cloned = |value: &str| format!("[connection]\ntype=ethernet\n[ethernet]\ncloned-mac-address={value}");
+    for (path, text) in [
+        (INTERFACES, "iface eth0 inet dhcp\n hwaddress ether 02:00:00:00:00:AB"),
+        (INTERFACES, "iface eth0 inet dhcp\n hwaddress 02:00:00:00:00:ab\niface eth0 inet6 auto"),
+        (networkd, "[Link]\nMACAddress=02-00-00-00-00-AB"),
+        ("etc/netplan/a.yaml", "network:\n ethernets:\n  eth0:\n   macaddress: 02:00:00:00:00:ab"),
+        (keyfile, &cloned("02:00:00:00:00:AB")),
+        ("etc/sysconfig/network-scripts/ifcfg-eth0", "MACADDR=\"02:00:00:00:00:AB\""),
+    ] {
+        assert_eq!(with(path, text).omits("MAC").networks(), ["lan 02:00:00:00:00:ab"], "{text}");
+    }
+    assert_eq!(with(keyfile, &cloned("preserve")).omits("MAC").networks(), ["lan 02:00:00:00:00:01"]);
+    for value in ["stable", "01:00:5e:00:00:01"] {
+        assert_eq!(with(keyfile, &cloned(value)).lists("it gets a fixed one").networks(), ["lan 02:00:00:00:00:01"]);
+    }
+    let matched = "[Match]\nMACAddress=02:00:00:00:00:01\n[Link]\nMACAddress=02:00:00:00:00:ab\n\
+                   [Network]\nDHCP=ipv4\n[DHCP]\nClientIdentifier=mac";
+    assert_eq!(
+        with(networkd, matched).lists("match the old one").networks(),
+        ["lan 02:00:00:00:00:ab 01:02:00:00:00:00:ab"]
+    );
+}
+
+#[test]
+fn a_fixed_ipv6_address_of_incus_leaves_ipv4_to_dhcp() {
+    for (options, inside, networks) in [
+        ("", "", "lan eth0, six fd00::5 eth0"),
+        ("", "iface eth0 inet dhcp", "lan eth0, six fd00::5 eth0"),
+        ("", "iface eth0 inet6 dhcp", "six fd00::5"),
+        (", ipv4.address: none", "", "six fd00::5"),
+        (", nictype: routed", "", "six fd00::5"),
+        (", ipv4.address: 10.0.0.5", "", "lan 10.0.0.5 eth0, six fd00::5 eth0"),
+    ] {
+        let settings = index("", &format!("eth0: {{type: nic, parent: br0, ipv6.address: 'fd00::5'{options}}}"));
+        assert_eq!(check(&[(INDEX, &settings), (INTERFACES, inside)]).networks().join(", "), networks);
+    }
+}
+
+#[test]
+fn search_domains_are_listed_unless_they_stay() {
+    let settings = (PCT, "net0: ip=10.0.0.5/24");
+    let with = |file: (&str, &str), domain: &str| {
+        let mut target = target();
+        target.networks[0].name_servers = vec!["10.0.0.53".into()];
+        target.networks[0].search_domain = domain.into();
+        Outcome::of(&original(&[settings, file]), &[], &target)
+    };
+    for text in ["search a.example", "search old.example\ndomain a.example"] {
+        let file = ("etc/resolv.conf", text);
+        with(file, "").omits("search");
+        with(file, "b.example").lists("search domains: a.example (it gets b.example;");
+        check(&[settings, file]).lists("those of the node, if any, and otherwise keeps its own");
+    }
+    for file in [
+        (INTERFACES, "iface eth0 inet manual\n dns-search a.example"),
+        ("etc/NetworkManager/system-connections/a", "[connection]\ntype=ethernet\n[ipv4]\ndns-search=a.example;"),
+    ] {
+        with(file, "").lists("search domains: a.example (it gets none;");
+        with(file, "a.example").omits("search");
+    }
+}
+
+#[test]
+fn hooks_that_stop_running_are_important() {
+    let of_vzctl = "iface venet0 inet manual\n up ifconfig venet0 up\n up route add default dev venet0\n";
+    let venet = |text: &str| check(&[(VPS, "IP_ADDRESS=10.0.0.5"), (INTERFACES, text)]);
+    venet(of_vzctl).omits("hooks");
+    let lines = venet(&format!("{of_vzctl} pre-up nft -f /etc/rules")).differences;
+    let place = |start: &str| lines.iter().position(|line| line.starts_with(start)).expect("it is listed");
+    assert!(place("hooks of venet0: pre-up nft -f /etc/rules (they no longer run") < place("cores"));
+    let inside = "iface eth0 inet dhcp\n up a\niface eth1 inet manual\n up b\niface eth1:1 inet manual\n down c";
+    check(&[(PCT, "net0: ip=dhcp\nnet1: ip=10.9.0.5/24"), (INTERFACES, inside)])
+        .lists("hooks of eth1: up b, down c (")
+        .omits("hooks of eth0");
+}
+
+#[test]
+fn a_line_of_hosts_with_a_former_address_is_listed() {
+    let files = [(PCT, DUAL_STACK), ("etc/hosts", "10.0.0.5\tweb.example web\n10.0.0.50 db\nfd00:0::5 web6\n")];
+    check(&files).omits("/etc/hosts");
+    let with = |network: &str| Outcome::of(&original(&files), &[network], &target());
+    with("lan=10.0.0.9").lists("/etc/hosts: 10.0.0.5 web.example web (").omits("web6");
+    with("six=fd00::9").lists("/etc/hosts: fd00:0::5 web6 (").omits("web.example");
+}
+
+#[test]
+fn no_network_leaves_all_interfaces_out() {
+    let inside = (INTERFACES, "iface eth0 inet static\n address 10.0.0.5/24\n pre-up nft -f /etc/rules");
+    for (settings, interfaces) in [(DUAL_STACK, "interface: eth0; interface: eth1"), ("", "interface: eth0")] {
+        let mut original = original(&[(PCT, settings), inside, ("etc/hosts", "10.0.0.5 web")]);
+        original.disconnect();
+        let outcome = Outcome::of(&original, &[], &target());
+        outcome.lists(&format!("{interfaces} (--no-network")).lists("hooks of eth0").lists("/etc/hosts");
+        assert!(outcome.omits("network add").omits("interfaces: unknown").networks().is_empty());
+    }
+}

@@ -88,6 +88,7 @@ fn devices_shares_and_volumes_get_their_own_remedy() {
     check(&[("etc/fstab", "#old:/a /a nfs\nnas:/b /b nfs4 ro"), ("etc/systemd/system/c.mount", "[Mount]\nType=cifs")])
         .lists("nas:/b at /b; /etc/systemd/system/c.mount: cifs (a container cannot mount")
         .omits("old:");
+    check(&[("etc/inittab", "tty1::respawn:/sbin/getty 38400 tty1")]).lists("gettys on tty1");
 }
 
 #[test]
