@@ -83,7 +83,9 @@ pub enum Data {
     /// Creates a stopped container from one of Proxmox, OpenVZ, Incus or LXD, from a root folder, or from an archive of
     /// `container export`; waits until it is done
     #[command(
-        after_help = "Options override the settings in the archive.\n\nExample: quoratectl container import web --from vzdump-lxc-101.tar.zst --plan"
+        after_help = "With --from, the original's settings replace the defaults above, and options override them.\n\
+                      It gets the original's interfaces, not the default network, and the template `empty`.\n\n\
+                      Example: quoratectl container import web --from vzdump-lxc-101.tar.zst --plan"
     )]
     Import {
         #[command(flatten)]
@@ -94,10 +96,10 @@ pub enum Data {
         /// A vzdump, an `incus export`, an `lxc export`, or a root folder or its tar archive, on this machine
         #[arg(long, value_name = "PATH", conflicts_with_all = ["archive", "template", "apps"])]
         from: Option<PathBuf>,
-        /// Print the manifest and each setting that cannot be carried over, and change nothing
+        /// Print the manifest and each difference from the original, and change nothing
         #[arg(long, visible_alias = "dry-run", requires = "from")]
         plan: bool,
-        /// Node that unpacks it [default: any that is up]
+        /// Node that receives the upload [default: one that is up and can take it]
         #[arg(long, value_name = "NODE", requires = "from")]
         node: Option<String>,
         #[command(flatten)]
