@@ -27,6 +27,7 @@ const OLD_SYSTEM: &str = r#"
     tar cpf - --totals --one-file-system --sparse --numeric-owner --acls --xattrs '--xattrs-include=user.*' \
         --directory=conf ./etc/vzdump/pct.conf --directory=../root ./ 2>/dev/null | zstd -q >vzdump.tar.zst
     head -c -1000 vzdump.tar.zst >cut.tar.zst
+    echo file >data; tar cf data-is-a-file.tar data --directory=root bin etc; rm data
 "#;
 
 fn shell(folder: &Path, script: &str) {
@@ -76,8 +77,14 @@ fn a_system_moves_in_and_is_still_itself() {
         lab.add_networks();
         let plan = does(lab, "container import old --from vzdump.tar.zst --plan");
         assert!(plan.contains("memory: 64MiB") && plan.contains("# not carried over: swap: 512"), "{plan}");
+        let offline = does(lab, "container import old --from vzdump.tar.zst --plan --no-network");
+        assert!(plan.contains("10.78.0.77") && !offline.contains("10.78.0.77"), "{plan}{offline}");
         let refused = say(lab, "container import old --from cut.tar.zst").expect_err("it is cut");
         assert!(refused.contains("copy the archive again"), "{refused}");
+        // Only the node finds this fault, so there are an upload and a container to remove.
+        let failed =
+            say(lab, "container import old --from data-is-a-file.tar --memory 64MiB").expect_err("it has no /data");
+        assert!(failed.contains("old was deleted") && failed.contains("/data is no folder"), "{failed}");
         until_so("nothing is left", || {
             let is_empty = |folder| fs::read_dir(lab.dir.join(folder)).map_or(true, |mut it| it.next().is_none());
             lab.ctl(&["container", "list"])["containers"] == json!([]) && is_empty("shared/uploads")
