@@ -48,6 +48,9 @@ pub struct Options {
     pub leave_running: bool,
     #[prost(bool, tag = "5")]
     pub tcp_established: bool,
+    /// Restores a console that is not the controlling terminal of the process that has it open, as busybox's init.
+    #[prost(bool, tag = "7")]
+    pub shell_job: bool,
     #[prost(bool, tag = "8")]
     pub file_locks: bool,
     #[prost(string, tag = "10")]

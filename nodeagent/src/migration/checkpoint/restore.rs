@@ -94,6 +94,7 @@ pub fn run(plan: &Plan) -> anyhow::Result<()> {
         external_mounts: sources(&externals.mounts, &config)?,
         inherited: files.map(|(key, file)| Inherited { key, fd: file.as_raw_fd() }).collect(),
         cgroup_roots: criu::cgroup_roots(&groups, &plan.leaf),
+        shell_job: plan.console.is_some(),
         ..Options::usual(criu::CGROUPS_SOFT)
     };
     let mut remounts = Vec::new();
