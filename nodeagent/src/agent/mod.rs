@@ -484,6 +484,7 @@ impl AgentLoop {
             Effect::Watch(watch) => {
                 self.guarding.link().slot().limit_pause(watch.kill_paused_after.as_millis());
                 self.containers.note_nodes(&watch.nodes);
+                self.containers.note_storages(&watch.storages);
                 self.containers.storages().follow(&watch);
                 self.host_checks.watch(watch);
             }

@@ -89,6 +89,7 @@ pub struct Containers {
     /// Set once interfaces that an earlier agent left half plugged in were removed, before anything is started.
     swept: OnceLock<()>,
     filters: network::filter::FilterRefresh,
+    storage_paths: std::sync::Mutex<Vec<PathBuf>>,
     moves: moves::Moves,
     storages: Storages,
     clearing: outages::Clearing,
@@ -161,6 +162,7 @@ impl Containers {
             inventory,
             swept: OnceLock::new(),
             filters: network::filter::FilterRefresh::default(),
+            storage_paths: Default::default(),
             moves: moves::Moves::new(config, identity),
             storages,
             clearing: Mutex::default(),

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Weak};
+use std::path::PathBuf;
+use std::sync::{Arc, PoisonError, Weak};
 
-use cluster::Address;
 use cluster::services::WantedService;
+use cluster::{Address, Storage};
 use decide::Input;
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -55,6 +56,19 @@ impl Containers {
     /// Notes the addresses of the cluster's nodes for the next start and the next round. Does not block.
     pub fn note_nodes(&self, nodes: &[Address]) {
         self.filters.note_nodes(nodes.iter().map(|address| address.0).collect());
+    }
+
+    /// Notes the storages of the cluster for the next start. Does not block.
+    pub fn note_storages(&self, storages: &[Arc<Storage>]) {
+        let paths = storages.iter().map(|storage| storage.kind.folder().into()).collect();
+        *self.storage_paths.lock().unwrap_or_else(PoisonError::into_inner) = paths;
+    }
+
+    /// Returns the directories of this agent and of all storages. The container's `own` may not be noted yet.
+    pub(super) fn private_directories(&self, own: &Storage) -> Vec<PathBuf> {
+        let mut paths = self.storage_paths.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        paths.extend([own.kind.folder().into(), self.state_dir.clone(), self.run_dir().to_owned()]);
+        paths
     }
 
     /// Lets the members of these services, and no other containers, use their addresses in strict networks.

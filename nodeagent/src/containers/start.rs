@@ -43,6 +43,7 @@ impl Containers {
             privileges: spec.privileges,
             fuse: spec.fuse,
             guarded: self.filters.guarded(self.members()),
+            private: self.private_directories(&order.spec.storage),
             hostname: name.clone(),
             name,
             interfaces: order.spec.interfaces.clone(),

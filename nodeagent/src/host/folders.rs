@@ -25,11 +25,24 @@ pub fn check(Folder { path, mount_point, .. }: &Folder) -> io::Result<()> {
     opened.map_err(|error| io::Error::other(format!("open {path}: {error}")))
 }
 
-/// Returns the mount points within a folder, relative to it. Each comes before those within it.
-pub fn inner_mounts(folder: &Folder) -> io::Result<BTreeSet<PathBuf>> {
+/// Returns the mount points within a folder, relative to it. Each comes before those within it. Mounts that hold a
+/// part of the `private` directories are left out, with the mounts within them.
+pub fn inner_mounts(folder: &Folder, private: &[PathBuf]) -> io::Result<BTreeSet<PathBuf>> {
     let top = Path::new(&*folder.path).canonicalize()?;
     let points = mountinfo::of("self")?.into_iter().map(|mount| mount.point).filter(|point| *point != top);
-    Ok(points.filter_map(|point| Some(point.strip_prefix(&top).ok()?.to_owned())).collect())
+    let mut points: Vec<PathBuf> = points.filter(|point| point.starts_with(&top)).collect();
+    if !points.is_empty() {
+        let private: Vec<PathBuf> =
+            private.iter().map(|path| path.canonicalize().unwrap_or_else(|_| path.clone())).collect();
+        points = without_private(&points, &private);
+    }
+    Ok(points.iter().filter_map(|point| Some(point.strip_prefix(&top).ok()?.to_owned())).collect())
+}
+
+fn without_private(points: &[PathBuf], private: &[PathBuf]) -> Vec<PathBuf> {
+    let holder = |path: &PathBuf| points.iter().filter(|point| path.starts_with(point)).max().unwrap_or(path).clone();
+    let hidden: Vec<PathBuf> = private.iter().map(holder).collect();
+    points.iter().filter(|point| !hidden.iter().any(|hidden| point.starts_with(hidden))).cloned().collect()
 }
 
 /// Mounts a folder and the mounts within it at `target`. In the user namespace `users`, files show the owners that they
@@ -37,7 +50,7 @@ pub fn inner_mounts(folder: &Folder) -> io::Result<BTreeSet<PathBuf>> {
 /// `points` are the [`inner_mounts`] that the agent sees. Errs if one of them has not reached this mount namespace.
 pub fn mount(folder: &Folder, points: &BTreeSet<PathBuf>, target: &Path, users: Option<&File>) -> io::Result<()> {
     let top = Path::new(&*folder.path);
-    if let Some(point) = points.difference(&inner_mounts(folder)?).next() {
+    if let Some(point) = points.difference(&inner_mounts(folder, &[])?).next() {
         let remedy = "run `mount --make-rshared /` at boot, before the agent starts";
         let point = top.join(point);
         return Err(io::Error::other(format!("the mount at {} does not reach containers; {remedy}", point.display())));
@@ -81,4 +94,16 @@ fn bind(source: &OwnedFd, target: &OwnedFd, flags: MountAttrFlags, users: Option
     idmap::restrict(&tree, flags)?;
     let by_descriptors = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
     Ok(move_mount(&tree, "", target, "", by_descriptors)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mounts_that_hold_a_storage_stay_out() {
+        let points = ["/t/a", "/t/a/pool", "/t/b", "/t/b/below", "/t/films", "/t/run/volume"].map(PathBuf::from);
+        let private = ["/t/a/pool", "/t/b/storage", "/t/run", "/srv"].map(PathBuf::from);
+        assert_eq!(without_private(&points, &private), ["/t/a", "/t/films"].map(PathBuf::from));
+    }
 }

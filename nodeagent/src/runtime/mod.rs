@@ -63,6 +63,8 @@ pub struct StartSpec {
     pub fuse: bool,
     /// Addresses of the cluster's members and nodes, which a system may not claim.
     pub guarded: Vec<IpAddr>,
+    /// Directories of storages and of the agent, which must not come along as mounts within a folder.
+    pub private: Vec<PathBuf>,
     pub hostname: String,
     /// Network interfaces, eth0 first. `process` accepts none.
     pub interfaces: Arc<[Interface]>,
@@ -103,6 +105,7 @@ impl StartSpec {
             privileges: Privileges::Program,
             fuse: false,
             guarded: Vec::new(),
+            private: Vec::new(),
             interfaces: Arc::default(),
             ports: Arc::default(),
             ssh_keys: Vec::new(),

@@ -21,7 +21,7 @@ pub(super) fn prepare(starter: &mut Starter<'_>, place: &Place, spec: &StartSpec
     let mut mounts = Vec::new();
     for (index, (folder, target)) in spec.folders.iter().enumerate() {
         let failed = |error| DriverError::io("mount", PathBuf::from(&*folder.path))(error);
-        let (staged, points) = (folder_mount(place, index), inner_mounts(folder).map_err(failed)?);
+        let (staged, points) = (folder_mount(place, index), inner_mounts(folder, &spec.private).map_err(failed)?);
         // The starter's mounts have their flags already, and a user namespace may not change them.
         let (source, options) = if spec.user_namespace {
             (staged, vec!["rbind"])
@@ -34,7 +34,9 @@ pub(super) fn prepare(starter: &mut Starter<'_>, place: &Place, spec: &StartSpec
             // crun resets the flags of the top mount to those that are named here.
             (staged, vec!["rbind", "nosuid", "nodev", access(folder).map_err(failed)?])
         };
-        let options: Vec<String> = options.into_iter().map(str::to_owned).collect();
+        // With runc a later mount of the node would appear, and be writable.
+        let options: Vec<String> =
+            options.into_iter().chain(folder.read_only.then_some("rprivate")).map(str::to_owned).collect();
         let mount = MountBuilder::default().destination(target).typ("bind").source(source).options(options).build();
         mounts.push(mount.map_err(|error| failed(io::Error::other(error)))?);
     }

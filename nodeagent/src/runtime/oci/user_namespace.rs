@@ -99,7 +99,8 @@ pub(super) fn prepare(
     let system = spec.is_system().then(|| System::new(first, spec.fuse, plan.folder.clone()));
     let mut inner_mounts = BTreeMap::new();
     for (folder, _) in &spec.folders {
-        let points = folders::inner_mounts(folder).map_err(DriverError::io("mount", Path::new(&*folder.path)))?;
+        let points =
+            folders::inner_mounts(folder, &spec.private).map_err(DriverError::io("mount", Path::new(&*folder.path)))?;
         inner_mounts.insert(folder.path.to_string(), points);
     }
     let plan = Plan {
