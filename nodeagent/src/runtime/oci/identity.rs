@@ -166,7 +166,7 @@ impl Identity {
             let old = read(&self.root, "etc/hostname", 4 << 10).and_then(|text| host_name(&text)).unwrap_or_default();
             let (old_host, domain) = old.split_at(old.find('.').unwrap_or(old.len()));
             let new = host_name(&format!("{}{domain}", self.name)).unwrap_or_else(|| self.name.clone());
-            complain("/etc/hosts", self.rename_in_hosts([&former, old_host]));
+            complain("/etc/hosts", self.rename_in_hosts([&former, old_host], domain));
             complain("/etc/hostname", write(&self.root, "etc", "hostname", 0o644, &format!("{new}\n")));
         }
     }
@@ -182,10 +182,10 @@ impl Identity {
         name.map(str::to_owned)
     }
 
-    fn rename_in_hosts(&self, former: [&str; 2]) -> io::Result<()> {
+    fn rename_in_hosts(&self, former: [&str; 2], domain: &str) -> io::Result<()> {
         let hosts = read_whole(&self.root, "etc/hosts")?;
         let hosts = if hosts.is_empty() { names::hosts(&self.name).into_bytes() } else { hosts };
-        let rename = Rename { former, name: &self.name, addresses: &self.own_addresses };
+        let rename = Rename { former, domain, name: &self.name, addresses: &self.own_addresses };
         write_bytes(&self.root, "etc", "hosts", 0o644, &rename.in_hosts(&hosts))
     }
 
@@ -332,20 +332,23 @@ pub(super) fn write(root: &Path, folder: &str, name: &str, mode: u32, text: &str
 }
 
 pub(super) fn write_bytes(root: &Path, folder: &str, name: &str, mode: u32, bytes: &[u8]) -> io::Result<()> {
-    // On a full volume the new file could not be written, and the old one would be gone.
     let is_same = |old: Vec<u8>| old == bytes && !bytes.is_empty();
     if link(root, folder, name).is_none() && read_whole(root, &format!("{folder}/{name}")).is_ok_and(is_same) {
         return Ok(());
     }
-    remove(root, folder, name)?;
-    let folder = beneath(root, folder, OFlags::PATH | OFlags::DIRECTORY)?;
+    // The file is renamed into place, so that neither a full volume nor a power cut loses the old one.
+    const DRAFT: &str = ".quorate-new";
+    remove(root, folder, DRAFT)?;
+    let folder = beneath(root, folder, OFlags::RDONLY | OFlags::DIRECTORY)?;
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-    let mut file = fs::File::from(openat(&folder, name, flags, Mode::from_raw_mode(mode))?);
+    let mut file = fs::File::from(openat(&folder, DRAFT, flags, Mode::from_raw_mode(mode))?);
     // The umask of the agent is no matter of the container.
     file.set_permissions(fs::Permissions::from_mode(mode))?;
     file.write_all(bytes)?;
-    // Most of these files are written only once, so a power cut would leave them empty for good.
-    file.sync_all()
+    file.sync_all()?;
+    rustix::fs::renameat(&folder, DRAFT, &folder, name)?;
+    // Most of these files are written only once.
+    Ok(rustix::fs::fsync(folder)?)
 }
 
 /// At most the first `most` bytes of a file. `None` if there is none, or no text.

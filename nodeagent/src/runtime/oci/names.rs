@@ -201,7 +201,10 @@ mod tests {
                 servers: servers.iter().map(|text| Address(text.parse().expect("an address"))).collect(),
                 search: search.into(),
             },
-            vlan: 0, options: Default::default(), routing: Default::default() };
+            vlan: 0,
+            options: Default::default(),
+            routing: Default::default(),
+        };
         let said = |interfaces: &[Interface]| String::from_utf8(resolver(interfaces)).expect("text");
         let two =
             [interface(&["10.0.0.2", "fd00::2"], "a.example"), interface(&["10.0.0.2", "10.0.0.3", "10.0.0.4"], "")];

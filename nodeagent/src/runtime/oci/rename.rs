@@ -13,6 +13,8 @@ const OPENVZ: &str = "# Auto-generated hostname";
 pub(super) struct Rename<'a> {
     /// The former names of the container and of its host, without a domain. They may differ after an import.
     pub former: [&'a str; 2],
+    /// The domain in its /etc/hostname, with the dot before it; empty for none.
+    pub domain: &'a str,
     pub name: &'a str,
     /// The addresses that the system has now.
     pub addresses: &'a [IpAddr],
@@ -39,10 +41,18 @@ impl Rename<'_> {
         let is_own = address.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || self.addresses.contains(&ip));
         let (indent, host_names) = entry.split_once(address)?;
         let words = || host_names.split_inclusive(char::is_whitespace);
-        if !(is_own || is_generated) || words().all(|word| self.in_word(word).is_none()) {
+        // Names such as www.example.org may be sites that it serves. Its own full name is the first beside its short one.
+        let candidates = || words().filter(|word| self.in_word(word).is_some());
+        let has_short_name = is_generated || candidates().any(|word| !word.contains('.'));
+        let full_name = candidates().find(|word| word.contains('.')).filter(|_| has_short_name);
+        let renamed = |word: &str| {
+            let has_own_domain = word.find('.').is_none_or(|dot| word[dot..].trim_end() == self.domain);
+            self.in_word(word).filter(|_| has_own_domain || Some(word) == full_name)
+        };
+        if !(is_own || is_generated) || words().all(|word| renamed(word).is_none()) {
             return None;
         }
-        let host_names: String = words().map(|word| self.in_word(word).unwrap_or_else(|| word.to_owned())).collect();
+        let host_names: String = words().map(|word| renamed(word).unwrap_or_else(|| word.to_owned())).collect();
         // The name of a copy must not lead to the address of its original.
         let address = if is_own { address } else { "127.0.1.1" };
         Some(format!("{indent}{address}{host_names}{comment}"))
@@ -61,7 +71,8 @@ mod tests {
 
     #[test]
     fn the_name_changes_in_the_lines_of_the_system_itself() {
-        let rename = Rename { former: ["web", "ct101"], name: "shop", addresses: &[[10, 0, 0, 5].into()] };
+        let rename =
+            Rename { former: ["web", "ct101"], domain: ".lan", name: "shop", addresses: &[[10, 0, 0, 5].into()] };
         let proxmox = |line: &str| format!("{PROXMOX_BEGIN}\n{line}\n{PROXMOX_END}\n10.0.0.9 web.other\n");
         let openvz = |line: &str| format!("{OPENVZ}. Please do not remove this comment.\n{line}\n10.0.0.9 web\n");
         for (before, after) in [
@@ -70,6 +81,8 @@ mod tests {
             (openvz("10.0.0.4 web.lan  web"), openvz("127.0.1.1 shop.lan  shop")),
             ("\u{feff}10.0.0.5\tweb webmail # web\r\n".into(), "\u{feff}10.0.0.5\tshop webmail # web\r\n".into()),
             ("::1 localhost web.lan".into(), "::1 localhost shop.lan".into()),
+            ("127.0.0.1 web.a.org web.b.org\n".into(), "127.0.0.1 web.a.org web.b.org\n127.0.1.1\tshop\n".into()),
+            ("10.0.0.5 web.a.org web web.b.org".into(), "10.0.0.5 shop.a.org shop web.b.org".into()),
             ("10.0.0.9 web\n".into(), "10.0.0.9 web\n127.0.1.1\tshop\n".into()),
         ] {
             for hosts in [&before, &after] {

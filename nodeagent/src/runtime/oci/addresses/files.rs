@@ -3,14 +3,14 @@
 
 use std::cell::OnceCell;
 use std::ffi::CString;
-use std::fs::{File, Permissions};
-use std::io::{self, Read as _, Write as _};
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Dir, Mode, OFlags, ResolveFlags, openat, openat2, renameat, symlinkat};
+use rustix::fs::{Dir, Mode, OFlags, ResolveFlags, openat2, symlinkat};
 
-use crate::runtime::oci::identity::{has, link, make_folder, remove};
+use crate::runtime::oci::identity::{has, link, make_folder, remove, write_bytes};
 
 pub(super) const MARK: &str = "# Written by Quorate at each start. Remove this line to keep your changes.\n";
 pub(super) const ORIGINALS: &str = "etc/quorate/original";
@@ -159,19 +159,10 @@ impl<'a> Files<'a> {
         Ok(symlinkat(target, open(self.root, folder)?, name)?)
     }
 
-    /// Renames a new file over the old one, so that a full volume or a power cut loses none of the system's settings.
     fn replace(&self, path: &str, mode: u32, bytes: &[u8]) -> io::Result<()> {
-        const DRAFT: &str = ".quorate-new";
         let (folder, name) = split(path);
         make_folder(self.root, folder)?;
-        remove(self.root, folder, DRAFT)?;
-        let folder = open(self.root, folder)?;
-        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let mut file = File::from(openat(&folder, DRAFT, flags, Mode::from_raw_mode(mode))?);
-        file.set_permissions(Permissions::from_mode(mode))?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        Ok(renameat(&folder, DRAFT, &folder, name)?)
+        write_bytes(self.root, folder, name, mode, bytes)
     }
 
     fn note(&self, path: &str, outcome: io::Result<()>) {

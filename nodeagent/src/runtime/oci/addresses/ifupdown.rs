@@ -209,6 +209,7 @@ impl Editor<'_, '_> {
         // Templates ask DHCP in both families, but a container takes no addresses beside its own.
         let is_ours = family.is_given(card) || has_our_lines || (is_of_template && method != "static");
         lines.retain(|line| !is_replaced(card, line, is_ours));
+        lines.iter_mut().for_each(|line| disarm_hook(card, line));
         let inherits = stanza.header.find(" inherits ").map(|start| &stanza.header[start..]);
         let has_options = inherits.is_some() || lines.iter().any(|line| !words(line).is_empty());
         let is_bare = !has_options && (is_of_template || method == "manual");
@@ -293,6 +294,8 @@ fn is_given(card: &Card, address: &str) -> bool {
 /// Whether our settings replace an option. `is_ours` tells whether we set the family of its stanza.
 fn is_replaced(card: &Card, line: &str, is_ours: bool) -> bool {
     match words(line)[..] {
+        // The node drops frames from any other MAC address than the given one.
+        ["hwaddress", ..] => true,
         ["address" | "gateway", address, ..] => family::replaces_address(card, address),
         ["netmask" | "broadcast" | "network" | "pointopoint" | "dns-nameservers" | "dns-nameserver", ..]
         | ["hostname", ..]
@@ -305,12 +308,29 @@ fn is_replaced(card: &Card, line: &str, is_ours: bool) -> bool {
     }
 }
 
+/// Puts `true` in place of the replaced commands of a hook that has others too.
+fn disarm_hook(card: &Card, line: &mut String) {
+    let Some((hook, script)) = line.trim().split_once(char::is_whitespace).filter(|it| HOOKS.contains(&it.0)) else {
+        return;
+    };
+    let disarm = |command: &str| {
+        let is_plain = !command.contains(['\'', '"', '(', ')', '`', '|', '#']);
+        if is_plain && is_replaced_command(card, &words(command)) { " true " } else { command }.to_owned()
+    };
+    let lists = script.split(';').map(|list| list.split("&&").map(disarm).collect::<Vec<_>>().join("&&"));
+    let disarmed = lists.collect::<Vec<_>>().join(";");
+    if disarmed != script {
+        *line = format!("    {hook} {}\n", disarmed.trim());
+    }
+}
+
 /// Whether a command only sets a gateway or a given address, as those of Proxmox, vzctl and hosting companies do. It
 /// would fail because that exists, and the hooks after it would not run.
 fn is_replaced_command(card: &Card, command: &[&str]) -> bool {
     let Some((program, arguments)) = command.split_first() else { return false };
     let is_other_device = |pair: &[&str]| pair[0] == "dev" && pair[1] != card.name && !pair[1].contains("IFACE");
-    if arguments.iter().any(|it| ["table", "metric", "from"].contains(it)) || arguments.windows(2).any(is_other_device)
+    if arguments.iter().any(|it| ["table", "metric", "from", "change"].contains(it))
+        || arguments.windows(2).any(is_other_device)
     {
         return false;
     }

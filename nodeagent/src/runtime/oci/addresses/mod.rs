@@ -28,8 +28,11 @@ use serde::{Deserialize, Serialize};
 
 use self::family::Family;
 use self::files::Files;
-use super::names;
+use super::{identity, names};
 use crate::network::layout::{Card, Route, cards};
+
+/// This file in /etc says that the settings of an import have not been replaced yet.
+const PENDING: &str = ".quorate-imported";
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Addresses {
@@ -75,7 +78,18 @@ impl Addresses {
 
     /// Writes all files that it can, and returns the first error.
     pub fn write(&self, root: &Path, layers: &[PathBuf]) -> io::Result<()> {
-        let files = Files::new(root, layers, self.takes_over);
+        let takes_over = self.takes_over || identity::has(root, &format!("etc/{PENDING}"));
+        let outcome = self.write_to(Files::new(root, layers, takes_over));
+        if !takes_over {
+            outcome
+        } else if outcome.is_err() || self.cards.is_empty() && self.links.is_empty() {
+            outcome.and(identity::write(root, "etc", PENDING, 0o644, ""))
+        } else {
+            identity::remove(root, "etc", PENDING)
+        }
+    }
+
+    fn write_to(&self, files: Files<'_>) -> io::Result<()> {
         let cards: Vec<Card> =
             if self.cards.is_empty() { self.links.iter().map(Link::card).collect() } else { self.cards.clone() };
         let servers = resolver::values(&self.resolver, "nameserver");
@@ -84,7 +98,7 @@ impl Addresses {
         // An interface that the system has set up in one manager gets no new file for another, which would compete.
         let networkd = networkd::Networks::read(&files, &cards, &self.macs);
         let open_to_netplan: Vec<&Card> = cards.iter().filter(|card| !networkd.precedes_netplan(card)).collect();
-        let in_netplan = netplan::write(&files, &open_to_netplan, &servers);
+        let in_netplan = netplan::write(&files, &open_to_netplan, &self.macs, &servers);
         let in_sysconfig = sysconfig::write(&files, &cards);
         let profiles = network_manager::Profiles::read(&files, &cards, &self.macs);
         let mut claimed = [&in_netplan[..], &in_sysconfig, &profiles.claimed(), &networkd.claimed()].concat();

@@ -1,6 +1,8 @@
 //! Adds a last file to those of netplan, which merges them all. It joins lists instead of replacing them, so old
-//! addresses, gateways and name servers are removed from the system's files.
+//! addresses, gateways and name servers are removed from imported files.
 //! An interface that only the template describes is left to our file for networkd, which hides netplan's.
+
+use std::collections::BTreeMap;
 
 use super::family::{self, Family};
 use super::files::{Files, matches};
@@ -10,7 +12,12 @@ use crate::network::layout::{Card, Route};
 const PATH: &str = "etc/netplan/zz-quorate.yaml";
 
 /// Returns the interfaces that netplan sets up.
-pub(super) fn write<'a>(files: &Files<'_>, cards: &[&'a Card], servers: &[&str]) -> Vec<&'a str> {
+pub(super) fn write<'a>(
+    files: &Files<'_>,
+    cards: &[&'a Card],
+    macs: &BTreeMap<String, String>,
+    servers: &[&str],
+) -> Vec<&'a str> {
     let is_installed = files.has("usr/sbin/netplan") || files.has("usr/libexec/netplan/generate");
     let paths = files.glob("etc/netplan/*.yaml").into_iter().filter(|path| is_installed && path != PATH);
     let documents: Vec<(Node, String)> =
@@ -19,39 +26,50 @@ pub(super) fn write<'a>(files: &Files<'_>, cards: &[&'a Card], servers: &[&str])
     let mut described: Vec<(&str, &Card)> = Vec::new();
     for (id, definition) in own.filter_map(|(it, _)| it.get("network")?.get("ethernets")).flat_map(Node::entries) {
         let is_new = |card: &Card| described.iter().all(|(other_id, other)| other_id != id && other.name != card.name);
-        if let Some(card) = cards.iter().find(|card| is_new(card) && describes(id, definition, &card.name)) {
+        if let Some(card) =
+            cards.iter().find(|card| is_new(card) && describes(id, definition, &card.name, macs.get(&card.name)))
+        {
             described.push((id, card));
         }
+    }
+    let edit = |(document, path): &(Node, String)| {
+        let mut edited = document.clone();
+        for (id, card) in &described {
+            let definition = edited.get_mut("network").and_then(|it| it.get_mut("ethernets")?.get_mut(id));
+            if let Some(Node::Map(settings)) = definition {
+                settings.retain_mut(|(key, value)| keep(card, key, value));
+            }
+        }
+        (edited != *document).then(|| (edited, path.clone()))
+    };
+    let (edits, refused): (Vec<_>, Vec<_>) = documents.iter().filter_map(edit).partition(|it| files.may_change(&it.1));
+    // Addresses that our file for networkd has hidden so far must not come back.
+    if !refused.is_empty() && !files.has(PATH) {
+        described.clear();
     }
     if described.is_empty() {
         files.remove_others(PATH, &[]);
     } else if files.may_change(PATH) {
         let definitions: String = described.iter().map(|(id, card)| render(id, card, servers)).collect();
         files.write(PATH, 0o600, &format!("network:\n  version: 2\n  ethernets:\n{definitions}"));
-        for (document, path) in &documents {
-            let mut edited = document.clone();
-            for (id, card) in &described {
-                let definition = edited.get_mut("network").and_then(|it| it.get_mut("ethernets")?.get_mut(id));
-                if let Some(Node::Map(settings)) = definition {
-                    settings.retain_mut(|(key, value)| keep(card, key, value));
-                }
-            }
-            if edited != *document {
-                files.overwrite(path, 0o600, &format!("# The addresses are in /{PATH}.\n{}", edited.document()));
-            }
+        for (edited, path) in &edits {
+            files.overwrite(path, 0o600, &format!("# The addresses are in /{PATH}.\n{}", edited.document()));
         }
     }
     described.iter().map(|(_, card)| &*card.name).collect()
 }
 
-fn describes(id: &str, definition: &Node, name: &str) -> bool {
+fn describes(id: &str, definition: &Node, name: &str, mac: Option<&String>) -> bool {
     let pattern = definition.get("set-name").or_else(|| definition.get("match")?.get("name"));
+    let bound = definition.get("match").and_then(|conditions| conditions.get("macaddress"));
     matches(pattern.map_or(id, Node::text), name)
+        || bound.zip(mac).is_some_and(|(bound, mac)| bound.text().eq_ignore_ascii_case(mac))
 }
 
 /// Removes what we replace from a setting, and returns whether the setting stays.
 fn keep(card: &Card, key: &str, value: &mut Node) -> bool {
     match (key, value) {
+        ("macaddress", _) => false,
         ("gateway4" | "gateway6", gateway) => !family::replaces_address(card, gateway.text()),
         ("addresses", Node::List(addresses)) => {
             addresses.retain(|address| match address.entries() {

@@ -110,7 +110,7 @@ fn render(card: &Card, text: &str, new_id: Option<&str>) -> String {
                 format!("id={id}\n{binding}autoconnect-priority=999\n{rest}")
             }
             // A clone has another MAC address.
-            ("ethernet" | "802-3-ethernet", _) => without(&["mac-address"]),
+            ("ethernet" | "802-3-ethernet", _) => without(&["mac-address", "cloned-mac-address"]),
             ("ipv4", _) => render_family(card, Family::V4, section),
             ("ipv6", _) => render_family(card, Family::V6, section),
             _ => continue,

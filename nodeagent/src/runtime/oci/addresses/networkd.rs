@@ -135,6 +135,7 @@ fn render(card: &Card, hidden: Option<&Network>, servers: &[&str]) -> String {
 fn keep(card: &Card, mut section: Section) -> Option<String> {
     match &*section.name {
         "" | "Match" => return None,
+        "Link" => section.body = own_lines(&section.body, |line| ini::setting(line).0 != "MACAddress"),
         // An address with a label is an alias.
         "Address" if section.value("Label").is_none() && family::replaces_address(card, section.value("Address")?) => {
             return None;

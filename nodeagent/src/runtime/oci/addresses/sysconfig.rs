@@ -36,7 +36,7 @@ pub(super) fn write<'a>(files: &Files<'_>, cards: &'a [Card]) -> Vec<&'a str> {
 
 fn network_scripts(card: &Card, families: &[Family], text: &str) -> String {
     // A clone has another MAC address, and ifup would write the old name servers into resolv.conf.
-    let mut replaced = vec!["DEVICE", "HWADDR", "DNS[0-9]"];
+    let mut replaced = vec!["DEVICE", "HWADDR", "MACADDR", "DNS[0-9]"];
     let mut ours = format!("DEVICE={}\n", card.name);
     if families.contains(&Family::V4) {
         replaced.extend([
@@ -85,6 +85,7 @@ fn write_script_routes(files: &Files<'_>, card: &Card, family: Family) {
 
 fn wicked(card: &Card, families: &[Family], text: &str) -> String {
     let kept = without_variables(text, |name, value| match name {
+        "LLADDR" => true,
         "NETMASK" | "PREFIXLEN" | "BROADCAST" => families.contains(&Family::V4),
         _ => name.starts_with("IPADDR") && family::replaces_address(card, value),
     });

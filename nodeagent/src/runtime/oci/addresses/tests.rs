@@ -315,3 +315,41 @@ fn catalogue_images_keep_the_given_address() {
         system.check(written.unwrap_or(path), &[wanted, "203.0.113.7", "2001:db8::7/64"], &["10.0.0.8"]);
     }
 }
+
+#[test]
+fn hook_keeps_its_other_commands_and_the_stanza_loses_its_mac_address() {
+    for (hook, kept) in [
+        ("ip route add default via 10.0.0.1 && firewall", "up true && firewall\n"),
+        ("firewall; ip addr add 10.0.0.8/24 dev eth0", "up firewall; true\n"),
+        ("ip route change default via 10.0.0.1 initcwnd 20", "initcwnd 20\n"),
+    ] {
+        let stanza = format!("iface eth0 inet dhcp\n hwaddress ether 02:00:00:00:00:01\n up {hook}\n");
+        let mut system = System::imported(&[(INTERFACES, &stanza)]);
+        system.start(&[LAN]);
+        system.check(INTERFACES, &[kept], &["hwaddress"]);
+    }
+}
+
+#[test]
+fn import_that_first_starts_without_a_network_is_configured_later() {
+    let path = "etc/sysconfig/network-scripts/ifcfg-eth0";
+    let mut system = System::imported(&[(path, "IPADDR=10.9.0.5\n")]);
+    system.start(&[]);
+    system.start(&[LAN]);
+    system.check(path, &["10.0.0.8"], &["10.9."]);
+    assert!(!system.path("etc").join(PENDING).exists());
+}
+
+#[test]
+fn netplan_files_change_only_after_an_import() {
+    let path = "etc/netplan/50-lan.yaml";
+    let text = "network: {ethernets: {lan: {match: {macaddress: '02:00:00:00:00:0A'}, addresses: [10.9.0.5/24]}}}";
+    for is_just_imported in [true, false] {
+        let mut system = System { is_just_imported, ..System::imported(&[(path, text), ("usr/sbin/netplan", "")]) };
+        system.start(&[LAN]);
+        assert_eq!([system.text(path) != text, system.text(NETWORK).is_empty()], [is_just_imported; 2]);
+        system.put(path, text);
+        system.start(&[LAN]);
+        assert_eq!(system.text(path), text);
+    }
+}
