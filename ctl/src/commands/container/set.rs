@@ -108,6 +108,11 @@ pub async fn run(session: &Session, asked: Set) -> Result<()> {
                 format!("`quoratectl container show {container}` shows its networks")
             )
         );
+        // Unnamed interfaces would move up, and join or leave the named ones.
+        if spec.networks.iter().any(|it| it.network != network && !it.interface.is_empty()) {
+            let names = cluster::interface_names(spec.networks.iter().map(|it| &*it.interface));
+            spec.networks.iter_mut().zip(names).for_each(|(attachment, name)| attachment.interface = name);
+        }
         spec.networks.retain(|it| it.network != network);
     }
     spec.networks.append(&mut add_network);
