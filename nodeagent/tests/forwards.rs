@@ -109,7 +109,10 @@ fn interface(address: &str, prefix: u8, gateway: &str) -> Interface {
         hardware: HardwareAddress([2, 0, 0, 0, 0, 9]),
         names: NameService::default(),
         strict: false,
-        vlan: 0, options: Default::default(), routing: Default::default() }
+        vlan: 0,
+        options: Default::default(),
+        routing: Default::default(),
+    }
 }
 
 fn forward(port: u16, protocol: Protocol, to: u16) -> PortForward {

@@ -116,11 +116,13 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("disk remove d", &["DiskService.Get", "DiskService.Remove"]),
     (
         "container create c --template t --storage s --memory 1MiB --cpu 1",
-        &["NetworkService.List", "ContainerService.Create"],
+        &["TemplateService.List", "TemplateService.Search", "NetworkService.List", "ContainerService.Create"],
     ),
     (
         "container run c --template t --storage s --memory 1MiB --cpu 1",
         &[
+            "TemplateService.List",
+            "TemplateService.Search",
             "NetworkService.List",
             "ContainerService.Create",
             "ContainerService.Get",
@@ -190,7 +192,7 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("container export c a --no-wait", &["ContainerService.Export"]),
     (
         "container import c --archive a --template t --storage s --memory 1MiB --cpu 1 --no-wait",
-        &["NetworkService.List", "ContainerService.Import"],
+        &["TemplateService.List", "TemplateService.Search", "NetworkService.List", "ContainerService.Import"],
     ),
     ("container batch-annotate EMPTY-ITEMS", &["ContainerService.BatchAnnotate"]),
     ("group add g", &["GroupService.Add"]),
@@ -230,7 +232,10 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("backup restore c --path /a --no-wait", &["BackupService.Get", "BackupService.RestoreFiles"]),
     ("backup restore-disk d --no-wait", &["BackupService.Get", "DiskService.Get", "BackupService.FillDisk"]),
     ("backup restore-cluster --plan", &["BackupService.Get", "BackupService.List"]),
-    ("apply -f MANIFEST", &["ManifestService.Plan", "ContainerService.Apply"]),
+    (
+        "apply -f MANIFEST",
+        &["TemplateService.List", "TemplateService.Search", "ManifestService.Plan", "ContainerService.Apply"],
+    ),
     ("delete -f MANIFEST --no-wait", &["ManifestService.Plan", "ContainerService.Delete"]),
     (
         "get",

@@ -123,7 +123,9 @@ async fn start(playground: &Playground, client: &Client) -> Result<v1::Container
         spec.networks.push(v1::NetworkAttachment {
             network: network.name.clone(),
             address: String::new(),
-            mac: Default::default(), ..Default::default() });
+            mac: Default::default(),
+            ..Default::default()
+        });
         let request = v1::RegisterNetworkRequest { network: Some(network), ..Default::default() };
         client.ask(request).await.context("add a network")?;
     } else {
