@@ -14,7 +14,7 @@ use super::Containers;
 use crate::host::starters::key_of;
 use crate::host::starters::leaf;
 use crate::identity;
-use crate::storage::MirrorHost;
+use crate::storage::{MirrorHost, template_folder};
 
 struct ForMirrors {
     containers: Weak<Containers>,
@@ -60,14 +60,14 @@ impl Containers {
 
     /// Notes the storages of the cluster for the next start. Does not block.
     pub fn note_storages(&self, storages: &[Arc<Storage>]) {
-        let paths = storages.iter().map(|storage| storage.kind.folder().into()).collect();
+        let paths = storages.iter().map(|storage| template_folder(storage).into()).collect();
         *self.storage_paths.lock().unwrap_or_else(PoisonError::into_inner) = paths;
     }
 
     /// Returns the directories of this agent and of all storages. The container's `own` may not be noted yet.
     pub(super) fn private_directories(&self, own: &Storage) -> Vec<PathBuf> {
         let mut paths = self.storage_paths.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        paths.extend([own.kind.folder().into(), self.state_dir.clone(), self.run_dir().to_owned()]);
+        paths.extend([template_folder(own).into(), self.state_dir.clone(), self.run_dir().to_owned()]);
         paths
     }
 
