@@ -6,6 +6,7 @@ mod before;
 mod copy;
 mod moving_in;
 mod set;
+mod attachments;
 pub(super) mod wait;
 mod drill;
 mod moves;

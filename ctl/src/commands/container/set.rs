@@ -98,9 +98,11 @@ pub async fn run(session: &Session, asked: Set) -> Result<()> {
             "`quoratectl container move --storage NAME --disk SIZE` copies it to a smaller one"
         ));
     }
-    let mut spec = overlaid(&without(&before, &unset)?, &given);
-    for network in remove_network {
-        let is_attached = spec.networks.iter().any(|it| it.network == network);
+    let kept = without(&before, &unset)?;
+    super::attachments::keep_options(&mut given.networks, &kept.networks);
+    let mut spec = overlaid(&kept, &given);
+    for network in &remove_network {
+        let is_attached = spec.networks.iter().any(|it| it.network == *network);
         ensure!(
             is_attached,
             CliError::missing(
@@ -108,14 +110,8 @@ pub async fn run(session: &Session, asked: Set) -> Result<()> {
                 format!("`quoratectl container show {container}` shows its networks")
             )
         );
-        // Unnamed interfaces would move up, and join or leave the named ones.
-        if spec.networks.iter().any(|it| it.network != network && !it.interface.is_empty()) {
-            let names = cluster::interface_names(spec.networks.iter().map(|it| &*it.interface));
-            spec.networks.iter_mut().zip(names).for_each(|(attachment, name)| attachment.interface = name);
-        }
-        spec.networks.retain(|it| it.network != network);
     }
-    spec.networks.append(&mut add_network);
+    spec.networks = super::attachments::changed(spec.networks, &remove_network, add_network);
     if let Some(note) = note_on_keys(&before, &spec) {
         eprintln!("note: {note}");
     }
