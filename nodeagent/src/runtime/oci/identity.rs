@@ -7,13 +7,13 @@
 //! put links there.
 
 use std::fs;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags, mkdirat, open, openat, openat2, readlinkat, unlinkat};
+use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags, mkdirat, open, openat2, readlinkat, unlinkat};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
@@ -336,19 +336,7 @@ pub(super) fn write_bytes(root: &Path, folder: &str, name: &str, mode: u32, byte
     if link(root, folder, name).is_none() && read_whole(root, &format!("{folder}/{name}")).is_ok_and(is_same) {
         return Ok(());
     }
-    // The file is renamed into place, so that neither a full volume nor a power cut loses the old one.
-    const DRAFT: &str = ".quorate-new";
-    remove(root, folder, DRAFT)?;
-    let folder = beneath(root, folder, OFlags::RDONLY | OFlags::DIRECTORY)?;
-    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-    let mut file = fs::File::from(openat(&folder, DRAFT, flags, Mode::from_raw_mode(mode))?);
-    // The umask of the agent is no matter of the container.
-    file.set_permissions(fs::Permissions::from_mode(mode))?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    rustix::fs::renameat(&folder, DRAFT, &folder, name)?;
-    // Most of these files are written only once.
-    Ok(rustix::fs::fsync(folder)?)
+    super::replace::replace(&beneath(root, folder, OFlags::RDONLY | OFlags::DIRECTORY)?, name, mode, bytes)
 }
 
 /// At most the first `most` bytes of a file. `None` if there is none, or no text.

@@ -54,6 +54,7 @@ mod limits;
 mod names;
 pub mod privileges;
 mod rename;
+mod replace;
 mod resume;
 mod seccomp;
 pub mod user_namespace;
