@@ -51,7 +51,8 @@ fn running_container_is_saved_at_one_moment() {
             println!("{storage}: snapshot and backup paused for {:?} ms", pauses(lab, storage));
             lab.line(&format!("container remove-snapshot {storage} live"));
             assert_eq!(lab.line(&format!("container show {storage}"))["container"]["snapshots"], json!([]));
-            script(lab, storage, "killall count");
+            // Its children have its name for a moment, and may end before they get the signal.
+            script(lab, storage, "pidof count; killall count || true");
         }
         lab.line("backup schedule --pause-max 10ms");
         let short = back_up(lab, "images");
