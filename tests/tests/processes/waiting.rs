@@ -19,7 +19,11 @@ fn an_address_finds_its_network_and_a_service_does_not_wait_for_a_missing_bridge
     good(&ask(&cluster, "network add lan --subnet 10.78.0.0/24 --bridge none --pool 10.78.0.9-10.78.0.9 -o json"));
     refused(&ask(&cluster, "service add www --address 10.79.0.50 --port 80"), 4, "no network has the address");
     refused(&ask(&cluster, "service add www --address 10.78.0.50 --port 80"), 5, "no node has network lan (node-1: ");
-    let attached = |address: &str| json!([{ "network": "lan", "mac": "", "address": address }]);
+    let attached = |address: &str| {
+        let attachment = json!({ "network": "lan", "address": address, "mac": "", "interface": "", "gateway": "",
+            "clientId": "" });
+        json!([attachment])
+    };
     assert_eq!(cluster.read("/v1/services/www")["service"]["addresses"], attached("10.78.0.50"));
     good(&ask(&cluster, "container create web --network 10.78.0.51 -o json -- /bin/true"));
     assert_eq!(cluster.container("web")["spec"]["networks"], attached("10.78.0.51"));
