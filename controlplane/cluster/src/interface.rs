@@ -1,4 +1,4 @@
-//! What an agent needs to connect a container to one of its networks.
+//! The settings that an agent needs to connect a container to one of its networks.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What a container chooses for one of its networks beside its addresses, and the interfaces that follow from it.
+//! The options of a container for one of its networks, and the interfaces that follow from them.
 
 use std::fmt;
 use std::str::FromStr;

@@ -81,7 +81,7 @@ pub struct Addressing {
     pub asks_dhcp: bool,
     /// The product left IPv4 to the system, whose files tell nothing. Most images ask DHCP.
     pub is_ipv4_unknown: bool,
-    /// What it sent to DHCP servers, as hexadecimal bytes; empty if it sent none, and `None` if that is unknown.
+    /// Its DHCP client id, as hexadecimal bytes; empty if it sent none, and `None` if that is unknown.
     pub client_id: Option<String>,
     /// It asks for SLAAC or DHCPv6.
     pub has_automatic_ipv6: bool,
@@ -117,7 +117,7 @@ pub enum MountKind {
 #[derive(Clone, Debug)]
 pub struct Difference {
     pub weight: Weight,
-    /// What the original had.
+    /// The setting of the original.
     pub before: String,
     /// What the container gets, and the remedy.
     pub after: String,

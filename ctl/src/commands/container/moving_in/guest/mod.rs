@@ -34,7 +34,7 @@ const WANTED: [&str; 13] = [
 const FOREIGN: [&str; 3] = ["etc/sysconfig/network/ifcfg-e", "etc/conf.d/net", "etc/config/network"];
 const SHARES: [&str; 6] = ["nfs", "nfs4", "cifs", "smb3", "smbfs", "ceph"];
 
-/// What one network manager does with the interfaces that it matches.
+/// The settings of one network manager for the interfaces that it matches.
 #[derive(Debug, Default)]
 struct Profile {
     /// A name may end with `*`. Without names it matches all.
