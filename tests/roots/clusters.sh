@@ -1,5 +1,5 @@
 #!/bin/bash
-# Makes a Debian 12 with PostgreSQL and Pacemaker in the folder `tree`, by the steps of docs/disks.md.
+# Makes a Debian 12 with PostgreSQL and Pacemaker in the folder `tree`, by the steps of docs/guides/storage/shared-disks.md.
 set -euo pipefail
 packages=systemd,systemd-sysv,dbus,postgresql,pacemaker,pacemaker-cli-utils,corosync,nftables
 mmdebstrap --quiet --variant=minbase --dpkgopt=force-unsafe-io --include=$packages bookworm tree

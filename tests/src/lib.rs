@@ -6,7 +6,7 @@
 //! - `nemesis`: the lab under random faults;
 //! - `history`: the judge of what clients saw, used by all of them;
 //! - `backup_histories`: seeded lives of containers and disks, with what a restore must bring back;
-//! - `figures`: the measurements of `docs/performance.md`.
+//! - `figures`: the measurements of `docs/reference/performance.md`.
 
 pub mod backup_histories;
 #[cfg(feature = "live")]

@@ -1,5 +1,5 @@
 //! Messages between nodes and members: heartbeats with every voter, and a session with the leader. Used by `replica`
-//! and `decide`, and encoded by `proto`. Addresses and secrets belong to the connection. See docs/safety.md.
+//! and `decide`, and encoded by `proto`. Addresses and secrets belong to the connection. See docs/reference/guarantees.md.
 
 use std::sync::Arc;
 

@@ -23,7 +23,7 @@ use crate::state::{DECISIONS, Derived, State};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Violation {
-    /// Name of the invariant, as in docs/safety.md where it is named there.
+    /// Name of the invariant, as in docs/reference/guarantees.md where it is named there.
     pub invariant: &'static str,
     pub what: String,
 }

@@ -1,6 +1,6 @@
 //! The one meaning of "ready": a container runs, and each of its probes has passed in a check that began after its start,
 //! after the last change of its probes, and after the last update of its node. Everything that waits for a container asks
-//! here. See docs/health-and-budgets.md.
+//! here. See docs/guides/health-checks.md.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! Builds the state that a new generation begins with after the loss of a majority of members. Objects stay, every
 //! incarnation becomes void, and all numbers continue far above anything the lost members may have used.
-//! `replica::recovery` chooses the log. See docs/recovery.md *(8, a5)*.
+//! `replica::recovery` chooses the log. See docs/operate/disaster-recovery.md *(8, a5)*.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
 //! Answers questions about switching off: which containers stop and in which order, what machines wait for, and when a
-//! shutdown is over. `apply`, the planner, the members and the API all ask here. See docs/design/shutdown.md.
+//! shutdown is over. `apply`, the planner, the members and the API all ask here. See docs/internals/design/shutdown.md.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Says what an update does next. The leader asks again and again and carries the answer out, so a new leader goes on
-//! where the last one was. See docs/updates.md.
+//! where the last one was. See docs/operate/maintenance.md.
 
 use std::sync::Arc;
 

@@ -8,7 +8,7 @@
 //! order overwrites conflicting suffixes.
 //! Beside the log stands the write-ahead ring (file `guard`): a group is acknowledged when its slot in the ring is
 //! durable, and the log may follow a few groups later. The ring says how far the log must reach and carries the records
-//! that the log lacks. It alone notices a store that looks clean but has lost its end. See docs/recovery.md.
+//! that the log lacks. It alone notices a store that looks clean but has lost its end. See docs/operate/disaster-recovery.md.
 
 mod types;
 mod damage;

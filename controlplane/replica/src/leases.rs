@@ -1,7 +1,7 @@
 //! Acknowledgements that this member has given to nodes, and for how long a lease that it helped to grant may still be
 //! valid.
 //! No log entry and no vote: everything here is lost with the process. The time before this process began is therefore
-//! counted as badly as it can have been *(18)*. See docs/safety.md.
+//! counted as badly as it can have been *(18)*. See docs/reference/guarantees.md.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Changes of voters and of the leader: one at a time, by joint consensus, and only while all voters keep up *(b15)*.
-//! Refuses a request at the wrong moment and says why. See docs/safety.md.
+//! Refuses a request at the wrong moment and says why. See docs/reference/guarantees.md.
 
 use cluster::{MemberId, Moment, Span};
 

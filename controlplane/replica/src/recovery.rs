@@ -1,7 +1,7 @@
 //! Recovery after the loss of a majority: compares the stores of stopped members, and builds the state that a new
 //! generation begins with.
 //! Returns a survey for the operator who decides. The new id is chosen elsewhere, and `cluster::recovery` makes the new
-//! state. See docs/recovery.md *(8, a5)*.
+//! state. See docs/operate/disaster-recovery.md *(8, a5)*.
 
 use std::sync::Arc;
 

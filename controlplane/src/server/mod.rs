@@ -86,7 +86,7 @@ pub enum ServerError {
 pub struct Server {
     config: Config,
     folder: Arc<Folder>,
-    /// Time of the start by the lease clock, read after the lock on the folder was held (see docs/design/leases.md).
+    /// Time of the start by the lease clock, read after the lock on the folder was held (see docs/internals/design/leases.md).
     started: Moment,
     role: watch::Sender<MemberRole>,
     orders: mpsc::Receiver<Order>,

@@ -1,6 +1,6 @@
 //! A model of the guard for the simulator. It follows the same rules as the process in `nodeagent/guard`, which allocates no
 //! memory and does not use this crate. `guard/tests/guard/stories.rs` gives both the same inputs and compares the results.
-//! `docs/design/leases.md` gives the rules. A deadline that has passed stays passed, whatever the agent says *(a2)*. There is
+//! `docs/internals/design/leases.md` gives the rules. A deadline that has passed stays passed, whatever the agent says *(a2)*. There is
 //! one incarnation at a time: an agent opens the next one when the last has ended.
 
 use cluster::{Incarnation, Moment, Span};

@@ -1,6 +1,6 @@
 //! Tracks which incarnation the node is and whether it may go on. The incarnation is latched before its end is reported. A
 //! registration names the incarnation that it ends, with proof that nothing of it is left. Only the leader's applied state and
-//! the node's own lease can end an incarnation; refused heartbeats cannot *(b11)*. `docs/design/leases.md` has the rules.
+//! the node's own lease can end an incarnation; refused heartbeats cannot *(b11)*. `docs/internals/design/leases.md` has the rules.
 
 use cluster::agent::ToLeader;
 use cluster::command::Registration;

@@ -1,6 +1,6 @@
 //! Calculates until when an incarnation may run, from acknowledgements and the times at which their heartbeats were sent. Only
 //! acknowledgements move the end, and a newer membership never brings it nearer. A majority of the voters must agree; learners
-//! do not count. The caller passes the time. `docs/design/leases.md` explains the rules.
+//! do not count. The caller passes the time. `docs/internals/design/leases.md` explains the rules.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! The waits of a node that leaves: for live migrations under way, for its containers, for the log to release its mirrors,
-//! and for the leader to learn of its end. A node without a majority waits for nobody. See docs/design/shutdown.md.
+//! and for the leader to learn of its end. A node without a majority waits for nobody. See docs/internals/design/shutdown.md.
 
 use cluster::{End, Moment, OnQuorumLoss, Span};
 

@@ -5,7 +5,7 @@
 //! guard's slot works without one.
 //! The crate keeps two promises: nothing of an incarnation runs later than K (the time the guard needs to kill it) after the
 //! end of a lease that a majority granted, and no epoch ever runs twice. Marks such as *(b9)* name the rules in
-//! `docs/design/leases.md`.
+//! `docs/internals/design/leases.md`.
 
 pub mod interface;
 pub mod journal;

@@ -1,7 +1,7 @@
 //! Decides the next step for this node's copy of one mirror, from the leader's order and from what DRBD shows.
 //! Rule: a copy acknowledges writes without its peer only while the log says that it is the only current one.
 //! The caller reads the order first and DRBD afterwards, and saves [`Notes`] before it acts or reports.
-//! docs/design/volumes.md explains each rule.
+//! docs/internals/design/volumes.md explains each rule.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! Decides the fate of containers of policy `pause`, which the guard freezes when their incarnation ends. The next
 //! registration names those that were simply running. Only a desired set of the new incarnation thaws them, and only
-//! together with a lease; all others are killed as they are. `docs/design/leases.md` has the rules.
+//! together with a lease; all others are killed as they are. `docs/internals/design/leases.md` has the rules.
 
 use std::sync::Arc;
 

@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn the_program_of_the_manual_asks_for_a_reboot_after_a_new_kernel() {
         let manual =
-            fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/updates.md")).expect("the manual");
+            fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operate/maintenance.md")).expect("the manual");
         let example =
             manual.split("```").find_map(|block| block.strip_prefix("sh\n#!/bin/sh -e\n")).expect("an example");
         let example = example.replace("apt-get", "true").replace("systemctl", "true").replace("/boot", ".");

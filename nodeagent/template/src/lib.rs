@@ -1,7 +1,7 @@
 //! Imports templates: turns an archive, an image or a folder into a verified tree on a storage, named by the digest of its
 //! content. A template is a folder `<storage>/templates/sha256-<hex>/` with `rootfs`, `tree`, `manifest.json` and `claim`;
 //! it appears there in one step, when it is complete. What templates are called, and who uses them, is the control plane's
-//! matter. `docs/templates.md` describes all this for users.
+//! matter. `docs/guides/templates.md` describes all this for users.
 //!
 //! **The digest** is the SHA-256 of the tree's description, the file `tree`; `sha256sum tree` prints it. The description has
 //! one line for each entry, ordered by the bytes of the paths:

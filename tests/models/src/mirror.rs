@@ -1,5 +1,5 @@
 //! Models a container's two copies on DRBD 8.4, where the replicated log alone says which copy may be promoted
-//! (docs/design/volumes.md). Any number of epochs, power cuts, broken links and agent restarts may happen, and one disk may
+//! (docs/internals/design/volumes.md). Any number of epochs, power cuts, broken links and agent restarts may happen, and one disk may
 //! fail and work again after a reboot. Commands reach the log at any later time.
 //!
 //! The log has the set `current`, a version, and `is_open`, which says that the copies may be connected.

@@ -1,10 +1,10 @@
 //! All planted bugs. `tests/tests/tidy/` checks that each of them is planted, that there are no others, and that every
-//! rule of `docs/design/leases.md` has a bug here or a note in `ELSEWHERE`.
+//! rule of `docs/internals/design/leases.md` has a bug here or a note in `ELSEWHERE`.
 
 /// One mistake.
 pub struct Bug {
     pub name: &'static str,
-    /// The mark of a rule in `docs/design/leases.md`, or a usual mistake in lease protocols.
+    /// The mark of a rule in `docs/internals/design/leases.md`, or a usual mistake in lease protocols.
     pub stands_for: &'static str,
     pub mistake: &'static str,
 }

@@ -1,5 +1,5 @@
 //! `cargo run --release -p tests --features live --bin figures -- WHAT` measures one of the figures in
-//! `docs/performance.md`. It needs the programs of `cargo build --release` beside itself, and exits with 1 if it could
+//! `docs/reference/performance.md`. It needs the programs of `cargo build --release` beside itself, and exits with 1 if it could
 //! not measure.
 
 use std::path::PathBuf;

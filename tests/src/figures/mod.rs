@@ -1,4 +1,4 @@
-//! Measures the figures of `docs/performance.md`. Each module starts real processes, puts a load on them, and returns
+//! Measures the figures of `docs/reference/performance.md`. Each module starts real processes, puts a load on them, and returns
 //! one line for people and one JSON object for programs. Every figure comes with the load average, because other work
 //! on the machine changes it.
 

@@ -60,7 +60,7 @@ impl ByHand<'_> {
         self.0.node(node).run(&format!("{meet}; device=/dev/drbd1; {format}; {MOUNT} 2>&1"));
     }
 
-    /// The steps of docs/design/volumes.md for RBD.
+    /// The steps of docs/internals/design/volumes.md for RBD.
     fn take(&self, round: usize) -> String {
         let (rados, holders) = (format!("rados --id quorate -p {POOL}"), format!("hand-{round}.holders"));
         format!(

@@ -27,7 +27,7 @@ use crate::processes::{program, until, until_so};
 use history::{History, Life};
 
 pub const NODES: u8 = 5;
-/// Longest time from a power loss to the decision in the default profile, as the table in `docs/safety.md` has it.
+/// Longest time from a power loss to the decision in the default profile, as the table in `docs/reference/guarantees.md` has it.
 pub const DECISION: Duration = Duration::from_millis(3_700);
 /// Lease plus time to the kill in the default profile. No container of a silent node lives longer.
 pub const LEASE_AND_KILL: Duration = Duration::from_millis(3_300);

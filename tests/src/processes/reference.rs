@@ -1,4 +1,4 @@
-//! Writes the section of docs/reference.md for one program from its argument tree. Each program includes this file in its
+//! Writes the section of docs/reference/cli.md for one program from its argument tree. Each program includes this file in its
 //! tests. `UPDATE=1` rewrites the section.
 
 use std::fmt::Write as _;
@@ -6,7 +6,7 @@ use std::fs::{self, File};
 
 use clap::{Arg, Command};
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/cli.md");
 
 /// Panics unless the page describes `program` as it is.
 pub fn check(mut program: Command) {
@@ -26,7 +26,7 @@ pub fn check(mut program: Command) {
     if std::env::var_os("UPDATE").is_some() {
         return fs::write(PAGE, [&page[..start], &section, &page[end..]].concat()).expect("written");
     }
-    assert!(page[start..end] == section, "docs/reference.md is out of date; run this test with UPDATE=1");
+    assert!(page[start..end] == section, "docs/reference/cli.md is out of date; run this test with UPDATE=1");
 }
 
 fn describe(command: &Command, name: &str, page: &mut String) {

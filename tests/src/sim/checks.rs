@@ -3,7 +3,7 @@
 //! violation.
 //!
 //! They ask no agent or leader what it believes. Leases are computed anew from the acknowledgements that left the
-//! members. `docs/safety.md` explains the promises.
+//! members. `docs/reference/guarantees.md` explains the promises.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,7 +20,7 @@ use crate::sim::clock::{Clock, SimTime};
 use crate::sim::granted_lease::{Granted, Lease};
 use crate::sim::net::Site;
 
-/// A broken promise, by its name in `docs/safety.md`.
+/// A broken promise, by its name in `docs/reference/guarantees.md`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     pub at: SimTime,

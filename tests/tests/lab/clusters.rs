@@ -1,4 +1,4 @@
-//! Clusters made from containers, as docs/disks.md describes them: PostgreSQL with a standby, and Pacemaker. Their
+//! Clusters made from containers, as docs/guides/storage/shared-disks.md describes them: PostgreSQL with a standby, and Pacemaker. Their
 //! template is made from Debian's packages, and kept in QUORATE_ROOTS or the target folder.
 
 use std::collections::BTreeSet;

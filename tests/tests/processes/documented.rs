@@ -16,7 +16,7 @@ fn timed_readme_runs_as_it_stands() {
 
 #[test]
 fn timed_getting_started_runs_as_it_stands() {
-    page_runs("documented::timed_getting_started_runs_as_it_stands", "docs/getting-started.md");
+    page_runs("documented::timed_getting_started_runs_as_it_stands", "docs/start/try-it.md");
 }
 
 /// Runs in namespaces of its own, so that nothing stays behind where a command fails.

@@ -178,7 +178,7 @@ fn three_machines_become_an_encrypted_cluster_and_repetitions_change_nothing() {
     drop(agents);
 }
 
-/// Follows docs/security.md. The machine's name in the cluster is not its host name.
+/// Follows docs/operate/security.md. The machine's name in the cluster is not its host name.
 #[test]
 fn a_member_with_a_new_address_joins_again_and_keeps_its_node() {
     let folder = Folder::new("moved");

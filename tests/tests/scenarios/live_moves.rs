@@ -1,4 +1,4 @@
-//! The table of failures in docs/moves.md: each failure in each phase of a live move, and what becomes of the container.
+//! The table of failures in docs/guides/live-migration.md: each failure in each phase of a live move, and what becomes of the container.
 
 use std::sync::LazyLock;
 

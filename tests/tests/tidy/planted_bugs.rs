@@ -29,7 +29,7 @@ fn planted_elsewhere(tree: &Tree) -> Vec<String> {
 }
 
 /// The page whose table lists the rules of leases and fencing with their marks.
-const RULES: &str = "docs/design/leases.md";
+const RULES: &str = "docs/internals/design/leases.md";
 
 /// Returns the quoted text after each `before` in `text`.
 fn quoted<'a>(text: &'a str, before: &str) -> Vec<&'a str> {

@@ -57,9 +57,9 @@ fn in_no_tier(tree: &Tree) -> Vec<String> {
     }
     let forgotten = groups(tree, "ci").into_iter().filter(|group| !calls(tree, ".ci/run", group));
     found.extend(forgotten.map(|group| format!(".ci/run does not run the group {group}")));
-    let undocumented = |group: &&str| !tree.get("docs/testing.md").contains(&format!("`{group}`"));
+    let undocumented = |group: &&str| !tree.get("docs/internals/testing.md").contains(&format!("`{group}`"));
     let all = [groups(tree, "ci"), groups(tree, "long")].concat();
-    found.extend(all.into_iter().filter(undocumented).map(|group| format!("docs/testing.md lacks the group {group}")));
+    found.extend(all.into_iter().filter(undocumented).map(|group| format!("docs/internals/testing.md lacks the group {group}")));
     found
 }
 
@@ -71,7 +71,7 @@ fn every_test_is_in_a_tier() {
     let tree = Tree::forged([
         ("tests/group", "\nci=(lab)\nlong=(nfs\n seeds-1)\n    seeds-*) tests/called ;;\n    *) long_tests ;;"),
         (".ci/run", "# tests/group lab"),
-        ("docs/testing.md", "`lab`, `seeds-1`"),
+        ("docs/internals/testing.md", "`lab`, `seeds-1`"),
         ("ctl/a.rs", &tests.concat()),
         ("ctl/b.rs", "#[ignore]\nfn test() {}\n#[ignore = \"tests/group nfs\"]\n#[test]\nfn test() {}"),
         ("ctl/Cargo.toml", "[features]\nslow = []"),

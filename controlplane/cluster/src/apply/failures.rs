@@ -1,7 +1,7 @@
 //! Handles containers that fail: each is restarted on its node, then moved to another, then held, each within a
 //! budget.
 //! Rule: what a node did to the container costs it nothing, and every step makes an event that says what comes next.
-//! See docs/health-and-budgets.md.
+//! See docs/guides/health-checks.md.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! How an incarnation ends: fencing begins, a receipt proves that it is over, and only then its containers are free.
-//! Rule: a container that the receipt does not cover stays where it is. See docs/safety.md.
+//! Rule: a container that the receipt does not cover stays where it is. See docs/reference/guarantees.md.
 
 use std::sync::Arc;
 

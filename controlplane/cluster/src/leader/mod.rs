@@ -1,6 +1,6 @@
 //! The leader's loops beside the planner. Each is a step from the state and the cluster's time to tasks. [`Loops`] says
 //! when each takes a step, and turns the steps into orders. The member and the simulator carry those out and report back.
-//! A new leader begins with new loops. See docs/architecture.md.
+//! A new leader begins with new loops. See docs/internals/architecture.md.
 
 mod task;
 mod turn;

@@ -1,5 +1,5 @@
 //! Backups: their targets, the last result for each thing that is saved, and the runs that wait or are under way. The
-//! list of backups is not here, but in the repository of each target. See docs/design/backups.md.
+//! list of backups is not here, but in the repository of each target. See docs/internals/design/backups.md.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,5 +1,5 @@
 //! A shared disk: one file system that several containers may hold, one at a time. A reservation says which one. It
-//! belongs to one epoch of a container, so it ends with that epoch at the latest. See docs/design/disks.md.
+//! belongs to one epoch of a container, so it ends with that epoch at the latest. See docs/internals/design/disks.md.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

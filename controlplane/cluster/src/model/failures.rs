@@ -1,7 +1,7 @@
 //! Budgets for restarts and failovers, what failures have cost of them, and holds by operators. `apply/failures.rs`
 //! spends the budgets.
 //! Times are those of the state's clock, which never goes back and never stands still, so every delay ends. See
-//! docs/health-and-budgets.md.
+//! docs/guides/health-checks.md.
 
 use std::sync::Arc;
 

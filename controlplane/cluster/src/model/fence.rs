@@ -10,7 +10,7 @@ use super::ids::{BootId, Incarnation, MemberId, NodeId, Revision};
 use super::time::Span;
 use crate::digest::StableHash;
 
-/// How reliably a node can be fenced, from the weakest class to the strongest. docs/safety.md states the promise for
+/// How reliably a node can be fenced, from the weakest class to the strongest. docs/reference/guarantees.md states the promise for
 /// each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, StableHash, Serialize, Deserialize)]
 pub enum FencingClass {

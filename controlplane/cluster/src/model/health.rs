@@ -1,6 +1,6 @@
 //! Health probes: what a container is asked, how often, and how many failures in a row count. The spec and the
 //! cluster's settings together give [`Probing`], which the node carries out at once, for the current epoch too.
-//! The end of a container's first process needs no probe; every node notices it. See docs/health-and-budgets.md.
+//! The end of a container's first process needs no probe; every node notices it. See docs/guides/health-checks.md.
 
 use std::fmt;
 use std::sync::Arc;

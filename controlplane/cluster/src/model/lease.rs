@@ -1,5 +1,5 @@
 //! The terms of node leases, and the wait W that follows from them: after W a silent node provably runs nothing.
-//! `replica` and `decide` keep the leases themselves. See docs/safety.md.
+//! `replica` and `decide` keep the leases themselves. See docs/reference/guarantees.md.
 
 use planted::planted;
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,5 @@
 //! The two copies of a volume on a storage of kind mirror. Only this record says which of them may be used.
-//! Rule: a copy that is current and [`CopyState::Ready`] has every acknowledged write. See docs/design/volumes.md.
+//! Rule: a copy that is current and [`CopyState::Ready`] has every acknowledged write. See docs/internals/design/volumes.md.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The rights of a container's root. See docs/system-containers.md.
+//! The rights of a container's root. See docs/guides/system-containers.md.
 
 use serde::{Deserialize, Serialize};
 

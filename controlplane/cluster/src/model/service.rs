@@ -1,5 +1,5 @@
 //! A balanced service: addresses that many containers answer at. One node, the director of an address, passes each
-//! packet to a member by a table of buckets, and the member answers the client itself. See docs/design/services.md.
+//! packet to a member by a table of buckets, and the member answers the client itself. See docs/internals/design/services.md.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Machines that are going off, and the shutdown of the whole cluster. See docs/design/shutdown.md.
+//! Machines that are going off, and the shutdown of the whole cluster. See docs/internals/design/shutdown.md.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,5 @@
 //! How well a node suits a container. Scores are compared field by field, and the order of the fields is the policy.
-//! Source: lexicographic scoring as in Neon's storage controller; docs/placement.md.
+//! Source: lexicographic scoring as in Neon's storage controller; docs/guides/placement.md.
 
 use std::cmp::Reverse;
 use std::fmt;

@@ -1,7 +1,7 @@
 //! Plans what should happen next: a list of commands, each tried on a copy of the state with the real `apply`. The same
 //! input gives the same plan on every member, and planning changes nothing.
 //! Also finds templates that storages lack (`template_replication`), and checks whether the loss of nodes is covered (`capacity`).
-//! See docs/placement.md.
+//! See docs/guides/placement.md.
 
 mod rankings;
 mod handover;

@@ -2,7 +2,7 @@
 //! holds. `reach` says which nodes can use the copies of a mirror, `orders` what a node must know, and `alarms` what is
 //! wrong. `room` counts disk room, `fill` warns of full file systems on every kind,
 //! `queue` orders syncs and verifications, and `damage` tells what those have found.
-//! See docs/design/volumes.md.
+//! See docs/internals/design/volumes.md.
 
 mod alarms;
 mod damage;

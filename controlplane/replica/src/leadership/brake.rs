@@ -2,7 +2,7 @@
 //! alone.
 //! This module proposes `TripBrake` and `ReleaseBrake`. Times since the trip are known to the leader only. A new leader
 //! counts from its own beginning, so a change of leader can make the brake last longer, but not shorter. See
-//! docs/safety.md.
+//! docs/reference/guarantees.md.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Begins the fencing of a node when a majority reports its silence, and finishes every open fencing, whichever leader
 //! began it *(2)*.
 //! Proposes `BeginFencing` and `RecordFenced`. Answers of voters and waits are known to the leader only. A new leader,
-//! or one whose clock stood still, asks and waits again. See docs/safety.md.
+//! or one whose clock stood still, asks and waits again. See docs/reference/guarantees.md.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

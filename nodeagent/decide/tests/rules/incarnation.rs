@@ -1,5 +1,5 @@
 //! Which incarnation a node is and when it is over: registration, latch, guard, restart. The marks name rules in
-//! `docs/design/leases.md`. An execution has shown for each that it matters.
+//! `docs/internals/design/leases.md`. An execution has shown for each that it matters.
 
 use crate::bench::*;
 use cluster::agent::*;

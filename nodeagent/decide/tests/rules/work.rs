@@ -1,5 +1,5 @@
 //! The containers that a node runs: which orders count, which epochs may start, how handovers go, and what is reported. The marks name rules in
-//! `docs/design/leases.md`.
+//! `docs/internals/design/leases.md`.
 
 use std::sync::Arc;
 

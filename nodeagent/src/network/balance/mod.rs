@@ -1,7 +1,7 @@
 //! The packet path of balanced services: `director` receives an address and passes its packets to members, and `member`
 //! makes a container answer at it. `rules` writes the nftables rules of both, and `sockets` reads a member's sockets.
 //! Each director and each member is driven by a thread of its own, which stays in its network namespace.
-//! See docs/design/services.md.
+//! See docs/internals/design/services.md.
 
 pub mod director;
 pub mod member;

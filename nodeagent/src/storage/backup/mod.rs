@@ -5,7 +5,7 @@
 //! It gets its [`Plan`] through a `link` to the agent, which also pauses the container for it. In a `stage` of its own it
 //! mounts the `sources`. `save` and `snapshot` read them, with `changes` and `excludes`. `restore` and `files` bring a
 //! backup back, with `extract`, and `repository` lists and tidies. `transfer` takes files to another storage. `relay`
-//! stands between restic and a folder, and `cache` places restic's cache. docs/design/backups.md describes what a
+//! stands between restic and a folder, and `cache` places restic's cache. docs/internals/design/backups.md describes what a
 //! backup holds.
 
 pub mod cache;

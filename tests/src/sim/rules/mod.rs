@@ -1,6 +1,6 @@
 //! Rules whose violation a single moment can show, long before anything runs twice. Like `checks`, they ask nobody and
 //! record what they need by the true time. A rule allows what a correct cluster may do: clocks within ε, messages under
-//! way, plans made a moment ago. `docs/design/leases.md` lists the rules by the marks in parentheses.
+//! way, plans made a moment ago. `docs/internals/design/leases.md` lists the rules by the marks in parentheses.
 
 mod stalls;
 

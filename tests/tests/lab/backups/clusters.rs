@@ -2,7 +2,7 @@
 
 use super::*;
 
-const MANUAL: &str = include_str!("../../../../docs/backups.md");
+const MANUAL: &str = include_str!("../../../../docs/operate/backups.md");
 const SQL: &str = "su postgres -c";
 /// Prints what tells this machine from all others.
 const IDENTITY: &str = "cat /etc/machine-id /etc/ssh/key; stat -c %a /etc/ssh/key; ls /etc/motd 2>&1 || true";

@@ -2,7 +2,7 @@
 
 use super::*;
 
-const MANUAL: &str = include_str!("../../../../docs/backups.md");
+const MANUAL: &str = include_str!("../../../../docs/operate/backups.md");
 
 fn status(lab: &Lab, name: &str) -> Value {
     lab.line(&format!("backup status {name}"))["coverage"][0].take()

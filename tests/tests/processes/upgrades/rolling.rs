@@ -1,4 +1,4 @@
-//! Replaces the programs of a running cluster machine by machine, as `docs/install.md` describes it.
+//! Replaces the programs of a running cluster machine by machine, as `docs/start/install.md` describes it.
 
 use std::time::Duration;
 

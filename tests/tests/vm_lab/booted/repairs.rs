@@ -18,7 +18,7 @@ pub fn mirror_disk_that_is_not_mounted_is_not_replaced_by_the_root_disk(lab: &Bo
     machine.run(&format!("mount /dev/vdb {MIRROR}"));
     lab.await_well();
 
-    let options = &code_blocks("docs/shutdown.md", "Mounts and tunnels")[0];
+    let options = &code_blocks("docs/operate/shutdown.md", "Mounts and tunnels")[0];
     machine.run(&format!(
         "systemctl stop quorate-leave
         umount {MIRROR}; mkfs.ext4 -qF /dev/vdb
@@ -50,7 +50,7 @@ pub fn member_with_another_address_joins_again(lab: &Booted) {
     machine.reboot();
     machine.await_success("journalctl -b -u quorated | grep -Fw 10.9.1.2 | grep -i address");
     let (epochs, mut output) = (starts(lab), String::new());
-    let steps = code_blocks("docs/security.md", "Let a member join again").concat().replace("node-2", "m2");
+    let steps = code_blocks("docs/operate/security.md", "Let a member join again").concat().replace("node-2", "m2");
     for line in steps.lines() {
         if line.contains("quoratectl cluster") {
             output = other.run(line);

@@ -58,7 +58,7 @@ pub fn cluster_shutdown_lasts_until_resume(lab: &Booted) {
 
 /// NUT's driver `dummy-ups` plays the UPS, at the first machine.
 pub fn ups_with_a_low_battery_shuts_the_cluster_down(lab: &Booted) {
-    let (lines, server) = (code_blocks("docs/shutdown.md", "With a UPS").concat(), &lab.machines[0]);
+    let (lines, server) = (code_blocks("docs/operate/shutdown.md", "With a UPS").concat(), &lab.machines[0]);
     server.run(
         r"cd /etc/nut
         echo MODE=netserver >nut.conf

@@ -54,7 +54,7 @@ fn assert_volumes_are_like_new_ones(lab: &Booted) {
 
 /// Gives a machine the manual's update program. Its agent must not run yet.
 pub fn set_up_program(machine: &Machine) {
-    let [setting, program] = &code_blocks("docs/updates.md", "Set it up")[..] else {
+    let [setting, program] = &code_blocks("docs/operate/maintenance.md", "Set it up")[..] else {
         panic!("a setting and a program")
     };
     machine.run(&format!(

@@ -1,4 +1,4 @@
-//! The failures of a mirror that the short run does not show: the rows of the table in docs/design/volumes.md.
+//! The failures of a mirror that the short run does not show: the rows of the table in docs/internals/design/volumes.md.
 
 use std::time::Instant;
 

@@ -205,7 +205,7 @@ pub struct StartFailure {
 impl StartFailure {
     /// After this many nodes have failed to start it, it is held: the cause is not a node.
     pub const KEPT: usize = 8;
-    /// Time for which the node is left out. A broken node may be repaired by then. Source: docs/health-and-budgets.md.
+    /// Time for which the node is left out. A broken node may be repaired by then. Source: docs/guides/health-checks.md.
     pub const COUNTS_FOR: Span = Span::seconds(60 * 60);
     /// First wait before nodes that failed are tried again, where no other node is left: storages and networks come
     /// back.

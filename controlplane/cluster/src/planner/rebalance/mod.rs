@@ -1,5 +1,5 @@
 //! Rebalances: takes one move at a time, for a pass that an operator has begun, or by itself within the budget.
-//! `choice` finds the move. See docs/placement.md.
+//! `choice` finds the move. See docs/guides/placement.md.
 
 mod choice;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The privileges of a system: nearly all capabilities, within a user namespace. See docs/system-containers.md.
+//! The privileges of a system: nearly all capabilities, within a user namespace. See docs/guides/system-containers.md.
 //! In: the ids and folders that were prepared for a container. Out: parts of its bundle.
 //! The user namespace is the border to the node. Masks and read-only mounts of the bundle are hints to programs: the
 //! container's root can unmount them.
