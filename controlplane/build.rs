@@ -1,15 +1,22 @@
-//! Lists the files of the web page, so that `quorated` embeds them as they are.
+//! Lists the files of the web UI, so that `quorated` embeds them as they are.
 
 use std::path::PathBuf;
+
+/// Licences are embedded too, because they must accompany every copy of the vendored code.
+const EXTENSIONS: [&str; 6] = [".html", ".css", ".js", ".mjs", ".svg", ".LICENSE"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=page");
     let mut names = Vec::new();
-    for entry in std::fs::read_dir("page")? {
-        names.push(entry?.file_name().to_string_lossy().into_owned());
+    for directory in ["", "vendor/"] {
+        for entry in std::fs::read_dir(format!("page/{directory}"))? {
+            let name = entry?.file_name().to_string_lossy().into_owned();
+            // Editors leave hidden files and backups beside those that they edit.
+            if !name.starts_with('.') && EXTENSIONS.iter().any(|it| name.ends_with(it)) {
+                names.push(format!("{directory}{name}"));
+            }
+        }
     }
-    // Editors leave hidden files and backups beside those that they edit.
-    names.retain(|name| !name.starts_with('.') && [".html", ".css", ".js", ".svg"].iter().any(|it| name.ends_with(it)));
     names.sort_unstable();
     let row =
         |name| format!("({name:?}, include_bytes!(concat!(env!(\"CARGO_MANIFEST_DIR\"), \"/page/\", {name:?}))),");

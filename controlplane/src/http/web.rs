@@ -1,4 +1,4 @@
-//! Serves the files of the web page, and keeps other web sites from using the API through an operator's browser. A
+//! Serves the files of the web UI, and keeps other web sites from using the API through an operator's browser. A
 //! cluster without accounts has no other protection against them.
 
 use std::net::IpAddr;
@@ -10,10 +10,10 @@ use tonic::Code;
 
 use crate::rpc::cookies::FETCH_SITE;
 
-/// The files in `controlplane/page/`, by name.
+/// The files in `controlplane/page/`, by their path in it.
 static FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/page_files.inc"));
 
-/// Headers of every file. The policy allows the page's own files and calls, and no text to become markup or code.
+/// Headers of every file. The policy allows the web UI's own files and calls, and no text to become markup or code.
 pub const HEADERS: [(HeaderName, &str); 3] = [
     (
         header::CONTENT_SECURITY_POLICY,
@@ -32,6 +32,7 @@ pub fn file(path: &str) -> Option<(&'static str, &'static [u8])> {
         "html" => "text/html; charset=utf-8",
         "css" => "text/css; charset=utf-8",
         "svg" => "image/svg+xml",
+        "LICENSE" => "text/plain; charset=utf-8",
         _ => "text/javascript; charset=utf-8",
     };
     Some((content_type, content))
@@ -124,7 +125,18 @@ mod tests {
     #[test]
     fn the_page_is_embedded_and_small() {
         assert!(file("/").is_some() && file("/page/main.js").is_some() && file("/page/../Cargo.toml").is_none());
-        let bytes: usize = FILES.iter().map(|(_, content)| content.len()).sum();
-        assert!(bytes <= 200 << 10, "the page has {bytes} bytes, more than 200 KiB");
+        for (is_vendored, kib_max) in [(false, 200), (true, 400)] {
+            let files = FILES.iter().filter(|(name, _)| name.starts_with("vendor/") == is_vendored);
+            let bytes: usize = files.map(|(_, content)| content.len()).sum();
+            assert!(bytes <= kib_max * 1024, "{bytes} bytes are more than {kib_max} KiB; vendored: {is_vendored}");
+        }
+    }
+
+    #[test]
+    fn the_terminal_is_embedded_with_its_licence() {
+        for (extension, expected) in [("mjs", "text/javascript"), ("css", "text/css"), ("LICENSE", "text/plain")] {
+            let (content_type, _) = file(&format!("/page/vendor/xterm.{extension}")).expect("an embedded file");
+            assert!(content_type.starts_with(expected), "{extension}: {content_type}");
+        }
     }
 }
