@@ -3,23 +3,14 @@
 
 import { call, requestId, sleep, stream, toBase64, toBytes } from './api.js';
 import { h, patch } from './dom.js';
+import { Emulator, loadLibrary } from './emulator.js';
 import { prose, quiet, trouble } from './parts.js';
-import { Screen } from './screen.js';
-/** @import { Tag } from './dom.js' */
-/** @import { Cell } from './screen.js' */
 
-/** @type {Record<string, string>} */
-const KEYS = {
-  Enter: '\r', Backspace: '\x7f', Tab: '\t', Escape: '\x1b', Insert: '\x1b[2~', Delete: '\x1b[3~', PageUp: '\x1b[5~', PageDown: '\x1b[6~',
-  F1: '\x1bOP', F2: '\x1bOQ', F3: '\x1bOR', F4: '\x1bOS', F5: '\x1b[15~', F6: '\x1b[17~', F7: '\x1b[18~', F8: '\x1b[19~', F9: '\x1b[20~', F10: '\x1b[21~',
-};
-/** @type {Record<string, string>} */
-const CURSOR_KEYS = { ArrowUp: 'A', ArrowDown: 'B', ArrowRight: 'C', ArrowLeft: 'D', Home: 'H', End: 'F' };
 /** Keys that phones lack. */
 const BUTTONS = { Esc: '\x1b', Tab: '\t', 'Ctrl+C': '\x03', '↑': '\x1b[A' };
 /** Maximum number of bytes in one call. */
 const INPUT_MAX = 16_384;
-/** Becomes the user's login shell, in the home folder. ctl/src/commands/container/exec.rs has the same script. */
+/** Becomes the user's login shell, in the home directory. ctl/src/commands/container/exec.rs has the same script. */
 const LOGIN_SHELL = ['/bin/sh', '-c', `
 while read -r key uid rest; do [ "$key" = Uid: ] && break; done </proc/self/status
 if [ -r /etc/passwd ]; then
@@ -38,97 +29,84 @@ const RESCUE_HINT = 'A rescue shell runs the busybox of the node on the files of
  * @param {string} container @param {AbortSignal} left Aborted when the view is left. @param {boolean} beginsWithRescue */
 export function terminal(container, left, beginsWithRescue) {
   const root = Object.assign(document.createElement('section'), { className: 'card' });
-  const box = () => /** @type {HTMLElement} */ (root.querySelector('.screen'));
-  const keyboard = () => /** @type {HTMLTextAreaElement} */ (root.querySelector('textarea'));
-  let screen = new Screen();
+  const box = Object.assign(document.createElement('div'), { className: 'screen' });
+  /** @type {Emulator | undefined} It outlasts its connection, so that the last output can be read. */
+  let emulator;
   let session = new AbortController();
   let [name, status] = ['', ''];
   /** @type {unknown} */
   let problem;
   /** @type {number[]} Input that has not been sent yet. */
   let unsent = [];
-  let [isSending, isResized, isDue, hasTyped] = [false, false, false, false];
-  /** @type {WeakMap<Cell[], Tag>} Rows of the past do not change, so each is described once. */
-  const drawn = new WeakMap();
-  let [rowCount, isStopped, isOpen] = [0, false, false];
+  let [isSending, isResized, isStopped, isOpen, screenReaderMode] = [false, false, false, false, false];
 
   function draw() {
-    isDue = false;
-    const follows = !box() || box().scrollTop + box().clientHeight > box().scrollHeight - 30;
-    const past = screen.past.map((row) => drawn.get(row) ?? drawn.set(row, line(row, -1, rowCount++)).get(row));
-    const cursor = name && screen.modes.has(25) ? screen.y : -1;
-    const onclick = () => getSelection()?.isCollapsed && keyboard().focus({ preventScroll: true });
+    const opener = (/** @type {string} */ label, /** @type {keyof typeof COMMANDS} */ kind, disabled = false) =>
+      h('button', { key: kind, onclick: () => open(kind), disabled }, label);
     patch(root, [
       h('header.toolbar', {}, h('span.quiet', { role: 'status' }, status), h('div.buttons', {},
-        isStopped ? h('button', { onclick: () => open('Rescue shell'), disabled: isOpen }, 'Open a rescue shell')
-          : [h('button', { onclick: () => open('Console') }, 'Attach to console'), h('button', { onclick: () => open('Shell') }, 'Open a shell')])),
+        isStopped ? opener('Open a rescue shell', 'Rescue shell', isOpen)
+          : [opener('Attach to console', 'Console'), opener('Open a shell', 'Shell')],
+        h('button', { onclick: toggleScreenReader, 'aria-pressed': String(screenReaderMode) }, 'Screen reader mode'))),
       quiet(prose(isStopped ? RESCUE_HINT : PASSWORD_HINT)),
       Boolean(problem) && trouble(problem),
-      h('div.terminal', {},
-        h('div.screen', { onclick, role: 'region', 'aria-label': 'Output' }, h('span.ruler', { 'aria-hidden': 'true' }),
-          past, screen.rows.map((row, y) => line(row, y === cursor ? screen.x : -1))),
-        h('textarea', { 'aria-label': 'Terminal input. Shift+Tab leaves it.', autocapitalize: 'off', autocomplete: 'off', spellcheck: 'false', onkeydown, oninput, oncompositionend: oninput, onpaste })),
-      h('div.buttons.keys', {}, Object.entries(BUTTONS).map(([label, keys]) => h('button', { onclick: () => (type(keys), keyboard().focus()) }, label))),
+      box,
+      h('div.buttons.keys', {},
+        Object.entries(BUTTONS).map(([label, keys]) => h('button', { onclick: () => emulator?.press(keys) }, label))),
     ]);
-    if (follows) box().scrollTo(0, 1e9);
   }
 
-  function drawSoon() {
-    if (!isDue) requestAnimationFrame(draw);
-    isDue = true;
+  /** The mode is off at first, because in it xterm.js ignores text that comes without a key, such as an emoji. */
+  function toggleScreenReader() {
+    screenReaderMode = !screenReaderMode;
+    if (emulator) emulator.xterm.options.screenReaderMode = screenReaderMode;
+    draw();
   }
-
-  /** Gives the screen the size of its box. */
-  function fit() {
-    const ruler = /** @type {Element} */ (root.querySelector('.ruler')).getBoundingClientRect();
-    const rows = Math.max(5, Math.floor((box().clientHeight - 24) / ruler.height) || 24);
-    const columns = Math.max(20, Math.floor((box().clientWidth - 24) / ruler.width) || 80);
-    if (rows === screen.rows.length && columns === screen.columns) return;
-    screen.resize(rows, columns);
-    isResized = true;
-    send();
-    drawSoon();
-  }
-
-  const size = () => ({ rows: screen.rows.length, columns: screen.columns });
 
   /** @param {keyof typeof COMMANDS} kind */
   async function open(kind) {
-    const command = COMMANDS[kind];
     session.abort();
     const { signal } = (session = new AbortController());
-    [screen, name, status, problem, unsent, hasTyped] = [new Screen(), '', 'Connecting…', undefined, [], command.length > 0];
-    isOpen = true;
-    fit();
-    drawSoon();
-    const decoder = new TextDecoder();
-    try {
-      if (kind === 'Rescue shell') await rescue(container, signal, (text) => ((status = text), drawSoon()));
-      for await (const reply of stream('POST /v1/containers/{container}:terminal', { container, command, size: size() }, signal)) {
-        if (reply.terminal) {
-          name = reply.terminal;
-          status = `${kind} of ${container}. Paste with Ctrl+V, leave with Shift+Tab.`;
-          keyboard().focus({ preventScroll: true });
-        }
-        screen.write(decoder.decode(toBytes(reply.output), { stream: true }));
-        // A console begins with old output, whose questions nobody waits for.
-        type(hasTyped ? screen.answers : '');
-        screen.answers = '';
-        drawSoon();
-      }
-    } catch (error) {
-      problem = error;
-    }
-    if (!signal.aborted) [name, status, isOpen] = ['', 'Not connected.', false];
-    drawSoon();
+    [name, status, problem, unsent, isOpen] = ['', 'Connecting…', undefined, [], true];
+    draw();
+    const error = await connect(kind, signal).catch((error) => error);
+    if (!signal.aborted) disconnect(error);
   }
 
-  /** @param {string} text */
-  function type(text) {
-    if (!text || !name) return;
-    hasTyped = true;
-    unsent = unsent.concat([...new TextEncoder().encode(text)]);
-    box().scrollTo(0, 1e9);
+  /** Shows the output on a new screen until it ends. @param {keyof typeof COMMANDS} kind @param {AbortSignal} signal */
+  async function connect(kind, signal) {
+    const library = await loadLibrary();
+    if (signal.aborted) return;
+    emulator?.xterm.dispose();
+    emulator = new Emulator(library, box, { hasHistory: kind === 'Console', onInput });
+    emulator.xterm.options.screenReaderMode = screenReaderMode;
+    emulator.xterm.onResize(() => ((isResized = true), send()));
+    if (kind === 'Rescue shell') await rescue(container, signal, (text) => ((status = text), draw()));
+    const request = { container, command: COMMANDS[kind], size: emulator.size };
+    for await (const reply of stream('POST /v1/containers/{container}:terminal', request, signal)) {
+      if (signal.aborted) return;
+      if (reply.terminal) {
+        [name, status] = [reply.terminal, `${kind} of ${container}. Paste with Ctrl+V, leave with Shift+Tab.`];
+        draw();
+        emulator.xterm.focus();
+        // The size may have changed since the request.
+        send();
+      }
+      await emulator.write(toBytes(reply.output));
+    }
+  }
+
+  /** @param {unknown} [error] */
+  function disconnect(error) {
+    session.abort();
+    [problem, name, status, isOpen] = [error, '', 'Not connected.', false];
+    draw();
+  }
+
+  /** @param {Uint8Array} bytes */
+  function onInput(bytes) {
+    if (!name) return;
+    unsent = unsent.concat([...bytes]);
     send();
   }
 
@@ -137,61 +115,30 @@ export function terminal(container, left, beginsWithRescue) {
     if (isSending) return;
     isSending = true;
     while (name && (unsent.length || isResized)) {
-      const request = { terminal: name, input: toBase64(Uint8Array.from(unsent.splice(0, INPUT_MAX))), size: isResized ? size() : undefined };
+      const input = toBase64(Uint8Array.from(unsent.splice(0, INPUT_MAX)));
+      const request = { terminal: name, input, size: isResized ? emulator?.size : undefined };
       isResized = false;
-      await call('POST /v1/terminals:type', request).catch((error) => {
-        if (name !== request.terminal) return;
-        // Input after a lost piece could be a different command.
-        session.abort();
-        [problem, name, status, isOpen] = [error, '', 'Not connected.', false];
-        drawSoon();
-      });
+      // Input after a lost piece could be a different command.
+      await call('POST /v1/terminals:type', request).catch((error) => name === request.terminal && disconnect(error));
     }
     isSending = false;
   }
 
-  /** @param {KeyboardEvent} event */
-  function onkeydown(event) {
-    const { key, shiftKey, metaKey, ctrlKey, altKey } = event;
-    if (metaKey || event.isComposing || (shiftKey && (ctrlKey || key === 'Tab' || key === 'Insert')) || (ctrlKey && key === 'v')) return;
-    let keys = KEYS[key];
-    if (CURSOR_KEYS[key]) keys = `\x1b${ctrlKey ? '[1;5' : screen.modes.has(1) ? 'O' : '['}${CURSOR_KEYS[key]}`;
-    else if (ctrlKey && !altKey && /^[a-z [\\\]]$/.test(key)) keys = String.fromCharCode(key.charCodeAt(0) & 31);
-    else if (altKey && !ctrlKey && /^[a-z.]$/.test(key)) keys = `\x1b${key}`;
-    if (!keys) return;
-    event.preventDefault();
-    type(keys);
-  }
-
-  /** @param {InputEvent} event */
-  function oninput(event) {
-    if (event.isComposing) return;
-    type(keyboard().value.replaceAll('\n', '\r'));
-    keyboard().value = '';
-  }
-
-  /** @param {ClipboardEvent} event */
-  function onpaste(event) {
-    event.preventDefault();
-    const text = (event.clipboardData?.getData('text') ?? '').replace(/\r?\n/g, '\r').replaceAll('\x1b', '');
-    type(screen.modes.has(2004) ? `\x1b[200~${text}\x1b[201~` : text);
-  }
-
   function begin() {
-    status = 'Not connected.';
     if (!isStopped) open('Console');
     else if (beginsWithRescue) open('Rescue shell');
+    else disconnect();
   }
 
   draw();
   // The first call comes when the box is in the document and has a size.
-  const observer = new ResizeObserver(() => root.isConnected && (status ? fit() : begin()));
-  observer.observe(box());
-  left.addEventListener('abort', () => (session.abort(), observer.disconnect()));
+  const observer = new ResizeObserver(() => root.isConnected && (status ? emulator?.fitAddon.fit() : begin()));
+  observer.observe(box);
+  left.addEventListener('abort', () => (disconnect(), observer.disconnect(), emulator?.xterm.dispose()));
   return (/** @type {Api.Container} */ it) => {
     const wasStopped = isStopped;
     isStopped = it.desired === 'DESIRED_STATE_STOPPED';
-    if (isStopped !== wasStopped) drawSoon();
+    if (isStopped !== wasStopped) draw();
     return root;
   };
 }
@@ -209,22 +156,4 @@ async function rescue(container, signal, show) {
     await call('POST /v1/containers/{container}:rescue', { requestId: requestId(), container });
     isOrdered = true;
   }
-}
-
-/** Describes a row, with one element for each run of the same pen.
- * @param {Cell[]} row @param {number} cursor Its column, or -1. @param {number} [key] */
-function line(row, cursor, key) {
-  /** @type {(Cell & {isCursor: boolean})[]} */
-  const runs = [];
-  row.forEach(({ text, pen }, x) => {
-    const [last, isCursor] = [runs.at(-1), x === Math.min(cursor, row.length - 1)];
-    if (last?.pen === pen && !isCursor && !last.isCursor) last.text += text;
-    else runs.push({ text, pen, isCursor });
-  });
-  // Blanks at the end would be copied with the text.
-  for (let last; (last = runs.at(-1)) && !last.isCursor && !last.pen.bg && !last.pen.inverse && !(last.text = last.text.trimEnd());) runs.pop();
-  return h('div', { key }, runs.map(({ text, pen, isCursor }) => {
-    const looks = [pen.bold && 'bold', pen.underline && 'underline', pen.inverse && 'inverse', isCursor && 'cursor'];
-    return h('span', { class: looks.filter(Boolean).join(' '), '--fg': pen.fg, '--bg': pen.bg }, text);
-  }));
 }

@@ -285,6 +285,7 @@ test('an admin shuts the cluster down by its plan, and resumes it', async () => 
 test('console, shell and log show what is typed', { skip: !runsSystems && notRun('console of the web page', 'it needs root, crun and busybox') }, async () => {
   await cluster.importSystem();
   await cluster.runSystem('system');
+  assert.equal(await page.locator('link[href*=xterm]').count(), 0, 'xterm.js was loaded before it was needed');
   await go('containers/system/console');
   const shows = (/** @type {string | RegExp} */ text) => page.locator('.screen').getByText(text).first().waitFor();
   await page.getByText('Console of system').waitFor();
@@ -296,6 +297,14 @@ test('console, shell and log show what is typed', { skip: !runsSystems && notRun
   await cluster.ctl('container', 'exec', 'system', '--', '/bin/sh', '-c', 'echo root:x:0:0::/root:/bin/ash >/etc/passwd');
   await button('Open a shell').click();
   await page.getByText('Shell of system').waitFor();
+  await page.keyboard.type('vi /root/note\n');
+  await shows('/root/note 1/1');
+  await page.keyboard.type('ifrom the editor');
+  await page.keyboard.press('Escape');
+  await shows('- /root/note [Modified]');
+  await page.keyboard.type(':wq\n');
+  await shows('vi /root/note');
+  assert.equal(await cluster.ctl('container', 'exec', 'system', '--', '/bin/cat', '/root/note'), 'from the editor\n');
   await page.keyboard.insertText('echo size $(stty size) $0 $PWD; exit\n');
   await shows(/size 2\d 1\d\d \/bin\/ash \/root/);
   await page.getByText('Not connected').waitFor();

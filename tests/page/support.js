@@ -43,7 +43,7 @@ export async function visit(browser, url, options = {}) {
   const { origin, hostname } = new URL(url);
   if (process.env.QUORATE_PAGE_FROM_DISK) {
     await context.route((asked) => asked.origin === origin && !asked.pathname.startsWith('/v1/'), async (route) => {
-      const path = join(ROOT, 'controlplane/page', route.request().url().split('/page/')[1] ?? 'index.html');
+      const path = join(ROOT, 'controlplane/page', new URL(route.request().url()).pathname.split('/page/')[1] ?? 'index.html');
       const policy = (await route.fetch({ url: origin.replace(hostname, '127.0.0.1') })).headers()['content-security-policy'];
       await route.fulfill({ path, headers: { 'content-security-policy': policy } });
     });
