@@ -6,8 +6,8 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cluster::NodeId;
-use proto::wire::errand_word::Word;
-use proto::wire::{self, errand, to_agent};
+use proto::wire::task_report::Report;
+use proto::wire::{self, agent_task, to_agent};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_stream::Stream;
 use tonic::Status;
@@ -32,7 +32,7 @@ struct Inner {
 
 #[derive(Default)]
 struct Table {
-    next_errand: u64,
+    next_task: u64,
     next_session: u64,
     open: HashMap<NodeId, Open>,
     long_tasks: LongTasks,
@@ -46,7 +46,7 @@ struct Open {
     /// Name under which the agent reached this member; `None` without encryption.
     server_name: Option<Arc<str>>,
     asks: mpsc::Sender<to_agent::Message>,
-    agent_tasks: BTreeMap<u64, mpsc::Sender<Word>>,
+    agent_tasks: BTreeMap<u64, mpsc::Sender<Report>>,
     /// Tasks for which the agent has yet to open a separate stream.
     talks: BTreeMap<u64, oneshot::Sender<ExecStream>>,
 }
@@ -99,7 +99,7 @@ impl Sessions {
     }
 
     /// Gives a task to the agent of `node`. Dropping the returned value cancels it.
-    pub fn send_task(&self, node: NodeId, what: errand::What) -> Result<Awaited, DispatchError> {
+    pub fn send_task(&self, node: NodeId, what: agent_task::What) -> Result<Awaited, DispatchError> {
         self.ask(node, what, None)
     }
 
@@ -107,7 +107,7 @@ impl Sessions {
     pub fn exec_stream(
         &self,
         node: NodeId,
-        what: errand::What,
+        what: agent_task::What,
     ) -> Result<(Awaited, oneshot::Receiver<ExecStream>), DispatchError> {
         let (opened, exec_stream) = oneshot::channel();
         Ok((self.ask(node, what, Some(opened))?, exec_stream))
@@ -118,18 +118,18 @@ impl Sessions {
     fn ask(
         &self,
         node: NodeId,
-        what: errand::What,
+        what: agent_task::What,
         exec_stream: Option<oneshot::Sender<ExecStream>>,
     ) -> Result<Awaited, DispatchError> {
         let mut table = self.table();
-        table.next_errand += 1;
-        let id = table.next_errand;
+        table.next_task += 1;
+        let id = table.next_task;
         let open = table.open.get_mut(&node).ok_or(DispatchError::NoSession)?;
         if open.level < level_of(&what) {
             return Err(DispatchError::TooOld);
         }
         let work = long_tasks::work_of(&what);
-        let order = to_agent::Message::Errand(wire::Errand { id, what: Some(what) });
+        let order = to_agent::Message::Task(wire::AgentTask { id, what: Some(what) });
         open.asks.try_send(order).map_err(|_| DispatchError::Busy)?;
         let (words, heard) = mpsc::channel(WORDS_MAX);
         open.agent_tasks.insert(id, words);
@@ -144,26 +144,26 @@ impl Sessions {
 
     /// Tells the agent to end a task, and its caller that it has failed.
     pub(crate) fn cancel(&self, node: NodeId, number: u64) {
-        let word =
-            Word::Failed(wire::ErrandFailed { reason: "called-off".to_owned(), text: "it was cancelled".to_owned() });
+        let report =
+            Report::Failed(wire::TaskFailed { reason: "called-off".to_owned(), text: "it was cancelled".to_owned() });
         let mut table = self.table();
-        table.long_tasks.note(number, Some(&word));
+        table.long_tasks.note(number, Some(&report));
         if let Some(open) = table.open.get_mut(&node)
             && let Some(words) = open.agent_tasks.remove(&number)
         {
-            let _ = open.asks.try_send(to_agent::Message::CancelErrand(number));
-            tokio::spawn(async move { words.send(word).await });
+            let _ = open.asks.try_send(to_agent::Message::CancelTask(number));
+            tokio::spawn(async move { words.send(report).await });
         }
     }
 
     /// Hands the stream of an agent to the caller of `send_task`. Returns false if nobody waits for it.
-    pub fn opened(&self, node: NodeId, errand: u64, exec_stream: ExecStream) -> bool {
+    pub fn opened(&self, node: NodeId, task: u64, exec_stream: ExecStream) -> bool {
         let mut table = self.table();
         let Some(open) = table.open.get_mut(&node) else { return false };
-        let taken = open.talks.remove(&errand).is_some_and(|waiting| waiting.send(exec_stream).is_ok());
+        let taken = open.talks.remove(&task).is_some_and(|waiting| waiting.send(exec_stream).is_ok());
         // Everything else arrives on the separate stream, so the end of the session no longer matters. The caller also
         // sees the end of the task and must have the stream by then.
-        open.agent_tasks.remove(&errand);
+        open.agent_tasks.remove(&task);
         taken
     }
 
@@ -204,19 +204,19 @@ impl Entered {
     }
 
     /// Passes on a message about a task. Nobody may be waiting for it.
-    pub fn said(&self, said: wire::ErrandWord) {
-        let Some(word) = said.word else { return };
+    pub fn deliver(&self, said: wire::TaskReport) {
+        let Some(report) = said.report else { return };
         let table = &mut *self.sessions.table();
         let Some(open) = table.open.get_mut(&self.node).filter(|open| open.number == self.number) else { return };
-        table.long_tasks.note(said.errand, Some(&word));
-        if matches!(word, Word::Progress(_)) {
+        table.long_tasks.note(said.task, Some(&report));
+        if matches!(report, Report::Progress(_)) {
             // A dropped progress message is replaced by the next one.
-            if let Some(words) = open.agent_tasks.get(&said.errand) {
-                let _ = words.try_send(word);
+            if let Some(words) = open.agent_tasks.get(&said.task) {
+                let _ = words.try_send(report);
             }
-        } else if let Some(words) = open.agent_tasks.remove(&said.errand) {
+        } else if let Some(words) = open.agent_tasks.remove(&said.task) {
             // The last message must arrive even if the caller is slow, and no lock may be held meanwhile.
-            tokio::spawn(async move { words.send(word).await });
+            tokio::spawn(async move { words.send(report).await });
         }
     }
 }
@@ -235,12 +235,12 @@ pub struct Awaited {
     sessions: Sessions,
     node: NodeId,
     id: u64,
-    heard: mpsc::Receiver<Word>,
+    heard: mpsc::Receiver<Report>,
 }
 
 impl Awaited {
     /// Returns the next message, or `None` when the session has ended.
-    pub async fn next(&mut self) -> Option<Word> {
+    pub async fn next(&mut self) -> Option<Report> {
         self.heard.recv().await
     }
 }
@@ -253,41 +253,45 @@ impl Drop for Awaited {
         open.talks.remove(&self.id);
         if open.agent_tasks.remove(&self.id).is_some() {
             // If the agent cannot be reached, it loses its session and every task with it.
-            let _ = open.asks.try_send(to_agent::Message::CancelErrand(self.id));
+            let _ = open.asks.try_send(to_agent::Message::CancelTask(self.id));
         }
     }
 }
 
 /// Returns the lowest feature level at which agents know this task.
-fn level_of(what: &errand::What) -> u32 {
+fn level_of(what: &agent_task::What) -> u32 {
     match what {
         // Older agents answer that they do not know it, and nobody depends on the answer.
-        errand::What::TryStorage(_) | errand::What::ReadClocks(_) | errand::What::CheckMachine(_) => {
+        agent_task::What::TryStorage(_) | agent_task::What::ReadClocks(_) | agent_task::What::CheckMachine(_) => {
             proto::level::TEMPLATES
         }
-        errand::What::AttachConsole(_) => proto::level::TEMPLATE_REPLICATION,
-        errand::What::Backup(_) | errand::What::WriteDefinitions(_) | errand::What::FindOrphans(_) => {
+        agent_task::What::AttachConsole(_) => proto::level::TEMPLATE_REPLICATION,
+        agent_task::What::Backup(_) | agent_task::What::WriteDefinitions(_) | agent_task::What::FindOrphans(_) => {
             proto::level::BACKUPS
         }
-        errand::What::RunUpdate(_) | errand::What::RebootForUpdate(_) => proto::level::UPDATES,
-        errand::What::ReadCatalogue(_) | errand::What::WriteUpload(_) | errand::What::AskDhcp(_) => proto::level::SITE,
-        errand::What::ImportTemplate(it)
+        agent_task::What::RunUpdate(_) | agent_task::What::RebootForUpdate(_) => proto::level::UPDATES,
+        agent_task::What::ReadCatalogue(_) | agent_task::What::WriteUpload(_) | agent_task::What::AskDhcp(_) => {
+            proto::level::SITE
+        }
+        agent_task::What::ImportTemplate(it)
             if it.empty
                 || it.source.contains("://")
                 || [&it.catalogue, &it.upload, &it.username].iter().any(|it| !it.is_empty()) =>
         {
             proto::level::SITE
         }
-        errand::What::RunInside(wire::RunInside { copy: Some(_), .. })
-        | errand::What::ReadLog(wire::ReadLog { since_ms: 1.., .. }) => cluster::level::REPAIRS,
-        errand::What::Reboot(_) => proto::level::DRAINS,
-        errand::What::CountServices(_) => proto::level::BALANCE,
-        errand::What::SurveyAreas(_) | errand::What::DiscardAreas(_) => proto::level::CAPACITY,
-        errand::What::RunInside(_) | errand::What::ReadLog(_) | errand::What::Measure(_) => proto::level::SYSTEM,
-        errand::What::ImportTemplate(_)
-        | errand::What::SurveyTemplates(_)
-        | errand::What::VerifyTemplates(_)
-        | errand::What::DiscardTemplates(_) => proto::level::TEMPLATES,
+        agent_task::What::RunInside(wire::RunInside { copy: Some(_), .. })
+        | agent_task::What::ReadLog(wire::ReadLog { since_ms: 1.., .. }) => cluster::level::REPAIRS,
+        agent_task::What::Reboot(_) => proto::level::DRAINS,
+        agent_task::What::CountServices(_) => proto::level::BALANCE,
+        agent_task::What::SurveyAreas(_) | agent_task::What::DiscardAreas(_) => proto::level::CAPACITY,
+        agent_task::What::RunInside(_) | agent_task::What::ReadLog(_) | agent_task::What::Measure(_) => {
+            proto::level::SYSTEM
+        }
+        agent_task::What::ImportTemplate(_)
+        | agent_task::What::SurveyTemplates(_)
+        | agent_task::What::VerifyTemplates(_)
+        | agent_task::What::DiscardTemplates(_) => proto::level::TEMPLATES,
     }
 }
 
@@ -305,17 +309,17 @@ mod tests {
     const NODE: NodeId = NodeId(1);
     use proto::FEATURE_LEVEL;
 
-    fn import() -> errand::What {
-        errand::What::ImportTemplate(wire::ImportTemplate::default())
+    fn import() -> agent_task::What {
+        agent_task::What::ImportTemplate(wire::ImportTemplate::default())
     }
 
-    fn progress(errand: u64, bytes: u64) -> wire::ErrandWord {
-        let progress = wire::ErrandProgress { bytes, ..wire::ErrandProgress::default() };
-        wire::ErrandWord { errand, word: Some(Word::Progress(progress)) }
+    fn progress(task: u64, bytes: u64) -> wire::TaskReport {
+        let progress = wire::TaskProgress { bytes, ..wire::TaskProgress::default() };
+        wire::TaskReport { task, report: Some(Report::Progress(progress)) }
     }
 
-    fn failed(errand: u64) -> wire::ErrandWord {
-        wire::ErrandWord { errand, word: Some(Word::Failed(wire::ErrandFailed::default())) }
+    fn failed(task: u64) -> wire::TaskReport {
+        wire::TaskReport { task, report: Some(Report::Failed(wire::TaskFailed::default())) }
     }
 
     #[tokio::test]
@@ -324,27 +328,27 @@ mod tests {
         assert_eq!(sessions.send_task(NODE, import()).map(drop), Err(DispatchError::NoSession));
         let mut entered = spoken(&sessions, NODE, FEATURE_LEVEL);
         let mut awaited = sessions.send_task(NODE, import()).expect("is open");
-        let Some(to_agent::Message::Errand(order)) = entered.asks.recv().await else { panic!("no errand") };
+        let Some(to_agent::Message::Task(order)) = entered.asks.recv().await else { panic!("no task") };
         for bytes in 0..100 {
-            entered.said(progress(order.id, bytes));
+            entered.deliver(progress(order.id, bytes));
         }
-        entered.said(failed(order.id));
+        entered.deliver(failed(order.id));
         let mut heard = Vec::new();
-        while let Some(word) = awaited.next().await {
-            heard.push(word);
+        while let Some(report) = awaited.next().await {
+            heard.push(report);
         }
         assert!(heard.len() <= WORDS_MAX + 1, "{} words", heard.len());
-        assert!(matches!(heard.last(), Some(Word::Failed(_))));
+        assert!(matches!(heard.last(), Some(Report::Failed(_))));
     }
 
     #[tokio::test]
-    async fn agents_that_do_not_know_errands_are_sent_none() {
+    async fn agents_that_do_not_know_tasks_are_sent_none() {
         let sessions = Sessions::default();
         let mut entered = spoken(&sessions, NODE, proto::level::TEMPLATES - 1);
         assert_eq!(sessions.send_task(NODE, import()).map(drop), Err(DispatchError::TooOld));
         assert!(entered.asks.try_recv().is_err());
         let older = spoken(&sessions, NODE, proto::level::SYSTEM - 1);
-        let log = errand::What::ReadLog(wire::ReadLog::default());
+        let log = agent_task::What::ReadLog(wire::ReadLog::default());
         assert_eq!(sessions.exec_stream(NODE, log).map(drop), Err(DispatchError::TooOld));
         drop(older);
         let _entered = spoken(&sessions, NODE, proto::level::TEMPLATES - 1);
@@ -355,13 +359,13 @@ mod tests {
     async fn a_talk_goes_on_without_the_session_it_was_asked_on() {
         let sessions = Sessions::default();
         let mut entered = spoken(&sessions, NODE, FEATURE_LEVEL);
-        let log = || errand::What::ReadLog(wire::ReadLog::default());
+        let log = || agent_task::What::ReadLog(wire::ReadLog::default());
         let exec_stream = || {
             let (say, said) = mpsc::channel(1);
             (ExecStream { heard: Box::pin(tokio_stream::empty()), say }, said)
         };
         let (awaited, opened) = sessions.exec_stream(NODE, log()).expect("is open");
-        let Some(to_agent::Message::Errand(order)) = entered.asks.recv().await else { panic!("no errand") };
+        let Some(to_agent::Message::Task(order)) = entered.asks.recv().await else { panic!("no task") };
         assert!(sessions.opened(NODE, order.id, exec_stream().0));
         assert!(!sessions.opened(NODE, order.id, exec_stream().0), "it is opened once");
         drop((awaited, entered));
@@ -369,40 +373,40 @@ mod tests {
 
         let mut entered = spoken(&sessions, NODE, FEATURE_LEVEL);
         let given_up = sessions.exec_stream(NODE, log()).expect("is open");
-        let Some(to_agent::Message::Errand(order)) = entered.asks.recv().await else { panic!("no errand") };
+        let Some(to_agent::Message::Task(order)) = entered.asks.recv().await else { panic!("no task") };
         drop(given_up);
         assert!(!sessions.opened(NODE, order.id, exec_stream().0), "nobody waits");
     }
 
     #[tokio::test]
-    async fn an_errand_nobody_waits_for_is_called_off_once() {
+    async fn a_task_nobody_waits_for_is_called_off_once() {
         let sessions = Sessions::default();
         let mut entered = spoken(&sessions, NODE, FEATURE_LEVEL);
         let awaited = sessions.send_task(NODE, import()).expect("is open");
         let id = awaited.id;
         drop(awaited);
-        assert!(matches!(entered.asks.recv().await, Some(to_agent::Message::Errand(order)) if order.id == id));
-        assert!(matches!(entered.asks.recv().await, Some(to_agent::Message::CancelErrand(gone)) if gone == id));
+        assert!(matches!(entered.asks.recv().await, Some(to_agent::Message::Task(order)) if order.id == id));
+        assert!(matches!(entered.asks.recv().await, Some(to_agent::Message::CancelTask(gone)) if gone == id));
         let mut done = sessions.send_task(NODE, import()).expect("is open");
-        entered.said(failed(done.id));
+        entered.deliver(failed(done.id));
         assert!(done.next().await.is_some());
         drop(done);
-        assert!(matches!(entered.asks.try_recv(), Ok(to_agent::Message::Errand(_))));
+        assert!(matches!(entered.asks.try_recv(), Ok(to_agent::Message::Task(_))));
         assert!(entered.asks.try_recv().is_err(), "what is done is not called off");
     }
 
     #[tokio::test]
-    async fn a_session_that_ends_ends_its_errands_and_not_those_of_the_next() {
+    async fn a_session_that_ends_ends_its_tasks_and_not_those_of_the_next() {
         let sessions = Sessions::default();
         let first = spoken(&sessions, NODE, FEATURE_LEVEL);
         let mut of_first = sessions.send_task(NODE, import()).expect("is open");
         let second = spoken(&sessions, NODE, FEATURE_LEVEL);
         assert_eq!(of_first.next().await, None);
         let mut of_second = sessions.send_task(NODE, import()).expect("is open");
-        first.said(failed(of_second.id));
+        first.deliver(failed(of_second.id));
         drop(first);
         assert!(sessions.has(NODE), "the later session keeps its place");
-        second.said(failed(of_second.id));
+        second.deliver(failed(of_second.id));
         assert!(of_second.next().await.is_some());
         drop(second);
         assert!(!sessions.has(NODE));

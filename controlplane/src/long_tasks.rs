@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use cluster::NodeId;
 use proto::v1::{self, OperationState};
-use proto::wire::errand::What;
-use proto::wire::errand_word::Word;
+use proto::wire::agent_task::What;
+use proto::wire::task_report::Report;
 
 use crate::{acting, clock};
 
@@ -49,15 +49,15 @@ impl LongTasks {
     }
 
     /// Takes a message of the agent; `None` says that nobody waits for the task any more.
-    pub fn note(&mut self, number: u64, word: Option<&Word>) {
+    pub fn note(&mut self, number: u64, report: Option<&Report>) {
         let Some((_, task)) = self.0.get_mut(&number).filter(|(_, it)| it.ended_unix_ms == 0) else { return };
-        let fault = match word {
-            Some(Word::Progress(it)) => {
+        let fault = match report {
+            Some(Report::Progress(it)) => {
                 task.text = format!("{} MiB so far", it.bytes >> 20);
                 return task.percent =
                     it.bytes.saturating_mul(100).checked_div(it.bytes_total).map(|it| it.min(100) as u32);
             }
-            Some(Word::Failed(failed)) => Some(format!("it has ended with the error {}", failed.reason)),
+            Some(Report::Failed(failed)) => Some(format!("it has ended with the error {}", failed.reason)),
             Some(_) => None,
             None => Some("its caller or its node went away".to_owned()),
         };

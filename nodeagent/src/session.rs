@@ -108,7 +108,7 @@ impl Leader {
 struct Session {
     member: MemberId,
     address: String,
-    words: mpsc::Sender<wire::FromAgent>,
+    outbox: mpsc::Sender<wire::FromAgent>,
     /// Feature level that the member reads.
     level: u32,
     incoming: Streaming<wire::ToAgent>,
@@ -147,7 +147,7 @@ async fn attend(
             say_where.send_replace(Some(session.address.clone()));
             let _ = inputs.send(Input::LeaderConnected { member: session.member });
             let welcome = clock::now();
-            let tasks = tasks.of_session(&session.address, session.words.clone());
+            let tasks = tasks.of_session(&session.address, session.outbox.clone());
             let next = hold(&seeker, session, &mut orders, &inputs, &tasks).await;
             drop(tasks);
             let _ = inputs.send(Input::LeaderLost);
@@ -192,8 +192,8 @@ async fn hold(
         tokio::select! {
             message = session.incoming.message() => match hear(&session.address, message) {
                 Ok(Heard::Core(input)) => drop(inputs.send(*input)),
-                Ok(Heard::Errand(errand)) => tasks.take(*errand),
-                Ok(Heard::Cancel(errand)) => tasks.cancel(errand),
+                Ok(Heard::AgentTask(task)) => tasks.take(*task),
+                Ok(Heard::Cancel(task)) => tasks.cancel(task),
                 Ok(Heard::Authorities(authorities)) => seeker.credentials.follow(&authorities),
                 Err(error) => break error,
             },
@@ -201,16 +201,16 @@ async fn hold(
                 None => return Next::End,
                 Some(Order::Seek) => {}
                 Some(Order::Announce(asked, sent)) => {
-                    let word = wire::FromAgent { message: Some(from_agent::Message::ShuttingDown(asked)) };
+                    let message = wire::FromAgent { message: Some(from_agent::Message::ShuttingDown(asked)) };
                     let level = if asked.at_once { cluster::level::SHUTDOWN } else { proto::level::DRAINS };
-                    if session.level >= level && session.words.try_send(word).is_ok() {
+                    if session.level >= level && session.outbox.try_send(message).is_ok() {
                         let _ = sent.send(session.level);
                     }
                 }
                 // A member that does not know the message would take the agent for broken.
-                Some(Order::Say(word)) if level_of(&word) > session.level => {}
-                Some(Order::Say(word)) => {
-                    if session.words.try_send(*word).is_err() {
+                Some(Order::Say(message)) if level_of(&message) > session.level => {}
+                Some(Order::Say(message)) => {
+                    if session.outbox.try_send(*message).is_err() {
                         break LinkError::Silent { address: session.address };
                     }
                 }
@@ -226,8 +226,8 @@ async fn hold(
 }
 
 /// The lowest feature level that reads a message.
-fn level_of(word: &wire::FromAgent) -> u32 {
-    match word.message {
+fn level_of(message: &wire::FromAgent) -> u32 {
+    match message.message {
         Some(from_agent::Message::Finds(_)) => proto::level::SYSTEM,
         _ => 0,
     }
@@ -236,7 +236,7 @@ fn level_of(word: &wire::FromAgent) -> u32 {
 /// The receiver of a message.
 enum Heard {
     Core(Box<Input>),
-    Errand(Box<wire::Errand>),
+    AgentTask(Box<wire::AgentTask>),
     Cancel(u64),
     Authorities(wire::Authorities),
 }
@@ -248,15 +248,16 @@ fn hear(address: &str, message: Result<Option<wire::ToAgent>, tonic::Status>) ->
         .ok_or_else(|| LinkError::Closed { address: address() })?;
     match said.message {
         Some(to_agent::Message::PleaseLeave(_)) => Ok(Heard::Core(Box::new(Input::Leave))),
-        Some(to_agent::Message::Errand(errand)) => Ok(Heard::Errand(Box::new(errand))),
-        Some(to_agent::Message::CancelErrand(errand)) => Ok(Heard::Cancel(errand)),
+        Some(to_agent::Message::Task(task)) => Ok(Heard::AgentTask(Box::new(task))),
+        Some(to_agent::Message::CancelTask(task)) => Ok(Heard::Cancel(task)),
         Some(to_agent::Message::Authorities(authorities)) => Ok(Heard::Authorities(authorities)),
         Some(to_agent::Message::Refused(refused)) => {
             Err(LinkError::Refused { address: address(), reason: refused.reason, text: refused.text })
         }
         Some(to_agent::Message::NotLeader(_)) => Err(LinkError::Closed { address: address() }),
         _ => {
-            let said = ToAgent::try_from(said).map_err(|source| LinkError::Words { address: address(), source })?;
+            let said =
+                ToAgent::try_from(said).map_err(|source| LinkError::BadMessage { address: address(), source })?;
             Ok(Heard::Core(Box::new(Input::FromLeader(said))))
         }
     }
@@ -352,9 +353,9 @@ impl LeaderSearch {
             None => connect(endpoint, &address, &self.credentials.to_leader).await?,
         };
         let mut client = AgentsClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let (words, outgoing) = mpsc::channel(WORDS_MAX);
+        let (outbox, outgoing) = mpsc::channel(WORDS_MAX);
         let hello = wire::FromAgent { message: Some(from_agent::Message::Hello(self.credentials.hello.clone())) };
-        words.try_send(hello).expect("the channel is new and has room");
+        outbox.try_send(hello).expect("the channel is new and has room");
         let opening = async {
             let mut incoming = client
                 .session(ReceiverStream::new(outgoing))
@@ -366,7 +367,7 @@ impl LeaderSearch {
             match first.and_then(|said| said.message) {
                 Some(to_agent::Message::Welcome(welcome)) => {
                     let (member, level) = (MemberId(welcome.member), welcome.feature_level);
-                    Ok(Answer::Welcome(Box::new(Session { member, address: address.clone(), words, level, incoming })))
+                    Ok(Answer::Welcome(Box::new(Session { member, address: address.clone(), outbox, level, incoming })))
                 }
                 Some(to_agent::Message::NotLeader(not)) => {
                     let hints =

@@ -181,14 +181,14 @@ impl Agents for AgentApi {
     async fn talk(&self, call: Request<Streaming<wire::FromInside>>) -> Result<Response<Self::TalkStream>, Status> {
         let active = self.0.active().map_err(status)?;
         let mut heard = call.into_inner();
-        let Some(from_inside::Message::Hello(wire::TalkHello { agent: Some(agent), errand })) =
+        let Some(from_inside::Message::Hello(wire::TalkHello { agent: Some(agent), task })) =
             heard.message().await?.and_then(|first| first.message)
         else {
             return Err(status(not_a_hello()));
         };
         let node = who(&active, &active.handle.view(), &agent).map_err(status)?;
         let (say, said) = mpsc::channel(QUEUE);
-        if !active.sessions.opened(node, errand, ExecStream { heard: Box::pin(heard), say }) {
+        if !active.sessions.opened(node, task, ExecStream { heard: Box::pin(heard), say }) {
             return Err(status(Problem::new(Code::NotFound, "not-awaited", "nobody waits for this task any more")));
         }
         Ok(Response::new(Box::pin(ReceiverStream::new(said))))
@@ -334,8 +334,8 @@ impl Session {
 
     fn take(&mut self, message: wire::FromAgent) -> Result<(), Problem> {
         self.entered.spoke();
-        if let Some(from_agent::Message::Errand(word)) = message.message {
-            self.entered.said(word);
+        if let Some(from_agent::Message::Task(report)) = message.message {
+            self.entered.deliver(report);
             return Ok(());
         }
         if let Some(from_agent::Message::ShuttingDown(asked)) = message.message {

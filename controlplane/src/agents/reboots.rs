@@ -6,8 +6,8 @@ use std::time::Duration;
 use cluster::planner::{self, Leave};
 use cluster::{NodeId, Span, State};
 use proto::convert::request;
-use proto::wire::errand_word::Word;
-use proto::wire::{self, errand};
+use proto::wire::task_report::Report;
+use proto::wire::{self, agent_task};
 use proto::{Problem, v1};
 use tonic::Code;
 
@@ -28,10 +28,10 @@ pub async fn reboot(active: Arc<ActiveMember>, asked: v1::RebootRequest) -> Resu
         return Err(problem.hint("call `ExpectReboot` first").into());
     }
     crate::rpc::audit::record(&active, None, &format!("reboot of {name}")).await?;
-    let mut awaited = tasks::ask_one(&active, node, errand::What::Reboot(wire::Nothing {})).await?;
+    let mut awaited = tasks::ask_one(&active, node, agent_task::What::Reboot(wire::Nothing {})).await?;
     match awaited.next().await {
-        Some(Word::Rebooting(_)) => Ok(v1::Change { revision: state.revision().0, changed: None }),
-        Some(Word::Failed(failed)) => {
+        Some(Report::Rebooting(_)) => Ok(v1::Change { revision: state.revision().0, changed: None }),
+        Some(Report::Failed(failed)) => {
             Err(Problem::new(Code::FailedPrecondition, failed.reason, format!("{name}: {}", failed.text)).into())
         }
         Some(_) => Err(tasks::off_topic(name).into()),

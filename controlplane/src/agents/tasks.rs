@@ -10,7 +10,7 @@ use std::time::Duration;
 use cluster::{Name, Node, NodeId, State};
 use prost::Message;
 use proto::Problem;
-use proto::wire::{self, errand};
+use proto::wire::{self, agent_task};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tokio_stream::{Stream, StreamExt as _};
@@ -99,7 +99,7 @@ pub async fn meet<'n>(active: &ActiveMember, nodes: impl IntoIterator<Item = &'n
 }
 
 /// Gives a task to the agent of `node`.
-pub async fn ask_one(active: &ActiveMember, node: &Node, what: errand::What) -> Result<Awaited, Problem> {
+pub async fn ask_one(active: &ActiveMember, node: &Node, what: agent_task::What) -> Result<Awaited, Problem> {
     meet(active, [node]).await?;
     active.sessions.send_task(node.id, what).map_err(|why| dispatch_failed(why, &node.name))
 }
@@ -109,7 +109,7 @@ pub async fn ask(
     active: &ActiveMember,
     state: &State,
     node: Option<&Arc<Node>>,
-    what: impl Fn() -> errand::What,
+    what: impl Fn() -> agent_task::What,
 ) -> Result<(Arc<Node>, Awaited), Problem> {
     if let Some(node) = node {
         return Ok((Arc::clone(node), ask_one(active, node, what()).await?));
@@ -136,12 +136,12 @@ pub async fn answer(
     active: &ActiveMember,
     state: &State,
     node: Option<&Arc<Node>>,
-    what: impl Fn() -> errand::What,
-) -> Result<(Name, wire::errand_word::Word), Problem> {
+    what: impl Fn() -> agent_task::What,
+) -> Result<(Name, wire::task_report::Report), Problem> {
     let (node, mut awaited) = ask(active, state, node, what).await?;
     match awaited.next().await {
-        Some(wire::errand_word::Word::Failed(failed)) => Err(failed_there(&node.name, failed)),
-        Some(word) => Ok((node.name.clone(), word)),
+        Some(wire::task_report::Report::Failed(failed)) => Err(failed_there(&node.name, failed)),
+        Some(report) => Ok((node.name.clone(), report)),
         None => Err(session_over(&node.name)),
     }
 }
@@ -176,7 +176,7 @@ pub fn off_topic(node: &Name) -> Problem {
 }
 
 /// Converts the failure that a node reported.
-pub fn failed_there(node: &Name, failed: wire::ErrandFailed) -> Problem {
+pub fn failed_there(node: &Name, failed: wire::TaskFailed) -> Problem {
     let code = match failed.reason.as_str() {
         "called-off" => Code::Aborted,
         "no-such-backup" | "no-such-alias" => Code::NotFound,

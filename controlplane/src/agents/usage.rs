@@ -7,8 +7,8 @@ use std::time::Duration;
 use cluster::{ContainerId, Node, Placement, State};
 use futures_util::future::join_all;
 use proto::convert::request;
-use proto::wire::errand_word::Word;
-use proto::wire::{self, errand};
+use proto::wire::task_report::Report;
+use proto::wire::{self, agent_task};
 use proto::{Problem, methods, v1};
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};
@@ -109,9 +109,9 @@ fn whole(node: String, used: wire::NodeUsage) -> v1::NodeUsage {
 }
 
 async fn ask(active: &ActiveMember, node: &Node, measure: wire::Measure) -> Option<wire::UsageFound> {
-    let mut awaited = tasks::ask_one(active, node, errand::What::Measure(measure)).await.ok()?;
+    let mut awaited = tasks::ask_one(active, node, agent_task::What::Measure(measure)).await.ok()?;
     match awaited.next().await {
-        Some(Word::Usage(found)) => Some(found),
+        Some(Report::Usage(found)) => Some(found),
         _ => None,
     }
 }

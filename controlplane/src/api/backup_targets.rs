@@ -126,7 +126,7 @@ async fn drop_caches(active: Arc<ActiveMember>, asked: v1::RemoveBackupTargetReq
     let task =
         wire::BackupTask { what: Some(What::DropCache(target.repository.address.to_string())), ..Default::default() };
     for node in state.nodes().filter(|node| knows_records(&state, node.id)) {
-        let _ = active.sessions.send_task(node.id, wire::errand::What::Backup(task.clone()));
+        let _ = active.sessions.send_task(node.id, wire::agent_task::What::Backup(task.clone()));
     }
     Ok(())
 }

@@ -12,8 +12,8 @@ use proto::convert::view::backups as view;
 use proto::repository::choice::{Living, PresentDisk};
 use proto::repository::{Histories, Series, tags, unreadable_note};
 use proto::v1::backup_service_server::BackupService;
-use proto::wire::errand_word::Word;
-use proto::wire::{self, backup_task, errand};
+use proto::wire::task_report::Report;
+use proto::wire::{self, agent_task, backup_task};
 use proto::{Problem, methods, v1};
 use tonic::{Code, Request, Response, Status};
 
@@ -279,8 +279,8 @@ async fn read_newest(
 async fn orphans(active: Arc<ActiveMember>, asked: v1::FindOrphansRequest) -> Result<v1::FindOrphansReply, Failure> {
     let place = Place::of(&active, &asked.storage, &asked.node).await?;
     let search = wire::OrphanSearch { storage: Some((&*place.storage).into()), after: asked.after };
-    let (node, found) = match place.send(&active, errand::What::FindOrphans(search)).await? {
-        (node, Word::Orphans(found)) => (node, found),
+    let (node, found) = match place.send(&active, agent_task::What::FindOrphans(search)).await? {
+        (node, Report::Orphans(found)) => (node, found),
         (node, _) => return Err(tasks::off_topic(&node.name).into()),
     };
     if asked.old_cluster_is_off {

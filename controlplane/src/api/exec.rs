@@ -9,8 +9,8 @@ use proto::Problem;
 use proto::convert::{exec, request};
 use proto::methods;
 use proto::v1::{self, exec_reply, exec_request};
-use proto::wire::errand_word::Word;
-use proto::wire::{self, errand, from_inside, to_inside};
+use proto::wire::task_report::Report;
+use proto::wire::{self, agent_task, from_inside, to_inside};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{Duration, Instant, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
@@ -102,7 +102,7 @@ async fn begin(active: &ActiveMember, asked: &mut impl Said, until: Instant) -> 
                 container.spec.name
             );
             let order = exec::run_inside(start, container.id, epoch).map_err(Problem::from)?;
-            (node, errand::What::RunInside(order), container, text)
+            (node, agent_task::What::RunInside(order), container, text)
         }
         Some(exec_request::Message::Copy(v1::CopyStart { container, path, is_inward, keeps_owners })) => {
             let container = request::container(&state, "copy.container", &container).map_err(Problem::from)?;
@@ -124,13 +124,13 @@ async fn begin(active: &ActiveMember, asked: &mut impl Said, until: Instant) -> 
                 user: container.spec_in_force().user.to_string(),
             });
             let order = wire::RunInside { container: container.id.0, epoch: epoch.0, copy, ..Default::default() };
-            (node, errand::What::RunInside(order), container, text)
+            (node, agent_task::What::RunInside(order), container, text)
         }
         Some(exec_request::Message::Attach(start)) => {
             let container = request::container(&state, "attach.container", &start.container).map_err(Problem::from)?;
             let (node, epoch) = running(&state, container)?;
             let order = exec::attach_console(start, container.id, epoch).map_err(Problem::from)?;
-            (node, errand::What::AttachConsole(order), container, format!("console of {}", container.spec.name))
+            (node, agent_task::What::AttachConsole(order), container, format!("console of {}", container.spec.name))
         }
         _ => return Err(Problem::invalid("start", "the first message must say what to run or attach to").into()),
     };
@@ -165,10 +165,10 @@ async fn opened(
     let begun = async {
         let mut exec_stream = tokio::select! {
             Ok(exec_stream) = &mut exec_stream => exec_stream,
-            word = awaited.next() => match (word, exec_stream.try_recv()) {
+            report = awaited.next() => match (report, exec_stream.try_recv()) {
                 // The session considers the task done once the separate stream is open.
                 (None, Ok(exec_stream)) => exec_stream,
-                (Some(Word::Failed(failed)), _) => return Err(failed_there(&node.name, failed)),
+                (Some(Report::Failed(failed)), _) => return Err(failed_there(&node.name, failed)),
                 (Some(_), _) => return Err(off_topic(&node.name)),
                 (None, Err(_)) => return Err(not_begun(&node.name)),
             },
@@ -302,7 +302,7 @@ async fn read_log(
         state.node(home).cloned()
     });
     audit::record_hourly(active, &state, container.id, &format!("log of {}", container.spec.name)).await?;
-    let (node, asked) = ask_any(active, &state, only, &errand::What::ReadLog(order)).await?;
+    let (node, asked) = ask_any(active, &state, only, &agent_task::What::ReadLog(order)).await?;
     let mut exec_stream = opened(&node, asked, until).await?;
     let (out, replies) = mpsc::channel(QUEUE);
     tokio::spawn(async move {
@@ -335,7 +335,7 @@ async fn ask_any(
     active: &ActiveMember,
     state: &State,
     only: Option<Arc<Node>>,
-    what: &errand::What,
+    what: &agent_task::What,
 ) -> Result<(Arc<Node>, Asked), Problem> {
     let candidates = match &only {
         Some(node) => vec![node],

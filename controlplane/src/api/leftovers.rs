@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use cluster::{ContainerId, Node, State, Storage};
 use proto::convert::request;
-use proto::wire::errand::What;
-use proto::wire::errand_word::Word;
+use proto::wire::agent_task::What;
+use proto::wire::task_report::Report;
 use proto::wire::{self, AreaFound};
 use proto::{Problem, methods, v1};
 use tonic::{Code, Request, Response, Status};
@@ -120,13 +120,13 @@ impl Place {
     ) -> Result<(Arc<Node>, Vec<AreaFound>), Failure> {
         let places = wire::AreaPlaces { storage: Some((&*self.storage).into()), containers, failed_move: 0 };
         match self.send(active, what(places)).await? {
-            (node, Word::Areas(found)) => Ok((node, found.areas)),
+            (node, Report::Areas(found)) => Ok((node, found.areas)),
             (node, _) => Err(tasks::off_topic(&node.name).into()),
         }
     }
 
     /// Gives a task to the first node that takes it. Returns that node and its answer, unless that is a failure.
-    pub async fn send(&self, active: &ActiveMember, what: What) -> Result<(Arc<Node>, Word), Failure> {
+    pub async fn send(&self, active: &ActiveMember, what: What) -> Result<(Arc<Node>, Report), Failure> {
         let mut asked = Err(Problem::new(Code::FailedPrecondition, "no-node", "no running node can use this storage")
             .hint("`quoratectl storage show` lists the reasons"));
         for node in &self.nodes {
@@ -137,8 +137,8 @@ impl Place {
         }
         let (node, mut awaited) = asked?;
         let problem = match awaited.next().await {
-            Some(Word::Failed(failed)) => tasks::failed_there(&node.name, failed),
-            Some(word) => return Ok((node, word)),
+            Some(Report::Failed(failed)) => tasks::failed_there(&node.name, failed),
+            Some(report) => return Ok((node, report)),
             None => tasks::session_over(&node.name),
         };
         Err(problem.into())

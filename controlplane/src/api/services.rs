@@ -9,8 +9,8 @@ use cluster::{Name, Node, Service, State};
 use futures_util::future::join_all;
 use proto::convert::{request, view};
 use proto::v1::balance_service_server::BalanceService;
-use proto::wire::errand_word::Word;
-use proto::wire::{self, errand};
+use proto::wire::task_report::Report;
+use proto::wire::{self, agent_task};
 use proto::{Problem, methods, v1};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
@@ -146,9 +146,9 @@ impl Traffic {
 }
 
 async fn ask(active: &ActiveMember, node: &Node, service: &str) -> Option<wire::ServicesCounted> {
-    let mut awaited = tasks::ask_one(active, node, errand::What::CountServices(service.to_owned())).await.ok()?;
+    let mut awaited = tasks::ask_one(active, node, agent_task::What::CountServices(service.to_owned())).await.ok()?;
     match awaited.next().await {
-        Some(Word::Services(counted)) => Some(counted),
+        Some(Report::Services(counted)) => Some(counted),
         _ => None,
     }
 }

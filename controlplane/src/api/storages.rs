@@ -11,8 +11,8 @@ use proto::convert::request::Mutation as _;
 use proto::convert::validation::checks;
 use proto::convert::{request, view};
 use proto::v1::storage_service_server::StorageService;
-use proto::wire::errand;
-use proto::wire::errand_word::Word;
+use proto::wire::agent_task;
+use proto::wire::task_report::Report;
 use proto::{methods, v1};
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};
@@ -152,9 +152,9 @@ fn unusable(path: &str, faults: &BTreeMap<Name, String>) -> Problem {
 /// Returns why `node` cannot use the storage: empty if it can, `None` if it did not answer.
 pub(super) async fn fault_on(active: &ActiveMember, node: &Node, storage: &Storage) -> Option<String> {
     let tried = async {
-        let mut awaited = tasks::ask_one(active, node, errand::What::TryStorage(storage.into())).await.ok()?;
+        let mut awaited = tasks::ask_one(active, node, agent_task::What::TryStorage(storage.into())).await.ok()?;
         match awaited.next().await {
-            Some(Word::Tried(tried)) => Some(tried.fault),
+            Some(Report::Tried(tried)) => Some(tried.fault),
             _ => None,
         }
     };

@@ -1,8 +1,8 @@
 //! Passes the parts of an upload to the node that writes them to a storage.
 
 use proto::convert::request;
-use proto::wire::errand_word::Word;
-use proto::wire::{self, errand};
+use proto::wire::task_report::Report;
+use proto::wire::{self, agent_task};
 use proto::{Problem, methods, v1};
 use tonic::{Request, Response, Status};
 
@@ -44,8 +44,8 @@ pub async fn upload(gateway: &Gateway, call: Request<v1::UploadRequest>) -> Resu
                 crate::rpc::audit::record(&active, None, &format!("upload {upload} on storage {}", storage.name))
                     .await?;
             }
-            match tasks::answer(&active, &state, node, || errand::What::WriteUpload(part.clone())).await? {
-                (node, Word::Uploaded(_)) => Ok(v1::UploadReply { node: node.to_string() }),
+            match tasks::answer(&active, &state, node, || agent_task::What::WriteUpload(part.clone())).await? {
+                (node, Report::Uploaded(_)) => Ok(v1::UploadReply { node: node.to_string() }),
                 (node, _) => Err(tasks::off_topic(&node).into()),
             }
         });

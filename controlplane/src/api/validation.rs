@@ -10,9 +10,9 @@ use cluster::{Member, MemberId, Moment, Names as _, Node, Span, State, Storage, 
 use futures_util::future::join_all;
 use proto::convert::validation::checks;
 use proto::v1::validation_service_server::ValidationService;
-use proto::wire::errand::What;
-use proto::wire::errand_word::Word;
+use proto::wire::agent_task::What;
 use proto::wire::peers_client::PeersClient;
+use proto::wire::task_report::Report;
 use proto::wire::{self, ConnectionFault};
 use proto::{Problem, is_unknown_method, methods, v1};
 use tokio::sync::Semaphore;
@@ -221,7 +221,7 @@ impl Examination {
         let asked =
             wire::CheckMachine { members: addresses.iter().map(|(_, address)| (*address).to_owned()).collect() };
         let mut checks = match self.ask(node, What::CheckMachine(asked)).await {
-            Ok(Word::Machine(found)) => judged(name, &addresses, found),
+            Ok(Report::Machine(found)) => judged(name, &addresses, found),
             Ok(_) => Vec::new(),
             Err((why, remedy)) => vec![validation::unmeasured("machine", name, &why, remedy)],
         };
@@ -246,7 +246,7 @@ impl Examination {
     }
 
     /// Gives a task to a node and waits for its result.
-    async fn ask(&self, node: &Node, what: What) -> Result<Word, Why> {
+    async fn ask(&self, node: &Node, what: What) -> Result<Report, Why> {
         let too_old = || ("its agent does not know this check".to_owned(), "upgrade the agent");
         let refused = |problem: Problem| match &*problem.reason {
             "agent-too-old" => too_old(),
@@ -254,9 +254,9 @@ impl Examination {
         };
         let mut awaited = tasks::ask_one(&self.active, node, what).await.map_err(refused)?;
         match awaited.next().await {
-            Some(Word::Failed(failed)) if failed.reason == "unknown-errand" => Err(too_old()),
-            Some(Word::Failed(failed)) => Err((failed.text, "")),
-            Some(word) => Ok(word),
+            Some(Report::Failed(failed)) if failed.reason == "unknown-errand" => Err(too_old()),
+            Some(Report::Failed(failed)) => Err((failed.text, "")),
+            Some(report) => Ok(report),
             None => Err(silent()),
         }
     }
@@ -283,7 +283,7 @@ impl Examination {
     async fn read_clocks(&self, machine: &Machine<'_>) -> Result<wire::ClocksRead, Why> {
         match machine {
             Machine::Node(node) => match self.ask(node, What::ReadClocks(wire::Nothing {})).await? {
-                Word::Clocks(read) => Ok(read),
+                Report::Clocks(read) => Ok(read),
                 _ => Err(silent()),
             },
             Machine::Member(member, client) => {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use cluster::leader::{LeasePurpose, LeaseRequest, Reply};
 use cluster::{Address, DhcpGrant, Node, Span, State, Subnet};
 use futures_util::future::join_all;
-use proto::wire::errand_word::Word;
-use proto::wire::{self, errand};
+use proto::wire::task_report::Report;
+use proto::wire::{self, agent_task};
 use proto::{Problem, v1};
 use tokio::time::timeout;
 
@@ -62,9 +62,9 @@ async fn ask(
     node: &Arc<Node>,
     asked: wire::AskDhcp,
 ) -> Result<wire::DhcpAnswer, Problem> {
-    let answer = tasks::answer(active, state, Some(node), || errand::What::AskDhcp(asked.clone()));
+    let answer = tasks::answer(active, state, Some(node), || agent_task::What::AskDhcp(asked.clone()));
     match timeout(ANSWERED_WITHIN, answer).await.map_err(|_| tasks::session_over(&node.name))?? {
-        (_, Word::Dhcp(answer)) => Ok(answer),
+        (_, Report::Dhcp(answer)) => Ok(answer),
         (node, _) => Err(tasks::off_topic(&node)),
     }
 }

@@ -3,8 +3,8 @@
 use cluster::{Names as _, Node, NodeId, State, Template, TemplateSight};
 use proto::Problem;
 use proto::wire::backup_task::What;
-use proto::wire::errand_word::Word;
-use proto::wire::{self, errand};
+use proto::wire::task_report::Report;
+use proto::wire::{self, agent_task};
 
 use crate::agents::tasks;
 use crate::member::ActiveMember;
@@ -14,12 +14,12 @@ const INCOMING: &str = ".quorate/incoming";
 
 async fn ask(active: &ActiveMember, node: &Node, what: What) -> Result<wire::BackupTaskDone, Problem> {
     let task = wire::BackupTask { what: Some(what), ..wire::BackupTask::default() };
-    let mut awaited = tasks::ask_one(active, node, errand::What::Backup(task)).await?;
+    let mut awaited = tasks::ask_one(active, node, agent_task::What::Backup(task)).await?;
     loop {
         match awaited.next().await {
-            Some(Word::Progress(_)) => {}
-            Some(Word::Backup(done)) => return Ok(done),
-            Some(Word::Failed(failed)) => return Err(tasks::failed_there(&node.name, failed)),
+            Some(Report::Progress(_)) => {}
+            Some(Report::Backup(done)) => return Ok(done),
+            Some(Report::Failed(failed)) => return Err(tasks::failed_there(&node.name, failed)),
             Some(_) => return Err(tasks::off_topic(&node.name)),
             None => return Err(tasks::session_over(&node.name)),
         }

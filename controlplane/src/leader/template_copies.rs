@@ -8,8 +8,8 @@ use cluster::{Name, Node, State, Template};
 use futures_util::future::join_all;
 use proto::convert::ConvertError;
 use proto::convert::request;
-use proto::wire::errand_word::Word;
-use proto::wire::{self, errand};
+use proto::wire::task_report::Report;
+use proto::wire::{self, agent_task};
 use proto::{Problem, methods, v1};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -107,9 +107,9 @@ fn node<'s>(state: &'s State, text: &str) -> Result<Option<&'s Arc<Node>>, Probl
 pub async fn found(node: &Name, awaited: &mut Awaited, count: usize) -> Result<Vec<wire::TemplateFound>, Problem> {
     loop {
         match awaited.next().await {
-            Some(Word::Progress(_)) => {}
-            Some(Word::Templates(answer)) if answer.found.len() == count => return Ok(answer.found),
-            Some(Word::Failed(failed)) => return Err(tasks::failed_there(node, failed)),
+            Some(Report::Progress(_)) => {}
+            Some(Report::Templates(answer)) if answer.found.len() == count => return Ok(answer.found),
+            Some(Report::Failed(failed)) => return Err(tasks::failed_there(node, failed)),
             Some(_) => return Err(tasks::off_topic(node)),
             None => return Err(tasks::session_over(node)),
         }
@@ -147,7 +147,7 @@ async fn begin(
     }
     let only = given(&asked.storage).map(|text| storage(&state, text)).transpose()?;
     let places = places(&state, only.as_ref(), &template.path, &template.digest);
-    let what = || errand::What::VerifyTemplates(orders(&places));
+    let what = || agent_task::What::VerifyTemplates(orders(&places));
     let (node, awaited) = tasks::ask(&active, &state, node(&state, &asked.node)?, what).await?;
     let (out, replies) = mpsc::channel(QUEUE);
     acting::spawn(Verifying { node, places, awaited, _place: place }.follow(out));
@@ -166,22 +166,22 @@ impl Verifying {
             return;
         }
         loop {
-            let word = tokio::select! {
-                word = self.awaited.next() => word,
+            let report = tokio::select! {
+                report = self.awaited.next() => report,
                 () = out.closed() => return,
             };
-            let last = match word {
-                Some(Word::Progress(wire::ErrandProgress { bytes, bytes_total, entries, .. })) => {
+            let last = match report {
+                Some(Report::Progress(wire::TaskProgress { bytes, bytes_total, entries, .. })) => {
                     let checking = reply(v1::ImportPhase::Checking);
                     // A slow caller misses progress messages, never the last one.
                     let _ = out.try_send(Ok(v1::VerifyTemplateReply { bytes, bytes_total, entries, ..checking }));
                     continue;
                 }
-                Some(Word::Templates(answer)) if answer.found.len() == self.places.len() => {
+                Some(Report::Templates(answer)) if answer.found.len() == self.places.len() => {
                     let copies = copies(&self.node.name, &self.places, &answer.found);
                     Ok(v1::VerifyTemplateReply { copies, ..reply(v1::ImportPhase::Done) })
                 }
-                Some(Word::Failed(failed)) => Err(tasks::failed_there(&self.node.name, failed)),
+                Some(Report::Failed(failed)) => Err(tasks::failed_there(&self.node.name, failed)),
                 Some(_) => Err(tasks::off_topic(&self.node.name)),
                 None => Err(tasks::session_over(&self.node.name)),
             };
@@ -254,7 +254,7 @@ async fn look(active: &ActiveMember, node: &Node, places: &[(usize, Place)]) -> 
     for part in places.chunks(PLACES_MAX) {
         let asked: Vec<Place> = part.iter().map(|(_, place)| place.clone()).collect();
         let look = async {
-            let what = errand::What::SurveyTemplates(orders(&asked));
+            let what = agent_task::What::SurveyTemplates(orders(&asked));
             let mut awaited = tasks::ask_one(active, node, what).await?;
             found(&node.name, &mut awaited, part.len()).await
         };
@@ -306,7 +306,7 @@ pub async fn discard(
             // All versions so far put imported templates here.
             let mut places = places(&state, None, &Template::imported_path(hex), &asked.digest);
             let (node, mut awaited) =
-                tasks::ask(&active, &state, node, || errand::What::SurveyTemplates(orders(&places))).await?;
+                tasks::ask(&active, &state, node, || agent_task::What::SurveyTemplates(orders(&places))).await?;
             let seen = found(&node.name, &mut awaited, places.len()).await?;
             for ((_, place), seen) in places.iter_mut().zip(&seen) {
                 place.claim.clone_from(&seen.claim);
@@ -318,7 +318,7 @@ pub async fn discard(
                 return Err(Problem::new(Code::FailedPrecondition, "in-use", text).at("digest").into());
             }
             crate::rpc::audit::record(&active, None, &format!("discard of template files {}", asked.digest)).await?;
-            let what = || errand::What::DiscardTemplates(orders(&places));
+            let what = || agent_task::What::DiscardTemplates(orders(&places));
             let (node, mut awaited) = tasks::ask(&active, &state, Some(&node), what).await?;
             let found = found(&node.name, &mut awaited, places.len()).await?;
             Ok(v1::DiscardTemplateReply { copies: copies(&node.name, &places, &found) })

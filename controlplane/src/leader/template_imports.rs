@@ -7,8 +7,8 @@ use std::sync::Arc;
 use cluster::{Applied, Name, Node, RequestId, State};
 use proto::convert::import::{self, Import};
 use proto::convert::view;
-use proto::wire::errand_word::Word;
-use proto::wire::{self, errand};
+use proto::wire::task_report::Report;
+use proto::wire::{self, agent_task};
 use proto::{Problem, level, methods, v1};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -70,13 +70,13 @@ pub async fn search(
         async |active, asked: v1::SearchTemplatesRequest| {
             let state = active.handle.read().await?;
             let catalogue = import::catalogue(&state, "").map_err(Problem::from)?;
-            let (node, word) =
-                tasks::answer(&active, &state, None, || errand::What::ReadCatalogue(catalogue.clone())).await?;
-            let Word::Catalogue(read) = word else { return Err(tasks::off_topic(&node).into()) };
+            let (node, report) =
+                tasks::answer(&active, &state, None, || agent_task::What::ReadCatalogue(catalogue.clone())).await?;
+            let Report::Catalogue(read) = report else { return Err(tasks::off_topic(&node).into()) };
             let words = asked.text.to_lowercase();
             let entries = read.entries.into_iter().filter(|it| {
                 let text = format!("{} {}", it.aliases.join(" "), it.description).to_lowercase();
-                words.split_whitespace().all(|word| text.contains(word))
+                words.split_whitespace().all(|report| text.contains(report))
             });
             let entry = |wire::catalogue_read::Entry { aliases, description, version, bytes }| v1::CatalogueEntry {
                 aliases,
@@ -130,7 +130,7 @@ async fn begin(
     };
     // Check this before a node starts working.
     active.handle.levels().ensure(&state, proto::level::TEMPLATES)?;
-    let what = || errand::What::ImportTemplate(import.order.clone());
+    let what = || agent_task::What::ImportTemplate(import.order.clone());
     let (node, awaited) = tasks::ask(&active, &state, import.node.as_ref(), what).await?;
     let (out, replies) = mpsc::channel(QUEUE);
     let running = Running { active, id, import, existing, node, awaited, _place: place, _discards_nothing: lock };
@@ -167,20 +167,20 @@ impl Running {
             return;
         }
         loop {
-            let word = tokio::select! {
-                word = self.awaited.next() => word,
+            let report = tokio::select! {
+                report = self.awaited.next() => report,
                 () = out.closed() => return,
             };
-            let last = match word {
-                Some(Word::Progress(progress)) => {
+            let last = match report {
+                Some(Report::Progress(progress)) => {
                     // A slow caller misses progress messages, never the last one.
                     let _ = out.try_send(Ok(self.progress(&progress)));
                     continue;
                 }
-                Some(Word::Imported(imported)) => {
+                Some(Report::Imported(imported)) => {
                     self.register(imported).await.map_err(|failure| told(&self.active, failure))
                 }
-                Some(Word::Failed(failed)) => Err(tasks::failed_there(&self.node.name, failed)),
+                Some(Report::Failed(failed)) => Err(tasks::failed_there(&self.node.name, failed)),
                 Some(_) => Err(tasks::off_topic(&self.node.name)),
                 None => Err(tasks::session_over(&self.node.name)),
             };
@@ -190,7 +190,7 @@ impl Running {
         }
     }
 
-    fn progress(&self, progress: &wire::ErrandProgress) -> v1::ImportTemplateReply {
+    fn progress(&self, progress: &wire::TaskProgress) -> v1::ImportTemplateReply {
         v1::ImportTemplateReply {
             node: self.node.name.to_string(),
             phase: v1::ImportPhase::of(progress.phase()).into(),

@@ -10,8 +10,8 @@ use cluster::{Name, Node, RequestId, State, Template, TemplateKind, TemplateSigh
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt as _};
-use proto::wire::errand_word::Word;
-use proto::wire::{self, TemplatePresence, errand};
+use proto::wire::task_report::Report;
+use proto::wire::{self, TemplatePresence, agent_task};
 use proto::{Problem, methods, v1};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -321,7 +321,7 @@ impl OfTemplate<'_> {
     /// Returns what `node` finds on every storage, in the order of the places.
     async fn found(&self, node: &Node) -> Result<Vec<wire::TemplateFound>, Problem> {
         let look = async {
-            let what = errand::What::SurveyTemplates(template_copies::orders(self.places));
+            let what = agent_task::What::SurveyTemplates(template_copies::orders(self.places));
             let mut awaited = tasks::ask_one(&self.syncing.active, node, what).await?;
             template_copies::found(&node.name, &mut awaited, self.places.len()).await
         };
@@ -378,14 +378,14 @@ impl OfTemplate<'_> {
             over_others: self.template.kind == TemplateKind::Application,
             ..wire::ImportTemplate::default()
         };
-        self.say(node, &wire::ErrandProgress::default());
-        let what = errand::What::ImportTemplate(order);
+        self.say(node, &wire::TaskProgress::default());
+        let what = agent_task::What::ImportTemplate(order);
         let mut awaited = tasks::ask_one(&self.syncing.active, node, what).await?;
         loop {
             match awaited.next().await {
-                Some(Word::Progress(progress)) => self.say(node, &progress),
-                Some(Word::Imported(imported)) => return Ok(imported.was_there),
-                Some(Word::Failed(failed)) => return Err(tasks::failed_there(&node.name, failed)),
+                Some(Report::Progress(progress)) => self.say(node, &progress),
+                Some(Report::Imported(imported)) => return Ok(imported.was_there),
+                Some(Report::Failed(failed)) => return Err(tasks::failed_there(&node.name, failed)),
                 Some(_) => return Err(tasks::off_topic(&node.name)),
                 None => return Err(tasks::session_over(&node.name)),
             }
@@ -396,16 +396,16 @@ impl OfTemplate<'_> {
     async fn verified(&self, node: &Node) -> v1::SyncedTemplate {
         let target: Vec<Place> =
             self.places.iter().filter(|(storage, _)| *storage == self.syncing.storage).cloned().collect();
-        let what = errand::What::VerifyTemplates(template_copies::orders(&target));
+        let what = agent_task::What::VerifyTemplates(template_copies::orders(&target));
         let mut awaited = match tasks::ask_one(&self.syncing.active, node, what).await {
             Ok(awaited) => awaited,
             Err(problem) => return self.result(node, None, true, Some(problem)),
         };
         let outcome = loop {
             match awaited.next().await {
-                Some(Word::Progress(progress)) => self.say(node, &progress),
-                Some(Word::Templates(answer)) => break self.at_target(node, &answer.found).map(drop),
-                Some(Word::Failed(failed)) => break Err(tasks::failed_there(&node.name, failed)),
+                Some(Report::Progress(progress)) => self.say(node, &progress),
+                Some(Report::Templates(answer)) => break self.at_target(node, &answer.found).map(drop),
+                Some(Report::Failed(failed)) => break Err(tasks::failed_there(&node.name, failed)),
                 Some(_) => break Err(tasks::off_topic(&node.name)),
                 None => break Err(tasks::session_over(&node.name)),
             }
@@ -414,7 +414,7 @@ impl OfTemplate<'_> {
     }
 
     /// Reports the progress of `node`. A slow caller misses some messages.
-    fn say(&self, node: &Node, progress: &wire::ErrandProgress) {
+    fn say(&self, node: &Node, progress: &wire::TaskProgress) {
         let said = v1::SyncTemplatesReply {
             template: self.template.name.to_string(),
             node: node.name.to_string(),

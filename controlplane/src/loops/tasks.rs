@@ -7,8 +7,8 @@ use cluster::leader::{Failure, Reply, Task, TaskResult};
 use cluster::updates::ProgramEnd;
 use cluster::{Command, ContainerId, Epoch, Name, Names as _, NodeId, Span, State, Tell as _};
 use proto::convert::view::definitions;
-use proto::wire::errand::What;
-use proto::wire::errand_word::Word;
+use proto::wire::agent_task::What;
+use proto::wire::task_report::Report;
 use proto::{v1, wire};
 use replica::{Change, ProposeError};
 use tokio::time::timeout;
@@ -126,8 +126,8 @@ async fn ask(active: &ActiveMember, node: NodeId, what: What) -> TaskResult {
     let silent = || Failure::Unanswered("the node does not answer".to_owned());
     let mut awaited = active.sessions.send_task(node, what).map_err(|_| silent())?;
     match timeout(ANSWERS_WITHIN, awaited.next()).await.ok().flatten().ok_or_else(silent)? {
-        Word::Failed(failed) => Err(Failure::Refused(failed.text)),
-        Word::UpdateRun(run) if run.is_over => Ok(Reply::ProgramEnded(ProgramEnd {
+        Report::Failed(failed) => Err(Failure::Refused(failed.text)),
+        Report::UpdateRun(run) if run.is_over => Ok(Reply::ProgramEnded(ProgramEnd {
             fault: run.fault,
             output: run.output,
             is_reboot_due: run.is_reboot_due,

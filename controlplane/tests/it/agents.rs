@@ -193,7 +193,7 @@ async fn an_agent_of_an_older_version_is_not_asked_what_it_does_not_know() {
         }
         let _waiting = imported.expect("asked");
         let order = answers.message().await.expect("whole").and_then(|answer| answer.message);
-        assert!(matches!(&order, Some(to_agent::Message::Errand(_))), "{order:?}");
+        assert!(matches!(&order, Some(to_agent::Message::Task(_))), "{order:?}");
     }
 }
 

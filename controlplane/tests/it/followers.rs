@@ -6,7 +6,7 @@ use std::time::Duration;
 use controlplane::config::Config;
 use proto::v1;
 use proto::wire::agents_client::AgentsClient;
-use proto::wire::{self, errand, from_agent, from_inside, to_agent};
+use proto::wire::{self, agent_task, from_agent, from_inside, to_agent};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
@@ -152,13 +152,13 @@ async fn streams_that_are_not_read_hold_up_no_other_call() {
     let (sent, mut progress) = watch::channel(0_u64);
     tokio::spawn(async move {
         while let Ok(Some(order)) = orders.message().await {
-            let Some(to_agent::Message::Errand(errand)) = order.message else { continue };
-            assert!(matches!(errand.what, Some(errand::What::ReadLog(_))), "{errand:?}");
+            let Some(to_agent::Message::Task(task)) = order.message else { continue };
+            assert!(matches!(task.what, Some(agent_task::What::ReadLog(_))), "{task:?}");
             let (out, stream) = mpsc::channel(1);
             let mut client = AgentsClient::new(talks.clone());
             let (hello, sent) = (hello.clone(), sent.clone());
             tokio::spawn(async move {
-                let first = from_inside::Message::Hello(wire::TalkHello { agent: Some(hello), errand: errand.id });
+                let first = from_inside::Message::Hello(wire::TalkHello { agent: Some(hello), task: task.id });
                 let begun = from_inside::Message::Begun(wire::Nothing {});
                 let output = from_inside::Message::Output(vec![b'x'; 64 << 10].into());
                 let said = [first, begun].into_iter().chain(std::iter::repeat(output));

@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use proto::wire;
-use proto::wire::errand_word::Word;
+use proto::wire::task_report::Report;
 
 /// Treatment of the containers when the operating system shuts the machine down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -17,13 +17,13 @@ pub enum OnOsShutdown {
 }
 
 /// Asks the service manager for a reboot, by `program reboot`. Without a program the operator has not allowed that.
-pub(crate) fn reboot(program: Option<&str>) -> Word {
-    let failed = |reason: &str, text: String| Word::Failed(wire::ErrandFailed { reason: reason.to_owned(), text });
+pub(crate) fn reboot(program: Option<&str>) -> Report {
+    let failed = |reason: &str, text: String| Report::Failed(wire::TaskFailed { reason: reason.to_owned(), text });
     let Some(program) = program else {
         return failed("reboot-not-allowed", "its agent runs without --allow-reboot".to_owned());
     };
     match Command::new(program).arg("reboot").stdin(Stdio::null()).output() {
-        Ok(ended) if ended.status.success() => Word::Rebooting(wire::Nothing {}),
+        Ok(ended) if ended.status.success() => Report::Rebooting(wire::Nothing {}),
         Ok(ended) => failed(
             "reboot-failed",
             format!("`{program} reboot` failed: {}", String::from_utf8_lossy(&ended.stderr).trim()),
@@ -39,7 +39,7 @@ mod tests {
     #[test]
     fn machine_is_rebooted_only_if_allowed_and_a_failure_is_told() {
         let reason = |program| match reboot(program) {
-            Word::Failed(failed) => failed.reason,
+            Report::Failed(failed) => failed.reason,
             _ => "rebooting".to_owned(),
         };
         let reasons = [None, Some("true"), Some("false"), Some("/nowhere")].map(reason);

@@ -248,7 +248,7 @@ impl Conversation {
         match down {
             heartbeat_down::Message::Reply(reply) => {
                 let reply = HeartbeatReply::try_from(reply)
-                    .map_err(|source| LinkError::Words { address: self.address.clone(), source })?;
+                    .map_err(|source| LinkError::BadMessage { address: self.address.clone(), source })?;
                 let mut answered = self.answered.lock().expect("nothing panics while it holds the addresses");
                 answered.entry(reply.member).or_default().insert(self.address.clone());
                 drop(answered);

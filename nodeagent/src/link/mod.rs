@@ -41,7 +41,7 @@ pub enum LinkError {
     #[error("{address} refuses this node: {reason}: {text}")]
     Refused { address: String, reason: String, text: String },
     #[error("the answer of {address} cannot be read")]
-    Words { address: String, source: ConvertError },
+    BadMessage { address: String, source: ConvertError },
 }
 
 impl LinkError {

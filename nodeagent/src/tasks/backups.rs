@@ -12,10 +12,10 @@ use cluster::{BACKUP_PAUSE_MAX, DiskFill, DiskId, DiskSource, Epoch, FileRestore
 use prost::Message as _;
 use proto::convert::ConvertError;
 use proto::wire::backup_task::What;
-use proto::wire::errand_word::Word;
+use proto::wire::task_report::Report;
 use proto::{v1, wire};
 
-use super::{Session, failed, said};
+use super::{Session, failed, report_message};
 use crate::containers::Containers;
 use crate::containers::backups::{Beside, Control};
 use crate::containers::files::{self, Arrival};
@@ -52,7 +52,7 @@ struct Attempt {
     control: Arc<Control>,
     /// When a leader last waited for it.
     wanted: Mutex<Instant>,
-    result: OnceLock<Word>,
+    result: OnceLock<Report>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -64,8 +64,8 @@ impl Backups {
         Backups { containers, attempts: Arc::default() }
     }
 
-    pub(super) fn take(&self, errand: u64, task: wire::BackupTask, session: Session) {
-        let answer = |word| drop(session.words.try_send(said(errand, word)));
+    pub(super) fn take(&self, task_id: u64, task: wire::BackupTask, session: Session) {
+        let answer = |report| drop(session.reports.try_send(report_message(task_id, report)));
         let mut attempts = lock(&self.attempts);
         attempts.retain(|key, it| it.result.get().is_none() || key.0 != 0 && lock(&it.wanted).elapsed() < KEPT_FOR);
         let is_run = task.run != 0;
@@ -76,7 +76,7 @@ impl Backups {
         let attempt = match attempts.get(&key).cloned() {
             known if matches!(task.what, Some(What::End(_))) => {
                 known.iter().for_each(|attempt| attempt.control.is_cancelled.store(true, Ordering::Relaxed));
-                return answer(Word::Backup(wire::BackupTaskDone::default()));
+                return answer(Report::Backup(wire::BackupTaskDone::default()));
             }
             Some(attempt) => attempt,
             None if task.is_repeated => {
@@ -90,7 +90,7 @@ impl Backups {
             }
             None => Arc::clone(attempts.entry(key).or_insert(self.begin(task))),
         };
-        std::thread::spawn(move || follow(&attempt, errand, &session, is_run));
+        std::thread::spawn(move || follow(&attempt, task_id, &session, is_run));
     }
 
     fn begin(&self, task: wire::BackupTask) -> Arc<Attempt> {
@@ -104,7 +104,7 @@ impl Backups {
                 _ => Vec::new(),
             };
             let needs_room = matches!(task.what, Some(What::Snapshot(_) | What::FillDisk(_)));
-            let word = borrow(&containers, task.loan.clone(), needs_room).and_then(|_volume| match task.what {
+            let report = borrow(&containers, task.loan.clone(), needs_room).and_then(|_volume| match task.what {
                 Some(What::ExpectFiles(order)) => expect(&containers, order),
                 Some(What::SendFiles(order)) => send(&containers, order, &own.control).map(|it| done(it, disks)),
                 Some(What::DropTemplate(storage)) => {
@@ -121,8 +121,8 @@ impl Backups {
                     containers.back_up(plan, beside.as_ref(), &own.control).map(|it| done(it, disks))
                 }
             });
-            let _ = own.result.set(match word {
-                Ok(word) => word,
+            let _ = own.result.set(match report {
+                Ok(report) => report,
                 Err(Failure { cause, text }) => {
                     let reason = match cause {
                         Cause::Interrupted => "interrupted",
@@ -130,7 +130,7 @@ impl Backups {
                         Cause::WrongPassword => "wrong-password",
                         Cause::Other => "backup-failed",
                     };
-                    Word::Failed(wire::ErrandFailed {
+                    Report::Failed(wire::TaskFailed {
                         reason: reason.to_owned(),
                         text: text[..text.floor_char_boundary(1_000)].to_owned(),
                     })
@@ -148,19 +148,19 @@ impl Backups {
 }
 
 /// Sends progress and the result for as long as the leader listens.
-fn follow(attempt: &Attempt, errand: u64, session: &Session, is_run: bool) {
+fn follow(attempt: &Attempt, task_id: u64, session: &Session, is_run: bool) {
     let mut told = Instant::now();
-    while !session.is_gone(errand) {
+    while !session.is_gone(task_id) {
         *lock(&attempt.wanted) = Instant::now();
         if let Some(result) = attempt.result.get() {
             // Fails if the session is over, and then the next leader asks.
-            return drop(session.words.blocking_send(said(errand, result.clone())));
+            return drop(session.reports.blocking_send(report_message(task_id, result.clone())));
         }
         if told.elapsed() >= TELL_EVERY {
             let (bytes, bytes_total) = *lock(&attempt.control.progress);
-            let _ = session.words.try_send(said(
-                errand,
-                Word::Progress(wire::ErrandProgress { bytes, bytes_total, ..Default::default() }),
+            let _ = session.reports.try_send(report_message(
+                task_id,
+                Report::Progress(wire::TaskProgress { bytes, bytes_total, ..Default::default() }),
             ));
             told = Instant::now();
         }
@@ -169,7 +169,7 @@ fn follow(attempt: &Attempt, errand: u64, session: &Session, is_run: bool) {
     attempt.control.is_cancelled.fetch_or(!is_run, Ordering::Relaxed);
 }
 
-fn done(outcome: Outcome, disks: Vec<u64>) -> Word {
+fn done(outcome: Outcome, disks: Vec<u64>) -> Report {
     let Outcome { made, backups, more, unreadable, definition, version, note, tidied } = outcome;
     let read = || proto::rest::from_json::<v1::SavedDefinition>("quorate.v1.SavedDefinition", &definition);
     let definition = match (!definition.is_empty()).then(read).transpose() {
@@ -193,7 +193,7 @@ fn done(outcome: Outcome, disks: Vec<u64>) -> Word {
         is_smeared: it.is_smeared,
         left_out: it.left_out,
     });
-    Word::Backup(wire::BackupTaskDone {
+    Report::Backup(wire::BackupTaskDone {
         made,
         backups: backups.iter().map(Listed::message).collect(),
         more,
@@ -243,12 +243,12 @@ pub(super) fn borrow(
     })
 }
 
-fn expect(containers: &Arc<Containers>, order: wire::ExpectFiles) -> Result<Word, Failure> {
+fn expect(containers: &Arc<Containers>, order: wire::ExpectFiles) -> Result<Report, Failure> {
     let wire::ExpectFiles { container, epoch, run, is_final, loan, storage_path } = order;
     let (spec, loan) = (container.map(WantedSpec::try_from).transpose()?, loan.map(Loan::try_from).transpose()?);
     let arrival = spec.map(|spec| Arrival { spec, epoch: Epoch(epoch), run, is_final, loan });
     let receiver = Some((&containers.expect_files(arrival, storage_path)?).into());
-    Ok(Word::Backup(wire::BackupTaskDone { receiver, ..wire::BackupTaskDone::default() }))
+    Ok(Report::Backup(wire::BackupTaskDone { receiver, ..wire::BackupTaskDone::default() }))
 }
 
 fn send(containers: &Arc<Containers>, order: wire::SendFiles, control: &Arc<Control>) -> Result<Outcome, Failure> {

@@ -18,10 +18,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 
 use cluster::{NodeId, Storage};
-use proto::wire::errand_word::Word;
-use proto::wire::{self, TemplatePresence as Is, TemplateTreatment, errand, from_agent};
+use proto::wire::task_report::Report;
+use proto::wire::{self, TemplatePresence as Is, TemplateTreatment, agent_task, from_agent};
 use template::{Http, ImportError, ImportRequest, Imported, Layer, Limits, Phase, Policy, Progress, Treatment};
-use tokio::sync::mpsc as words;
+use tokio::sync::mpsc as async_mpsc;
 
 use self::machine_check::MachineCheck;
 use self::streams::Inside;
@@ -35,7 +35,7 @@ use crate::storage::{StorageDriver, StorageError, Storages};
 /// Maximum number of storage checks that may block at the same time, so that a hanging file system cannot use up threads.
 const TRIES_MAX: usize = 8;
 
-type Words = words::Sender<wire::FromAgent>;
+type Reports = async_mpsc::Sender<wire::FromAgent>;
 
 /// Runs tasks. Cheap to clone.
 #[derive(Clone)]
@@ -54,7 +54,7 @@ pub struct Tasks {
     updater: Option<updates::Updater>,
 }
 
-type Lane = mpsc::Sender<(wire::Errand, Session)>;
+type Lane = mpsc::Sender<(wire::AgentTask, Session)>;
 
 /// The tasks of one session. They are cancelled when this is dropped.
 pub struct SessionTasks {
@@ -65,7 +65,7 @@ pub struct SessionTasks {
 
 #[derive(Clone)]
 struct Session {
-    words: Words,
+    reports: Reports,
     gone: Arc<Mutex<Gone>>,
 }
 
@@ -79,11 +79,11 @@ impl Tasks {
     /// Starts the threads. They end when the last clone and the last session are dropped.
     pub fn start(node: NodeId, storages: Storages, inventory: TemplateInventory) -> io::Result<Tasks> {
         let lane = |name: &str| -> io::Result<Lane> {
-            let (orders, taken) = mpsc::channel::<(wire::Errand, Session)>();
+            let (orders, taken) = mpsc::channel::<(wire::AgentTask, Session)>();
             let inventory = inventory.clone();
             std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-                for (errand, session) in taken {
-                    session.run(node, &inventory, errand);
+                for (task, session) in taken {
+                    session.run(node, &inventory, task);
                 }
             })?;
             Ok(orders)
@@ -136,23 +136,23 @@ impl Tasks {
         &self,
         id: u64,
         storage: Option<wire::Storage>,
-        words: Words,
-        work: impl FnOnce(&dyn StorageDriver) -> Word + Send + 'static,
+        reports: Reports,
+        work: impl FnOnce(&dyn StorageDriver) -> Report + Send + 'static,
     ) {
-        let (tries, told, storages) = (Arc::clone(&self.tries), words.clone(), self.storages.clone());
+        let (tries, told, storages) = (Arc::clone(&self.tries), reports.clone(), self.storages.clone());
         let tried = move || {
-            let word = match Storage::try_from(storage.unwrap_or_default()) {
+            let report = match Storage::try_from(storage.unwrap_or_default()) {
                 Ok(storage) => work(&*storages.driver(&storage)),
                 Err(error) => failed("invalid-field", error.to_string()),
             };
             tries.fetch_sub(1, Ordering::Relaxed);
             // Fails if the session is over, and then nobody waits for the answer.
-            let _ = told.blocking_send(said(id, word));
+            let _ = told.blocking_send(report_message(id, report));
         };
         let is_free = self.tries.fetch_add(1, Ordering::Relaxed) < TRIES_MAX;
         if !is_free || std::thread::Builder::new().name("trial".to_owned()).spawn(tried).is_err() {
             self.tries.fetch_sub(1, Ordering::Relaxed);
-            let _ = words.try_send(said(
+            let _ = reports.try_send(report_message(
                 id,
                 failed(
                     "busy",
@@ -162,102 +162,109 @@ impl Tasks {
         }
     }
 
-    /// Returns the tasks of a session with the member at `address`. Their messages go to `words`.
-    pub fn of_session(&self, address: &str, words: Words) -> SessionTasks {
-        let session = Session { words, gone: Arc::default() };
+    /// Returns the tasks of a session with the member at `address`. Their messages go to `reports`.
+    pub fn of_session(&self, address: &str, reports: Reports) -> SessionTasks {
+        let session = Session { reports, gone: Arc::default() };
         SessionTasks { tasks: self.clone(), address: address.to_owned(), session }
     }
 }
 
 impl SessionTasks {
-    pub fn take(&self, errand: wire::Errand) {
-        use errand::What::{AttachConsole, ReadLog, RunInside};
-        if let (Some(RunInside(_) | ReadLog(_) | AttachConsole(_)), Some(inside)) = (&errand.what, &self.tasks.inside) {
-            return inside.take(self.address.clone(), errand);
+    pub fn take(&self, task: wire::AgentTask) {
+        use agent_task::What::{AttachConsole, ReadLog, RunInside};
+        if let (Some(RunInside(_) | ReadLog(_) | AttachConsole(_)), Some(inside)) = (&task.what, &self.tasks.inside) {
+            return inside.take(self.address.clone(), task);
         }
-        if let (Some(errand::What::Measure(asked)), Some(inside)) = (&errand.what, &self.tasks.inside) {
-            let (id, words) = (errand.id, self.session.words.clone());
+        if let (Some(agent_task::What::Measure(asked)), Some(inside)) = (&task.what, &self.tasks.inside) {
+            let (id, reports) = (task.id, self.session.reports.clone());
             return inside.measure(*asked, move |found| {
                 // Fails if the session is over, and then nobody waits for the answer.
-                let _ = words.blocking_send(said(id, Word::Usage(found)));
+                let _ = reports.blocking_send(report_message(id, Report::Usage(found)));
             });
         }
-        let (id, words) = (errand.id, self.session.words.clone());
-        if let (Some(errand::What::CheckMachine(asked)), Some(machine)) = (&errand.what, &self.tasks.machine) {
+        let (id, reports) = (task.id, self.session.reports.clone());
+        if let (Some(agent_task::What::CheckMachine(asked)), Some(machine)) = (&task.what, &self.tasks.machine) {
             return machine.start(asked.clone(), move |found| {
                 let busy = || failed("busy", "an earlier check of this machine is still running".to_owned());
                 // Fails if the session is over, and then nobody waits for the answer.
-                let _ = words.try_send(said(id, found.map_or_else(busy, Word::Machine)));
+                let _ = reports.try_send(report_message(id, found.map_or_else(busy, Report::Machine)));
             });
         }
-        if let (Some(errand::What::CountServices(only)), Some(balancer)) = (&errand.what, &self.tasks.balancer) {
+        if let (Some(agent_task::What::CountServices(only)), Some(balancer)) = (&task.what, &self.tasks.balancer) {
             // Fails if the session is over, and then nobody waits for the answer.
-            return balancer
-                .count(only.clone(), move |counted| drop(words.blocking_send(said(id, Word::Services(counted)))));
+            return balancer.count(only.clone(), move |counted| {
+                drop(reports.blocking_send(report_message(id, Report::Services(counted))))
+            });
         }
-        let lane = match errand.what {
-            Some(errand::What::ReadClocks(_)) => {
+        let lane = match task.what {
+            Some(agent_task::What::ReadClocks(_)) => {
                 let wall_unix_ms = clock::wall_unix_ms();
                 let read = wire::ClocksRead { lease_clock_ns: clock::now().0, wall_unix_ms };
                 // A leader that takes no answer in time asks again.
-                return drop(words.try_send(said(id, Word::Clocks(read))));
+                return drop(reports.try_send(report_message(id, Report::Clocks(read))));
             }
-            Some(errand::What::Reboot(_)) => {
+            Some(agent_task::What::Reboot(_)) => {
                 let rebooter = self.tasks.rebooter;
-                let reboot = move || drop(words.try_send(said(id, crate::host::shutdown::reboot(rebooter))));
+                let reboot =
+                    move || drop(reports.try_send(report_message(id, crate::host::shutdown::reboot(rebooter))));
                 return drop(tokio::task::spawn_blocking(reboot));
             }
-            Some(what @ (errand::What::RunUpdate(_) | errand::What::RebootForUpdate(_))) => {
+            Some(what @ (agent_task::What::RunUpdate(_) | agent_task::What::RebootForUpdate(_))) => {
                 let updater = self.tasks.updater.clone();
-                let answer = move || drop(words.try_send(said(id, updates::answer(updater.as_ref(), what))));
+                let answer =
+                    move || drop(reports.try_send(report_message(id, updates::answer(updater.as_ref(), what))));
                 return drop(tokio::task::spawn_blocking(answer));
             }
-            Some(errand::What::TryStorage(storage)) => {
-                return self.tasks.on_storage(id, Some(storage), words, move |storage| {
+            Some(agent_task::What::TryStorage(storage)) => {
+                return self.tasks.on_storage(id, Some(storage), reports, move |storage| {
                     let fault = storage.try_out().err().map(|error| chain(&error)).unwrap_or_default();
-                    Word::Tried(wire::StorageTried { fault })
+                    Report::Tried(wire::StorageTried { fault })
                 });
             }
-            Some(errand::What::SurveyAreas(wire::AreaPlaces { storage, containers, .. })) => {
-                return self.tasks.on_storage(id, storage, words, move |storage| areas(storage.list(&containers)));
+            Some(agent_task::What::SurveyAreas(wire::AreaPlaces { storage, containers, .. })) => {
+                return self.tasks.on_storage(id, storage, reports, move |storage| areas(storage.list(&containers)));
             }
-            Some(errand::What::DiscardAreas(wire::AreaPlaces { storage, containers, failed_move })) => {
+            Some(agent_task::What::DiscardAreas(wire::AreaPlaces { storage, containers, failed_move })) => {
                 let name = storage.as_ref().map(|storage| storage.name.clone()).unwrap_or_default();
-                return self.tasks.on_storage(id, storage, words, move |storage| {
+                return self.tasks.on_storage(id, storage, reports, move |storage| {
                     tracing::info!(storage = %name, ?containers, failed_move, "removes files that containers have left");
                     areas(if failed_move == 0 { storage.remove(&containers) } else { storage.undo_move(&containers, failed_move) })
                 });
             }
-            Some(errand::What::Backup(task)) => {
+            Some(agent_task::What::Backup(task)) => {
                 return self
                     .tasks
                     .backups
                     .iter()
                     .for_each(|backups| backups.take(id, task.clone(), self.session.clone()));
             }
-            Some(errand::What::WriteDefinitions(wire::Definitions { storage, definitions })) => {
+            Some(agent_task::What::WriteDefinitions(wire::Definitions { storage, definitions })) => {
                 let write = move |storage: &dyn StorageDriver| {
                     areas(storage.write_definitions(&definitions).map(|()| Vec::new()))
                 };
-                return self.tasks.on_storage(id, storage, words, write);
+                return self.tasks.on_storage(id, storage, reports, write);
             }
-            Some(errand::What::FindOrphans(wire::OrphanSearch { storage, after })) => {
-                return self.tasks.on_storage(id, storage, words, move |storage| {
-                    storage.orphans(after).map_or_else(|why| failed("storage-failed", chain(&why)), Word::Orphans)
+            Some(agent_task::What::FindOrphans(wire::OrphanSearch { storage, after })) => {
+                return self.tasks.on_storage(id, storage, reports, move |storage| {
+                    storage.orphans(after).map_or_else(|why| failed("storage-failed", chain(&why)), Report::Orphans)
                 });
             }
-            Some(what @ (errand::What::ReadCatalogue(_) | errand::What::WriteUpload(_) | errand::What::AskDhcp(_))) => {
-                return site::start(what, move |word| drop(words.blocking_send(said(id, word))));
+            Some(
+                what @ (agent_task::What::ReadCatalogue(_)
+                | agent_task::What::WriteUpload(_)
+                | agent_task::What::AskDhcp(_)),
+            ) => {
+                return site::start(what, move |report| drop(reports.blocking_send(report_message(id, report))));
             }
-            Some(errand::What::SurveyTemplates(_)) => &self.tasks.looks,
+            Some(agent_task::What::SurveyTemplates(_)) => &self.tasks.looks,
             _ => &self.tasks.work,
         };
         // Cannot fail: the thread lives as long as this sender.
-        let _ = lane.send((errand, self.session.clone()));
+        let _ = lane.send((task, self.session.clone()));
     }
 
-    pub fn cancel(&self, errand: u64) {
-        self.session.gone().cancelled.insert(errand);
+    pub fn cancel(&self, task: u64) {
+        self.session.gone().cancelled.insert(task);
     }
 }
 
@@ -272,24 +279,24 @@ impl Session {
         self.gone.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn is_gone(&self, errand: u64) -> bool {
+    fn is_gone(&self, task: u64) -> bool {
         let gone = self.gone();
-        gone.all || gone.cancelled.contains(&errand)
+        gone.all || gone.cancelled.contains(&task)
     }
 
-    fn run(&self, node: NodeId, inventory: &TemplateInventory, asked: wire::Errand) {
+    fn run(&self, node: NodeId, inventory: &TemplateInventory, asked: wire::AgentTask) {
         let id = asked.id;
         if self.is_gone(id) {
             return;
         }
-        let word = match asked.what {
-            Some(errand::What::ImportTemplate(import)) => self.import(node, inventory, id, import),
-            Some(errand::What::SurveyTemplates(asked)) => {
+        let report = match asked.what {
+            Some(agent_task::What::ImportTemplate(import)) => self.import(node, inventory, id, import),
+            Some(agent_task::What::SurveyTemplates(asked)) => {
                 // The node's report must not lag behind this answer.
                 inventory.changed();
                 found_in(asked, |place| Ok(copies::survey(place)))
             }
-            Some(errand::What::VerifyTemplates(asked)) => found_in(asked, |place| {
+            Some(agent_task::What::VerifyTemplates(asked)) => found_in(asked, |place| {
                 let found = copies::verify(place, &mut |progress| self.goes_on(id, progress))?;
                 if let Is::Present | Is::Damaged = found.presence() {
                     let is_whole = found.presence() == Is::Present;
@@ -297,7 +304,7 @@ impl Session {
                 }
                 Ok(found)
             }),
-            Some(errand::What::DiscardTemplates(asked)) => {
+            Some(agent_task::What::DiscardTemplates(asked)) => {
                 // The next session decides again what to discard.
                 found_in(asked, |place| match self.is_gone(id) {
                     true => Err(ImportError::Cancelled),
@@ -312,10 +319,10 @@ impl Session {
             _ => failed("unknown-errand", "this agent is too old for the request; upgrade it".to_owned()),
         };
         // Fails if the session is over, and then nobody waits for the answer.
-        let _ = self.words.blocking_send(said(id, word));
+        let _ = self.reports.blocking_send(report_message(id, report));
     }
 
-    fn import(&self, node: NodeId, inventory: &TemplateInventory, id: u64, asked: wire::ImportTemplate) -> Word {
+    fn import(&self, node: NodeId, inventory: &TemplateInventory, id: u64, asked: wire::ImportTemplate) -> Report {
         // A URL may have a token in its login or its query.
         let source =
             asked.source.split('?').next().filter(|it| !it.contains("://") || !it.contains('@')).unwrap_or("a URL");
@@ -328,7 +335,7 @@ impl Session {
             Ok(imported) => {
                 tracing::info!(digest = %imported.digest, source, "template imported");
                 inventory.changed();
-                Word::Imported(imported_there(imported))
+                Report::Imported(imported_there(imported))
             }
             Err(error) => {
                 tracing::warn!(source, error = error.line(), "template import failed");
@@ -340,7 +347,7 @@ impl Session {
     /// Reports progress. Tells the import to stop if the task was cancelled.
     fn goes_on(&self, id: u64, progress: &Progress) -> ControlFlow<()> {
         // A report may get lost, because the next one replaces it.
-        let _ = self.words.try_send(said(id, Word::Progress(told(progress))));
+        let _ = self.reports.try_send(report_message(id, Report::Progress(told(progress))));
         if self.is_gone(id) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 }
@@ -349,20 +356,20 @@ impl Session {
 fn found_in(
     asked: wire::TemplatePlaces,
     look: impl FnMut(&wire::TemplatePlace) -> Result<wire::TemplateFound, ImportError>,
-) -> Word {
+) -> Report {
     match asked.places.iter().map(look).collect() {
-        Ok(found) => Word::Templates(wire::TemplatesFound { found }),
+        Ok(found) => Report::Templates(wire::TemplatesFound { found }),
         Err(error) => failed(error.reason(), error.line()),
     }
 }
 
-fn said(errand: u64, word: Word) -> wire::FromAgent {
-    let word = wire::ErrandWord { errand, word: Some(word) };
-    wire::FromAgent { message: Some(from_agent::Message::Errand(word)) }
+fn report_message(task: u64, report: Report) -> wire::FromAgent {
+    let report = wire::TaskReport { task, report: Some(report) };
+    wire::FromAgent { message: Some(from_agent::Message::Task(report)) }
 }
 
-fn failed(reason: &str, text: String) -> Word {
-    Word::Failed(wire::ErrandFailed { reason: reason.to_owned(), text: proto::excerpt(text) })
+fn failed(reason: &str, text: String) -> Report {
+    Report::Failed(wire::TaskFailed { reason: reason.to_owned(), text: proto::excerpt(text) })
 }
 
 fn order(node: NodeId, asked: &wire::ImportTemplate) -> Result<ImportRequest, String> {
@@ -403,22 +410,22 @@ fn order(node: NodeId, asked: &wire::ImportTemplate) -> Result<ImportRequest, St
     })
 }
 
-fn areas(found: Result<Vec<wire::AreaFound>, StorageError>) -> Word {
+fn areas(found: Result<Vec<wire::AreaFound>, StorageError>) -> Report {
     match found {
-        Ok(areas) => Word::Areas(wire::AreasFound { areas }),
+        Ok(areas) => Report::Areas(wire::AreasFound { areas }),
         Err(why) => failed("storage-failed", chain(&why)),
     }
 }
 
-fn told(progress: &Progress) -> wire::ErrandProgress {
+fn told(progress: &Progress) -> wire::TaskProgress {
     let phase = match progress.phase {
-        Phase::Fetching => wire::ErrandPhase::Fetching,
-        Phase::Reading => wire::ErrandPhase::Reading,
-        Phase::Checking => wire::ErrandPhase::Checking,
-        Phase::Keeping => wire::ErrandPhase::Keeping,
+        Phase::Fetching => wire::TaskPhase::Fetching,
+        Phase::Reading => wire::TaskPhase::Reading,
+        Phase::Checking => wire::TaskPhase::Checking,
+        Phase::Keeping => wire::TaskPhase::Keeping,
     };
     let Progress { bytes, bytes_total, entries, .. } = *progress;
-    wire::ErrandProgress { phase: phase.into(), bytes, bytes_total, entries }
+    wire::TaskProgress { phase: phase.into(), bytes, bytes_total, entries }
 }
 
 fn imported_there(imported: Imported) -> wire::TemplateImported {
@@ -470,32 +477,32 @@ mod tests {
             }
         }
 
-        fn session(&self) -> (SessionTasks, words::Receiver<wire::FromAgent>) {
-            let (words, heard) = words::channel(64);
-            (self.tasks.of_session("127.0.0.1:1", words), heard)
+        fn session(&self) -> (SessionTasks, async_mpsc::Receiver<wire::FromAgent>) {
+            let (reports, heard) = async_mpsc::channel(64);
+            (self.tasks.of_session("127.0.0.1:1", reports), heard)
         }
 
-        fn import(&self, id: u64, source: &str) -> wire::Errand {
+        fn import(&self, id: u64, source: &str) -> wire::AgentTask {
             let import = wire::ImportTemplate {
                 source: self.folder.path().join(source).to_str().expect("UTF-8").to_owned(),
                 storage_path: self.folder.path().join("storage").to_str().expect("UTF-8").to_owned(),
                 claim: "the first".to_owned(),
                 ..wire::ImportTemplate::default()
             };
-            wire::Errand { id, what: Some(errand::What::ImportTemplate(import)) }
+            wire::AgentTask { id, what: Some(agent_task::What::ImportTemplate(import)) }
         }
     }
 
     /// Returns the results of `count` tasks with their ids, in the order in which they arrived.
-    fn results_of(heard: &mut words::Receiver<wire::FromAgent>, count: usize) -> Vec<(u64, Word)> {
+    fn results_of(heard: &mut async_mpsc::Receiver<wire::FromAgent>, count: usize) -> Vec<(u64, Report)> {
         let mut last = Vec::new();
         while last.len() < count {
             let message = heard.blocking_recv().expect("the session is open").message;
-            let Some(from_agent::Message::Errand(wire::ErrandWord { errand, word: Some(word) })) = message else {
+            let Some(from_agent::Message::Task(wire::TaskReport { task, report: Some(report) })) = message else {
                 panic!("{message:?}")
             };
-            if !matches!(word, Word::Progress(_)) {
-                last.push((errand, word));
+            if !matches!(report, Report::Progress(_)) {
+                last.push((task, report));
             }
         }
         last
@@ -507,16 +514,16 @@ mod tests {
         let (session, mut heard) = room.session();
         session.take(room.import(1, "tree"));
         session.take(room.import(2, "nothing"));
-        session.take(wire::Errand { id: 3, what: None });
+        session.take(wire::AgentTask { id: 3, what: None });
         session.take(room.import(4, "tree"));
         let last = results_of(&mut heard, 4);
         assert_eq!(last.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [1, 2, 3, 4]);
-        let Word::Imported(first) = &last[0].1 else { panic!("{last:?}") };
-        let Word::Imported(again) = &last[3].1 else { panic!("{last:?}") };
+        let Report::Imported(first) = &last[0].1 else { panic!("{last:?}") };
+        let Report::Imported(again) = &last[3].1 else { panic!("{last:?}") };
         assert!(!first.was_there && again.was_there && first.digest == again.digest);
         assert!(room.folder.path().join("storage").join(&first.path).join("bin/app").exists());
-        let reasons = [&last[1].1, &last[2].1].map(|word| match word {
-            Word::Failed(failed) => failed.reason.clone(),
+        let reasons = [&last[1].1, &last[2].1].map(|report| match report {
+            Report::Failed(failed) => failed.reason.clone(),
             other => panic!("{other:?}"),
         });
         assert_eq!(reasons, ["storage-failed", "unknown-errand"]);
@@ -527,7 +534,7 @@ mod tests {
         let room = Room::new();
         let (session, mut heard) = room.session();
         session.take(room.import(1, "tree"));
-        let Word::Imported(imported) = results_of(&mut heard, 1).remove(0).1 else { panic!("not imported") };
+        let Report::Imported(imported) = results_of(&mut heard, 1).remove(0).1 else { panic!("not imported") };
         let file = room.folder.path().join("storage").join(&imported.path).join("bin/app");
         let place = |storage: &str, claim: &str| wire::TemplatePlace {
             storage_path: room.folder.path().join(storage).to_str().expect("UTF-8").to_owned(),
@@ -536,30 +543,30 @@ mod tests {
             claim: claim.to_owned(),
         };
         let mut id = 1;
-        let mut ask = |what: fn(wire::TemplatePlaces) -> errand::What, places: Vec<wire::TemplatePlace>| {
+        let mut ask = |what: fn(wire::TemplatePlaces) -> agent_task::What, places: Vec<wire::TemplatePlace>| {
             id += 1;
-            session.take(wire::Errand { id, what: Some(what(wire::TemplatePlaces { places })) });
-            let Word::Templates(answer) = results_of(&mut heard, 1).remove(0).1 else { panic!("no answer") };
+            session.take(wire::AgentTask { id, what: Some(what(wire::TemplatePlaces { places })) });
+            let Report::Templates(answer) = results_of(&mut heard, 1).remove(0).1 else { panic!("no answer") };
             answer.found
         };
         let presences = |found: &[wire::TemplateFound]| -> Vec<_> { found.iter().map(|it| it.presence()).collect() };
         let found =
-            ask(errand::What::SurveyTemplates, vec![place("storage", ""), place("tree", ""), place("gone", "")]);
+            ask(agent_task::What::SurveyTemplates, vec![place("storage", ""), place("tree", ""), place("gone", "")]);
         assert_eq!(presences(&found), [Is::Present, Is::Absent, Is::Unreadable]);
         assert_eq!((found[0].claim.as_str(), found[0].bytes), ("the first", 1));
-        assert_eq!(presences(&ask(errand::What::VerifyTemplates, vec![place("storage", "")])), [Is::Present]);
+        assert_eq!(presences(&ask(agent_task::What::VerifyTemplates, vec![place("storage", "")])), [Is::Present]);
         fs::write(&file, "y").expect("write");
-        let found = ask(errand::What::VerifyTemplates, vec![place("storage", "")]);
+        let found = ask(agent_task::What::VerifyTemplates, vec![place("storage", "")]);
         assert_eq!(presences(&found), [Is::Damaged]);
         assert!(found[0].problem.contains("bin/app is changed"), "{found:?}");
-        assert_eq!(presences(&ask(errand::What::DiscardTemplates, vec![place("storage", "other")])), [Is::Claimed]);
+        assert_eq!(presences(&ask(agent_task::What::DiscardTemplates, vec![place("storage", "other")])), [Is::Claimed]);
         assert!(file.exists());
         assert_eq!(
-            presences(&ask(errand::What::DiscardTemplates, vec![place("storage", "the first")])),
+            presences(&ask(agent_task::What::DiscardTemplates, vec![place("storage", "the first")])),
             [Is::Discarded]
         );
         assert!(!file.exists());
-        assert_eq!(presences(&ask(errand::What::SurveyTemplates, vec![place("storage", "")])), [Is::Absent]);
+        assert_eq!(presences(&ask(agent_task::What::SurveyTemplates, vec![place("storage", "")])), [Is::Absent]);
     }
 
     #[test]
@@ -570,11 +577,11 @@ mod tests {
         session.cancel(1);
         session.take(room.import(1, "tree"));
         let order = room.import(7, "tree");
-        let stays = Session { words: over.session.words.clone(), gone: Arc::clone(&over.session.gone) };
+        let stays = Session { reports: over.session.reports.clone(), gone: Arc::clone(&over.session.gone) };
         let tasks = over.tasks.clone();
         drop(over);
         tasks.work.send((order, stays)).expect("the thread is there");
-        session.take(wire::Errand { id: 2, what: None });
+        session.take(wire::AgentTask { id: 2, what: None });
         assert_eq!(results_of(&mut heard, 1)[0].0, 2, "a cancelled task has no result");
         assert!(!room.folder.path().join("storage/templates").exists());
     }

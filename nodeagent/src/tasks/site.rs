@@ -5,8 +5,8 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use proto::wire::errand_word::Word;
-use proto::wire::{self, errand};
+use proto::wire::task_report::Report;
+use proto::wire::{self, agent_task};
 use template::ImportError;
 
 use super::failed;
@@ -15,41 +15,44 @@ use crate::network::{dhcp, vlans};
 /// Maximum number of tasks of each kind that may wait at the same time.
 const WAITING_MAX: usize = 32;
 
-pub(super) fn start(what: errand::What, answer: impl FnOnce(Word) + Send + 'static) {
+pub(super) fn start(what: agent_task::What, answer: impl FnOnce(Report) + Send + 'static) {
     static WAITING: [AtomicUsize; 3] = [const { AtomicUsize::new(0) }; 3];
     let kind = match &what {
-        errand::What::ReadCatalogue(_) => &WAITING[0],
-        errand::What::WriteUpload(_) => &WAITING[1],
+        agent_task::What::ReadCatalogue(_) => &WAITING[0],
+        agent_task::What::WriteUpload(_) => &WAITING[1],
         _ => &WAITING[2],
     };
     tokio::task::spawn_blocking(move || {
         let is_free = kind.fetch_add(1, Ordering::Relaxed) < WAITING_MAX;
-        let word = if is_free { run(what) } else { failed("busy", "earlier tasks of this kind still wait".to_owned()) };
+        let report =
+            if is_free { run(what) } else { failed("busy", "earlier tasks of this kind still wait".to_owned()) };
         kind.fetch_sub(1, Ordering::Relaxed);
-        answer(word);
+        answer(report);
     });
 }
 
-fn run(what: errand::What) -> Word {
+fn run(what: agent_task::What) -> Report {
     let told = |error: ImportError| failed(error.reason(), error.line());
     match what {
-        errand::What::ReadCatalogue(url) => read_catalogue(&url).unwrap_or_else(told),
-        errand::What::WriteUpload(part) => write_upload(&part).map_or_else(told, |()| Word::Uploaded(wire::Nothing {})),
-        errand::What::AskDhcp(asked) => {
+        agent_task::What::ReadCatalogue(url) => read_catalogue(&url).unwrap_or_else(told),
+        agent_task::What::WriteUpload(part) => {
+            write_upload(&part).map_or_else(told, |()| Report::Uploaded(wire::Nothing {}))
+        }
+        agent_task::What::AskDhcp(asked) => {
             ask_dhcp(&asked).unwrap_or_else(|error| failed("dhcp-failed", error.to_string()))
         }
         _ => unreachable!("`take` passes only these"),
     }
 }
 
-fn read_catalogue(url: &str) -> Result<Word, ImportError> {
+fn read_catalogue(url: &str) -> Result<Report, ImportError> {
     let entry = |template::CatalogueEntry { aliases, description, version, bytes, .. }| wire::catalogue_read::Entry {
         aliases,
         description,
         version,
         bytes,
     };
-    Ok(Word::Catalogue(wire::CatalogueRead { entries: template::catalogue(url)?.into_iter().map(entry).collect() }))
+    Ok(Report::Catalogue(wire::CatalogueRead { entries: template::catalogue(url)?.into_iter().map(entry).collect() }))
 }
 
 fn write_upload(part: &wire::WriteUpload) -> Result<(), ImportError> {
@@ -61,11 +64,11 @@ fn write_upload(part: &wire::WriteUpload) -> Result<(), ImportError> {
     template::upload::write(storage, &part.upload, part.offset, &part.data)
 }
 
-fn ask_dhcp(asked: &wire::AskDhcp) -> io::Result<Word> {
+fn ask_dhcp(asked: &wire::AskDhcp) -> io::Result<Report> {
     let vlan = u16::try_from(asked.vlan).map_err(io::Error::other)?;
     let answer = match asked.hardware.is_empty() {
         true => vlans::briefly(&asked.bridge, vlan, || dhcp::exchange(asked)),
         false => vlans::ensure(&asked.bridge, vlan).and_then(|()| dhcp::exchange(asked)),
     };
-    answer.map(Word::Dhcp)
+    answer.map(Report::Dhcp)
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use cluster::{ContainerId, Epoch, Storage};
 use proto::wire::agents_client::AgentsClient;
-use proto::wire::{self, errand, from_inside, to_inside};
+use proto::wire::{self, agent_task, from_inside, to_inside};
 use rustix::io::Errno;
 use tokio::io::unix::AsyncFd;
 use tokio::runtime::Handle;
@@ -95,7 +95,7 @@ impl Inside {
     }
 
     /// Carries out a task for the member at `address`, in the background.
-    pub fn take(&self, address: String, asked: wire::Errand) {
+    pub fn take(&self, address: String, asked: wire::AgentTask) {
         let inside = self.clone();
         self.threads.spawn(async move {
             let exec_stream = match inside.open(&address, asked.id).await {
@@ -106,9 +106,9 @@ impl Inside {
                 }
             };
             match asked.what {
-                Some(errand::What::RunInside(run)) => inside.run(exec_stream, run).await,
-                Some(errand::What::ReadLog(log)) => inside.read(exec_stream, log).await,
-                Some(errand::What::AttachConsole(console)) => inside.attach(exec_stream, console).await,
+                Some(agent_task::What::RunInside(run)) => inside.run(exec_stream, run).await,
+                Some(agent_task::What::ReadLog(log)) => inside.read(exec_stream, log).await,
+                Some(agent_task::What::AttachConsole(console)) => inside.attach(exec_stream, console).await,
                 _ => {
                     exec_stream
                         .fail("unknown-errand", "this agent is too old for this request; upgrade it".to_owned())
@@ -125,7 +125,7 @@ impl Inside {
         let _ = self.measures.try_send(Box::new(move || tell(containers.usage(asked, &sizes))));
     }
 
-    async fn open(&self, address: &str, errand: u64) -> Result<ExecStream, LinkError> {
+    async fn open(&self, address: &str, task: u64) -> Result<ExecStream, LinkError> {
         // A member that lost its power does not close the connection, and the program it asked for must end.
         let endpoint = endpoint(address)?
             .http2_keep_alive_interval(KEEP_ALIVE_EVERY)
@@ -133,7 +133,7 @@ impl Inside {
             .keep_alive_while_idle(true);
         let channel = connect(endpoint, address, &self.credentials.connector).await?;
         let (say, said) = mpsc::channel(QUEUE);
-        let hello = wire::TalkHello { agent: Some(self.credentials.hello.clone()), errand };
+        let hello = wire::TalkHello { agent: Some(self.credentials.hello.clone()), task };
         say.try_send(from(from_inside::Message::Hello(hello))).expect("the channel is new and has room");
         let answer = AgentsClient::new(channel).talk(ReceiverStream::new(said)).await;
         let heard = answer.map_err(|status| LinkError::call("talk to", address, status))?.into_inner();
@@ -331,7 +331,7 @@ fn recite(mut log: Reader, lives: impl Fn() -> bool, say: &mpsc::Sender<wire::Fr
 
 impl ExecStream {
     async fn fail(self, reason: &str, text: String) {
-        self.end(from_inside::Message::Failed(wire::ErrandFailed {
+        self.end(from_inside::Message::Failed(wire::TaskFailed {
             reason: reason.to_owned(),
             text: proto::excerpt(text),
         }))

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use cluster::{BootId, NodeUpdate};
-use proto::wire::errand::What;
-use proto::wire::errand_word::Word;
+use proto::wire::agent_task::What;
+use proto::wire::task_report::Report;
 use proto::wire::{self, UpdateRun};
 
 use super::failed;
@@ -38,24 +38,24 @@ pub struct Updater {
 }
 
 /// Answers a task of an update.
-pub(super) fn answer(updater: Option<&Updater>, what: What) -> Word {
+pub(super) fn answer(updater: Option<&Updater>, what: What) -> Report {
     let Some(updater) = updater else {
         return failed("no-update-program", "its agent runs without --update-program".to_owned());
     };
     let mut rebooted = updater.rebooted.lock().unwrap_or_else(PoisonError::into_inner);
     match what {
         What::RunUpdate(run) => match updater.run(&run) {
-            Ok(found) => Word::UpdateRun(found),
+            Ok(found) => Report::UpdateRun(found),
             Err(error) => failed("update-failed", format!("its update program cannot be run: {error}")),
         },
         What::RebootForUpdate(boot)
             if *boot == updater.boot.0.to_be_bytes() && rebooted.is_none_or(|at| at.elapsed() > REBOOT_AGAIN) =>
         {
-            let word = crate::host::shutdown::reboot(Some("systemctl"));
-            *rebooted = matches!(word, Word::Rebooting(_)).then(Instant::now);
-            word
+            let report = crate::host::shutdown::reboot(Some("systemctl"));
+            *rebooted = matches!(report, Report::Rebooting(_)).then(Instant::now);
+            report
         }
-        _ => Word::Rebooting(wire::Nothing {}),
+        _ => Report::Rebooting(wire::Nothing {}),
     }
 }
 
@@ -150,8 +150,8 @@ mod tests {
 
     #[test]
     fn the_program_of_the_manual_asks_for_a_reboot_after_a_new_kernel() {
-        let manual =
-            fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operate/maintenance.md")).expect("the manual");
+        let manual = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operate/maintenance.md"))
+            .expect("the manual");
         let example =
             manual.split("```").find_map(|block| block.strip_prefix("sh\n#!/bin/sh -e\n")).expect("an example");
         let example = example.replace("apt-get", "true").replace("systemctl", "true").replace("/boot", ".");

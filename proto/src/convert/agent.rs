@@ -184,8 +184,8 @@ impl TryFrom<wire::FromAgent> for ToLeader {
             from_agent::Message::ShuttingDown(_) => {
                 return Err(ConvertError::invalid("shutting_down", "is for the connection, not for the leader's core"));
             }
-            from_agent::Message::Errand(_) => {
-                return Err(ConvertError::invalid("errand", "is for whoever waits for it, not for the leader's mind"));
+            from_agent::Message::Task(_) => {
+                return Err(ConvertError::invalid("task", "is for whoever waits for it, not for the leader's mind"));
             }
             from_agent::Message::Register(registration) => {
                 let registration: Registration = part("register", Some(registration))?;
@@ -275,8 +275,8 @@ impl TryFrom<wire::ToAgent> for ToAgent {
             | to_agent::Message::NotLeader(_)
             | to_agent::Message::Refused(_)
             | to_agent::Message::PleaseLeave(_)
-            | to_agent::Message::Errand(_)
-            | to_agent::Message::CancelErrand(_)
+            | to_agent::Message::Task(_)
+            | to_agent::Message::CancelTask(_)
             | to_agent::Message::Authorities(_) => {
                 return Err(ConvertError::invalid("message", "is for the connection, not for the agent"));
             }

@@ -189,13 +189,13 @@ fn treatments(request: &v1::ImportTemplateRequest) -> Result<BTreeMap<v1::Templa
 }
 
 impl v1::ImportPhase {
-    pub fn of(phase: wire::ErrandPhase) -> v1::ImportPhase {
+    pub fn of(phase: wire::TaskPhase) -> v1::ImportPhase {
         match phase {
-            wire::ErrandPhase::Unspecified => v1::ImportPhase::Waiting,
-            wire::ErrandPhase::Fetching => v1::ImportPhase::Fetching,
-            wire::ErrandPhase::Reading => v1::ImportPhase::Reading,
-            wire::ErrandPhase::Checking => v1::ImportPhase::Checking,
-            wire::ErrandPhase::Keeping => v1::ImportPhase::Keeping,
+            wire::TaskPhase::Unspecified => v1::ImportPhase::Waiting,
+            wire::TaskPhase::Fetching => v1::ImportPhase::Fetching,
+            wire::TaskPhase::Reading => v1::ImportPhase::Reading,
+            wire::TaskPhase::Checking => v1::ImportPhase::Checking,
+            wire::TaskPhase::Keeping => v1::ImportPhase::Keeping,
         }
     }
 }

@@ -59,7 +59,9 @@ fn in_no_tier(tree: &Tree) -> Vec<String> {
     found.extend(forgotten.map(|group| format!(".ci/run does not run the group {group}")));
     let undocumented = |group: &&str| !tree.get("docs/internals/testing.md").contains(&format!("`{group}`"));
     let all = [groups(tree, "ci"), groups(tree, "long")].concat();
-    found.extend(all.into_iter().filter(undocumented).map(|group| format!("docs/internals/testing.md lacks the group {group}")));
+    found.extend(
+        all.into_iter().filter(undocumented).map(|group| format!("docs/internals/testing.md lacks the group {group}")),
+    );
     found
 }
 

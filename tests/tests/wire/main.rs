@@ -17,7 +17,7 @@ use cluster::agent::{Heartbeat, HeartbeatReply, ToAgent, ToLeader};
 use prost::Message;
 use prost::bytes::Bytes;
 use proto::wire::{
-    self, errand, errand_word, from_agent, from_inside, heartbeat_down, heartbeat_up, peer_message, snapshot_chunk,
+    self, agent_task, from_agent, from_inside, heartbeat_down, heartbeat_up, peer_message, snapshot_chunk, task_report,
     to_agent, to_inside,
 };
 
@@ -125,9 +125,9 @@ fn agent_says() -> Vec<from_agent::Message> {
     let mut all = vec![from_agent::Message::Hello(agent_hello())];
     all.push(from_agent::Message::ShuttingDown(wire::ShuttingDown { back_within_ms: 300, ..Default::default() }));
     all.extend(samples::to_leader().iter().filter_map(|said| wire::FromAgent::from(said).message));
-    let word = |word| from_agent::Message::Errand(wire::ErrandWord { errand: 7, word: Some(word) });
+    let word = |word| from_agent::Message::Task(wire::TaskReport { task: 7, report: Some(word) });
     let progress =
-        wire::ErrandProgress { phase: wire::ErrandPhase::Reading.into(), bytes: 300, bytes_total: 4096, entries: 9 };
+        wire::TaskProgress { phase: wire::TaskPhase::Reading.into(), bytes: 300, bytes_total: 4096, entries: 9 };
     let imported = wire::TemplateImported {
         user: String::new(),
         stop_signal: Default::default(),
@@ -143,10 +143,10 @@ fn agent_says() -> Vec<from_agent::Message> {
         architecture: String::new(),
         version: Default::default(),
     };
-    let failed = wire::ErrandFailed { reason: "bad-archive".into(), text: "entry".into() };
-    all.push(word(errand_word::Word::Progress(progress)));
-    all.push(word(errand_word::Word::Imported(imported)));
-    all.push(word(errand_word::Word::Failed(failed)));
+    let failed = wire::TaskFailed { reason: "bad-archive".into(), text: "entry".into() };
+    all.push(word(task_report::Report::Progress(progress)));
+    all.push(word(task_report::Report::Imported(imported)));
+    all.push(word(task_report::Report::Failed(failed)));
     let found = wire::TemplateFound {
         presence: wire::TemplatePresence::Damaged.into(),
         bytes: 300,
@@ -154,7 +154,7 @@ fn agent_says() -> Vec<from_agent::Message> {
         problem: "etc/hosts is changed".into(),
         lacks_ssh_server: Default::default(),
     };
-    all.push(word(errand_word::Word::Templates(wire::TemplatesFound { found: vec![found] })));
+    all.push(word(task_report::Report::Templates(wire::TemplatesFound { found: vec![found] })));
     let process = wire::ProcessUsage {
         pid: 300,
         pid_inside: 1,
@@ -177,7 +177,7 @@ fn agent_says() -> Vec<from_agent::Message> {
         ..wire::ContainerUsage::default()
     };
     let node = wire::NodeUsage { cpu_us: 1, memory_bytes: 2, memory_total_bytes: 3, ..wire::NodeUsage::default() };
-    all.push(word(errand_word::Word::Usage(wire::UsageFound { containers: vec![container], node: Some(node) })));
+    all.push(word(task_report::Report::Usage(wire::UsageFound { containers: vec![container], node: Some(node) })));
     all
 }
 
@@ -227,12 +227,12 @@ fn agent_hears() -> Vec<to_agent::Message> {
         claim: "ab/1".into(),
     };
     let places = || wire::TemplatePlaces { places: vec![place.clone()] };
-    let errands = [
-        errand::What::ImportTemplate(import),
-        errand::What::SurveyTemplates(places()),
-        errand::What::VerifyTemplates(places()),
-        errand::What::DiscardTemplates(places()),
-        errand::What::RunInside(wire::RunInside {
+    let tasks = [
+        agent_task::What::ImportTemplate(import),
+        agent_task::What::SurveyTemplates(places()),
+        agent_task::What::VerifyTemplates(places()),
+        agent_task::What::DiscardTemplates(places()),
+        agent_task::What::RunInside(wire::RunInside {
             copy: None,
             container: 12,
             epoch: 3,
@@ -242,7 +242,7 @@ fn agent_hears() -> Vec<to_agent::Message> {
             user: Some(wire::UserAndGroup { user: 33, group: 34, by_name: String::new() }),
             terminal: Some(wire::WindowSize { rows: 24, columns: 80 }),
         }),
-        errand::What::ReadLog(wire::ReadLog {
+        agent_task::What::ReadLog(wire::ReadLog {
             since_ms: 0,
             storage: None,
             loan: None,
@@ -251,10 +251,10 @@ fn agent_hears() -> Vec<to_agent::Message> {
             tail: Some(0),
             follow_epoch: 3,
         }),
-        errand::What::Measure(wire::Measure { container: 12, processes: true }),
+        agent_task::What::Measure(wire::Measure { container: 12, processes: true }),
     ];
-    all.extend(errands.map(|what| To::Errand(wire::Errand { id: 7, what: Some(what) })));
-    all.push(To::CancelErrand(7));
+    all.extend(tasks.map(|what| To::Task(wire::AgentTask { id: 7, what: Some(what) })));
+    all.push(To::CancelTask(7));
     all.push(To::Authorities((&samples::authorities()).into()));
     all.extend(samples::area_jobs().iter().filter_map(|said| wire::ToAgent::from(said).message));
     all
@@ -262,9 +262,9 @@ fn agent_hears() -> Vec<to_agent::Message> {
 
 fn inside_says() -> Vec<from_inside::Message> {
     use from_inside::Message as From;
-    let failed = wire::ErrandFailed { reason: "not-running".into(), text: "it is not here".into() };
+    let failed = wire::TaskFailed { reason: "not-running".into(), text: "it is not here".into() };
     vec![
-        From::Hello(wire::TalkHello { agent: Some(agent_hello()), errand: 7 }),
+        From::Hello(wire::TalkHello { agent: Some(agent_hello()), task: 7 }),
         From::Begun(wire::Nothing {}),
         From::Output(of(b"out")),
         From::Errors(of(b"err")),
@@ -337,13 +337,13 @@ kinds! {
     heartbeat_down::Message { Reply => "reply", Refused => "refused" }
     from_agent::Message {
         Hello => "hello", Serves => "serves", Mirrors => "mirrors", Register => "register", Report => "report", Ended => "ended", TermsInForce => "terms_in_force",
-        Holding => "holding", Finds => "finds", ClassChanged => "class_changed", Errand => "errand", ShuttingDown => "shutting_down",
+        Holding => "holding", Finds => "finds", ClassChanged => "class_changed", Task => "task", ShuttingDown => "shutting_down",
         Disks => "disks",
     }
     to_agent::Message {
         Welcome => "welcome", Registered => "registered", NotRegistered => "not_registered", Desired => "desired",
         VoidIncarnation => "void_incarnation", NotLeader => "not_leader", Refused => "refused", PleaseLeave => "please_leave",
-        Errand => "errand", CancelErrand => "cancel_errand", Authorities => "authorities",
+        Task => "task", CancelTask => "cancel_task", Authorities => "authorities",
     }
     from_inside::Message {
         Hello => "hello", Begun => "begun", Output => "output", Errors => "errors", Ended => "ended", Failed => "failed",

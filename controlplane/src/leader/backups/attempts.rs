@@ -11,7 +11,7 @@ use proto::convert::request;
 use proto::repository::{corrections, tags};
 use proto::v1;
 use proto::wire;
-use proto::wire::errand_word::Word;
+use proto::wire::task_report::Report;
 use tokio::time::{Instant, sleep};
 
 use super::orders;
@@ -44,15 +44,15 @@ pub async fn follow(active: &ActiveMember, key: Key, mut is_repeated: bool) -> O
             is_repeated = true;
             let last = loop {
                 match awaited.next().await {
-                    Some(Word::Progress(progress)) => {
+                    Some(Report::Progress(progress)) => {
                         active.runs.set_progress(key.0, progress.bytes, progress.bytes_total)
                     }
                     last => break last,
                 }
             };
             heard = Instant::now();
-            if let Some(word) = last {
-                break result(current(active, key).map_or(state, |(state, _)| state), &run, word, planned);
+            if let Some(report) = last {
+                break result(current(active, key).map_or(state, |(state, _)| state), &run, report, planned);
             }
         } else if heard.elapsed() > ABSENT_MAX {
             break lose(&run, "its node is not connected to the leader");
@@ -68,7 +68,7 @@ pub fn end(active: &ActiveMember, (run, losses): Key, node: NodeId) {
     let what = Some(wire::backup_task::What::End(wire::Nothing {}));
     let _ = active
         .sessions
-        .send_task(node, wire::errand::What::Backup(wire::BackupTask { run, losses, what, ..Default::default() }));
+        .send_task(node, wire::agent_task::What::Backup(wire::BackupTask { run, losses, what, ..Default::default() }));
 }
 
 fn current(active: &ActiveMember, (number, losses): Key) -> Option<(State, Arc<Run>)> {
@@ -82,15 +82,18 @@ fn lose(run: &Run, reason: &str) -> Command {
 }
 
 /// Returns the command for the node's last word. `planned` is the end of the run if that is a success.
-fn result(state: State, run: &Run, word: Word, planned: RunEnd) -> Command {
+fn result(state: State, run: &Run, report: Report, planned: RunEnd) -> Command {
     let end = |end| Command::Backup(BackupCommand::End(Box::new(end)));
-    match (word, &run.work) {
-        (Word::Failed(failed), _) if failed.reason == "interrupted" => lose(run, &failed.text),
-        (Word::Failed(failed), _) => run.ending(failed.text),
-        (Word::Backup(done), Work::Verify { target, container }) => {
+    match (report, &run.work) {
+        (Report::Failed(failed), _) if failed.reason == "interrupted" => lose(run, &failed.text),
+        (Report::Failed(failed), _) => run.ending(failed.text),
+        (Report::Backup(done), Work::Verify { target, container }) => {
             drill(&state, run, target, *container, done).unwrap_or_else(|why| run.ending(why))
         }
-        (Word::Backup(wire::BackupTaskDone { tidied: Some(tidied), backups, more, .. }), Work::Tidy { target, .. }) => {
+        (
+            Report::Backup(wire::BackupTaskDone { tidied: Some(tidied), backups, more, .. }),
+            Work::Tidy { target, .. },
+        ) => {
             let listed: Vec<_> = backups.into_iter().map(tags::read).collect();
             let target = state.backups().targets.get(target).filter(|_| !more);
             let corrections = target.map(|target| corrections(&state, target, &listed)).unwrap_or_default();
@@ -99,7 +102,7 @@ fn result(state: State, run: &Run, word: Word, planned: RunEnd) -> Command {
             let (fault, is_busy) = (tidied.fault.into(), tidied.is_busy);
             end(RunEnd { fault, is_busy, corrections, has_pruned, has_checked, ..planned })
         }
-        (Word::Backup(mut done), _) => {
+        (Report::Backup(mut done), _) => {
             if !state.has_level(BACKUP_RECORDS) {
                 done.note.clear();
             }
@@ -112,7 +115,7 @@ fn result(state: State, run: &Run, word: Word, planned: RunEnd) -> Command {
                 ..planned
             })
         }
-        (Word::Areas(found), _) => run.ending(found.areas.into_iter().map(|area| area.fault).collect::<String>()),
+        (Report::Areas(found), _) => run.ending(found.areas.into_iter().map(|area| area.fault).collect::<String>()),
         _ => run.ending("its node sent an answer that does not fit the task"),
     }
 }

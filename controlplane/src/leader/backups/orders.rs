@@ -11,8 +11,8 @@ use cluster::{
 use proto::convert::view::backups::{id_of, name_of};
 use proto::convert::view::definitions;
 use proto::repository::tags;
+use proto::wire::agent_task;
 use proto::wire::backup_task::What;
-use proto::wire::errand;
 use proto::{v1, wire};
 use serde_json::json;
 
@@ -25,7 +25,7 @@ pub(super) fn order(
     run: &Run,
     is_repeated: bool,
     receiver: Option<wire::Receiver>,
-) -> Option<(errand::What, RunEnd)> {
+) -> Option<(agent_task::What, RunEnd)> {
     let attempt = run.attempt?;
     let target = run.work.target().and_then(|name| state.backups().targets.get(name));
     let mut end = RunEnd { run: run.number, losses: run.losses, ..RunEnd::default() };
@@ -88,7 +88,7 @@ pub(super) fn order(
                 containers: vec![container.0],
                 failed_move: *failed_move,
             };
-            return Some((errand::What::DiscardAreas(places), end));
+            return Some((agent_task::What::DiscardAreas(places), end));
         }
     };
     let repository = target.map(|target| (&*target.repository).into());
@@ -96,7 +96,7 @@ pub(super) fn order(
     let loan = loan.as_ref().map(Into::into);
     let task =
         wire::BackupTask { run: run.number, losses: run.losses, is_repeated, repository, loan, what: Some(what) };
-    Some((errand::What::Backup(task), end))
+    Some((agent_task::What::Backup(task), end))
 }
 
 /// Returns the node that gets the files of a move, and its order.

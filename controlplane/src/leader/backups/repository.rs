@@ -3,8 +3,8 @@
 use cluster::backups::knows_records;
 use cluster::{Node, Repository, State};
 use proto::Problem;
-use proto::wire::errand_word::Word;
-use proto::wire::{self, backup_task, errand};
+use proto::wire::task_report::Report;
+use proto::wire::{self, agent_task, backup_task};
 use tonic::Code;
 
 use crate::agents::tasks;
@@ -20,12 +20,12 @@ pub async fn ask_node(
     what: backup_task::What,
 ) -> Result<wire::BackupTaskDone, Problem> {
     let task = wire::BackupTask { repository: Some(repository.into()), what: Some(what), ..Default::default() };
-    let mut awaited = tasks::ask_one(active, node, errand::What::Backup(task)).await?;
+    let mut awaited = tasks::ask_one(active, node, agent_task::What::Backup(task)).await?;
     loop {
         return match awaited.next().await {
-            Some(Word::Progress(_)) => continue,
-            Some(Word::Backup(done)) => Ok(done),
-            Some(Word::Failed(failed)) => Err(tasks::failed_there(&node.name, failed)),
+            Some(Report::Progress(_)) => continue,
+            Some(Report::Backup(done)) => Ok(done),
+            Some(Report::Failed(failed)) => Err(tasks::failed_there(&node.name, failed)),
             Some(_) => Err(tasks::off_topic(&node.name)),
             None => Err(tasks::session_over(&node.name)),
         };
