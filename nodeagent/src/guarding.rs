@@ -1,5 +1,5 @@
 //! Starts the guard, keeps it running, and writes the core's orders into its slot.
-//! In: deadlines, terms, latches. Out: `GuardSays`, whenever it changed. The guard outlives the agent: it has a
+//! In: deadlines, terms, latches. Out: `GuardReport`, whenever it changed. The guard outlives the agent: it has a
 //! session of its own, and is never told to end while a workload may run.
 //! The slot is memory, so nothing here waits. No deadline is made up here.
 
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::{FencingClass, Incarnation, Moment, Span};
-use decide::{GuardSays, Watched};
+use decide::{GuardReport, Watched};
 use guard::{SlotError, SlotState};
 use rustix::process::{Pid, Signal};
 
@@ -67,7 +67,7 @@ pub struct Guarding {
     started: Option<Instant>,
     /// Orders that are not in the slot yet, because it was full.
     pending: Vec<(Incarnation, Pending)>,
-    said: Option<GuardSays>,
+    said: Option<GuardReport>,
     reported_stopped: bool,
 }
 
@@ -145,7 +145,7 @@ impl Guarding {
 
     /// Ticks, looks after the guard, and returns the content of the slot if that changed. Needed at least every 100
     /// ms, or every 400 ms while `is_idle`.
-    pub fn look(&mut self) -> Option<GuardSays> {
+    pub fn look(&mut self) -> Option<GuardReport> {
         let alive = self.link.tick();
         self.carry_out_pending();
         if !alive {

@@ -121,7 +121,7 @@ pub enum Input {
         /// The generation that the agent was told to serve.
         generation: Generation,
     },
-    AgentSaid {
+    AgentMessage {
         link: Link,
         message: ToLeader,
     },

@@ -21,7 +21,7 @@ const WORDS_MAX: usize = 64;
 
 /// A date, with the run of the member that it belongs to: another run may use another clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Word {
+struct Stamp {
     sent: Moment,
     run: Moment,
 }
@@ -34,15 +34,15 @@ pub struct LeaderFreshness {
     /// When the newest read that a majority confirmed was requested.
     confirmed: Option<Moment>,
     /// Keyed by member: the dates of its messages.
-    words: BTreeMap<MemberId, Words>,
+    stamps: BTreeMap<MemberId, Stamps>,
 }
 
 #[derive(Default)]
-struct Words {
+struct Stamps {
     /// With the moment at which each came, oldest first; at most `WORDS_MAX`.
-    waiting: VecDeque<(Moment, Word)>,
+    waiting: VecDeque<(Moment, Stamp)>,
     /// The newest that came before the leader sent something that a majority has answered.
-    covered: Word,
+    covered: Stamp,
 }
 
 /// The follower's part.
@@ -57,14 +57,14 @@ pub struct FollowerFreshness {
 }
 
 impl LeaderFreshness {
-    fn answered(&mut self, from: MemberId, now: Moment, sent: Moment, word: Word) {
+    fn answered(&mut self, from: MemberId, now: Moment, sent: Moment, stamp: Stamp) {
         let newest = self.answered.entry(from).or_default();
         *newest = sent.max(*newest);
-        let waiting = &mut self.words.entry(from).or_default().waiting;
+        let waiting = &mut self.stamps.entry(from).or_default().waiting;
         if waiting.len() == WORDS_MAX {
             waiting.pop_front();
         }
-        waiting.push_back((now, word));
+        waiting.push_back((now, stamp));
     }
 
     pub fn confirmed(&mut self, asked: Moment) {
@@ -79,10 +79,10 @@ impl LeaderFreshness {
     }
 
     /// Returns the newest date of `member` that came before `heard`.
-    fn covered(&mut self, member: MemberId, heard: Moment) -> Word {
-        let Some(Words { waiting, covered }) = self.words.get_mut(&member) else { return Word::default() };
-        while let Some((_, word)) = waiting.pop_front_if(|(came, _)| *came <= heard) {
-            *covered = word;
+    fn covered(&mut self, member: MemberId, heard: Moment) -> Stamp {
+        let Some(Stamps { waiting, covered }) = self.stamps.get_mut(&member) else { return Stamp::default() };
+        while let Some((_, stamp)) = waiting.pop_front_if(|(came, _)| *came <= heard) {
+            *covered = stamp;
         }
         *covered
     }
@@ -151,7 +151,7 @@ impl Replica {
 
     fn date_one(&mut self, message: &mut RaftMessage, heard: Moment) {
         if message.is_heartbeat() {
-            let Word { sent, run } = self.hearing.covered(message.to, heard);
+            let Stamp { sent, run } = self.hearing.covered(message.to, heard);
             message.dates = vec![self.now.0, sent.0, run.0, self.consensus.commit()];
         } else if message.is_heartbeat_answer() {
             let answers =
@@ -165,21 +165,21 @@ impl Replica {
     pub(crate) fn step_dated(&mut self, from: MemberId, mut message: RaftMessage) {
         let (term, dates) = (message.term, std::mem::take(&mut message.dates));
         let (is_beat, is_answer) = (message.is_heartbeat(), message.is_heartbeat_answer());
-        if let (true, &[sent, word, run]) = (is_answer, &dates[..])
+        if let (true, &[sent, stamp, run]) = (is_answer, &dates[..])
             && term == self.consensus.term()
         {
-            self.hearing.answered(from, self.now, Moment(sent), Word { sent: Moment(word), run: Moment(run) });
+            self.hearing.answered(from, self.now, Moment(sent), Stamp { sent: Moment(stamp), run: Moment(run) });
         }
         self.consensus.step(message);
-        if let (true, &[sent, word, run, commit]) = (is_beat, &dates[..])
+        if let (true, &[sent, stamp, run, commit]) = (is_beat, &dates[..])
             && (self.consensus.leader(), self.consensus.term()) == (Some(from), term)
         {
             self.listening.beat = Some((from, term, Moment(sent)));
             if planted!("age-by-arrival") {
                 self.listening.promise(self.machine.applied(), commit, self.now);
             }
-            if run == self.started.0 && word > 0 {
-                self.listening.promise(self.machine.applied(), commit, Moment(word));
+            if run == self.started.0 && stamp > 0 {
+                self.listening.promise(self.machine.applied(), commit, Moment(stamp));
             }
         }
     }

@@ -222,7 +222,7 @@ impl Replica {
                     self.effects.push(Effect::DropAgent { link });
                 }
             }
-            Input::AgentSaid { link, message } => {
+            Input::AgentMessage { link, message } => {
                 self.duty(|leadership, draft| leadership.agent_said(link, message, draft));
             }
             Input::Leave { action } => self.leave(action),

@@ -61,14 +61,14 @@ pub async fn exec(gateway: &Gateway, call: Request<Streaming<v1::ExecRequest>>) 
 }
 
 /// The messages of a caller to a program or a console.
-pub trait Said: Stream<Item = Result<v1::ExecRequest, Status>> + Send + Unpin + 'static {}
+pub trait RequestStream: Stream<Item = Result<v1::ExecRequest, Status>> + Send + Unpin + 'static {}
 
-impl<S: Stream<Item = Result<v1::ExecRequest, Status>> + Send + Unpin + 'static> Said for S {}
+impl<S: Stream<Item = Result<v1::ExecRequest, Status>> + Send + Unpin + 'static> RequestStream for S {}
 
 /// Starts what the first message asks for, and returns its output. Works only on the leader.
 pub async fn serve(
     active: &ActiveMember,
-    mut asked: impl Said,
+    mut asked: impl RequestStream,
     place: OwnedSemaphorePermit,
     until: Instant,
 ) -> Result<Spoken, Failure> {
@@ -84,7 +84,7 @@ struct Begun {
     exec_stream: ExecStream,
 }
 
-async fn begin(active: &ActiveMember, asked: &mut impl Said, until: Instant) -> Result<Begun, Failure> {
+async fn begin(active: &ActiveMember, asked: &mut impl RequestStream, until: Instant) -> Result<Begun, Failure> {
     let first = timeout_at(until, asked.next()).await.map_err(|_| error::deadline())?.transpose();
     let first = first.map_err(|broken| Problem::from(&broken))?.and_then(|first| first.message);
     let state = active.handle.read().await?;
@@ -201,7 +201,7 @@ impl Begun {
     /// Passes data both ways until the program ends or the caller is gone. Dropping `exec_stream` ends the program.
     async fn follow(
         mut self,
-        asked: impl Said,
+        asked: impl RequestStream,
         out: mpsc::Sender<Result<v1::ExecReply, Status>>,
         _place: OwnedSemaphorePermit,
     ) {
@@ -235,7 +235,7 @@ impl Begun {
 
 /// Passes the caller's input to the program. An invalid message ends both.
 async fn listen(
-    mut asked: impl Said,
+    mut asked: impl RequestStream,
     say: mpsc::Sender<Result<wire::ToInside, Status>>,
     out: mpsc::Sender<Result<v1::ExecReply, Status>>,
 ) {
@@ -328,7 +328,7 @@ async fn read_log(
     Ok(Box::pin(ReceiverStream::new(replies)))
 }
 
-type Asked = (Awaited, oneshot::Receiver<ExecStream>);
+type PendingExec = (Awaited, oneshot::Receiver<ExecStream>);
 
 /// Asks `only`, or the first connected node.
 async fn ask_any(
@@ -336,7 +336,7 @@ async fn ask_any(
     state: &State,
     only: Option<Arc<Node>>,
     what: &agent_task::What,
-) -> Result<(Arc<Node>, Asked), Problem> {
+) -> Result<(Arc<Node>, PendingExec), Problem> {
     let candidates = match &only {
         Some(node) => vec![node],
         None => state.nodes().collect(),

@@ -77,7 +77,7 @@ impl Gateway {
         context: &CallContext,
         path: &'static str,
         id: RequestId,
-        asked: &dyn Asked,
+        asked: &dyn AnyRequest,
     ) -> Result<Reached, Problem> {
         let here = |active: Arc<ActiveMember>| -> Attempt<'_> {
             Box::pin(async move {
@@ -98,7 +98,7 @@ impl Gateway {
 }
 
 /// A request of any type.
-trait Asked: Sync {
+trait AnyRequest: Sync {
     fn weigh(&self, active: Arc<ActiveMember>) -> Option<Weighing<'_>>;
     fn command(&self, state: &State) -> Result<Command, Problem>;
     fn answer(&self, view: &View, done: Done, applied: &Applied) -> Box<dyn Any + Send>;
@@ -112,7 +112,7 @@ struct Typed<'a, Q, R> {
     weigh: Option<Weigh<'a, Q>>,
 }
 
-impl<Q: Mutation + Message + Clone, R: Send + 'static> Asked for Typed<'_, Q, R> {
+impl<Q: Mutation + Message + Clone, R: Send + 'static> AnyRequest for Typed<'_, Q, R> {
     fn weigh(&self, active: Arc<ActiveMember>) -> Option<Weighing<'_>> {
         Some(self.weigh?(active, &self.request))
     }

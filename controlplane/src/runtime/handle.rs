@@ -514,7 +514,7 @@ impl OpenLink {
     }
 
     pub fn said(&self, message: ToLeader) {
-        self.handle.tell(Input::AgentSaid { link: self.link, message });
+        self.handle.tell(Input::AgentMessage { link: self.link, message });
     }
 }
 

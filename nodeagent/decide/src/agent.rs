@@ -17,7 +17,7 @@ use crate::handover::Preparations;
 use crate::health::HealthProbes;
 use crate::heartbeats::Heartbeats;
 use crate::incarnation::AgentPhase;
-use crate::interface::{Config, Effect, GuardSays, Input};
+use crate::interface::{Config, Effect, GuardReport, Input};
 use crate::journal::{Journal, Life, Record};
 use crate::leader_messages::Session;
 use crate::lease::Lease;
@@ -31,7 +31,7 @@ pub struct Agent {
     /// The last journal record that was ordered, and the last one that is known to be on disk.
     pub(crate) written: u64,
     pub(crate) durable: u64,
-    pub(crate) guard: Option<GuardSays>,
+    pub(crate) guard: Option<GuardReport>,
     pub(crate) phase: AgentPhase,
     /// The node has begun to leave. There is no way back.
     pub(crate) leaving: bool,
@@ -221,7 +221,7 @@ impl Agent {
             AgentPhase::Ending(_) if planted!("latched-goes-on-beating") => return true,
             _ => return false,
         };
-        let ready = |guard: &GuardSays| {
+        let ready = |guard: &GuardReport| {
             guard.incarnation == self.journal.incarnation
                 && guard.alive
                 && !guard.latched

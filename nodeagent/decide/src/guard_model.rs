@@ -6,12 +6,12 @@
 use cluster::{Incarnation, Moment, Span};
 use planted::planted;
 
-use crate::interface::{Effect, GuardSays, PauseState};
+use crate::interface::{Effect, GuardReport, PauseState};
 
 /// The guard of one node. It outlives the agent, and both can read `slot`.
 #[derive(Clone, Debug)]
 pub struct Guardian {
-    slot: GuardSays,
+    slot: GuardReport,
     /// While latched: the time of the next sweep, and when the lease ended. K counts from there.
     next_sweep: Moment,
     over_since: Moment,
@@ -72,7 +72,7 @@ pub enum GuardEffect {
         incarnation: Incarnation,
     },
     /// The slot has changed. Show it to the agent, if one runs.
-    Show(GuardSays),
+    Show(GuardReport),
     Wake {
         at: Moment,
     },
@@ -93,12 +93,12 @@ const FROZEN_MAX: Span = Span::seconds(40);
 impl Guardian {
     /// Returns a guard with an empty slot, as after a boot.
     pub fn new() -> Guardian {
-        Guardian::restarted(GuardSays::default(), Moment(0))
+        Guardian::restarted(GuardReport::default(), Moment(0))
     }
 
     /// Returns a guard that takes over the slot of an earlier one. Without a valid deadline it kills first.
-    pub fn restarted(slot: GuardSays, now: Moment) -> Guardian {
-        let slot = GuardSays { alive: true, can_pause: true, pause: PauseState::Nothing, ..slot };
+    pub fn restarted(slot: GuardReport, now: Moment) -> Guardian {
+        let slot = GuardReport { alive: true, can_pause: true, pause: PauseState::Nothing, ..slot };
         let mut guardian = Guardian {
             slot,
             next_sweep: now,
@@ -116,13 +116,13 @@ impl Guardian {
     }
 
     /// Returns the slot after the agent has written to it without a guard. The next guard will find that.
-    pub fn unwatched(slot: GuardSays, now: Moment, written: GuardInput) -> GuardSays {
+    pub fn unwatched(slot: GuardReport, now: Moment, written: GuardInput) -> GuardReport {
         let mut shared = Guardian::restarted(slot, now);
         shared.handle(now, written);
-        GuardSays { alive: false, pause: slot.pause, ..shared.slot }
+        GuardReport { alive: false, pause: slot.pause, ..shared.slot }
     }
 
-    pub fn slot(&self) -> GuardSays {
+    pub fn slot(&self) -> GuardReport {
         self.slot
     }
 
@@ -149,7 +149,7 @@ impl Guardian {
     }
 
     /// Applies a write of the agent while the guard is stopped. The guard sees it when it continues.
-    pub fn written(&mut self, now: Moment, input: GuardInput) -> GuardSays {
+    pub fn written(&mut self, now: Moment, input: GuardInput) -> GuardReport {
         self.take(now, input);
         self.slot
     }
@@ -161,7 +161,7 @@ impl Guardian {
             GuardInput::Tick => {}
             GuardInput::Deadline { incarnation, at } => self.take_deadline(now, incarnation, at),
             GuardInput::Terms { lease, kill } => {
-                self.slot = GuardSays { lease, kill, ..self.slot };
+                self.slot = GuardReport { lease, kill, ..self.slot };
                 self.slot.deadline = self.slot.deadline.map(|at| self.within_a_lease(now, at));
             }
             GuardInput::Latch { incarnation } => {
@@ -198,7 +198,7 @@ impl Guardian {
     fn open(&mut self, incarnation: Incarnation) {
         let free = self.slot.incarnation == Incarnation(0) || self.slot.ended;
         if free && incarnation > self.slot.incarnation {
-            self.slot = GuardSays { incarnation, deadline: None, latched: false, ended: false, ..self.slot };
+            self.slot = GuardReport { incarnation, deadline: None, latched: false, ended: false, ..self.slot };
             (self.emptied, self.overdue_said) = (false, false);
         }
     }
@@ -225,7 +225,7 @@ impl Guardian {
     }
 
     fn tend_pauses(&mut self, now: Moment, effects: &mut Vec<GuardEffect>) {
-        let GuardSays { incarnation, latched, deadline, thaw_wanted, .. } = self.slot;
+        let GuardReport { incarnation, latched, deadline, thaw_wanted, .. } = self.slot;
         let may_run = thaw_wanted == incarnation && !latched && deadline.is_some();
         let (pause, effect) = match self.slot.pause {
             PauseState::Runs(_) if latched => (PauseState::Frozen { since: now }, GuardEffect::Freeze),

@@ -9,7 +9,7 @@ use planted::planted;
 
 use crate::actual::{Key, Phase, Work};
 use crate::agent::Agent;
-use crate::interface::{Effect, GuardSays, Shape, Workload};
+use crate::interface::{Effect, GuardReport, Shape, Workload};
 use crate::journal::{Begun, Life, Record};
 use crate::lease::Lease;
 use crate::reconcile::{INTERRUPTED, end_without_guard};
@@ -57,7 +57,7 @@ impl Agent {
         }
     }
 
-    pub(crate) fn hear_guard(&mut self, now: Moment, says: GuardSays) {
+    pub(crate) fn hear_guard(&mut self, now: Moment, says: GuardReport) {
         let before = self.guard.replace(says);
         self.close_killed(now);
         let incarnation = self.journal.incarnation;
@@ -144,7 +144,7 @@ impl Agent {
 
     /// Decides once whether the incarnation in the journal goes on. It does if the boot is the same, it is not latched, and the
     /// guard knows it; then the containers are adopted. Otherwise it ends.
-    fn wake_up(&mut self, now: Moment, guard: GuardSays) {
+    fn wake_up(&mut self, now: Moment, guard: GuardReport) {
         let incarnation = self.journal.incarnation;
         let ours = self.is_same_boot() && incarnation != Incarnation(0) && guard.incarnation <= incarnation;
         let unfinished = (guard.incarnation != Incarnation(0) && !guard.ended).then_some(guard.incarnation);

@@ -47,7 +47,7 @@ pub enum Input {
         sequence: u64,
     },
     /// The content of the guard's slot. Needed at the start and after every change.
-    Guard(GuardSays),
+    Guard(GuardReport),
     /// The answer to the `Effect::Look` of that number.
     Found {
         ask: u64,
@@ -184,7 +184,7 @@ pub enum Shape {
 
 /// The guard's slot, with the state of the newest incarnation in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct GuardSays {
+pub struct GuardReport {
     /// 0 if no incarnation was opened since this boot.
     pub incarnation: Incarnation,
     pub deadline: Option<Moment>,

@@ -44,6 +44,6 @@ pub use agent::Agent;
 pub use backoff::Backoff;
 pub use disks::{DiskHappened, DiskStep};
 pub use guard_model::{GuardEffect, GuardInput, Guardian, STUCK_AFTER, Watched};
-pub use interface::{Audience, Config, Effect, GuardSays, Happened, Input, PauseState, Shape, Workload};
+pub use interface::{Audience, Config, Effect, GuardReport, Happened, Input, PauseState, Shape, Workload};
 pub use journal::{Begun, Closed, Journal, Life, OtherGeneration, Record};
 pub use services::{Balanced, Balancing, Readiness};

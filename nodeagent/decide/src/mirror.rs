@@ -98,7 +98,7 @@ pub enum Action {
     Tune,
     PauseSync(bool),
     /// Tries whether the peer's port answers.
-    Knock,
+    ProbePeer,
     Connect {
         discards: bool,
     },
@@ -270,7 +270,7 @@ impl Keeper {
 
     /// Takes the result of an action that was decided for `order`.
     pub fn done(&mut self, now: Moment, action: Action, order: &MirrorOrder, result: Result<(), Fault>) {
-        let repeats = matches!(action, Action::Knock | Action::Connect { .. } | Action::Resize { .. });
+        let repeats = matches!(action, Action::ProbePeer | Action::Connect { .. } | Action::Resize { .. });
         if result.is_err() || repeats {
             self.rests = Some((action, now + AGAIN));
         }
@@ -290,7 +290,7 @@ impl Keeper {
             (Action::Tune, Ok(())) => self.notes.sync_rate = order.sync_rate,
             (Action::Enlarge, Ok(())) => self.notes.bytes = order.bytes,
             (Action::OutdatePeer, _) => self.outdated = Some(order.version),
-            (Action::Knock, Ok(())) => self.reached = Some(order.version),
+            (Action::ProbePeer, Ok(())) => self.reached = Some(order.version),
             (Action::RemoveDropped, Ok(())) => self.removed = Some(order.version),
             _ => {}
         }
@@ -371,7 +371,7 @@ impl Keeper {
             true => Some(Action::Enlarge),
             false => (can_resize && device.bytes < order.bytes).then_some(resize),
         };
-        let is_urgent = |action: &Action| !matches!(action, Action::Knock | Action::Connect { .. });
+        let is_urgent = |action: &Action| !matches!(action, Action::ProbePeer | Action::Connect { .. });
         let is_due = |action: &Action| self.rests.is_none_or(|(last, until)| last != *action || until <= now);
         let pause = Some(self.pauses_sync(sight)).filter(|it| *it != device.is_sync_paused).map(Action::PauseSync);
         let tuning = (self.notes.sync_rate != order.sync_rate).then_some(Action::Tune).filter(is_due);
@@ -436,7 +436,7 @@ impl Keeper {
                 return (Some(Action::Connect { discards: false }), Some(MirrorAsk::Open));
             }
             () if self.reached == Some(order.version) => return (None, Some(MirrorAsk::Open)),
-            () => Action::Knock,
+            () => Action::ProbePeer,
         };
         (Some(action), None)
     }

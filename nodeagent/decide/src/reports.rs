@@ -38,7 +38,7 @@ impl Repeat {
 }
 
 #[derive(Clone, Debug)]
-struct Word {
+struct PendingReport {
     what: Reported,
     policy: OnQuorumLoss,
     repeat: Repeat,
@@ -48,16 +48,16 @@ struct Word {
 
 #[derive(Clone, Debug, Default)]
 pub struct Reports {
-    words: BTreeMap<Key, Word>,
+    words: BTreeMap<Key, PendingReport>,
     /// Reports of failed live moves, which must not replace the report that the epoch runs.
-    asides: BTreeMap<Key, Word>,
+    asides: BTreeMap<Key, PendingReport>,
 }
 
 impl Reports {
     /// Sets the report of an epoch. The same report again changes nothing. An epoch closes once; what was reported then may say
     /// more than the journal has kept.
     pub fn say(&mut self, now: Moment, (container, epoch): Key, policy: OnQuorumLoss, what: Reported) {
-        let word = Word { what, policy, repeat: Repeat::at_once(now), said: None };
+        let word = PendingReport { what, policy, repeat: Repeat::at_once(now), said: None };
         match self.words.get(&(container, epoch)) {
             Some(phase) if phase.what == word.what || phase.is_closing() && word.is_closing() => {}
             _ => drop(self.words.insert((container, epoch), word)),
@@ -66,7 +66,7 @@ impl Reports {
 
     /// Sets a second report of an epoch, which stands until it is retracted.
     pub fn say_aside(&mut self, now: Moment, key: Key, policy: OnQuorumLoss, what: Reported) {
-        self.asides.insert(key, Word { what, policy, repeat: Repeat::at_once(now), said: None });
+        self.asides.insert(key, PendingReport { what, policy, repeat: Repeat::at_once(now), said: None });
     }
 
     pub fn retract_aside(&mut self, key: Key) {
@@ -119,7 +119,7 @@ impl Reports {
     }
 }
 
-impl Word {
+impl PendingReport {
     fn is_awaited(&self) -> bool {
         !matches!(
             self.what,

@@ -8,7 +8,7 @@ use planted::planted;
 
 use crate::agent::Agent;
 use crate::incarnation::AgentPhase;
-use crate::interface::{Effect, GuardSays};
+use crate::interface::{Effect, GuardReport};
 use crate::journal::Record;
 use crate::reports::Repeat;
 
@@ -37,7 +37,7 @@ impl Terms {
     }
 
     /// Takes over what the last agent wrote to the slot.
-    pub fn recall(&mut self, guard: &GuardSays) {
+    pub fn recall(&mut self, guard: &GuardReport) {
         self.asked = Some(Bound { lease: guard.lease, kill: guard.kill });
     }
 
@@ -53,7 +53,7 @@ impl Terms {
     }
 
     /// Whether the guard accepts every deadline that these terms can earn, and kills within their K.
-    pub fn is_kept_by(&self, guard: &GuardSays) -> bool {
+    pub fn is_kept_by(&self, guard: &GuardReport) -> bool {
         self.asked.is_some_and(|asked| guard.lease >= asked.lease)
             && (guard.kill <= self.named.kill || planted!("terms-named-at-once"))
     }

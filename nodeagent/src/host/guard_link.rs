@@ -1,12 +1,12 @@
 //! The agent's connection to the guard: writes deadlines, reads facts, and kills a guard that was stopped.
-//! In: orders of the core. Out: `GuardSays`, and the fencing class of this node with its reason.
+//! In: orders of the core. Out: `GuardReport`, and the fencing class of this node with its reason.
 //! Absent: decisions about leases.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster::{Incarnation, Moment, OnQuorumLoss, Span};
-use decide::{GuardSays, PauseState};
+use decide::{GuardReport, PauseState};
 use guard::{FencingClass, IncarnationState, NamespaceState, Policy, Slot, SlotError, SlotState, Terms};
 use rustix::process::{Pid, Signal};
 
@@ -37,11 +37,11 @@ impl GuardLink {
     }
 
     /// State of the newest incarnation, for the core.
-    pub fn says(&self) -> GuardSays {
+    pub fn says(&self) -> GuardReport {
         let state = self.slot.state();
         let newest = newest(&state);
         let span = |milliseconds: u32| Span::millis(u64::from(milliseconds));
-        GuardSays {
+        GuardReport {
             incarnation: newest.map_or(Incarnation(0), |found| Incarnation(found.incarnation)),
             deadline: newest.filter(|found| found.deadline_ns != 0).map(|found| Moment(found.deadline_ns)),
             lease: span(state.terms.lease_ms),

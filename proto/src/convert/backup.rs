@@ -122,7 +122,7 @@ impl TryFrom<wire::DiskFillSource> for DiskSource {
 
 impl From<&Work> for wire::Work {
     fn from(it: &Work) -> wire::Work {
-        use work::Work as Said;
+        use work::Work as Wire;
         let snapshot = |container: &ContainerId, name: &cluster::Name, pause: Span| work::Snapshot {
             container: container.0,
             name: name.to_string(),
@@ -130,20 +130,20 @@ impl From<&Work> for wire::Work {
         };
         let work = match it {
             Work::Save { target, subject } => {
-                Said::Save(work::Save { target: target.to_string(), subject: Some(subject.into()) })
+                Wire::Save(work::Save { target: target.to_string(), subject: Some(subject.into()) })
             }
             Work::Verify { target, container } => {
-                Said::Verify(work::Verify { target: target.to_string(), container: container.0 })
+                Wire::Verify(work::Verify { target: target.to_string(), container: container.0 })
             }
             Work::Tidy { target, forget } => {
-                Said::Tidy(work::Tidy { target: target.to_string(), forget: forget.write() })
+                Wire::Tidy(work::Tidy { target: target.to_string(), forget: forget.write() })
             }
-            Work::Snapshot { container, name, pause_max } => Said::Snapshot(snapshot(container, name, *pause_max)),
-            Work::RemoveSnapshot { container, name } => Said::RemoveSnapshot(snapshot(container, name, Span::ZERO)),
-            Work::Move(order) => Said::Move((&**order).into()),
-            Work::RestoreFiles(files) => Said::RestoreFiles((&**files).into()),
-            Work::FillDisk(fill) => Said::FillDisk((&**fill).into()),
-            Work::Discard { storage, container, node, failed_move } => Said::Discard(work::Discard {
+            Work::Snapshot { container, name, pause_max } => Wire::Snapshot(snapshot(container, name, *pause_max)),
+            Work::RemoveSnapshot { container, name } => Wire::RemoveSnapshot(snapshot(container, name, Span::ZERO)),
+            Work::Move(order) => Wire::Move((&**order).into()),
+            Work::RestoreFiles(files) => Wire::RestoreFiles((&**files).into()),
+            Work::FillDisk(fill) => Wire::FillDisk((&**fill).into()),
+            Work::Discard { storage, container, node, failed_move } => Wire::Discard(work::Discard {
                 storage: storage.to_string(),
                 container: container.0,
                 node: node.write(),
@@ -158,28 +158,28 @@ impl TryFrom<wire::Work> for Work {
     type Error = ConvertError;
 
     fn try_from(it: wire::Work) -> Result<Work> {
-        use work::Work as Said;
+        use work::Work as Wire;
         Ok(match required("work", it.work)? {
-            Said::Save(it) => {
+            Wire::Save(it) => {
                 Work::Save { target: name("save.target", &it.target)?, subject: part("save.subject", it.subject)? }
             }
-            Said::Verify(it) => {
+            Wire::Verify(it) => {
                 Work::Verify { target: name("verify.target", &it.target)?, container: ContainerId(it.container) }
             }
-            Said::Tidy(it) => Work::Tidy { target: name("tidy.target", &it.target)?, forget: Field::read(it.forget)? },
-            Said::Snapshot(it) => Work::Snapshot {
+            Wire::Tidy(it) => Work::Tidy { target: name("tidy.target", &it.target)?, forget: Field::read(it.forget)? },
+            Wire::Snapshot(it) => Work::Snapshot {
                 container: ContainerId(it.container),
                 name: name("snapshot.name", &it.name)?,
                 pause_max: Span(it.pause_max_ns),
             },
-            Said::RemoveSnapshot(it) => Work::RemoveSnapshot {
+            Wire::RemoveSnapshot(it) => Work::RemoveSnapshot {
                 container: ContainerId(it.container),
                 name: name("remove_snapshot.name", &it.name)?,
             },
-            Said::Move(it) => Work::Move(Arc::new(part("move", Some(it))?)),
-            Said::RestoreFiles(it) => Work::RestoreFiles(Arc::new(part("restore_files", Some(it))?)),
-            Said::FillDisk(it) => Work::FillDisk(Arc::new(part("fill_disk", Some(it))?)),
-            Said::Discard(it) => Work::Discard {
+            Wire::Move(it) => Work::Move(Arc::new(part("move", Some(it))?)),
+            Wire::RestoreFiles(it) => Work::RestoreFiles(Arc::new(part("restore_files", Some(it))?)),
+            Wire::FillDisk(it) => Work::FillDisk(Arc::new(part("fill_disk", Some(it))?)),
+            Wire::Discard(it) => Work::Discard {
                 storage: name("discard.storage", &it.storage)?,
                 container: ContainerId(it.container),
                 node: it.node.map(NodeId),
@@ -191,27 +191,27 @@ impl TryFrom<wire::Work> for Work {
 
 impl From<&BackupCommand> for wire::BackupCommand {
     fn from(it: &BackupCommand) -> wire::BackupCommand {
-        use backup_command::{Ask, Begin, Command as Said, Lose, SetTarget};
+        use backup_command::{Ask, Begin, Command as Wire, Lose, SetTarget};
         let command = match it {
-            BackupCommand::SetTarget { name, repository, schedule } => Said::SetTarget(SetTarget {
+            BackupCommand::SetTarget { name, repository, schedule } => Wire::SetTarget(SetTarget {
                 name: name.to_string(),
                 repository: Some((&**repository).into()),
                 schedule: Some(schedule.into()),
             }),
-            BackupCommand::RemoveTarget { name } => Said::RemoveTarget(name.to_string()),
+            BackupCommand::RemoveTarget { name } => Wire::RemoveTarget(name.to_string()),
             BackupCommand::Ask { works, is_scheduled } => {
-                Said::Ask(Ask { works: works.write(), is_scheduled: *is_scheduled })
+                Wire::Ask(Ask { works: works.write(), is_scheduled: *is_scheduled })
             }
             &BackupCommand::Begin { run, losses, node, epoch } => {
-                Said::Begin(Begin { run, losses, node: node.0, epoch: epoch.0 })
+                Wire::Begin(Begin { run, losses, node: node.0, epoch: epoch.0 })
             }
             BackupCommand::Lose { run, losses, reason } => {
-                Said::Lose(Lose { run: *run, losses: *losses, reason: text(reason) })
+                Wire::Lose(Lose { run: *run, losses: *losses, reason: text(reason) })
             }
-            BackupCommand::End(end) => Said::End((&**end).into()),
-            BackupCommand::Cancel { run } => Said::Cancel(*run),
-            BackupCommand::Create(creation) => Said::Create((&**creation).into()),
-            BackupCommand::SkipIds { highest } => Said::SkipIds(*highest),
+            BackupCommand::End(end) => Wire::End((&**end).into()),
+            BackupCommand::Cancel { run } => Wire::Cancel(*run),
+            BackupCommand::Create(creation) => Wire::Create((&**creation).into()),
+            BackupCommand::SkipIds { highest } => Wire::SkipIds(*highest),
         };
         wire::BackupCommand { command: Some(command) }
     }
@@ -221,23 +221,23 @@ impl TryFrom<wire::BackupCommand> for BackupCommand {
     type Error = ConvertError;
 
     fn try_from(it: wire::BackupCommand) -> Result<BackupCommand> {
-        use backup_command::{Begin, Command as Said, Lose};
+        use backup_command::{Begin, Command as Wire, Lose};
         Ok(match required("command", it.command)? {
-            Said::SetTarget(it) => BackupCommand::SetTarget {
+            Wire::SetTarget(it) => BackupCommand::SetTarget {
                 name: name("set_target.name", &it.name)?,
                 repository: Arc::new(part("set_target.repository", it.repository)?),
                 schedule: part("set_target.schedule", it.schedule)?,
             },
-            Said::RemoveTarget(called) => BackupCommand::RemoveTarget { name: name("remove_target", &called)? },
-            Said::Ask(it) => BackupCommand::Ask { works: each("ask.works", it.works)?, is_scheduled: it.is_scheduled },
-            Said::Begin(Begin { run, losses, node, epoch }) => {
+            Wire::RemoveTarget(called) => BackupCommand::RemoveTarget { name: name("remove_target", &called)? },
+            Wire::Ask(it) => BackupCommand::Ask { works: each("ask.works", it.works)?, is_scheduled: it.is_scheduled },
+            Wire::Begin(Begin { run, losses, node, epoch }) => {
                 BackupCommand::Begin { run, losses, node: NodeId(node), epoch: Epoch(epoch) }
             }
-            Said::Lose(Lose { run, losses, reason }) => BackupCommand::Lose { run, losses, reason: reason.into() },
-            Said::End(it) => BackupCommand::End(Box::new(part("end", Some(it))?)),
-            Said::Cancel(run) => BackupCommand::Cancel { run },
-            Said::Create(it) => BackupCommand::Create(Box::new(part("create", Some(it))?)),
-            Said::SkipIds(highest) => BackupCommand::SkipIds { highest },
+            Wire::Lose(Lose { run, losses, reason }) => BackupCommand::Lose { run, losses, reason: reason.into() },
+            Wire::End(it) => BackupCommand::End(Box::new(part("end", Some(it))?)),
+            Wire::Cancel(run) => BackupCommand::Cancel { run },
+            Wire::Create(it) => BackupCommand::Create(Box::new(part("create", Some(it))?)),
+            Wire::SkipIds(highest) => BackupCommand::SkipIds { highest },
         })
     }
 }

@@ -56,91 +56,91 @@ impl TryFrom<wire::LogEntry> for Entry {
 
 impl From<&Command> for log_entry::Command {
     fn from(command: &Command) -> log_entry::Command {
-        use log_entry::Command as Said;
+        use log_entry::Command as Wire;
         match command {
-            Command::Settle => Said::Settle(NOTHING),
+            Command::Settle => Wire::Settle(NOTHING),
 
-            Command::AddMember { name, peer_address, api_address, secret } => Said::AddMember(wire::AddMember {
+            Command::AddMember { name, peer_address, api_address, secret } => Wire::AddMember(wire::AddMember {
                 name: name.to_string(),
                 peer_address: text(peer_address),
                 api_address: text(api_address),
                 secret: wide_bytes(secret.0),
             }),
-            Command::RemoveMember { member } => Said::RemoveMember(member.0),
-            Command::UpdateSettings { settings } => Said::UpdateSettings((&**settings).into()),
-            Command::TripBrake { silent, of } => Said::TripBrake(wire::TripBrake { silent: *silent, of: *of }),
-            Command::ReleaseBrake => Said::ReleaseBrake(NOTHING),
-            Command::RaiseLevel { level } => Said::RaiseLevel(*level),
+            Command::RemoveMember { member } => Wire::RemoveMember(member.0),
+            Command::UpdateSettings { settings } => Wire::UpdateSettings((&**settings).into()),
+            Command::TripBrake { silent, of } => Wire::TripBrake(wire::TripBrake { silent: *silent, of: *of }),
+            Command::ReleaseBrake => Wire::ReleaseBrake(NOTHING),
+            Command::RaiseLevel { level } => Wire::RaiseLevel(*level),
 
-            Command::SetAccount { name, role, token } => Said::SetAccount(wire::SetAccount {
+            Command::SetAccount { name, role, token } => Wire::SetAccount(wire::SetAccount {
                 name: name.to_string(),
                 role: wire::AccountRole::from(*role).into(),
                 token: Some(token.into()),
             }),
-            Command::RemoveAccount { name } => Said::RemoveAccount(name.to_string()),
-            Command::AddToken { account, token, replaces } => Said::AddToken(wire::AddToken {
+            Command::RemoveAccount { name } => Wire::RemoveAccount(name.to_string()),
+            Command::AddToken { account, token, replaces } => Wire::AddToken(wire::AddToken {
                 account: account.to_string(),
                 token: Some(token.into()),
                 replaces: replaces.map(|old| wide_bytes(old.0)).unwrap_or_default(),
             }),
             Command::RemoveToken { account, secret } => {
-                Said::RemoveToken(wire::RemoveToken { account: account.to_string(), secret: wide_bytes(secret.0) })
+                Wire::RemoveToken(wire::RemoveToken { account: account.to_string(), secret: wide_bytes(secret.0) })
             }
-            Command::AddJoinToken(token) => Said::AddJoinToken(token.into()),
-            Command::RemoveJoinToken { secret } => Said::RemoveJoinToken(wide_bytes(secret.0)),
-            Command::SetAuthorities(authorities) => Said::SetAuthorities(authorities.into()),
-            Command::Join(join_request) => Said::Join((&**join_request).into()),
+            Command::AddJoinToken(token) => Wire::AddJoinToken(token.into()),
+            Command::RemoveJoinToken { secret } => Wire::RemoveJoinToken(wide_bytes(secret.0)),
+            Command::SetAuthorities(authorities) => Wire::SetAuthorities(authorities.into()),
+            Command::Join(join_request) => Wire::Join((&**join_request).into()),
 
-            Command::JoinNode { name, role, labels, failure_domain, secret } => Said::JoinNode(wire::JoinNode {
+            Command::JoinNode { name, role, labels, failure_domain, secret } => Wire::JoinNode(wire::JoinNode {
                 name: name.to_string(),
                 role: wire::NodeRole::from(*role).into(),
                 labels: labels.clone(),
                 failure_domain: text(failure_domain),
                 secret: wide_bytes(secret.0),
             }),
-            Command::RegisterNode(registration) => Said::RegisterNode((&**registration).into()),
+            Command::RegisterNode(registration) => Wire::RegisterNode((&**registration).into()),
             Command::SetNodeRole { node, role } => {
-                Said::SetNodeRole(wire::SetNodeRole { node: node.0, role: wire::NodeRole::from(*role).into() })
+                Wire::SetNodeRole(wire::SetNodeRole { node: node.0, role: wire::NodeRole::from(*role).into() })
             }
-            Command::SetNodeIntent { node, intent } => Said::SetNodeIntent(wire::SetNodeIntent {
+            Command::SetNodeIntent { node, intent } => Wire::SetNodeIntent(wire::SetNodeIntent {
                 node: node.0,
                 intent: wire::IntentOrder::from(*intent).into(),
             }),
-            Command::AcknowledgeTerms { node, incarnation, terms } => Said::AcknowledgeTerms(wire::AcknowledgeTerms {
+            Command::AcknowledgeTerms { node, incarnation, terms } => Wire::AcknowledgeTerms(wire::AcknowledgeTerms {
                 node: node.0,
                 incarnation: incarnation.0,
                 terms: Some(terms.into()),
             }),
-            Command::NoteNodeClass { node, incarnation, class, reason } => Said::NoteNodeClass(wire::NoteNodeClass {
+            Command::NoteNodeClass { node, incarnation, class, reason } => Wire::NoteNodeClass(wire::NoteNodeClass {
                 node: node.0,
                 incarnation: incarnation.0,
                 class: wire::FencingClass::from(*class).into(),
                 reason: text(reason),
             }),
-            Command::ReportNode { node, incarnation, report } => Said::ReportNode(wire::ReportNode {
+            Command::ReportNode { node, incarnation, report } => Wire::ReportNode(wire::ReportNode {
                 node: node.0,
                 incarnation: incarnation.0,
                 report: Some((&**report).into()),
             }),
-            Command::BeginFencing { node, incarnation, cause } => Said::BeginFencing(wire::BeginFencing {
+            Command::BeginFencing { node, incarnation, cause } => Wire::BeginFencing(wire::BeginFencing {
                 node: node.0,
                 incarnation: incarnation.0,
                 cause: Some(cause.into()),
             }),
-            Command::RecordFenced { node, incarnation, proof } => Said::RecordFenced(wire::RecordFenced {
+            Command::RecordFenced { node, incarnation, proof } => Wire::RecordFenced(wire::RecordFenced {
                 node: node.0,
                 incarnation: incarnation.0,
                 proof: Some(proof.into()),
             }),
-            Command::RemoveNode { node } => Said::RemoveNode(node.0),
+            Command::RemoveNode { node } => Wire::RemoveNode(node.0),
 
-            Command::CreateContainer { spec, annotations, desired } => Said::CreateContainer(wire::CreateContainer {
+            Command::CreateContainer { spec, annotations, desired } => Wire::CreateContainer(wire::CreateContainer {
                 spec: Some((&**spec).into()),
                 annotations: (**annotations).clone(),
                 desired: wire::Desired::from(*desired).into(),
             }),
             Command::ApplyContainer { spec, annotations, desired, change, if_revision } => {
-                Said::ApplyContainer(wire::ApplyContainer {
+                Wire::ApplyContainer(wire::ApplyContainer {
                     if_revision: if_revision.map(|it| it.0),
                     spec: Some((&**spec).into()),
                     annotations: (**annotations).clone(),
@@ -148,85 +148,85 @@ impl From<&Command> for log_entry::Command {
                     restart: *change == ChangeOfSpec::ByRestart,
                 })
             }
-            Command::SetDesired { container, desired } => Said::SetDesired(wire::SetDesired {
+            Command::SetDesired { container, desired } => Wire::SetDesired(wire::SetDesired {
                 container: container.0,
                 desired: wire::Desired::from(*desired).into(),
             }),
-            Command::RestartContainer { container } => Said::RestartContainer(container.0),
+            Command::RestartContainer { container } => Wire::RestartContainer(container.0),
             Command::MoveContainer { container, target } => {
-                Said::MoveContainer(wire::MoveContainer { container: container.0, target: target.map(|node| node.0) })
+                Wire::MoveContainer(wire::MoveContainer { container: container.0, target: target.map(|node| node.0) })
             }
-            Command::MoveBy { container, target, method } => Said::MoveBy(wire::MoveBy {
+            Command::MoveBy { container, target, method } => Wire::MoveBy(wire::MoveBy {
                 container: container.0,
                 target: target.map(|node| node.0),
                 method: wire::MoveMethod::from(*method).into(),
             }),
             Command::AnnotateContainer { container, changes, if_revision } => {
-                Said::AnnotateContainer(annotate(*container, changes, *if_revision))
+                Wire::AnnotateContainer(annotate(*container, changes, *if_revision))
             }
             Command::RenameContainer { container, name } => {
-                Said::RenameContainer(wire::RenameContainer { container: container.0, name: name.to_string() })
+                Wire::RenameContainer(wire::RenameContainer { container: container.0, name: name.to_string() })
             }
-            Command::Network(command) => Said::Network(command.into()),
-            Command::LeaseAddress { container, hardware, address } => Said::LeaseAddress(wire::LeaseAddress {
+            Command::Network(command) => Wire::Network(command.into()),
+            Command::LeaseAddress { container, hardware, address } => Wire::LeaseAddress(wire::LeaseAddress {
                 container: container.0,
                 hardware: hardware.0.to_vec().into(),
                 address: address.to_string(),
             }),
-            Command::MoveIn { spec, annotations, node, upload } => Said::MoveIn(wire::MoveIn {
+            Command::MoveIn { spec, annotations, node, upload } => Wire::MoveIn(wire::MoveIn {
                 spec: Some((&**spec).into()),
                 annotations: (**annotations).clone(),
                 node: node.0,
                 upload: upload.to_string(),
             }),
-            Command::Power(command) => Said::Power(command.into()),
-            Command::Repair(command) => Said::Repair(command.into()),
-            Command::Site(command) => Said::Site(command.into()),
-            Command::SetOnQuorumLoss { container, on_quorum_loss } => Said::SetOnQuorumLoss(wire::SetOnQuorumLoss {
+            Command::Power(command) => Wire::Power(command.into()),
+            Command::Repair(command) => Wire::Repair(command.into()),
+            Command::Site(command) => Wire::Site(command.into()),
+            Command::SetOnQuorumLoss { container, on_quorum_loss } => Wire::SetOnQuorumLoss(wire::SetOnQuorumLoss {
                 container: container.0,
                 on_quorum_loss: wire::OnQuorumLoss::from(*on_quorum_loss).into(),
             }),
-            Command::Assign { container, after, node, incarnation, decision } => Said::Assign(wire::Assign {
+            Command::Assign { container, after, node, incarnation, decision } => Wire::Assign(wire::Assign {
                 container: container.0,
                 after: after.0,
                 node: node.0,
                 incarnation: incarnation.0,
                 decision: Some((&**decision).into()),
             }),
-            Command::RecordUnplaceable { container, decision } => Said::RecordUnplaceable(wire::RecordUnplaceable {
+            Command::RecordUnplaceable { container, decision } => Wire::RecordUnplaceable(wire::RecordUnplaceable {
                 container: container.0,
                 decision: Some((&**decision).into()),
             }),
-            Command::HoldContainer { container, after, reason } => Said::HoldContainer(wire::HoldContainer {
+            Command::HoldContainer { container, after, reason } => Wire::HoldContainer(wire::HoldContainer {
                 container: container.0,
                 after: after.0,
                 reason: text(reason),
             }),
-            Command::BeginHandover { container, epoch, target, decision } => Said::BeginHandover(wire::BeginHandover {
+            Command::BeginHandover { container, epoch, target, decision } => Wire::BeginHandover(wire::BeginHandover {
                 container: container.0,
                 epoch: epoch.0,
                 target: target.0,
                 decision: Some((&**decision).into()),
             }),
             Command::BeginHandoff { container, epoch } => {
-                Said::BeginHandoff(wire::ContainerEpoch { container: container.0, epoch: epoch.0 })
+                Wire::BeginHandoff(wire::ContainerEpoch { container: container.0, epoch: epoch.0 })
             }
-            Command::AbortHandover { container, epoch, reason } => Said::AbortHandover(wire::AbortHandover {
+            Command::AbortHandover { container, epoch, reason } => Wire::AbortHandover(wire::AbortHandover {
                 container: container.0,
                 epoch: epoch.0,
                 reason: text(reason),
             }),
             Command::BlockHandover { container, epoch } => {
-                Said::BlockHandover(wire::ContainerEpoch { container: container.0, epoch: epoch.0 })
+                Wire::BlockHandover(wire::ContainerEpoch { container: container.0, epoch: epoch.0 })
             }
-            Command::ReportStatus { node, incarnation, reports } => Said::ReportStatus(wire::ReportStatus {
+            Command::ReportStatus { node, incarnation, reports } => Wire::ReportStatus(wire::ReportStatus {
                 node: node.0,
                 incarnation: incarnation.0,
                 reports: reports.iter().map(Into::into).collect(),
             }),
 
             Command::RegisterTemplate { name, version, digest, kind, path, bytes, defaults, origin, architecture } => {
-                Said::RegisterTemplate(wire::Template {
+                Wire::RegisterTemplate(wire::Template {
                     name: name.to_string(),
                     version: text(version),
                     digest: text(digest),
@@ -243,72 +243,72 @@ impl From<&Command> for log_entry::Command {
                     architecture: text(architecture),
                 })
             }
-            Command::RemoveTemplate { name } => Said::RemoveTemplate(name.to_string()),
+            Command::RemoveTemplate { name } => Wire::RemoveTemplate(name.to_string()),
             Command::NoteTemplateBrought(brought) => {
                 let Brought { template, storage, node, fault } = &**brought;
-                Said::NoteTemplateBrought(wire::TemplateBrought {
+                Wire::NoteTemplateBrought(wire::TemplateBrought {
                     template: template.to_string(),
                     storage: storage.to_string(),
                     node: node.0,
                     fault: fault.as_deref().map(str::to_owned),
                 })
             }
-            Command::RegisterStorage { name, kind } => Said::RegisterStorage(wire::Storage {
+            Command::RegisterStorage { name, kind } => Wire::RegisterStorage(wire::Storage {
                 name: name.to_string(),
                 kind: Some(kind.into()),
                 ..Default::default()
             }),
-            Command::RemoveStorage { name } => Said::RemoveStorage(name.to_string()),
-            Command::ConfigureStorage { name, kind, settings } => Said::ConfigureStorage(wire::ConfigureStorage {
+            Command::RemoveStorage { name } => Wire::RemoveStorage(name.to_string()),
+            Command::ConfigureStorage { name, kind, settings } => Wire::ConfigureStorage(wire::ConfigureStorage {
                 name: name.to_string(),
                 kind: kind.as_ref().map(Into::into),
                 settings: Some(settings.into()),
             }),
-            Command::RegisterNetwork { name, plan } => Said::RegisterNetwork(wire::Network {
+            Command::RegisterNetwork { name, plan } => Wire::RegisterNetwork(wire::Network {
                 name: name.to_string(),
                 plan: Some((&**plan).into()),
                 ..wire::Network::default()
             }),
-            Command::RemoveNetwork { name } => Said::RemoveNetwork(name.to_string()),
-            Command::Service { service, command } => Said::Service(super::service::command_message(service, command)),
-            Command::Disk { disk, command } => Said::Disk(super::disk::command_message(disk, command)),
-            Command::Notification(command) => Said::Notification(command.into()),
-            Command::Rebalance(command) => Said::Rebalance(command.into()),
-            Command::Update(command) => Said::Update(command.into()),
-            Command::Backup(command) => Said::Backup(command.into()),
+            Command::RemoveNetwork { name } => Wire::RemoveNetwork(name.to_string()),
+            Command::Service { service, command } => Wire::Service(super::service::command_message(service, command)),
+            Command::Disk { disk, command } => Wire::Disk(super::disk::command_message(disk, command)),
+            Command::Notification(command) => Wire::Notification(command.into()),
+            Command::Rebalance(command) => Wire::Rebalance(command.into()),
+            Command::Update(command) => Wire::Update(command.into()),
+            Command::Backup(command) => Wire::Backup(command.into()),
             Command::Mirror { volume, storage, command } => {
-                Said::Mirror(super::volume::command(*volume, storage, command))
+                Wire::Mirror(super::volume::command(*volume, storage, command))
             }
 
-            Command::ResetBudget { container } => Said::ResetBudget(container.0),
-            Command::TryAgain { container } => Said::TryAgain(container.0),
-            Command::RetryStart { container } => Said::RetryStart(container.0),
-            Command::Excuse { container, node } => Said::Excuse(wire::Excuse { container: container.0, node: node.0 }),
+            Command::ResetBudget { container } => Wire::ResetBudget(container.0),
+            Command::TryAgain { container } => Wire::TryAgain(container.0),
+            Command::RetryStart { container } => Wire::RetryStart(container.0),
+            Command::Excuse { container, node } => Wire::Excuse(wire::Excuse { container: container.0, node: node.0 }),
             Command::Hold { container, reason } => {
-                Said::Hold(wire::Hold { container: container.0, reason: text(reason) })
+                Wire::Hold(wire::Hold { container: container.0, reason: text(reason) })
             }
-            Command::Work(command) => Said::Work(command.into()),
-            Command::Group(command) => Said::Group(command.into()),
-            Command::Unhold { container } => Said::Unhold(container.0),
+            Command::Work(command) => Wire::Work(command.into()),
+            Command::Group(command) => Wire::Group(command.into()),
+            Command::Unhold { container } => Wire::Unhold(container.0),
             Command::SetResources { container, resources } => {
-                Said::SetResources(wire::SetResources { container: container.0, resources: Some(resources.into()) })
+                Wire::SetResources(wire::SetResources { container: container.0, resources: Some(resources.into()) })
             }
             Command::SetHealth { container, change } => {
-                Said::SetHealth(wire::SetHealth { container: container.0, change: Some(change.into()) })
+                Wire::SetHealth(wire::SetHealth { container: container.0, change: Some(change.into()) })
             }
             Command::FailOver { container, target } => {
-                Said::FailOver(wire::MoveContainer { container: container.0, target: target.map(|node| node.0) })
+                Wire::FailOver(wire::MoveContainer { container: container.0, target: target.map(|node| node.0) })
             }
 
             Command::BeginJob { container, job } => {
-                Said::BeginJob(wire::BeginJob { container: container.0, job: Some(job.into()) })
+                Wire::BeginJob(wire::BeginJob { container: container.0, job: Some(job.into()) })
             }
-            Command::CloneContainer { source, snapshot, name } => Said::CloneContainer(wire::CloneContainer {
+            Command::CloneContainer { source, snapshot, name } => Wire::CloneContainer(wire::CloneContainer {
                 source: source.0,
                 snapshot: snapshot.as_ref().map(ToString::to_string),
                 name: name.to_string(),
             }),
-            Command::ImportContainer { spec, annotations, archive } => Said::ImportContainer(wire::ImportContainer {
+            Command::ImportContainer { spec, annotations, archive } => Wire::ImportContainer(wire::ImportContainer {
                 spec: Some((&**spec).into()),
                 annotations: (**annotations).clone(),
                 archive: archive.to_string(),
@@ -321,29 +321,29 @@ impl TryFrom<log_entry::Command> for Command {
     type Error = ConvertError;
 
     fn try_from(command: log_entry::Command) -> Result<Command> {
-        use log_entry::Command as Said;
+        use log_entry::Command as Wire;
         Ok(match command {
-            Said::Settle(_) => Command::Settle,
+            Wire::Settle(_) => Command::Settle,
 
-            Said::AddMember(said) => Command::AddMember {
+            Wire::AddMember(said) => Command::AddMember {
                 name: name("name", &said.name)?,
                 peer_address: said.peer_address.into(),
                 api_address: said.api_address.into(),
                 secret: SecretHash(wide("secret", &said.secret)?),
             },
-            Said::RemoveMember(member) => Command::RemoveMember { member: MemberId(member) },
-            Said::UpdateSettings(change) => Command::UpdateSettings { settings: Box::new(change.try_into()?) },
-            Said::TripBrake(said) => Command::TripBrake { silent: said.silent, of: said.of },
-            Said::ReleaseBrake(_) => Command::ReleaseBrake,
-            Said::RaiseLevel(level) => Command::RaiseLevel { level },
+            Wire::RemoveMember(member) => Command::RemoveMember { member: MemberId(member) },
+            Wire::UpdateSettings(change) => Command::UpdateSettings { settings: Box::new(change.try_into()?) },
+            Wire::TripBrake(said) => Command::TripBrake { silent: said.silent, of: said.of },
+            Wire::ReleaseBrake(_) => Command::ReleaseBrake,
+            Wire::RaiseLevel(level) => Command::RaiseLevel { level },
 
-            Said::SetAccount(said) => Command::SetAccount {
+            Wire::SetAccount(said) => Command::SetAccount {
                 name: name("name", &said.name)?,
                 role: choice::<wire::AccountRole, _>("role", said.role)?,
                 token: part("token", said.token)?,
             },
-            Said::RemoveAccount(said) => Command::RemoveAccount { name: name("name", &said)? },
-            Said::AddToken(said) => Command::AddToken {
+            Wire::RemoveAccount(said) => Command::RemoveAccount { name: name("name", &said)? },
+            Wire::AddToken(said) => Command::AddToken {
                 account: name("account", &said.account)?,
                 token: part("token", said.token)?,
                 replaces: Some(&said.replaces)
@@ -351,149 +351,149 @@ impl TryFrom<log_entry::Command> for Command {
                     .map(|old| hash("replaces", old))
                     .transpose()?,
             },
-            Said::RemoveToken(said) => {
+            Wire::RemoveToken(said) => {
                 Command::RemoveToken { account: name("account", &said.account)?, secret: hash("secret", &said.secret)? }
             }
-            Said::AddJoinToken(said) => Command::AddJoinToken(said.try_into()?),
-            Said::RemoveJoinToken(said) => Command::RemoveJoinToken { secret: hash("secret", &said)? },
-            Said::SetAuthorities(said) => Command::SetAuthorities(said.into()),
-            Said::Join(said) => Command::Join(Box::new(said.try_into()?)),
+            Wire::AddJoinToken(said) => Command::AddJoinToken(said.try_into()?),
+            Wire::RemoveJoinToken(said) => Command::RemoveJoinToken { secret: hash("secret", &said)? },
+            Wire::SetAuthorities(said) => Command::SetAuthorities(said.into()),
+            Wire::Join(said) => Command::Join(Box::new(said.try_into()?)),
 
-            Said::JoinNode(said) => Command::JoinNode {
+            Wire::JoinNode(said) => Command::JoinNode {
                 name: name("name", &said.name)?,
                 role: choice::<wire::NodeRole, _>("role", said.role)?,
                 labels: said.labels,
                 failure_domain: said.failure_domain.into(),
                 secret: SecretHash(wide("secret", &said.secret)?),
             },
-            Said::RegisterNode(said) => Command::RegisterNode(Box::new(said.try_into()?)),
-            Said::SetNodeRole(said) => {
+            Wire::RegisterNode(said) => Command::RegisterNode(Box::new(said.try_into()?)),
+            Wire::SetNodeRole(said) => {
                 Command::SetNodeRole { node: NodeId(said.node), role: choice::<wire::NodeRole, _>("role", said.role)? }
             }
-            Said::SetNodeIntent(said) => Command::SetNodeIntent {
+            Wire::SetNodeIntent(said) => Command::SetNodeIntent {
                 node: NodeId(said.node),
                 intent: choice::<wire::IntentOrder, _>("intent", said.intent)?,
             },
-            Said::AcknowledgeTerms(said) => Command::AcknowledgeTerms {
+            Wire::AcknowledgeTerms(said) => Command::AcknowledgeTerms {
                 node: NodeId(said.node),
                 incarnation: Incarnation(said.incarnation),
                 terms: part("terms", said.terms)?,
             },
-            Said::NoteNodeClass(said) => Command::NoteNodeClass {
+            Wire::NoteNodeClass(said) => Command::NoteNodeClass {
                 node: NodeId(said.node),
                 incarnation: Incarnation(said.incarnation),
                 class: choice::<wire::FencingClass, _>("class", said.class)?,
                 reason: said.reason.into(),
             },
-            Said::ReportNode(said) => Command::ReportNode {
+            Wire::ReportNode(said) => Command::ReportNode {
                 node: NodeId(said.node),
                 incarnation: Incarnation(said.incarnation),
                 report: Arc::new(part("report", said.report)?),
             },
-            Said::BeginFencing(said) => Command::BeginFencing {
+            Wire::BeginFencing(said) => Command::BeginFencing {
                 node: NodeId(said.node),
                 incarnation: Incarnation(said.incarnation),
                 cause: part("cause", said.cause)?,
             },
-            Said::RecordFenced(said) => Command::RecordFenced {
+            Wire::RecordFenced(said) => Command::RecordFenced {
                 node: NodeId(said.node),
                 incarnation: Incarnation(said.incarnation),
                 proof: part("proof", said.proof)?,
             },
-            Said::RemoveNode(node) => Command::RemoveNode { node: NodeId(node) },
+            Wire::RemoveNode(node) => Command::RemoveNode { node: NodeId(node) },
 
-            Said::CreateContainer(said) => Command::CreateContainer {
+            Wire::CreateContainer(said) => Command::CreateContainer {
                 spec: Arc::new(part("spec", said.spec)?),
                 annotations: Arc::new(said.annotations),
                 desired: choice::<wire::Desired, _>("desired", said.desired)?,
             },
-            Said::ApplyContainer(said) => Command::ApplyContainer {
+            Wire::ApplyContainer(said) => Command::ApplyContainer {
                 if_revision: said.if_revision.map(Revision),
                 spec: Arc::new(part("spec", said.spec)?),
                 annotations: Arc::new(said.annotations),
                 desired: choice::<wire::Desired, _>("desired", said.desired)?,
                 change: if said.restart { ChangeOfSpec::ByRestart } else { ChangeOfSpec::AtNextStart },
             },
-            Said::SetDesired(said) => Command::SetDesired {
+            Wire::SetDesired(said) => Command::SetDesired {
                 container: ContainerId(said.container),
                 desired: choice::<wire::Desired, _>("desired", said.desired)?,
             },
-            Said::RestartContainer(container) => Command::RestartContainer { container: ContainerId(container) },
-            Said::MoveContainer(said) => {
+            Wire::RestartContainer(container) => Command::RestartContainer { container: ContainerId(container) },
+            Wire::MoveContainer(said) => {
                 Command::MoveContainer { container: ContainerId(said.container), target: said.target.map(NodeId) }
             }
-            Said::MoveBy(said) => Command::MoveBy {
+            Wire::MoveBy(said) => Command::MoveBy {
                 container: ContainerId(said.container),
                 target: said.target.map(NodeId),
                 method: choice::<wire::MoveMethod, _>("method", said.method)?,
             },
-            Said::AnnotateContainer(said) => Command::AnnotateContainer {
+            Wire::AnnotateContainer(said) => Command::AnnotateContainer {
                 container: ContainerId(said.container),
                 changes: annotations(said.set, said.remove)?,
                 if_revision: said.if_revision.map(Revision),
             },
-            Said::RenameContainer(said) => {
+            Wire::RenameContainer(said) => {
                 Command::RenameContainer { container: ContainerId(said.container), name: name("name", &said.name)? }
             }
-            Said::Network(command) => Command::Network(command.try_into()?),
-            Said::LeaseAddress(said) => Command::LeaseAddress {
+            Wire::Network(command) => Command::Network(command.try_into()?),
+            Wire::LeaseAddress(said) => Command::LeaseAddress {
                 container: ContainerId(said.container),
                 hardware: super::network::hardware("hardware", &said.hardware)?,
                 address: super::network::address("address", &said.address)?,
             },
-            Said::MoveIn(said) => Command::MoveIn {
+            Wire::MoveIn(said) => Command::MoveIn {
                 spec: Arc::new(part("spec", said.spec)?),
                 annotations: Arc::new(said.annotations),
                 node: NodeId(said.node),
                 upload: name("upload", &said.upload)?,
             },
-            Said::Power(said) => Command::Power(said.try_into()?),
-            Said::Repair(said) => Command::Repair(said.try_into()?),
-            Said::Site(said) => Command::Site(said.try_into()?),
-            Said::SetOnQuorumLoss(said) => Command::SetOnQuorumLoss {
+            Wire::Power(said) => Command::Power(said.try_into()?),
+            Wire::Repair(said) => Command::Repair(said.try_into()?),
+            Wire::Site(said) => Command::Site(said.try_into()?),
+            Wire::SetOnQuorumLoss(said) => Command::SetOnQuorumLoss {
                 container: ContainerId(said.container),
                 on_quorum_loss: choice::<wire::OnQuorumLoss, _>("on_quorum_loss", said.on_quorum_loss)?,
             },
-            Said::Assign(said) => Command::Assign {
+            Wire::Assign(said) => Command::Assign {
                 container: ContainerId(said.container),
                 after: Epoch(said.after),
                 node: NodeId(said.node),
                 incarnation: Incarnation(said.incarnation),
                 decision: Box::new(part("decision", said.decision)?),
             },
-            Said::RecordUnplaceable(said) => Command::RecordUnplaceable {
+            Wire::RecordUnplaceable(said) => Command::RecordUnplaceable {
                 container: ContainerId(said.container),
                 decision: Box::new(part("decision", said.decision)?),
             },
-            Said::HoldContainer(said) => Command::HoldContainer {
+            Wire::HoldContainer(said) => Command::HoldContainer {
                 container: ContainerId(said.container),
                 after: Epoch(said.after),
                 reason: said.reason.into(),
             },
-            Said::BeginHandover(said) => Command::BeginHandover {
+            Wire::BeginHandover(said) => Command::BeginHandover {
                 container: ContainerId(said.container),
                 epoch: Epoch(said.epoch),
                 target: NodeId(said.target),
                 decision: Box::new(part("decision", said.decision)?),
             },
-            Said::BeginHandoff(said) => {
+            Wire::BeginHandoff(said) => {
                 Command::BeginHandoff { container: ContainerId(said.container), epoch: Epoch(said.epoch) }
             }
-            Said::AbortHandover(said) => Command::AbortHandover {
+            Wire::AbortHandover(said) => Command::AbortHandover {
                 container: ContainerId(said.container),
                 epoch: Epoch(said.epoch),
                 reason: said.reason.into(),
             },
-            Said::BlockHandover(said) => {
+            Wire::BlockHandover(said) => {
                 Command::BlockHandover { container: ContainerId(said.container), epoch: Epoch(said.epoch) }
             }
-            Said::ReportStatus(said) => Command::ReportStatus {
+            Wire::ReportStatus(said) => Command::ReportStatus {
                 node: NodeId(said.node),
                 incarnation: Incarnation(said.incarnation),
                 reports: each("reports", said.reports)?,
             },
 
-            Said::RegisterTemplate(said) => Command::RegisterTemplate {
+            Wire::RegisterTemplate(said) => Command::RegisterTemplate {
                 name: name("name", &said.name)?,
                 version: said.version.into(),
                 digest: said.digest.into(),
@@ -509,62 +509,62 @@ impl TryFrom<log_entry::Command> for Command {
                 origin: said.origin.into(),
                 architecture: said.architecture.into(),
             },
-            Said::NoteTemplateBrought(said) => Command::NoteTemplateBrought(Box::new(Brought {
+            Wire::NoteTemplateBrought(said) => Command::NoteTemplateBrought(Box::new(Brought {
                 template: name("template", &said.template)?,
                 storage: name("storage", &said.storage)?,
                 node: NodeId(said.node),
                 fault: said.fault.map(Into::into),
             })),
-            Said::RemoveTemplate(said) => Command::RemoveTemplate { name: name("name", &said)? },
-            Said::RegisterStorage(said) => {
+            Wire::RemoveTemplate(said) => Command::RemoveTemplate { name: name("name", &said)? },
+            Wire::RegisterStorage(said) => {
                 Command::RegisterStorage { name: name("name", &said.name)?, kind: part("kind", said.kind)? }
             }
-            Said::ConfigureStorage(said) => Command::ConfigureStorage {
+            Wire::ConfigureStorage(said) => Command::ConfigureStorage {
                 name: name("name", &said.name)?,
                 kind: super::maybe("kind", said.kind)?,
                 settings: part("settings", said.settings)?,
             },
-            Said::RemoveStorage(said) => Command::RemoveStorage { name: name("name", &said)? },
-            Said::RegisterNetwork(said) => {
+            Wire::RemoveStorage(said) => Command::RemoveStorage { name: name("name", &said)? },
+            Wire::RegisterNetwork(said) => {
                 Command::RegisterNetwork { name: name("name", &said.name)?, plan: Arc::new(part("plan", said.plan)?) }
             }
-            Said::RemoveNetwork(said) => Command::RemoveNetwork { name: name("name", &said)? },
-            Said::Service(said) => super::service::command(said)?,
-            Said::Disk(said) => super::disk::command(said)?,
-            Said::Notification(said) => Command::Notification(said.try_into()?),
-            Said::Rebalance(said) => Command::Rebalance(said.try_into()?),
-            Said::Update(said) => Command::Update(said.try_into()?),
-            Said::Backup(said) => Command::Backup(said.try_into()?),
-            Said::Mirror(said) => super::volume::read_command(said)?,
+            Wire::RemoveNetwork(said) => Command::RemoveNetwork { name: name("name", &said)? },
+            Wire::Service(said) => super::service::command(said)?,
+            Wire::Disk(said) => super::disk::command(said)?,
+            Wire::Notification(said) => Command::Notification(said.try_into()?),
+            Wire::Rebalance(said) => Command::Rebalance(said.try_into()?),
+            Wire::Update(said) => Command::Update(said.try_into()?),
+            Wire::Backup(said) => Command::Backup(said.try_into()?),
+            Wire::Mirror(said) => super::volume::read_command(said)?,
 
-            Said::ResetBudget(container) => Command::ResetBudget { container: ContainerId(container) },
-            Said::TryAgain(container) => Command::TryAgain { container: ContainerId(container) },
-            Said::RetryStart(container) => Command::RetryStart { container: ContainerId(container) },
-            Said::Excuse(said) => Command::Excuse { container: ContainerId(said.container), node: NodeId(said.node) },
-            Said::Hold(said) => Command::Hold { container: ContainerId(said.container), reason: said.reason.into() },
-            Said::Work(said) => Command::Work(part("work", Some(said))?),
-            Said::Group(said) => Command::Group(part("group", Some(said))?),
-            Said::Unhold(container) => Command::Unhold { container: ContainerId(container) },
-            Said::SetResources(said) => Command::SetResources {
+            Wire::ResetBudget(container) => Command::ResetBudget { container: ContainerId(container) },
+            Wire::TryAgain(container) => Command::TryAgain { container: ContainerId(container) },
+            Wire::RetryStart(container) => Command::RetryStart { container: ContainerId(container) },
+            Wire::Excuse(said) => Command::Excuse { container: ContainerId(said.container), node: NodeId(said.node) },
+            Wire::Hold(said) => Command::Hold { container: ContainerId(said.container), reason: said.reason.into() },
+            Wire::Work(said) => Command::Work(part("work", Some(said))?),
+            Wire::Group(said) => Command::Group(part("group", Some(said))?),
+            Wire::Unhold(container) => Command::Unhold { container: ContainerId(container) },
+            Wire::SetResources(said) => Command::SetResources {
                 container: ContainerId(said.container),
                 resources: part("resources", said.resources)?,
             },
-            Said::SetHealth(said) => {
+            Wire::SetHealth(said) => {
                 Command::SetHealth { container: ContainerId(said.container), change: part("change", said.change)? }
             }
-            Said::FailOver(said) => {
+            Wire::FailOver(said) => {
                 Command::FailOver { container: ContainerId(said.container), target: said.target.map(NodeId) }
             }
 
-            Said::BeginJob(said) => {
+            Wire::BeginJob(said) => {
                 Command::BeginJob { container: ContainerId(said.container), job: part("job", said.job)? }
             }
-            Said::CloneContainer(said) => Command::CloneContainer {
+            Wire::CloneContainer(said) => Command::CloneContainer {
                 source: ContainerId(said.source),
                 snapshot: said.snapshot.map(|snapshot| name("snapshot", &snapshot)).transpose()?,
                 name: name("name", &said.name)?,
             },
-            Said::ImportContainer(said) => Command::ImportContainer {
+            Wire::ImportContainer(said) => Command::ImportContainer {
                 spec: Arc::new(part("spec", said.spec)?),
                 annotations: Arc::new(said.annotations),
                 archive: name("archive", &said.archive)?,

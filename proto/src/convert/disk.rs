@@ -167,57 +167,57 @@ impl TryFrom<wire::DiskFinding> for DiskFinding {
 }
 
 pub(super) fn command_message(disk: &Name, command: &DiskCommand) -> wire::DiskCommand {
-    use disk_command::Command as Said;
+    use disk_command::Command as Wire;
     let command = match command {
         DiskCommand::Create { spec, format } => {
-            Said::Create(disk_command::Create { spec: Some((&**spec).into()), format: *format })
+            Wire::Create(disk_command::Create { spec: Some((&**spec).into()), format: *format })
         }
-        DiskCommand::Apply(spec) => Said::Apply((&**spec).into()),
-        DiskCommand::Remove => Said::Remove(NOTHING),
-        DiskCommand::Move { to, now } => Said::MoveTo(disk_command::Move { to: to.map(|to| to.0), now: *now }),
-        DiskCommand::Free { now } => Said::Free(*now),
+        DiskCommand::Apply(spec) => Wire::Apply((&**spec).into()),
+        DiskCommand::Remove => Wire::Remove(NOTHING),
+        DiskCommand::Move { to, now } => Wire::MoveTo(disk_command::Move { to: to.map(|to| to.0), now: *now }),
+        DiskCommand::Free { now } => Wire::Free(*now),
         DiskCommand::BeginJob { operation, snapshot } => {
             let (operation, snapshot) = (wire::DiskOperation::from(*operation).into(), snapshot.to_string());
-            Said::BeginJob(disk_command::BeginJob { operation, snapshot })
+            Wire::BeginJob(disk_command::BeginJob { operation, snapshot })
         }
-        DiskCommand::Grant { after, container, epoch, reason } => Said::Grant(disk_command::Grant {
+        DiskCommand::Grant { after, container, epoch, reason } => Wire::Grant(disk_command::Grant {
             after: *after,
             container: container.0,
             epoch: epoch.0,
             reason: text(reason),
         }),
         DiskCommand::HandOver { number, to, reason } => {
-            Said::HandOver(disk_command::HandOver { number: *number, to: to.0, reason: text(reason) })
+            Wire::HandOver(disk_command::HandOver { number: *number, to: to.0, reason: text(reason) })
         }
-        DiskCommand::Block { number } => Said::Block(*number),
+        DiskCommand::Block { number } => Wire::Block(*number),
         DiskCommand::Report { node, incarnation, finding } => {
             let finding = Some((&**finding).into());
-            Said::Report(disk_command::Report { node: node.0, incarnation: incarnation.0, finding })
+            Wire::Report(disk_command::Report { node: node.0, incarnation: incarnation.0, finding })
         }
     };
     wire::DiskCommand { disk: disk.to_string(), command: Some(command) }
 }
 
 pub(super) fn command(said: wire::DiskCommand) -> Result<Command> {
-    use disk_command::Command as Said;
+    use disk_command::Command as Wire;
     let command = match required("command", said.command)? {
-        Said::Create(it) => DiskCommand::Create { spec: Arc::new(part("create.spec", it.spec)?), format: it.format },
-        Said::Apply(spec) => DiskCommand::Apply(Arc::new(part("apply", Some(spec))?)),
-        Said::Remove(_) => DiskCommand::Remove,
-        Said::MoveTo(it) => DiskCommand::Move { to: it.to.map(ContainerId), now: it.now },
-        Said::Free(now) => DiskCommand::Free { now },
-        Said::BeginJob(it) => DiskCommand::BeginJob {
+        Wire::Create(it) => DiskCommand::Create { spec: Arc::new(part("create.spec", it.spec)?), format: it.format },
+        Wire::Apply(spec) => DiskCommand::Apply(Arc::new(part("apply", Some(spec))?)),
+        Wire::Remove(_) => DiskCommand::Remove,
+        Wire::MoveTo(it) => DiskCommand::Move { to: it.to.map(ContainerId), now: it.now },
+        Wire::Free(now) => DiskCommand::Free { now },
+        Wire::BeginJob(it) => DiskCommand::BeginJob {
             operation: choice::<wire::DiskOperation, _>("begin_job.deed", it.operation)?,
             snapshot: name("begin_job.snapshot", &it.snapshot)?,
         },
-        Said::Grant(disk_command::Grant { after, container, epoch, reason }) => {
+        Wire::Grant(disk_command::Grant { after, container, epoch, reason }) => {
             DiskCommand::Grant { after, container: ContainerId(container), epoch: Epoch(epoch), reason: reason.into() }
         }
-        Said::HandOver(it) => {
+        Wire::HandOver(it) => {
             DiskCommand::HandOver { number: it.number, to: ContainerId(it.to), reason: it.reason.into() }
         }
-        Said::Block(number) => DiskCommand::Block { number },
-        Said::Report(it) => DiskCommand::Report {
+        Wire::Block(number) => DiskCommand::Block { number },
+        Wire::Report(it) => DiskCommand::Report {
             node: NodeId(it.node),
             incarnation: Incarnation(it.incarnation),
             finding: Box::new(part("report.finding", it.finding)?),

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::fields::{Field, same_fields, under};
 use super::request::millis;
 use super::{ConvertError, Result, choice, name, part, required, same_variants};
-use crate::wire::notification_command::{Command as Said, NoteDelivery, Resolve, SetTarget};
+use crate::wire::notification_command::{Command as Wire, NoteDelivery, Resolve, SetTarget};
 use crate::{v1, wire};
 
 /// The names that a webhook's body may have between `{{` and `}}`.
@@ -30,18 +30,18 @@ same_fields! {
 impl From<&NotificationCommand> for wire::NotificationCommand {
     fn from(it: &NotificationCommand) -> wire::NotificationCommand {
         let command = match it {
-            NotificationCommand::SetTarget { name, channel, severity, ping_every } => Said::SetTarget(SetTarget {
+            NotificationCommand::SetTarget { name, channel, severity, ping_every } => Wire::SetTarget(SetTarget {
                 name: name.to_string(),
                 channel: Some((&**channel).into()),
                 severity: severity.write(),
                 ping_every_ns: ping_every.0,
             }),
-            NotificationCommand::RemoveTarget { name } => Said::RemoveTarget(name.to_string()),
-            NotificationCommand::Announce(message) => Said::Announce((&**message).into()),
+            NotificationCommand::RemoveTarget { name } => Wire::RemoveTarget(name.to_string()),
+            NotificationCommand::Announce(message) => Wire::Announce((&**message).into()),
             NotificationCommand::Resolve { incident, alarms } => {
-                Said::Resolve(Resolve { incident: *incident, alarms: texts(alarms) })
+                Wire::Resolve(Resolve { incident: *incident, alarms: texts(alarms) })
             }
-            NotificationCommand::NoteDelivery { target, number, fault } => Said::NoteDelivery(NoteDelivery {
+            NotificationCommand::NoteDelivery { target, number, fault } => Wire::NoteDelivery(NoteDelivery {
                 target: target.to_string(),
                 number: *number,
                 fault: fault.to_string(),
@@ -56,18 +56,18 @@ impl TryFrom<wire::NotificationCommand> for NotificationCommand {
 
     fn try_from(it: wire::NotificationCommand) -> Result<NotificationCommand> {
         Ok(match required("command", it.command)? {
-            Said::SetTarget(it) => NotificationCommand::SetTarget {
+            Wire::SetTarget(it) => NotificationCommand::SetTarget {
                 name: name("set_target.name", &it.name)?,
                 channel: Arc::new(part("set_target.channel", it.channel)?),
                 severity: under("set_target.severity", Field::read(it.severity))?,
                 ping_every: Span(it.ping_every_ns),
             },
-            Said::RemoveTarget(called) => NotificationCommand::RemoveTarget { name: name("remove_target", &called)? },
-            Said::Announce(it) => NotificationCommand::Announce(Arc::new(part("announce", Some(it))?)),
-            Said::Resolve(Resolve { incident, alarms }) => {
+            Wire::RemoveTarget(called) => NotificationCommand::RemoveTarget { name: name("remove_target", &called)? },
+            Wire::Announce(it) => NotificationCommand::Announce(Arc::new(part("announce", Some(it))?)),
+            Wire::Resolve(Resolve { incident, alarms }) => {
                 NotificationCommand::Resolve { incident, alarms: alarms.into_iter().map(Arc::from).collect() }
             }
-            Said::NoteDelivery(NoteDelivery { target, number, fault }) => NotificationCommand::NoteDelivery {
+            Wire::NoteDelivery(NoteDelivery { target, number, fault }) => NotificationCommand::NoteDelivery {
                 target: name("note_delivery.target", &target)?,
                 number,
                 fault: fault.into(),

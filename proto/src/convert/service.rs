@@ -138,18 +138,18 @@ impl TryFrom<wire::Service> for Service {
 }
 
 pub(super) fn command_message(service: &Name, command: &ServiceCommand) -> wire::ServiceCommand {
-    use service_command::Command as Said;
+    use service_command::Command as Wire;
     let command = match command {
-        ServiceCommand::Create(spec) => Said::Create((&**spec).into()),
-        ServiceCommand::Apply(spec) => Said::Apply((&**spec).into()),
-        ServiceCommand::Remove => Said::Remove(NOTHING),
+        ServiceCommand::Create(spec) => Wire::Create((&**spec).into()),
+        ServiceCommand::Apply(spec) => Wire::Apply((&**spec).into()),
+        ServiceCommand::Remove => Wire::Remove(NOTHING),
         ServiceCommand::SetMember { container, weight, rank, out, may_join } => {
             let (container, weight, rank) = (container.0, weight.map(u32::from), rank.map(u32::from));
-            Said::SetMember(service_command::SetMember { container, weight, rank, out: *out, may_join: *may_join })
+            Wire::SetMember(service_command::SetMember { container, weight, rank, out: *out, may_join: *may_join })
         }
-        ServiceCommand::RemoveMember { container } => Said::RemoveMember(container.0),
-        ServiceCommand::EndDrain { container } => Said::EndDrain(container.0),
-        ServiceCommand::Direct { place, after, node, reason } => Said::Direct(service_command::Direct {
+        ServiceCommand::RemoveMember { container } => Wire::RemoveMember(container.0),
+        ServiceCommand::EndDrain { container } => Wire::EndDrain(container.0),
+        ServiceCommand::Direct { place, after, node, reason } => Wire::Direct(service_command::Direct {
             place: (*place).into(),
             after: *after,
             node: node.map(|node| node.0),
@@ -157,44 +157,44 @@ pub(super) fn command_message(service: &Name, command: &ServiceCommand) -> wire:
         }),
         ServiceCommand::StageTable { after, backends, buckets } => {
             let (backends, buckets) = (all(backends), bucket_bytes(buckets));
-            Said::StageTable(service_command::StageTable { after: *after, backends, buckets })
+            Wire::StageTable(service_command::StageTable { after: *after, backends, buckets })
         }
-        ServiceCommand::ReleaseTable { version } => Said::ReleaseTable(*version),
-        ServiceCommand::Report { node, finding } => Said::Report(of_node(*node, finding)),
-        ServiceCommand::Forget { node } => Said::Forget(node.0),
+        ServiceCommand::ReleaseTable { version } => Wire::ReleaseTable(*version),
+        ServiceCommand::Report { node, finding } => Wire::Report(of_node(*node, finding)),
+        ServiceCommand::Forget { node } => Wire::Forget(node.0),
     };
     wire::ServiceCommand { service: service.to_string(), command: Some(command) }
 }
 
 pub(super) fn command(said: wire::ServiceCommand) -> Result<Command> {
-    use service_command::Command as Said;
+    use service_command::Command as Wire;
     let command = match required("command", said.command)? {
-        Said::Create(spec) => ServiceCommand::Create(Arc::new(part("create", Some(spec))?)),
-        Said::Apply(spec) => ServiceCommand::Apply(Arc::new(part("apply", Some(spec))?)),
-        Said::Remove(_) => ServiceCommand::Remove,
-        Said::SetMember(it) => ServiceCommand::SetMember {
+        Wire::Create(spec) => ServiceCommand::Create(Arc::new(part("create", Some(spec))?)),
+        Wire::Apply(spec) => ServiceCommand::Apply(Arc::new(part("apply", Some(spec))?)),
+        Wire::Remove(_) => ServiceCommand::Remove,
+        Wire::SetMember(it) => ServiceCommand::SetMember {
             container: ContainerId(it.container),
             weight: it.weight.map(|weight| byte("weight", weight)).transpose()?,
             rank: it.rank.map(|rank| byte("rank", rank)).transpose()?,
             out: it.out,
             may_join: it.may_join,
         },
-        Said::RemoveMember(container) => ServiceCommand::RemoveMember { container: ContainerId(container) },
-        Said::EndDrain(container) => ServiceCommand::EndDrain { container: ContainerId(container) },
-        Said::Direct(it) => ServiceCommand::Direct {
+        Wire::RemoveMember(container) => ServiceCommand::RemoveMember { container: ContainerId(container) },
+        Wire::EndDrain(container) => ServiceCommand::EndDrain { container: ContainerId(container) },
+        Wire::Direct(it) => ServiceCommand::Direct {
             place: byte("place", it.place)?,
             after: it.after,
             node: it.node.map(NodeId),
             reason: it.reason.into(),
         },
-        Said::StageTable(it) => ServiceCommand::StageTable {
+        Wire::StageTable(it) => ServiceCommand::StageTable {
             after: it.after,
             buckets: buckets(&it.buckets, it.backends.len())?,
             backends: each("backends", it.backends)?,
         },
-        Said::ReleaseTable(version) => ServiceCommand::ReleaseTable { version },
-        Said::Report(it) => node_finding(it).map(|(node, finding)| ServiceCommand::Report { node, finding })?,
-        Said::Forget(node) => ServiceCommand::Forget { node: NodeId(node) },
+        Wire::ReleaseTable(version) => ServiceCommand::ReleaseTable { version },
+        Wire::Report(it) => node_finding(it).map(|(node, finding)| ServiceCommand::Report { node, finding })?,
+        Wire::Forget(node) => ServiceCommand::Forget { node: NodeId(node) },
     };
     Ok(Command::Service { service: name("service", &said.service)?, command })
 }

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
 use super::{Figure, Sample};
-use crate::lab::balanced::{Connection, Knocker, PORT, connect};
+use crate::lab::balanced::{Connection, PORT, Prober, connect};
 use crate::lab::outside::outside;
 use crate::lab::{Lab, NODES, namespaces};
 use crate::processes::until_so;
@@ -123,12 +123,12 @@ impl Route {
 
     /// Measures the longest time without a new connection around `cut`, and counts the open ones that are lost.
     fn cut(&mut self, lab: &Lab, address: IpAddr, cut: impl FnOnce()) {
-        let knocker = Knocker::start(lab, address);
+        let prober = Prober::start(lab, address);
         let mut open = connect(lab, address, OPEN);
         cut();
         await_answer(lab, address);
         self.lost += open.iter_mut().map(Connection::is_alive).filter(|is_alive| !is_alive).count();
-        let answered = knocker.stop().into_iter().filter(|knock| knock.outcome.is_ok()).map(|knock| knock.ended);
+        let answered = prober.stop().into_iter().filter(|attempt| attempt.outcome.is_ok()).map(|attempt| attempt.ended);
         let answered: Vec<Instant> = answered.chain([Instant::now()]).collect();
         self.gap.add(answered.windows(2).map(|two| two[1] - two[0]).max().unwrap_or_default());
     }

@@ -159,53 +159,53 @@ pub fn datagram(lab: &Lab, to: IpAddr, bytes: usize) -> String {
 }
 
 /// A client that opens one short connection after another.
-pub struct Knocker {
+pub struct Prober {
     enough: Sender<()>,
-    knocks: JoinHandle<Vec<Knock>>,
+    attempts: JoinHandle<Vec<Attempt>>,
 }
 
 /// One attempt to connect.
-pub struct Knock {
+pub struct Attempt {
     pub ended: Instant,
     pub outcome: Result<String, io::ErrorKind>,
 }
 
-impl Knocker {
+impl Prober {
     /// Gives each connection up early, to measure gaps.
-    pub fn start(lab: &Lab, to: IpAddr) -> Knocker {
-        Knocker::with_limit(lab, to, SHORT_WITHIN)
+    pub fn start(lab: &Lab, to: IpAddr) -> Prober {
+        Prober::with_limit(lab, to, SHORT_WITHIN)
     }
 
     /// Waits for each connection, so that only a lost one fails.
-    pub fn start_patient(lab: &Lab, to: IpAddr) -> Knocker {
-        Knocker::with_limit(lab, to, BEFORE_RETRANSMISSION)
+    pub fn start_patient(lab: &Lab, to: IpAddr) -> Prober {
+        Prober::with_limit(lab, to, BEFORE_RETRANSMISSION)
     }
 
-    fn with_limit(lab: &Lab, to: IpAddr, limit: Duration) -> Knocker {
+    fn with_limit(lab: &Lab, to: IpAddr, limit: Duration) -> Prober {
         let (enough, told) = channel();
-        let knock = move || {
-            let mut knocks = Vec::new();
+        let attempt = move || {
+            let mut attempts = Vec::new();
             while told.recv_timeout(EVERY) == Err(RecvTimeoutError::Timeout) {
                 let outcome = Connection::here((to, PORT).into(), limit).map(|it| it.member).map_err(|it| it.kind());
-                knocks.push(Knock { ended: Instant::now(), outcome });
+                attempts.push(Attempt { ended: Instant::now(), outcome });
             }
-            knocks
+            attempts
         };
         // A thread is born in the network of its parent.
-        Knocker { enough, knocks: outside(lab, move || std::thread::spawn(knock)) }
+        Prober { enough, attempts: outside(lab, move || std::thread::spawn(attempt)) }
     }
 
-    pub fn stop(self) -> Vec<Knock> {
+    pub fn stop(self) -> Vec<Attempt> {
         drop(self.enough);
-        self.knocks.join().expect("the client does not panic")
+        self.attempts.join().expect("the client does not panic")
     }
 }
 
 /// Returns the longest time without an answered connection, from the first attempt to the last.
-pub fn longest_silence(knocks: &[Knock]) -> Duration {
-    let answered = knocks.iter().filter(|knock| knock.outcome.is_ok());
+pub fn longest_silence(attempts: &[Attempt]) -> Duration {
+    let answered = attempts.iter().filter(|attempt| attempt.outcome.is_ok());
     let moments: Vec<Instant> =
-        knocks.first().into_iter().chain(answered).chain(knocks.last()).map(|it| it.ended).collect();
+        attempts.first().into_iter().chain(answered).chain(attempts.last()).map(|it| it.ended).collect();
     moments.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(Duration::MAX)
 }
 
@@ -217,12 +217,12 @@ mod tests {
     fn silence_counts_at_the_start_in_the_middle_and_at_the_end() {
         let start = Instant::now();
         for (answers, seconds) in [("++++", 1), ("---++", 3), ("+--++", 3), ("++---", 3), ("-----", 4)] {
-            let knock = |(second, answer)| Knock {
+            let attempt = |(second, answer)| Attempt {
                 ended: start + Duration::from_secs(second),
                 outcome: if answer == '+' { Ok(String::new()) } else { Err(io::ErrorKind::TimedOut) },
             };
-            let knocks: Vec<Knock> = (0..).zip(answers.chars()).map(knock).collect();
-            assert_eq!(longest_silence(&knocks), Duration::from_secs(seconds), "{answers}");
+            let attempts: Vec<Attempt> = (0..).zip(answers.chars()).map(attempt).collect();
+            assert_eq!(longest_silence(&attempts), Duration::from_secs(seconds), "{answers}");
         }
     }
 }

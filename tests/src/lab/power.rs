@@ -44,13 +44,15 @@ impl Switch {
 
     /// Waits until a member wants `node` to be off.
     #[track_caller]
-    pub fn is_asked_for(&self, node: &str) -> Asked {
+    pub fn is_asked_for(&self, node: &str) -> PowerOffRequest {
         let prefix = format!("ask-{node}-");
         until(&format!("a member asks for the power of {node}"), || {
             let names =
                 fs::read_dir(&self.folder).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
             let mut asked = names.filter_map(|name| name.strip_prefix(&prefix).map(str::to_owned));
-            asked.next().map(|incarnation| Asked { node: node.to_owned(), answer: self.answer(node, &incarnation) })
+            asked
+                .next()
+                .map(|incarnation| PowerOffRequest { node: node.to_owned(), answer: self.answer(node, &incarnation) })
         })
     }
 
@@ -60,12 +62,12 @@ impl Switch {
 }
 
 /// A member that waits for a node to be off.
-pub struct Asked {
+pub struct PowerOffRequest {
     node: String,
     answer: PathBuf,
 }
 
-impl Asked {
+impl PowerOffRequest {
     /// Cuts the power first and answers then.
     pub fn cut(self, lab: &Lab) {
         lab.dev("kill", &[&self.node]);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use cluster::agent::{Answer, MembershipIdentity, WatchedNetwork};
 use cluster::{AgentRun, LiveOrder, MemberId, NodeId, NodeReport, OnQuorumLoss, Span, StorageFinding};
 use decide::{
-    Agent, Audience, Backoff, Config, Effect, GuardInput, GuardSays, Guardian, Happened, Input, Shape, Workload,
+    Agent, Audience, Backoff, Config, Effect, GuardInput, GuardReport, Guardian, Happened, Input, Shape, Workload,
 };
 use replica::Link;
 
@@ -81,7 +81,7 @@ impl World {
         let guard_found = node.guard.is_some();
         let config = Config { node: id, generation: node.generation, boot: machine.boot, run, facts, guard_found };
         let agent = Agent::new(config, node.journal.clone());
-        let slot = node.guard.as_ref().map_or(GuardSays { alive: false, ..node.slot }, Guardian::slot);
+        let slot = node.guard.as_ref().map_or(GuardReport { alive: false, ..node.slot }, Guardian::slot);
         node.agent = Some(AgentProcess {
             agent,
             alarm: Alarm::default(),
@@ -147,7 +147,7 @@ impl World {
         node.guard_life += 1;
         node.guard_paused = None;
         self.counts.void += std::mem::take(&mut node.guard_waiting).len() as u64;
-        let before = std::mem::replace(&mut node.slot, GuardSays { alive: false, ..guard.slot() });
+        let before = std::mem::replace(&mut node.slot, GuardReport { alive: false, ..guard.slot() });
         let slot = node.slot;
         self.counts.coverage.slot(&before, &slot);
         let ends: Vec<_> =
@@ -172,7 +172,7 @@ impl World {
         node.guard_paused = None;
         node.tables = Default::default();
         self.counts.void += std::mem::take(&mut node.guard_waiting).len() as u64;
-        node.slot = GuardSays::default();
+        node.slot = GuardReport::default();
         node.left = false;
         let works = std::mem::take(&mut node.works);
         for ((container, epoch), work) in works {
@@ -240,7 +240,7 @@ impl World {
                     }
                 }
             }
-            ToNode::Said { link, message } => {
+            ToNode::Message { link, message } => {
                 if process.session == Some(link) {
                     self.agent_input(id, Input::FromLeader(*message));
                 }

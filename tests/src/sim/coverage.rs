@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster::{Container, Health, Intent, Membership, Node, Order, Placement, State, Unplaced};
-use decide::GuardSays;
+use decide::GuardReport;
 
 /// A table, a state in it, and the next state.
 pub type Step = (&'static str, &'static str, &'static str);
@@ -62,7 +62,7 @@ impl Coverage {
     }
 
     /// Counts transitions of the lease as the guard sees it.
-    pub fn slot(&mut self, before: &GuardSays, after: &GuardSays) {
+    pub fn slot(&mut self, before: &GuardReport, after: &GuardReport) {
         self.took("lease", lease(before), lease(after));
     }
 
@@ -137,13 +137,13 @@ fn membership(membership: &Membership) -> &'static str {
     }
 }
 
-fn lease(slot: &GuardSays) -> &'static str {
+fn lease(slot: &GuardReport) -> &'static str {
     match slot {
-        GuardSays { alive: false, .. } => "unguarded",
-        GuardSays { ended: true, .. } => "ended",
-        GuardSays { latched: true, .. } => "latched",
-        GuardSays { deadline: Some(_), .. } => "held",
-        GuardSays { .. } => "none",
+        GuardReport { alive: false, .. } => "unguarded",
+        GuardReport { ended: true, .. } => "ended",
+        GuardReport { latched: true, .. } => "latched",
+        GuardReport { deadline: Some(_), .. } => "held",
+        GuardReport { .. } => "none",
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cluster::agent::{Heartbeat, HeartbeatReply, ToAgent, ToLeader};
 use cluster::planner::Plan as Planned;
 use cluster::{Command, ContainerId, Epoch, Generation, MemberId, NodeId, Revision};
-use decide::GuardSays;
+use decide::GuardReport;
 use record::{LogPoint, SnapshotMeta};
 use replica::{Change, Link, PeerMessage, RaftMessage};
 
@@ -115,7 +115,7 @@ pub enum Mail {
     Snapshot(Box<Shipment>),
     Heartbeat { link: Link, node: NodeId, heartbeat: Box<Heartbeat> },
     Open { link: Link },
-    Said { link: Link, message: Box<ToLeader> },
+    Message { link: Link, message: Box<ToLeader> },
     Question { client: u32, question: u64, attempt: u32, ask: Box<Wish> },
 }
 
@@ -178,14 +178,14 @@ pub enum ToNode {
         link: Link,
         hint: Option<MemberId>,
     },
-    Said {
+    Message {
         link: Link,
         message: Box<ToAgent>,
     },
     JournalSynced {
         sequence: u64,
     },
-    Slot(GuardSays),
+    Slot(GuardReport),
     Looked {
         ask: u64,
     },

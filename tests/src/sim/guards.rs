@@ -2,7 +2,7 @@
 //! carries out their kills and reboots.
 
 use cluster::{Incarnation, NodeId, OnQuorumLoss, Span};
-use decide::{GuardEffect, GuardInput, GuardSays, Guardian, STUCK_AFTER, Watched};
+use decide::{GuardEffect, GuardInput, GuardReport, Guardian, STUCK_AFTER, Watched};
 use planted::planted;
 
 use super::agents::{KILL, UNMOUNT};
@@ -106,7 +106,7 @@ impl World {
     pub(crate) fn pause_guard(&mut self, id: NodeId) -> bool {
         let Some(node) = self.nodes.get_mut(&id) else { return false };
         let Some(guard) = node.guard.as_ref().filter(|_| node.guard_paused.is_none()) else { return false };
-        let GuardSays { incarnation, latched, ended, .. } = guard.slot();
+        let GuardReport { incarnation, latched, ended, .. } = guard.slot();
         node.guard_paused = Some((if latched { incarnation } else { Incarnation(0) }, self.now));
         let life = node.guard_life;
         if latched && !ended {
@@ -158,11 +158,11 @@ impl World {
         let Some((latched, since)) = node.guard_paused else { return };
         let machine = self.machines.get_mut(&node.site).expect("it is there");
         let now = machine.clock.lease(self.now);
-        let GuardSays { incarnation, deadline, kill, ended, .. } = node.slot;
+        let GuardReport { incarnation, deadline, kill, ended, .. } = node.slot;
         let watched = Watched { deadline, kill, noted: latched == incarnation, ended, newest: true };
         let outlived = watched.is_left_undone(now, Some(Span(self.now - since)));
         let exposes = latched != incarnation || node.hung_until > self.now;
-        let (slot, life) = (GuardSays { alive: false, ..node.slot }, node.guard_life);
+        let (slot, life) = (GuardReport { alive: false, ..node.slot }, node.guard_life);
         if node.agent.is_none() || node.agent_paused {
             if outlived && exposes {
                 machine.unguarded_until = self.now + LOOK_EVERY + machine.after_lease.0 + 100 * MS;
@@ -201,7 +201,7 @@ impl World {
         }
     }
 
-    pub(crate) fn show_slot(&mut self, id: NodeId, slot: GuardSays) {
+    pub(crate) fn show_slot(&mut self, id: NodeId, slot: GuardReport) {
         let Some(node) = self.nodes.get(&id).filter(|node| node.agent.is_some()) else { return };
         self.after(MS / 10, WorldEvent::Node { node: id, life: node.life, what: ToNode::Slot(slot) });
     }

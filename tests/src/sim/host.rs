@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use cluster::agent::{AreaJob, MembershipIdentity};
 use cluster::{BootId, ContainerId, Epoch, Generation, Incarnation, MemberId, Moment, NodeId, OnQuorumLoss, Span};
-use decide::{Agent, Backoff, GuardSays, Guardian, Journal, Record};
+use decide::{Agent, Backoff, GuardReport, Guardian, Journal, Record};
 use record::{Identity, SnapshotMeta};
 use replica::{Link, Replica, Ticket};
 use std::sync::Arc;
@@ -138,7 +138,7 @@ pub struct Node {
     pub guard_paused: Option<(Incarnation, SimTime)>,
     pub guard_waiting: Vec<WorldEvent>,
     /// The slot, while no guard watches it.
-    pub slot: GuardSays,
+    pub slot: GuardReport,
     /// It left in good order. Only the next boot starts it again.
     pub left: bool,
     /// When it was last asked to leave.

@@ -246,7 +246,7 @@ impl World {
                 self.input(id, Input::Heartbeat { link, from: node, heartbeat });
             }
             Mail::Open { link } => self.session_opens(id, link),
-            Mail::Said { link, message } => self.input(id, Input::AgentSaid { link, message: *message }),
+            Mail::Message { link, message } => self.input(id, Input::AgentMessage { link, message: *message }),
             Mail::Question { client, question, attempt, ask } => {
                 let Some(process) = self.process_mut(id) else { return };
                 let ticket = Ticket(process.next_ticket);
@@ -287,7 +287,7 @@ impl World {
                 let answer = Box::new(Answered::NotLeader { hint: None });
                 self.after(MS, WorldEvent::Client { client, what: ToClient::Answer { question, attempt, answer } });
             }
-            Mail::Heartbeat { .. } | Mail::Said { .. } => {}
+            Mail::Heartbeat { .. } | Mail::Message { .. } => {}
         }
     }
 

@@ -158,7 +158,7 @@ impl World {
                 {
                     node.older_set = node.old_set.replace(set.clone());
                 }
-                self.down_the_session(id, link, |link| ToNode::Said { link, message: Box::new(message.clone()) });
+                self.down_the_session(id, link, |link| ToNode::Message { link, message: Box::new(message.clone()) });
             }
             Effect::DropAgent { link } => {
                 if let Some(session) = self.sessions.get_mut(&link) {

@@ -88,7 +88,7 @@ impl World {
             Some(delay) => {
                 let at = (self.now + delay).max(before + 1);
                 self.sessions.get_mut(&link).expect("just seen").up = at;
-                let mail = Mail::Said { link, message: Box::new(message) };
+                let mail = Mail::Message { link, message: Box::new(message) };
                 self.at(at, WorldEvent::Mail { member, mail });
             }
             None => self.break_session(link),
@@ -208,7 +208,7 @@ impl World {
             return false;
         };
         let message = Box::new(cluster::agent::ToAgent::Desired(set.clone()));
-        self.after(0, WorldEvent::Node { node: id, life: node.life, what: ToNode::Said { link, message } });
+        self.after(0, WorldEvent::Node { node: id, life: node.life, what: ToNode::Message { link, message } });
         true
     }
 }

@@ -8,7 +8,7 @@ use cluster::{
     Bootstrap, ClusterId, Command, Entry, Generation, Member as MemberRecord, MemberId, Name, NodeId, Resources,
     Revision, SecretHash, Settings, Span, State, StorageKind, TemplateKind, WallTime,
 };
-use decide::{GuardSays, Journal};
+use decide::{GuardReport, Journal};
 use record::{Identity, LogPoint, SnapshotMeta};
 
 use super::actions::{Action, Ask, Layout, Plan};
@@ -197,7 +197,7 @@ impl Node {
             guard_alarm: Alarm::default(),
             guard_paused: None,
             guard_waiting: Vec::new(),
-            slot: GuardSays::default(),
+            slot: GuardReport::default(),
             left: false,
             asked_to_leave: None,
             old_set: None,

@@ -79,7 +79,7 @@ impl World {
         self.sessions.insert(link, session);
         self.after(MS, WorldEvent::Mail { member, mail: Mail::Open { link } });
         for (place, message) in (2..).zip(words) {
-            let mail = Mail::Said { link, message: Box::new(message) };
+            let mail = Mail::Message { link, message: Box::new(message) };
             self.after(place * MS, WorldEvent::Mail { member, mail });
         }
         for end in [End::Agent, End::Member] {

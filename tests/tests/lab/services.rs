@@ -7,7 +7,7 @@ use std::sync::mpsc::{TryRecvError, channel};
 use std::time::Instant;
 
 use super::*;
-use tests::lab::balanced::{Connection, Knocker, connect, datagram, try_connect};
+use tests::lab::balanced::{Connection, Prober, connect, datagram, try_connect};
 
 const FOUR: &str = "10.78.0.80";
 const SIX: &str = "fd00:78::80";
@@ -97,7 +97,7 @@ fn timed_connections_outlive_a_drain_and_the_node_that_receives_them() {
             until_so("the error of a router reaches the member that has the connection", || told() > before);
         }
 
-        let knocker = Knocker::start(lab, address(FOUR));
+        let prober = Prober::start(lab, address(FOUR));
         // Packets are on their way all the time: a machine that loses its power must answer none of them.
         let cut = std::thread::scope(|scope| {
             let (over, is_over) = channel::<()>();
@@ -113,8 +113,8 @@ fn timed_connections_outlive_a_drain_and_the_node_that_receives_them() {
         });
         assert_alive(&mut open, "with the node of the address");
         lab.await_serving("web", &["web-2"]);
-        let knocks = knocker.stop();
-        let back = knocks.iter().find(|it| it.ended > cut && it.outcome.is_ok()).expect("new connections work again");
+        let attempts = prober.stop();
+        let back = attempts.iter().find(|it| it.ended > cut && it.outcome.is_ok()).expect("new connections work again");
         println!("service, power loss of the node that receives it: new connections after {:?}", back.ended - cut);
         assert!(back.ended - cut <= FAILOVER, "too slow: {:?}", back.ended - cut);
         let moved = lab.ctl(&["events", "--kind", "address-moved"]).to_string();
@@ -157,7 +157,7 @@ fn a_node_whose_uplink_has_no_carrier_loses_the_address_and_its_share() {
 fn timed_members_come_and_go_without_a_lost_connection() {
     tell("services::timed_members_come_and_go_without_a_lost_connection", |lab| {
         web(lab, "--port 7");
-        let knocker = Knocker::start_patient(lab, address(FOUR));
+        let prober = Prober::start_patient(lab, address(FOUR));
         let mut open = both(lab, 100);
         join(lab, 3);
         lab.await_serving("web", &["web-1", "web-2", "web-3"]);
@@ -199,10 +199,10 @@ fn timed_members_come_and_go_without_a_lost_connection() {
         lab.line("service resume web web-3");
         until_so("web-2 has lost the address", || !network_file(lab, "web-2", "fib_trie").contains(FOUR));
         assert_alive(&mut open, "in the end");
-        let knocks = knocker.stop();
-        let failed: Vec<_> = knocks.iter().filter_map(|it| it.outcome.as_ref().err()).collect();
-        assert!(failed.is_empty(), "of {} short connections these were lost: {failed:?}", knocks.len());
-        assert!(knocks.len() > 100, "only {} short connections were tried", knocks.len());
+        let attempts = prober.stop();
+        let failed: Vec<_> = attempts.iter().filter_map(|it| it.outcome.as_ref().err()).collect();
+        assert!(failed.is_empty(), "of {} short connections these were lost: {failed:?}", attempts.len());
+        assert!(attempts.len() > 100, "only {} short connections were tried", attempts.len());
     });
 }
 

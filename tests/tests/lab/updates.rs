@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use super::*;
-use tests::lab::balanced::{Knocker, longest_silence};
+use tests::lab::balanced::{Prober, longest_silence};
 use tests::lab::namespaces::DISK;
 
 const ADDRESS: &str = "10.78.0.80";
@@ -56,7 +56,7 @@ fn timed_service_answers_while_its_nodes_reboot() {
         lab.await_serving("web", &["web-1", "web-2"]);
         let names = ["web-1", "web-2"].map(str::to_owned);
         let places = || lab.containers(&names).into_iter().map(|it| it.node).collect::<Vec<_>>();
-        let (before, knocker) = (places(), Knocker::start(lab, ADDRESS.parse().expect("an address")));
+        let (before, prober) = (places(), Prober::start(lab, ADDRESS.parse().expect("an address")));
 
         assert!(lab.say(&["cluster", "update", "--step-max", "0s"]).is_err_and(|it| it.contains("cannot be 0")));
         let plan = lab.say(&["cluster", "update", "--plan"]).expect("a plan");
@@ -69,15 +69,15 @@ fn timed_service_answers_while_its_nodes_reboot() {
         install("update", "echo new kernel; exit 102");
         lab.line("cluster update --resume --no-wait");
         let (update, mut rebooted) = follow(lab);
-        let knocks = knocker.stop();
+        let attempts = prober.stop();
         assert_eq!(update["status"], "UPDATE_STATUS_DONE", "{update}");
         rebooted.sort();
         assert_eq!(rebooted, ["node-1", "node-2", "node-3"]);
         assert_eq!(update.to_string().matches("new kernel").count(), 3, "{update}");
         assert_eq!(places(), before, "the containers are back");
         lab.assert_single_runner(&names);
-        let (answered, gap) = (knocks.iter().filter(|it| it.outcome.is_ok()).count(), longest_silence(&knocks));
-        println!("update: {answered} of {} connections were answered; longest gap {gap:.0?}", knocks.len());
+        let (answered, gap) = (attempts.iter().filter(|it| it.outcome.is_ok()).count(), longest_silence(&attempts));
+        println!("update: {answered} of {} connections were answered; longest gap {gap:.0?}", attempts.len());
         assert!(gap < Duration::from_secs(1), "no answer for {gap:?}");
     });
 }

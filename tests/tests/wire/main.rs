@@ -363,27 +363,27 @@ fn again<M: Message + Default>(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// One message: its name in `frozen/`, its bytes now, and how this version reads them.
-struct Said {
+struct Sample {
     name: String,
     bytes: Vec<u8>,
     again: fn(&[u8]) -> Vec<u8>,
 }
 
-fn said<K: Kind, M: Message + Default>(message: &str, all: Vec<K>, wrap: impl Fn(K) -> M) -> Vec<Said> {
+fn samples<K: Kind, M: Message + Default>(message: &str, all: Vec<K>, wrap: impl Fn(K) -> M) -> Vec<Sample> {
     let mut seen: BTreeMap<&str, u32> = BTreeMap::new();
     let name = |kind: K| {
         let field = kind.kind();
         let number = seen.entry(field).and_modify(|number| *number += 1).or_insert(0);
-        Said { name: format!("{message}.{field}.{number}"), bytes: wrap(kind).encode_to_vec(), again: again::<M> }
+        Sample { name: format!("{message}.{field}.{number}"), bytes: wrap(kind).encode_to_vec(), again: again::<M> }
     };
     all.into_iter().map(name).collect()
 }
 
-fn single<M: Message + Default>(name: &str, message: &M) -> Said {
-    Said { name: name.into(), bytes: message.encode_to_vec(), again: again::<M> }
+fn single<M: Message + Default>(name: &str, message: &M) -> Sample {
+    Sample { name: name.into(), bytes: message.encode_to_vec(), again: again::<M> }
 }
 
-fn everything() -> Vec<Said> {
+fn everything() -> Vec<Sample> {
     let join = wire::AgentJoin {
         request: Some(wire::RequestId { session: of(&[0x01; 16]), sequence: 17, fingerprint: 0 }),
         name: "node-1".into(),
@@ -415,14 +415,14 @@ fn everything() -> Vec<Said> {
         single("MeasureMember", &wire::MeasureMember { hello: Some(peer_hello()), padding: of(&[0; 2]) }),
         single("MemberMeasured", &wire::MemberMeasured { clocks, sync_ns: 300, syncs: 7, padding: of(&[0; 2]) }),
     ];
-    all.extend(said("HeartbeatUp", beats_up(), |it| wire::HeartbeatUp { message: Some(it) }));
-    all.extend(said("HeartbeatDown", beats_down(), |it| wire::HeartbeatDown { message: Some(it) }));
-    all.extend(said("FromAgent", agent_says(), |it| wire::FromAgent { message: Some(it) }));
-    all.extend(said("ToAgent", agent_hears(), |it| wire::ToAgent { message: Some(it) }));
-    all.extend(said("FromInside", inside_says(), |it| wire::FromInside { message: Some(it) }));
-    all.extend(said("ToInside", inside_hears(), |it| wire::ToInside { message: Some(it) }));
-    all.extend(said("PeerMessage", peers_say(), |it| wire::PeerMessage { message: Some(it) }));
-    all.extend(said("SnapshotChunk", chunks(), |it| wire::SnapshotChunk { message: Some(it) }));
+    all.extend(samples("HeartbeatUp", beats_up(), |it| wire::HeartbeatUp { message: Some(it) }));
+    all.extend(samples("HeartbeatDown", beats_down(), |it| wire::HeartbeatDown { message: Some(it) }));
+    all.extend(samples("FromAgent", agent_says(), |it| wire::FromAgent { message: Some(it) }));
+    all.extend(samples("ToAgent", agent_hears(), |it| wire::ToAgent { message: Some(it) }));
+    all.extend(samples("FromInside", inside_says(), |it| wire::FromInside { message: Some(it) }));
+    all.extend(samples("ToInside", inside_hears(), |it| wire::ToInside { message: Some(it) }));
+    all.extend(samples("PeerMessage", peers_say(), |it| wire::PeerMessage { message: Some(it) }));
+    all.extend(samples("SnapshotChunk", chunks(), |it| wire::SnapshotChunk { message: Some(it) }));
     all
 }
 
@@ -430,7 +430,7 @@ fn everything() -> Vec<Said> {
 fn everything_said_has_the_bytes_it_always_had() {
     let frozen = frozen();
     let mut missing = String::new();
-    for Said { name, bytes, .. } in everything() {
+    for Sample { name, bytes, .. } in everything() {
         match frozen.get(name.as_str()) {
             Some(before) => {
                 assert_eq!(hex::encode(&bytes), *before, "{name}: the version before would read it differently")
@@ -443,7 +443,7 @@ fn everything_said_has_the_bytes_it_always_had() {
 
 #[test]
 fn everything_the_version_before_said_is_still_read_whole() {
-    let known: BTreeMap<String, Said> = everything().into_iter().map(|said| (said.name.clone(), said)).collect();
+    let known: BTreeMap<String, Sample> = everything().into_iter().map(|said| (said.name.clone(), said)).collect();
     for (name, bytes) in frozen() {
         let said = known.get(name).unwrap_or_else(|| panic!("nobody reads {name} any more"));
         assert_eq!(hex::encode((said.again)(&hex::decode(bytes).expect("hexadecimal"))), bytes, "{name}");
@@ -475,7 +475,7 @@ fn every_message_of_a_stream_has_frozen_bytes() {
 fn what_a_newer_version_added_to_a_message_is_passed_over() {
     // Field 2047, a text: `fa 7f 03 "new"`.
     let new = [0xfa, 0x7f, 0x03, b'n', b'e', b'w'];
-    for Said { name, bytes, again } in everything() {
+    for Sample { name, bytes, again } in everything() {
         let with_more = [&bytes[..], &new[..]].concat();
         assert_eq!(hex::encode(again(&with_more)), hex::encode(&bytes), "{name}");
     }

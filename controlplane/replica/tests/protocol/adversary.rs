@@ -132,7 +132,7 @@ fn an_agent_that_restarted_is_told_that_it_should_run_nothing() {
     let told = |room: &mut Room, link: u64, revision: Revision| {
         room.to_agents.clear();
         let holding = ToLeader::Holding { incarnation, revision, missing: Vec::new() };
-        room.input(leader, Input::AgentSaid { link: Link(link), message: holding });
+        room.input(leader, Input::AgentMessage { link: Link(link), message: holding });
         room.to_agents.iter().any(|(_, to, said)| *to == Link(link) && matches!(said, ToAgent::Desired(_)))
     };
     let held = room.members[&leader].state().unwrap().revision();
@@ -152,7 +152,7 @@ fn only_an_agent_that_can_is_asked_for_readiness() {
     for (feature_level, is_asked) in [(15, false), (16, true), (15, false)] {
         let revision = room.members[&leader].state().unwrap().revision();
         let holding = ToLeader::Holding { incarnation, revision, missing: Vec::new() };
-        room.input(leader, Input::AgentSaid { link: Link(1), message: holding });
+        room.input(leader, Input::AgentMessage { link: Link(1), message: holding });
         room.to_agents.clear();
         let report = cluster::NodeReport { feature_level, ..Default::default() }.into();
         room.propose(Command::ReportNode { node, incarnation, report });
@@ -172,12 +172,12 @@ fn who_says_that_an_incarnation_of_long_ago_is_over_is_told_that_it_is_known() {
     let (node, first) = room.join("n1", 1);
     let leader = room.leader();
     let left = ToLeader::Ended { incarnation: first, proof: Proof::Left };
-    room.input(leader, Input::AgentSaid { link: Link(1), message: left.clone() });
+    room.input(leader, Input::AgentMessage { link: Link(1), message: left.clone() });
     assert!(matches!(room.health(node), Health::Fenced { .. }));
     let second = room.register(node, first, 1, 2);
     let told = |room: &mut Room| {
         room.to_agents.clear();
-        room.input(leader, Input::AgentSaid { link: Link(2), message: left.clone() });
+        room.input(leader, Input::AgentMessage { link: Link(2), message: left.clone() });
         room.to_agents.iter().any(|(.., said)| matches!(said, ToAgent::Void { incarnation } if *incarnation == first))
     };
     assert!(told(&mut room));

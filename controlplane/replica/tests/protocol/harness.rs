@@ -297,7 +297,7 @@ impl Room {
             paused_for: Default::default(),
         };
         self.to_agents.clear();
-        self.input(leader, Input::AgentSaid { link, message: ToLeader::Register(Box::new(registration)) });
+        self.input(leader, Input::AgentMessage { link, message: ToLeader::Register(Box::new(registration)) });
         match self.to_agents.iter().find(|(_, to, _)| *to == link) {
             Some((_, _, ToAgent::Registered { incarnation, .. })) => *incarnation,
             other => panic!("{other:?}"),

@@ -225,7 +225,7 @@ fn another_boot_id_waits_for_the_old_incarnation() {
     };
     room.input(leader, Input::AgentOpened { link: Link(5), node, generation: cluster::Generation::numbered(1) });
     room.to_agents.clear();
-    room.input(leader, Input::AgentSaid { link: Link(5), message: ToLeader::Register(Box::new(registration)) });
+    room.input(leader, Input::AgentMessage { link: Link(5), message: ToLeader::Register(Box::new(registration)) });
     assert!(room.to_agents.iter().any(|(_, _, said)| matches!(said, ToAgent::NotRegistered { .. })));
     assert!(matches!(room.health(node), Health::Fencing { cause: FenceCause::RebootSeen { .. }, .. }));
     room.run(Span::seconds(5));
@@ -268,7 +268,7 @@ fn a_session_that_says_nothing_ends_no_other() {
     let leader = room.leader();
     let holding = |link| {
         let message = ToLeader::Holding { incarnation, revision: Revision(u64::MAX), missing: Vec::new() };
-        Input::AgentSaid { link: Link(link), message }
+        Input::AgentMessage { link: Link(link), message }
     };
     room.input(leader, holding(1));
     room.input(leader, Input::AgentOpened { link: Link(2), node, generation: cluster::Generation::numbered(1) });

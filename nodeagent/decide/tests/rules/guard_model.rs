@@ -86,8 +86,8 @@ fn a_guard_that_starts_without_a_valid_deadline_ends_first() {
     let slot = armed().slot();
     assert!(!Guardian::restarted(slot, ms(1_000)).slot().latched, "a planned restart fences nothing");
     assert!(Guardian::restarted(slot, ms(2_000)).slot().latched);
-    assert!(Guardian::restarted(GuardSays { deadline: None, ..slot }, ms(1_000)).slot().latched);
-    assert!(!Guardian::restarted(GuardSays::default(), ms(1_000)).slot().latched, "nothing was ever opened");
+    assert!(Guardian::restarted(GuardReport { deadline: None, ..slot }, ms(1_000)).slot().latched);
+    assert!(!Guardian::restarted(GuardReport::default(), ms(1_000)).slot().latched, "nothing was ever opened");
 }
 
 #[test]

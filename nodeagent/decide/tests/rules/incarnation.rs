@@ -105,11 +105,11 @@ fn no_heartbeat_before_the_registration_is_durable_and_the_guard_stands_ready() 
     bench.take();
     bench.answers.guard = false;
     assert!(!has(&bench.register_as(5), "heartbeat"), "the guard has not spoken");
-    bench.send(Input::Guard(GuardSays { alive: false, ..bench.guardian.slot() }));
+    bench.send(Input::Guard(GuardReport { alive: false, ..bench.guardian.slot() }));
     assert!(!has(&bench.take(), "heartbeat"), "a dead guard keeps no deadline");
-    bench.send(Input::Guard(GuardSays { lease: Span::ZERO, ..bench.guardian.slot() }));
+    bench.send(Input::Guard(GuardReport { lease: Span::ZERO, ..bench.guardian.slot() }));
     assert!(!has(&bench.take(), "heartbeat"), "it would refuse the deadlines these terms earn");
-    bench.send(Input::Guard(GuardSays { kill: terms().kill + Span::millis(1), ..bench.guardian.slot() }));
+    bench.send(Input::Guard(GuardReport { kill: terms().kill + Span::millis(1), ..bench.guardian.slot() }));
     assert!(!has(&bench.take(), "heartbeat"), "it would take longer than the members wait");
     bench.send(Input::Guard(bench.guardian.slot()));
     assert!(has(&bench.take(), "heartbeat i5"));
@@ -550,7 +550,7 @@ fn a_journal_older_than_the_slot_is_not_believed() {
 #[test]
 fn without_a_guard_no_heartbeat_leaves_and_nothing_starts() {
     let mut bench = Bench::leased();
-    bench.send(Input::Guard(GuardSays { alive: false, ..bench.guardian.slot() }));
+    bench.send(Input::Guard(GuardReport { alive: false, ..bench.guardian.slot() }));
     bench.want(10, &[item(1, 7, Wanted::Run)]);
     bench.run(1_000);
     let orders = bench.take();

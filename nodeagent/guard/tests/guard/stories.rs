@@ -8,7 +8,7 @@
 use std::fmt;
 
 use cluster::{Incarnation, Moment, Span};
-use decide::{GuardEffect, GuardInput, GuardSays, Guardian};
+use decide::{GuardEffect, GuardInput, GuardReport, Guardian};
 use guard::slot::facts;
 use guard::{NamespaceState, Policy, Slot, boottime_ns};
 use rustix::process::{Pid, Signal, kill_process};
@@ -180,7 +180,7 @@ impl Process {
 struct Simulated {
     /// `None` while it is dead.
     guardian: Option<Guardian>,
-    slot: GuardSays,
+    slot: GuardReport,
     now: Moment,
     awake: bool,
     runs: bool,
@@ -192,7 +192,7 @@ impl Simulated {
     fn new() -> Simulated {
         Simulated {
             guardian: Some(Guardian::new()),
-            slot: GuardSays::default(),
+            slot: GuardReport::default(),
             now: Moment(1),
             awake: true,
             runs: false,
@@ -258,7 +258,7 @@ impl Simulated {
                 self.tell(GuardInput::Tick);
             }
         }
-        let GuardSays { incarnation, deadline, latched, ended, .. } = self.slot;
+        let GuardReport { incarnation, deadline, latched, ended, .. } = self.slot;
         let shown = Shown {
             incarnation: incarnation.0,
             latched,

@@ -35,7 +35,7 @@ impl Handover {
             local.retain(|step| *step != Step::BeginStop(at) || wanted != Wanted::Unknown);
             local.retain(|step| !matches!(step, Step::Say(_, Fate::Late | Fate::Unanswered)));
             steps.append(&mut local);
-            steps.extend([Word::Set(at), Word::Void(at)].map(|word| Step::Say(word, Fate::Arrives)));
+            steps.extend([MessageKind::Set(at), MessageKind::Void(at)].map(|kind| Step::Say(kind, Fate::Arrives)));
         }
         steps.push(Step::BeginHandoff);
         let lost = |target: u8, of: u8| Handover::current(state, target) != Some(of);

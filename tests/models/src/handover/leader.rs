@@ -143,8 +143,8 @@ impl Handover {
 
     pub(super) fn leader_steps(&self, state: &State, steps: &mut Vec<Step>) {
         for at in 0..NODES {
-            self.say_somehow(state, Word::Set(at), steps);
-            self.say_somehow(state, Word::Void(at), steps);
+            self.say_somehow(state, MessageKind::Set(at), steps);
+            self.say_somehow(state, MessageKind::Void(at), steps);
             steps.extend([Step::Assign(at), Step::LeaseOver(at), Step::ConfirmedOff(at)]);
             if state.faults > 0 || !Handover::is_well(state, at) {
                 steps.push(Step::BeginFencing(at));

@@ -23,15 +23,15 @@ impl Handover {
         if machine.life == Life::Current && known && !machine.lease {
             steps.push(Step::Earn(at));
         }
-        let say = |word, steps: &mut Vec<Step>| self.say_somehow(state, word, steps);
+        let say = |kind, steps: &mut Vec<Step>| self.say_somehow(state, kind, steps);
         if matches!(machine.life, Life::Ended | Life::Lost | Life::Adopted) {
-            say(Word::Register(at), steps);
-            steps.push(Step::Say(Word::Register(at), Fate::Unanswered));
+            say(MessageKind::Register(at), steps);
+            steps.push(Step::Say(MessageKind::Register(at), Fate::Unanswered));
         }
         match machine.life {
             Life::Latched => steps.push(Step::Finish(at)),
-            Life::Ended => say(Word::Ended(at), steps),
-            Life::Current if !self.on(Rule::LatchedBeforeSaid) => say(Word::Ended(at), steps),
+            Life::Ended => say(MessageKind::Ended(at), steps),
+            Life::Current if !self.on(Rule::LatchedBeforeSaid) => say(MessageKind::Ended(at), steps),
             Life::Lost | Life::Adopted | Life::Current => {}
         }
         match machine.work {
@@ -39,17 +39,17 @@ impl Handover {
             Some(Work { phase: Phase::Stopping, .. }) => {
                 steps.push(Step::Gone(at));
                 if !self.on(Rule::GoneBeforeSaid) {
-                    say(Word::Closed(at), steps);
+                    say(MessageKind::Closed(at), steps);
                 }
             }
             Some(Work { phase: Phase::Gone, .. }) => steps.push(Step::Close(at)),
             None => {
                 steps.push(Step::Start(at));
-                say(Word::Closed(at), steps);
+                say(MessageKind::Closed(at), steps);
             }
         }
         if let Wanted::Prepare { .. } = machine.wanted {
-            say(Word::Prepared(at), steps);
+            say(MessageKind::Prepared(at), steps);
         }
     }
 

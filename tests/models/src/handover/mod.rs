@@ -7,7 +7,7 @@
 //! shows that an incarnation without a lease never holds one again.
 
 mod leader;
-mod words;
+mod messages;
 mod machine;
 mod calm;
 
@@ -223,7 +223,7 @@ pub struct State {
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Step {
-    Say(Word, Fate),
+    Say(MessageKind, Fate),
     /// The late message arrives.
     Late,
     // Steps of the leader:
@@ -253,7 +253,7 @@ pub enum Step {
 
 /// Messages, by their sender. Each says what its sender knows at that moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Word {
+pub enum MessageKind {
     Set(usize),
     Void(usize),
     Register(usize),
@@ -365,8 +365,8 @@ impl Model for Handover {
     fn next_state(&self, state: &State, step: Step) -> Option<State> {
         let mut next = state.clone();
         match step {
-            Step::Say(word, fate) => {
-                if !self.say(&mut next, word, fate) {
+            Step::Say(kind, fate) => {
+                if !self.say(&mut next, kind, fate) {
                     return None;
                 }
             }
@@ -443,8 +443,8 @@ impl Model for Handover {
 impl fmt::Debug for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Step::Say(word, Fate::Arrives) => write!(f, "{word:?} is said and heard"),
-            Step::Say(word, fate) => write!(f, "{word:?} is said: {fate:?}"),
+            Step::Say(kind, Fate::Arrives) => write!(f, "{kind:?} is said and heard"),
+            Step::Say(kind, fate) => write!(f, "{kind:?} is said: {fate:?}"),
             Step::Late => f.write_str("the late word arrives"),
             Step::BeginHandover => f.write_str("Prepare"),
             Step::BeginHandoff => f.write_str("Handoff"),

@@ -252,7 +252,7 @@ impl Drbd {
             Action::Enlarge | Action::Resize { .. } | Action::Flush | Action::Tune => {}
             Action::WriteThrough(is_on) => self.kernel(node).writes_through = is_on,
             Action::PauseSync(is_on) => self.kernel(node).is_sync_paused = is_on,
-            Action::Knock => {
+            Action::ProbePeer => {
                 let answers = |(at, side): (usize, &Side)| {
                     address_of(at) == peer
                         && !side.is_cut

@@ -63,7 +63,7 @@ struct World {
     /// An order, a report or a step takes this many ticks on average.
     delays: [u64; 3],
     /// The last version in which a copy reached its peer's port. From then on the pair may open.
-    knocked: Option<u64>,
+    attempted: Option<u64>,
     /// The node whose disk was emptied in such a version, and that version.
     emptied: Option<(usize, u64)>,
     trace: Option<Vec<String>>,
@@ -81,7 +81,7 @@ pub fn run(seed: u64, is_traced: bool) -> Outcome {
         agents: Default::default(),
         reports,
         delays,
-        knocked: None,
+        attempted: None,
         emptied: None,
         trace,
     };
@@ -155,7 +155,7 @@ impl World {
             9 if !self.agents[node].has_power && self.is_spare(node) => {
                 self.drbd.nodes[node].files = None;
                 let version = self.log.mirror().map(|mirror| mirror.version);
-                self.emptied = self.knocked.filter(|it| Some(*it) == version).map(|version| (node, version));
+                self.emptied = self.attempted.filter(|it| Some(*it) == version).map(|version| (node, version));
                 "gets an empty disk"
             }
             7 | 8 => {
@@ -264,8 +264,8 @@ impl World {
         let (now, agent) = (Moment(0) + Span::millis(self.tick * TICK_MS), &mut self.agents[node]);
         if let Some((action, order)) = agent.step.take_if(|_| self.chance.one_in(self.delays[2])) {
             let result = self.drbd.carry_out(node, action, &order);
-            if action == Action::Knock && result.is_ok() {
-                self.knocked = Some(order.version);
+            if action == Action::ProbePeer && result.is_ok() {
+                self.attempted = Some(order.version);
             }
             agent.keeper.done(
                 now,

@@ -273,7 +273,7 @@ impl Resource {
             Action::Flush => Ok(File::open(self.data())?.sync_all()?),
             Action::Tune => self.tune(),
             Action::PauseSync(is_on) => self.setup(if is_on { "pause-sync" } else { "resume-sync" }, ""),
-            Action::Knock => Ok(TcpStream::connect_timeout(&self.ends()?[1], KNOCK_WITHIN).map(drop)?),
+            Action::ProbePeer => Ok(TcpStream::connect_timeout(&self.ends()?[1], KNOCK_WITHIN).map(drop)?),
             Action::Connect { discards } => self.connect(discards),
             Action::Disconnect => self.on_link("disconnect", &["--force"]),
             // A primary with a fencing policy has its peer outdate itself first (`conn_try_disconnect` in drbd_nl.c).

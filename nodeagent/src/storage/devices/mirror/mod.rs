@@ -388,7 +388,7 @@ fn begin_task(
     let is_own = order.own.as_ref().is_some_and(|own| own.born == kept.keeper.notes.born);
     // Nothing may promote a copy whose blocks are written. For a seed, its generation must have settled.
     let is_exclusive = task.step == CopyStep::PutBack;
-    let has_settled = kept.turn.1 == order.version && matches!(kept.turn.0.action, None | Some(Action::Knock));
+    let has_settled = kept.turn.1 == order.version && matches!(kept.turn.0.action, None | Some(Action::ProbePeer));
     if !is_own || !device.is_some_and(Device::allows_tasks) || !is_exclusive && !has_settled {
         return;
     }
@@ -488,7 +488,7 @@ fn step(
         storages.mirrors.stir(|shared| {
             let Some(kept) = shared.copies.get_mut(&port) else { return };
             let trouble = result.clone().err().unwrap_or_default();
-            if action != Action::Knock && (trouble.is_empty() || trouble != kept.trouble) {
+            if action != Action::ProbePeer && (trouble.is_empty() || trouble != kept.trouble) {
                 tracing::info!(%volume, port, version, error = result.as_ref().err(), "mirror: {action:?}");
             }
             let result = result.map_err(|text| Fault { text: text.into(), has_lost_files, lacks_disk });

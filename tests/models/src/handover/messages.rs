@@ -4,33 +4,33 @@
 use super::*;
 
 impl Handover {
-    pub(super) fn say_somehow(&self, state: &State, word: Word, steps: &mut Vec<Step>) {
-        steps.push(Step::Say(word, Fate::Arrives));
+    pub(super) fn say_somehow(&self, state: &State, kind: MessageKind, steps: &mut Vec<Step>) {
+        steps.push(Step::Say(kind, Fate::Arrives));
         if state.late.is_none() && self.late_words {
-            steps.push(Step::Say(word, Fate::Late));
+            steps.push(Step::Say(kind, Fate::Late));
         }
     }
 
     /// Returns the message, if there is something to say, after the steps that its sender takes first.
-    pub(super) fn word(&self, state: &mut State, word: Word) -> Option<Message> {
-        match word {
-            Word::Set(at) => {
+    pub(super) fn kind(&self, state: &mut State, kind: MessageKind) -> Option<Message> {
+        match kind {
+            MessageKind::Set(at) => {
                 let Node { incarnation, health: Health::Up, .. } = state.nodes[at] else { return None };
                 let (wanted, revision) = (Handover::wanted(state, at), state.revision);
                 Some(Message::Set { node: at as u8, incarnation, revision, wanted })
             }
-            Word::Void(at) => {
+            MessageKind::Void(at) => {
                 let Node { incarnation, health, .. } = state.nodes[at];
                 (health != Health::Up).then_some(Message::Void { node: at as u8, incarnation })
             }
-            Word::Register(at) => self.registration(state, at),
-            Word::Ended(at) => {
+            MessageKind::Register(at) => self.registration(state, at),
+            MessageKind::Ended(at) => {
                 let machine = &state.machines[at];
                 let (node, incarnation) = (node_of(at) as u8, machine.incarnation);
                 machine.work.is_none_or(|work| work.keep).then_some(Message::Ended { node, incarnation })
             }
-            Word::Closed(at) => self.closing(state, at),
-            Word::Prepared(at) => {
+            MessageKind::Closed(at) => self.closing(state, at),
+            MessageKind::Prepared(at) => {
                 let machine = &mut state.machines[at];
                 let Wanted::Prepare { epoch } = machine.wanted else { return None };
                 machine.mounted |= machine.lease && !self.on(Rule::PreparedWithoutMount);
@@ -40,9 +40,9 @@ impl Handover {
         }
     }
 
-    pub(super) fn say(&self, state: &mut State, word: Word, fate: Fate) -> bool {
+    pub(super) fn say(&self, state: &mut State, kind: MessageKind, fate: Fate) -> bool {
         let before = state.nodes;
-        let Some(message) = self.word(state, word) else { return false };
+        let Some(message) = self.kind(state, kind) else { return false };
         match (fate, message) {
             (Fate::Late, _) => state.late = Some(message),
             (_, Message::Register { machine, .. }) => {
