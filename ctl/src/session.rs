@@ -106,7 +106,7 @@ pub struct Awaited {
 }
 
 /// Result of one look at the state.
-pub enum Look<T> {
+pub enum WaitStatus<T> {
     Reached(T),
     /// Not reached; the text says what is the case instead.
     NotYet(String),
@@ -207,7 +207,7 @@ impl Session {
     }
 
     /// Calls `look` after each event, and regularly, until it returns `Reached`. Errs when the time is up.
-    pub async fn until<T>(&self, awaited: Awaited, mut look: impl AsyncFnMut() -> Result<Look<T>>) -> Result<T> {
+    pub async fn until<T>(&self, awaited: Awaited, mut look: impl AsyncFnMut() -> Result<WaitStatus<T>>) -> Result<T> {
         let Awaited { what, next, patience, from, about } = awaited;
         let patience = self.global.timeout.unwrap_or(patience);
         let progress = Progress::new(self.format, &what);
@@ -227,12 +227,12 @@ impl Session {
         let looked = async {
             loop {
                 match look().await? {
-                    Look::Reached(it) => return anyhow::Ok(it),
-                    Look::NotYet(is) if is != now => {
+                    WaitStatus::Reached(it) => return anyhow::Ok(it),
+                    WaitStatus::NotYet(is) if is != now => {
                         progress.say(&format!("{what}: {is}"));
                         now = is;
                     }
-                    Look::NotYet(_) => {}
+                    WaitStatus::NotYet(_) => {}
                 }
                 // An event or the time limit: either way the state is looked at again.
                 let _ = tokio::time::timeout(LOOK, changed.notified()).await;

@@ -69,7 +69,7 @@ impl Leader {
         let (say_where, at) = watch::channel(None);
         let seeker =
             LeaderSearch { credentials, candidates: receive_candidates, heartbeat_age, lines: Mutex::default() };
-        tokio::spawn(attend(seeker, receiver, inputs, say_where, tasks));
+        tokio::spawn(run_sessions(seeker, receiver, inputs, say_where, tasks));
         Leader { orders, candidates, at }
     }
 
@@ -123,7 +123,7 @@ enum Next {
     End,
 }
 
-async fn attend(
+async fn run_sessions(
     seeker: LeaderSearch,
     mut orders: mpsc::UnboundedReceiver<Order>,
     inputs: mpsc::UnboundedSender<Input>,

@@ -181,7 +181,7 @@ pub trait Driver: Send + Sync + 'static {
     fn resize(&self, key: Key, resources: Resources) -> Result<(), WorkError>;
 
     /// Lists everything that runs here, of any epoch.
-    fn look(&self) -> Result<Vec<Workload>, WorkError>;
+    fn list_workloads(&self) -> Result<Vec<Workload>, WorkError>;
 }
 
 #[derive(Clone, Debug)]
@@ -295,12 +295,12 @@ impl Work {
 
     /// Finds out what runs here and answers with `Input::Found`. Tries until it works, because the core does nothing
     /// before that.
-    pub fn look(&self, ask: u64) {
+    pub fn list_workloads(&self, ask: u64) {
         let work = self.clone();
         self.runtime.spawn(async move {
             loop {
                 let driver = work.driver.clone();
-                match blocking(move || driver.look()).await {
+                match blocking(move || driver.list_workloads()).await {
                     Ok(workloads) => {
                         let _ = work.inputs.send(Input::Found { ask, workloads });
                         return;
@@ -585,7 +585,7 @@ mod tests {
 
         fn resume(&self, _: Key) {}
 
-        fn look(&self) -> Result<Vec<Workload>, WorkError> {
+        fn list_workloads(&self) -> Result<Vec<Workload>, WorkError> {
             Ok(Vec::new())
         }
     }

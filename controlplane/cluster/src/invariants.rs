@@ -36,18 +36,18 @@ impl fmt::Display for Violation {
 
 /// Returns everything that is wrong with `state`. Looks at every object.
 pub fn check(state: &State) -> Vec<Violation> {
-    Looks::default().check(state)
+    Checker::default().check(state)
 }
 
 /// For repeated checks of one cluster: remembers the hash of the decisions, which are by far the most objects and never
 /// change.
 #[derive(Default)]
-pub struct Looks {
+pub struct Checker {
     decisions: OrdMap<Revision, Arc<Decision>>,
     hash: StateHash,
 }
 
-impl Looks {
+impl Checker {
     /// As [`check`], but looks only at new decisions. The hash is compared with the objects themselves, so it does not
     /// depend on how they were written.
     pub fn check(&mut self, state: &State) -> Vec<Violation> {

@@ -8,7 +8,7 @@ use proto::v1;
 
 use crate::errors::CliError;
 use crate::output::utc;
-use crate::session::{Awaited, Look, Session};
+use crate::session::{Awaited, Session, WaitStatus};
 
 /// Time for which a verification is waited for, unless `--timeout` is given.
 const VERIFIED_WITHIN: Duration = Duration::from_secs(24 * 60 * 60);
@@ -129,8 +129,8 @@ pub async fn verify(session: &Session, asked: Verify) -> Result<()> {
     let ended = session.until(awaited, async || {
         let storage = look().await?;
         Ok(match storage.mirrors.iter().find(|mirror| !mirror.verifying.is_empty()) {
-            Some(open) => Look::NotYet(format!("{}: {}", name_of(open), open.verifying)),
-            None => Look::Reached(storage),
+            Some(open) => WaitStatus::NotYet(format!("{}: {}", name_of(open), open.verifying)),
+            None => WaitStatus::Reached(storage),
         })
     });
     let storage = if asked.no_wait { look().await? } else { ended.await? };

@@ -7,7 +7,7 @@ use proto::v1;
 use crate::args;
 use crate::errors::CliError;
 use crate::output::{dash, facts, memory, table, utc, word};
-use crate::session::{Awaited, Look, PATIENCE, Session, Wait};
+use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus};
 
 #[derive(Subcommand)]
 pub enum Disk {
@@ -325,8 +325,10 @@ async fn settled(
     let awaited = Awaited { what: what.clone(), next: next.clone(), patience: PATIENCE, from: change.revision, about };
     let look = async || {
         let disk = get(session, name).await?;
-        Ok(outcome(&disk)
-            .map_or_else(|| Look::NotYet(if disk.job.is_empty() { disk.text } else { disk.job }), Look::Reached))
+        Ok(outcome(&disk).map_or_else(
+            || WaitStatus::NotYet(if disk.job.is_empty() { disk.text } else { disk.job }),
+            WaitStatus::Reached,
+        ))
     };
     let done =
         session.until(awaited, look).await?.map_err(|fault| CliError::refused(format!("{what}: {fault}"), next))?;

@@ -7,7 +7,7 @@ use proto::v1;
 use super::plan::Planning;
 use crate::args;
 use crate::output::{dash, facts, table, time, word};
-use crate::session::{Awaited, Look, PATIENCE, Session, Wait};
+use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus};
 
 #[derive(Subcommand)]
 pub enum Group {
@@ -198,8 +198,8 @@ async fn follow(
         let now = get(session, group).await?;
         match now.state() {
             Held => bail!("group {group} is held; `quoratectl group show {group}` says why"),
-            Empty | PartlyRunning | Running | Stopped => Ok(Look::Reached(now)),
-            _ => Ok(Look::NotYet(format!("{}, {} ready", state(&now), ready(&now)))),
+            Empty | PartlyRunning | Running | Stopped => Ok(WaitStatus::Reached(now)),
+            _ => Ok(WaitStatus::NotYet(format!("{}, {} ready", state(&now), ready(&now)))),
         }
     });
     let now = settled.await?;

@@ -6,7 +6,7 @@ use proto::v1;
 
 use crate::errors::CliError;
 use crate::output::{dash, facts, table, word};
-use crate::session::{Awaited, Look, PATIENCE, Session};
+use crate::session::{Awaited, PATIENCE, Session, WaitStatus};
 
 #[derive(Subcommand)]
 pub enum Network {
@@ -292,7 +292,7 @@ async fn add(session: &Session, name: &str, plan: Plan) -> Result<()> {
         let nodes = nodes.context("list the nodes")?.nodes;
         let has_looked = |node: &&v1::Node| network.findings.iter().any(|found| found.node == node.name);
         let missing: Vec<&str> = nodes.iter().filter(|node| !has_looked(node)).map(|node| node.name.as_str()).collect();
-        Ok(if missing.is_empty() { Look::Reached(network) } else { Look::NotYet(missing.join(", ")) })
+        Ok(if missing.is_empty() { WaitStatus::Reached(network) } else { WaitStatus::NotYet(missing.join(", ")) })
     });
     let looked = looked.await?;
     ensure!(

@@ -8,7 +8,7 @@ use super::network;
 use crate::args;
 use crate::errors::CliError;
 use crate::output::{dash, facts, memory, table, time, word};
-use crate::session::{Awaited, Look, PATIENCE, Session, Wait};
+use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus};
 
 /// Number of buckets that the members of a service share.
 const BUCKETS: u32 = 1_024;
@@ -288,7 +288,7 @@ async fn added(session: &Session, name: &str, change: v1::Change, wait: Wait) ->
             }
         }
         let is_open = |it: &&v1::ServiceAddress| !it.receiving && (it.node.is_empty() || it.fault.is_empty());
-        Ok(service.directors.iter().find(is_open).map(address).map_or(Look::Reached(service), Look::NotYet))
+        Ok(service.directors.iter().find(is_open).map(address).map_or(WaitStatus::Reached(service), WaitStatus::NotYet))
     };
     let service = if wait.or(true) { session.until(awaited, look).await? } else { get(session, name).await? };
     session.print("Service", &service, || shown(&service));
@@ -309,7 +309,7 @@ async fn drained(session: &Session, member: &Member, change: v1::Change, wait: W
         let look = async || {
             let mut members = get(session, service).await?.members.into_iter();
             let seated = members.find(|it| it.container == *container && it.in_table);
-            Ok(seated.map_or(Look::Reached(()), |it| Look::NotYet(it.text)))
+            Ok(seated.map_or(WaitStatus::Reached(()), |it| WaitStatus::NotYet(it.text)))
         };
         session.until(awaited, look).await?;
     }

@@ -10,7 +10,7 @@ use super::copies::{self, name_of};
 use crate::args;
 use crate::errors::CliError;
 use crate::output::{count, dash, facts, memory, moment, table, time, utc, word};
-use crate::session::{Awaited, Look, PATIENCE, Session};
+use crate::session::{Awaited, PATIENCE, Session, WaitStatus};
 
 /// A storage with less than this part (1/20) free is shown as nearly full.
 const NEARLY_FULL: u64 = 20;
@@ -371,7 +371,7 @@ async fn add(session: &Session, name: &str, place: Place) -> Result<()> {
         let nodes = nodes.context("list the nodes")?.nodes;
         let has_tried = |node: &&v1::Node| storage.findings.iter().any(|found| found.node == node.name);
         let missing: Vec<&str> = nodes.iter().filter(|node| !has_tried(node)).map(|node| node.name.as_str()).collect();
-        Ok(if missing.is_empty() { Look::Reached(storage) } else { Look::NotYet(missing.join(", ")) })
+        Ok(if missing.is_empty() { WaitStatus::Reached(storage) } else { WaitStatus::NotYet(missing.join(", ")) })
     });
     let tried = tried.await?;
     session.print("Storage", &tried, || shown(&tried));

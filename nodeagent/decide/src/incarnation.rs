@@ -245,7 +245,7 @@ impl Agent {
 
     fn look(&mut self) -> u64 {
         self.asked += 1;
-        self.out.push(Effect::Look { ask: self.asked });
+        self.out.push(Effect::ListWorkloads { ask: self.asked });
         self.asked
     }
 

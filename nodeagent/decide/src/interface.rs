@@ -48,7 +48,7 @@ pub enum Input {
     },
     /// The content of the guard's slot. Needed at the start and after every change.
     Guard(GuardReport),
-    /// The answer to the `Effect::Look` of that number.
+    /// The answer to the `Effect::ListWorkloads` of that number.
     Found {
         ask: u64,
         workloads: Vec<Workload>,
@@ -265,7 +265,7 @@ pub enum Effect {
     },
     /// Read control groups and mount table, then send `Input::Found`. Before the first look of an agent, empty the `starters`
     /// group of every incarnation.
-    Look {
+    ListWorkloads {
         ask: u64,
     },
     /// Claim, mount and start. Ends in `Started`, `StartFailed` or `ClaimRefused`. A spec with a job starts that job instead,

@@ -462,7 +462,7 @@ impl AgentLoop {
                 self.threads.spawn_blocking(move || containers.thaw_paused(incarnation, &spared));
                 self.look_soon();
             }
-            Effect::Look { ask } => self.work.look(ask),
+            Effect::ListWorkloads { ask } => self.work.list_workloads(ask),
             Effect::Start { container, epoch, incarnation, policy, spec } => {
                 self.work.start(StartOrder { key: (container, epoch), incarnation, policy, spec });
             }

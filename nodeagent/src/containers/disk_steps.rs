@@ -56,7 +56,7 @@ impl Disks {
                 work: Work::Nothing,
                 outputs: Vec::new(),
             };
-            std::thread::spawn(move || attachment.attend(&orders));
+            std::thread::spawn(move || attachment.serve_orders(&orders));
             sender
         };
         // The thread lives as long as its sender.
@@ -99,7 +99,7 @@ enum Work {
 }
 
 impl Attachment {
-    fn attend(mut self, orders: &Receiver<Order>) {
+    fn serve_orders(mut self, orders: &Receiver<Order>) {
         let _registrar = matches!(self.disk.source, Source::Device { .. }).then(|| self.start_registrar());
         loop {
             match orders.recv_timeout(if matches!(self.work, Work::Nothing) { LOOK } else { LOOK_SOON }) {

@@ -415,7 +415,7 @@ impl Driver for Containers {
         Ok(runtime.resize(&workload, resources)?)
     }
 
-    fn look(&self) -> Result<Vec<Workload>, WorkError> {
+    fn list_workloads(&self) -> Result<Vec<Workload>, WorkError> {
         let workload = |found: workload::Found| Workload {
             container: found.workload.container,
             epoch: found.workload.epoch,

@@ -53,12 +53,12 @@ pub(super) struct Moves {
     transfers: OnceLock<(Threads, Receivers)>,
     /// Containers whose memory has arrived at their target.
     frozen: Mutex<BTreeMap<Key, Frozen>>,
-    looks: Mutex<BTreeMap<Key, Look>>,
+    looks: Mutex<BTreeMap<Key, LiveCheck>>,
     /// Whether each pre-copy that is under way is still wanted.
     pre_copies: Mutex<BTreeMap<Key, Weak<AtomicBool>>>,
 }
 
-struct Look {
+struct LiveCheck {
     first: Instant,
     next: Instant,
     finding: LiveFinding,
@@ -343,7 +343,7 @@ impl Containers {
             let Some(sighted) = self.sight(&workload) else { continue };
             dump::end_if_orphaned(&sighted.bundle, &sighted.group);
             let finding = LiveFinding { epoch: key.1, ..LiveFinding::default() };
-            let mut look = before.remove(&key).unwrap_or(Look { first: now, next: now, finding });
+            let mut look = before.remove(&key).unwrap_or(LiveCheck { first: now, next: now, finding });
             let bytes_before = look.finding.memory_bytes;
             let bytes = hierarchies.held_memory(&sighted.name).unwrap_or(0);
             look.finding.memory_bytes = rounded(look.finding.memory_bytes, bytes);

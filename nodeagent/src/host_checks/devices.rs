@@ -18,7 +18,7 @@ use crate::storage::block::device;
 /// Interval of looks. They ask only the kernel, once a device has answered.
 const EVERY: Duration = Duration::from_secs(2);
 
-pub async fn attend(mut watch: watch::Receiver<Arc<Watch>>, findings: Findings) {
+pub async fn monitor(mut watch: watch::Receiver<Arc<Watch>>, findings: Findings) {
     let (mut proven, mut doubts) = (BTreeSet::new(), BTreeMap::<Name, MissingSince>::new());
     loop {
         let watched = watch.borrow_and_update().clone();

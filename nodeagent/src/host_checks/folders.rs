@@ -19,7 +19,7 @@ const EVERY: Duration = Duration::from_secs(2);
 /// Time after which a folder counts as hanging. Its look goes on, and no second one begins beside it.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 
-pub async fn attend(mut watch: watch::Receiver<Arc<Watch>>, findings: Findings) {
+pub async fn monitor(mut watch: watch::Receiver<Arc<Watch>>, findings: Findings) {
     let mut hanging: BTreeMap<Name, JoinHandle<std::io::Result<()>>> = BTreeMap::new();
     loop {
         let watched = watch.borrow_and_update().clone();

@@ -26,7 +26,7 @@ const PROVES_WITHIN: Duration = Duration::from_secs(60);
 const PROOF_LOOK: Duration = Duration::from_millis(20);
 
 /// Looks again and again until the agent ends. Needs a thread of its own.
-pub fn attend(findings: &Findings, containers: &Containers, mut upkeep: Upkeep) {
+pub fn monitor(findings: &Findings, containers: &Containers, mut upkeep: Upkeep) {
     let (mut proven, cpu_flags) = (None, cpu_flags(&fs::read_to_string("/proc/cpuinfo").unwrap_or_default()));
     let pre_copies = pre_copy::are_tracked();
     while !containers.has_chosen() && !findings.inputs.is_closed() {

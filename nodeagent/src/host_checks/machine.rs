@@ -17,7 +17,7 @@ use crate::host::mountinfo::{self, Mount};
 const EVERY: Duration = Duration::from_secs(60);
 
 /// Looks again and again until the agent ends.
-pub async fn attend(findings: Findings, own: PathBuf) {
+pub async fn monitor(findings: Findings, own: PathBuf) {
     while !findings.inputs.is_closed() {
         let own = own.clone();
         let look = move || machine(&own);

@@ -63,15 +63,15 @@ impl HostChecks {
         let draft = Draft { report: nothing, held: FirstReport::hold(&containers), rechecked: Default::default() };
         let findings = Findings { report: Arc::new(Mutex::new(draft)), inputs };
         let drivers = containers.storages().clone();
-        let look: storages::Look = Arc::new(move |storage, areas| {
+        let look: storages::CheckFn = Arc::new(move |storage, areas| {
             let root = containers.newest_root();
             containers.storages().driver(storage).probe(areas, root.as_deref())
         });
-        threads.spawn(storages::attend(watched.clone(), findings.clone(), look, storages::Pace::USUAL));
-        threads.spawn(machine::attend(findings.clone(), own));
-        threads.spawn(devices::attend(watched.clone(), findings.clone()));
-        threads.spawn(folders::attend(watched.clone(), findings.clone()));
-        threads.spawn(paths::attend(paths, findings.clone()));
+        threads.spawn(storages::monitor(watched.clone(), findings.clone(), look, storages::Pace::USUAL));
+        threads.spawn(machine::monitor(findings.clone(), own));
+        threads.spawn(devices::monitor(watched.clone(), findings.clone()));
+        threads.spawn(folders::monitor(watched.clone(), findings.clone()));
+        threads.spawn(paths::monitor(paths, findings.clone()));
         let mut firewall = network::Firewall::default();
         let mut vlans: Vec<Arc<str>> = Vec::new();
         let look = move |networks: &[WatchedNetwork]| {
@@ -87,10 +87,11 @@ impl HostChecks {
             let addresses = network::own_addresses(networks).unwrap_or_default();
             (network::faults(networks, &firewall), network::forwards::found(networks, &firewall), addresses)
         };
-        threads.spawn(networks::attend(watched.clone(), findings.clone(), look, NETWORKS_PACE, networks::LOST_AFTER));
+        threads.spawn(networks::monitor(watched.clone(), findings.clone(), look, NETWORKS_PACE, networks::LOST_AFTER));
         let seen = inventory.clone();
-        let look: templates::Look = Arc::new(move |storage, wanted| templates::look(&drivers, storage, wanted, &seen));
-        threads.spawn(templates::attend(watched, findings.clone(), inventory, look, TEMPLATES_PACE));
+        let look: templates::CheckFn =
+            Arc::new(move |storage, wanted| templates::look(&drivers, storage, wanted, &seen));
+        threads.spawn(templates::monitor(watched, findings.clone(), inventory, look, TEMPLATES_PACE));
         HostChecks { watch, findings }
     }
 
@@ -99,11 +100,11 @@ impl HostChecks {
         let (findings, watched, upkeep) = (self.findings.clone(), containers.clone(), workers.upkeep());
         std::thread::Builder::new()
             .name("moves".to_owned())
-            .spawn(move || live::attend(&findings, &watched, upkeep))?;
+            .spawn(move || live::monitor(&findings, &watched, upkeep))?;
         let (findings, upkeep) = (self.findings.clone(), workers.upkeep());
         std::thread::Builder::new()
             .name("mounts".to_owned())
-            .spawn(move || mounts::attend(&findings, &containers, upkeep))?;
+            .spawn(move || mounts::monitor(&findings, &containers, upkeep))?;
         Ok(())
     }
 

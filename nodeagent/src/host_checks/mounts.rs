@@ -27,7 +27,7 @@ const SERVER_WAS_AWAY: Duration = Duration::from_secs(2);
 const ROUNDS_PER_RETURN: u64 = 20 * ROUNDS_PER_CHECK;
 
 /// Looks again and again until the agent ends. Needs a thread of its own.
-pub fn attend(findings: &Findings, containers: &Arc<Containers>, mut upkeep: Upkeep) {
+pub fn monitor(findings: &Findings, containers: &Arc<Containers>, mut upkeep: Upkeep) {
     // A check hangs with its storage, so each has a thread. Keyed by the note of the mount.
     let mut checks: BTreeMap<PathBuf, JoinHandle<()>> = BTreeMap::new();
     let mut carriers = Carriers::default();

@@ -18,7 +18,7 @@ use crate::host::clock::next_round;
 use crate::network::Fault;
 
 /// Faults of each network and of published ports, and the addresses of this node.
-type Looked = (BTreeMap<Name, Fault>, Forwarding, Arc<[Address]>);
+type CheckResult = (BTreeMap<Name, Fault>, Forwarding, Arc<[Address]>);
 
 /// Time for which a bridge may be missing before containers are moved. Restarting the host's networking takes
 /// seconds.
@@ -31,10 +31,10 @@ struct Suspicion {
     lost: MissingSince,
 }
 
-pub async fn attend(
+pub async fn monitor(
     mut watch: watch::Receiver<Arc<Watch>>,
     findings: Findings,
-    mut look: impl FnMut(&[WatchedNetwork]) -> Looked + Send,
+    mut look: impl FnMut(&[WatchedNetwork]) -> CheckResult + Send,
     pace: Pace,
     lost_after: Duration,
 ) {
@@ -109,7 +109,7 @@ mod tests {
         let (inputs, mut heard) = mpsc::unbounded_channel();
         let (_watch, watched) = watch::channel(Arc::default());
         let lost_after = Duration::from_millis(200);
-        tokio::spawn(attend(watched, Findings { report: Arc::default(), inputs }, look, FAST, lost_after));
+        tokio::spawn(monitor(watched, Findings { report: Arc::default(), inputs }, look, FAST, lost_after));
         for wanted in [("there is none", false), ("", false), ("it is down", false), ("it is down", true)] {
             match tokio::time::timeout(Duration::from_secs(20), heard.recv()).await {
                 Ok(Some(Input::Finds(report))) => {

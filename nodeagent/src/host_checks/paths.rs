@@ -12,7 +12,7 @@ use crate::link::path_health::PathHealth;
 
 const EVERY: Duration = Duration::from_secs(1);
 
-pub async fn attend(paths: PathHealth, findings: Findings) {
+pub async fn monitor(paths: PathHealth, findings: Findings) {
     loop {
         let found = Arc::new(paths.found(Instant::now()));
         let every = if found.is_empty() { EVERY * 2 } else { EVERY };

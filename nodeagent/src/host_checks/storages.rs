@@ -18,7 +18,7 @@ use crate::host::clock::next_round;
 use crate::storage::Health;
 
 /// Checks one storage. Gets the known method for private areas there. May block for ever.
-pub type Look = Arc<dyn Fn(&Storage, AreaMethod) -> Health + Send + Sync>;
+pub type CheckFn = Arc<dyn Fn(&Storage, AreaMethod) -> Health + Send + Sync>;
 
 #[derive(Clone, Copy)]
 pub struct Pace {
@@ -70,10 +70,10 @@ struct Watched {
 }
 
 /// Result of a look, with the registration of the storage that was looked at.
-type Looked = (Name, Revision, Health);
+type CheckResult = (Name, Revision, Health);
 
-pub async fn attend(mut watch: watch::Receiver<Arc<Watch>>, findings: Findings, look: Look, pace: Pace) {
-    let (done, mut looked) = mpsc::unbounded_channel::<Looked>();
+pub async fn monitor(mut watch: watch::Receiver<Arc<Watch>>, findings: Findings, look: CheckFn, pace: Pace) {
+    let (done, mut looked) = mpsc::unbounded_channel::<CheckResult>();
     let mut all: BTreeMap<Name, Watched> = BTreeMap::new();
     let mut stalled = BTreeSet::new();
     loop {
@@ -143,7 +143,7 @@ impl Watched {
         }
     }
 
-    fn advance(&mut self, look: &Look, done: &mpsc::UnboundedSender<Looked>, pace: Pace) {
+    fn advance(&mut self, look: &CheckFn, done: &mpsc::UnboundedSender<CheckResult>, pace: Pace) {
         let sets_up = !self.has_answered && self.storage.kind.has_devices();
         let of_kind = (self.storage.kind.hangs_after().as_millis() / Pace::USUAL.hangs_after.as_millis() as u64) as u32;
         let limit = pace.hangs_after * of_kind.max(if sets_up { SETUP_FACTOR } else { 1 });
@@ -283,7 +283,7 @@ mod tests {
     async fn storage_that_hangs_is_lost_until_it_answers_and_holds_nobody_up() {
         let (hang, release) = std_mpsc::channel::<()>();
         let release = Mutex::new(release);
-        let look: Look = Arc::new(move |storage: &Storage, _| {
+        let look: CheckFn = Arc::new(move |storage: &Storage, _| {
             if storage.name.as_str() == "hung" {
                 let _ = release.lock().expect("one thread at a time").recv();
             }
@@ -291,7 +291,7 @@ mod tests {
         });
         let (inputs, mut heard) = mpsc::unbounded_channel();
         let (watch, watched) = watch::channel(Arc::new(Watch::default()));
-        tokio::spawn(attend(watched, Findings { report: Arc::default(), inputs }, look, FAST));
+        tokio::spawn(monitor(watched, Findings { report: Arc::default(), inputs }, look, FAST));
         watch.send_replace(Arc::new(Watch { storages: vec![storage("hung"), storage("well")], ..Watch::default() }));
         let report = until(&mut heard, |report| usable(report, "hung") == Some(false)).await;
         assert_eq!(usable(&report, "well"), Some(true));
@@ -309,11 +309,11 @@ mod tests {
         {
             let [bytes_total, bytes_free, bytes_reserved] =
                 [used + free + reserved, free, reserved].map(|gib| gib << 30);
-            let look: Look =
+            let look: CheckFn =
                 Arc::new(move |_: &Storage, _| Health { bytes_total, bytes_free, bytes_reserved, ..fine() });
             let (inputs, mut heard) = mpsc::unbounded_channel();
             let (watch, watched) = watch::channel(Arc::new(Watch::default()));
-            tokio::spawn(attend(watched, Findings { report: Arc::default(), inputs }, look, FAST));
+            tokio::spawn(monitor(watched, Findings { report: Arc::default(), inputs }, look, FAST));
             watch.send_replace(Arc::new(Watch { storages: vec![storage("shared")], ..Watch::default() }));
             let report = until(&mut heard, |report| usable(report, "shared").is_some()).await;
             let found = report.storages.values().next().expect("one storage");
@@ -325,7 +325,7 @@ mod tests {
     async fn one_look_that_fails_is_no_news_and_two_are() {
         // Outcome of the looks, in order: true fails. All later ones fail.
         let fails = Mutex::new(VecDeque::from([false, true, false]));
-        let look: Look = Arc::new(move |_: &Storage, _| {
+        let look: CheckFn = Arc::new(move |_: &Storage, _| {
             let failed = fails.lock().expect("one thread at a time").pop_front().unwrap_or(true);
             Health { fault: failed.then(|| "it is gone".to_owned()), ..fine() }
         });
@@ -334,7 +334,7 @@ mod tests {
             watch::channel(Arc::new(Watch { storages: vec![storage("shared")], ..Watch::default() }));
         let mut first = watched.clone();
         first.mark_changed();
-        tokio::spawn(attend(first, Findings { report: Arc::default(), inputs }, look, FAST));
+        tokio::spawn(monitor(first, Findings { report: Arc::default(), inputs }, look, FAST));
         let report = until(&mut heard, |report| usable(report, "shared").is_some()).await;
         assert_eq!(usable(&report, "shared"), Some(true));
         let report = until(&mut heard, |report| usable(report, "shared").is_some()).await;
@@ -347,7 +347,7 @@ mod tests {
         let kind = StorageKind::Rbd { path, bytes: 1 << 30, pool, user, config };
         let ceph = Arc::new(Storage { kind, ..Storage::clone(&storage("ceph")) });
         let is_lost_after = |watched: &mut Watched, seconds| {
-            let look: Look = Arc::new(|_: &Storage, _| fine());
+            let look: CheckFn = Arc::new(|_: &Storage, _| fine());
             watched.looking = Some(Instant::now() - Duration::from_secs(seconds));
             watched.advance(&look, &mpsc::unbounded_channel().0, Pace::USUAL);
             watched.finding.as_ref().is_some_and(|finding| !finding.is_usable())

@@ -20,7 +20,7 @@ use crate::storage::templates::inventory::TemplateInventory;
 use crate::storage::{Storages, template_folder};
 
 /// Looks for templates on one storage. `None` if it cannot be read. May block for ever.
-pub type Look = Arc<dyn Fn(&Storage, &[WatchedTemplate]) -> Option<Seen> + Send + Sync>;
+pub type CheckFn = Arc<dyn Fn(&Storage, &[WatchedTemplate]) -> Option<Seen> + Send + Sync>;
 
 /// Result of a look, in the order of names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,16 +69,16 @@ struct Watched {
 }
 
 /// Result of a look, with the registration of the storage and that of the newest template.
-type Looked = (Name, Revision, Revision, Option<Seen>);
+type CheckResult = (Name, Revision, Revision, Option<Seen>);
 
-pub async fn attend(
+pub async fn monitor(
     mut watch: watch::Receiver<Arc<Watch>>,
     findings: Findings,
     inventory: TemplateInventory,
-    look: Look,
+    look: CheckFn,
     pace: Pace,
 ) {
-    let (done, mut looked) = mpsc::unbounded_channel::<Looked>();
+    let (done, mut looked) = mpsc::unbounded_channel::<CheckResult>();
     let mut all: BTreeMap<Name, Watched> = BTreeMap::new();
     let mut wanted: Arc<Watch> = Arc::default();
     loop {
@@ -126,7 +126,7 @@ fn follow(all: &mut BTreeMap<Name, Watched>, watch: &Watch) {
 }
 
 impl Watched {
-    fn advance(&mut self, watch: &Arc<Watch>, look: &Look, done: &mpsc::UnboundedSender<Looked>, pace: Pace) {
+    fn advance(&mut self, watch: &Arc<Watch>, look: &CheckFn, done: &mpsc::UnboundedSender<CheckResult>, pace: Pace) {
         match self.looking {
             Some(since) if since.elapsed() > pace.hangs_after => self.templates = None,
             None if self.due <= Instant::now() => {
@@ -232,8 +232,8 @@ mod tests {
             let (watch, watched) = watch::channel(Arc::default());
             let (findings, inventory) = (Findings { report: Arc::default(), inputs }, TemplateInventory::default());
             let seen = inventory.clone();
-            let look: Look = Arc::new(move |storage, templates| look(storage, templates, &seen));
-            tokio::spawn(attend(watched, findings, inventory.clone(), look, FAST));
+            let look: CheckFn = Arc::new(move |storage, templates| look(storage, templates, &seen));
+            tokio::spawn(monitor(watched, findings, inventory.clone(), look, FAST));
             Room { folder, watch, inventory, heard, last: Arc::default() }
         }
 

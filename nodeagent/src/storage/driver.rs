@@ -214,7 +214,7 @@ impl Storages {
 
     /// Keeps the copies of mirrors until `report` returns false. Needs a thread of its own.
     pub fn keep_mirrors(&self, host: &Arc<dyn super::MirrorHost>, report: impl Fn(decide::Input) -> bool) {
-        self.mirrors.attend(self, host, report);
+        self.mirrors.monitor(self, host, report);
     }
 
     /// Tells the copies of mirrors how far the node is with leaving. Does not block.

@@ -15,7 +15,7 @@ use tokio::task::{JoinSet, LocalSet};
 
 use super::crowd::Crowd;
 use super::members::{self, Member, Members};
-use super::nodes::{Connections, attend, enter_all, secured, session};
+use super::nodes::{Connections, enter_all, run_sessions, secured, session};
 use super::{Figure, Sample, usage};
 
 /// Time for connections and allocators to settle.
@@ -67,7 +67,7 @@ pub async fn measure(dir: &Path, options: &Options) -> Result<Figure> {
         let mut held: JoinSet<Result<()>> = JoinSet::new();
         for node in entered.iter().take(sessions) {
             let (words, incoming) = session(open.next().await?, node).await?;
-            held.spawn_local(attend(words, incoming, Incarnation(node.incarnation), |_| {}));
+            held.spawn_local(run_sessions(words, incoming, Incarnation(node.incarnation), |_| {}));
         }
         tokio::time::sleep(WARM_UP).await;
         let used = used_over(seconds, &heard_by[..1]).await;

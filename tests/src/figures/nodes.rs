@@ -129,7 +129,7 @@ pub async fn session(
 }
 
 /// Says which incarnation the session speaks for, and confirms each desired set after it has shown it to `told`.
-pub async fn attend(
+pub async fn run_sessions(
     words: mpsc::Sender<wire::FromAgent>,
     mut incoming: Streaming<wire::ToAgent>,
     incarnation: Incarnation,

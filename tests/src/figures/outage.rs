@@ -15,7 +15,7 @@ use tokio::task::{JoinSet, LocalSet};
 
 use super::crowd::Crowd;
 use super::members::{self, Members};
-use super::nodes::{Connections, attend, enter_all, secured, session};
+use super::nodes::{Connections, enter_all, run_sessions, secured, session};
 use super::{Figure, Sample, usage};
 
 /// Time for all containers to get a node, at first and after each cut.
@@ -72,7 +72,7 @@ async fn cut(cluster: &Members, dir: &Path, options: Options) -> Result<Sample> 
             let run = set.items.iter().filter(|item| item.wanted() == wire::Wanted::Run);
             owners.send_modify(|owners| owners.extend(run.map(|item| (item.container, id))));
         };
-        sessions.insert(id, held.spawn_local(attend(words, incoming, Incarnation(node.incarnation), note)));
+        sessions.insert(id, held.spawn_local(run_sessions(words, incoming, Incarnation(node.incarnation), note)));
     }
     let count = options.nodes * options.containers;
     cluster.create_containers(dir, count, v1::DesiredState::Running).await?;

@@ -369,7 +369,7 @@ fn of_key(key: &str, ops: &[&Op], end: Option<u64>) -> Vec<Broken> {
 
 /// A stale read, and the age that it claimed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Look {
+pub struct StaleRead {
     pub from_ns: u64,
     pub revision: u64,
     pub age_ns: u64,
@@ -377,7 +377,7 @@ pub struct Look {
 
 /// Returns, for each read that claimed to be fresher than it was, by how many nanoseconds: the read lacked a change
 /// that was acknowledged longer ago than the claimed age. `acknowledged` holds revisions and their times.
-pub fn understated(acknowledged: &[(u64, u64)], looks: &[Look]) -> Vec<u64> {
+pub fn understated(acknowledged: &[(u64, u64)], looks: &[StaleRead]) -> Vec<u64> {
     let mut acknowledged = acknowledged.to_vec();
     acknowledged.sort_unstable();
     // For each revision, the time when it or any later one was first known.
@@ -386,7 +386,7 @@ pub fn understated(acknowledged: &[(u64, u64)], looks: &[Look]) -> Vec<u64> {
         first = first.min(*at_ns);
         *at_ns = first;
     }
-    let short = |look: &Look| {
+    let short = |look: &StaleRead| {
         let lacked = acknowledged.partition_point(|(revision, _)| *revision <= look.revision);
         let (_, since_ns) = acknowledged.get(lacked)?;
         look.from_ns.checked_sub(*since_ns)?.checked_sub(look.age_ns).filter(|short| *short > 0)

@@ -43,7 +43,7 @@ pub struct Ledger {
     /// Number of stale reads.
     pub stale: u64,
     /// The ages that stale reads claimed.
-    pub ages: Vec<checker::Look>,
+    pub ages: Vec<checker::StaleRead>,
     /// Number of calls that had to be repeated under their request id.
     pub repeated: u64,
 }
@@ -337,7 +337,7 @@ impl Client {
         }
         let revision = number(&answer.body["revision"]);
         let age = answer.age_ms.zip(revision);
-        let age = age.map(|(ms, revision)| checker::Look { from_ns: begun, revision, age_ns: ms * 1_000_000 });
+        let age = age.map(|(ms, revision)| checker::StaleRead { from_ns: begun, revision, age_ns: ms * 1_000_000 });
         let attempt = Attempt { client: self.number, request: None, object: &name, call: Call::LookStale, begun };
         let mut ledger = self.ledger();
         ledger.stale += 1;

@@ -209,8 +209,9 @@ fn f20_a_read_of_the_future_or_of_nothing() {
 
 #[test]
 fn f21_an_age_that_flatters() {
-    let look =
-        |from_ns, revision, age_ns| understated(&[(7, 100), (9, 300), (8, 200)], &[Look { from_ns, revision, age_ns }]);
+    let look = |from_ns, revision, age_ns| {
+        understated(&[(7, 100), (9, 300), (8, 200)], &[StaleRead { from_ns, revision, age_ns }])
+    };
     // Nothing is missing, or nothing that was known before the question.
     assert!(look(1_000, 9, 0).is_empty());
     assert!(look(250, 8, 0).is_empty());

@@ -414,7 +414,7 @@ impl World {
                 let took = self.jitter(2 * MS);
                 self.after(took, WorldEvent::Node { node: id, life, what: ToNode::JournalSynced { sequence } });
             }
-            Effect::Look { ask } => {
+            Effect::ListWorkloads { ask } => {
                 let took = self.jitter(MS);
                 self.after(took, WorldEvent::Node { node: id, life, what: ToNode::Looked { ask } });
             }

@@ -56,7 +56,7 @@ pub struct World {
     pub newest: State,
     /// The revision of the last state that was checked as a whole.
     pub(crate) looked_at: Revision,
-    pub(crate) looks: cluster::invariants::Looks,
+    pub(crate) looks: cluster::invariants::Checker,
     pub checks: Checks,
     pub(crate) histories: Histories,
     pub(crate) rules: Rules,

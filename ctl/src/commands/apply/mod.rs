@@ -25,7 +25,7 @@ use crate::errors::{CliError, Exited};
 use crate::manifest::{self, Object, What};
 use crate::output::{self, Format, count};
 use crate::progress::{Progress, SOON};
-use crate::session::{Awaited, Look, PATIENCE, Session, Wait};
+use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus};
 
 /// Maximum number of objects in one request for a plan; the server allows 1000, and 1 MiB.
 const AT_ONCE: usize = 500;
@@ -391,10 +391,10 @@ async fn until_gone(session: &Session, mut left: Vec<String>) -> Result<()> {
             let there = found.into_iter().collect::<Result<Vec<_>, _>>()?;
             left.extend(there.into_iter().flatten());
             if left.len() > from {
-                return Ok(Look::NotYet(format!("{} left", containers_of(left.len()))));
+                return Ok(WaitStatus::NotYet(format!("{} left", containers_of(left.len()))));
             }
         }
-        Ok(Look::Reached(()))
+        Ok(WaitStatus::Reached(()))
     };
     session.until(awaited, look).await
 }

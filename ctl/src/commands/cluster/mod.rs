@@ -17,7 +17,7 @@ use crate::client::Client;
 use crate::commands::join::Machine;
 use crate::commands::plan::{WhatIf, what_if};
 use crate::output::{Format, emit, facts, json, table, word};
-use crate::session::{Awaited, Look, PATIENCE, Session};
+use crate::session::{Awaited, PATIENCE, Session, WaitStatus};
 
 #[derive(Subcommand)]
 pub enum Cluster {
@@ -231,10 +231,10 @@ impl Joining<'_> {
     }
 
     /// `status` is the new member's own.
-    fn progress(&self, status: &v1::StatusReply) -> Look<v1::Member> {
-        let not_yet = |is: &str| Look::NotYet(is.to_owned());
+    fn progress(&self, status: &v1::StatusReply) -> WaitStatus<v1::Member> {
+        let not_yet = |is: &str| WaitStatus::NotYet(is.to_owned());
         if !status.trouble.is_empty() {
-            return Look::NotYet(status.trouble.clone());
+            return WaitStatus::NotYet(status.trouble.clone());
         }
         let Some(member) = status.members.iter().find(|member| member.id == self.id) else {
             return not_yet("it has not received the state of the cluster");
@@ -244,10 +244,10 @@ impl Joining<'_> {
         }
         let has_it_all = status.revision >= self.admitted;
         if has_it_all && (self.learner || member.role() == v1::MemberRole::Voter && !status.joint) {
-            return Look::Reached(member.clone());
+            return WaitStatus::Reached(member.clone());
         }
         if !has_it_all {
-            return Look::NotYet(format!("it has revision {} of {}", status.revision, self.admitted));
+            return WaitStatus::NotYet(format!("it has revision {} of {}", status.revision, self.admitted));
         }
         not_yet(if status.joint { "the set of voters is being changed" } else { "it has the state and does not vote" })
     }
@@ -461,18 +461,18 @@ mod tests {
         let joining = |id, learner| Joining { name: "m", id, learner, admitted: 5 };
         let mut status = three();
         status.members.push(member(4, v1::MemberRole::Learner));
-        assert!(matches!(joining(4, false).progress(&status), Look::NotYet(is) if is.contains("does not vote")));
-        assert!(matches!(joining(4, true).progress(&status), Look::Reached(_)));
+        assert!(matches!(joining(4, false).progress(&status), WaitStatus::NotYet(is) if is.contains("does not vote")));
+        assert!(matches!(joining(4, true).progress(&status), WaitStatus::Reached(_)));
         let behind = v1::StatusReply { revision: 3, ..status.clone() };
-        assert!(matches!(joining(4, true).progress(&behind), Look::NotYet(is) if is == "it has revision 3 of 5"));
+        assert!(matches!(joining(4, true).progress(&behind), WaitStatus::NotYet(is) if is == "it has revision 3 of 5"));
         status.members[3].role = v1::MemberRole::Voter as i32;
         status.joint = true;
-        assert!(matches!(joining(4, false).progress(&status), Look::NotYet(_)));
+        assert!(matches!(joining(4, false).progress(&status), WaitStatus::NotYet(_)));
         status.joint = false;
-        assert!(matches!(joining(4, false).progress(&status), Look::Reached(it) if it.id == 4));
-        assert!(matches!(joining(7, false).progress(&status), Look::NotYet(_)));
+        assert!(matches!(joining(4, false).progress(&status), WaitStatus::Reached(it) if it.id == 4));
+        assert!(matches!(joining(7, false).progress(&status), WaitStatus::NotYet(_)));
         let leaderless = v1::StatusReply { leader: 0, ..status };
-        assert!(matches!(joining(4, false).progress(&leaderless), Look::NotYet(_)));
+        assert!(matches!(joining(4, false).progress(&leaderless), WaitStatus::NotYet(_)));
     }
 
     #[test]

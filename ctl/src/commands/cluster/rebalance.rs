@@ -7,7 +7,7 @@ use clap::Args;
 use proto::v1;
 
 use crate::commands::plan::Planning;
-use crate::session::{Awaited, Look, Session, Wait};
+use crate::session::{Awaited, Session, Wait, WaitStatus};
 
 #[derive(Args)]
 pub struct Rebalance {
@@ -46,9 +46,9 @@ pub async fn run(session: &Session, Rebalance { live_only, abort, planning, wait
     let ended = session.until(awaited, async || {
         let now = session.client.ask(v1::GetRebalanceRequest::default()).await?;
         Ok(match now.moves {
-            _ if !now.is_under_way && now.revision >= change.revision => Look::Reached(now),
-            0 => Look::NotYet("its first move waits".to_owned()),
-            moves => Look::NotYet(format!("move {moves}, of {} to {}", now.container, now.to)),
+            _ if !now.is_under_way && now.revision >= change.revision => WaitStatus::Reached(now),
+            0 => WaitStatus::NotYet("its first move waits".to_owned()),
+            moves => WaitStatus::NotYet(format!("move {moves}, of {} to {}", now.container, now.to)),
         })
     });
     let ended = ended.await?;

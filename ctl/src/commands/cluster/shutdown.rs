@@ -9,7 +9,7 @@ use proto::v1::{self, ShutdownStage};
 use crate::args;
 use crate::errors::CliError;
 use crate::output::{count, dash, table, time};
-use crate::session::{Awaited, Look, PATIENCE, Session, Wait};
+use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus};
 
 /// Maximum number of containers that a line of progress names.
 const NAMED_MAX: usize = 5;
@@ -50,13 +50,13 @@ pub async fn run(session: &Session, Shutdown { within, plan, wait }: Shutdown) -
     let done = session.until(awaited, async || {
         let reply = progress(session).await?;
         Ok(match reply.stage() {
-            _ if reply.revision < change.revision => Look::NotYet("no majority answers".to_owned()),
-            ShutdownStage::Done => Look::Reached(reply),
+            _ if reply.revision < change.revision => WaitStatus::NotYet("no majority answers".to_owned()),
+            ShutdownStage::Done => WaitStatus::Reached(reply),
             ShutdownStage::None => bail!("the cluster has resumed before it had shut down"),
             ShutdownStage::Overdue => {
                 bail!(CliError::late(format!("the time limit has passed: {}", left(&reply)), next))
             }
-            ShutdownStage::Stopping | ShutdownStage::Unspecified => Look::NotYet(left(&reply)),
+            ShutdownStage::Stopping | ShutdownStage::Unspecified => WaitStatus::NotYet(left(&reply)),
         })
     });
     let done = done.await?;

@@ -11,7 +11,7 @@ use crate::client::Failure;
 use crate::commands::plan::Planning;
 use crate::errors::CliError;
 use crate::output::{facts, table, utc, word};
-use crate::session::{Awaited, Look, Session, Wait};
+use crate::session::{Awaited, Session, Wait, WaitStatus};
 
 #[derive(Args)]
 #[command(group = ArgGroup::new("steer").conflicts_with_all(["nodes", "step_max", "always_reboot", "stop_blocked", "plan", "as_planned"]))]
@@ -99,7 +99,7 @@ async fn follow(session: &Session, from: u64) -> Result<()> {
                 return Err(Failure::Problem(problem).into());
             }
             // The members are restarted too.
-            Err(_) => return Ok(Look::NotYet("no member answers".to_owned())),
+            Err(_) => return Ok(WaitStatus::NotYet("no member answers".to_owned())),
         };
         let rests = |it: &v1::NodeUpdate| matches!(it.step(), UpdateStep::Waiting | UpdateStep::Done);
         let goes_on = now.status() == UpdateStatus::Running
@@ -107,9 +107,9 @@ async fn follow(session: &Session, from: u64) -> Result<()> {
         let done = now.nodes.iter().filter(|it| it.step() == UpdateStep::Done).count();
         let waits = if now.waits_for.is_empty() { String::new() } else { format!("; it waits for {}", now.waits_for) };
         Ok(if goes_on || now.revision < from {
-            Look::NotYet(format!("{done}/{} nodes{waits}", now.nodes.len()))
+            WaitStatus::NotYet(format!("{done}/{} nodes{waits}", now.nodes.len()))
         } else {
-            Look::Reached(now)
+            WaitStatus::Reached(now)
         })
     });
     let ended = ended.await?;

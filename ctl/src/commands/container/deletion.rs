@@ -8,7 +8,7 @@ use tonic::Code;
 use super::display::state;
 use super::{Target, awaited, get, ordered};
 use crate::client::Failure;
-use crate::session::{Look, Session};
+use crate::session::{Session, WaitStatus};
 
 #[derive(Args)]
 pub struct Undelete {
@@ -40,8 +40,8 @@ pub(super) async fn delete(session: &Session, Target { container, wait, planning
     let gone = session.until(awaited, async || {
         let request = v1::GetContainerRequest { container: reference.clone(), ..Default::default() };
         match session.client.ask(request).await {
-            Ok(reply) => Ok(Look::NotYet(state(&reply.container.unwrap_or_default()))),
-            Err(Failure::Problem(Problem { code: Code::NotFound, .. })) => Ok(Look::Reached(())),
+            Ok(reply) => Ok(WaitStatus::NotYet(state(&reply.container.unwrap_or_default()))),
+            Err(Failure::Problem(Problem { code: Code::NotFound, .. })) => Ok(WaitStatus::Reached(())),
             Err(failure) => Err(failure.into()),
         }
     });

@@ -31,7 +31,7 @@ use super::spec::{OnQuorumLoss, Spec};
 use super::template;
 use crate::args;
 use crate::errors::CliError;
-use crate::session::{Awaited, Look, PATIENCE, Session, Wait, returns_at_once};
+use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus, returns_at_once};
 use before::Before;
 use display::{listed, node_of, runs, shown, state, why};
 
@@ -474,7 +474,11 @@ async fn stop(session: &Session, Target { container, wait, planning }: Target, f
         if now.desired() == v1::DesiredState::Running {
             bail!("{container} was started again by another command");
         }
-        Ok(if now.state() == v1::ContainerState::Stopped { Look::Reached(now) } else { Look::NotYet(state(&now)) })
+        Ok(if now.state() == v1::ContainerState::Stopped {
+            WaitStatus::Reached(now)
+        } else {
+            WaitStatus::NotYet(state(&now))
+        })
     });
     let stopped = stopped.await?;
     session.print("Container", &stopped, || format!("{container} is stopped"));
@@ -500,13 +504,13 @@ async fn moved(session: &Session, container: &str, before: &v1::Container, from:
         let now = get(session, container).await?;
         if now.state() != v1::ContainerState::Running {
             ensure_may_run(container, &now)?;
-            return Ok(Look::NotYet(state(&now)));
+            return Ok(WaitStatus::NotYet(state(&now)));
         }
         // The move begins with the order, so a container that runs on its old node was not moved.
         if node_of(&now) == Some(source) {
             bail!("{container} stays on {source}: the cluster gave up the move; `quoratectl events --container {container}` says why");
         }
-        Ok(Look::Reached(now))
+        Ok(WaitStatus::Reached(now))
     });
     moved.await
 }
@@ -561,7 +565,7 @@ async fn running(session: &Session, name: &str, reference: &str, (from, epoch): 
         let now = get(session, reference).await?;
         ensure_may_run(name, &now)?;
         let runs = now.state() == v1::ContainerState::Running && now.epoch >= epoch;
-        Ok(if runs { Look::Reached(now) } else { Look::NotYet(state(&now)) })
+        Ok(if runs { WaitStatus::Reached(now) } else { WaitStatus::NotYet(state(&now)) })
     });
     found.await
 }

@@ -7,7 +7,7 @@ use super::before::Before;
 use super::display::{node_of, runs, state};
 use super::{Target, awaited, get, moved, ordered};
 use crate::output::time;
-use crate::session::{Look, Session};
+use crate::session::{Session, WaitStatus};
 
 pub(super) async fn run(session: &Session, target: Target, to: String, method: v1::MoveMethod) -> Result<()> {
     let Target { container, wait, planning } = target;
@@ -52,8 +52,8 @@ async fn rehearsed(session: &Session, container: &str, from: u64) -> Result<()> 
         let now = get(session, container).await?;
         let events = events_since(session, container, from).await;
         Ok(match events.into_iter().find(|event| ENDS.contains(&&*event.kind)) {
-            Some(end) => Look::Reached(end),
-            None => Look::NotYet(state(&now)),
+            Some(end) => WaitStatus::Reached(end),
+            None => WaitStatus::NotYet(state(&now)),
         })
     });
     let end = ended.await?;

@@ -16,7 +16,7 @@ use crate::args;
 use crate::client::Failure;
 use crate::commands::backup::runs;
 use crate::output::{memory, part, table, utc};
-use crate::session::{Awaited, Look, PATIENCE, Session, Wait};
+use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus};
 
 #[derive(Args)]
 pub struct Target {
@@ -200,7 +200,11 @@ pub async fn until_done(
     let awaited = Awaited { patience, ..awaited(&format!("{doing} of"), container, container, from) };
     let over = session.until(awaited, async || {
         let now = get(session, container).await?;
-        Ok(if is_busy(&now) { Look::NotYet(progress(session, container, &now).await) } else { Look::Reached(now) })
+        Ok(if is_busy(&now) {
+            WaitStatus::NotYet(progress(session, container, &now).await)
+        } else {
+            WaitStatus::Reached(now)
+        })
     });
     let over = over.await?;
     if over.last_end != DONE {
@@ -253,8 +257,8 @@ pub async fn until_filled(
             reply => reply?.container.filter(|it| it.desired() != v1::DesiredState::Deleted),
         };
         match now {
-            Some(now) if is_busy(&now) => Ok(Look::NotYet(progress(session, &reference, &now).await)),
-            Some(now) => Ok(Look::Reached(now)),
+            Some(now) if is_busy(&now) => Ok(WaitStatus::NotYet(progress(session, &reference, &now).await)),
+            Some(now) => Ok(WaitStatus::Reached(now)),
             None => {
                 let why = job_fault(session, name, created.revision).await;
                 let why = why.map_or("; `quoratectl events` says why".to_owned(), |why| format!(": {why}"));

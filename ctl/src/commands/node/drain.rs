@@ -11,7 +11,7 @@ use crate::args;
 use crate::client::Failure;
 use crate::commands::plan::Planning;
 use crate::output::{count, time, utc, word};
-use crate::session::{Awaited, Look, Session, Wait};
+use crate::session::{Awaited, Session, Wait, WaitStatus};
 
 /// Default time limit for waiting, beyond any deadline: moving everything off a full node takes long.
 const LONG: Duration = Duration::from_secs(3_600);
@@ -88,7 +88,7 @@ pub async fn drain(session: &Session, asked: Drain) -> Result<()> {
         if now.intent() != v1::NodeIntent::Draining {
             bail!("the drain of {node} was ended by another command; the node is {} now", intent(&now));
         }
-        Ok(if now.containers == 0 { Look::Reached(now) } else { Look::NotYet(left(&now)) })
+        Ok(if now.containers == 0 { WaitStatus::Reached(now) } else { WaitStatus::NotYet(left(&now)) })
     });
     let empty = empty.await?;
     session.print("Node", &empty, || {

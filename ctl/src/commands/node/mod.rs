@@ -15,7 +15,7 @@ use crate::args::{self, Role};
 use crate::errors::CliError;
 use crate::identity;
 use crate::output::{cores, count, dash, facts, memory, table, time, word};
-use crate::session::{Awaited, Look, PATIENCE, Session, Wait};
+use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus};
 use drain::left;
 
 /// Path at which an agent looks for its identity by default.
@@ -296,7 +296,7 @@ async fn leave(session: &Session, node: &str, wait: Wait) -> Result<()> {
             bail!("{node} has registered again instead of leaving; check whether something restarted its agent");
         }
         let has_left = now.health() == v1::NodeHealth::Fenced;
-        Ok(if has_left { Look::Reached(now) } else { Look::NotYet(left(&now)) })
+        Ok(if has_left { WaitStatus::Reached(now) } else { WaitStatus::NotYet(left(&now)) })
     });
     let gone = gone.await?;
     session.print("Node", &gone, || {

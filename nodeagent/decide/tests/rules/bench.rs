@@ -350,7 +350,7 @@ impl Bench {
                 if self.answers.disk { self.sync() } else { Vec::new() }
             }
             Effect::Thaw { incarnation, .. } => self.guard_turn(GuardInput::Thaw { incarnation }),
-            Effect::Look { ask } => {
+            Effect::ListWorkloads { ask } => {
                 self.looks.push(ask);
                 if self.answers.look { self.show() } else { Vec::new() }
             }
@@ -413,7 +413,7 @@ pub fn line(effect: &Effect) -> String {
         Effect::Deadline { incarnation, at: Some(at) } => format!("deadline {incarnation} {}", at.0 / 1_000_000),
         Effect::GuardTerms { lease, kill } => format!("guard L {} K {}", lease.as_millis(), kill.as_millis()),
         Effect::Latch { incarnation } => format!("latch {incarnation}"),
-        Effect::Look { .. } => "look".to_owned(),
+        Effect::ListWorkloads { .. } => "look".to_owned(),
         Effect::Start { container, epoch, incarnation, policy, .. } => {
             format!("start {container} {epoch} {incarnation} {policy:?}").to_lowercase()
         }

@@ -245,7 +245,7 @@ impl Mirrors {
     }
 
     /// Keeps the copies until `report` returns false. Needs a thread of its own.
-    pub fn attend(&self, storages: &Storages, host: &Arc<dyn Host>, report: impl Fn(Input) -> bool) {
+    pub fn monitor(&self, storages: &Storages, host: &Arc<dyn Host>, report: impl Fn(Input) -> bool) {
         self.lock().copies = adopted(storages);
         let (mut own, mut reported, mut report_at) = (None, Vec::new(), Instant::now());
         let (mut seen, mut looked) = (String::new(), Instant::now());
