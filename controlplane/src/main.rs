@@ -8,7 +8,7 @@ use clap::builder::BoolishValueParser;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use controlplane::config::{Config, Layer, LogFormat, OneOrMore};
 use controlplane::identity_file::Admission;
-use controlplane::recovery::{self, Plan};
+use controlplane::recovery::{self, RecoveryPlan};
 use controlplane::server::{Server, leaving};
 use controlplane::store::Backend;
 use controlplane::telemetry;
@@ -310,7 +310,7 @@ fn recovered(order: Recover) -> anyhow::Result<()> {
             println!("\nquorated recover apply --plan {} --digest {}", out.display(), plan.digest);
         }
         Recover::Apply { plan, digest } => {
-            let plan = Plan::read_from(&plan)?;
+            let plan = RecoveryPlan::read_from(&plan)?;
             let aside = recovery::apply(&plan, &digest)?;
             println!(
                 "m{} begins generation {}; its previous store is in {}",

@@ -52,7 +52,7 @@ pub enum RecoveryError {
 /// The plan of a recovery: what will be done and why. Stored as JSON; the digest covers all other fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Plan {
+pub struct RecoveryPlan {
     pub cluster: String,
     pub cluster_name: String,
     pub generation: Generation,
@@ -99,7 +99,7 @@ struct Stopped {
 /// Reads the members in `data_dirs` as a start of each would, which includes marking damage; changes nothing else. The
 /// new generation gets a number above all that were read and above `above`, the number of one that was seen elsewhere.
 /// If there is such a generation, these logs are not a majority of what was decided.
-pub fn plan(data_dirs: &[PathBuf], above: u64) -> Result<Plan, RecoveryError> {
+pub fn plan(data_dirs: &[PathBuf], above: u64) -> Result<RecoveryPlan, RecoveryError> {
     let stopped = data_dirs.iter().map(|data_dir| Stopped::open(data_dir)).collect::<Result<Vec<_>, _>>()?;
     decide(&stopped, above)
 }
@@ -107,7 +107,7 @@ pub fn plan(data_dirs: &[PathBuf], above: u64) -> Result<Plan, RecoveryError> {
 /// Carries out `plan` if `digest` is its digest and every store is unchanged. Creates the survivor's new store,
 /// quarantines the other stores, then switches the survivor to the new one. An interrupted run is repeated with the
 /// same command.
-pub fn apply(plan: &Plan, digest: &str) -> Result<PathBuf, RecoveryError> {
+pub fn apply(plan: &RecoveryPlan, digest: &str) -> Result<PathBuf, RecoveryError> {
     if plan.digest != plan.digest() || digest.trim() != plan.digest {
         return Err(RecoveryError::WrongDigest);
     }
@@ -143,7 +143,7 @@ pub fn apply(plan: &Plan, digest: &str) -> Result<PathBuf, RecoveryError> {
 }
 
 /// Makes the plan from what the stores say together.
-fn decide(stopped: &[Stopped], above: u64) -> Result<Plan, RecoveryError> {
+fn decide(stopped: &[Stopped], above: u64) -> Result<RecoveryPlan, RecoveryError> {
     if let Some(pair) = stopped.windows(2).find(|pair| pair[0].admission.cluster != pair[1].admission.cluster) {
         let folder = pair[1].data_dir.display().to_string();
         let (found, expected) = (pair[1].admission.cluster.to_string(), pair[0].admission.cluster.to_string());
@@ -175,7 +175,7 @@ fn decide(stopped: &[Stopped], above: u64) -> Result<Plan, RecoveryError> {
         }
     };
     let ids = |from: &[MemberId]| from.iter().map(|id| id.0).collect();
-    let mut plan = Plan {
+    let mut plan = RecoveryPlan {
         cluster: survivor.admission.cluster.to_string(),
         cluster_name: survivor.admission.cluster_name.clone(),
         generation,
@@ -234,7 +234,7 @@ impl Stopped {
     }
 
     /// Creates the new store with its identity file beside the old ones.
-    fn make(&self, plan: &Plan) -> Result<(), RecoveryError> {
+    fn make(&self, plan: &RecoveryPlan) -> Result<(), RecoveryError> {
         let Stopped { folder, backend, admission, reading, .. } = self;
         let state = read_through(reading)?;
         let survivor = state.member(reading.member).cloned().ok_or(Unread::NoState(reading.member))?;
@@ -260,8 +260,8 @@ fn write_state(disk: &mut dyn RaftDisk, state: &State, point: record::LogPoint) 
     Ok(())
 }
 
-impl Plan {
-    pub fn read_from(path: &Path) -> Result<Plan, RecoveryError> {
+impl RecoveryPlan {
+    pub fn read_from(path: &Path) -> Result<RecoveryPlan, RecoveryError> {
         let shown = path.display().to_string();
         let text = fs::read_to_string(path).map_err(|source| RecoveryError::Io {
             operation: "read",
@@ -280,7 +280,7 @@ impl Plan {
 
     /// Returns the digest over all other fields, short enough to be typed.
     fn digest(&self) -> String {
-        let bare = Plan { digest: String::new(), ..self.clone() };
+        let bare = RecoveryPlan { digest: String::new(), ..self.clone() };
         let text = serde_json::to_string(&bare).expect("names and numbers are always JSON");
         let hash = Sha256::digest(text.as_bytes());
         hash[..6].chunks(2).map(hex::encode).collect::<Vec<_>>().join("-")
@@ -293,7 +293,7 @@ impl Plan {
 
     /// Reason written into a store that is never started again, on one line.
     fn epitaph(&self) -> String {
-        let Plan { next, survivor, digest, .. } = self;
+        let RecoveryPlan { next, survivor, digest, .. } = self;
         format!("its cluster went on as generation {next} from m{survivor} (plan {digest})")
     }
 
@@ -436,9 +436,9 @@ mod tests {
         assert_eq!((&plan.voters[..], &plan.unread[..], plan.uncommitted), (&[1, 2, 3][..], &[2][..], 3));
         let path = temporary.path().join("plan.json");
         plan.write(&path).expect("written");
-        assert_eq!(Plan::read_from(&path).expect("read"), plan);
+        assert_eq!(RecoveryPlan::read_from(&path).expect("read"), plan);
         assert!(matches!(apply(&plan, "0000-0000-0000"), Err(RecoveryError::WrongDigest)));
-        let forged = Plan { survivor: 1, ..plan.clone() };
+        let forged = RecoveryPlan { survivor: 1, ..plan.clone() };
         assert!(matches!(apply(&forged, &plan.digest), Err(RecoveryError::WrongDigest)));
 
         let aside = apply(&plan, &plan.digest).expect("applied");

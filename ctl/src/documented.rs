@@ -10,7 +10,7 @@ use crate::Cli;
 const PROGRAM: &str = "quoratectl ";
 
 #[derive(Clone, Copy, PartialEq)]
-enum Place {
+enum Context {
     /// A code block. Its commands are complete unless they have `…`.
     Block,
     /// A sentence, which may also mention a command or an option without naming an object.
@@ -31,17 +31,19 @@ fn files(path: &str, extension: &str) -> Vec<(PathBuf, String)> {
 }
 
 /// Returns the commands of a page, each without the name of the program.
-fn commands(page: &str) -> Vec<(Place, String)> {
+fn commands(page: &str) -> Vec<(Context, String)> {
     let mut found = Vec::new();
     for (at, part) in page.split("```").enumerate() {
         let (place, pieces): (_, Vec<String>) = match at % 2 {
-            0 => (Place::Inline, part.split('`').skip(1).step_by(2).map(|span| span.replace(['[', ']'], "")).collect()),
+            0 => {
+                (Context::Inline, part.split('`').skip(1).step_by(2).map(|span| span.replace(['[', ']'], "")).collect())
+            }
             // Text without a language is a drawing or output; its commands follow a prompt.
             _ if part.starts_with('\n') => (
-                Place::Block,
+                Context::Block,
                 part.lines().filter(|it| it.starts_with("$ ") || it.starts_with(PROGRAM)).map(str::to_owned).collect(),
             ),
-            _ => (Place::Block, part.replace("\\\n", " ").lines().map(str::to_owned).collect()),
+            _ => (Context::Block, part.replace("\\\n", " ").lines().map(str::to_owned).collect()),
         };
         for piece in &pieces {
             let is_command = |(at, _): &(usize, &str)| *at == 0 || piece[..*at].ends_with([' ', '(']);
@@ -70,7 +72,7 @@ fn words(command: &str) -> Vec<String> {
 }
 
 /// Returns why `command` would be refused as typed.
-fn fault(parser: &mut clap::Command, place: Place, command: &str) -> Option<String> {
+fn fault(parser: &mut clap::Command, place: Context, command: &str) -> Option<String> {
     let mut words = words(command);
     let is_elided = words.iter().any(|word| word == "…") && !command.contains("\"…\"");
     words.retain(|word| !is_elided || word != "…");
@@ -87,11 +89,11 @@ fn fault(parser: &mut clap::Command, place: Place, command: &str) -> Option<Stri
         (ErrorKind::InvalidValue, _, Some(ContextValue::String(value))) => value.is_empty(),
         _ => false,
     };
-    (place == Place::Block || !is_mention).then(|| format!("{PROGRAM}{command}\n{error}"))
+    (place == Context::Block || !is_mention).then(|| format!("{PROGRAM}{command}\n{error}"))
 }
 
 #[track_caller]
-fn all_parse(commands: Vec<(PathBuf, Place, String)>) {
+fn all_parse(commands: Vec<(PathBuf, Context, String)>) {
     assert!(commands.len() > 50, "only {} commands were found", commands.len());
     let mut parser = Cli::command();
     let faults = commands.iter().filter_map(|(file, place, command)| {
@@ -113,6 +115,6 @@ fn every_command_in_the_manual_parses() {
 fn a_command_that_lacks_an_option_is_found_in_a_block_and_in_a_sentence() {
     let page = "Use `quoratectl node confirm-down`, as in `quoratectl node\nconfirm-down n1 --reason \"…\"`.\n\
                 ```sh\nsudo quoratectl node show \\\n  n1 | head\nquoratectl node show # which?\n```";
-    let is_refused = |(place, command): &(Place, String)| fault(&mut Cli::command(), *place, command).is_some();
+    let is_refused = |(place, command): &(Context, String)| fault(&mut Cli::command(), *place, command).is_some();
     assert_eq!(commands(page).iter().map(is_refused).collect::<Vec<_>>(), [false, true, false, true]);
 }

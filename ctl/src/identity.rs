@@ -10,23 +10,23 @@ use anyhow::{Context, Result};
 use proto::v1;
 
 /// A file that is known to be writable before the node joins: the join takes effect once, and its secret is given once.
-pub struct Place {
+pub struct IdentityFile {
     path: PathBuf,
     partial: PathBuf,
     file: File,
 }
 
-impl Place {
+impl IdentityFile {
     /// Creates the file under a temporary name, and its folder if needed. An existing identity stays until
-    /// [`Place::write`].
-    pub fn prepare(path: &Path) -> Result<Place> {
+    /// [`IdentityFile::write`].
+    pub fn prepare(path: &Path) -> Result<IdentityFile> {
         let partial = path.with_extension("partial");
         let what = || format!("write the identity to {}", path.display());
         if let Some(folder) = path.parent().filter(|it| !it.as_os_str().is_empty()) {
             fs::create_dir_all(folder).with_context(what)?;
         }
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial);
-        Ok(Place { path: path.to_owned(), file: file.with_context(what)?, partial })
+        Ok(IdentityFile { path: path.to_owned(), file: file.with_context(what)?, partial })
     }
 
     /// Writes the identity in place of an older one. It is on the disk when this returns.
@@ -59,7 +59,7 @@ impl Place {
 }
 
 pub fn write(path: &Path, name: &str, reply: &v1::JoinReply) -> Result<()> {
-    Place::prepare(path)?.write(name, reply)
+    IdentityFile::prepare(path)?.write(name, reply)
 }
 
 /// Returns the generation as identities have it.

@@ -18,7 +18,7 @@ use nodeagent::migration::checkpoint::{dump, post_restore, pre_copy, proof, rest
 use nodeagent::network::{announce, plug};
 use nodeagent::runtime::oci::privileges::lxcfs;
 use nodeagent::runtime::oci::{system, tmpfs, user_namespace, users};
-use nodeagent::storage::jobs::Plan;
+use nodeagent::storage::jobs::JobPlan;
 use nodeagent::storage::volume::attach;
 use tracing_subscriber::EnvFilter;
 
@@ -43,7 +43,7 @@ enum Order {
     /// Show node, lease, guard and containers as the running agent sees them
     Status {
         #[command(flatten)]
-        place: Place,
+        place: AgentOptions,
         /// Print one line of JSON
         #[arg(long)]
         json: bool,
@@ -166,7 +166,7 @@ enum Order {
     /// once.
     Leave {
         #[command(flatten)]
-        place: Place,
+        place: AgentOptions,
         /// Longest time that stopping may take
         #[arg(long, default_value_t = 90, value_name = "SECONDS")]
         within: u64,
@@ -187,7 +187,7 @@ enum Order {
 
 /// Finds the running agent.
 #[derive(clap::Args)]
-struct Place {
+struct AgentOptions {
     /// TOML file with the settings of the agent, as given to `run`
     #[arg(long, env = "QUORATE_AGENT_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
@@ -199,7 +199,7 @@ struct Place {
     run_dir: Option<PathBuf>,
 }
 
-impl Place {
+impl AgentOptions {
     /// Returns the command that runs an agent in this place.
     fn run_command(&self) -> io::Result<std::process::Command> {
         let mut command = std::process::Command::new(std::env::current_exe()?);
@@ -293,7 +293,7 @@ fn carry_out(order: Order) -> anyhow::Result<()> {
         Order::JoinClocks { pid, state, command } => match post_restore::join_clocks(pid, &state, &command)? {},
         Order::ProveCriu { part } => proof::run(part),
         Order::WorkOnArea { plan } => {
-            let plan: Plan = serde_json::from_str(&plan)?;
+            let plan: JobPlan = serde_json::from_str(&plan)?;
             println!("{}", plan.carry_out().line());
             Ok(())
         }

@@ -37,20 +37,20 @@ pub fn starts_by_rank(mut effects: Vec<Effect>) -> Vec<Effect> {
 pub struct Workers(Mutex<Queue>);
 
 /// A rank, and the number of the arrival.
-type Place = (Rank, u64);
+type QueuePosition = (Rank, u64);
 
 struct Queue {
     count: usize,
     /// Both have the number of workers that each operation takes.
-    working: BTreeMap<Place, usize>,
-    waiting: BTreeMap<Place, (usize, oneshot::Sender<()>)>,
+    working: BTreeMap<QueuePosition, usize>,
+    waiting: BTreeMap<QueuePosition, (usize, oneshot::Sender<()>)>,
     arrivals: u64,
 }
 
 /// A place in the queue, and then the workers. Both are free again when this is dropped.
 pub struct Ticket {
     workers: Arc<Workers>,
-    place: Place,
+    place: QueuePosition,
     pub count: usize,
     woken: oneshot::Receiver<()>,
 }

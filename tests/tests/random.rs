@@ -5,7 +5,7 @@ use cluster::{MemberId, Role};
 use record::{Entry, HardState};
 use replica::Start;
 use replica::recovery::{Reading, read_through};
-use tests::sim::actions::{Action, Ask, Machine, Plan, Timed};
+use tests::sim::actions::{Action, Ask, Machine, RunPlan, Timed};
 use tests::sim::clock::SECOND;
 use tests::sim::net::Site;
 use tests::sim::regression;
@@ -20,14 +20,14 @@ const RELEASED_LEVELS: [u32; 5] = [9, 12, 13, 14, 15];
 
 const LENGTH: u64 = 20 * SECOND;
 
-fn play(plan: &Plan) -> Outcome {
+fn play(plan: &RunPlan) -> Outcome {
     run(plan, Transcript::default())
 }
 
 #[test]
 fn promises_hold_for_a_handful_of_seeds() {
     for seed in 1..=12 {
-        let outcome = play(&Plan::random(seed, LENGTH));
+        let outcome = play(&RunPlan::random(seed, LENGTH));
         assert_eq!(outcome.violation, None, "cargo sim --seed {seed} --seconds 20 --trace");
         assert!(outcome.answers > 0 && outcome.recovery.is_some(), "seed {seed} did nothing");
     }
@@ -36,11 +36,11 @@ fn promises_hold_for_a_handful_of_seeds() {
 #[test]
 fn same_seed_gives_the_same_run() {
     for seed in [3, 4] {
-        let (first, second) = (play(&Plan::random(seed, LENGTH)), play(&Plan::random(seed, LENGTH)));
+        let (first, second) = (play(&RunPlan::random(seed, LENGTH)), play(&RunPlan::random(seed, LENGTH)));
         assert_eq!(first.counts.trace, second.counts.trace);
         assert_eq!((first.counts.handled, first.events), (second.counts.handled, second.events));
     }
-    assert_ne!(play(&Plan::random(3, LENGTH)).counts.trace, play(&Plan::random(4, LENGTH)).counts.trace);
+    assert_ne!(play(&RunPlan::random(3, LENGTH)).counts.trace, play(&RunPlan::random(4, LENGTH)).counts.trace);
 }
 
 /// A node whose lease clock is far slower than ε allows runs on after its receipt, and members whose clocks are far
@@ -51,7 +51,7 @@ fn a_clock_outside_its_bound_is_found_out() {
     let (members, silent) = ([Site(1), Site(2), Site(3)], Site(4));
     let machine = |member: bool| Machine { member, node: (!member).then_some(Role::Active), rate_ppm: 0 };
     let found = |seed, rates: &[(Site, i64)]| {
-        let mut plan = Plan::random(seed, LENGTH);
+        let mut plan = RunPlan::random(seed, LENGTH);
         plan.schedule
             .retain(|timed| matches!(timed.action, Action::Ask { ask: Ask::Create { preferred: None, .. }, .. }));
         plan.layout.machines = [true, true, true, false, false, false].map(machine).to_vec();
@@ -99,7 +99,7 @@ fn mirror_recovers_in_the_seeds_that_once_failed() {
 }
 
 /// A forged oracle: it fails when a guard was killed and, at whatever time, a container was displaced.
-fn planted(plan: &Plan) -> Option<Failure> {
+fn planted(plan: &RunPlan) -> Option<Failure> {
     let outcome = play(plan);
     let broken = outcome.counts.faults.contains_key("kill guard") && outcome.events.contains_key("container-displaced");
     broken.then_some(Failure { oracle: "Planted", at: outcome.simulated })
@@ -110,7 +110,7 @@ fn planted(plan: &Plan) -> Option<Failure> {
 fn a_failing_run_shrinks_to_its_few_causes() {
     let (plan, shrunk) = (1..100)
         .find_map(|seed| {
-            let plan = Some(Plan::random(seed, LENGTH)).filter(|plan| plan.schedule.len() > 40)?;
+            let plan = Some(RunPlan::random(seed, LENGTH)).filter(|plan| plan.schedule.len() > 40)?;
             let shrunk = shrink(&plan, 200, planted)?;
             Some((plan, shrunk))
         })
@@ -179,7 +179,7 @@ fn replay(text: &str) {
 /// Returns the log of the run in which most kinds of things happen.
 fn a_log() -> String {
     let run = |seed| {
-        let mut plan = Plan::random(seed, 6 * LENGTH);
+        let mut plan = RunPlan::random(seed, 6 * LENGTH);
         // One log from the beginning to the end.
         plan.layout.snapshot_every = 1 << 32;
         let mut world = World::new(&plan, Transcript::default());
@@ -203,7 +203,7 @@ fn a_log() -> String {
 #[test]
 fn every_field_of_a_definition_is_drawn_with_values_that_are_accepted() {
     use tests::sim::site::SiteAsk;
-    let mut world = World::new(&Plan { schedule: Vec::new(), ..Plan::random(7, SECOND) }, Transcript::default());
+    let mut world = World::new(&RunPlan { schedule: Vec::new(), ..RunPlan::random(7, SECOND) }, Transcript::default());
     let others = [Ask::AddNetwork, Ask::AddService, Ask::Disk(tests::sim::disks::AboutDisk::Add)];
     for ask in SiteAsk::FURNITURE.map(Ask::Site).into_iter().chain(others) {
         world.act_now(&Action::Ask { client: 0, ask });

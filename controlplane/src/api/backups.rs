@@ -19,7 +19,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::change;
 use super::containers::created;
-use super::leftovers::Place;
+use super::leftovers::ReadableStorage;
 use crate::agents::tasks;
 use crate::leader::backups::repository::ask_any;
 use crate::member::ActiveMember;
@@ -277,7 +277,7 @@ async fn read_newest(
 }
 
 async fn orphans(active: Arc<ActiveMember>, asked: v1::FindOrphansRequest) -> Result<v1::FindOrphansReply, Failure> {
-    let place = Place::of(&active, &asked.storage, &asked.node).await?;
+    let place = ReadableStorage::of(&active, &asked.storage, &asked.node).await?;
     let search = wire::OrphanSearch { storage: Some((&*place.storage).into()), after: asked.after };
     let (node, found) = match place.send(&active, agent_task::What::FindOrphans(search)).await? {
         (node, Report::Orphans(found)) => (node, found),

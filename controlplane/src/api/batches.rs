@@ -22,7 +22,7 @@ use crate::rpc::error::{self, status};
 use crate::rpc::forwarding::CallContext;
 use crate::rpc::gateway::{self, Failure, Gateway, Repeat, forgotten, identify, only_id};
 use crate::rpc::limits::{self, Paces, client_of};
-use crate::runtime::{Handle, Place, applied};
+use crate::runtime::{CapacityHold, Handle, applied};
 
 /// Maximum number of items in a batch.
 const BATCH_MAX: usize = 1_000;
@@ -208,7 +208,7 @@ struct Weighed {
     number: u64,
     id: RequestId,
     command: Command,
-    place: Result<Option<Place>, ProposeError>,
+    place: Result<Option<CapacityHold>, ProposeError>,
 }
 
 impl Line {

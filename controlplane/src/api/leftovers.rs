@@ -26,7 +26,7 @@ pub async fn list(
     let context = CallContext::of(&call);
     let path = methods::storage::LEFTOVERS;
     let looked = async |active: Arc<ActiveMember>, asked: v1::LeftoversRequest| {
-        let place = Place::of(&active, &asked.storage, &asked.node).await?;
+        let place = ReadableStorage::of(&active, &asked.storage, &asked.node).await?;
         let (node, all) = place.ask(&active, What::SurveyAreas, Vec::new()).await?;
         let mut gone: Vec<u64> =
             all.iter().map(|area| area.container).filter(|id| is_gone(&place.state, ContainerId(*id))).collect();
@@ -36,7 +36,10 @@ pub async fn list(
             true => Vec::new(),
             // Ask the same node again: a local storage differs between nodes.
             false => {
-                Place { nodes: vec![Arc::clone(&node)], ..place.clone() }.ask(&active, What::SurveyAreas, gone).await?.1
+                ReadableStorage { nodes: vec![Arc::clone(&node)], ..place.clone() }
+                    .ask(&active, What::SurveyAreas, gone)
+                    .await?
+                    .1
             }
         };
         // Another cluster that uses the same folder also numbers its containers from 1.
@@ -59,7 +62,7 @@ pub async fn discard(
     let mut asked = call.into_inner();
     let identity = Identity::of(&mut asked, &context, gateway)?;
     let discarded = async |active: Arc<ActiveMember>, asked: v1::DiscardRequest| {
-        let place = Place::of(&active, &asked.storage, &asked.node).await?;
+        let place = ReadableStorage::of(&active, &asked.storage, &asked.node).await?;
         let gone = named(&place.state, &asked.containers)?;
         place.note_discard(&active, &gone).await?;
         let (node, found) = place.ask(&active, What::DiscardAreas, gone).await?;
@@ -73,15 +76,15 @@ pub async fn discard(
 
 /// A storage, and the nodes that can read it.
 #[derive(Clone)]
-pub(super) struct Place {
+pub(super) struct ReadableStorage {
     state: State,
     pub storage: Arc<Storage>,
     /// Nodes that are asked in turn until one answers.
     nodes: Vec<Arc<Node>>,
 }
 
-impl Place {
-    pub async fn of(active: &ActiveMember, storage: &str, node: &str) -> Result<Place, Failure> {
+impl ReadableStorage {
+    pub async fn of(active: &ActiveMember, storage: &str, node: &str) -> Result<ReadableStorage, Failure> {
         let state = active.handle.read().await?;
         let storage = Arc::clone(request::storage(&state, "storage", storage).map_err(Problem::from)?);
         let nodes = match node {
@@ -95,7 +98,7 @@ impl Place {
             }
             node => vec![Arc::clone(request::node(&state, "node", node).map_err(Problem::from)?)],
         };
-        Ok(Place { state, storage, nodes })
+        Ok(ReadableStorage { state, storage, nodes })
     }
 
     /// Ends the time in which these containers can be undeleted, unless no node could remove their files.
@@ -185,7 +188,7 @@ fn named(state: &State, containers: &[String]) -> Result<Vec<u64>, Problem> {
     gone.collect()
 }
 
-fn shown(place: &Place, found: AreaFound) -> v1::Leftover {
+fn shown(place: &ReadableStorage, found: AreaFound) -> v1::Leftover {
     let AreaFound { container, bytes, changed_unix_ms, fault } = found;
     let deleted = place.state.deleted().get(&ContainerId(container));
     v1::Leftover {

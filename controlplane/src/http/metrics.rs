@@ -41,7 +41,7 @@ struct Machine {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Place {
+struct ContainerLabels {
     container: String,
     node: String,
 }
@@ -187,11 +187,11 @@ const CONTAINER_GAUGES: [(&str, &str, Measure); 10] = [
 ];
 
 fn usage_of_containers(registry: &mut Registry, containers: &[v1::ContainerUsage]) {
-    let (cpu, throttled): (Family<Place, Seconds>, Family<Place, Seconds>) = Default::default();
-    let (kills, forks): (Family<Place, Counter>, Family<Place, Counter>) = Default::default();
-    let place_of = |it: &v1::ContainerUsage| Place { container: it.container.clone(), node: it.node.clone() };
+    let (cpu, throttled): (Family<ContainerLabels, Seconds>, Family<ContainerLabels, Seconds>) = Default::default();
+    let (kills, forks): (Family<ContainerLabels, Counter>, Family<ContainerLabels, Counter>) = Default::default();
+    let place_of = |it: &v1::ContainerUsage| ContainerLabels { container: it.container.clone(), node: it.node.clone() };
     for (name, help, measure) in CONTAINER_GAUGES {
-        let (gauges, help) = (Family::<Place, Gauge>::default(), format!("leader only: {help}"));
+        let (gauges, help) = (Family::<ContainerLabels, Gauge>::default(), format!("leader only: {help}"));
         for (it, value) in containers.iter().filter_map(|it| Some((it, measure(it)?))) {
             gauges.get_or_create(&place_of(it)).set(value as i64);
         }
@@ -200,7 +200,7 @@ fn usage_of_containers(registry: &mut Registry, containers: &[v1::ContainerUsage
             None => registry.register(format!("container_{name}"), help, gauges),
         }
     }
-    let sums: [Sum<v1::ContainerUsage, Place>; 4] = [
+    let sums: [Sum<v1::ContainerUsage, ContainerLabels>; 4] = [
         Sum::new("container_disk_read", "leader only: read from disks by a container's present epoch", |it| {
             it.read_bytes
         }),

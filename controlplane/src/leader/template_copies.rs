@@ -32,10 +32,10 @@ const PLACES_MAX: usize = 1_000;
 pub type Replies = tasks::Replies<v1::VerifyTemplateReply>;
 
 /// The name of a storage, and a place on it.
-pub type Place = (Name, wire::TemplatePlace);
+pub type CopyLocation = (Name, wire::TemplatePlace);
 
 /// Returns where `path` would be on `only`, or on every storage, ordered by name.
-pub fn places(state: &State, only: Option<&Name>, path: &str, digest: &str) -> Vec<Place> {
+pub fn places(state: &State, only: Option<&Name>, path: &str, digest: &str) -> Vec<CopyLocation> {
     let storages = state.storages().filter(|storage| only.is_none_or(|only| storage.name == *only));
     let place = |storage: &Arc<cluster::Storage>| {
         let place = wire::TemplatePlace {
@@ -49,7 +49,7 @@ pub fn places(state: &State, only: Option<&Name>, path: &str, digest: &str) -> V
     storages.map(place).collect()
 }
 
-pub fn orders(places: &[Place]) -> wire::TemplatePlaces {
+pub fn orders(places: &[CopyLocation]) -> wire::TemplatePlaces {
     wire::TemplatePlaces { places: places.iter().map(|(_, place)| place.clone()).collect() }
 }
 
@@ -72,7 +72,7 @@ fn copy(node: &Name, storage: &Name, found: &wire::TemplateFound) -> v1::Templat
     }
 }
 
-fn copies(node: &Name, places: &[Place], found: &[wire::TemplateFound]) -> Vec<v1::TemplateCopy> {
+fn copies(node: &Name, places: &[CopyLocation], found: &[wire::TemplateFound]) -> Vec<v1::TemplateCopy> {
     places.iter().zip(found).map(|((storage, _), found)| copy(node, storage, found)).collect()
 }
 
@@ -125,7 +125,7 @@ pub async fn verify(gateway: &Gateway, call: Request<v1::VerifyTemplateRequest>)
 /// A verification that a node is carrying out.
 struct Verifying {
     node: Arc<Node>,
-    places: Vec<Place>,
+    places: Vec<CopyLocation>,
     awaited: Awaited,
     _place: OwnedSemaphorePermit,
 }
@@ -231,7 +231,7 @@ async fn inventoried(active: &ActiveMember, state: &State, templates: &[&Arc<Tem
         true => Vec::new(),
         false => places(state, None, &template.path, &template.digest),
     };
-    let places: Vec<(usize, Place)> = templates
+    let places: Vec<(usize, CopyLocation)> = templates
         .iter()
         .enumerate()
         .flat_map(|(at, template)| kept(template).into_iter().map(move |place| (at, place)))
@@ -248,11 +248,11 @@ async fn inventoried(active: &ActiveMember, state: &State, templates: &[&Arc<Tem
 }
 
 /// Returns what one node finds, with the index of the template for each place.
-async fn look(active: &ActiveMember, node: &Node, places: &[(usize, Place)]) -> Vec<(usize, v1::TemplateCopy)> {
+async fn look(active: &ActiveMember, node: &Node, places: &[(usize, CopyLocation)]) -> Vec<(usize, v1::TemplateCopy)> {
     let mut copies = Vec::with_capacity(places.len());
     let until = tokio::time::Instant::now() + LOOK_WITHIN;
     for part in places.chunks(PLACES_MAX) {
-        let asked: Vec<Place> = part.iter().map(|(_, place)| place.clone()).collect();
+        let asked: Vec<CopyLocation> = part.iter().map(|(_, place)| place.clone()).collect();
         let look = async {
             let what = agent_task::What::SurveyTemplates(orders(&asked));
             let mut awaited = tasks::ask_one(active, node, what).await?;

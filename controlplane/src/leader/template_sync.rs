@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
 
 use super::files;
-use super::template_copies::{self, Place};
+use super::template_copies::{self, CopyLocation};
 use crate::acting;
 use crate::agents::tasks::{self, QUEUE};
 use crate::member::ActiveMember;
@@ -55,7 +55,7 @@ struct Syncing {
     nodes: Vec<Arc<Node>>,
     storage: Name,
     /// Possible places of each template, on every storage.
-    places: Vec<Vec<Place>>,
+    places: Vec<Vec<CopyLocation>>,
     asked: v1::SyncTemplatesRequest,
     claim: String,
     /// Prevents discards during the copy. `None` for copies that no user waits for: these must not block a user who
@@ -234,7 +234,7 @@ impl Syncing {
 struct OfTemplate<'a> {
     syncing: &'a Syncing,
     template: &'a Template,
-    places: &'a [Place],
+    places: &'a [CopyLocation],
     out: &'a Out,
 }
 
@@ -356,7 +356,7 @@ impl OfTemplate<'_> {
         let there = self.places.iter().zip(found).filter(|((storage, _), found)| {
             *storage != self.syncing.storage && found.presence() == TemplatePresence::Present
         });
-        let copied = |((storage, place), _): (&Place, _)| {
+        let copied = |((storage, place), _): (&CopyLocation, _)| {
             let order = format!("{}/{}", place.storage_path, place.path);
             Source { from: storage.to_string(), order, plain_http: false }
         };
@@ -394,7 +394,7 @@ impl OfTemplate<'_> {
 
     /// Verifies the copy on `node`.
     async fn verified(&self, node: &Node) -> v1::SyncedTemplate {
-        let target: Vec<Place> =
+        let target: Vec<CopyLocation> =
             self.places.iter().filter(|(storage, _)| *storage == self.syncing.storage).cloned().collect();
         let what = agent_task::What::VerifyTemplates(template_copies::orders(&target));
         let mut awaited = match tasks::ask_one(&self.syncing.active, node, what).await {

@@ -38,17 +38,17 @@ enum Job {
 
 struct Asking {
     command: Command,
-    place: Place,
-    reply: oneshot::Sender<Result<Place, Gap>>,
+    place: CapacityHold,
+    reply: oneshot::Sender<Result<CapacityHold, Gap>>,
 }
 
 /// Room reserved for a command. Until this is dropped, other commands are checked as if the command were carried out.
-pub struct Place {
+pub struct CapacityHold {
     number: u64,
     jobs: Sender<Job>,
 }
 
-impl Drop for Place {
+impl Drop for CapacityHold {
     fn drop(&mut self) {
         // If the thread has ended, there is nothing to release.
         let _ = self.jobs.send(Job::Over { number: self.number });
@@ -75,8 +75,8 @@ impl AdmissionCheck {
     }
 
     /// Reserves room for `command`. Errs with the gap that it would open. Returns `None` if nobody could check.
-    pub async fn weigh(&self, command: Command) -> Option<Result<Place, Gap>> {
-        let place = Place { number: self.last.fetch_add(1, Ordering::Relaxed), jobs: self.jobs.clone() };
+    pub async fn weigh(&self, command: Command) -> Option<Result<CapacityHold, Gap>> {
+        let place = CapacityHold { number: self.last.fetch_add(1, Ordering::Relaxed), jobs: self.jobs.clone() };
         let (reply, answer) = oneshot::channel();
         self.jobs.send(Job::Weigh(Asking { command, place, reply })).ok()?;
         answer.await.ok()

@@ -13,7 +13,7 @@ use record::LogPoint;
 use replica::{Answer, Change, Input, Link, ProposeError, Status};
 use tokio::sync::{mpsc as streams, oneshot, watch};
 
-use super::admission_check::{AdmissionCheck, Place};
+use super::admission_check::{AdmissionCheck, CapacityHold};
 use super::agent_queue::QueueSender;
 use super::heartbeats::Beats;
 use super::task::FastPath;
@@ -69,8 +69,8 @@ pub(super) enum Message {
 
 /// Where the answer to a proposal goes, with the room reserved for it until then.
 pub(super) enum Reply {
-    One(oneshot::Sender<Answer>, Option<Place>),
-    Many(Numbered, Option<Place>),
+    One(oneshot::Sender<Answer>, Option<CapacityHold>),
+    Many(Numbered, Option<CapacityHold>),
 }
 
 impl Reply {
@@ -310,7 +310,11 @@ impl Handle {
 
     /// Reserves the room that `command` needs. Errs with `Uncovered`. Returns `None` if it needs none, or if nobody
     /// could check.
-    pub async fn room_for(&self, request: Option<RequestId>, command: &Command) -> Result<Option<Place>, ProposeError> {
+    pub async fn room_for(
+        &self,
+        request: Option<RequestId>,
+        command: &Command,
+    ) -> Result<Option<CapacityHold>, ProposeError> {
         let mut confirmed = None;
         while self.asks_for_room(request, command) {
             let seen = self.view.borrow().state.as_ref().map(State::revision);
@@ -339,7 +343,7 @@ impl Handle {
         &self,
         request: Option<RequestId>,
         command: Command,
-        place: Option<Place>,
+        place: Option<CapacityHold>,
         answers: &streams::UnboundedSender<(u64, Answer)>,
         number: u64,
     ) -> Result<(), ProposeError> {

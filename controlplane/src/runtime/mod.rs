@@ -18,7 +18,7 @@ mod commit_notices;
 pub mod wire;
 pub mod fencing;
 
-pub use admission_check::Place;
+pub use admission_check::CapacityHold;
 pub use agent_queue::{QueueReceiver, agent_queue};
 pub use disk::StoreMeter;
 pub use handle::{Handle, OpenLink, View, applied};

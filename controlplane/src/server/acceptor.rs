@@ -118,7 +118,7 @@ impl Acceptor {
         }
     }
 
-    fn enter(&self, address: IpAddr) -> Option<Place<'_>> {
+    fn enter(&self, address: IpAddr) -> Option<WaitingSlot<'_>> {
         let mut waiting = self.waiting();
         let count = waiting.entry(address).or_default();
         let is_here = address.is_loopback() || address == IpAddr::V6(Ipv6Addr::UNSPECIFIED);
@@ -126,7 +126,7 @@ impl Acceptor {
             return None;
         }
         *count += 1;
-        Some(Place { shared: self, address })
+        Some(WaitingSlot { shared: self, address })
     }
 
     fn waiting(&self) -> std::sync::MutexGuard<'_, HashMap<IpAddr, usize>> {
@@ -143,12 +143,12 @@ fn network_of(address: IpAddr) -> IpAddr {
 }
 
 /// Counts a waiting connection until it is dropped.
-struct Place<'a> {
+struct WaitingSlot<'a> {
     shared: &'a Acceptor,
     address: IpAddr,
 }
 
-impl Drop for Place<'_> {
+impl Drop for WaitingSlot<'_> {
     fn drop(&mut self) {
         let mut waiting = self.shared.waiting();
         if let Some(count) = waiting.get_mut(&self.address) {

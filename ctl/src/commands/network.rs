@@ -19,7 +19,7 @@ pub enum Network {
         /// Name of the network
         name: String,
         #[command(flatten)]
-        plan: Plan,
+        plan: NetworkOptions,
     },
     /// Changes the name servers of a network, or whether it is the default
     #[command(group = clap::ArgGroup::new("changes").required(true).multiple(true))]
@@ -66,7 +66,7 @@ pub enum Network {
 }
 
 #[derive(Args)]
-pub struct Plan {
+pub struct NetworkOptions {
     /// Address range, for example 10.78.0.0/16; it must not overlap other networks [default with --dhcp: what the
     /// server says, with its gateway and name servers]
     #[arg(long, value_name = "ADDRESS/BITS", required_unless_present = "dhcp")]
@@ -107,7 +107,7 @@ pub struct Plan {
     default: bool,
 }
 
-impl Plan {
+impl NetworkOptions {
     fn network(self, name: &str) -> v1::Network {
         let role = if self.private { v1::NetworkRole::Private } else { v1::NetworkRole::Public };
         v1::Network {
@@ -247,7 +247,7 @@ pub async fn why_no_node_has(session: &Session, name: &str) -> Result<Option<Str
 }
 
 /// A node without the bridge is no error: it takes no containers of this network until the bridge exists.
-async fn add(session: &Session, name: &str, plan: Plan) -> Result<()> {
+async fn add(session: &Session, name: &str, plan: NetworkOptions) -> Result<()> {
     let subnet = plan.subnet.as_ref().and_then(|subnet| subnet.parse::<cluster::Subnet>().ok());
     if plan.pool.is_none() && !plan.dhcp && !plan.private && subnet.is_some_and(|it| it.hosts().is_some()) {
         return Err(CliError::usage("give the addresses for containers with --pool FIRST-LAST, or use --dhcp").into());

@@ -25,7 +25,7 @@ pub enum Storage {
         /// Name of the storage
         name: String,
         #[command(flatten)]
-        place: Place,
+        place: StorageOptions,
     },
     /// Registers a storage, and waits until every node that is up has checked it
     #[command(after_help = "Examples:\n  quoratectl storage add mirrored --mirror /var/lib/quorate/mirror\n  \
@@ -35,7 +35,7 @@ pub enum Storage {
         /// Name of the storage
         name: String,
         #[command(flatten)]
-        place: Place,
+        place: StorageOptions,
     },
     /// Shows a storage, and what each node reports about it
     Show {
@@ -123,7 +123,7 @@ pub enum Storage {
 }
 
 #[derive(Args)]
-pub struct Place {
+pub struct StorageOptions {
     #[command(flatten)]
     folder: Folder,
     /// With --loop, --mirror or --rbd: default size of a container's data [default: 10GiB]
@@ -170,9 +170,14 @@ struct Folder {
     rbd: Option<String>,
 }
 
-impl Place {
+impl StorageOptions {
     fn storage(self, name: &str) -> v1::Storage {
-        let Place { folder: Folder { directory, local, images, mirror, rbd }, size, multi_mount_protection, .. } = self;
+        let StorageOptions {
+            folder: Folder { directory, local, images, mirror, rbd },
+            size,
+            multi_mount_protection,
+            ..
+        } = self;
         let size_bytes = size.unwrap_or(AREA_BYTES);
         let mirror = mirror.map(|path| {
             let (first_port, replace_after_ms) = (self.first_port.unwrap_or(0).into(), self.replace_after.unwrap_or(0));
@@ -351,7 +356,7 @@ pub fn seen(found: &v1::StorageFinding) -> String {
 
 /// The cluster refuses a storage that no node can use. If only some can use it, it is registered, and this errs with
 /// their names.
-async fn add(session: &Session, name: &str, place: Place) -> Result<()> {
+async fn add(session: &Session, name: &str, place: StorageOptions) -> Result<()> {
     let storage = Some(place.storage(name));
     let request = v1::RegisterStorageRequest { storage, probe: true, ..v1::RegisterStorageRequest::default() };
     let change = session.order(request, &format!("register storage {name}")).await?;

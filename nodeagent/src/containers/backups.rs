@@ -25,7 +25,7 @@ use crate::host::exec::Program;
 use crate::host::starters::{GUEST, exec, label_of, leaf};
 use crate::storage::backup::link::{Cause, Failure, Reply, Request, write_line};
 use crate::storage::backup::relay::Relay;
-use crate::storage::backup::{Live, Operation, Outcome, Plan, Template, Tools, cache};
+use crate::storage::backup::{BackupPlan, Live, Operation, Outcome, Template, Tools, cache};
 use crate::storage::disks::note_of;
 use crate::storage::volume::mount_points;
 use crate::work::{Key, WorkError};
@@ -229,7 +229,7 @@ impl Containers {
     /// Carries out `plan`, and returns when the program has ended.
     pub fn back_up(
         self: &Arc<Self>,
-        mut plan: Plan,
+        mut plan: BackupPlan,
         beside: Option<&Beside>,
         control: &Arc<Control>,
     ) -> Result<Outcome, Failure> {
@@ -427,7 +427,7 @@ impl Debts<'_> {
     }
 
     /// Returns `None` if the guard has no control groups.
-    fn pause_plan(&self) -> Option<pause::Plan> {
+    fn pause_plan(&self) -> Option<pause::PausePlan> {
         let (containers, Beside { key, pause_max, .. }) = (self.containers, self.beside);
         let (branch, leaf) = (containers.greeting(&containers.known(*key).ok()?.1)?.cgroup?, leaf(key.0, key.1));
         let group = guard::cgroup::Hierarchy::find()?.mount.join(branch.trim_start_matches('/')).join(&leaf);
@@ -435,7 +435,7 @@ impl Debts<'_> {
         let bundle: PathBuf = containers.run_dir().join("bundles").join(leaf);
         let bundle = if bundle.exists() { bundle } else { containers.room_of_job(*key) };
         fs::create_dir_all(&bundle).ok()?;
-        Some(pause::Plan { group, bundle, pause_max: *pause_max })
+        Some(pause::PausePlan { group, bundle, pause_max: *pause_max })
     }
 
     fn freeze(&mut self) -> Reply {

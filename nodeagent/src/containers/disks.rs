@@ -14,7 +14,7 @@ use crate::host::progress::Progress;
 use crate::host::starters::{GUEST, Own, label_of, leaf};
 use crate::storage::block;
 use crate::storage::claims::Claim;
-use crate::storage::disks::program::{Operation, Plan};
+use crate::storage::disks::program::{DiskPlan, Operation};
 use crate::storage::disks::state_files::Shown;
 use crate::storage::disks::{self, note_of};
 use crate::work::{Key, WorkError};
@@ -117,7 +117,7 @@ impl Containers {
         let own =
             Own { doing: "use a disk of", workload, agent: &self.program, verb: "disk", log: &log, label: &label };
         let progress = Progress::of_disk(self.run_dir(), &leaf(key.0, key.1), disk);
-        let plan = Plan { pid: task.pid, note, operation, progress: progress.clone() };
+        let plan = DiskPlan { pid: task.pid, note, operation, progress: progress.clone() };
         let done = self.starters.unless_killed(&workload, &mut client, |client| own.run(client, &plan, FOR_EVER));
         progress.end();
         done.map_err(|error| match error {

@@ -17,7 +17,7 @@ use crate::host::error::Step as _;
 use crate::migration::pipes::{self, Pipe, Socket};
 use crate::storage::backup::link::{Cause, Failure};
 use crate::storage::backup::transfer::{ReceivePlan, SendPlan};
-use crate::storage::backup::{Operation, Outcome, Plan, Source};
+use crate::storage::backup::{BackupPlan, Operation, Outcome, Source};
 use crate::storage::{OWN, VolumeSpec};
 use crate::work::WorkError;
 
@@ -47,8 +47,8 @@ pub fn incoming(storage: &str) -> PathBuf {
     Path::new(storage).join(OWN).join("incoming")
 }
 
-fn plan_of(operation: Operation) -> Plan {
-    Plan { repository: None, relay: None, operation }
+fn plan_of(operation: Operation) -> BackupPlan {
+    BackupPlan { repository: None, relay: None, operation }
 }
 
 impl Containers {

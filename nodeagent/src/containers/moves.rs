@@ -232,7 +232,13 @@ impl Containers {
 
     /// Sends memory while the container runs, and counts the rounds in `plan`. After a round that has failed or is late,
     /// the dump saves everything.
-    fn pre_copy(&self, key: Key, plan: &mut dump::Plan, sender: &mut Sender, within: Duration) -> Result<(), String> {
+    fn pre_copy(
+        &self,
+        key: Key,
+        plan: &mut dump::DumpPlan,
+        sender: &mut Sender,
+        within: Duration,
+    ) -> Result<(), String> {
         let (began, mut sizes) = (Instant::now(), Vec::new());
         let wanted = Arc::new(AtomicBool::new(true));
         self.moves.pre_copies().retain(|_, wanted| wanted.strong_count() > 0);
@@ -265,7 +271,7 @@ impl Containers {
     }
 
     /// Checks that the container can be saved, and makes room for it.
-    fn plan_dump(&self, key: Key, attempt: Revision) -> Result<dump::Plan, NotMoved> {
+    fn plan_dump(&self, key: Key, attempt: Revision) -> Result<dump::DumpPlan, NotMoved> {
         let (_, workload) = self.known(key).map_err(|error| NotMoved::Failed(chain(&error)))?;
         let gone = || NotMoved::Failed("its processes were not found".to_owned());
         let criu = proof::program().ok_or_else(|| NotMoved::Refused("its node has no criu".to_owned()))?;
@@ -294,7 +300,7 @@ impl Containers {
         // The unmount during the pause then has little left to write.
         volume.flush();
         let Sighted { group, bundle, .. } = sighted;
-        Ok(dump::Plan { criu, image, group, pid, bundle, output: volume.log(), run_dir, leaf, rounds: 0 })
+        Ok(dump::DumpPlan { criu, image, group, pid, bundle, output: volume.log(), run_dir, leaf, rounds: 0 })
     }
 
     /// Lets a frozen container run on.
@@ -377,7 +383,7 @@ impl Containers {
 }
 
 /// Saves and sends one round. Returns whether it is complete. Errs if the move cannot go on.
-fn send_round(plan: &dump::Plan, sender: &mut Sender, until: Instant, wanted: &AtomicBool) -> Result<bool, String> {
+fn send_round(plan: &dump::DumpPlan, sender: &mut Sender, until: Instant, wanted: &AtomicBool) -> Result<bool, String> {
     let Ok(mut round) = Round::begin(plan) else { return Ok(false) };
     loop {
         let outcome = round.outcome();

@@ -18,7 +18,7 @@ use crate::storage::backup::link::Reply;
 const FREEZE_LOOK: Duration = Duration::from_micros(500);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Plan {
+pub struct PausePlan {
     /// Folder of the container's control group in cgroup2.
     pub group: PathBuf,
     pub bundle: PathBuf,
@@ -33,7 +33,7 @@ pub struct Pause {
 
 impl Pause {
     /// Returns when the container is paused, or cannot be.
-    pub fn begin(plan: &Plan) -> io::Result<(Pause, Reply)> {
+    pub fn begin(plan: &PausePlan) -> io::Result<(Pause, Reply)> {
         let mut command = Command::new("/proc/self/exe");
         command.arg("pause").arg(serde_json::to_string(plan)?).process_group(0);
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
@@ -57,7 +57,7 @@ impl Pause {
 }
 
 /// The program itself. It prints one [`Reply`] when the container is paused, and one when that is over.
-pub fn run(Plan { group, bundle, pause_max }: &Plan) -> io::Result<()> {
+pub fn run(PausePlan { group, bundle, pause_max }: &PausePlan) -> io::Result<()> {
     let say = |reply: Reply| drop(writeln!(io::stdout(), "{}", serde_json::to_string(&reply).unwrap_or_default()));
     // A live move holds this lock while it has the container frozen, and a thaw would let it run on two nodes.
     let lock = lock_file(bundle)?;

@@ -92,7 +92,7 @@ impl Containers {
     }
 
     /// Starts a copy job on the volume. It is a workload like any other, so it ends with the lease.
-    fn start_job(&self, order: &StartOrder, (plan, writes): (jobs::Plan, Writes)) -> Result<(), WorkError> {
+    fn start_job(&self, order: &StartOrder, (plan, writes): (jobs::JobPlan, Writes)) -> Result<(), WorkError> {
         self.note_writes(order.key, writes, None)?;
         let room = self.room_of_job(order.key);
         make_folder(&room, 0o700).step(format_args!("make {}", room.display()))?;

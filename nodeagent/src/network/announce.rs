@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::address_prober::AddressProber;
 use super::netlink::Netlink;
-use super::plug::Plan;
+use super::plug::PlugPlan;
 
 /// Times of the announcements after the first one, which came when the address was taken.
 const ROUNDS: [Duration; 4] =
@@ -18,7 +18,7 @@ const ROUNDS: [Duration; 4] =
 const DEFENCE_EVERY: Duration = Duration::from_secs(10);
 
 /// Starts this program in the network namespace of this process and does not wait for it.
-pub(super) fn spawn(plan: &Plan) -> io::Result<()> {
+pub(super) fn spawn(plan: &PlugPlan) -> io::Result<()> {
     let plan = serde_json::to_string(plan).map_err(io::Error::other)?;
     let mut command = Command::new("/proc/self/exe");
     command.arg("announce").arg(plan).env_clear().current_dir("/");
@@ -26,7 +26,7 @@ pub(super) fn spawn(plan: &Plan) -> io::Result<()> {
 }
 
 /// Returns after the last announcement. Fails once the interfaces are gone.
-pub fn run(plan: &Plan) -> io::Result<()> {
+pub fn run(plan: &PlugPlan) -> io::Result<()> {
     let began = Instant::now();
     let mut own = Netlink::open()?;
     let mut speakers = Vec::new();

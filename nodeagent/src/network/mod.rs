@@ -53,7 +53,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 pub use self::conflicts::conflict;
 pub use self::firewall::Firewall;
 use self::netlink::{Bridge, Link, Netlink};
-use self::plug::{End, Plan};
+use self::plug::{End, PlugPlan};
 pub use self::uplinks::Bridges;
 use crate::host::error::DriverError;
 use crate::host::starters::{Own, leaf_of};
@@ -96,7 +96,7 @@ pub(super) fn plug(client: &mut Client, order: &Order<'_>) -> Result<(), DriverE
 }
 
 /// Returns what [`plug::run`] has to do for this order.
-pub(super) fn plan(order: &Order<'_>) -> Plan {
+pub(super) fn plan(order: &Order<'_>) -> PlugPlan {
     let Order { workload, interfaces, run_dir, netns, is_paused, .. } = *order;
     let out = if is_paused { pause::OUT } else { "" };
     let group = match workload.policy {
@@ -111,7 +111,7 @@ pub(super) fn plan(order: &Order<'_>) -> Plan {
         group,
         ..interface.into()
     };
-    Plan {
+    PlugPlan {
         netns: netns.to_owned(),
         ends: interfaces.iter().enumerate().map(end).collect(),
         patience_ms: PATIENCE.as_millis() as u64,

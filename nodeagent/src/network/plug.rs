@@ -35,7 +35,7 @@ const PROBE_EVERY: Duration = Duration::from_millis(35);
 const LEAVING: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Plan {
+pub struct PlugPlan {
     /// Mount point of the namespace; made if it is missing.
     pub netns: PathBuf,
     /// One for each network.
@@ -91,7 +91,7 @@ impl From<&Interface> for End {
 }
 
 /// Must run on the only thread of its process.
-pub fn run(plan: &Plan) -> anyhow::Result<()> {
+pub fn run(plan: &PlugPlan) -> anyhow::Result<()> {
     let mut node = Netlink::open().context("open netlink")?;
     let changes = Changes::open().context("open netlink")?;
     let is_there = is_namespace(&plan.netns);
@@ -241,7 +241,7 @@ fn heard(prober: &AddressProber) -> io::Result<Option<Conflict>> {
     Ok(None)
 }
 
-fn keep(netns: &File, plan: &Plan) -> io::Result<()> {
+fn keep(netns: &File, plan: &PlugPlan) -> io::Result<()> {
     if !plan.netns.exists() {
         fs::write(&plan.netns, [])?;
     }

@@ -29,7 +29,7 @@ const PIECE_BYTES: usize = 64 << 10;
 const HIDDEN: [&str; 4] = ["/data/.quorate", "/dev", "/proc", "/sys"];
 
 #[derive(Serialize, Deserialize)]
-pub struct Plan {
+pub struct CopyPlan {
     /// The container's first process, in its starter.
     pid: i32,
     pid_file: PathBuf,
@@ -52,8 +52,15 @@ pub(crate) fn start(
     let greeting = starters.client(workload).and_then(|mut client| client.greeting()).map_err(failed)?;
     let room = Room::new(starters.run_dir())?;
     let wire::CopyFiles { path, is_inward, keeps_owners, user } = order;
-    let plan =
-        Plan { pid: task.pid, pid_file: room.pid_file(), path: path.into(), is_inward, keeps_owners, user, is_rescue };
+    let plan = CopyPlan {
+        pid: task.pid,
+        pid_file: room.pid_file(),
+        path: path.into(),
+        is_inward,
+        keeps_owners,
+        user,
+        is_rescue,
+    };
     let (plan, pipes) = (serde_json::to_string(&plan).map_err(|error| refused(error.to_string()))?, room.pipes()?);
     let argv = vec![agent.into(), "copy-files".into(), plan.into()];
     let action = Action::Join { argv, env: Vec::new(), cwd: "/".into(), streams: pipes.paths.clone(), task: None };
@@ -63,7 +70,7 @@ pub(crate) fn start(
 }
 
 /// Runs on the only thread of its process.
-pub fn run(plan: &Plan) -> Result<()> {
+pub fn run(plan: &CopyPlan) -> Result<()> {
     let mut pid_file = File::create(&plan.pid_file)?;
     let owners = owners(plan);
     let entered = enter(plan.pid).context("enter the container");
@@ -94,7 +101,7 @@ pub fn run(plan: &Plan) -> Result<()> {
     Ok(receiver.receive(BufReader::with_capacity(PIECE_BYTES, io::stdin()))?)
 }
 
-fn owners(plan: &Plan) -> Owners {
+fn owners(plan: &CopyPlan) -> Owners {
     // A broken /etc/passwd must not keep out the copy that mends it.
     let user = (plan.is_inward && !plan.user.is_empty()).then(|| users::look_up(plan.pid, &plan.user).ok()).flatten();
     if plan.keeps_owners { Owners::OfStream } else { Owners::OfTarget(user.map(|user| (user.uid, user.gid))) }

@@ -264,7 +264,7 @@ impl Node {
         let job: Operation = self.driver().take_disk_for_job("c1-1", DISK, job, claim.as_ref()).expect("taken");
         let (pid, note) = (std::process::id() as i32, disks::note_of(&self.run_dir, "c1-1", DISK));
         let progress = Progress::of_area(&self.run_dir, "c1-1");
-        disks::program::run(&disks::program::Plan { pid, note, operation: job, progress }).expect("done");
+        disks::program::run(&disks::program::DiskPlan { pid, note, operation: job, progress }).expect("done");
         self.storages.release_disk("c1-1", DISK).expect("released");
     }
 }

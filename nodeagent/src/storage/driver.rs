@@ -53,7 +53,7 @@ pub trait StorageDriver: Send + Sync {
 
     /// Claims a volume like [`take`](Self::take), and returns the job that makes or restores a snapshot, a clone or an
     /// archive of it, with the place where that job writes.
-    fn take_for_job(&self, claim: &Claim, spec: &VolumeSpec, job: &AreaJob) -> Result<(jobs::Plan, Writes)>;
+    fn take_for_job(&self, claim: &Claim, spec: &VolumeSpec, job: &AreaJob) -> Result<(jobs::JobPlan, Writes)>;
 
     /// Returns the folder in which the move `run` gathers the files of a container that comes from another storage, with the
     /// image that they need there, and the name that the folder gets in the end. Errs if the container has other files here.

@@ -21,8 +21,8 @@ use crate::containers::backups::{Beside, Control};
 use crate::containers::files::{self, Arrival};
 use crate::storage::backup::link::{Cause, Failure};
 use crate::storage::backup::{
-    DiskPlan, Excludes, FilesPlan, Filter, Listed, Operation, Outcome, Plan, Previous, SavePlan, SnapshotPlan, Source,
-    TidyPlan,
+    BackupPlan, DiskPlan, Excludes, FilesPlan, Filter, Listed, Operation, Outcome, Previous, SavePlan, SnapshotPlan,
+    Source, TidyPlan,
 };
 use crate::storage::{Borrowed, StorageError};
 use crate::work::WorkError;
@@ -267,7 +267,7 @@ fn send(containers: &Arc<Containers>, order: wire::SendFiles, control: &Arc<Cont
 }
 
 /// May block with a storage.
-fn plan(containers: &Containers, task: wire::BackupTask) -> Result<(Plan, Option<Beside>), Failure> {
+fn plan(containers: &Containers, task: wire::BackupTask) -> Result<(BackupPlan, Option<Beside>), Failure> {
     let filter = |order: wire::BackupFilter| Filter {
         tags: order.tags,
         without_tag: order.without_tag,
@@ -341,7 +341,7 @@ fn plan(containers: &Containers, task: wire::BackupTask) -> Result<(Plan, Option
     };
     let repository = task.repository.map(Repository::try_from).transpose()?;
     let repository = repository.map(|repository| containers.tools().map(|tools| (tools, repository))).transpose()?;
-    Ok((Plan { repository, relay: None, operation }, beside))
+    Ok((BackupPlan { repository, relay: None, operation }, beside))
 }
 
 fn save(containers: &Containers, order: wire::SaveFiles) -> Result<(SavePlan, Option<Beside>), Failure> {

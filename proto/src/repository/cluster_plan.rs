@@ -25,7 +25,7 @@ pub struct Planned<'b> {
     pub lost_name: Option<String>,
 }
 
-pub struct Plan<'b> {
+pub struct ClusterPlan<'b> {
     /// Ordered by name.
     pub containers: Vec<Planned<'b>>,
     pub disks: Vec<Planned<'b>>,
@@ -34,7 +34,7 @@ pub struct Plan<'b> {
 }
 
 /// `saved` is the content of `manifest`. `listed` has at least the newest backup of each series, the newest first.
-pub fn plan<'b>(saved: &SavedDefinition, manifest: &Backup, listed: &'b [Backup]) -> Plan<'b> {
+pub fn plan<'b>(saved: &SavedDefinition, manifest: &Backup, listed: &'b [Backup]) -> ClusterPlan<'b> {
     let (histories, objects) = (Histories::of(listed), saved.manifest.clone().unwrap_or_default());
     let is_later = |backup: &Backup| backup.taken_unix_ms > manifest.taken_unix_ms;
     let series = |kind, id| Series { cluster: saved.cluster_id.clone(), kind, id };
@@ -86,7 +86,7 @@ pub fn plan<'b>(saved: &SavedDefinition, manifest: &Backup, listed: &'b [Backup]
     let origins: BTreeSet<&String> = saved.cluster.iter().flat_map(|it| it.origins.values()).collect();
     let deleted =
         deleted.into_iter().filter(|(series, _)| !origins.contains(&series.origin())).map(|it| it.1).collect();
-    Plan { containers, disks: disks.into_values().collect(), deleted }
+    ClusterPlan { containers, disks: disks.into_values().collect(), deleted }
 }
 
 /// Returns the newest backup of the disk that `saved` calls `name`. One of 0.4.0 may hold a namesake instead, which

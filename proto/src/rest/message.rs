@@ -36,10 +36,10 @@ pub(super) fn decode(
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
         let key = percent_decoded(&key.replace('+', " "), "query")?;
         let value = percent_decoded(&value.replace('+', " "), &key)?;
-        set(&route.input, &mut fields, &key, value, Place::Query)?;
+        set(&route.input, &mut fields, &key, value, UrlPart::Query)?;
     }
     for (field, value) in captures {
-        set(&route.input, &mut fields, field, value.clone(), Place::Path)?;
+        set(&route.input, &mut fields, field, value.clone(), UrlPart::Path)?;
     }
     let whole = Value::Object(fields);
     read(&route.input, &whole).map_err(|_| misfit::problem(&route.input, fields_of(&whole)).into())
@@ -74,7 +74,7 @@ fn body_fields(message: &MessageDescriptor, body: &[u8]) -> Result<Map<String, V
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum UrlPart {
     Query,
     Path,
 }
@@ -86,7 +86,7 @@ fn set(
     fields: &mut Map<String, Value>,
     path: &str,
     value: String,
-    place: Place,
+    place: UrlPart,
 ) -> Result<(), Refusal> {
     let names: Vec<&str> = path.split('.').collect();
     if names.len() > DEPTH {
@@ -130,8 +130,8 @@ fn set(
     }
     match fields.insert(key, value.clone()) {
         None => Ok(()),
-        Some(before) if before == value || place == Place::Path && is_unset(&field, &before) => Ok(()),
-        Some(_) if place == Place::Path => {
+        Some(before) if before == value || place == UrlPart::Path && is_unset(&field, &before) => Ok(()),
+        Some(_) if place == UrlPart::Path => {
             Err(Problem::invalid(path, "the body contradicts the path").hint("leave it out of the body").into())
         }
         Some(_) => Err(Problem::invalid(path, "is given twice").into()),

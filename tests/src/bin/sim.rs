@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use cluster::Profile;
 use rustix::time::ClockId;
-use tests::sim::actions::Plan;
+use tests::sim::actions::RunPlan;
 use tests::sim::clock::{MS, SECOND};
 use tests::sim::coverage::Coverage;
 use tests::sim::false_fencing::{self, FalseFencing, HOUR};
@@ -159,7 +159,7 @@ fn main() -> ExitCode {
                 ExitCode::from(2)
             }
         },
-        (None, Some(seed)) => one(&Plan::random(seed, length), &options),
+        (None, Some(seed)) => one(&RunPlan::random(seed, length), &options),
         (None, None) => many(&options),
     }
 }
@@ -223,7 +223,7 @@ fn options(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
     Ok(options)
 }
 
-fn one(plan: &Plan, options: &Options) -> ExitCode {
+fn one(plan: &RunPlan, options: &Options) -> ExitCode {
     let seed = plan.seed;
     if options.schedule {
         println!("{:?}", plan.layout);
@@ -252,9 +252,9 @@ fn one(plan: &Plan, options: &Options) -> ExitCode {
 }
 
 /// Shrinks a failing run and writes it to `tests/regressions/`, where every later run of the tests repeats it.
-fn shorter(plan: &Plan) {
+fn shorter(plan: &RunPlan) {
     let Some(shrunk) = shrink(plan, SHRINKING, failure) else { return };
-    let Plan { seed, schedule, faults_until, .. } = &shrunk.plan;
+    let RunPlan { seed, schedule, faults_until, .. } = &shrunk.plan;
     let violation = run(&shrunk.plan, Transcript::default()).violation.map(|violation| violation.to_string());
     let why = violation.unwrap_or_default();
     let path = regression::folder().join(format!("{}-{seed}.txt", shrunk.failure.oracle.to_lowercase()));
@@ -371,7 +371,7 @@ fn many(options: &Options) -> ExitCode {
                         continue;
                     }
                     let before = processor(ClockId::ThreadCPUTime);
-                    let outcome = run(&Plan::random(seed, options.seconds * SECOND), Transcript::default());
+                    let outcome = run(&RunPlan::random(seed, options.seconds * SECOND), Transcript::default());
                     let line = Line::of(&outcome, (processor(ClockId::ThreadCPUTime) - before).as_millis() as u64);
                     if let Some(tally) = &mut *tally.lock().expect("no seed panics while it is written down") {
                         tally.add(seed, line).expect("there is room for a line");
@@ -401,7 +401,7 @@ fn many(options: &Options) -> ExitCode {
         && !options.keep_going
     {
         println!("\nthe last lines of seed {seed}:");
-        let plan = Plan::random(*seed, options.seconds * SECOND);
+        let plan = RunPlan::random(*seed, options.seconds * SECOND);
         run(&plan, Transcript::traced()).trace.iter().for_each(|line| println!("{line}"));
         shorter(&plan);
     }

@@ -158,7 +158,7 @@ pub async fn beat(member: &str, authority: &str) -> Result<Heard> {
                     }
                     node => {
                         let node: Node = serde_json::from_str(node).context("a node as JSON")?;
-                        let place = Place { member: member.to_owned(), connector: connector.clone(), reconnects: reconnects.subscribe() };
+                        let place = HeartbeatTarget { member: member.to_owned(), connector: connector.clone(), reconnects: reconnects.subscribe() };
                         beating.insert(node.node, nodes.spawn_local(one(place, node, Rc::clone(&shared))));
                     }
                 },
@@ -174,7 +174,7 @@ pub async fn beat(member: &str, authority: &str) -> Result<Heard> {
 }
 
 /// Where a node sends its heartbeats.
-struct Place {
+struct HeartbeatTarget {
     member: String,
     connector: Connector,
     /// When all nodes should connect again.
@@ -182,8 +182,8 @@ struct Place {
 }
 
 /// Sends the heartbeats of one node for ever, one a second. Those of different nodes are spread over the second.
-async fn one(place: Place, node: Node, heard: Rc<RefCell<Heard>>) -> Result<()> {
-    let Place { member, connector, mut reconnects } = place;
+async fn one(place: HeartbeatTarget, node: Node, heard: Rc<RefCell<Heard>>) -> Result<()> {
+    let HeartbeatTarget { member, connector, mut reconnects } = place;
     let mut line = Line::open(&connector, &member, node.hello()).await?;
     let mut lost: Option<Instant> = None;
     let mut unknown = 0;

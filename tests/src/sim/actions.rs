@@ -365,7 +365,7 @@ pub struct Timed {
 
 /// A whole run as data.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Plan {
+pub struct RunPlan {
     pub seed: u64,
     pub layout: Layout,
     /// Sorted by time.

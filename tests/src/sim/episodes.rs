@@ -3,7 +3,7 @@
 
 use cluster::{OnQuorumLoss, PowerAction, Profile, Role};
 
-use super::actions::{Action, Ask, Care, Layout, Machine, Plan, Timed};
+use super::actions::{Action, Ask, Care, Layout, Machine, RunPlan, Timed};
 use super::clock::{MS, SECOND, SimTime};
 use super::disk::Speed;
 use super::disks::AboutDisk;
@@ -24,7 +24,7 @@ pub(super) struct Script {
     schedule: Vec<Timed>,
 }
 
-pub(crate) fn plan(seed: u64, length: u64) -> Plan {
+pub(crate) fn plan(seed: u64, length: u64) -> RunPlan {
     let mut script = Script::new(seed);
     script.workload();
     let mut episodes = 0;
@@ -62,8 +62,8 @@ impl Script {
         Script { chance, layout, now: SECOND, schedule: Vec::new() }
     }
 
-    pub fn into_plan(self, seed: u64) -> Plan {
-        Plan { seed, layout: self.layout, schedule: self.schedule, faults_until: self.now }
+    pub fn into_plan(self, seed: u64) -> RunPlan {
+        RunPlan { seed, layout: self.layout, schedule: self.schedule, faults_until: self.now }
     }
 
     pub fn action(&mut self, action: Action) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use cluster::{OnQuorumLoss, Profile, Role};
 
-use super::actions::{Action, Ask, Layout, Machine, Plan, Timed};
+use super::actions::{Action, Ask, Layout, Machine, RunPlan, Timed};
 use super::clock::{MS, SECOND};
 use super::disk::Speed;
 use super::net::Weather;
@@ -69,7 +69,7 @@ fn stalls(action: &Action) -> bool {
 }
 
 /// Returns the hour as a plan, so that one that fences a node can be replayed.
-pub fn plan(seed: u64, profile: Profile, length: u64) -> Plan {
+pub fn plan(seed: u64, profile: Profile, length: u64) -> RunPlan {
     let machine = |member| Machine { member, node: Some(Role::Active), rate_ppm: 0 };
     let layout = Layout {
         machines: [true, true, true, false, false].map(machine).to_vec(),
@@ -122,5 +122,5 @@ pub fn plan(seed: u64, profile: Profile, length: u64) -> Plan {
         }
     }
     schedule.sort_by_key(|timed| timed.at);
-    Plan { seed, layout, schedule, faults_until: length }
+    RunPlan { seed, layout, schedule, faults_until: length }
 }

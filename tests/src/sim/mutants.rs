@@ -57,7 +57,7 @@ mod hunt {
     use planted::{Bug, ELSEWHERE, MIRROR, QUICK, TABLE};
 
     use super::USAGE;
-    use crate::sim::actions::Plan;
+    use crate::sim::actions::RunPlan;
     use crate::sim::checks::Violation;
     use crate::sim::clock::SECOND;
     use crate::sim::mirrors;
@@ -256,7 +256,7 @@ mod hunt {
                 return (outcome.violation, outcome.trace);
             }
             let transcript = if is_traced { Transcript::traced() } else { Transcript::default() };
-            let outcome = run(&Plan::random(seed, self.seconds * SECOND), transcript);
+            let outcome = run(&RunPlan::random(seed, self.seconds * SECOND), transcript);
             (outcome.violation, outcome.trace)
         }
     }

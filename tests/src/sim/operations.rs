@@ -3,7 +3,7 @@
 
 use cluster::OnQuorumLoss;
 
-use super::actions::{Action, Ask, Care, Plan};
+use super::actions::{Action, Ask, Care, RunPlan};
 use super::clock::{MS, SECOND};
 use super::drains_and_groups::Planned;
 use super::episodes::Script;
@@ -14,7 +14,7 @@ use super::site::SiteAsk;
 /// What a rename adds to a name.
 pub(crate) const RENAMED: &str = "-r";
 
-pub(crate) fn plan(seed: u64) -> Plan {
+pub(crate) fn plan(seed: u64) -> RunPlan {
     let mut script = Script::new(seed);
     script.layout.tick_stretch = 4;
     script.ask(Ask::AddNetwork);

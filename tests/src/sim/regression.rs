@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::sim::actions::{Layout, Plan, Timed};
+use crate::sim::actions::{Layout, RunPlan, Timed};
 use crate::sim::clock::SimTime;
 
 /// The first line after the comments.
@@ -18,8 +18,8 @@ struct Head {
 }
 
 /// `why` tells readers of the file what the run shows.
-pub fn write(plan: &Plan, why: &str) -> String {
-    let Plan { seed, layout, schedule, faults_until } = plan.clone();
+pub fn write(plan: &RunPlan, why: &str) -> String {
+    let RunPlan { seed, layout, schedule, faults_until } = plan.clone();
     let json = |line: Result<String, serde_json::Error>| line.expect("a plan is numbers and names");
     let comments = why.lines().map(|line| format!("# {line}"));
     let head = json(serde_json::to_string(&Head { seed, faults_until, layout }));
@@ -28,7 +28,7 @@ pub fn write(plan: &Plan, why: &str) -> String {
 }
 
 /// Errs with the line that cannot be read and why.
-pub fn read(text: &str) -> Result<Plan, String> {
+pub fn read(text: &str) -> Result<RunPlan, String> {
     let mut lines = (1..).zip(text.lines()).filter(|(_, line)| !line.starts_with('#') && !line.trim().is_empty());
     let wrong = |number: usize| move |error: serde_json::Error| format!("line {number}: {error}");
     let (number, head) = lines.next().ok_or("there is no layout")?;
@@ -39,7 +39,7 @@ pub fn read(text: &str) -> Result<Plan, String> {
     if schedule.windows(2).any(|pair| pair[0].at > pair[1].at) {
         return Err("the deeds stand in the order of their times".to_owned());
     }
-    Ok(Plan { seed, layout, schedule, faults_until })
+    Ok(RunPlan { seed, layout, schedule, faults_until })
 }
 
 /// Returns the folder of runs that once failed.
@@ -55,10 +55,10 @@ mod tests {
     #[test]
     fn a_plan_is_its_file() {
         for seed in 1..=200 {
-            let plan = Plan::random(seed, 60 * SECOND);
+            let plan = RunPlan::random(seed, 60 * SECOND);
             assert_eq!(read(&write(&plan, "two\nlines")), Ok(plan));
         }
-        let text = write(&Plan::random(1, 10 * SECOND), "why");
+        let text = write(&RunPlan::random(1, 10 * SECOND), "why");
         assert!(read(&text.replace("\"seed\"", "\"sead\"")).is_err_and(|problem| problem.starts_with("line 2")));
         assert!(read("# nothing else").is_err());
     }

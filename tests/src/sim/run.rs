@@ -9,7 +9,7 @@ use cluster::planner::Observed;
 use cluster::{Command, Desired, Health, Observed as Seen, Order, Placement, Unplaced};
 
 use crate::history;
-use crate::sim::actions::Plan;
+use crate::sim::actions::RunPlan;
 use crate::sim::checks::Violation;
 use crate::sim::clock::{SECOND, SimTime};
 use crate::sim::host::{Member, Node};
@@ -46,13 +46,13 @@ pub struct Outcome {
 }
 
 /// Returns how `plan` fails, for shrinking.
-pub fn failure(plan: &Plan) -> Option<Failure> {
+pub fn failure(plan: &RunPlan) -> Option<Failure> {
     let violation = run(plan, Transcript::default()).violation?;
     Some(Failure { oracle: violation.oracle, at: violation.at })
 }
 
 /// Runs `plan` to its end or to the first violation.
-pub fn run(plan: &Plan, transcript: Transcript) -> Outcome {
+pub fn run(plan: &RunPlan, transcript: Transcript) -> Outcome {
     let mut world = World::new(plan, transcript);
     world.run(plan.faults_until);
     let recovery = if world.checks.first.is_none() { recover(&mut world) } else { None };

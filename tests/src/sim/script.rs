@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use cluster::{OnQuorumLoss, Profile, Role};
 
-use super::actions::{Action, Ask, Care, Layout, Machine, Plan};
+use super::actions::{Action, Ask, Care, Layout, Machine, RunPlan};
 use super::clock::{MS, SECOND, SimTime};
 use super::disk::Speed;
 use super::disks::AboutDisk;
@@ -140,7 +140,7 @@ impl Story {
     /// Returns the transcript. Errs with the transcript so far and the claim or invariant that does not hold.
     pub fn run(&self) -> Result<String, String> {
         let plan =
-            Plan { seed: self.seed, layout: self.layout.clone(), schedule: Vec::new(), faults_until: self.until };
+            RunPlan { seed: self.seed, layout: self.layout.clone(), schedule: Vec::new(), faults_until: self.until };
         let mut world = World::new(&plan, Transcript::of(&self.shown));
         let mut wrong = None;
         for (time, words) in &self.steps {

@@ -11,7 +11,7 @@ use cluster::{
 use decide::{GuardReport, Journal};
 use record::{Identity, LogPoint, SnapshotMeta};
 
-use super::actions::{Action, Ask, Layout, Plan};
+use super::actions::{Action, Ask, Layout, RunPlan};
 use super::checks::Checks;
 use super::clients::Client;
 use super::clock::{Clock, MS, SECOND};
@@ -35,8 +35,8 @@ use super::world::{Counts, EPOCH_MS, World};
 const DISK_CLUSTER: [u8; 16] = *b"quorate-sim-disk";
 
 impl World {
-    pub fn new(plan: &Plan, transcript: Transcript) -> World {
-        let Plan { seed, layout, schedule, .. } = plan.clone();
+    pub fn new(plan: &RunPlan, transcript: Transcript) -> World {
+        let RunPlan { seed, layout, schedule, .. } = plan.clone();
         let cluster = ClusterId(0x5eed_0000_0000_0000_0000_0000_0000_0000 | u128::from(seed));
         // An update finds the leader's node by its name.
         let is_updated =

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::sim::actions::{Action, Machine, Plan};
+use crate::sim::actions::{Action, Machine, RunPlan};
 use crate::sim::clock::{MS, SECOND, SimTime};
 use crate::sim::disk::Speed;
 use crate::sim::net::Weather;
@@ -22,13 +22,13 @@ pub struct Failure {
 }
 
 pub struct Shrunk {
-    pub plan: Plan,
+    pub plan: RunPlan,
     pub failure: Failure,
     pub runs: usize,
 }
 
 /// Returns `None` if `plan` does not fail. Spends at most `runs` runs.
-pub fn shrink(plan: &Plan, runs: usize, judge: impl FnMut(&Plan) -> Option<Failure>) -> Option<Shrunk> {
+pub fn shrink(plan: &RunPlan, runs: usize, judge: impl FnMut(&RunPlan) -> Option<Failure>) -> Option<Shrunk> {
     let mut shrinking = Shrinking { plan: plan.clone(), failure: Failure { oracle: "", at: 0 }, judge, left: runs };
     shrinking.failure = (shrinking.judge)(plan)?;
     loop {
@@ -48,15 +48,15 @@ pub fn shrink(plan: &Plan, runs: usize, judge: impl FnMut(&Plan) -> Option<Failu
 }
 
 struct Shrinking<J> {
-    plan: Plan,
+    plan: RunPlan,
     failure: Failure,
     judge: J,
     left: usize,
 }
 
-impl<J: FnMut(&Plan) -> Option<Failure>> Shrinking<J> {
+impl<J: FnMut(&RunPlan) -> Option<Failure>> Shrinking<J> {
     /// Takes over `smaller` if it is another plan and breaks the same promise.
-    fn accepts(&mut self, smaller: Plan) -> bool {
+    fn accepts(&mut self, smaller: RunPlan) -> bool {
         let peopled = !smaller.layout.members().is_empty() && !smaller.layout.nodes().is_empty();
         if smaller == self.plan || !peopled {
             return false;
@@ -67,7 +67,7 @@ impl<J: FnMut(&Plan) -> Option<Failure>> Shrinking<J> {
                 return false;
             }
             self.left -= 1;
-            let smaller = Plan { seed: seed ^ luck << 32, ..smaller.clone() };
+            let smaller = RunPlan { seed: seed ^ luck << 32, ..smaller.clone() };
             if let Some(failure) = (self.judge)(&smaller).filter(|failure| failure.oracle == self.failure.oracle) {
                 (self.plan, self.failure) = (smaller, failure);
                 return true;
@@ -76,7 +76,7 @@ impl<J: FnMut(&Plan) -> Option<Failure>> Shrinking<J> {
         false
     }
 
-    fn with(&self, change: impl FnOnce(&mut Plan)) -> Plan {
+    fn with(&self, change: impl FnOnce(&mut RunPlan)) -> RunPlan {
         let mut plan = self.plan.clone();
         change(&mut plan);
         plan
@@ -86,7 +86,7 @@ impl<J: FnMut(&Plan) -> Option<Failure>> Shrinking<J> {
     fn end_sooner(&mut self) {
         let at = self.failure.at;
         let cut = |until: SimTime| {
-            move |plan: &mut Plan| {
+            move |plan: &mut RunPlan| {
                 plan.faults_until = plan.faults_until.min(until);
                 plan.schedule.retain(|timed| timed.at <= until);
             }
@@ -133,7 +133,7 @@ impl<J: FnMut(&Plan) -> Option<Failure>> Shrinking<J> {
     /// Leaves out machines from the end, so that the others keep their places, and then what runs on those that must
     /// stay.
     fn drop_machines(&mut self) {
-        let last_without = |plan: &mut Plan| {
+        let last_without = |plan: &mut RunPlan| {
             plan.layout.machines.pop();
         };
         while self.plan.layout.machines.len() > 1 && self.accepts(self.with(last_without)) {}
@@ -147,7 +147,7 @@ impl<J: FnMut(&Plan) -> Option<Failure>> Shrinking<J> {
 
     /// Removes difficulties that the layout adds.
     fn calm(&mut self) {
-        let changes: [fn(&mut Plan); 8] = [
+        let changes: [fn(&mut RunPlan); 8] = [
             |plan| plan.layout.weather = Weather::CALM,
             |plan| plan.layout.weather.straggle_ppm = 0,
             |plan| plan.layout.weather.loss_ppm = 0,

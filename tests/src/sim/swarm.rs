@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use cluster::{OnQuorumLoss, Profile, Role};
 
-use super::actions::{Action, AgentPoint, Ask, CrashPoint, Layout, Machine, Plan, Timed};
+use super::actions::{Action, AgentPoint, Ask, CrashPoint, Layout, Machine, RunPlan, Timed};
 use super::clock::{MS, SECOND, SimTime};
 use super::disk::Speed;
 use super::drains_and_groups::planned_work;
@@ -48,9 +48,9 @@ struct Swarm {
     clones: bool,
 }
 
-impl Plan {
+impl RunPlan {
     /// Returns the plan of `seed`, with `length` of faults and requests.
-    pub fn random(seed: u64, length: u64) -> Plan {
+    pub fn random(seed: u64, length: u64) -> RunPlan {
         if seed.is_multiple_of(EPISODES_EVERY) {
             return super::episodes::plan(seed, length);
         }
@@ -80,7 +80,7 @@ impl Plan {
         super::os_shutdown::shutdowns(&mut Chance::new(seed, "shutdowns"), &layout, length, &mut schedule);
         super::site::site_work(&mut Chance::new(seed, "site"), &layout, length, &mut schedule);
         schedule.sort_by_key(|timed| timed.at);
-        Plan { seed, layout, schedule, faults_until: length }
+        RunPlan { seed, layout, schedule, faults_until: length }
     }
 }
 

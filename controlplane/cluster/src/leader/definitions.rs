@@ -19,14 +19,14 @@ const AT_ONCE: usize = 10;
 const RETRY: Span = Span::seconds(60);
 
 /// A storage, and for a local one its node.
-type Place = (Name, Option<NodeId>);
+type StorageLocation = (Name, Option<NodeId>);
 
 #[derive(Default)]
 pub(super) struct Definitions {
     /// The place of each definition, and a hash of what it was made from.
-    written: BTreeMap<ContainerId, (Place, u128)>,
+    written: BTreeMap<ContainerId, (StorageLocation, u128)>,
     /// What the last comparison has left to write, or without a hash to remove.
-    due: BTreeMap<Place, BTreeMap<ContainerId, Option<u128>>>,
+    due: BTreeMap<StorageLocation, BTreeMap<ContainerId, Option<u128>>>,
     next_comparison: WallTime,
 }
 
@@ -93,7 +93,7 @@ impl Definitions {
 }
 
 /// Returns `None` for a container that has no files yet, or whose definition nobody needs.
-fn place(state: &State, container: &Container) -> Option<Place> {
+fn place(state: &State, container: &Container) -> Option<StorageLocation> {
     let has_files = state.status(container.id).is_some_and(|it| it.epoch.0 > 1 || it.observed > Observed::Starting);
     let is_wanted = container.desired != Desired::Deleted && !container.is_unborn() && !container.spec.backup.is_drill;
     let is_local = state.storage(&container.spec.storage).filter(|it| !it.kind.has_devices())?.kind.is_local();
@@ -112,7 +112,7 @@ fn hash(state: &State, container: &Container) -> u128 {
     crate::digest::of(&(spec, &container.annotations, container.desired, services, disks, group, has_run))
 }
 
-fn writer(turn: &Turn<'_>, (storage, home): &Place) -> Option<NodeId> {
+fn writer(turn: &Turn<'_>, (storage, home): &StorageLocation) -> Option<NodeId> {
     turn.state.nodes().map(|node| node.id).filter(|node| home.is_none_or(|home| home == *node)).find(|node| {
         let report = turn.state.node_report(*node).map(|kept| &kept.report).filter(|it| it.feature_level >= BACKUPS);
         report.is_some_and(|it| it.storages.get(storage).is_none_or(|found| found.is_usable()))

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
-use proto::repository::cluster_plan::{self, Plan, Planned};
+use proto::repository::cluster_plan::{self, ClusterPlan, Planned};
 use proto::repository::short;
 use proto::v1::restore_backup_request::Into;
 use proto::v1::{self, BackupKind};
@@ -174,7 +174,7 @@ fn item(planned: &Planned<'_>, source: &Source, is_left_stopped: bool) -> Item {
 }
 
 /// Returns what is restored, and what is not.
-fn notes(source: &Source, plan: &Plan<'_>) -> Vec<String> {
+fn notes(source: &Source, plan: &ClusterPlan<'_>) -> Vec<String> {
     let mut notes =
         vec![format!("the manifest is that of {}, from {}", cluster_of(&source.backup), called(&source.backup))];
     for (planned, lost) in plan.containers.iter().filter_map(|it| Some((it, it.lost_name.as_ref()?))) {
@@ -197,7 +197,7 @@ fn notes(source: &Source, plan: &Plan<'_>) -> Vec<String> {
 }
 
 /// Returns what the nodes must have, and what a restore would do beside containers.
-fn needs(source: &Source, plan: &Plan<'_>, asked: &RestoreCluster) -> Vec<String> {
+fn needs(source: &Source, plan: &ClusterPlan<'_>, asked: &RestoreCluster) -> Vec<String> {
     let storage = |it: &v1::Storage| {
         let (kind, place) = storage::place(it);
         let what = if kind == "rbd" { "Ceph pool" } else { "folder" };
@@ -226,7 +226,7 @@ async fn restore_disks(
     session: &Session,
     rebuild: &mut Rebuild<'_>,
     source: &Source,
-    plan: &Plan<'_>,
+    plan: &ClusterPlan<'_>,
 ) -> Result<BTreeMap<String, v1::Backup>> {
     let (target, mut backups) = (&source.target, BTreeMap::new());
     for planned in &plan.disks {
@@ -258,7 +258,7 @@ async fn restore_disks(
 async fn bring(
     session: &Session,
     (rebuild, files): (&Mutex<Rebuild<'_>>, &Files<'_>),
-    (source, plan): (&Source, &Plan<'_>),
+    (source, plan): (&Source, &ClusterPlan<'_>),
     planned: &Planned<'_>,
     item: &mut Item,
 ) -> Result<String> {

@@ -228,7 +228,7 @@ async fn join(session: &Session, asked: Join) -> Result<()> {
     }
     let labels = args::pairs("--label", label)?;
     // Before the join, since its secret is given once and must be stored.
-    let place = identity::Place::prepare(&path)?;
+    let place = identity::IdentityFile::prepare(&path)?;
     let role = role.message() as i32;
     let request = v1::JoinRequest { request_id: String::new(), name: name.clone(), role, labels, failure_domain };
     let reply = match session.client.ask(request).await {

@@ -42,12 +42,12 @@ pub const GUEST: &str = "inside";
 const JOIN: Duration = Duration::from_secs(10);
 
 /// The starter of one policy of one incarnation.
-type Place = (OnQuorumLoss, u64);
+type StarterKey = (OnQuorumLoss, u64);
 
 /// Tells apart the starters of policy `pause`, which all have one place: the inode and the time of the socket.
 type Birth = Option<(u64, i64, i64)>;
 
-fn place_of(workload: &Workload) -> Place {
+fn place_of(workload: &Workload) -> StarterKey {
     (
         workload.policy,
         if workload.policy == OnQuorumLoss::Pause { starter::PAUSE_NUMBER } else { workload.incarnation.0 },
@@ -58,7 +58,7 @@ fn place_of(workload: &Workload) -> Place {
 pub struct Starters {
     run_dir: PathBuf,
     /// Starts of an earlier agent that do not end. `None` before the attempt to end them.
-    stuck: Mutex<Option<BTreeSet<(Place, u64)>>>,
+    stuck: Mutex<Option<BTreeSet<(StarterKey, u64)>>>,
     watchers: Arc<Mutex<Watchers>>,
     starts: Mutex<kills::Starts>,
 }
@@ -67,8 +67,8 @@ pub struct Starters {
 struct Watchers {
     subscribers: Vec<(&'static str, Sender<Exited>)>,
     /// Workloads by starter and task id. `None` once the exit was reported.
-    known: BTreeMap<(Place, u64), Option<(String, Workload)>>,
-    watched: BTreeMap<Place, Birth>,
+    known: BTreeMap<(StarterKey, u64), Option<(String, Workload)>>,
+    watched: BTreeMap<StarterKey, Birth>,
 }
 
 impl Starters {
@@ -102,8 +102,9 @@ impl Starters {
             }
         };
         let tasks = self.tasks(|label| label.runtime == runtime).map_err(unreachable)?;
-        let is_told =
-            |(place, task): &(Place, Task)| task.state != TaskState::Starting || stuck.contains(&(*place, task.id));
+        let is_told = |(place, task): &(StarterKey, Task)| {
+            task.state != TaskState::Starting || stuck.contains(&(*place, task.id))
+        };
         let found = tasks.into_iter().filter(is_told);
         Ok(found
             .map(|(place, task)| Found {
@@ -116,7 +117,7 @@ impl Starters {
 
     /// Ends what an earlier agent was in the middle of: starts, and programs beside workloads, whose callers were
     /// connected through it. Returns the starts that did not end.
-    fn settle(&self) -> Result<BTreeSet<(Place, u64)>, StarterError> {
+    fn settle(&self) -> Result<BTreeSet<(StarterKey, u64)>, StarterError> {
         let mut stuck = BTreeSet::new();
         for place in self.places()? {
             let Some(mut client) = self.connect(place)? else { continue };
@@ -270,7 +271,7 @@ impl Starters {
     }
 
     /// True if nothing of the task is left.
-    fn end_task(&self, place: Place, task: &Task, signal: i32, grace: Duration) -> Result<bool, StarterError> {
+    fn end_task(&self, place: StarterKey, task: &Task, signal: i32, grace: Duration) -> Result<bool, StarterError> {
         let Some(mut client) = self.connect(place)? else { return Ok(true) };
         let Some(watch) = self.connect(place)? else { return Ok(true) };
         let mut watch = watch.watch()?;
@@ -318,7 +319,7 @@ impl Starters {
     }
 
     /// All starters with a socket, dead ones included, by policy, then rising incarnation.
-    pub fn places(&self) -> Result<Vec<Place>, StarterError> {
+    pub fn places(&self) -> Result<Vec<StarterKey>, StarterError> {
         let mut places = Vec::new();
         for policy in POLICIES {
             let incarnations = match starter::incarnations(&self.run_dir, guard_policy(policy)) {
@@ -334,7 +335,7 @@ impl Starters {
 
     /// Connects to a starter. `None` if nothing listens any more, which means that the namespace is dead. Any other
     /// failure says nothing about it *(c21)*.
-    fn connect(&self, (policy, incarnation): Place) -> Result<Option<Client>, StarterError> {
+    fn connect(&self, (policy, incarnation): StarterKey) -> Result<Option<Client>, StarterError> {
         match Client::connect(&self.run_dir, guard_policy(policy), incarnation) {
             Ok(client) => Ok(Some(client)),
             Err(StarterError::Gone { .. }) => Ok(None),
@@ -342,7 +343,7 @@ impl Starters {
         }
     }
 
-    fn tasks(&self, wanted: impl Fn(&Label) -> bool) -> Result<Vec<(Place, Task)>, StarterError> {
+    fn tasks(&self, wanted: impl Fn(&Label) -> bool) -> Result<Vec<(StarterKey, Task)>, StarterError> {
         let mut found = Vec::new();
         for place in self.places()? {
             let Some(mut client) = self.connect(place)? else { continue };
@@ -357,7 +358,7 @@ impl Starters {
         Ok(found)
     }
 
-    fn forget(&self, place: Place, id: u64) -> Result<(), StarterError> {
+    fn forget(&self, place: StarterKey, id: u64) -> Result<(), StarterError> {
         self.lock().known.remove(&(place, id));
         match self.connect(place)? {
             Some(mut client) => client.forget(id),
@@ -369,14 +370,14 @@ impl Starters {
         self.watchers.lock().expect("no thread panics while it holds the list of watchers")
     }
 
-    fn birth_of(&self, (policy, number): Place) -> Birth {
+    fn birth_of(&self, (policy, number): StarterKey) -> Birth {
         let socket = starter::socket_path(&self.run_dir, guard_policy(policy), number);
         let found = std::fs::metadata(socket).ok().filter(|_| policy == OnQuorumLoss::Pause)?;
         Some((found.ino(), found.mtime(), found.mtime_nsec()))
     }
 
     /// Follows one starter on a thread of its own until it is gone.
-    fn watch_place(&self, place: Place) {
+    fn watch_place(&self, place: StarterKey) {
         let mut watchers = self.lock();
         if watchers.watched.contains_key(&place) {
             return;
@@ -423,9 +424,9 @@ impl Watchers {
     }
 
     /// Reports everything that lived in a dead namespace as killed.
-    fn gone(&mut self, place: Place) {
+    fn gone(&mut self, place: StarterKey) {
         self.watched.remove(&place);
-        let dead: Vec<(Place, u64)> = self.known.keys().copied().filter(|(known, _)| *known == place).collect();
+        let dead: Vec<(StarterKey, u64)> = self.known.keys().copied().filter(|(known, _)| *known == place).collect();
         for key in dead {
             if let Some(Some((runtime, workload))) = self.known.remove(&key) {
                 self.tell(&runtime, Exited { workload, code: 128 + 9 });
@@ -523,7 +524,7 @@ pub(crate) fn stderr_tail(log: &Path) -> Option<String> {
     command::last_line(&text).map(str::to_owned)
 }
 
-fn workload_of((policy, incarnation): Place, label: &Label) -> Workload {
+fn workload_of((policy, incarnation): StarterKey, label: &Label) -> Workload {
     Workload {
         container: ContainerId(label.container),
         epoch: Epoch(label.epoch),

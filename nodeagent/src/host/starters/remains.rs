@@ -9,7 +9,7 @@ use guard::Slot;
 use guard::containment::Note;
 use guard::starter::{self, Client};
 
-use super::{Place, Starters, key_of, leaf_of, workload_of};
+use super::{StarterKey, Starters, key_of, leaf_of, workload_of};
 use crate::host::workload::guard_policy;
 
 impl Starters {
@@ -17,7 +17,7 @@ impl Starters {
     /// only when they are asked to, and the guard does not ask. Never fails; what stays is met again.
     pub fn sweep(&self, slot: &Slot) {
         let dead = |incarnation: u64| slot.incarnation(incarnation).is_none_or(|state| state.ended);
-        let is_gone = |place: Place| dead(place.1) && matches!(self.connect(place), Ok(None));
+        let is_gone = |place: StarterKey| dead(place.1) && matches!(self.connect(place), Ok(None));
         for folder in self.group_roots().iter().flat_map(fs::read_dir).flatten().flatten() {
             let name = folder.file_name();
             let number = name.to_str().and_then(|name| name.strip_prefix('i')?.parse::<u64>().ok());
@@ -40,7 +40,7 @@ impl Starters {
                 guard::cgroup::remove_empty(&group.path());
             }
         }
-        let is_over = |place: &Place| place.0 != OnQuorumLoss::Pause && is_gone(*place);
+        let is_over = |place: &StarterKey| place.0 != OnQuorumLoss::Pause && is_gone(*place);
         for place in self.places().unwrap_or_default().into_iter().filter(is_over) {
             let socket = starter::socket_path(&self.run_dir, guard_policy(place.0), place.1);
             let _ = fs::remove_file(socket.with_extension("log"));

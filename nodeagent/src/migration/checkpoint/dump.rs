@@ -36,7 +36,7 @@ pub(super) const CANCELS_WITHIN: Duration = Duration::from_secs(5);
 pub const MARK: &str = "frozen";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Plan {
+pub struct DumpPlan {
     pub criu: PathBuf,
     pub image: Image,
     /// Folder of the container's control group in cgroup2.
@@ -65,11 +65,11 @@ pub enum Outcome {
 pub struct Frozen {
     process: Child,
     outcome: Receiver<Outcome>,
-    pub plan: Plan,
+    pub plan: DumpPlan,
 }
 
 impl Frozen {
-    pub fn begin(plan: Plan) -> io::Result<Frozen> {
+    pub fn begin(plan: DumpPlan) -> io::Result<Frozen> {
         let mut command = Command::new("/proc/self/exe");
         command.arg("freeze").arg(serde_json::to_string(&plan)?).process_group(0);
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
@@ -124,7 +124,7 @@ pub(super) fn kill(group: &Path) {
 }
 
 /// The program itself. It fails only if the container cannot run on, and has killed it then.
-pub fn run(plan: &Plan) -> anyhow::Result<()> {
+pub fn run(plan: &DumpPlan) -> anyhow::Result<()> {
     let Prepared { mut mark, criu, netns, users } = match prepare(plan) {
         Ok(prepared) => prepared,
         Err(error) => {
@@ -189,12 +189,12 @@ pub fn run(plan: &Plan) -> anyhow::Result<()> {
 }
 
 /// Errs if CRIU has written an image that lacks something.
-fn check_saved(plan: &Plan) -> anyhow::Result<()> {
+fn check_saved(plan: &DumpPlan) -> anyhow::Result<()> {
     Mounts::of(plan.pid).check_saved(&plan.image)?;
     networks(plan).iter().try_for_each(|netns| network::check_saved(netns, &plan.image))
 }
 
-fn networks(plan: &Plan) -> Vec<File> {
+fn networks(plan: &DumpPlan) -> Vec<File> {
     obstacles::networks(&obstacles::processes(&plan.group, plan.pid), plan.pid)
 }
 
@@ -211,7 +211,7 @@ struct Prepared {
 }
 
 /// Locks the container's [`MARK`], and joins the tree of the guard, which then ends this process with the container.
-pub(super) fn take_turn(plan: &Plan) -> anyhow::Result<File> {
+pub(super) fn take_turn(plan: &DumpPlan) -> anyhow::Result<File> {
     let mark = File::options().create(true).append(true).open(plan.bundle.join(MARK)).context("open its bundle")?;
     mark.lock().context("wait for an earlier dump")?;
     if mark.metadata()?.len() > 0 {
@@ -226,7 +226,7 @@ pub(super) fn take_turn(plan: &Plan) -> anyhow::Result<File> {
 }
 
 /// Does everything that can be done while the container runs.
-fn prepare(plan: &Plan) -> anyhow::Result<Prepared> {
+fn prepare(plan: &DumpPlan) -> anyhow::Result<Prepared> {
     let mark = take_turn(plan)?;
     networks(plan).iter().try_for_each(network::check_listing)?;
     let groups = fs::read_to_string(format!("/proc/{}/cgroup", plan.pid)).context("read its control groups")?;
@@ -268,7 +268,7 @@ pub(super) fn freeze(group: &Path) -> anyhow::Result<()> {
 
 /// Names everything that the container has of its node. Mounts are recognised by their files, because a destination in
 /// the bundle may lead through links.
-fn externals(plan: &Plan, options: &mut Options) -> anyhow::Result<Externals> {
+fn externals(plan: &DumpPlan, options: &mut Options) -> anyhow::Result<Externals> {
     let starter = super::status(plan.pid, "PPid:").context("it has ended")?;
     let seen_by = |pid: &str, path: &Path| PathBuf::from(format!("/proc/{}/root{}", pid.trim(), path.display()));
     let identity = |found: &fs::Metadata| (found.dev(), found.ino());

@@ -14,7 +14,7 @@ use anyhow::{Context as _, ensure};
 use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous, munmap};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
-use super::dump::Plan;
+use super::dump::DumpPlan;
 use super::image::Image;
 use super::obstacles;
 
@@ -145,7 +145,7 @@ fn file_of(round: &Image, pid: i32) -> PathBuf {
 }
 
 /// Marks the pages that have changed unseen since the round `before`, and notes the frames for the round `next`.
-pub(super) fn mark_untracked(plan: &Plan, before: &Image, next: Option<&Image>) -> anyhow::Result<()> {
+pub(super) fn mark_untracked(plan: &DumpPlan, before: &Image, next: Option<&Image>) -> anyhow::Result<()> {
     let zero = zero_frame().context("read page tables")?;
     for pid in obstacles::processes(&plan.group, plan.pid) {
         let mappings = Mappings::of(pid).context("read its mappings")?;
@@ -188,7 +188,7 @@ fn mark_in(pid: i32, mappings: &Mappings, zero: u64, (before, next): (&Image, Op
 
 /// Splits the transparent huge pages of the running container. Each has one mark, so a few scattered writes would make all
 /// memory count as changed. The kernel splits a huge page when it is told that a part of it is cold.
-pub(super) fn split_huge_pages(plan: &Plan) {
+pub(super) fn split_huge_pages(plan: &DumpPlan) {
     // A huge page takes the place of one page table.
     let huge = page() * (page() / 8);
     for pid in obstacles::processes(&plan.group, plan.pid) {
@@ -206,7 +206,7 @@ pub(super) fn split_huge_pages(plan: &Plan) {
 }
 
 /// Marks one page of each process, after CRIU has cleared all marks.
-pub(super) fn mark_stacks(plan: &Plan) {
+pub(super) fn mark_stacks(plan: &DumpPlan) {
     for pid in obstacles::processes(&plan.group, plan.pid) {
         let maps = fs::read(format!("/proc/{pid}/maps")).unwrap_or_default();
         let top = Mappings::parse(String::from_utf8_lossy(&maps).lines().map(str::to_owned)).stack_top;

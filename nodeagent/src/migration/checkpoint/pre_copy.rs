@@ -12,7 +12,7 @@ use anyhow::{Context as _, anyhow, bail};
 use rustix::process::{Pid, Signal};
 
 use super::criu::{self, Criu, Failure, Options};
-use super::dump::{self, Plan};
+use super::dump::{self, DumpPlan};
 use super::image::{Image, round_name};
 use super::obstacles;
 pub use super::page_tables::are_tracked;
@@ -47,7 +47,7 @@ pub struct Round(Child);
 
 impl Round {
     /// Begins the round after `plan.rounds`.
-    pub fn begin(plan: &Plan) -> io::Result<Round> {
+    pub fn begin(plan: &DumpPlan) -> io::Result<Round> {
         make_folder(&plan.image.round(plan.rounds + 1).0, 0o700)?;
         let mut command = Command::new("/proc/self/exe");
         command.arg("pre-copy").arg(serde_json::to_string(plan)?).process_group(0);
@@ -68,7 +68,7 @@ impl Drop for Round {
 }
 
 /// The program itself.
-pub fn run(plan: &Plan) -> anyhow::Result<()> {
+pub fn run(plan: &DumpPlan) -> anyhow::Result<()> {
     // In every round, because khugepaged joins pages again.
     page_tables::split_huge_pages(plan);
     let mut mark = dump::take_turn(plan)?;

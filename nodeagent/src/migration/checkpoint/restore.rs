@@ -38,7 +38,7 @@ pub struct Memory {
 
 /// An older agent that still runs may call this program, so newer fields have defaults.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Plan {
+pub struct RestorePlan {
     pub memory: Memory,
     /// The runtime with its options, before the verb.
     pub runtime: Vec<OsString>,
@@ -60,13 +60,13 @@ pub struct Plan {
     pub group: PathBuf,
     /// Its interfaces, and the mount point of its network namespace.
     #[serde(default)]
-    pub network: plug::Plan,
+    pub network: plug::PlugPlan,
     /// The runtime has created the container already, and named its first process in `pid_file`.
     #[serde(default)]
     pub is_created: bool,
 }
 
-pub fn run(plan: &Plan) -> anyhow::Result<()> {
+pub fn run(plan: &RestorePlan) -> anyhow::Result<()> {
     let (Memory { criu, image }, config) = (&plan.memory, plan.bundle.join("config.json"));
     let externals = image.externals().context("read the image")?;
     image.link_rounds(externals.rounds).context("read the image")?;
@@ -160,8 +160,8 @@ pub fn run(plan: &Plan) -> anyhow::Result<()> {
 }
 
 /// Does the last steps before the processes run. An error means that they must not.
-fn let_run(plan: &Plan, pid: i32, network: &File, users: Option<&OwnUsers>) -> anyhow::Result<()> {
-    let (image, Plan { run_dir, leaf, bundle, .. }) = (&plan.memory.image, plan);
+fn let_run(plan: &RestorePlan, pid: i32, network: &File, users: Option<&OwnUsers>) -> anyhow::Result<()> {
+    let (image, RestorePlan { run_dir, leaf, bundle, .. }) = (&plan.memory.image, plan);
     fs::write(&plan.pid_file, pid.to_string()).context("write the pid file")?;
     std::os::unix::fs::symlink(&plan.state, bundle.join(RESUMED)).context("write to the bundle")?;
     let root = users.map_or(0, |users| users.first);
@@ -181,7 +181,7 @@ fn complain(doing: &str, outcome: io::Result<()>) {
 }
 
 /// Returns the process that waits in a container that was created before this program began.
-fn created(plan: &Plan) -> anyhow::Result<i32> {
+fn created(plan: &RestorePlan) -> anyhow::Result<i32> {
     // Plugging it in has left this process in its network.
     let starter = rustix::process::getppid().context("the starter has ended")?;
     let of_node = File::open(format!("/proc/{}/ns/net", starter.as_raw_nonzero()))?;
@@ -193,7 +193,7 @@ fn created(plan: &Plan) -> anyhow::Result<i32> {
 }
 
 /// Has the runtime create the container, and returns the process that waits there for a start that never comes.
-fn create(plan: &Plan) -> anyhow::Result<i32> {
+fn create(plan: &RestorePlan) -> anyhow::Result<i32> {
     let (program, words) = plan.runtime.split_first().context("no runtime is named")?;
     let pid_file = plan.bundle.join("placeholder");
     let mut command = Command::new(program);
@@ -233,14 +233,14 @@ fn sources(mounts: &[(String, Option<PathBuf>)], config: &Path) -> anyhow::Resul
     mounts.iter().map(source).collect()
 }
 
-fn hold_console(plan: &Plan, master: &OwnedFd) -> anyhow::Result<()> {
+fn hold_console(plan: &RestorePlan, master: &OwnedFd) -> anyhow::Result<()> {
     let holder = plan.console.as_ref().context("it has a console, and this node has no `quorate-console`")?;
     console::open(holder, &plan.output)?;
     console::hand_over(master).context("hand over the console")
 }
 
 /// `master` is the terminal that CRIU has made, if any.
-fn renew_console(plan: &Plan, pid: i32, master: Option<OwnedFd>) -> anyhow::Result<()> {
+fn renew_console(plan: &RestorePlan, pid: i32, master: Option<OwnedFd>) -> anyhow::Result<()> {
     let master = match master {
         Some(master) => master,
         None => {

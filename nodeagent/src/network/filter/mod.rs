@@ -26,7 +26,7 @@ const STEPS_MAX: usize = 4_096;
 /// During an upgrade, an older agent may give its plan to this program.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Plan {
+pub struct FilterPlan {
     /// Addresses of members and nodes, the most important first.
     #[serde(alias = "members")]
     pub guarded: Vec<IpAddr>,
@@ -47,7 +47,7 @@ impl Filters {
     }
 
     /// Gives the node's end of each new interface its filter.
-    pub fn attach(&mut self, ends: &[End], plan: &Plan) -> anyhow::Result<()> {
+    pub fn attach(&mut self, ends: &[End], plan: &FilterPlan) -> anyhow::Result<()> {
         let of_node = self.netlink.addresses().context("list the node's addresses")?;
         for (end, _) in super::layout::cables(ends) {
             let program = self.program_for(end, ends, plan, &of_node).context("find the bridge")?;
@@ -63,7 +63,7 @@ impl Filters {
         &mut self,
         end: &End,
         ends: &[End],
-        plan: &Plan,
+        plan: &FilterPlan,
         of_node: &[(u32, IpAddr)],
     ) -> io::Result<Vec<Step>> {
         let bridge = self.netlink.index(&end.bridge)?;

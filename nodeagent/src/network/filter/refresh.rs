@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::{Filters, Plan, Step};
+use super::{FilterPlan, Filters, Step};
 use crate::network::plug::End;
 
 /// File in a bundle with the interfaces of its system.
@@ -43,7 +43,7 @@ impl FilterRefresh {
         *lock(&self.served) = Some(served);
     }
 
-    /// Returns the addresses for [`Plan::guarded`].
+    /// Returns the addresses for [`FilterPlan::guarded`].
     pub fn guarded(&self, mut members: Vec<IpAddr>) -> Vec<IpAddr> {
         members.extend(lock(&self.nodes).iter().flatten());
         members
@@ -70,7 +70,7 @@ impl FilterRefresh {
         let of_node = filters.netlink.addresses()?;
         let mut outcome = Ok(());
         for (name, ends) in &systems {
-            let plan = Plan { guarded: guarded.clone(), served: served.get(name).cloned().unwrap_or_default() };
+            let plan = FilterPlan { guarded: guarded.clone(), served: served.get(name).cloned().unwrap_or_default() };
             for (end, _) in crate::network::layout::cables(ends) {
                 // The container may have removed its interface, and the bridge may be away.
                 let Ok(index) = filters.netlink.index(&end.host) else { continue };

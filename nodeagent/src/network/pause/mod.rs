@@ -14,7 +14,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::address_prober::AddressProber;
 use super::netlink::Netlink;
-use super::plug::Plan;
+use super::plug::PlugPlan;
 use super::{alias, filter, layout, noted, settings};
 
 /// Stands before the name of the bridge in the alias. No interface has this character in its name.
@@ -61,13 +61,13 @@ pub fn announce(netns: &File) -> io::Result<()> {
 }
 
 /// Starts the program that repeats the announcements, in a network namespace that CRIU has made.
-pub fn announce_again(netns: &File, plan: &Plan) -> io::Result<()> {
+pub fn announce_again(netns: &File, plan: &PlugPlan) -> io::Result<()> {
     within(netns, || super::announce::spawn(plan))
 }
 
 /// Moves the container's ends of the interfaces from `netns` to the namespace of this thread, where CRIU can take them.
 /// Returns for each the name that it had and the name that it has now.
-pub fn take_ends(netns: &File, plan: &Plan) -> io::Result<Vec<(String, String)>> {
+pub fn take_ends(netns: &File, plan: &PlugPlan) -> io::Result<Vec<(String, String)>> {
     let (mut inside, here) = (within(netns, Netlink::open)?, File::open("/proc/thread-self/ns/net")?);
     let take = |(end, card): (&super::plug::End, layout::Card)| {
         let (before, now) = (card.name, end.host.replacen('q', "r", 1));

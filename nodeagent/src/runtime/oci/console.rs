@@ -10,7 +10,7 @@ use std::time::Duration;
 use guard::console::received;
 use guard::starter::by_short_path;
 
-use super::state::Place;
+use super::state::BundleDir;
 use crate::host::console::VIEWERS;
 use crate::host::error::DriverError;
 use crate::host::exec::{Console, Size};
@@ -26,7 +26,7 @@ pub(super) fn holder(agent: &Path) -> Option<PathBuf> {
 
 /// Attaches to the console of the container at `place`.
 pub(super) fn attach(
-    place: &Place,
+    place: &BundleDir,
     workload: &Workload,
     size: Option<Size>,
 ) -> std::result::Result<Console, DriverError> {

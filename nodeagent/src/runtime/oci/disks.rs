@@ -13,7 +13,7 @@ use oci_spec::runtime::{
 };
 use rustix::fs::{major, minor};
 
-use super::state::Place;
+use super::state::BundleDir;
 use super::user_namespace;
 use crate::host::error::DriverError;
 use crate::host::files::make_folder;
@@ -23,7 +23,7 @@ use crate::storage::disks::notes;
 use crate::storage::disks::state_files::{INSIDE, Shown};
 
 /// Changes the bundle that was written to `place`.
-pub(super) fn add(run_dir: &Path, place: &Place, start: &StartSpec) -> Result<(), DriverError> {
+pub(super) fn add(run_dir: &Path, place: &BundleDir, start: &StartSpec) -> Result<(), DriverError> {
     if start.disks.is_empty() {
         return Ok(());
     }

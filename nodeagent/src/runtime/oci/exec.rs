@@ -13,7 +13,7 @@ use guard::console::received;
 use guard::starter::{Action, StarterError, by_short_path};
 use oci_spec::runtime::{BoxBuilder, Process, Spec, UserBuilder};
 
-use super::{OciRuntime, Place, users};
+use super::{BundleDir, OciRuntime, users};
 use crate::host::error::DriverError;
 use crate::host::exec::{Inside, Program, Room, Size, Streams, User};
 use crate::host::starters::{GUEST, PATH, exec, label_of, leaf_of};
@@ -38,7 +38,7 @@ pub(super) fn run(runtime: &OciRuntime, workload: &Workload, program: &Program) 
     let room = Room::new(starters.run_dir())?;
     // A log of its own, apart from the container's.
     let log = room.path.join("runtime.log");
-    let place = Place { runtime_log: log.clone(), log, ..runtime.place(workload) };
+    let place = BundleDir { runtime_log: log.clone(), log, ..runtime.place(workload) };
     let description = room.path.join("process.json");
     let user = match &program.user {
         None => None,

@@ -9,7 +9,7 @@ use oci_spec::runtime::{Mount, MountBuilder};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
 use super::CLEAR;
-use super::state::Place;
+use super::state::BundleDir;
 use super::user_namespace::folder_mount;
 use crate::host::error::DriverError;
 use crate::host::folders::inner_mounts;
@@ -17,7 +17,11 @@ use crate::host::starters::Own;
 use crate::runtime::StartSpec;
 use crate::storage::volume::Starter;
 
-pub(super) fn prepare(starter: &mut Starter<'_>, place: &Place, spec: &StartSpec) -> Result<Vec<Mount>, DriverError> {
+pub(super) fn prepare(
+    starter: &mut Starter<'_>,
+    place: &BundleDir,
+    spec: &StartSpec,
+) -> Result<Vec<Mount>, DriverError> {
     let mut mounts = Vec::new();
     for (index, (folder, target)) in spec.folders.iter().enumerate() {
         let failed = |error| DriverError::io("mount", PathBuf::from(&*folder.path))(error);

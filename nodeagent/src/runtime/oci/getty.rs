@@ -24,13 +24,13 @@ const DISABLED: &[u8] = b"# Quorate has no such terminal: ";
 
 /// The start of a container in two steps, between which its console is released.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Plan {
+pub(super) struct GettyPlan {
     pub pid_file: PathBuf,
     pub create: Vec<OsString>,
     pub start: Vec<OsString>,
 }
 
-impl Plan {
+impl GettyPlan {
     /// Creates the container, and replaces this process by the runtime that starts it.
     pub fn carry_out(&self) -> Result<Infallible> {
         let status = command(&self.create)?.status().context("run the runtime")?;

@@ -24,7 +24,7 @@ use self::bundle::{Bundle, DATA, Prepared, Users};
 use self::identity::Identity;
 use self::limits::Limits;
 use self::privileges::{cores, two_step_start};
-use self::state::Place;
+use self::state::BundleDir;
 use self::system::{INIT, Init, POWER_OFF};
 use super::check::RuntimeFault;
 use super::{Runtime, StartSpec, rescue};
@@ -99,13 +99,13 @@ impl OciRuntime {
         let run_dir = self.starters.run_dir();
         let mut client = Client::connect(run_dir, guard::Policy::Stop, 0)?;
         let greeting = client.greeting()?;
-        let place = Place::new(run_dir, self.name, format!("proof-{}", std::process::id()));
+        let place = BundleDir::new(run_dir, self.name, format!("proof-{}", std::process::id()));
         let outcome = self.prove_in(&mut client, &greeting, &place);
         self.clear_away(Some(&mut client), &place, &Label::default());
         outcome
     }
 
-    fn prove_in(&self, client: &mut Client, greeting: &Greeting, place: &Place) -> Result<(), RuntimeFault> {
+    fn prove_in(&self, client: &mut Client, greeting: &Greeting, place: &BundleDir) -> Result<(), RuntimeFault> {
         let (volume, label) = (Volume::of_folder(place.bundle.join("area")), Label::default());
         place.make()?;
         make_folder(volume.folder(), 0o700).map_err(DriverError::io("make", volume.folder()))?;
@@ -145,8 +145,8 @@ impl OciRuntime {
         })
     }
 
-    fn place(&self, workload: &Workload) -> Place {
-        Place::new(self.starters.run_dir(), self.name, leaf_of(workload))
+    fn place(&self, workload: &Workload) -> BundleDir {
+        BundleDir::new(self.starters.run_dir(), self.name, leaf_of(workload))
     }
 
     fn starter<'a>(
@@ -154,14 +154,14 @@ impl OciRuntime {
         client: &'a mut Client,
         workload: Workload,
         label: &'a Label,
-        place: &'a Place,
+        place: &'a BundleDir,
     ) -> Starter<'a> {
         let (agent, run_dir) = (&self.agent, self.starters.run_dir());
         Starter { client, workload, label, agent, run_dir, bundle: &place.bundle, log: &place.log }
     }
 
     /// The program and its options before the verb.
-    fn argv(&self, greeting: &Greeting, place: &Place) -> Vec<std::ffi::OsString> {
+    fn argv(&self, greeting: &Greeting, place: &BundleDir) -> Vec<std::ffi::OsString> {
         let mut argv: Vec<std::ffi::OsString> = vec![self.program.clone().into(), "--root".into()];
         argv.extend([place.state.clone().into_os_string(), "--log".into(), place.runtime_log.clone().into()]);
         if self.name == "crun" && greeting.user_namespace {
@@ -171,7 +171,7 @@ impl OciRuntime {
         argv
     }
 
-    fn begin(&self, client: &mut Client, spec: &StartSpec, place: &Place) -> Result<u64, DriverError> {
+    fn begin(&self, client: &mut Client, spec: &StartSpec, place: &BundleDir) -> Result<u64, DriverError> {
         let workload = spec.workload;
         let failed = |source| DriverError::starter("start", workload)(source);
         let greeting = client.greeting().map_err(failed)?;
@@ -236,14 +236,14 @@ impl OciRuntime {
             argv
         };
         let mut argv = launch(if birth.is_some() { &["create"] } else { &["run", "--detach"] });
-        let getty = (console.is_some() && init != Some(Init::Systemd)).then(|| getty::Plan {
+        let getty = (console.is_some() && init != Some(Init::Systemd)).then(|| getty::GettyPlan {
             pid_file: place.pid_file.clone(),
             create: launch(&["create"]),
             start: [self.argv(&greeting, place), vec!["start".into(), place.id.clone().into()]].concat(),
         });
         if spec.has_identity() || birth.is_some() {
             let console = console.map(|holder| spec.volume.prepare_log().map(|log| (holder, log))).transpose()?;
-            let plan = system::Plan { console, identity, root, config: place.config(), birth, getty };
+            let plan = system::BootPlan { console, identity, root, config: place.config(), birth, getty };
             let around = system::around(&self.agent, &plan, argv);
             argv = around.map_err(|error| DriverError::io("describe", &place.bundle)(error.into()))?;
         }
@@ -279,25 +279,25 @@ impl OciRuntime {
     fn birth(
         &self,
         greeting: &Greeting,
-        place: &Place,
+        place: &BundleDir,
         spec: &StartSpec,
         prepared: &Prepared,
         label: &Label,
-    ) -> Result<Option<two_step_start::Plan>, DriverError> {
+    ) -> Result<Option<two_step_start::TwoStepPlan>, DriverError> {
         let Some(system) = prepared.system() else { return Ok(None) };
         let (netns, agent, log, run_dir) = (place.netns(), &self.agent, &place.log, self.starters.run_dir());
         let StartSpec { workload, interfaces, ports, .. } = spec;
         let order =
             network::Order { workload, interfaces, ports, agent, run_dir, netns: &netns, log, label, is_paused: false };
         network::open_ports(&order)?;
-        let filter = network::filter::Plan { guarded: spec.guarded.clone(), served: Vec::new() };
+        let filter = network::filter::FilterPlan { guarded: spec.guarded.clone(), served: Vec::new() };
         let network = (!interfaces.is_empty()).then(|| (network::plan(&order), filter));
         let group = limits::cgroups_path(greeting, &place.id);
-        Ok(Some(two_step_start::Plan::new(system, place, self.argv(greeting, place), group, network)))
+        Ok(Some(two_step_start::TwoStepPlan::new(system, place, self.argv(greeting, place), group, network)))
     }
 
     /// Sets the limits that the runtime does not. A container runs even if one of them cannot be set.
-    fn finish_limits(&self, greeting: &Greeting, place: &Place, spec: &StartSpec) {
+    fn finish_limits(&self, greeting: &Greeting, place: &BundleDir, spec: &StartSpec) {
         let Some(path) = limits::cgroups_path(greeting, &place.id) else { return };
         let StartSpec { cpu_millis, memory_bytes, io_weight, .. } = *spec;
         // A failure here only makes the next resize repeat the sizes.
@@ -324,7 +324,7 @@ impl OciRuntime {
         &self,
         client: &mut Client,
         greeting: &Greeting,
-        place: &Place,
+        place: &BundleDir,
         spec: &StartSpec,
         label: &Label,
     ) -> Result<(Prepared, Mounts), DriverError> {
@@ -379,7 +379,7 @@ impl OciRuntime {
         let Some(task) = self.starters.task_of(&workload).map_err(failed)? else { return Ok(()) };
         let (log, label) = (self.place(&workload).bundle.join("resize.log"), label_of(&workload, GUEST, ""));
         let own = Own { doing, workload, agent: &self.agent, verb: "resize-tmpfs", log: &log, label: &label };
-        let plan = tmpfs::Plan { pid: task.pid, memory_bytes };
+        let plan = tmpfs::TmpfsPlan { pid: task.pid, memory_bytes };
         // A failure may leave one of them resized.
         let _ = fs::remove_file(&note);
         own.run(&mut self.starters.client(&workload).map_err(failed)?, &plan, CLEAR)?;
@@ -388,7 +388,7 @@ impl OciRuntime {
 
     /// Removes every trace of a workload that is over. Missing files are no error, and the next start meets what
     /// stays.
-    fn clear_away(&self, client: Option<&mut Client>, place: &Place, label: &Label) {
+    fn clear_away(&self, client: Option<&mut Client>, place: &BundleDir, label: &Label) {
         if let Some(client) = client {
             if let (true, Ok(greeting)) = (place.state.join(&place.id).exists(), client.greeting()) {
                 let mut argv = self.argv(&greeting, place);

@@ -9,10 +9,10 @@ use guard::starter::{Client, Greeting, Mode, Start, StarterError};
 
 use super::bundle::Bundle;
 use super::privileges::two_step_start;
-use super::{BEGIN, OciRuntime, Place, limits, system};
+use super::{BEGIN, BundleDir, OciRuntime, limits, system};
 use crate::host::error::DriverError;
 use crate::host::starters::{exec_in, label_of, stderr_tail};
-use crate::migration::checkpoint::restore::{Memory, Plan};
+use crate::migration::checkpoint::restore::{Memory, RestorePlan};
 use crate::network::{self, filter};
 use crate::runtime::{Runtime, StartSpec};
 
@@ -30,7 +30,7 @@ impl OciRuntime {
     pub(super) fn resume(
         &self,
         client: &mut Client,
-        (greeting, place): (&Greeting, &Place),
+        (greeting, place): (&Greeting, &BundleDir),
         spec: &StartSpec,
         bundle: Bundle<'_>,
         Saved { memory, console }: Saved<'_>,
@@ -51,7 +51,7 @@ impl OciRuntime {
         });
         let group = limits::cgroups_path(greeting, &place.id);
         let below = group.as_ref().and_then(|name| name.strip_prefix("/").ok());
-        let plan = Plan {
+        let plan = RestorePlan {
             memory: memory.clone(),
             runtime: self.argv(greeting, place),
             state: place.state.join(&place.id),
@@ -70,14 +70,14 @@ impl OciRuntime {
         let plan = serde_json::to_string(&plan).map_err(described)?;
         let mut argv = vec![self.agent.clone().into(), "resume".into(), plan.into()];
         if let Some(system) = bundle.prepared.system() {
-            let filter = filter::Plan { guarded: spec.guarded.clone(), served: Vec::new() };
+            let filter = filter::FilterPlan { guarded: spec.guarded.clone(), served: Vec::new() };
             let network = (!spec.interfaces.is_empty()).then_some((network, filter));
-            let birth = Some(two_step_start::Plan::new(system, place, argv, group, network));
+            let birth = Some(two_step_start::TwoStepPlan::new(system, place, argv, group, network));
             let (root, config) = (bundle.prepared.root.clone(), place.config());
             let mut create = self.argv(greeting, place);
             create.extend(["create".into(), "--pid-file".into(), place.pid_file.clone().into()]);
             create.extend(["--bundle".into(), place.bundle.clone().into(), place.id.clone().into()]);
-            let plan = system::Plan { console: None, identity: None, root, config, birth, getty: None };
+            let plan = system::BootPlan { console: None, identity: None, root, config, birth, getty: None };
             argv = system::around(&self.agent, &plan, create).map_err(described)?;
         }
         // The processes read their own memory, so a limit on CPU would lengthen the pause. The console is in the image.

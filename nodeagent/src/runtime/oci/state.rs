@@ -11,7 +11,7 @@ use crate::host::starters::stderr_tail;
 use crate::storage::volume::mount_points;
 
 /// The files of one container in the run directory.
-pub(super) struct Place {
+pub(super) struct BundleDir {
     pub id: String,
     pub bundle: PathBuf,
     /// State folder of the runtime, for all its containers.
@@ -21,10 +21,10 @@ pub(super) struct Place {
     pub runtime_log: PathBuf,
 }
 
-impl Place {
-    pub fn new(run_dir: &Path, runtime: &str, id: String) -> Place {
+impl BundleDir {
+    pub fn new(run_dir: &Path, runtime: &str, id: String) -> BundleDir {
         let bundle = run_dir.join("bundles").join(&id);
-        Place {
+        BundleDir {
             state: run_dir.join("state").join(runtime),
             pid_file: bundle.join("pid"),
             log: bundle.join("output.log"),

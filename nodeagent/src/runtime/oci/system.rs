@@ -115,7 +115,7 @@ impl Init {
 
 /// Preparations for a system before the runtime starts it.
 #[derive(Serialize, Deserialize)]
-pub struct Plan {
+pub struct BootPlan {
     /// The program that holds its console, and the log for the console's output. `None`: no console.
     pub(super) console: Option<(PathBuf, PathBuf)>,
     /// `None` if it was written already.
@@ -124,20 +124,20 @@ pub struct Plan {
     pub(super) root: PathBuf,
     pub(super) config: PathBuf,
     /// Only with the privileges of a system. The runtime then creates the container without starting it.
-    pub(super) birth: Option<two_step_start::Plan>,
+    pub(super) birth: Option<two_step_start::TwoStepPlan>,
     /// Only for an init that may keep its console from a getty.
     #[serde(default)]
-    pub(super) getty: Option<getty::Plan>,
+    pub(super) getty: Option<getty::GettyPlan>,
 }
 
 /// The command that prepares everything in its working directory and then runs the runtime `argv`.
-pub(super) fn around(agent: &Path, plan: &Plan, argv: Vec<OsString>) -> serde_json::Result<Vec<OsString>> {
+pub(super) fn around(agent: &Path, plan: &BootPlan, argv: Vec<OsString>) -> serde_json::Result<Vec<OsString>> {
     let own = [agent.into(), "begin-system".into(), serde_json::to_string(plan)?.into(), "--".into()];
     Ok(own.into_iter().chain(argv).collect())
 }
 
 /// Prepares everything and replaces this process by the runtime. Returns only the reason of a failure.
-pub fn begin(plan: &Plan, runtime: &[OsString]) -> Result<Infallible> {
+pub fn begin(plan: &BootPlan, runtime: &[OsString]) -> Result<Infallible> {
     if let Some((holder, log)) = &plan.console {
         console::open(holder, log)?;
     }
@@ -149,7 +149,8 @@ pub fn begin(plan: &Plan, runtime: &[OsString]) -> Result<Infallible> {
     }
     let getty = plan.getty.as_ref().filter(|_| getty::is_on_console(&plan.root));
     if let Some(birth) = &plan.birth {
-        return birth.carry_out(runtime, &plan.config, || getty.into_iter().for_each(getty::Plan::release_console));
+        return birth
+            .carry_out(runtime, &plan.config, || getty.into_iter().for_each(getty::GettyPlan::release_console));
     }
     if let Some(getty) = getty {
         return getty.carry_out();

@@ -15,7 +15,7 @@ pub(super) const RUN: (&str, u64) = ("/run", 20);
 const TMPFS: rustix::fs::FsWord = 0x0102_1994;
 
 #[derive(Serialize, Deserialize)]
-pub struct Plan {
+pub struct TmpfsPlan {
     /// The container's first process.
     pub(super) pid: i32,
     pub(super) memory_bytes: u64,
@@ -30,7 +30,7 @@ pub(super) fn size(percent: u64, memory_bytes: u64) -> String {
 }
 
 /// Tries both, because one that holds more than its new size keeps the old one.
-pub fn resize(plan: &Plan) -> Result<()> {
+pub fn resize(plan: &TmpfsPlan) -> Result<()> {
     let resize = |(path, percent): (&str, u64)| {
         let size = size(percent, plan.memory_bytes);
         resize_one(plan.pid, path, &size).with_context(|| format!("give {path} the size {size}"))

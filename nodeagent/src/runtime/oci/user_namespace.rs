@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::identity::Identity;
 use super::privileges::{System, devices, ids};
-use super::state::Place;
+use super::state::BundleDir;
 use super::{CLEAR, limits};
 use crate::host::error::DriverError;
 use crate::host::files::make_folder;
@@ -45,7 +45,7 @@ pub(super) struct Prepared {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Plan {
+pub struct NamespacePlan {
     /// The container's root on this node.
     first: u32,
     users: PathBuf,
@@ -56,7 +56,7 @@ pub struct Plan {
     /// Only for a system, or a container that runs an init.
     identity: Option<Identity>,
     /// Only with the privileges of a system. The runtime makes its namespaces.
-    system: Option<devices::Plan>,
+    system: Option<devices::DevicePlan>,
     /// Folders of the node, each with its mount point in the starter.
     #[serde(default)]
     folders: Vec<(cluster::Folder, PathBuf)>,
@@ -64,14 +64,14 @@ pub struct Plan {
     #[serde(default)]
     inner_mounts: BTreeMap<String, BTreeSet<PathBuf>>,
     #[serde(flatten)]
-    mounts: shifted::Plan,
+    mounts: shifted::IdmapPlan,
 }
 
 /// Makes the user and network namespaces of a container, and mounts its volume for them.
 pub(super) fn prepare(
     starter: &mut Starter<'_>,
     greeting: &Greeting,
-    place: &Place,
+    place: &BundleDir,
     spec: &StartSpec,
 ) -> Result<(Prepared, Mounts), DriverError> {
     let operation = "give users of its own to";
@@ -103,13 +103,13 @@ pub(super) fn prepare(
             folders::inner_mounts(folder, &spec.private).map_err(DriverError::io("mount", Path::new(&*folder.path)))?;
         inner_mounts.insert(folder.path.to_string(), points);
     }
-    let plan = Plan {
+    let plan = NamespacePlan {
         first,
         users: place.users(),
         netns: (!spec.interfaces.is_empty() && !spec.is_system()).then(|| place.netns()),
         group: limits::cgroups_path(greeting, &place.id),
         identity: spec.has_identity().then(|| Identity::of(spec, &mounts.root)),
-        system: spec.is_system().then_some(devices::Plan { fuse: spec.fuse, kept: plan.kept().to_owned() }),
+        system: spec.is_system().then_some(devices::DevicePlan { fuse: spec.fuse, kept: plan.kept().to_owned() }),
         folders: spec
             .folders
             .iter()
@@ -129,7 +129,7 @@ pub(super) fn prepare(
 }
 
 /// Returns where the starter has the container's folder with that index.
-pub(super) fn folder_mount(place: &Place, index: usize) -> PathBuf {
+pub(super) fn folder_mount(place: &BundleDir, index: usize) -> PathBuf {
     crate::storage::volume::mount_points::shifted(&place.bundle).join(format!("folder-{index}"))
 }
 
@@ -139,7 +139,7 @@ pub(super) fn first(container: ContainerId) -> u32 {
 }
 
 /// Runs in the starter's mount namespace, on the only thread of its process.
-pub fn run(plan: &Plan) -> anyhow::Result<()> {
+pub fn run(plan: &NamespacePlan) -> anyhow::Result<()> {
     let map = format!("0 {} {}\n", plan.first, if plan.system.is_some() { ids::USERS } else { USERS });
     idmap::lift_shared_limits();
     let namespaces = Namespaces::make(&map)?;

@@ -71,7 +71,7 @@ pub fn run(stage: &Stage, restic: &Restic, link: &mut Link, plan: &FilesPlan) ->
         }
         cloned => cloned.step(format_args!("open the folder {folder:?} in the container"))?,
     };
-    let place = Place { folder: stage.attach(&tree)?, users: container.own_users()? };
+    let place = TargetDir { folder: stage.attach(&tree)?, users: container.own_users()? };
     if place.folder.join(name).symlink_metadata().is_ok() && !plan.replaces {
         return Err(BackupError::Path(plan.to.clone(), "exists; give --replace, or another path with --to"));
     }
@@ -248,12 +248,12 @@ fn only(paths: &[Vec<String>]) -> Vec<String> {
 }
 
 /// A folder of the container, and its user namespace if it has one.
-struct Place {
+struct TargetDir {
     folder: PathBuf,
     users: Option<File>,
 }
 
-impl Place {
+impl TargetDir {
     /// Returns the command that runs a program of this node in the folder, as the container's root.
     fn command(&self, program: &'static str) -> Result<Command> {
         let (mut command, users) = (tool(program)?, self.users.as_ref().map(File::try_clone).transpose()?);

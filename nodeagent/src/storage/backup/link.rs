@@ -11,7 +11,7 @@ use rustix::net::{RecvFlags, recv};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{BackupError, Outcome, Plan, Result};
+use super::{BackupError, BackupPlan, Outcome, Result};
 
 /// Interval of progress reports.
 const TELL_EVERY: Duration = Duration::from_millis(500);
@@ -67,7 +67,7 @@ pub struct Link {
 }
 
 impl Link {
-    pub(super) fn connect(socket: &Path) -> io::Result<(Link, Plan)> {
+    pub(super) fn connect(socket: &Path) -> io::Result<(Link, BackupPlan)> {
         let mut link = Link { stream: BufReader::new(UnixStream::connect(socket)?), told: Instant::now() };
         let plan = link.receive()?;
         Ok((link, plan))

@@ -2,7 +2,7 @@
 //! own. For a running container it runs in that one's starter, so it ends with the lease. It may be killed at any time: a
 //! backup or snapshot exists only once it is complete.
 //!
-//! It gets its [`Plan`] through a `link` to the agent, which also pauses the container for it. In a `stage` of its own it
+//! It gets its [`BackupPlan`] through a `link` to the agent, which also pauses the container for it. In a `stage` of its own it
 //! mounts the `sources`. `save` and `snapshot` read them, with `changes` and `excludes`. `restore` and `files` bring a
 //! backup back, with `extract`, and `repository` lists and tidies. `transfer` takes files to another storage. `relay`
 //! stands between restic and a folder, and `cache` places restic's cache. docs/internals/design/backups.md describes what a
@@ -53,7 +53,7 @@ const DISKS: &str = "disks";
 const NOTES: &str = "notes";
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Plan {
+pub struct BackupPlan {
     /// `None` for work without a repository.
     pub repository: Option<(Tools, Repository)>,
     /// The socket through which restic reaches a folder.
@@ -203,7 +203,7 @@ pub fn run(socket: &Path) -> io::Result<()> {
     link.send(&last)
 }
 
-fn carry_out(Plan { repository, relay, operation }: Plan, link: &mut Link) -> Result<Outcome> {
+fn carry_out(BackupPlan { repository, relay, operation }: BackupPlan, link: &mut Link) -> Result<Outcome> {
     let stage = Stage::enter()?;
     let restic = repository.map(|(tools, repository)| Restic::new(&stage, tools, repository)).transpose()?;
     let restic = restic.map(|restic| restic.through(relay.as_deref()));

@@ -23,7 +23,7 @@ use crate::storage::volume::shifted::{STORED, STORES};
 use crate::storage::volume::{DATA, UPPER};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Plan {
+pub struct ImportPlan {
     pub upload: String,
     /// Name of the container.
     pub name: String,
@@ -33,7 +33,7 @@ pub struct Plan {
 }
 
 /// Makes the area `to` from an upload on `storage`. `scratch` is a folder beside it.
-pub fn area(plan: &Plan, [storage, scratch, to]: [&Path; 3], tell: &mut dyn FnMut(u64, u64)) -> Result<()> {
+pub fn area(plan: &ImportPlan, [storage, scratch, to]: [&Path; 3], tell: &mut dyn FnMut(u64, u64)) -> Result<()> {
     let (own, archive) = (to.join(OWN), template::upload::path(storage, &plan.upload));
     let init = match &plan.image {
         Some(image) => {
@@ -59,7 +59,7 @@ pub fn area(plan: &Plan, [storage, scratch, to]: [&Path; 3], tell: &mut dyn FnMu
 }
 
 /// Fills `top` as the top of an image is laid out. Returns the name of the container's init.
-fn fill(plan: &Plan, archive: &Path, top: &Path, tell: &mut dyn FnMut(u64, u64)) -> Result<String> {
+fn fill(plan: &ImportPlan, archive: &Path, top: &Path, tell: &mut dyn FnMut(u64, u64)) -> Result<String> {
     let failed = |error: template::ImportError| BackupError::from(io::Error::other(error.with_remedy()));
     let (root, settings) = (top.join(UPPER), system::incus_settings(archive, &NODE_LIMITS).map_err(failed)?);
     let selection = settings.as_deref().map(incus_selection).unwrap_or_default();

@@ -177,7 +177,7 @@ impl StorageDriver for Devices {
         Ok(volume)
     }
 
-    fn take_for_job(&self, claim: &Claim, spec: &VolumeSpec, job: &AreaJob) -> Result<(jobs::Plan, Writes)> {
+    fn take_for_job(&self, claim: &Claim, spec: &VolumeSpec, job: &AreaJob) -> Result<(jobs::JobPlan, Writes)> {
         let (plan, _) = self.hold(claim, true)?.take_for_job(claim, spec, job)?;
         let user = leaf(claim.container, claim.epoch);
         let source = job.source.as_ref().map(|loan| self.storages.mounts.lend(&self.storages, loan, &user, false));

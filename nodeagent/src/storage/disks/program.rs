@@ -26,7 +26,7 @@ const UNMOUNT_EVERY: Duration = Duration::from_millis(50);
 /// An agent may run the program of a newer version, after an upgrade of the files. So the keys of a plan stay.
 /// The image of an agent before 0.2.0 lacks its epoch, and is refused: no fence may be guessed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Plan {
+pub struct DiskPlan {
     /// The member's first process, in the starter.
     pub pid: i32,
     /// The file for [`Mounted`].
@@ -58,7 +58,7 @@ pub enum Operation {
     },
 }
 
-pub fn run(plan: &Plan) -> Result<()> {
+pub fn run(plan: &DiskPlan) -> Result<()> {
     let container = Container::of(plan.pid)?;
     match &plan.operation {
         Operation::Mount { source, path, is_blank, is_read_only } => {

@@ -44,7 +44,7 @@ pub const REPOSITORY: &str = "QUORATE_REPOSITORY";
 
 /// One job on the private area of a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Plan {
+pub struct JobPlan {
     storage: PathBuf,
     container: u64,
     epoch: u64,
@@ -85,7 +85,7 @@ enum Operation {
         cluster: String,
         from: u64,
     },
-    MoveIn(move_in::Plan),
+    MoveIn(move_in::ImportPlan),
 }
 
 /// The result or the progress of a job.
@@ -126,14 +126,14 @@ fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Are
     move |source| AreaError::Io { operation, path, source }
 }
 
-impl Plan {
+impl JobPlan {
     pub(super) fn new(
         folder: &Folder,
         area: &Path,
         claim: &Claim,
         spec: &VolumeSpec,
         job: &AreaJob,
-    ) -> Result<Plan, StorageError> {
+    ) -> Result<JobPlan, StorageError> {
         let operation = match &job.operation {
             AreaOperation::Take => Operation::Take,
             AreaOperation::Fill { from, snapshot } => {
@@ -157,7 +157,7 @@ impl Plan {
                 }))
             }
             AreaOperation::Adopt { from } => Operation::Adopt { cluster: claim.cluster.to_string(), from: from.0 },
-            AreaOperation::MoveIn { upload, name } => Operation::MoveIn(move_in::Plan {
+            AreaOperation::MoveIn { upload, name } => Operation::MoveIn(move_in::ImportPlan {
                 upload: upload.to_string(),
                 name: name.to_string(),
                 image: folder.image_for_restore(area, spec)?,
@@ -167,7 +167,7 @@ impl Plan {
         let keep = job.keep.iter().map(|epoch| epoch.0).collect();
         let images = matches!(folder.images, Images::Always { .. });
         let storage = folder.layout.path().to_owned();
-        Ok(Plan {
+        Ok(JobPlan {
             storage,
             container: claim.container.0,
             epoch: claim.epoch.0,
@@ -180,8 +180,8 @@ impl Plan {
         })
     }
 
-    pub(in crate::storage) fn inside_volume(self, templates: PathBuf, source: Option<PathBuf>) -> Plan {
-        Plan { templates: Some(templates), source, ..self }
+    pub(in crate::storage) fn inside_volume(self, templates: PathBuf, source: Option<PathBuf>) -> JobPlan {
+        JobPlan { templates: Some(templates), source, ..self }
     }
 
     pub fn carry_out(&self) -> Outcome {
@@ -630,7 +630,7 @@ mod tests {
 
         fn does(&self, epoch: u64, operation: Operation, keep: &[u64]) -> Outcome {
             let storage = self.share.path().to_owned();
-            Plan {
+            JobPlan {
                 storage,
                 templates: None,
                 source: None,

@@ -182,9 +182,9 @@ impl StorageDriver for Folder {
         Ok(Volume::new(area, image, writes))
     }
 
-    fn take_for_job(&self, claim: &Claim, spec: &VolumeSpec, job: &AreaJob) -> Result<(jobs::Plan, Writes)> {
+    fn take_for_job(&self, claim: &Claim, spec: &VolumeSpec, job: &AreaJob) -> Result<(jobs::JobPlan, Writes)> {
         let area = self.claim(claim)?;
-        Ok((jobs::Plan::new(self, &area, claim, spec, job)?, self.writes_to_files()))
+        Ok((jobs::JobPlan::new(self, &area, claim, spec, job)?, self.writes_to_files()))
     }
 
     fn take_for_move(&self, claim: &Claim, spec: &VolumeSpec, run: u64) -> Result<(PathBuf, Option<Image>, PathBuf)> {

@@ -16,7 +16,7 @@ use crate::storage::block::{self, Access, Source, ext4};
 use crate::storage::error::Result;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Plan {
+pub struct AttachPlan {
     pub image: Image,
     pub target: PathBuf,
     /// The file for [`Watched`](block::watch::Watched).
@@ -24,8 +24,8 @@ pub struct Plan {
     pub progress: Progress,
 }
 
-pub fn run(plan: &Plan) -> Result<()> {
-    let Plan { image, target, watched, progress } = plan;
+pub fn run(plan: &AttachPlan) -> Result<()> {
+    let AttachPlan { image, target, watched, progress } = plan;
     make_folder(target, 0o700).step(format_args!("make {}", target.display()))?;
     let (source, attributes) = (&Source::Image(image.clone()), MountAttrFlags::empty());
     let tree =
@@ -60,13 +60,13 @@ mod tests {
         protected: bool,
     }
 
-    fn plan(image: Image, target: PathBuf) -> Plan {
+    fn plan(image: Image, target: PathBuf) -> AttachPlan {
         let (watched, progress) = (image.claimed.join(watch::WATCHED), Progress::of_area(&image.claimed, "c1-1"));
-        Plan { image, target, watched, progress }
+        AttachPlan { image, target, watched, progress }
     }
 
     impl Room {
-        fn plan(&self, name: &str, bytes: u64) -> Plan {
+        fn plan(&self, name: &str, bytes: u64) -> AttachPlan {
             let folder = self.folder.path().join(name);
             fs::create_dir_all(&folder).expect("folder");
             let image = Image { protected: self.protected, ..Image::plain(folder.join("area.img"), bytes) };

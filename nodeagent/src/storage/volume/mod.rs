@@ -166,10 +166,10 @@ impl Volume {
     }
 
     /// Notes that the workload whose cgroup is `leaf` holds the volume, and returns the plan to mount it.
-    pub(super) fn plan_attach(&self, run_dir: &Path, leaf: &str, bundle: &Path) -> Result<Option<attach::Plan>> {
+    pub(super) fn plan_attach(&self, run_dir: &Path, leaf: &str, bundle: &Path) -> Result<Option<attach::AttachPlan>> {
         let Some(image) = self.image.clone() else { return Ok(None) };
         image::note_holder(run_dir, leaf, &image).step("create a link to its image")?;
         let (target, watched) = (mount_points::image(bundle), bundle.join(watch::WATCHED));
-        Ok(Some(attach::Plan { image, target, watched, progress: Progress::of_area(run_dir, leaf) }))
+        Ok(Some(attach::AttachPlan { image, target, watched, progress: Progress::of_area(run_dir, leaf) }))
     }
 }

@@ -1,6 +1,6 @@
 //! Mounts the volume and the root file system of a container with users of its own, so that files of root on the storage
 //! belong to the container's root. The files do not change their owners, so the container can run on another node, or
-//! without a user namespace, later. The agent makes a [`Plan`], and the program that makes the container's user namespace
+//! without a user namespace, later. The agent makes a [`IdmapPlan`], and the program that makes the container's user namespace
 //! carries it out in the starter.
 
 use std::fs::{self, File};
@@ -32,7 +32,7 @@ const AREA: &str = "area";
 const OURS: &str = "own";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Plan {
+pub struct IdmapPlan {
     /// Folder with the mount points.
     pub folder: PathBuf,
     /// Folder that is mounted at [`AREA`], and the folder for changes of the root file system, once mounted.
@@ -48,13 +48,13 @@ pub struct Plan {
 }
 
 impl Volume {
-    /// Like [`Volume::mount`], but the mounts exist only after [`Plan::mount`].
+    /// Like [`Volume::mount`], but the mounts exist only after [`IdmapPlan::mount`].
     pub fn plan_shifted(
         &self,
         starter: &mut Starter<'_>,
         layers: &[PathBuf],
         is_system: bool,
-    ) -> Result<(Plan, Mounts)> {
+    ) -> Result<(IdmapPlan, Mounts)> {
         let (top, own, folder) = (self.attach(starter)?, self.notes(), mount_points::shifted(starter.bundle));
         let make = |folder: PathBuf, mode| make_folder(&folder, mode).map_err(DriverError::io("make folder", &folder));
         // Other users who go through these folders find them empty.
@@ -73,11 +73,11 @@ impl Volume {
             layers => layers.to_vec(),
         };
         let area = top.unwrap_or_else(|| self.folder.clone());
-        Ok((Plan { folder, area, changes, own, layers, boots: true }, Mounts { root, data, notes }))
+        Ok((IdmapPlan { folder, area, changes, own, layers, boots: true }, Mounts { root, data, notes }))
     }
 }
 
-impl Plan {
+impl IdmapPlan {
     /// Returns the folder with the changes of the root file system, as the node's root sees it.
     pub fn kept(&self) -> &Path {
         if self.changes.ends_with(AREA) { &self.area } else { &self.own }

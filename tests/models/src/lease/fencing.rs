@@ -5,7 +5,7 @@ use super::*;
 
 impl Lease {
     /// Returns the `Fencing` in the leader's state, or in its log where the leader does not wait for the commit.
-    pub(super) fn fencing(&self, leader: &Member) -> Option<Place> {
+    pub(super) fn fencing(&self, leader: &Member) -> Option<LogPosition> {
         let upto = if self.on(Rule::QuestionAfterCommit) { leader.applied } else { leader.log.len };
         leader.log.find(Kind::Fencing, upto)
     }
@@ -62,7 +62,7 @@ impl Lease {
 
     /// Returns the voters that have confirmed, for this `Fencing`, that every lease they may have helped to grant is
     /// over.
-    pub(super) fn over(&self, state: &State, fencing: Place) -> u8 {
+    pub(super) fn over(&self, state: &State, fencing: LogPosition) -> u8 {
         let over = |member: &Member| {
             member
                 .told
@@ -85,7 +85,7 @@ impl Lease {
     }
 
     /// The voter answers the leader's question about the `Fencing` that the voter knows.
-    pub(super) fn answer(&self, state: &State, leader: usize, voter: usize) -> Option<(Place, u8)> {
+    pub(super) fn answer(&self, state: &State, leader: usize, voter: usize) -> Option<(LogPosition, u8)> {
         let (asks, member) = (&state.members[leader], &state.members[voter]);
         let change_waits = self.on(Rule::ChangeAppliedFirst) && self.unapplied_change(asks);
         let place = self.fencing(asks).filter(|_| self.settled(asks) && !change_waits)?;

@@ -158,7 +158,7 @@ struct Log {
 }
 
 /// A place in the log: its term and index, or 0 for the beginning.
-type Place = u8;
+type LogPosition = u8;
 
 impl Log {
     fn get(&self) -> &[Entry] {
@@ -183,11 +183,11 @@ impl Log {
         self.get().last().map_or(0, |entry| entry.term())
     }
 
-    fn place(&self, at: usize) -> Place {
+    fn place(&self, at: usize) -> LogPosition {
         self.entries[at].term() << 4 | (at as u8 + 1)
     }
 
-    fn find(&self, kind: Kind, upto: u8) -> Option<Place> {
+    fn find(&self, kind: Kind, upto: u8) -> Option<LogPosition> {
         self.upto(upto).iter().rposition(|entry| entry.kind() == kind).map(|at| self.place(at))
     }
 
@@ -214,7 +214,7 @@ impl Log {
 struct Membership {
     voters: u8,
     outgoing: u8,
-    identity: Place,
+    identity: LogPosition,
 }
 
 impl Membership {
@@ -244,7 +244,7 @@ pub struct Member {
     /// Ticks until the membership applied last is no longer young.
     young: u8,
     /// A leader's knowledge of this member: the `Fencing` that it was asked about, and the ticks left in its answer.
-    told: Option<(Place, u8)>,
+    told: Option<(LogPosition, u8)>,
     /// For a leader: ticks left since its barrier was applied, plus one.
     barrier: u8,
     /// The member's snapshot does not say under which membership it was taken.
@@ -252,7 +252,7 @@ pub struct Member {
     /// Ticks of the node's clock since it sent the newest heartbeat that the member acknowledged, and the membership of
     /// that acknowledgement.
     acknowledged: u8,
-    identity: Place,
+    identity: LogPosition,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]

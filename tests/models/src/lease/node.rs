@@ -81,7 +81,7 @@ impl Lease {
     }
 
     /// Returns the membership that an acknowledgement names. It was in some member's log once.
-    pub(super) fn membership_called(&self, state: &State, identity: Place) -> Option<Membership> {
+    pub(super) fn membership_called(&self, state: &State, identity: LogPosition) -> Option<Membership> {
         let logs = state.members.iter().map(|member| &member.log).chain([&state.decided]);
         let of = |log: &Log| (0..=log.len).map(|len| log.membership(len)).find(|it| it.identity == identity);
         logs.filter_map(of).next()

@@ -23,7 +23,7 @@ use proto::convert::import::EMPTY;
 use proto::v1;
 use serde_json::json;
 
-use self::plan::Plan;
+use self::plan::ImportPlan;
 use self::source::Source;
 use self::target::Target;
 use super::snapshots::until_filled;
@@ -51,7 +51,7 @@ pub async fn run(session: &Session, options: Spec, path: &Path, only_plan: bool,
         original.disconnect();
     }
     let target = Target::read(session, &options.storage).await?;
-    let plan = Plan::new(&original, &options, &target);
+    let plan = ImportPlan::new(&original, &options, &target);
     let (differences, spec) = (compare::differences(&original, &plan, &target), plan.spec);
     let lines = |mark: &str| differences.iter().map(|it| format!("{mark}not carried over: {it}\n")).collect::<String>();
     if only_plan {

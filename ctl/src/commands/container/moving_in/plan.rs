@@ -9,7 +9,7 @@ use super::original::Original;
 use super::target::Target;
 use crate::commands::container::set::overlaid;
 
-pub struct Plan<'a> {
+pub struct ImportPlan<'a> {
     pub spec: v1::ContainerSpec,
     /// The networks of `spec`, each with the interface of the original that it stands for.
     pub links: Vec<Link<'a>>,
@@ -17,8 +17,8 @@ pub struct Plan<'a> {
     pub options: &'a v1::ContainerSpec,
 }
 
-impl<'a> Plan<'a> {
-    pub fn new(original: &Original, options: &'a v1::ContainerSpec, target: &'a Target) -> Plan<'a> {
+impl<'a> ImportPlan<'a> {
+    pub fn new(original: &Original, options: &'a v1::ContainerSpec, target: &'a Target) -> ImportPlan<'a> {
         let resources = v1::Resources {
             cpu_millis: original.cpu_millis.number().unwrap_or(target.settings.container_cpu_millis),
             memory_bytes: original.memory_bytes.number().unwrap_or(target.settings.container_memory_bytes),
@@ -38,9 +38,9 @@ impl<'a> Plan<'a> {
         let mut spec = overlaid(&spec, options);
         // The cluster refuses a network that it lacks, and names the remedy.
         let Some(links) = links::connect(&original.interfaces, &options.networks, &target.networks) else {
-            return Plan { spec, links: Vec::new(), options };
+            return ImportPlan { spec, links: Vec::new(), options };
         };
         spec.networks = links::attachments(&links);
-        Plan { spec, links, options }
+        ImportPlan { spec, links, options }
     }
 }

@@ -56,7 +56,7 @@ pub struct Report {
     pub fencing_class_reason: String,
     pub live_move: live::LiveMove,
     pub rounds: Vec<Round>,
-    pub containers: Vec<Place>,
+    pub containers: Vec<Placement>,
     /// Number of times that a container ran on two nodes at once.
     pub overlaps: usize,
     /// Containers that do not run at the end.
@@ -84,7 +84,7 @@ pub struct Step {
 }
 
 #[derive(Debug, Serialize)]
-pub struct Place {
+pub struct Placement {
     pub container: String,
     pub node: String,
     pub epoch: u64,
@@ -453,12 +453,12 @@ async fn show_places(client: &Client, progress: &Progress) -> Result<()> {
     Ok(())
 }
 
-async fn places(client: &Client) -> Result<Vec<Place>> {
+async fn places(client: &Client) -> Result<Vec<Placement>> {
     let mut places = Vec::new();
     for container in containers(client).await? {
         let request = v1::WhyRequest { container: format!("@{}", container.id), ..Default::default() };
         let why = client.ask(request).await?;
-        places.push(Place {
+        places.push(Placement {
             container: container.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default(),
             node: on_node(&container).unwrap_or("-").to_owned(),
             epoch: container.epoch,

@@ -15,7 +15,7 @@ use tempfile::NamedTempFile;
 
 use super::card::Card;
 use super::machine::{self, output};
-use super::plan::{File, Plan, Trial};
+use super::plan::{BridgePlan, File, Trial};
 use crate::errors::CliError;
 
 const FOLDER: &str = "/run/quorate-bridge";
@@ -63,7 +63,7 @@ pub fn detached(card: &str, bridge: &str) -> Result<()> {
     Ok(())
 }
 
-pub fn carry_out(plan: &Plan, card: &Card, bridge: &str) -> Result<()> {
+pub fn carry_out(plan: &BridgePlan, card: &Card, bridge: &str) -> Result<()> {
     let unchanged = "the network was not changed";
     let peers = peers(card).context(unchanged)?;
     let staged = Staged::write(&plan.files, Path::new(BACKUPS)).context(unchanged)?;

@@ -1,7 +1,7 @@
 //! Writes the configuration for managers whose files are not read: it follows from what the card has now.
 
 use super::card::{Card, Route};
-use super::plan::{File, Plan};
+use super::plan::{BridgePlan, File};
 
 fn static_routes(card: &Card) -> impl Iterator<Item = &Route> {
     card.routes.iter().filter(|route| route.is_static())
@@ -11,7 +11,7 @@ fn uses_dhcp(card: &Card) -> bool {
     card.addresses().any(|it| it.dynamic && it.local.is_ipv4())
 }
 
-pub fn networkd(card: &Card, bridge: &str, iaid: Option<u32>) -> Plan {
+pub fn networkd(card: &Card, bridge: &str, iaid: Option<u32>) -> BridgePlan {
     let Card { name, mac, mtu, .. } = card;
     let head = |name: &str| format!("[Match]\nName={name}\n\n[Link]\nMTUBytes={mtu}\n\n[Network]\n");
     let mut network = head(bridge);
@@ -31,19 +31,19 @@ pub fn networkd(card: &Card, bridge: &str, iaid: Option<u32>) -> Plan {
     }
     // The first file that matches an interface is the only one that counts.
     let file = |ending: &str, text| File::new(format!("/etc/systemd/network/00-{bridge}{ending}"), text);
-    Plan {
+    BridgePlan {
         files: vec![
             file(".netdev", format!("[NetDev]\nName={bridge}\nKind=bridge\nMACAddress={mac}\n")),
             file(".network", network),
             file("-port.network", format!("{}Bridge={bridge}\n", head(name))),
         ],
         obstacles: vec![format!("{name} is managed by systemd-networkd")],
-        ..Plan::default()
+        ..BridgePlan::default()
     }
 }
 
 /// `connection` is the UUID of the card's connection profile.
-pub fn network_manager(card: &Card, bridge: &str, connection: &str) -> Plan {
+pub fn network_manager(card: &Card, bridge: &str, connection: &str) -> BridgePlan {
     let Card { name, mac, mtu, .. } = card;
     let mut add = vec![
         format!("nmcli connection add type bridge con-name {bridge} ifname {bridge} autoconnect no"),
@@ -71,7 +71,7 @@ pub fn network_manager(card: &Card, bridge: &str, connection: &str) -> Plan {
         let servers = card.name_servers.iter().filter(|it| method == "manual" && it.is_ipv6() == is_ipv6);
         add.extend(servers.map(|it| format!("+{family}.dns {it}")));
     }
-    Plan {
+    BridgePlan {
         commands: vec![
             add.join(" \\\n    "),
             format!("nmcli connection modify {connection} master {bridge} slave-type bridge"),
@@ -79,11 +79,11 @@ pub fn network_manager(card: &Card, bridge: &str, connection: &str) -> Plan {
             format!("nmcli connection modify {bridge} autoconnect yes"),
         ],
         obstacles: vec![format!("{name} is managed by NetworkManager")],
-        ..Plan::default()
+        ..BridgePlan::default()
     }
 }
 
-pub fn unknown_manager(card: &Card, bridge: &str) -> Plan {
+pub fn unknown_manager(card: &Card, bridge: &str) -> BridgePlan {
     let Card { name, mac, mtu, .. } = card;
     let mut commands = vec![
         "# These commands last until the next boot. Give your network manager the same settings.".to_owned(),
@@ -94,5 +94,9 @@ pub fn unknown_manager(card: &Card, bridge: &str) -> Plan {
     commands.extend(card.addresses().filter(|it| !it.dynamic).map(|it| format!("ip address add {it} dev {bridge}")));
     commands.extend(uses_dhcp(card).then(|| format!("# Run the DHCP client on {bridge} instead of {name}.")));
     commands.extend(static_routes(card).map(|it| format!("ip route replace {it} dev {bridge}")));
-    Plan { commands, obstacles: vec![format!("neither ifupdown nor netplan configures {name}")], ..Plan::default() }
+    BridgePlan {
+        commands,
+        obstacles: vec![format!("neither ifupdown nor netplan configures {name}")],
+        ..BridgePlan::default()
+    }
 }

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use super::card::Card;
-use super::plan::{File, MTU_DEFAULT, Plan, Trial, mentions};
+use super::plan::{BridgePlan, File, MTU_DEFAULT, Trial, mentions};
 
 /// All stanzas in one file, for `ifup --interfaces`.
 const TRIAL: &str = "/run/quorate-bridge/interfaces";
@@ -117,7 +117,7 @@ fn flatten<'a>(file: &'a File, files: &'a [File], all: &mut Vec<Line<'a>>) {
 }
 
 /// Returns the plan, or nothing if the card has no stanza. `files` begins with `/etc/network/interfaces`.
-pub fn plan(files: &[File], card: &Card, bridge: &str) -> Option<Plan> {
+pub fn plan(files: &[File], card: &Card, bridge: &str) -> Option<BridgePlan> {
     let mut all = Vec::new();
     flatten(files.first()?, files, &mut all);
     let first = all.iter().position(|line| line.stanza == card.name)?;
@@ -135,7 +135,7 @@ pub fn plan(files: &[File], card: &Card, bridge: &str) -> Option<Plan> {
         port.into_iter().chain([renamed(name)])
     };
 
-    let (mut plan, mut texts, mut old_names) = (Plan::default(), Vec::new(), vec![card.name.clone()]);
+    let (mut plan, mut texts, mut old_names) = (BridgePlan::default(), Vec::new(), vec![card.name.clone()]);
     for (at, line) in all.iter().enumerate() {
         let mut is_understood = !mentions(line.text, bridge);
         let text = if line.starts_at_boot() && line.words.iter().any(|it| is_own(it)) {

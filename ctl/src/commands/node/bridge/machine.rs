@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use super::card::{self, Card};
-use super::plan::{File, Plan, mentions};
+use super::plan::{BridgePlan, File, mentions};
 use super::{by_hand, ifupdown, netplan};
 
 const CLOUD_INIT: &str = "/etc/cloud/cloud.cfg.d";
@@ -28,7 +28,7 @@ pub fn cards() -> Result<Vec<Card>> {
     card::parse(&addresses, &routes, &resolver).context("read the output of `ip`")
 }
 
-pub fn plan(cards: &[Card], card: &Card, bridge: &str) -> Result<Plan> {
+pub fn plan(cards: &[Card], card: &Card, bridge: &str) -> Result<BridgePlan> {
     let name = &card.name;
     let mut plan = of_its_manager(cards, card, bridge)?;
     let is_generated = |file: &File| file.path.to_string_lossy().contains("cloud-init");
@@ -50,7 +50,7 @@ pub fn plan(cards: &[Card], card: &Card, bridge: &str) -> Result<Plan> {
     Ok(plan)
 }
 
-fn of_its_manager(cards: &[Card], card: &Card, bridge: &str) -> Result<Plan> {
+fn of_its_manager(cards: &[Card], card: &Card, bridge: &str) -> Result<BridgePlan> {
     let state = |folder: &str, key: &str| {
         text_of(format!("{folder}/{}", card.index)).lines().find_map(|line| line.strip_prefix(key).map(str::to_owned))
     };

@@ -20,7 +20,7 @@ use serde_json::json;
 use crate::errors::CliError;
 use crate::output::{self, Format};
 use card::Card;
-use plan::Plan;
+use plan::BridgePlan;
 
 #[derive(Args)]
 #[command(after_help = "Run this as root on the machine itself. A second run changes nothing and succeeds.")]
@@ -70,8 +70,8 @@ fn print_or_apply(format: Format, asked: &Bridge) -> Result<()> {
     let cards = machine::cards()?;
     let card = card::choose(&cards, asked.card.as_deref())?;
     let (name, bridge) = (&card.name, &asked.name);
-    let answer = |bridge: &str, state: &str, plan: &Plan, text: String| {
-        let Plan { files, commands, obstacles, trial: _ } = plan;
+    let answer = |bridge: &str, state: &str, plan: &BridgePlan, text: String| {
+        let BridgePlan { files, commands, obstacles, trial: _ } = plan;
         let programs = || json!({ "bridge": bridge, "state": state, "files": files, "commands": commands, "obstacles": obstacles });
         output::answer(format, programs, || text);
         Ok(())
@@ -79,7 +79,7 @@ fn print_or_apply(format: Format, asked: &Bridge) -> Result<()> {
     if let Some(existing) = existing_bridge(&cards, card, bridge)? {
         let text =
             format!("this machine has the bridge {existing} already; give `--bridge {existing}` to `network add`");
-        return answer(existing, "exists", &Plan::default(), text);
+        return answer(existing, "exists", &BridgePlan::default(), text);
     }
     if Path::new(&format!("/sys/class/net/{name}/phy80211")).exists() {
         bail!(CliError::refused(
@@ -134,7 +134,7 @@ fn existing_bridge<'a>(cards: &'a [Card], card: &'a Card, bridge: &str) -> Resul
     }
 }
 
-fn shown(plan: &Plan) -> String {
+fn shown(plan: &BridgePlan) -> String {
     let files = plan.files.iter().map(|file| format!("# {}\n{}\n\n", file.path.display(), file.text.trim_end()));
     let mut text = files.collect::<String>().replace("\r\n", "\n");
     text.extend(plan.commands.iter().map(|command| format!("{command}\n")));
@@ -146,7 +146,7 @@ fn shown(plan: &Plan) -> String {
     text + "# To do it by hand, use the machine's console: a mistake cuts it off. New files take effect with a reboot."
 }
 
-fn applied(plan: &Plan, card: &Card, bridge: &Card) -> String {
+fn applied(plan: &BridgePlan, card: &Card, bridge: &Card) -> String {
     let addresses: Vec<String> = bridge.addresses().map(ToString::to_string).collect();
     let mut text = format!("{} is in the bridge {}, which has {}\n", card.name, bridge.name, addresses.join(", "));
     let replaced = card.addresses().filter(|it| !bridge.has_address(it));

@@ -7,7 +7,7 @@ use anyhow::{Result, anyhow};
 use proto::manifest::yaml::{self, Key, Node, What};
 
 use super::card::Card;
-use super::plan::{File, MTU_DEFAULT, Plan, Trial};
+use super::plan::{BridgePlan, File, MTU_DEFAULT, Trial};
 use crate::output::quoted;
 
 /// Beginnings of the keys that move to the bridge. Source: `COMMON_LINK_HANDLERS` in `parse.c` of netplan 1.1.
@@ -36,8 +36,8 @@ pub struct Context<'a> {
 }
 
 /// Returns the plan, or nothing if no file defines the card. `files` are in the order in which netplan reads them.
-pub fn plan(files: &[File], context: &Context<'_>, card: &Card, bridge: &str) -> Result<Option<Plan>> {
-    let (mut plan, id) = (Plan::default(), context.id);
+pub fn plan(files: &[File], context: &Context<'_>, card: &Card, bridge: &str) -> Result<Option<BridgePlan>> {
+    let (mut plan, id) = (BridgePlan::default(), context.id);
     for file in files {
         let path = file.path.display();
         let documents = yaml::documents(file.text.trim_start_matches('\u{feff}'));

@@ -20,7 +20,7 @@ impl File {
 }
 
 #[derive(Debug, Default)]
-pub struct Plan {
+pub struct BridgePlan {
     /// The lasting configuration. Files that do nothing without the others come first.
     pub files: Vec<File>,
     /// Lines for a shell, where files do not suffice.

@@ -72,7 +72,7 @@ fn the_bridge_must_have_what_the_card_had() {
     assert_eq!(eth0(&[only_ipv6, ("fd00::a", "fd00::c")]).lacks(&eth0(&[only_ipv6])), ["the address fd00::a/64"]);
 }
 
-fn under_ifupdown(text: &str, card: &Card) -> Plan {
+fn under_ifupdown(text: &str, card: &Card) -> BridgePlan {
     ifupdown::plan(&[File::new("/etc/network/interfaces", text)], card, "br0").expect("a stanza")
 }
 
@@ -149,7 +149,7 @@ fn included_files_count_in_the_order_of_ifupdown() {
     assert_eq!(plan.trial.files[0].text, lan + "\nauto lo\niface br0 inet6 auto\n");
 }
 
-fn under_netplan(texts: &[&str], context: &netplan::Context<'_>) -> Result<Plan> {
+fn under_netplan(texts: &[&str], context: &netplan::Context<'_>) -> Result<BridgePlan> {
     let files: Vec<File> =
         texts.iter().zip(1..).map(|(text, at)| File::new(format!("/etc/netplan/{at}.yaml"), *text)).collect();
     Ok(netplan::plan(&files, context, &eth0(&[]), "br0")?.expect("a definition"))

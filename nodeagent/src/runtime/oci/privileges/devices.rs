@@ -37,13 +37,13 @@ impl Device {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Plan {
+pub struct DevicePlan {
     pub fuse: bool,
     /// Read only by the programs before 0.2.0, which an agent runs if the files are put back to such a version.
     pub kept: PathBuf,
 }
 
-impl Plan {
+impl DevicePlan {
     /// `folder` holds the container's mount points.
     pub fn make_devices(&self, folder: &Path, first: u32) -> anyhow::Result<()> {
         mount("tmpfs", folder.join(DEVICES), "tmpfs", MountFlags::NOSUID | MountFlags::NOEXEC, c"size=64k,mode=755")?;

@@ -41,7 +41,7 @@ const FUSE: rustix::fs::FsWord = 0x6573_5546;
 const STARTS_APART: Duration = Duration::from_secs(5);
 
 #[derive(Serialize, Deserialize)]
-pub struct Plan {
+pub struct LxcfsPlan {
     program: PathBuf,
     /// Mount point of lxcfs.
     folder: PathBuf,
@@ -59,7 +59,7 @@ pub(super) fn provide(folder: &Path, pid_file: &Path, config: &Path) -> Result<(
     let Some(program) = program() else { return Ok(()) };
     let log = config.with_file_name("lxcfs.log");
     let said = File::create(&log).context("make the log of lxcfs")?;
-    let plan = Plan { program, folder: folder.to_owned(), pid_file: pid_file.to_owned() };
+    let plan = LxcfsPlan { program, folder: folder.to_owned(), pid_file: pid_file.to_owned() };
     let mut parent = Command::new("/proc/self/exe");
     parent.arg0("quorate-agent").arg("serve-numbers").arg(serde_json::to_string(&plan)?);
     parent.current_dir("/").stdin(Stdio::null()).stdout(said.try_clone()?).stderr(said);
@@ -75,7 +75,7 @@ pub(super) fn provide(folder: &Path, pid_file: &Path, config: &Path) -> Result<(
 }
 
 /// Runs lxcfs until this process is killed with the container. Fails only if the first start does.
-pub fn serve(plan: &Plan) -> Result<()> {
+pub fn serve(plan: &LxcfsPlan) -> Result<()> {
     let _ = rustix::thread::set_name(c"quorate-numbers");
     let mut command = Command::new(&plan.program);
     command.args(["-f", "--enable-loadavg", "--enable-cfs", "-p"]).arg(plan.pid_file.with_file_name("lxcfs.pid"));
@@ -112,7 +112,7 @@ fn mounted_by(command: &mut Command, folder: &Path) -> Result<Child> {
 }
 
 /// Replaces the files of a dead lxcfs in every mount namespace of the container. Sandboxed services have their own.
-fn replace_files(plan: &Plan) -> Result<()> {
+fn replace_files(plan: &LxcfsPlan) -> Result<()> {
     let first = Path::new("/proc").join(fs::read_to_string(&plan.pid_file).context("read its pid")?.trim());
     let processes = fs::read_link(first.join("ns/pid")).context("find the container")?;
     let all = fs::read_dir("/proc")?.flatten().map(|process| process.path());

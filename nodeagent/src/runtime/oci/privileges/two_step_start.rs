@@ -24,7 +24,7 @@ use super::{OWN_BOOT_ID, System, UNCOVERED, devices, lxcfs};
 use crate::host::idmap::lift_shared_limits;
 use crate::network::filter::{self, Filters};
 use crate::network::plug;
-use crate::runtime::oci::state::Place;
+use crate::runtime::oci::state::BundleDir;
 use crate::runtime::oci::user_namespace;
 
 /// Limits for the control groups that a system makes. The kernel is slow to remove many of them.
@@ -35,7 +35,7 @@ const DELEGATED: [&str; 4] = ["cgroup.procs", "cgroup.threads", "cgroup.subtree_
 const SYSFS: FsWord = 0x6265_6572;
 
 #[derive(Serialize, Deserialize)]
-pub struct Plan {
+pub struct TwoStepPlan {
     /// The container's root on this node.
     first: u32,
     /// The command that starts the created container.
@@ -48,21 +48,21 @@ pub struct Plan {
     /// Mount point for lxcfs.
     numbers: PathBuf,
     /// `None` without interfaces.
-    network: Option<(plug::Plan, filter::Plan)>,
+    network: Option<(plug::PlugPlan, filter::FilterPlan)>,
 }
 
-impl Plan {
+impl TwoStepPlan {
     /// `runtime` is the program with its options before the verb, `group` the name of the container's control group.
     pub(in crate::runtime::oci) fn new(
         system: &System,
-        place: &Place,
+        place: &BundleDir,
         mut runtime: Vec<OsString>,
         group: Option<PathBuf>,
-        network: Option<(plug::Plan, filter::Plan)>,
-    ) -> Plan {
+        network: Option<(plug::PlugPlan, filter::FilterPlan)>,
+    ) -> TwoStepPlan {
         runtime.extend(["start".into(), place.id.clone().into()]);
         let unified = guard::cgroup::Hierarchy::find().filter(|found| !found.hybrid);
-        Plan {
+        TwoStepPlan {
             first: system.first,
             start: runtime,
             pid_file: place.pid_file.clone(),

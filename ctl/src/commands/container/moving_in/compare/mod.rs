@@ -8,11 +8,11 @@ use proto::v1;
 
 use super::original::Weight::{self, Breaks, Changes, Minor};
 use super::original::{Difference, Limit, Mount, MountKind, Original};
-use super::plan::Plan;
+use super::plan::ImportPlan;
 use super::target::Target;
 use crate::output::{cores, memory};
 
-pub fn differences(original: &Original, plan: &Plan<'_>, target: &Target) -> Vec<String> {
+pub fn differences(original: &Original, plan: &ImportPlan<'_>, target: &Target) -> Vec<String> {
     // Every field is named, so that a new one cannot be forgotten here. Only options change what is portable.
     let Original {
         has_settings,
@@ -86,7 +86,7 @@ fn lines(mut differences: Vec<Difference>) -> Vec<String> {
 }
 
 struct Comparison<'a> {
-    plan: &'a Plan<'a>,
+    plan: &'a ImportPlan<'a>,
     target: &'a Target,
     has_settings: bool,
     differences: Vec<Difference>,
@@ -113,7 +113,7 @@ impl Comparison<'_> {
     }
 
     fn resources(&mut self, memory_bytes: &Limit, cpu_millis: &Limit, processes: &Limit) {
-        let Plan { spec, options, .. } = self.plan;
+        let ImportPlan { spec, options, .. } = self.plan;
         let (planned, chosen) = (spec.resources.unwrap_or_default(), options.resources.unwrap_or_default());
         let weight = if chosen.memory_bytes == 0 { Breaks } else { Minor };
         self.limit(weight, ("memory", "--memory"), memory_bytes, planned.memory_bytes, memory);
@@ -124,7 +124,7 @@ impl Comparison<'_> {
     }
 
     fn disk(&mut self, before: &Limit) {
-        let Plan { spec, options, .. } = self.plan;
+        let ImportPlan { spec, options, .. } = self.plan;
         if let Some(bytes) = self.target.disk_bytes(spec) {
             let weight = if options.disk_bytes == 0 { Changes } else { Minor };
             return self.limit(weight, ("disk", "--disk"), before, bytes, memory);

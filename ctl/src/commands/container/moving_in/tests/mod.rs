@@ -21,7 +21,7 @@ impl Outcome {
     fn of(original: &Original, networks: &[&str], target: &Target) -> Outcome {
         let networks = networks.iter().map(|it| crate::args::attachment(it).expect("a network")).collect();
         let options = v1::ContainerSpec { name: "web".into(), networks, ..Default::default() };
-        let plan = Plan::new(original, &options, target);
+        let plan = ImportPlan::new(original, &options, target);
         Outcome { differences: compare::differences(original, &plan, target), spec: plan.spec }
     }
 
