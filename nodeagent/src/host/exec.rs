@@ -87,7 +87,7 @@ impl Size {
 }
 
 /// Files for one start. They are removed afterwards, because the processes that need them have them open.
-pub(crate) struct Room {
+pub(crate) struct ScratchDir {
     pub path: PathBuf,
     /// Unique among all starts, also those of earlier agents.
     pub name: String,
@@ -101,15 +101,15 @@ pub(crate) struct Pipes {
     _reader: OwnedFd,
 }
 
-impl Room {
-    pub fn new(run_dir: &Path) -> Result<Room, DriverError> {
+impl ScratchDir {
+    pub fn new(run_dir: &Path) -> Result<ScratchDir, DriverError> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let name = format!("{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let path = run_dir.join(ROOMS).join(&name);
         // An earlier process may have had the same number.
         let _ = fs::remove_dir_all(&path);
         make_folder(&path, 0o700).map_err(DriverError::io("make folder", &path))?;
-        Ok(Room { path, name })
+        Ok(ScratchDir { path, name })
     }
 
     pub fn pid_file(&self) -> PathBuf {
@@ -133,7 +133,7 @@ impl Room {
     }
 }
 
-impl Drop for Room {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.path);
     }
@@ -143,9 +143,9 @@ impl Drop for Room {
 /// so that has to happen first.
 pub fn sweep(run_dir: &Path) {
     let own = format!("{}-", std::process::id());
-    for room in fs::read_dir(run_dir.join(ROOMS)).into_iter().flatten().flatten() {
-        if !room.file_name().to_string_lossy().starts_with(&own) {
-            let _ = fs::remove_dir_all(room.path());
+    for scratch in fs::read_dir(run_dir.join(ROOMS)).into_iter().flatten().flatten() {
+        if !scratch.file_name().to_string_lossy().starts_with(&own) {
+            let _ = fs::remove_dir_all(scratch.path());
         }
     }
 }

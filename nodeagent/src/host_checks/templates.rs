@@ -214,7 +214,7 @@ mod tests {
         assert_eq!(look(), Some(Seen::default()));
     }
 
-    struct Room {
+    struct Fixture {
         folder: tempfile::TempDir,
         watch: watch::Sender<Arc<Watch>>,
         inventory: TemplateInventory,
@@ -223,10 +223,10 @@ mod tests {
         last: Arc<NodeReport>,
     }
 
-    impl Room {
+    impl Fixture {
         fn new(
             look: impl Fn(&Storage, &[WatchedTemplate], &TemplateInventory) -> Option<Seen> + Send + Sync + 'static,
-        ) -> Room {
+        ) -> Fixture {
             let folder = tempfile::tempdir().expect("temporary folder");
             let (inputs, heard) = mpsc::unbounded_channel();
             let (watch, watched) = watch::channel(Arc::default());
@@ -234,7 +234,7 @@ mod tests {
             let seen = inventory.clone();
             let look: CheckFn = Arc::new(move |storage, templates| look(storage, templates, &seen));
             tokio::spawn(monitor(watched, findings, inventory.clone(), look, FAST));
-            Room { folder, watch, inventory, heard, last: Arc::default() }
+            Fixture { folder, watch, inventory, heard, last: Arc::default() }
         }
 
         fn lay(&self, storage: &str, template: &str) {
@@ -267,49 +267,49 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_on_each_storage_is_told_up_to_where_it_was_looked_for() {
-        let mut room = Room::new(look);
-        room.lay("one", "a");
-        room.lay("two", "b");
-        room.tell(&[("gone", 1), ("one", 2), ("two", 3)], &[("a", 4), ("b", 5)]);
-        room.until("two", Some((5, &["b"]))).await;
-        room.until("one", Some((5, &["a"]))).await;
+        let mut fixture = Fixture::new(look);
+        fixture.lay("one", "a");
+        fixture.lay("two", "b");
+        fixture.tell(&[("gone", 1), ("one", 2), ("two", 3)], &[("a", 4), ("b", 5)]);
+        fixture.until("two", Some((5, &["b"]))).await;
+        fixture.until("one", Some((5, &["a"]))).await;
         // A template that was registered later is looked for at once, and reported as missing.
-        room.tell(&[("gone", 1), ("one", 2), ("two", 3)], &[("a", 4), ("b", 5), ("c", 9)]);
-        room.until("one", Some((9, &["a"]))).await;
+        fixture.tell(&[("gone", 1), ("one", 2), ("two", 3)], &[("a", 4), ("b", 5), ("c", 9)]);
+        fixture.until("one", Some((9, &["a"]))).await;
         // Nothing notices a new folder before the next look in an hour, except this call.
-        room.lay("one", "c");
-        room.inventory.changed();
-        room.until("one", Some((9, &["a", "c"]))).await;
-        room.tell(&[("two", 3)], &[("b", 5)]);
-        room.until("one", None).await;
+        fixture.lay("one", "c");
+        fixture.inventory.changed();
+        fixture.until("one", Some((9, &["a", "c"]))).await;
+        fixture.tell(&[("two", 3)], &[("b", 5)]);
+        fixture.until("one", None).await;
     }
 
     #[tokio::test]
     async fn a_storage_that_hangs_says_nothing_until_it_answers() {
         let (go, wait) = std::sync::mpsc::channel::<()>();
         let wait = std::sync::Mutex::new(wait);
-        let mut room = Room::new(move |storage, templates, inventory| {
+        let mut fixture = Fixture::new(move |storage, templates, inventory| {
             if storage.name.as_str() == "slow" && templates.len() > 1 {
                 let _ = wait.lock().expect("one look at a time").recv();
             }
             look(storage, templates, inventory)
         });
-        room.lay("slow", "a");
-        room.tell(&[("slow", 1)], &[("a", 2)]);
-        room.until("slow", Some((2, &["a"]))).await;
-        room.tell(&[("slow", 1)], &[("a", 2), ("b", 3)]);
-        room.until("slow", None).await;
+        fixture.lay("slow", "a");
+        fixture.tell(&[("slow", 1)], &[("a", 2)]);
+        fixture.until("slow", Some((2, &["a"]))).await;
+        fixture.tell(&[("slow", 1)], &[("a", 2), ("b", 3)]);
+        fixture.until("slow", None).await;
         go.send(()).expect("it waits");
-        room.until("slow", Some((3, &["a"]))).await;
+        fixture.until("slow", Some((3, &["a"]))).await;
     }
 
     #[tokio::test]
     async fn layers_are_found_where_they_are_whole() {
-        let mut room = Room::new(look);
+        let mut fixture = Fixture::new(look);
         let hex = "0".repeat(64);
         let path = cluster::Template::imported_path(&hex);
         for storage in ["one", "two"] {
-            let place = room.folder.path().join(storage).join(&path);
+            let place = fixture.folder.path().join(storage).join(&path);
             fs::create_dir_all(&place).expect("a folder");
             let kept = template::StoredTemplate { format: 1, digest: format!("sha256:{hex}"), entries: 1, bytes: 1 };
             let kept = serde_json::to_vec(&kept).expect("plain data");
@@ -322,11 +322,11 @@ mod tests {
             path: path.as_str().into(),
             registered: Revision(3),
         };
-        let [one, two] = ["one", "two"].map(|it| room.folder.path().join(it));
+        let [one, two] = ["one", "two"].map(|it| fixture.folder.path().join(it));
         let storages = vec![storage("one", &one, 1), storage("two", &two, 2)];
-        room.watch.send_replace(Arc::new(Watch { storages, templates: vec![watched.clone()], ..Watch::default() }));
-        room.until("one", Some((3, &["os"]))).await;
-        room.until("two", Some((3, &["os"]))).await;
+        fixture.watch.send_replace(Arc::new(Watch { storages, templates: vec![watched.clone()], ..Watch::default() }));
+        fixture.until("one", Some((3, &["os"]))).await;
+        fixture.until("two", Some((3, &["os"]))).await;
         let template = cluster::Template {
             name: watched.name,
             version: "".into(),
@@ -339,14 +339,14 @@ mod tests {
             origin: "".into(),
             architecture: "".into(),
         };
-        assert_eq!(room.inventory.elsewhere(&one, &template), Some(two.clone()));
-        assert_eq!(room.inventory.elsewhere(&two, &template), Some(one.clone()));
-        room.inventory.was_read(&two, &template.digest, false);
-        room.until("two", Some((3, &[]))).await;
-        assert_eq!(room.inventory.elsewhere(&one, &template), None, "it is damaged there");
-        room.inventory.was_read(&two, &template.digest, true);
-        room.until("two", Some((3, &["os"]))).await;
+        assert_eq!(fixture.inventory.elsewhere(&one, &template), Some(two.clone()));
+        assert_eq!(fixture.inventory.elsewhere(&two, &template), Some(one.clone()));
+        fixture.inventory.was_read(&two, &template.digest, false);
+        fixture.until("two", Some((3, &[]))).await;
+        assert_eq!(fixture.inventory.elsewhere(&one, &template), None, "it is damaged there");
+        fixture.inventory.was_read(&two, &template.digest, true);
+        fixture.until("two", Some((3, &["os"]))).await;
         let by_hand = cluster::Template { digest: "".into(), ..template };
-        assert_eq!(room.inventory.elsewhere(&one, &by_hand), None, "nothing says that another is the same");
+        assert_eq!(fixture.inventory.elsewhere(&one, &by_hand), None, "nothing says that another is the same");
     }
 }

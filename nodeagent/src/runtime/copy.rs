@@ -19,7 +19,7 @@ use template::copy::{Links, Owners, Receiver};
 use super::oci::users;
 use crate::host::cgroups::Hierarchies;
 use crate::host::error::DriverError;
-use crate::host::exec::{Inside, Room};
+use crate::host::exec::{Inside, ScratchDir};
 use crate::host::starters::{Starters, leaf_of};
 use crate::host::workload::Workload;
 
@@ -50,22 +50,23 @@ pub(crate) fn start(
     let failed = |source| DriverError::starter(OPERATION, *workload)(source);
     let task = starters.task_of(workload).map_err(failed)?.ok_or_else(|| refused("it does not run".to_owned()))?;
     let greeting = starters.client(workload).and_then(|mut client| client.greeting()).map_err(failed)?;
-    let room = Room::new(starters.run_dir())?;
+    let scratch = ScratchDir::new(starters.run_dir())?;
     let wire::CopyFiles { path, is_inward, keeps_owners, user } = order;
     let plan = CopyPlan {
         pid: task.pid,
-        pid_file: room.pid_file(),
+        pid_file: scratch.pid_file(),
         path: path.into(),
         is_inward,
         keeps_owners,
         user,
         is_rescue,
     };
-    let (plan, pipes) = (serde_json::to_string(&plan).map_err(|error| refused(error.to_string()))?, room.pipes()?);
+    let (plan, pipes) = (serde_json::to_string(&plan).map_err(|error| refused(error.to_string()))?, scratch.pipes()?);
     let argv = vec![agent.into(), "copy-files".into(), plan.into()];
     let action = Action::Join { argv, env: Vec::new(), cwd: "/".into(), streams: pipes.paths.clone(), task: None };
-    let guest =
-        starters.join(workload, &room, action, greeting.unified_hidden.then(|| leaf_of(workload))).map_err(failed)?;
+    let guest = starters
+        .join(workload, &scratch, action, greeting.unified_hidden.then(|| leaf_of(workload)))
+        .map_err(failed)?;
     Ok(Inside { streams: pipes.streams, guest })
 }
 

@@ -15,7 +15,7 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
 use super::{Runtime, StartSpec};
 use crate::host::error::DriverError;
-use crate::host::exec::{Inside, Program, Room, Size, Streams};
+use crate::host::exec::{Inside, Program, ScratchDir, Size, Streams};
 use crate::host::starters::{PATH, SIGTERM, Starters, label_of, leaf_of};
 use crate::host::workload::{Exited, Found, Workload};
 
@@ -72,7 +72,7 @@ impl Runtime for ProcessRuntime {
             return Err(refused("runtime process knows no users"));
         }
         let task = self.starters.task_of(workload).map_err(failed)?.ok_or(refused("it does not run"))?;
-        let room = Room::new(self.starters.run_dir())?;
+        let scratch = ScratchDir::new(self.starters.run_dir())?;
         let mut env = vec![("PATH".to_owned(), PATH.to_owned())];
         env.extend(program.env.iter().cloned());
         let join = |streams| {
@@ -83,11 +83,11 @@ impl Runtime for ProcessRuntime {
                 streams,
                 task: Some(task.id),
             };
-            self.starters.join(workload, &room, action, Some(leaf_of(workload))).map_err(failed)
+            self.starters.join(workload, &scratch, action, Some(leaf_of(workload))).map_err(failed)
         };
         match program.terminal {
             None => {
-                let pipes = room.pipes()?;
+                let pipes = scratch.pipes()?;
                 let guest = join(pipes.paths.clone())?;
                 Ok(Inside { streams: pipes.streams, guest })
             }

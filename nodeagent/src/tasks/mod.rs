@@ -455,18 +455,18 @@ mod tests {
     use super::*;
 
     /// A storage, and the tasks of a node that uses it.
-    struct Room {
+    struct Fixture {
         folder: tempfile::TempDir,
         tasks: Tasks,
     }
 
-    impl Room {
-        fn new() -> Room {
+    impl Fixture {
+        fn new() -> Fixture {
             let folder = tempfile::tempdir().expect("temporary folder");
             fs::create_dir_all(folder.path().join("tree/bin")).expect("folder");
             fs::create_dir(folder.path().join("storage")).expect("folder");
             fs::write(folder.path().join("tree/bin/app"), "x").expect("write");
-            Room {
+            Fixture {
                 tasks: Tasks::start(
                     NodeId(1),
                     Storages::new(cluster::ClusterId(1), cluster::Generation::numbered(1), NodeId(1), folder.path()),
@@ -510,18 +510,18 @@ mod tests {
 
     #[test]
     fn tasks_run_in_order_and_each_has_one_result() {
-        let room = Room::new();
-        let (session, mut heard) = room.session();
-        session.take(room.import(1, "tree"));
-        session.take(room.import(2, "nothing"));
+        let fixture = Fixture::new();
+        let (session, mut heard) = fixture.session();
+        session.take(fixture.import(1, "tree"));
+        session.take(fixture.import(2, "nothing"));
         session.take(wire::AgentTask { id: 3, what: None });
-        session.take(room.import(4, "tree"));
+        session.take(fixture.import(4, "tree"));
         let last = results_of(&mut heard, 4);
         assert_eq!(last.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [1, 2, 3, 4]);
         let Report::Imported(first) = &last[0].1 else { panic!("{last:?}") };
         let Report::Imported(again) = &last[3].1 else { panic!("{last:?}") };
         assert!(!first.was_there && again.was_there && first.digest == again.digest);
-        assert!(room.folder.path().join("storage").join(&first.path).join("bin/app").exists());
+        assert!(fixture.folder.path().join("storage").join(&first.path).join("bin/app").exists());
         let reasons = [&last[1].1, &last[2].1].map(|report| match report {
             Report::Failed(failed) => failed.reason.clone(),
             other => panic!("{other:?}"),
@@ -531,13 +531,13 @@ mod tests {
 
     #[test]
     fn templates_are_found_verified_and_discarded() {
-        let room = Room::new();
-        let (session, mut heard) = room.session();
-        session.take(room.import(1, "tree"));
+        let fixture = Fixture::new();
+        let (session, mut heard) = fixture.session();
+        session.take(fixture.import(1, "tree"));
         let Report::Imported(imported) = results_of(&mut heard, 1).remove(0).1 else { panic!("not imported") };
-        let file = room.folder.path().join("storage").join(&imported.path).join("bin/app");
+        let file = fixture.folder.path().join("storage").join(&imported.path).join("bin/app");
         let place = |storage: &str, claim: &str| wire::TemplatePlace {
-            storage_path: room.folder.path().join(storage).to_str().expect("UTF-8").to_owned(),
+            storage_path: fixture.folder.path().join(storage).to_str().expect("UTF-8").to_owned(),
             path: imported.path.clone(),
             digest: imported.digest.clone(),
             claim: claim.to_owned(),
@@ -571,18 +571,18 @@ mod tests {
 
     #[test]
     fn cancelled_tasks_and_those_of_ended_sessions_do_not_run() {
-        let room = Room::new();
-        let (over, _) = room.session();
-        let (session, mut heard) = room.session();
+        let fixture = Fixture::new();
+        let (over, _) = fixture.session();
+        let (session, mut heard) = fixture.session();
         session.cancel(1);
-        session.take(room.import(1, "tree"));
-        let order = room.import(7, "tree");
+        session.take(fixture.import(1, "tree"));
+        let order = fixture.import(7, "tree");
         let stays = Session { reports: over.session.reports.clone(), gone: Arc::clone(&over.session.gone) };
         let tasks = over.tasks.clone();
         drop(over);
         tasks.work.send((order, stays)).expect("the thread is there");
         session.take(wire::AgentTask { id: 2, what: None });
         assert_eq!(results_of(&mut heard, 1)[0].0, 2, "a cancelled task has no result");
-        assert!(!room.folder.path().join("storage/templates").exists());
+        assert!(!fixture.folder.path().join("storage/templates").exists());
     }
 }

@@ -41,32 +41,32 @@ pub fn fields() -> BTreeMap<String, String> {
 /// Reads a proto as this project writes them, with one declaration on each line. Fields of a `oneof` belong to the
 /// message around it.
 fn parse(text: &str, all: &mut BTreeMap<String, String>) {
-    let mut rooms: Vec<String> = Vec::new();
+    let mut scopes: Vec<String> = Vec::new();
     let mut service = 0;
     for line in text.lines().map(|line| line.split("//").next().unwrap_or_default().trim()) {
         let words: Vec<&str> = line.split_whitespace().collect();
         if let ["package", name] = words[..] {
-            rooms.push(name.trim_end_matches(';').to_owned());
+            scopes.push(name.trim_end_matches(';').to_owned());
         } else if service > 0 || line.starts_with("service ") {
             service += line.matches('{').count();
             service -= line.matches('}').count();
         } else if let ["message" | "enum" | "extend", name, ..] = words[..] {
             if !line.ends_with('}') {
-                rooms.push(name.to_owned());
+                scopes.push(name.to_owned());
             }
         } else if line.starts_with("oneof ") {
-            rooms.push(String::new());
+            scopes.push(String::new());
         } else if line == "}" {
-            rooms.pop();
+            scopes.pop();
         } else if let Some((left, number)) = line.strip_suffix(';').and_then(|line| line.split_once(" = "))
             && let Ok(number) = number.split(' ').next().unwrap_or_default().parse::<i32>()
         {
             let (kind, name) = left.rsplit_once(' ').unwrap_or(("value", left));
-            let room: Vec<&str> = rooms.iter().map(String::as_str).filter(|room| !room.is_empty()).collect();
-            all.insert(format!("{}.{name}", room.join(".")), format!("{number} {kind}"));
+            let scope: Vec<&str> = scopes.iter().map(String::as_str).filter(|scope| !scope.is_empty()).collect();
+            all.insert(format!("{}.{name}", scope.join(".")), format!("{number} {kind}"));
         }
     }
-    assert_eq!(rooms.len(), 1, "a bracket is not closed: {rooms:?}");
+    assert_eq!(scopes.len(), 1, "a bracket is not closed: {scopes:?}");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::model::mirror_work::{
     Seed, SyncStage,
 };
 use crate::names::Names as _;
-use crate::volumes::{self, MirrorNews, Reach, room};
+use crate::volumes::{self, MirrorNews, Reach, space};
 
 pub(super) fn check_result(result: &CopyTaskResult) -> Result<(), Rejected> {
     let CopyTaskResult { extents, blocks, files, generations, fault, .. } = result;
@@ -222,7 +222,7 @@ impl Step<'_> {
         let (holder, unreadable) = (volumes::holder(self.state, mirror), damage.unreadable_on(keeps));
         let writes = unreadable > 0 || damage.differing() > 0 && damage.synced.contains(&keeps);
         let too_full =
-            mirror.peer_of(keeps).filter(|it| it.is_current && !room::has_room_for_renewal(self.state, mirror, it));
+            mirror.peer_of(keeps).filter(|it| it.is_current && !space::has_room_for_renewal(self.state, mirror, it));
         let refusal = match holder {
             _ if damage.is_empty() => format!("no damage of {name} is known; `quoratectl storage verify` looks for it"),
             _ if !volumes::takes_tasks(self.state, mirror) => {

@@ -18,7 +18,7 @@ use crate::model::storage::{Storage, StorageKind};
 use crate::model::time::Span;
 use crate::names::Names as _;
 use crate::state::State;
-use crate::volumes::{self, MirrorCommand, MirrorEvent, MirrorNews, Reach, room};
+use crate::volumes::{self, MirrorCommand, MirrorEvent, MirrorNews, Reach, space};
 
 /// A copy is given up for a move only after a verification, unless the last one is younger than this.
 const VERIFIED_LATELY: Span = Span::seconds(24 * 60 * 60);
@@ -362,18 +362,18 @@ impl Step<'_> {
     pub(super) fn check_size(&self, spec: &ContainerSpec) -> Result<(), Rejected> {
         let Some(storage) = self.state.storage(&spec.storage) else { return Ok(()) };
         let there = self.state.container_named(&spec.name).filter(|it| it.spec.storage == spec.storage);
-        let size = room::size_for(spec, storage);
-        if there.is_some_and(|it| size <= room::size_for(&it.spec, storage)) {
+        let size = space::size_for(spec, storage);
+        if there.is_some_and(|it| size <= space::size_for(&it.spec, storage)) {
             return Ok(());
         }
-        let refusal = room::refusal_of_size(self.state, storage, there.map(|it| it.id.into()), size);
+        let refusal = space::refusal_of_size(self.state, storage, there.map(|it| it.id.into()), size);
         refusal.map_or(Ok(()), |text| Err(invalid("disk_bytes", text)))
     }
 
     /// Does the same for the image of a shared disk.
     pub(super) fn check_disk_size(&self, storage: &Name, volume: Option<VolumeId>, bytes: u64) -> Result<(), Rejected> {
         let (storage, size) = (self.state.storage(storage), volumes::bytes_for_disk(bytes, 1));
-        let refusal = storage.and_then(|storage| room::refusal_of_size(self.state, storage, volume, size));
+        let refusal = storage.and_then(|storage| space::refusal_of_size(self.state, storage, volume, size));
         refusal.map_or(Ok(()), |text| Err(invalid("size_bytes", text)))
     }
 

@@ -93,17 +93,17 @@ pub fn gap(state: &State) -> Option<Gap> {
 /// The same, or the first container of `asked` that has no room already. Other containers that wait for room are no
 /// reason to refuse anything.
 fn gap_beside(state: &State, asked: &BTreeSet<Name>) -> Option<Gap> {
-    if !is_guarded(state) {
+    if !is_reserve_enforced(state) {
         return None;
     }
     let (settled, short) = settled(state, asked);
-    short.or_else(|| Room::of(&settled).gap(losses_to_cover(&settled)))
+    short.or_else(|| SpareCapacity::of(&settled).gap(losses_to_cover(&settled)))
 }
 
 /// Returns the whole picture, also if the settings ask for no cover.
 pub fn capacity(state: &State) -> Capacity {
     let (settled, short) = settled(state, &BTreeSet::new());
-    let room = Room::of(&settled);
+    let room = SpareCapacity::of(&settled);
     let away = settled.nodes().filter(|node| is_away(node)).map(|node| node.name.clone()).collect();
     let mut losses: Vec<Loss> = room.nodes.iter().map(|(node, _)| room.loss(node)).collect();
     losses.sort_by_key(|loss| loss.node);
@@ -127,7 +127,7 @@ pub(super) fn opened_gap(state: &State, command: &Command) -> Option<Gap> {
 
 /// Returns the room that the nodes which take containers have left.
 pub(super) fn room_left(state: &State) -> Resources {
-    total(Room::of(state).nodes.iter())
+    total(SpareCapacity::of(state).nodes.iter())
 }
 
 /// Whether `command` can open a gap, because it needs more room or takes some away.
@@ -161,7 +161,7 @@ pub fn is_weighed(state: &State, command: &Command) -> bool {
         }
         _ => false,
     };
-    asks && is_guarded(state)
+    asks && is_reserve_enforced(state)
 }
 
 /// Returns the gap that each of `commands` would open, in their order, with `under_way` carried out, and those before
@@ -333,7 +333,7 @@ fn container_of(state: &State, command: &Command) -> Option<Name> {
 }
 
 /// While a node may still serve an earlier generation nothing is placed, so there is nothing to rehearse.
-fn is_guarded(state: &State) -> bool {
+fn is_reserve_enforced(state: &State) -> bool {
     state.settings().tolerated_losses > 0 && state.awaited_from_before().is_none()
 }
 
@@ -496,14 +496,14 @@ fn sum<'a>(containers: impl Iterator<Item = &'a Arc<Container>>) -> Resources {
 }
 
 /// The nodes that take containers in a settled state, and what each has left.
-struct Room<'a> {
+struct SpareCapacity<'a> {
     state: &'a State,
     /// The node with the most memory left comes first.
     nodes: Vec<(&'a Arc<Node>, Resources)>,
 }
 
-impl<'a> Room<'a> {
-    fn of(state: &'a State) -> Room<'a> {
+impl<'a> SpareCapacity<'a> {
+    fn of(state: &'a State) -> SpareCapacity<'a> {
         let left = |node: &'a Arc<Node>| {
             let Resources { cpu_millis, memory_bytes } = node.capacity();
             let promised = Resources { cpu_millis: state.settings().cpu_promised(cpu_millis), memory_bytes };
@@ -511,7 +511,7 @@ impl<'a> Room<'a> {
         };
         let mut nodes: Vec<_> = state.nodes().filter(|node| node.accepts_new_work()).map(left).collect();
         nodes.sort_by_key(|(node, left)| (Reverse(left.memory_bytes), node.id));
-        Room { state, nodes }
+        SpareCapacity { state, nodes }
     }
 
     /// Returns the first loss of this many nodes that the others have no room for; at most two.
@@ -572,7 +572,7 @@ impl<'a> Room<'a> {
             return told(Vec::new(), None, total(others).minus(sum(ran())));
         }
         let Rehearsed { state, gap, bound } = lose(self.state, &[node]);
-        let left = if gap.is_some() { Resources::default() } else { total(Room::of(&state).nodes.iter()) };
+        let left = if gap.is_some() { Resources::default() } else { total(SpareCapacity::of(&state).nodes.iter()) };
         told(bound, gap, left)
     }
 }

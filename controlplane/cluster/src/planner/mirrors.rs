@@ -142,7 +142,7 @@ fn repair(draft: &Draft, mirror: &Mirror, copies: &BTreeMap<NodeId, u32>) -> Opt
             // A new copy would take the place of the files with that node's version of damaged blocks.
             && !mirror.work.damage.is_saved_on(node.id)
             && volumes::offers(state, node, &mirror.storage)
-            && volumes::room::lack_of_room(state, node.id, storage, mirror.volume, size).is_none()
+            && volumes::space::lack_of_room(state, node.id, storage, mirror.volume, size).is_none()
     };
     let (domain, users) = (&state.node(stays)?.failure_domain, users(state, mirror));
     let rank = |node: &&Arc<Node>| {
@@ -171,7 +171,7 @@ fn loss(draft: &Draft, mirror: &Mirror, copy: &MirrorCopy) -> Option<String> {
         None => "been away",
         Some(_) if has_failed || !volumes::offers(state, node, &mirror.storage) => "had no working disk for it",
         Some(_)
-            if mirror.work.sync == SyncStage::Queued && !volumes::room::has_room_for_sync(state, mirror, node.id) =>
+            if mirror.work.sync == SyncStage::Queued && !volumes::space::has_room_for_sync(state, mirror, node.id) =>
         {
             "had no room for it"
         }

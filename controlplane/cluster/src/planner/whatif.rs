@@ -420,7 +420,7 @@ impl Comparison<'_> {
             .collect();
         for storage in self.after.state.storages() {
             let [before, after] =
-                [self.before, &self.after.state].map(|state| crate::volumes::room::overcommit(state, storage));
+                [self.before, &self.after.state].map(|state| crate::volumes::space::overcommit(state, storage));
             let after = after.filter(|after| before.as_ref() != Some(after));
             notes.extend(after.map(|found| format!("storage {} is overcommitted then: {found}", storage.name)));
         }

@@ -37,7 +37,7 @@ fn disks(state: &State, storage: &Storage) -> Vec<Check> {
         check.bad(Verdict::Warn, measured, remedy)
     };
     let room = Check::new("disk-room", name, "room for every volume at its full size");
-    let room = match (full.first(), volumes::room::overcommit(state, storage)) {
+    let room = match (full.first(), volumes::space::overcommit(state, storage)) {
         (Some(alarm), _) => warn(room, &alarm.text),
         (None, Some(found)) => {
             room.bad(Verdict::Warn, format!("it is overcommitted: {found}"), "watch its free room, or add some")

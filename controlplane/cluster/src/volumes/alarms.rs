@@ -1,7 +1,7 @@
 //! Says what is wrong with a mirror, how far its repair is, and what an operator can do.
 
 use super::damage::{damage_text, option_for};
-use super::{Reach, loss_on, offers, queue, reach, room, size_text, state_of, time_text};
+use super::{Reach, loss_on, offers, queue, reach, size_text, space, state_of, time_text};
 use crate::model::alarm::{Alarm, AlarmKind};
 use crate::model::ids::NodeId;
 use crate::model::mirror::{CopyState, Mirror, MirrorCopy};
@@ -71,8 +71,8 @@ pub fn of_storage(state: &State, storage: &Storage) -> Vec<Alarm> {
         let text = format!("the Ceph pool of storage {name} is over 90 % full; add room before all writes wait");
         return is_low.then(|| AlarmKind::STORAGE_NEARLY_FULL.about(name, text)).into_iter().collect();
     }
-    let full = findings().filter(|(node, _)| room::is_nearly_full(state, node.id, name)).map(|(node, found)| {
-        let (node, free, floor) = (&node.name, size_text(found.bytes_free), size_text(room::floor(found.bytes_total)));
+    let full = findings().filter(|(node, _)| space::is_nearly_full(state, node.id, name)).map(|(node, found)| {
+        let (node, free, floor) = (&node.name, size_text(found.bytes_free), size_text(space::floor(found.bytes_total)));
         let text = format!(
             "the disk of {node} for storage {name} is nearly full, with about {free} free; make room, because its \
              containers cannot use the last {floor}"

@@ -10,7 +10,7 @@ pub mod fill;
 mod orders;
 mod queue;
 mod reach;
-pub mod room;
+pub mod space;
 #[cfg(test)]
 mod tests;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use planted::planted;
 
-use super::{Owner, bytes, holder, loss_on, room, takes_tasks, volumes_of};
+use super::{Owner, bytes, holder, loss_on, space, takes_tasks, volumes_of};
 use crate::digest::{self, StableHash};
 use crate::model::ids::{Incarnation, Name, NodeId, VolumeId};
 use crate::model::mirror::{CopyState, Mirror, MirrorCopy, MirrorFinding};
@@ -144,7 +144,7 @@ fn order(state: &State, mirror: &Mirror, node: NodeId) -> MirrorOrder {
             && takes_tasks(state, mirror),
         seed: work.seed.clone().filter(|_| is_fresh),
         sync_rate: state.storage(&mirror.storage).map_or(0, |storage| storage.sync_rate()),
-        peer_spare: peer.filter(|_| mirror.is_open).and_then(|peer| room::spare(state, peer.node, &mirror.storage)),
+        peer_spare: peer.filter(|_| mirror.is_open).and_then(|peer| space::spare(state, peer.node, &mirror.storage)),
     }
 }
 

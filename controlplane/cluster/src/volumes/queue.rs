@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::damage::option_for;
-use super::{MirrorCommand, Reach, offers, reach, room, state_of, takes_tasks, users, wanted_node};
+use super::{MirrorCommand, Reach, offers, reach, space, state_of, takes_tasks, users, wanted_node};
 use crate::model::container::{Class, Container};
 use crate::model::ids::NodeId;
 use crate::model::mirror::{CopyState, Mirror};
@@ -130,7 +130,7 @@ fn own_hindrance(state: &State, mirror: &Mirror) -> Option<&'static str> {
         () if is_whole && verifies && takes_tasks(state, mirror) => Some(VERIFICATION),
         () if super::holder(state, mirror).is_some_and(spares_source) => Some("the end of the other copy's use"),
         () if is_whole && needs_choice() || work.damage.is_partial && overwrites() => Some(REPAIR),
-        () if nodes(mirror, Queue::LongSyncs).any(|node| !room::has_room_for_sync(state, mirror, node)) => Some(ROOM),
+        () if nodes(mirror, Queue::LongSyncs).any(|node| !space::has_room_for_sync(state, mirror, node)) => Some(ROOM),
         () => None,
     }
 }

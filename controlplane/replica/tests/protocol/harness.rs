@@ -12,7 +12,7 @@ pub use cluster::{Role, *};
 pub use record::{Entry, HardState, LogPoint, SnapshotMeta};
 pub use replica::*;
 
-pub struct Room {
+pub struct Harness {
     pub now: Moment,
     pub members: BTreeMap<MemberId, Replica>,
     pub cut: BTreeSet<MemberId>,
@@ -52,15 +52,15 @@ pub fn member(id: u64) -> Member {
     }
 }
 
-impl Room {
-    pub fn new(ids: &[u64]) -> Room {
-        Room::with_settings(ids, Settings::default())
+impl Harness {
+    pub fn new(ids: &[u64]) -> Harness {
+        Harness::with_settings(ids, Settings::default())
     }
 
-    pub fn with_settings(ids: &[u64], settings: Settings) -> Room {
+    pub fn with_settings(ids: &[u64], settings: Settings) -> Harness {
         let members = ids.iter().map(|id| member(*id)).collect();
         let state = State::bootstrap(Bootstrap { cluster: ClusterId(1), settings, members });
-        let mut room = Room {
+        let mut harness = Harness {
             now: Moment(1_000_000_000),
             members: BTreeMap::new(),
             cut: BTreeSet::new(),
@@ -83,9 +83,9 @@ impl Room {
             sent: Vec::new(),
         };
         for id in ids {
-            room.start(MemberId(*id), Some(state.clone()));
+            harness.start(MemberId(*id), Some(state.clone()));
         }
-        room
+        harness
     }
 
     pub fn start(&mut self, id: MemberId, state: Option<State>) {

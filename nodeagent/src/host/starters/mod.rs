@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 
 use super::command;
 use super::error::DriverError;
-use super::exec::{self, Guest, Room};
+use super::exec::{self, Guest, ScratchDir};
 use super::workload::{Exited, Found, Workload, guard_policy};
 
 mod kills;
@@ -224,20 +224,20 @@ impl Starters {
     pub(crate) fn join(
         self: &Arc<Self>,
         workload: &Workload,
-        room: &Room,
+        scratch: &ScratchDir,
         action: Action,
         leaf: Option<String>,
     ) -> Result<Guest, StarterError> {
         let place = place_of(workload);
-        let label = label_of(workload, GUEST, &room.name);
+        let label = label_of(workload, GUEST, &scratch.name);
         let watch = self.client(workload)?.watch()?;
-        let start = Start { label, mode: Mode::Beside { pid_file: room.pid_file() }, action, leaf };
+        let start = Start { label, mode: Mode::Beside { pid_file: scratch.pid_file() }, action, leaf };
         let id = match self.client(workload)?.start(start, JOIN) {
             Ok(id) => id,
             Err(error) => {
                 // A start that timed out may still succeed.
                 if matches!(error, StarterError::TimedOut { .. }) {
-                    self.end_guests(|label| label.name == room.name)?;
+                    self.end_guests(|label| label.name == scratch.name)?;
                 }
                 return Err(error);
             }

@@ -15,7 +15,7 @@ use oci_spec::runtime::{BoxBuilder, Process, Spec, UserBuilder};
 
 use super::{BundleDir, OciRuntime, users};
 use crate::host::error::DriverError;
-use crate::host::exec::{Inside, Program, Room, Size, Streams, User};
+use crate::host::exec::{Inside, Program, ScratchDir, Size, Streams, User};
 use crate::host::starters::{GUEST, PATH, exec, label_of, leaf_of};
 use crate::host::workload::Workload;
 use crate::migration::checkpoint::post_restore;
@@ -35,42 +35,42 @@ pub(super) fn run(runtime: &OciRuntime, workload: &Workload, program: &Program) 
         return Err(refused("it does not run".to_owned()));
     };
     let greeting = starters.client(workload).and_then(|mut client| client.greeting()).map_err(failed)?;
-    let room = Room::new(starters.run_dir())?;
+    let scratch = ScratchDir::new(starters.run_dir())?;
     // A log of its own, apart from the container's.
-    let log = room.path.join("runtime.log");
+    let log = scratch.path.join("runtime.log");
     let place = BundleDir { runtime_log: log.clone(), log, ..runtime.place(workload) };
-    let description = room.path.join("process.json");
+    let description = scratch.path.join("process.json");
     let user = match &program.user {
         None => None,
         Some(User::Number(uid, gid)) => Some(users::User { uid: *uid, gid: *gid, groups: Vec::new() }),
-        Some(User::Name(name)) => Some(look_up(runtime, workload, &room, task.pid, name)?),
+        Some(User::Name(name)) => Some(look_up(runtime, workload, &scratch, task.pid, name)?),
     };
     write_process(&place.config(), &description, program, user)?;
     let mut argv = runtime.argv(&greeting, &place);
     argv.extend(["exec", "--detach", "--process"].map(Into::into));
-    argv.extend([description.into(), "--pid-file".into(), room.pid_file().into()]);
+    argv.extend([description.into(), "--pid-file".into(), scratch.pid_file().into()]);
     let console = match program.terminal {
         None => None,
         Some(size) => {
             argv.extend(["--console-socket", CONSOLE].map(Into::into));
-            let path = room.path.join(CONSOLE);
+            let path = scratch.path.join(CONSOLE);
             let listener = by_short_path(&path, |path| UnixListener::bind(path));
             Some((listener.map_err(DriverError::io("listen on", &path))?, size))
         }
     };
     argv.push(place.id.clone().into());
-    let pipes = if console.is_none() { Some(room.pipes()?) } else { None };
+    let pipes = if console.is_none() { Some(scratch.pipes()?) } else { None };
     let nowhere = || [(); 3].map(|()| PathBuf::from("/dev/null"));
     let action = Action::Join {
         argv: post_restore::with_its_clocks(&runtime.agent, &place.bundle, task.pid, argv),
         env: vec![("PATH".into(), PATH.into())],
-        cwd: room.path.clone(),
+        cwd: scratch.path.clone(),
         streams: pipes.as_ref().map_or_else(nowhere, |pipes| pipes.paths.clone()),
         task: None,
     };
     // As for the container itself: a runtime that does not see cgroup2 leaves the program in its own group.
     let leaf = greeting.unified_hidden.then(|| leaf_of(workload));
-    let guest = starters.join(workload, &room, action, leaf).map_err(|error| match (error, place.words()) {
+    let guest = starters.join(workload, &scratch, action, leaf).map_err(|error| match (error, place.words()) {
         (StarterError::Refused { no_lease: false, .. }, Some(reason)) => refused(reason),
         (error, _) => failed(error),
     })?;
@@ -80,7 +80,7 @@ pub(super) fn run(runtime: &OciRuntime, workload: &Workload, program: &Program) 
             Ok(master) => Streams::Terminal(master),
             Err(error) => {
                 (guest.end)();
-                return Err(DriverError::io("receive the terminal at", room.path.join(CONSOLE))(error));
+                return Err(DriverError::io("receive the terminal at", scratch.path.join(CONSOLE))(error));
             }
         },
         (None, None) => unreachable!("there are pipes where there is no terminal"),
@@ -92,13 +92,13 @@ pub(super) fn run(runtime: &OciRuntime, workload: &Workload, program: &Program) 
 fn look_up(
     runtime: &OciRuntime,
     workload: &Workload,
-    room: &Room,
+    scratch: &ScratchDir,
     pid: i32,
     name: &str,
 ) -> Result<users::User, DriverError> {
-    let answer = room.path.join("user");
+    let answer = scratch.path.join("user");
     let argv = [runtime.agent.clone().into(), "look-up-user".into(), pid.to_string().into(), "--".into(), name.into()];
-    let label = label_of(workload, GUEST, &room.name);
+    let label = label_of(workload, GUEST, &scratch.name);
     let asked = runtime.starters.client(workload).and_then(|mut client| {
         // Errors go to the same file as the answer.
         client.run(label, exec(argv.into(), &answer), LOOK_UP)

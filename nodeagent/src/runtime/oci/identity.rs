@@ -398,8 +398,8 @@ mod tests {
 
     #[test]
     fn a_system_has_an_id_of_its_own_and_keeps_one_that_it_was_given() {
-        let room = tempfile::tempdir().expect("temporary folder");
-        let [root, template] = ["root", "template"].map(|name| room.path().join(name));
+        let directory = tempfile::tempdir().expect("temporary folder");
+        let [root, template] = ["root", "template"].map(|name| directory.path().join(name));
         [&root, &template].iter().for_each(|it| fs::create_dir_all(it.join("etc")).expect("folder"));
         let (own, other) = (0xabc_u128 << 64 | 7, 0xabc_u128 << 64 | 8);
         let (given, baked) = (format!("{:032x}\n", u128::MAX), format!("{:032x}\n", u128::MAX - 1));
@@ -424,13 +424,13 @@ mod tests {
 
     #[test]
     fn settings_of_podman_are_written_for_debian_and_never_replaced() {
-        let room = tempfile::tempdir().expect("temporary folder");
-        let (root, file) = (room.path().to_owned(), room.path().join("etc/containers/containers.conf"));
+        let directory = tempfile::tempdir().expect("temporary folder");
+        let (root, file) = (directory.path().to_owned(), directory.path().join("etc/containers/containers.conf"));
         let identity = Identity { root, layers: Vec::new(), machine_id: 1, ..Identity::default() };
         let after = || identity.allow_podman().ok().and_then(|()| fs::read_to_string(&file).ok());
         assert_eq!(after(), None);
-        fs::create_dir(room.path().join("etc")).expect("folder");
-        fs::write(room.path().join("etc/debian_version"), "12\n").expect("written");
+        fs::create_dir(directory.path().join("etc")).expect("folder");
+        fs::write(directory.path().join("etc/debian_version"), "12\n").expect("written");
         assert_eq!(after().as_deref(), Some(PODMAN));
         fs::write(&file, "").expect("written");
         assert_eq!(after().as_deref(), Some(""));
@@ -438,14 +438,14 @@ mod tests {
 
     #[test]
     fn names_and_keys_are_written_once() {
-        let room = tempfile::tempdir().expect("temporary folder");
-        let (area, root) = (room.path().join("area"), room.path().join("root"));
+        let directory = tempfile::tempdir().expect("temporary folder");
+        let (area, root) = (directory.path().join("area"), directory.path().join("root"));
         for folder in [area.join(OWN).join("etc"), root.join("etc"), root.join("root/.ssh")] {
             fs::create_dir_all(folder).expect("folder");
         }
         fs::write(root.join("root/.ssh/authorized_keys"), "ssh-rsa A admin\n").expect("written");
         // What a template has there must not lead out of the root file system.
-        symlink(room.path().join("outside"), root.join("etc/hostname")).expect("link");
+        symlink(directory.path().join("outside"), root.join("etc/hostname")).expect("link");
         let ssh_keys = ["ssh-rsa A admin", "ssh-ed25519 B me"].map(str::to_owned).to_vec();
         let mut spec =
             StartSpec { volume: Volume::of_folder(&area), ssh_keys, ..StartSpec::new(WORKLOAD, "web".to_owned()) };
@@ -454,13 +454,13 @@ mod tests {
         assert_eq!(text("etc/hostname"), "web\n");
         assert!(text("etc/hosts").contains("127.0.1.1\tweb\n"));
         assert_eq!(text("root/.ssh/authorized_keys"), "ssh-rsa A admin\nssh-ed25519 B me\n");
-        assert!(!room.path().join("outside").exists());
+        assert!(!directory.path().join("outside").exists());
 
         super::super::note_start(&spec).expect("noted");
         fs::write(root.join("etc/hostname"), "# ours\nmail\n").expect("written");
         Identity::of(&spec, &root).write_or_complain();
         assert_eq!(text("etc/hostname"), "# ours\nmail\n");
-        let config = room.path().join("config.json");
+        let config = directory.path().join("config.json");
         fs::write(&config, "{\"hostname\": \"web\"}").expect("written");
         name_host(&root, &config).expect("read");
         assert!(fs::read_to_string(&config).expect("a file").contains("\"mail\""));
@@ -477,8 +477,8 @@ mod tests {
 
     #[test]
     fn a_renamed_system_keeps_its_domain() {
-        let room = tempfile::tempdir().expect("temporary folder");
-        let (root, etc) = (room.path().to_owned(), room.path().join("etc"));
+        let directory = tempfile::tempdir().expect("temporary folder");
+        let (root, etc) = (directory.path().to_owned(), directory.path().join("etc"));
         fs::create_dir(&etc).expect("folder");
         fs::write(etc.join("hostname"), "old.example.org\r\n").expect("written");
         fs::write(etc.join("hosts"), "10.0.0.5 old.example.org old\n").expect("written");
@@ -499,8 +499,8 @@ mod tests {
             ("shop", 2, false, ("shop", 2, "shop")),
             ("shop", 1 << 64, true, ("shop", 1 << 64, "shop")),
         ] {
-            let room = tempfile::tempdir().expect("temporary folder");
-            let (area, root) = (room.path().join("area"), room.path().join("root"));
+            let directory = tempfile::tempdir().expect("temporary folder");
+            let (area, root) = (directory.path().join("area"), directory.path().join("root"));
             for folder in [area.join(OWN), root.join("etc/ssh"), root.join("root")] {
                 fs::create_dir_all(folder).expect("folder");
             }

@@ -45,13 +45,14 @@ mod tests {
 
     #[test]
     fn tmp_is_mounted_where_the_system_would_do_it() {
-        let room = tempfile::tempdir().expect("temporary folder");
+        let directory = tempfile::tempdir().expect("temporary folder");
         let link = |layer: &str, path: &str, target: &str| {
-            let path = room.path().join(layer).join(path);
+            let path = directory.path().join(layer).join(path);
             fs::create_dir_all(path.parent().expect("a folder")).expect("folder");
             symlink(target, path).expect("link");
         };
-        let wanted = |names: &[&str]| is_wanted(&names.iter().map(|name| room.path().join(name)).collect::<Vec<_>>());
+        let wanted =
+            |names: &[&str]| is_wanted(&names.iter().map(|name| directory.path().join(name)).collect::<Vec<_>>());
         link("debian-13", "usr/lib/systemd/system/local-fs.target.wants/tmp.mount", "../tmp.mount");
         link("enabled", "etc/systemd/system/local-fs.target.wants/tmp.mount", "/usr/share/systemd/tmp.mount");
         link("masked", "etc/systemd/system/tmp.mount", "/dev/null");

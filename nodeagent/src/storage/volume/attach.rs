@@ -55,7 +55,7 @@ mod tests {
     use crate::storage::contract::{storages_in, unmount_when_idle, with_own_mounts};
 
     /// A private area, and the folder to mount its image at. The thread has its own mount namespace.
-    struct Room {
+    struct Fixture {
         folder: tempfile::TempDir,
         protected: bool,
     }
@@ -65,7 +65,7 @@ mod tests {
         AttachPlan { image, target, watched, progress }
     }
 
-    impl Room {
+    impl Fixture {
         fn plan(&self, name: &str, bytes: u64) -> AttachPlan {
             let folder = self.folder.path().join(name);
             fs::create_dir_all(&folder).expect("folder");
@@ -86,41 +86,41 @@ mod tests {
         }
     }
 
-    fn apart(test: fn(Room)) {
+    fn apart(test: fn(Fixture)) {
         apart_with(false, test);
     }
 
-    fn apart_with(protected: bool, test: fn(Room)) {
-        with_own_mounts(move || test(Room { folder: tempfile::tempdir().expect("temporary folder"), protected }));
+    fn apart_with(protected: bool, test: fn(Fixture)) {
+        with_own_mounts(move || test(Fixture { folder: tempfile::tempdir().expect("temporary folder"), protected }));
     }
 
     #[test]
     fn image_keeps_its_files_grows_and_is_released_when_unmounted() {
-        apart(|room| {
-            let small = room.plan("area", 64 << 20);
+        apart(|fixture| {
+            let small = fixture.plan("area", 64 << 20);
             run(&small).expect("made and mounted");
-            fs::write(room.file(), "kept").expect("write");
-            let (blocks, image) = (room.blocks(), real(&small.image.file).expect("a path"));
+            fs::write(fixture.file(), "kept").expect("write");
+            let (blocks, image) = (fixture.blocks(), real(&small.image.file).expect("a path"));
             assert!(await_unused(&image, Duration::from_millis(20)).is_err(), "it is mounted");
-            room.unmount();
+            fixture.unmount();
             await_unused(&image, WRITTEN_WITHIN).expect("let go of");
-            run(&room.plan("area", 96 << 20)).expect("mounted");
-            assert!(room.blocks() > blocks + 7_000, "less than a block group is added too");
-            room.unmount();
+            run(&fixture.plan("area", 96 << 20)).expect("mounted");
+            assert!(fixture.blocks() > blocks + 7_000, "less than a block group is added too");
+            fixture.unmount();
             // First larger, then smaller, which changes nothing.
             for bytes in [512 << 20, 64 << 20] {
-                run(&room.plan("area", bytes)).expect("mounted");
-                assert_eq!(fs::read_to_string(room.file()).expect("read"), "kept");
-                assert!(room.blocks() > 7 * blocks, "{} after {blocks}", room.blocks());
-                room.unmount();
+                run(&fixture.plan("area", bytes)).expect("mounted");
+                assert_eq!(fs::read_to_string(fixture.file()).expect("read"), "kept");
+                assert!(fixture.blocks() > 7 * blocks, "{} after {blocks}", fixture.blocks());
+                fixture.unmount();
             }
         });
     }
 
     #[test]
     fn file_system_with_an_error_is_noticed_and_repaired_at_the_next_mount() {
-        apart(|room| {
-            let plan = room.plan("area", 64 << 20);
+        apart(|fixture| {
+            let plan = fixture.plan("area", 64 << 20);
             run(&plan).expect("made and mounted");
             assert_eq!(watch::fault(&plan.watched), None);
             let device =
@@ -128,12 +128,12 @@ mod tests {
             let trigger = Path::new("/sys/fs/ext4").join(device.file_name().expect("a name")).join("trigger_fs_error");
             fs::write(trigger, "a test").expect("an error");
             assert!(watch::fault(&plan.watched).is_some_and(|fault| fault.contains("has failed")));
-            room.unmount();
+            fixture.unmount();
             run(&plan).expect("repaired and mounted");
             assert_eq!(watch::fault(&plan.watched), None);
             let findings = crate::host::progress::findings(&plan.image.claimed);
             assert_eq!(findings.values().map(|it| &*it.repaired).collect::<Vec<_>>(), ["its file system"]);
-            room.unmount();
+            fixture.unmount();
         });
     }
 
@@ -176,31 +176,31 @@ mod tests {
     }
 
     /// Mounts a copy of an image as it was when its machine died. Returns the time from the first mount to the second.
-    fn taken_over(room: &Room) -> Duration {
-        let (one, other) = (room.plan("one", 64 << 20), room.plan("other", 64 << 20));
+    fn taken_over(fixture: &Fixture) -> Duration {
+        let (one, other) = (fixture.plan("one", 64 << 20), fixture.plan("other", 64 << 20));
         run(&one).expect("made and mounted");
-        fs::write(room.file(), "kept").expect("write");
-        File::open(room.file()).and_then(|file| file.sync_all()).expect("sync");
+        fs::write(fixture.file(), "kept").expect("write");
+        File::open(fixture.file()).and_then(|file| file.sync_all()).expect("sync");
         fs::copy(&one.image.file, &other.image.file).expect("copy");
-        room.unmount();
+        fixture.unmount();
         let began = Instant::now();
         run(&other).expect("mounted");
-        assert_eq!(fs::read_to_string(room.file()).expect("read"), "kept");
-        room.unmount();
+        assert_eq!(fs::read_to_string(fixture.file()).expect("read"), "kept");
+        fixture.unmount();
         began.elapsed()
     }
 
     #[test]
     fn image_of_a_dead_machine_is_mounted_after_a_time_without_writes() {
-        apart(|room| assert!(taken_over(&room) >= Duration::from_secs(2), "it was never closed"));
+        apart(|fixture| assert!(taken_over(&fixture) >= Duration::from_secs(2), "it was never closed"));
     }
 
     /// The file system itself waits to see whether another node writes to it.
     #[test]
     #[ignore = "tests/group processes-long"]
     fn image_with_mmp_is_taken_over_after_a_longer_wait() {
-        apart_with(true, |room| {
-            let took = taken_over(&room);
+        apart_with(true, |fixture| {
+            let took = taken_over(&fixture);
             println!("an area with mmp was taken over after {took:?}");
             assert!(took >= Duration::from_secs(10) && took <= Duration::from_secs(60), "{took:?}");
         });

@@ -204,13 +204,13 @@ mod tests {
     use super::*;
     use crate::storage::OWN;
 
-    struct Room(tempfile::TempDir, Logs);
+    struct Fixture(tempfile::TempDir, Logs);
 
-    impl Room {
-        fn new() -> Room {
-            let room = Room(tempfile::tempdir().expect("temporary folder"), Logs::default());
-            fs::create_dir(room.0.path().join(OWN)).expect("folder");
-            room
+    impl Fixture {
+        fn new() -> Fixture {
+            let fixture = Fixture(tempfile::tempdir().expect("temporary folder"), Logs::default());
+            fs::create_dir(fixture.0.path().join(OWN)).expect("folder");
+            fixture
         }
 
         /// The log as the first program of a container has it open.
@@ -236,19 +236,19 @@ mod tests {
 
     #[test]
     fn the_last_lines_are_found_and_what_was_never_written_is_empty() {
-        let room = Room::new();
-        assert_eq!((room.text(None), room.text(Some(3))), (String::new(), String::new()));
-        room.log().write_all(b"one\ntwo\n\nfour\nfi").expect("write");
+        let fixture = Fixture::new();
+        assert_eq!((fixture.text(None), fixture.text(Some(3))), (String::new(), String::new()));
+        fixture.log().write_all(b"one\ntwo\n\nfour\nfi").expect("write");
         for (tail, text) in [(0, ""), (1, "fi"), (2, "four\nfi"), (3, "\nfour\nfi"), (5, "one\ntwo\n\nfour\nfi")] {
-            assert_eq!(room.text(Some(tail)), text, "{tail} lines");
+            assert_eq!(fixture.text(Some(tail)), text, "{tail} lines");
         }
-        assert_eq!(room.text(Some(99)), room.text(None));
+        assert_eq!(fixture.text(Some(99)), fixture.text(None));
     }
 
     #[test]
     fn a_log_is_cut_without_loss_and_readers_go_on() {
-        let room = Room::new();
-        let mut log = room.log();
+        let fixture = Fixture::new();
+        let mut log = fixture.log();
         let line = |number: u64| format!("{number:0>99}\n");
         let mut next = 0;
         let mut say = |lines: u64| {
@@ -258,23 +258,23 @@ mod tests {
             text
         };
         let first = say(20_000);
-        let mut reader = room.1.read(&Volume::of_folder(room.0.path()), Some(1)).expect("a log");
+        let mut reader = fixture.1.read(&Volume::of_folder(fixture.0.path()), Some(1)).expect("a log");
         assert_eq!(rest(&mut reader), line(19_999));
-        room.1.shorten(&Volume::of_folder(room.0.path())).expect("short enough");
-        assert_eq!(room.text(None), first);
+        fixture.1.shorten(&Volume::of_folder(fixture.0.path())).expect("short enough");
+        assert_eq!(fixture.text(None), first);
         let mut all = first;
         for _ in 0..3 {
             let mut said = say(84_000);
-            room.1.shorten(&Volume::of_folder(room.0.path())).expect("cut");
+            fixture.1.shorten(&Volume::of_folder(fixture.0.path())).expect("cut");
             said += &say(10);
-            assert!(length(&room.0.path().join(OWN).join(LOG)).expect("there") <= 2 * GRAIN);
+            assert!(length(&fixture.0.path().join(OWN).join(LOG)).expect("there") <= 2 * GRAIN);
             assert!(rest(&mut reader) == said, "a reader misses something, or hears it twice");
-            assert_eq!(room.text(Some(2)), said[said.len() - 200..]);
+            assert_eq!(fixture.text(Some(2)), said[said.len() - 200..]);
             all += &said;
-            let kept = room.text(None);
+            let kept = fixture.text(None);
             assert!(all.ends_with(&kept) && kept.len() as u64 >= LENGTH_MAX);
         }
-        let later = Logs::default().read(&Volume::of_folder(room.0.path()), Some(80_000)).expect("a log").position;
+        let later = Logs::default().read(&Volume::of_folder(fixture.0.path()), Some(80_000)).expect("a log").position;
         assert!(later < LENGTH_MAX, "lines of the piece that was cut off are found: {later}");
     }
 }

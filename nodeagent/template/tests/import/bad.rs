@@ -10,13 +10,13 @@ use super::support::*;
 
 /// Imports an archive with one bad entry and compares the error. The storage and the files beside it must be unchanged.
 fn entry_refused(archive: Tar, path: &str, why: EntryError) {
-    let room = Room::new();
-    fs::write(room.beside("victim"), b"untouched").expect("write");
-    let error = refused(&room, room.import_tar(&archive.end()));
+    let fixture = Fixture::new();
+    fs::write(fixture.beside("victim"), b"untouched").expect("write");
+    let error = refused(&fixture, fixture.import_tar(&archive.end()));
     bad_entry(&error, path, &why);
     assert_eq!(error.reason(), "bad-archive");
-    assert_eq!(fs::read(room.beside("victim")).expect("read"), b"untouched");
-    assert!(!room.beside("evil").exists());
+    assert_eq!(fs::read(fixture.beside("victim")).expect("read"), b"untouched");
+    assert!(!fixture.beside("evil").exists());
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn special_files_are_refused_and_others_on_request() {
     entry_refused(Tar::default().node(EntryType::Char, "srv/null"), "srv/null", EntryError::Device);
     entry_refused(Tar::default().node(EntryType::Block, "device/sda"), "device/sda", EntryError::Device);
     entry_refused(Tar::default().node(EntryType::Fifo, "run/pipe"), "run/pipe", EntryError::Fifo);
-    let room = Room::new();
+    let fixture = Fixture::new();
     let refuse = Policy {
         set_id: Treatment::Refuse,
         capabilities: Treatment::Refuse,
@@ -77,9 +77,9 @@ fn special_files_are_refused_and_others_on_request() {
         (Tar::default().node(EntryType::Char, "dev/null"), "dev/null", EntryError::Device),
     ];
     for (archive, path, why) in cases {
-        let mut order = room.order(room.file("a.tar", &archive.end()));
+        let mut order = fixture.order(fixture.file("a.tar", &archive.end()));
         order.policy = refuse;
-        bad_entry(&refused(&room, run(&order)), path, &why);
+        bad_entry(&refused(&fixture, run(&order)), path, &why);
     }
 }
 
@@ -90,8 +90,8 @@ fn an_entry_is_there_once() {
     entry_refused(Tar::default().folder("a").link("a", "b"), "a", EntryError::Twice);
     entry_refused(Tar::default().file("a", b"x").hard_link("a", "a"), "a", EntryError::Twice);
     // Many archives name a folder several times. The last attributes count.
-    let room = Room::new();
-    room.import_tar(&Tar::default().file("a/b", b"x").folder("a").folder("a/").end()).expect("imports");
+    let fixture = Fixture::new();
+    fixture.import_tar(&Tar::default().file("a/b", b"x").folder("a").folder("a/").end()).expect("imports");
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn sparse_maps_that_lie_are_refused() {
         let mut content = map.to_vec();
         content.resize(512, 0);
         content.extend_from_slice(&[7; 512]);
-        let room = Room::new();
+        let fixture = Fixture::new();
         let archive = Tar::default()
             .extended(&[
                 ("GNU.sparse.major", b"1"),
@@ -165,7 +165,7 @@ fn sparse_maps_that_lie_are_refused() {
             ])
             .file("x", &content)
             .end();
-        refused(&room, room.import_tar(&archive)).line()
+        refused(&fixture, fixture.import_tar(&archive)).line()
     };
     for (map, size) in [
         (&b"1\n4096\n512\n"[..], &b"4096"[..]),
@@ -187,35 +187,35 @@ fn archives_that_were_cut_or_changed_are_damaged() {
     let marks = [whole.0.len(), 512 + 2048, 512 + 2048 + 512, 512 + 700, 200];
     for compress in [|bytes: &[u8]| bytes.to_vec(), gzip, zstd, xz] {
         for cut in marks {
-            let room = Room::new();
-            let error = refused(&room, room.import_tar(&compress(&whole.0[..cut])));
+            let fixture = Fixture::new();
+            let error = refused(&fixture, fixture.import_tar(&compress(&whole.0[..cut])));
             assert_eq!(error.reason(), "bad-archive", "cut at {cut}: {}", error.line());
         }
     }
     let mut changed = Tar::default().file("first", b"x").file("second", b"x").end();
     changed[1024 + 3] ^= 1;
-    let room = Room::new();
-    let error = refused(&room, room.import_tar(&changed));
+    let fixture = Fixture::new();
+    let error = refused(&fixture, fixture.import_tar(&changed));
     assert_eq!(error.line(), "the archive is damaged after \"first\": the checksum of a header is wrong");
     for content in [&b"no archive at all"[..], b"", &[0x1f, 0x8b, 8, 0], &[0xff; 2048]] {
-        let room = Room::new();
-        assert_eq!(refused(&room, room.import_tar(content)).reason(), "bad-archive");
+        let fixture = Fixture::new();
+        assert_eq!(refused(&fixture, fixture.import_tar(content)).reason(), "bad-archive");
     }
     let packed = gzip(&Tar::default().file("first", &[1; 2000]).end());
-    let error = refused(&room, room.import_tar(&packed[..packed.len() - 4]));
+    let error = refused(&fixture, fixture.import_tar(&packed[..packed.len() - 4]));
     assert_eq!(error.reason(), "bad-archive", "the checksum of gzip is missing");
 }
 
 #[test]
 fn files_of_other_formats_are_refused_by_name() {
     for (start, what) in [(&b"BZh91AY&SY\x01"[..], "compressed by bzip2"), (b"hsqs\x07\0", "a squashfs image")] {
-        let room = Room::new();
-        let error = refused(&room, room.import_tar(&[start, &[7; 2000]].concat()));
+        let fixture = Fixture::new();
+        let error = refused(&fixture, fixture.import_tar(&[start, &[7; 2000]].concat()));
         assert!(error.line().contains(&format!("archive is {what}, which cannot be imported")), "{}", error.line());
         assert_eq!(error.reason(), "bad-archive");
     }
-    let room = Room::new();
-    let error = refused(&room, room.import_tar(&[7; 2048]));
+    let fixture = Fixture::new();
+    let error = refused(&fixture, fixture.import_tar(&[7; 2048]));
     assert!(error.line().starts_with("this is not a tar archive"), "{}", error.line());
 }
 
@@ -228,18 +228,18 @@ fn headers_without_an_entry_are_refused() {
         Tar::default().add(&Tar::header(EntryType::XHeader, "x", 0, 9), b"99 path=x").file("z", b"").end(),
         Tar::default().add(&Tar::header(EntryType::XHeader, "x", 0, 4), b"abcd").file("z", b"").end(),
     ] {
-        let room = Room::new();
-        assert_eq!(refused(&room, room.import_tar(&archive)).reason(), "bad-archive");
+        let fixture = Fixture::new();
+        assert_eq!(refused(&fixture, fixture.import_tar(&archive)).reason(), "bad-archive");
     }
 }
 
 #[test]
 fn sources_beyond_a_limit_are_refused_early() {
-    let room = Room::new();
+    let fixture = Fixture::new();
     let refused_with = |limits: Limits, archive: &[u8]| {
-        let mut order = room.order(room.file("a", archive));
+        let mut order = fixture.order(fixture.file("a", archive));
         order.limits = limits;
-        refused(&room, run(&order))
+        refused(&fixture, run(&order))
     };
     let many = (0..11).fold(Tar::default(), |tar, number| tar.file(&number.to_string(), b"")).end();
     let error = refused_with(Limits { entries: 10, ..Limits::default() }, &many);
@@ -264,53 +264,53 @@ fn sources_beyond_a_limit_are_refused_early() {
 
 #[test]
 fn import_without_enough_free_space_is_refused_before_it_writes() {
-    let room = Room::new();
-    let archive = room.file("a", &Tar::default().file("a", &[1; 600]).end());
-    fs::create_dir(room.beside("tree")).expect("folder");
+    let fixture = Fixture::new();
+    let archive = fixture.file("a", &Tar::default().file("a", &[1; 600]).end());
+    fs::create_dir(fixture.beside("tree")).expect("folder");
     // All space is to stay free, and some is used.
     let limits = Limits { spare_percent: 100, spare_max: u64::MAX, ..Limits::default() };
-    for source in [archive, room.beside("tree")] {
-        let mut order = room.order(source);
+    for source in [archive, fixture.beside("tree")] {
+        let mut order = fixture.order(source);
         order.limits = limits;
-        let error = refused(&room, run(&order));
+        let error = refused(&fixture, run(&order));
         assert!(matches!(error, ImportError::NoRoom { free, spare, .. } if free < spare), "{error}");
         assert_eq!(error.reason(), "no-room");
     }
     // The size in the header counts before the first byte is read.
     let promise = Tar::default().add(&Tar::header(EntryType::Regular, "a", 0o644, 1 << 50), b"").end();
-    let mut order = room.order(room.file("promise", &promise));
+    let mut order = fixture.order(fixture.file("promise", &promise));
     order.limits = Limits { bytes: u64::MAX, ..Limits::default() };
-    let error = refused(&room, run(&order));
+    let error = refused(&fixture, run(&order));
     assert!(matches!(error, ImportError::NoRoom { needed, .. } if needed == 1 << 50), "{error}");
 }
 
 #[test]
 fn invalid_sources_are_refused_by_name() {
-    let room = Room::new();
+    let fixture = Fixture::new();
     for source in ["relative/path", "debian:12", "", "../up"] {
-        let mut order = room.order("/");
+        let mut order = fixture.order("/");
         order.source = source.to_owned();
-        assert_eq!(refused(&room, run(&order)).reason(), "bad-source", "{source:?}");
+        assert_eq!(refused(&fixture, run(&order)).reason(), "bad-source", "{source:?}");
     }
-    assert_eq!(refused(&room, room.import(room.beside("missing"))).reason(), "storage-failed");
-    assert_eq!(refused(&room, room.import("/dev/null")).reason(), "bad-source");
+    assert_eq!(refused(&fixture, fixture.import(fixture.beside("missing"))).reason(), "storage-failed");
+    assert_eq!(refused(&fixture, fixture.import("/dev/null")).reason(), "bad-source");
     // The template would contain itself.
-    assert_eq!(refused(&room, room.import(room.beside(""))).reason(), "bad-source");
-    let mut order = room.order("/etc/hosts");
-    order.storage = room.beside("not-mounted");
-    assert!(run(&order).is_err() && !room.beside("not-mounted").exists(), "a share that is not mounted is not made");
+    assert_eq!(refused(&fixture, fixture.import(fixture.beside(""))).reason(), "bad-source");
+    let mut order = fixture.order("/etc/hosts");
+    order.storage = fixture.beside("not-mounted");
+    assert!(run(&order).is_err() && !fixture.beside("not-mounted").exists(), "a share that is not mounted is not made");
 }
 
 #[test]
 fn folders_are_checked_as_archives_are() {
-    let room = Room::new();
-    let tree = room.beside("tree");
+    let fixture = Fixture::new();
+    let tree = fixture.beside("tree");
     fs::create_dir(&tree).expect("folder");
     let _socket = std::os::unix::net::UnixListener::bind(tree.join("socket")).expect("bind");
-    bad_entry(&refused(&room, room.import(&tree)), "socket", &EntryError::Fifo);
+    bad_entry(&refused(&fixture, fixture.import(&tree)), "socket", &EntryError::Fifo);
     fs::remove_file(tree.join("socket")).expect("remove");
     // A link is copied as a link, wherever it leads.
     symlink("/etc/shadow", tree.join("shadow")).expect("link");
-    let imported = room.import(&tree).expect("imports");
-    assert_eq!(fs::read_link(room.root(&imported).join("shadow")).expect("a link").to_str(), Some("/etc/shadow"));
+    let imported = fixture.import(&tree).expect("imports");
+    assert_eq!(fs::read_link(fixture.root(&imported).join("shadow")).expect("a link").to_str(), Some("/etc/shadow"));
 }

@@ -45,17 +45,17 @@ fn flat() -> Vec<u8> {
 }
 
 fn refused_image(image: &ImageParts) -> ImportError {
-    let room = Room::new();
-    image.write(&room.beside("layout"));
-    refused(&room, room.import(room.beside("layout")))
+    let fixture = Fixture::new();
+    image.write(&fixture.beside("layout"));
+    refused(&fixture, fixture.import(fixture.beside("layout")))
 }
 
 #[test]
 fn an_image_is_the_tree_its_layers_make_and_says_how_it_is_run() {
-    let room = Room::new();
-    image().write(&room.beside("layout"));
-    let imported = room.import(room.beside("layout")).expect("imports");
-    assert_eq!(imported.digest, room.import_tar(&flat()).expect("imports").digest);
+    let fixture = Fixture::new();
+    image().write(&fixture.beside("layout"));
+    let imported = fixture.import(fixture.beside("layout")).expect("imports");
+    assert_eq!(imported.digest, fixture.import_tar(&flat()).expect("imports").digest);
     let said = Image {
         command: vec!["/init".into(), "--loud".into()],
         env: vec!["A=b".into()],
@@ -65,32 +65,32 @@ fn an_image_is_the_tree_its_layers_make_and_says_how_it_is_run() {
     };
     assert_eq!(imported.image, Some(said.clone()));
     assert_eq!(imported.notes, ["new containers of this image run as \"web\"; `--user root` changes that"]);
-    let again = room.import(room.beside("layout")).expect("imports");
+    let again = fixture.import(fixture.beside("layout")).expect("imports");
     assert!(again.was_there && again.image == Some(said));
 }
 
 #[test]
 fn application_template_cannot_remove_files_of_the_os() {
-    let import = |image: &ImageParts, room: &Room| {
-        image.write(&room.beside("layout"));
-        run(&ImportRequest { layer: Layer::Over, ..room.order(room.beside("layout")) })
+    let import = |image: &ImageParts, fixture: &Fixture| {
+        image.write(&fixture.beside("layout"));
+        run(&ImportRequest { layer: Layer::Over, ..fixture.order(fixture.beside("layout")) })
     };
-    let room = Room::new();
-    let error = refused(&room, import(&image(), &room));
+    let fixture = Fixture::new();
+    let error = refused(&fixture, import(&image(), &fixture));
     bad_entry(&error, "never/.wh.there", &EntryError::WhiteoutBeneath);
     // An image may remove its own files. An opaque folder has no effect on the OS below it.
     let lower = Tar::default().file("srv/app/old", b"x").file("srv/app/kept", b"x").end();
     let upper = Tar::default().file("srv/app/.wh.old", b"").folder("opt").file("opt/.wh..wh..opq", b"").end();
-    let room = Room::new();
-    let imported = import(&ImageParts::new(&[plain(lower), plain(upper)]), &room).expect("imports");
-    let root = room.root(&imported);
+    let fixture = Fixture::new();
+    let imported = import(&ImageParts::new(&[plain(lower), plain(upper)]), &fixture).expect("imports");
+    let root = fixture.root(&imported);
     assert!(root.join("srv/app/kept").exists() && !root.join("srv/app/old").exists() && root.join("opt").is_dir());
     assert!(imported.notes.iter().any(|note| note.contains("whiteouts of the OS below (1)")), "{imported:?}");
 }
 
 #[test]
 fn an_archive_of_a_layout_is_the_same_image() {
-    let room = Room::new();
+    let fixture = Fixture::new();
     let image = image();
     let mut tar = Tar::default()
         .file("oci-layout", br#"{"imageLayoutVersion":"1.0.0"}"#)
@@ -98,8 +98,8 @@ fn an_archive_of_a_layout_is_the_same_image() {
     for (digest, blob) in &image.blobs {
         tar = tar.file(&format!("blobs/sha256/{}", digest.hex()), blob);
     }
-    let imported = room.import_tar(&tar.end()).expect("imports");
-    assert_eq!(imported.digest, room.import_tar(&flat()).expect("imports").digest);
+    let imported = fixture.import_tar(&tar.end()).expect("imports");
+    assert_eq!(imported.digest, fixture.import_tar(&flat()).expect("imports").digest);
     assert!(imported.image.is_some());
 }
 
@@ -114,9 +114,9 @@ fn indexes_within_indexes_lead_to_the_manifest_for_this_machine() {
     let inner = serde_json::json!({"schemaVersion": 2, "manifests": [other, attestation, ours]});
     let inner = image.blob("application/vnd.oci.image.index.v1+json", inner.to_string().into_bytes());
     image.index = serde_json::json!({"schemaVersion": 2, "manifests": [inner]});
-    let room = Room::new();
-    image.write(&room.beside("layout"));
-    room.import(room.beside("layout")).expect("imports");
+    let fixture = Fixture::new();
+    image.write(&fixture.beside("layout"));
+    fixture.import(fixture.beside("layout")).expect("imports");
 }
 
 fn named(name: &str) -> serde_json::Value {
@@ -141,11 +141,11 @@ fn of_builds_for_several_generations_of_processors_the_most_general_is_taken() {
         image.blobs.append(&mut build.blobs);
     }
     let mut import = |manifests: &[serde_json::Value]| {
-        let room = Room::new();
+        let fixture = Fixture::new();
         image.index["manifests"] = manifests.into();
-        image.write(&room.beside("layout"));
-        let imported = room.import(room.beside("layout")).expect("imports");
-        std::fs::read_to_string(room.root(&imported).join("a")).unwrap_or_default()
+        image.write(&fixture.beside("layout"));
+        let imported = fixture.import(fixture.beside("layout")).expect("imports");
+        std::fs::read_to_string(fixture.root(&imported).join("a")).unwrap_or_default()
     };
     assert_eq!(import(&manifests), "v2");
     manifests.extend([general.clone(), general]);
@@ -172,12 +172,12 @@ fn saved(image: &ImageParts) -> Tar {
 
 #[test]
 fn archives_of_docker_save_and_podman_save_are_images() {
-    let room = Room::new();
-    let imported = room.import_tar(&saved(&image()).end()).expect("imports");
-    assert_eq!(imported.digest, room.import_tar(&flat()).expect("imports").digest);
+    let fixture = Fixture::new();
+    let imported = fixture.import_tar(&saved(&image()).end()).expect("imports");
+    assert_eq!(imported.digest, fixture.import_tar(&flat()).expect("imports").digest);
     assert_eq!(imported.image.expect("an image").command, ["/init", "--loud"]);
     assert_eq!(imported.manifest, None, "no registry knows it by the digest of its configuration");
-    let again = room.import_tar(&saved(&image()).end()).expect("imports");
+    let again = fixture.import_tar(&saved(&image()).end()).expect("imports");
     assert!(again.was_there && again.image.is_some());
 }
 
@@ -191,15 +191,15 @@ fn layers_behind_symbolic_links_are_found_and_links_that_lead_out_are_refused() 
     });
     let manifest = br#"[{"Config": "c.json", "RepoTags": null, "Layers": ["1/layer.tar", "2/layer.tar"]}]"#;
     let import = |target: &str| {
-        let room = Room::new();
+        let fixture = Fixture::new();
         let archive = Tar::default()
             .file("manifest.json", manifest)
             .file("c.json", config.to_string().as_bytes())
             .file("1/layer.tar", &content)
             .link("2/layer.tar", target)
             .end();
-        let imported = room.import_tar(&archive)?;
-        assert_eq!(std::fs::read(room.root(&imported).join("a")).expect("read"), b"x");
+        let imported = fixture.import_tar(&archive)?;
+        assert_eq!(std::fs::read(fixture.root(&imported).join("a")).expect("read"), b"x");
         Ok(imported)
     };
     import("../1/layer.tar").expect("imports");
@@ -217,38 +217,38 @@ fn saved_images_are_checked_and_must_be_alone() {
     let changed = |change: fn(&mut ImageParts)| {
         let mut image = image();
         change(&mut image);
-        let room = Room::new();
-        refused(&room, room.import_tar(&saved(&image).end()))
+        let fixture = Fixture::new();
+        refused(&fixture, fixture.import_tar(&saved(&image).end()))
     };
     let error = changed(|image| {
         let layer: Digest = image.manifest["layers"][0]["digest"].as_str().expect("text").parse().expect("a digest");
         image.blobs.insert(layer, Tar::default().file("evil", b"x").end());
     });
     assert!(matches!(&error, ImportError::Digest { what, .. } if what.contains("0/layer.tar")), "{error}");
-    let room = Room::new();
+    let fixture = Fixture::new();
     let entry = r#"{"Config": "c.json", "RepoTags": ["NAME"], "Layers": []}"#;
     let two = format!("[{}, {}]", entry.replace("NAME", "web:1"), entry.replace("NAME", "db:1"));
-    let error = refused(&room, room.import_tar(&Tar::default().file("manifest.json", two.as_bytes()).end()));
+    let error = refused(&fixture, fixture.import_tar(&Tar::default().file("manifest.json", two.as_bytes()).end()));
     assert!(error.line().ends_with("and one is needed: web:1, db:1"), "{}", error.line());
     // A system may have a file of that name.
     let tree = Tar::default().file("manifest.json", br#"{"name": "app"}"#).file("version", b"1").end();
-    assert_eq!(room.import_tar(&tree).expect("imports").image, None);
+    assert_eq!(fixture.import_tar(&tree).expect("imports").image, None);
 }
 
 /// `skopeo copy … dir:` writes the manifest, and beside it blobs named by their digits.
 #[test]
 fn folder_of_skopeo_is_an_image() {
     let image = image();
-    let room = Room::new();
-    let folder = room.beside("folder");
+    let fixture = Fixture::new();
+    let folder = fixture.beside("folder");
     std::fs::create_dir(&folder).expect("folder");
     std::fs::write(folder.join("version"), "Directory Transport Version: 1.1\n").expect("write");
     std::fs::write(folder.join("manifest.json"), image.manifest.to_string()).expect("write");
     for (digest, blob) in &image.blobs {
         std::fs::write(folder.join(digest.hex()), blob).expect("write");
     }
-    let imported = room.import(&folder).expect("imports");
-    assert_eq!(imported.digest, room.import_tar(&flat()).expect("imports").digest);
+    let imported = fixture.import(&folder).expect("imports");
+    assert_eq!(imported.digest, fixture.import_tar(&flat()).expect("imports").digest);
     assert_eq!(imported.manifest, Some(Digest::of(image.manifest.to_string().as_bytes())));
 }
 
@@ -353,9 +353,9 @@ fn layers_harm_no_more_than_archives_do() {
 fn a_removal_spares_what_its_own_layer_brought() {
     let base = Tar::default().file("d/lower", b"x").file("d/deep/lower", b"x").end();
     let layer = Tar::default().file("d/upper", b"x").file("d/deep/upper", b"x").file(".wh.d", b"").end();
-    let room = Room::new();
-    ImageParts::new(&[plain(base), plain(layer)]).write(&room.beside("layout"));
-    let imported = room.import(room.beside("layout")).expect("imports");
+    let fixture = Fixture::new();
+    ImageParts::new(&[plain(base), plain(layer)]).write(&fixture.beside("layout"));
+    let imported = fixture.import(fixture.beside("layout")).expect("imports");
     let expected = Tar::default().file("d/upper", b"x").file("d/deep/upper", b"x").end();
-    assert_eq!(imported.digest, room.import_tar(&expected).expect("imports").digest);
+    assert_eq!(imported.digest, fixture.import_tar(&expected).expect("imports").digest);
 }

@@ -52,14 +52,14 @@ fn acls_and_attributes_are_kept_in_every_form_and_are_part_of_the_digest() {
     if !has_acls() {
         return;
     }
-    let room = Room::new();
+    let fixture = Fixture::new();
     let archive = |access: (&str, &[u8]), default: (&str, &[u8])| {
         let folder = Tar::default().extended(&[default]).folder("srv").file("srv/plain", b"x");
         let secret = folder.extended(&[access, ("SCHILY.xattr.user.note", b"kept")]).file_with("secret", 0o660, b"x");
-        room.import_tar(&secret.file("etc/passwd", PASSWD).end()).expect("imports")
+        fixture.import_tar(&secret.file("etc/passwd", PASSWD).end()).expect("imports")
     };
     let imported = archive(("SCHILY.acl.access", TEXT), ("SCHILY.acl.default", TEXT));
-    let (root, secret) = (room.root(&imported), room.root(&imported).join("secret"));
+    let (root, secret) = (fixture.root(&imported), fixture.root(&imported).join("secret"));
     assert_eq!((xattr(&secret, ACCESS), mode(&secret)), (Some(binary()), 0o660));
     assert_eq!(xattr(&secret, "user.note"), Some(b"kept".to_vec()));
     assert_eq!((xattr(&root.join("srv"), DEFAULT), xattr(&root.join("srv/plain"), ACCESS)), (Some(binary()), None));
@@ -67,26 +67,26 @@ fn acls_and_attributes_are_kept_in_every_form_and_are_part_of_the_digest() {
     assert_eq!(archive((&names[0], &binary()), (&names[1], &binary())).digest, imported.digest);
 
     // A copy to a storage whose own default ACL must not reach the template.
-    let other = Room::new();
+    let other = Fixture::new();
     let mut inherited = binary();
     inherited[6] = 0o7; // the owner's rights: only root can enter a folder without `x`
     setxattr(other.storage(), DEFAULT, &inherited, XattrFlags::empty()).expect("set");
     assert_eq!(other.import(&root).expect("imports").digest, imported.digest);
 
-    verified(&room, &imported.digest).expect("is whole");
+    verified(&fixture, &imported.digest).expect("is whole");
     rustix::fs::removexattr(&secret, ACCESS).expect("removed");
-    let error = verified(&room, &imported.digest).expect_err("is noticed").line();
+    let error = verified(&fixture, &imported.digest).expect_err("is noticed").line();
     assert!(error.ends_with("secret is changed"), "{error}");
 }
 
 #[test]
 fn an_acl_with_an_unknown_name_gives_way_to_a_narrower_mode() {
-    let room = Room::new();
+    let fixture = Fixture::new();
     let archive = Tar::default().extended(&[("SCHILY.acl.access", TEXT)]).file_with("secret", 0o660, b"x");
-    let imported = room.import_tar(&archive.end()).expect("imports");
-    assert_eq!(mode(&room.root(&imported).join("secret")), 0o600);
+    let imported = fixture.import_tar(&archive.end()).expect("imports");
+    assert_eq!(mode(&fixture.root(&imported).join("secret")), 0o600);
     assert!(matches!(&imported.notes[..], [note] if note.ends_with(" in secret")), "{:?}", imported.notes);
-    let error = room.import_tar(&with_secret(&[("SCHILY.acl.access", b"user:ann")])).expect_err("no ACL");
+    let error = fixture.import_tar(&with_secret(&[("SCHILY.acl.access", b"user:ann")])).expect_err("no ACL");
     assert!(error.line().contains("access control list"), "{error}");
 }
 
@@ -100,12 +100,12 @@ fn a_storage_without_acls_gets_a_narrower_mode() {
         // SAFETY: this thread closes no descriptor that others use; its mounts are its own.
         unsafe { unshare_unsafe(UnshareFlags::NEWNS) }.expect("a mount namespace");
         mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC).expect("for itself");
-        let room = Room::new();
-        mount("none", room.storage(), "ramfs", MountFlags::empty(), None).expect("mounted");
-        let imported = room.import_tar(&with_secret(&[("SCHILY.acl.access", TEXT)])).expect("imports");
-        assert_eq!(mode(&room.root(&imported).join("secret")), 0o600);
+        let fixture = Fixture::new();
+        mount("none", fixture.storage(), "ramfs", MountFlags::empty(), None).expect("mounted");
+        let imported = fixture.import_tar(&with_secret(&[("SCHILY.acl.access", TEXT)])).expect("imports");
+        assert_eq!(mode(&fixture.root(&imported).join("secret")), 0o600);
         assert!(matches!(&imported.notes[..], [note] if note.ends_with(" in secret")), "{:?}", imported.notes);
-        unmount(room.storage(), UnmountFlags::DETACH).expect("unmounted");
+        unmount(fixture.storage(), UnmountFlags::DETACH).expect("unmounted");
     };
     std::thread::scope(|scope| scope.spawn(import_there).join().expect("no panic"));
 }
@@ -116,42 +116,42 @@ fn digests_of_earlier_versions_still_hold() {
     if !has_acls() {
         return;
     }
-    let earlier = Room::new().import_tar(&with_secret(&[])).expect("imports").digest;
-    let room = Room::new();
-    let source = room.file("a.tar", &with_secret(&[("SCHILY.acl.access", TEXT)]));
-    let pinned = ImportRequest { expected: Some(earlier), ..room.order(&source) };
+    let earlier = Fixture::new().import_tar(&with_secret(&[])).expect("imports").digest;
+    let fixture = Fixture::new();
+    let source = fixture.file("a.tar", &with_secret(&[("SCHILY.acl.access", TEXT)]));
+    let pinned = ImportRequest { expected: Some(earlier), ..fixture.order(&source) };
     let imported = run(&pinned).expect("imports");
     assert!(imported.notes[0].contains("without their ACLs"), "{:?}", imported.notes);
-    let secret = room.root(&imported).join("secret");
+    let secret = fixture.root(&imported).join("secret");
     assert_eq!(xattr(&secret, ACCESS), None, "a digest admits nothing that it does not cover");
     setxattr(&secret, ACCESS, &binary(), XattrFlags::empty()).expect("set");
-    verified(&room, &earlier).expect("is whole");
-    assert_ne!(room.import(&source).expect("imports").digest, earlier);
+    verified(&fixture, &earlier).expect("is whole");
+    assert_ne!(fixture.import(&source).expect("imports").digest, earlier);
     assert_eq!(run(&pinned).expect("imports").digest, earlier);
 }
 
 #[test]
 fn holes_do_not_count_and_their_places_do() {
-    let room = Room::new();
-    let (tree, far) = (room.beside("tree"), 360 << 30);
+    let fixture = Fixture::new();
+    let (tree, far) = (fixture.beside("tree"), 360 << 30);
     fs::create_dir(&tree).expect("folder");
     let lastlog = File::create(tree.join("lastlog")).expect("a file");
     lastlog.set_len(far * 2).and_then(|()| lastlog.write_all_at(b"x", far + 5)).expect("written");
-    let imported = room.import(&tree).expect("imports");
-    let (kept, mut byte) = (room.root(&imported).join("lastlog"), [0]);
+    let imported = fixture.import(&tree).expect("imports");
+    let (kept, mut byte) = (fixture.root(&imported).join("lastlog"), [0]);
     File::open(&kept).and_then(|file| file.read_exact_at(&mut byte, far + 5)).expect("read");
     assert_eq!((byte, fs::metadata(&kept).expect("there").len(), imported.bytes), (*b"x", far * 2, 4096));
-    verified(&room, &imported.digest).expect("is whole");
+    verified(&fixture, &imported.digest).expect("is whole");
     // Zeros that were written are the same as a hole.
     lastlog.write_all_at(&[0; 9000], 77).expect("written");
     for format in ["gnu", "posix"] {
         let mut tar = Command::new("tar");
-        tar.args(["--sparse", "--format", format, "-cf"]).arg(room.beside(format)).arg("-C").arg(&tree).arg(".");
+        tar.args(["--sparse", "--format", format, "-cf"]).arg(fixture.beside(format)).arg("-C").arg(&tree).arg(".");
         assert!(tar.status().expect("tar runs").success());
-        assert_eq!(room.import(room.beside(format)).expect("imports").digest, imported.digest, "{format}");
+        assert_eq!(fixture.import(fixture.beside(format)).expect("imports").digest, imported.digest, "{format}");
     }
     lastlog.write_all_at(&[0], far + 5).and_then(|()| lastlog.write_all_at(b"x", far + 4096 + 5)).expect("written");
-    assert_ne!(room.import(&tree).expect("imports").digest, imported.digest);
+    assert_ne!(fixture.import(&tree).expect("imports").digest, imported.digest);
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn owners_that_no_system_has_are_named() {
     }
     let owned = |tar: Tar, (name, key, id): (&str, &str, &str)| tar.extended(&[(key, id.as_bytes())]).file(name, b"");
     let files = [("a", "uid", "262143"), ("b", "uid", "262144"), ("c", "gid", "1500000000")];
-    let imported = Room::new().import_tar(&files.into_iter().fold(Tar::default(), owned).end()).expect("imports");
+    let imported = Fixture::new().import_tar(&files.into_iter().fold(Tar::default(), owned).end()).expect("imports");
     assert!(matches!(&imported.notes[..], [note] if note.ends_with("remove b, c")), "{:?}", imported.notes);
 }
 
@@ -175,18 +175,18 @@ fn an_image_or_backup_of_incus_gives_its_root_file_system() {
         let tar = tar.extended(&[("SCHILY.acl.access", TEXT)]).file(&at("a"), b"x").hard_link(&at("b"), &at("a"));
         tar.file(&at("etc/passwd"), PASSWD).node(EntryType::Char, &at("dev/null")).end()
     };
-    let room = Room::new();
-    let plain = room.import_tar(&system(Tar::default(), "")).expect("imports");
+    let fixture = Fixture::new();
+    let plain = fixture.import_tar(&system(Tar::default(), "")).expect("imports");
     let metadata = || Tar::default().file("metadata.yaml", b"architecture: x86_64\n").file("templates/hosts.tpl", b"");
     let backup = Tar::default().file("backup/index.yaml", b"name: web\n");
     for archive in [system(metadata(), "rootfs/"), system(backup, "backup/container/rootfs/")] {
-        assert_eq!(room.import_tar(&archive).expect("imports").digest, plain.digest);
+        assert_eq!(fixture.import_tar(&archive).expect("imports").digest, plain.digest);
     }
-    let ordinary = room.import_tar(&system(metadata().folder("rootfs"), "")).expect("imports");
-    assert!(room.root(&ordinary).join("metadata.yaml").exists(), "any system may have such files");
+    let ordinary = fixture.import_tar(&system(metadata().folder("rootfs"), "")).expect("imports");
+    assert!(fixture.root(&ordinary).join("metadata.yaml").exists(), "any system may have such files");
     for archive in [metadata(), metadata().file("rootfs.img", b"x"), metadata().link("rootfs", "/")] {
-        let room = Room::new();
-        let error = refused(&room, room.import_tar(&archive.end()));
+        let fixture = Fixture::new();
+        let error = refused(&fixture, fixture.import_tar(&archive.end()));
         assert!(matches!(error, ImportError::Unusable { why, .. } if why.contains("rootfs.tar.xz")), "{error}");
     }
 }

@@ -77,16 +77,16 @@ fn image() -> ImageParts {
 
 #[test]
 fn an_image_is_fetched_by_tag_and_by_digest_and_its_layers_once() {
-    let room = Room::new();
+    let fixture = Fixture::new();
     let image = image();
     let registry = Registry::of(&image);
-    let by_tag = room.import(format!("{}/team/app:1", registry.address)).expect("imports");
+    let by_tag = fixture.import(format!("{}/team/app:1", registry.address)).expect("imports");
     assert_eq!(registry.blobs_sent.load(Ordering::Relaxed), 2, "configuration and layer");
     let digest = Digest::of(image.manifest.to_string().as_bytes());
-    let by_digest = room.import(format!("{}/team/app@{digest}", registry.address)).expect("imports");
+    let by_digest = fixture.import(format!("{}/team/app@{digest}", registry.address)).expect("imports");
     assert_eq!(registry.blobs_sent.load(Ordering::Relaxed), 3, "the configuration only");
     assert!(by_digest.was_there && by_digest.digest == by_tag.digest);
-    assert_eq!(by_tag.digest, room.import_tar(&Tar::default().file("app", b"x").end()).expect("imports").digest);
+    assert_eq!(by_tag.digest, fixture.import_tar(&Tar::default().file("app", b"x").end()).expect("imports").digest);
     assert_eq!(by_tag.image.expect("said").command, ["/init", "--loud"]);
 }
 
@@ -96,31 +96,31 @@ fn a_registry_that_lies_or_has_nothing_changes_nothing() {
     let layer: Digest = lying.manifest["layers"][0]["digest"].as_str().expect("text").parse().expect("a digest");
     let blob = lying.blobs.get_mut(&layer).expect("there");
     blob[20] ^= 1;
-    let room = Room::new();
+    let fixture = Fixture::new();
     let registry = Registry::of(&lying);
-    let error = refused(&room, room.import(format!("{}/team/app:1", registry.address)));
+    let error = refused(&fixture, fixture.import(format!("{}/team/app:1", registry.address)));
     assert!(matches!(error, ImportError::Registry { .. } | ImportError::Digest { .. }), "{}", error.line());
     let wanted = Digest::of(b"something else");
-    let error = refused(&room, room.import(format!("{}/team/app@{wanted}", registry.address)));
+    let error = refused(&fixture, fixture.import(format!("{}/team/app@{wanted}", registry.address)));
     assert_eq!(error.reason(), "registry-failed", "{}", error.line());
-    let error = refused(&room, room.import(format!("{}/team/none:1", registry.address)));
+    let error = refused(&fixture, fixture.import(format!("{}/team/none:1", registry.address)));
     assert_eq!(error.reason(), "registry-failed", "{}", error.line());
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("bound");
-    let error = refused(&room, room.import(format!("{silent}/team/app:1")));
+    let error = refused(&fixture, fixture.import(format!("{silent}/team/app:1")));
     assert_eq!(error.reason(), "registry-failed", "{}", error.line());
 }
 
 #[test]
 fn waiting_for_a_registry_can_be_called_off() {
-    let room = Room::new();
+    let fixture = Fixture::new();
     let mute = TcpListener::bind("127.0.0.1:0").expect("a port");
     let source = format!("{}/team/app:1", mute.local_addr().expect("bound"));
     let mut told = 0;
-    let outcome = template::import(&room.order(source), &mut |_| {
+    let outcome = template::import(&fixture.order(source), &mut |_| {
         told += 1;
         if told > 2 { std::ops::ControlFlow::Break(()) } else { std::ops::ControlFlow::Continue(()) }
     });
-    assert!(matches!(refused(&room, outcome), ImportError::Cancelled));
+    assert!(matches!(refused(&fixture, outcome), ImportError::Cancelled));
 }
 
 const PASSWORD: &str = "open sesame";
@@ -132,17 +132,17 @@ struct Real(std::process::Child, String);
 
 impl Real {
     /// Returns `None`, and says so, if the program is not installed.
-    fn start(room: &Room) -> Option<Real> {
+    fn start(fixture: &Fixture) -> Option<Real> {
         // Another program could take the port before the registry does. It then fails, and so does the test.
         let address = TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("bound").to_string();
-        let data = room.beside("registry");
+        let data = fixture.beside("registry");
         let config = format!(
             "version: 0.1\nlog: {{level: error}}\nhttp: {{addr: \"{address}\"}}\n\
              storage: {{filesystem: {{rootdirectory: \"{}\"}}}}\nauth: {{htpasswd: {{realm: test, path: \"{}\"}}}}\n",
             data.display(),
-            room.file("htpasswd", HTPASSWD.as_bytes()).display()
+            fixture.file("htpasswd", HTPASSWD.as_bytes()).display()
         );
-        let config = room.file("registry.yml", config.as_bytes());
+        let config = fixture.file("registry.yml", config.as_bytes());
         let mut command = Command::new("docker-registry");
         command.arg("serve").arg(config).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let child = match command.spawn() {
@@ -170,8 +170,8 @@ impl Drop for Real {
 
 #[test]
 fn images_of_a_real_registry_are_imported() {
-    let room = Room::new();
-    let Some(real) = Real::start(&room) else { return };
+    let fixture = Fixture::new();
+    let Some(real) = Real::start(&fixture) else { return };
     let reference: oci_client::Reference = format!("{}/team/app:1", real.1).parse().expect("a reference");
     let content = Tar::default().file("app", b"x").folder("srv").end();
     let layer = "application/vnd.oci.image.layer.v1.tar+gzip";
@@ -195,20 +195,20 @@ fn images_of_a_real_registry_are_imported() {
     });
     let import = |source: &str, password: &str| {
         let login = Some(Login { username: "ann".into(), password: password.into() });
-        run(&ImportRequest { login, ..room.order(source) })
+        run(&ImportRequest { login, ..fixture.order(source) })
     };
     let by_name = format!("{}/team/app:1", real.1);
     // The registry is also a web server with an archive behind a login.
     let layer = image.manifest["layers"][0]["digest"].as_str().expect("text");
     let by_url = format!("http://{}/v2/team/app/blobs/{layer}", real.1);
     for source in [&by_name, &by_url] {
-        for outcome in [room.import(source), import(source, "wrong-one")] {
-            let line = refused(&room, outcome).line();
+        for outcome in [fixture.import(source), import(source, "wrong-one")] {
+            let line = refused(&fixture, outcome).line();
             assert!(line.to_lowercase().contains("authorized") && !line.contains("wrong-one"), "{line}");
         }
     }
     let imported = import(&by_name, PASSWORD).expect("imports");
     assert_eq!(import(&by_url, PASSWORD).expect("imports").digest, imported.digest);
-    assert_eq!(imported.digest, room.import_tar(&content).expect("imports").digest);
+    assert_eq!(imported.digest, fixture.import_tar(&content).expect("imports").digest);
     assert_eq!(imported.image.expect("said").env, ["A=b"]);
 }

@@ -15,15 +15,15 @@ use template::{
     verify,
 };
 
-pub struct Room {
+pub struct Fixture {
     folder: TempDir,
 }
 
-impl Room {
-    pub fn new() -> Room {
+impl Fixture {
+    pub fn new() -> Fixture {
         let folder = TempDir::new().expect("temporary folder");
         fs::create_dir(folder.path().join("storage")).expect("folder");
-        Room { folder }
+        Fixture { folder }
     }
 
     pub fn storage(&self) -> PathBuf {
@@ -97,14 +97,14 @@ pub fn run(order: &ImportRequest) -> Result<Imported, ImportError> {
 }
 
 /// Verifies a template.
-pub fn verified(room: &Room, digest: &Digest) -> Result<StoredTemplate, ImportError> {
-    verify(&room.storage(), digest, &mut |_| ControlFlow::Continue(()))
+pub fn verified(fixture: &Fixture, digest: &Digest) -> Result<StoredTemplate, ImportError> {
+    verify(&fixture.storage(), digest, &mut |_| ControlFlow::Continue(()))
 }
 
 /// Returns the error of an import that must fail and leave the storage as it was.
-pub fn refused(room: &Room, outcome: Result<Imported, ImportError>) -> ImportError {
+pub fn refused(fixture: &Fixture, outcome: Result<Imported, ImportError>) -> ImportError {
     let error = outcome.expect_err("this is refused");
-    assert!(room.is_untouched(), "{error:?} left {:?}", room.kept());
+    assert!(fixture.is_untouched(), "{error:?} left {:?}", fixture.kept());
     error
 }
 

@@ -6,7 +6,7 @@ use crate::model::mirror::Mirror;
 use crate::names::Names as _;
 use crate::placement::Rejection;
 use crate::state::State;
-use crate::volumes::{self, Owner, Reach, room};
+use crate::volumes::{self, Owner, Reach, space};
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     let (state, node) = (case.request.state(), case.node.id);
@@ -21,9 +21,9 @@ pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     for (volume, storage) in volumes::volumes_of(state, case.container.id, &case.container.spec) {
         let size = match state.disk_with_id(crate::DiskId(volume.0)) {
             Some(disk) => volumes::bytes(state, Owner::Disk(disk), storage),
-            None => room::size_for(&case.container.spec, storage),
+            None => space::size_for(&case.container.spec, storage),
         };
-        if let Some(lack) = room::lack_of_room(state, node, storage, volume, size) {
+        if let Some(lack) = space::lack_of_room(state, node, storage, volume, size) {
             return refuse(lack);
         }
     }

@@ -176,13 +176,13 @@ fn overcommit_is_named_and_can_be_refused() {
     let large = |text| ContainerSpec { disk_bytes: 30 * GIB, ..mirrored(text) };
     let storage = |story: &Story| Arc::clone(story.state.storage(&name("own")).expect("it is there"));
     run_synced(&mut story, large("web"));
-    assert_eq!(room::overcommit(&story.state, &storage(&story)), None);
+    assert_eq!(space::overcommit(&story.state, &storage(&story)), None);
     run_synced(&mut story, large("db"));
-    let found = room::overcommit(&story.state, &storage(&story)).expect("60 GiB are more than 48");
+    let found = space::overcommit(&story.state, &storage(&story)).expect("60 GiB are more than 48");
     assert!(found.contains("on node-1, where there is room for 48"), "{found}");
-    assert_eq!(room::refusal_of_size(&story.state, &storage(&story), None, GIB), None);
+    assert_eq!(space::refusal_of_size(&story.state, &storage(&story), None, GIB), None);
     configure(&mut story, StorageSettings { allows_overcommit: Some(false), ..StorageSettings::default() });
-    assert!(room::refusal_of_size(&story.state, &storage(&story), None, GIB).is_some());
+    assert!(space::refusal_of_size(&story.state, &storage(&story), None, GIB).is_some());
 }
 
 #[test]

@@ -15,13 +15,13 @@ const LAN: &str = "eth0 10.0.0.8/24 0.0.0.0/0>10.0.0.1";
 const HOSTED: &str = "eth0 203.0.113.7/32 2001:db8::7/64 198.51.100.1> 0.0.0.0/0>198.51.100.1 ::/0>fe80::1";
 
 struct System {
-    room: tempfile::TempDir,
+    directory: tempfile::TempDir,
     is_just_imported: bool,
 }
 
 impl System {
     fn imported(files: &[(&str, &str)]) -> System {
-        let system = System { room: tempfile::tempdir().expect("temporary folder"), is_just_imported: true };
+        let system = System { directory: tempfile::tempdir().expect("temporary folder"), is_just_imported: true };
         for folder in ["etc/systemd", "etc/NetworkManager"] {
             fs::create_dir_all(system.path(folder)).expect("folder");
         }
@@ -36,7 +36,7 @@ impl System {
     }
 
     fn path(&self, path: &str) -> PathBuf {
-        self.room.path().join("root").join(path)
+        self.directory.path().join("root").join(path)
     }
 
     fn put(&self, path: &str, content: impl AsRef<[u8]>) {

@@ -27,7 +27,7 @@ use crate::storage::error::{Result, StorageError};
 
 const PACKAGE: &str = "drbd-utils";
 const STATE: &str = "/proc/drbd";
-/// File in the room of a copy with the path and the inode of the data that is attached.
+/// File in the directory of a copy with the path and the inode of the data that is attached.
 const ATTACHED: &str = "attached";
 const WITHIN: Duration = Duration::from_secs(120);
 const KNOCK_WITHIN: Duration = Duration::from_secs(2);
@@ -148,7 +148,7 @@ pub struct Resource {
     pub volume: VolumeId,
     /// The folder with the copies of this cluster, and this resource's own in the run folder.
     pub copies: PathBuf,
-    pub room: PathBuf,
+    pub directory: PathBuf,
     pub order: MirrorOrder,
     pub address: Option<IpAddr>,
 }
@@ -172,9 +172,9 @@ pub fn data_of(copies: &Path, volume: VolumeId, born: u64) -> PathBuf {
     copies.join(format!("{}-{born}", volume.0)).join("data")
 }
 
-/// Errs if the copy of `room` belongs below `copies`, and its attached file is no longer the one at its path.
-pub fn check_attached(room: &Path, copies: &Path) -> Result<()> {
-    let note = fs::read(room.join(ATTACHED)).unwrap_or_default();
+/// Errs if the copy of `directory` belongs below `copies`, and its attached file is no longer the one at its path.
+pub fn check_attached(directory: &Path, copies: &Path) -> Result<()> {
+    let note = fs::read(directory.join(ATTACHED)).unwrap_or_default();
     match serde_json::from_slice::<(PathBuf, (u64, u64))>(&note) {
         Ok((data, inode)) if data.starts_with(copies) && inode_of(&data).ok() != Some(inode) => {
             Err(StorageError::CopyHidden(data))
@@ -254,7 +254,7 @@ impl Resource {
             Action::RemoveDropped => Ok(remove(&self.copies, self.volume).step("remove its files")?),
             Action::Enlarge => {
                 self.enlarge()?;
-                let device = fs::read_link(self.room.join("data")).and_then(File::open);
+                let device = fs::read_link(self.directory.join("data")).and_then(File::open);
                 Ok(device.and_then(|device| loop_device::follow_size(&device)).step("enlarge its loop device")?)
             }
             // The new parts of both files are zeros. DRBD takes that on trust only while it is connected.
@@ -286,7 +286,7 @@ impl Resource {
     }
 
     fn on_link(&self, verb: &str, options: &[&str]) -> Result<()> {
-        let ends = fs::read_to_string(self.room.join("ends"))?;
+        let ends = fs::read_to_string(self.directory.join("ends"))?;
         let arguments = [verb].into_iter().chain(ends.split(' ')).chain(options.iter().copied());
         run("drbdsetup", PACKAGE, &arguments.collect::<Vec<_>>(), WITHIN).map(drop)
     }
@@ -299,7 +299,7 @@ impl Resource {
     }
 
     fn down(&self) -> Result<()> {
-        let _ = fs::remove_file(self.room.join(ATTACHED));
+        let _ = fs::remove_file(self.directory.join(ATTACHED));
         run("drbdsetup", PACKAGE, &["down", &self.name()], WITHIN).map(drop)
     }
 
@@ -311,7 +311,7 @@ impl Resource {
 
     fn connect(&self, discards: bool) -> Result<()> {
         let ends = self.ends()?.map(|end| format!("{}:{end}", if end.is_ipv4() { "ipv4" } else { "ipv6" })).join(" ");
-        fs::write(self.room.join("ends"), &ends)?;
+        fs::write(self.directory.join("ends"), &ends)?;
         let (name, secret) = (self.name(), format!("--shared-secret={:032x}", self.order.secret));
         let mut arguments = vec!["connect", &name];
         arguments.extend(
@@ -348,9 +348,12 @@ impl Resource {
         // They last as long as DRBD has them.
         let (_data, data_device) = attach(&data)?;
         let (_metadata, metadata_device) = attach(&metadata)?;
-        missing_is_fine(fs::remove_file(self.room.join("data")))?;
-        std::os::unix::fs::symlink(&data_device, self.room.join("data"))?;
-        fs::write(self.room.join(ATTACHED), serde_json::to_vec(&(&data, inode_of(&data)?)).map_err(io::Error::from)?)?;
+        missing_is_fine(fs::remove_file(self.directory.join("data")))?;
+        std::os::unix::fs::symlink(&data_device, self.directory.join("data"))?;
+        fs::write(
+            self.directory.join(ATTACHED),
+            serde_json::to_vec(&(&data, inode_of(&data)?)).map_err(io::Error::from)?,
+        )?;
         // The kernel calls drbdadm, which must find the resource. It gets its addresses when it connects. The handler leaves
         // writes frozen: the agent lets them go on, once the log allows that.
         let (name, minor, host) = (self.name(), self.minor, rustix::system::uname());
@@ -364,7 +367,7 @@ impl Resource {
             metadata_device.display(),
             host.nodename().to_string_lossy(),
         );
-        let file = self.room.join("drbd.conf");
+        let file = self.directory.join("drbd.conf");
         fs::write(&file, config)?;
         let file = file.to_string_lossy();
         let step = |verb| run("drbdadm", PACKAGE, &["--config-file", &file, verb, &name], WITHIN).map(drop);
@@ -397,7 +400,7 @@ impl Resource {
             file.set_len(bytes).and_then(|()| file.sync_all())?;
         }
         let (metadata, device) = attach(&fresh.join("metadata"))?;
-        let (minor, device, seed) = (self.minor.to_string(), device.to_string_lossy(), self.room.join("seed"));
+        let (minor, device, seed) = (self.minor.to_string(), device.to_string_lossy(), self.directory.join("seed"));
         let meta = |verb: &[&str]| {
             run("drbdmeta", PACKAGE, &[&["--force", &minor, "v08", &device, "flex-external"], verb].concat(), WITHIN)
         };

@@ -12,7 +12,7 @@ use decide::gauges::Disks;
 use decide::mirror::{Stage, Turn};
 use proto::wire::AreaFound;
 
-use super::{Id, Kept, PROMOTED_WITHIN, Shared, copies_in, drbd, durability, room};
+use super::{Id, Kept, PROMOTED_WITHIN, Shared, copies_in, copy_directory, drbd, durability};
 use crate::host::error::Step as _;
 use crate::host::progress::Progress;
 use crate::storage::block::{fence, loop_device};
@@ -118,7 +118,9 @@ impl Engine for Mirrored {
     fn check_folder(&self, storage: &Storage) -> Result<()> {
         self.storages.mirrors.check_disk(storage)?;
         let ports: Vec<u32> = self.storages.mirrors.lock().copies.keys().copied().collect();
-        ports.into_iter().try_for_each(|port| drbd::check_attached(&room(&self.storages, port), &self.copies()))
+        ports
+            .into_iter()
+            .try_for_each(|port| drbd::check_attached(&copy_directory(&self.storages, port), &self.copies()))
     }
 
     /// The log orders the holders of a mirror, so the turn does not matter.

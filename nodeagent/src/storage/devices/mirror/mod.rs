@@ -120,7 +120,7 @@ fn key_of((volume, storage): &Id) -> Key {
     Key { storage: storage.clone(), volume: *volume, is_read_only: false }
 }
 
-fn room(storages: &Storages, port: u32) -> PathBuf {
+fn copy_directory(storages: &Storages, port: u32) -> PathBuf {
     storages.run_dir.join("mirrors").join(port.to_string())
 }
 
@@ -164,11 +164,11 @@ impl Kept {
 
     fn save(&mut self, storages: &Storages, port: u32) -> std::io::Result<()> {
         if self.saved.as_ref() != Some(&self.keeper.notes) {
-            let (room, notes) = (room(storages, port), self.keeper.notes.clone());
-            make_folder(&room, 0o700)?;
+            let (directory, notes) = (copy_directory(storages, port), self.keeper.notes.clone());
+            make_folder(&directory, 0o700)?;
             let saved = Saved { id: self.id.clone(), generation: storages.generation, notes };
-            fs::write(room.join("notes.new"), serde_json::to_vec(&saved)?)?;
-            fs::rename(room.join("notes.new"), room.join("notes"))?;
+            fs::write(directory.join("notes.new"), serde_json::to_vec(&saved)?)?;
+            fs::rename(directory.join("notes.new"), directory.join("notes"))?;
             self.saved = Some(saved.notes);
         }
         Ok(())
@@ -335,7 +335,7 @@ fn look(
         });
         let device = devices.get(port);
         if ordered.is_none() && (device.is_none() || kept.is_foreign()) && !kept.is_busy {
-            let _ = fs::remove_dir_all(room(storages, *port));
+            let _ = fs::remove_dir_all(copy_directory(storages, *port));
             return false;
         }
         let is_wanted = wanted.contains(&kept.id)
@@ -396,8 +396,14 @@ fn begin_task(
     kept.task = Some((task.number, None));
     let (port, id, copies) =
         (order.port, kept.id.clone(), copies_in(storages, &storage.name, template_folder(storage)));
-    let resource =
-        Resource { minor: port, volume: id.0, copies, room: room(storages, port), order: order.clone(), address: None };
+    let resource = Resource {
+        minor: port,
+        volume: id.0,
+        copies,
+        directory: copy_directory(storages, port),
+        order: order.clone(),
+        address: None,
+    };
     let mirrors = Arc::clone(&storages.mirrors);
     std::thread::spawn(move || {
         let is_wanted = || {
@@ -459,8 +465,10 @@ fn step(
     let needs_disk = matches!(action, Action::Up { .. } | Action::RemoveDropped);
     let storage = ordered.filter(|_| needs_disk).map(|(_, storage)| Arc::clone(storage));
     let (volume, order) = (kept.id.0, order.cloned().unwrap_or_default());
-    let (resource, storages) =
-        (Resource { minor: port, volume, copies, room: room(storages, port), order, address }, storages.clone());
+    let (resource, storages) = (
+        Resource { minor: port, volume, copies, directory: copy_directory(storages, port), order, address },
+        storages.clone(),
+    );
     let (host, key) = (Arc::clone(host), key_of(&kept.id));
     kept.is_busy = true;
     let (id, is_spare) =

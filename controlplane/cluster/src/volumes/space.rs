@@ -1,4 +1,4 @@
-//! Counts the disk room of mirrors and Ceph pools. Volumes are thin: a copy needs room for its content, and the sizes
+//! Counts the disk space of mirrors and Ceph pools. Volumes are thin: a copy needs space for its content, and the sizes
 //! together may exceed the disk unless the storage refuses that.
 
 use super::{Owner, bytes, size_text};
@@ -16,7 +16,7 @@ const NEARLY_FULL_PART: u64 = 20;
 const FLOOR_PART: u64 = 50;
 const FLOOR_MIN: u64 = 256 << 20;
 
-/// Returns the room on a disk of that size that containers may not use.
+/// Returns the space on a disk of that size that containers may not use.
 pub fn floor(bytes_total: u64) -> u64 {
     (bytes_total / FLOOR_PART).max(FLOOR_MIN.min(bytes_total / 4))
 }
@@ -26,7 +26,7 @@ pub(super) fn finding<'s>(state: &'s State, node: NodeId, storage: &Name) -> Opt
     state.node_report(node)?.report.storages.get(storage).filter(|it| it.is_usable() && it.bytes_total > 0)
 }
 
-/// Returns the free room above the floor; `None` if that is not known.
+/// Returns the free space above the floor; `None` if that is not known.
 pub fn spare(state: &State, node: NodeId, storage: &Name) -> Option<u64> {
     finding(state, node, storage).map(|it| it.bytes_free.saturating_sub(floor(it.bytes_total)))
 }
@@ -38,7 +38,7 @@ pub fn is_nearly_full(state: &State, node: NodeId, storage: &Name) -> bool {
     state.storage(storage).is_some_and(|it| it.kind.is_mirror()) && finding(state, node, storage).is_some_and(is_low)
 }
 
-/// Returns the room that the copy on `node` has yet to take.
+/// Returns the space that the copy on `node` has yet to take.
 fn lacking(mirror: &Mirror, node: NodeId) -> u64 {
     match mirror.copy_on(node) {
         Some(copy) if copy.is_current => 0,
@@ -82,7 +82,7 @@ pub fn lack_of_room(state: &State, node: NodeId, storage: &Storage, volume: Volu
     is_refused.then(|| format!("its disk for storage {name} would be overcommitted"))
 }
 
-/// The sizes of the volumes on a disk or in a pool, and the room that it has for them.
+/// The sizes of the volumes on a disk or in a pool, and the space that it has for them.
 #[derive(Clone, Copy)]
 struct Promised {
     bytes: u64,
@@ -126,7 +126,7 @@ fn promised_in(state: &State, storage: &Storage, except: Option<VolumeId>) -> Op
     Some(Promised { bytes: owners.map(|owner| bytes(state, owner, storage)).sum(), capacity })
 }
 
-/// Returns where the volumes of the storage are larger than its room.
+/// Returns where the volumes of the storage are larger than its space.
 pub fn overcommit(state: &State, storage: &Storage) -> Option<String> {
     let on_node = |node: NodeId| {
         let promised = promised_on(state, node, storage, None).filter(|it| it.exceeds(0))?;
