@@ -36,7 +36,7 @@ const WIRE: [&str; 14] = [
     "volumes",
     "notifications",
     "shutdown",
-    "upkeep",
+    "rebalancing_and_updates",
     "repairs",
     "log",
     "snapshot",

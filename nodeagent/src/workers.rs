@@ -15,7 +15,7 @@ pub type Rank = (bool, Reverse<u16>);
 /// The rank of work on containers that run.
 pub const FIRST: Rank = (false, Reverse(u16::MAX));
 
-/// Number of rounds in a row that [`Upkeep`] may skip.
+/// Number of rounds in a row that [`Throttle`] may skip.
 const SKIPS_MAX: u32 = 3;
 
 pub fn rank_of(spec: &ContainerSpec) -> Rank {
@@ -56,7 +56,7 @@ pub struct Ticket {
 }
 
 /// Lets a regular look at all containers leave the processors to the starts of a failover.
-pub struct Upkeep {
+pub struct Throttle {
     workers: Arc<Workers>,
     skipped: u32,
 }
@@ -80,8 +80,8 @@ impl Workers {
         Ticket { workers: Arc::clone(self), place, count, woken }
     }
 
-    pub fn upkeep(self: &Arc<Self>) -> Upkeep {
-        Upkeep { workers: Arc::clone(self), skipped: 0 }
+    pub fn throttle(self: &Arc<Self>) -> Throttle {
+        Throttle { workers: Arc::clone(self), skipped: 0 }
     }
 }
 
@@ -117,7 +117,7 @@ impl Drop for Ticket {
     }
 }
 
-impl Upkeep {
+impl Throttle {
     /// Whether this round is to be left out, because operations wait for workers.
     pub fn skips_round(&mut self) -> bool {
         let skips = self.skipped < SKIPS_MAX && !self.workers.queue().waiting.is_empty();
@@ -155,11 +155,11 @@ mod tests {
     }
 
     #[test]
-    fn upkeep_skips_a_few_rounds_while_starts_wait() {
+    fn throttle_skips_a_few_rounds_while_starts_wait() {
         let workers = Arc::new(Workers::new(1));
-        let (mut upkeep, _working) = (workers.upkeep(), workers.ticket(FIRST, 1));
-        assert!(!upkeep.skips_round());
+        let (mut throttle, _working) = (workers.throttle(), workers.ticket(FIRST, 1));
+        assert!(!throttle.skips_round());
         let _waiting = workers.ticket(FIRST, 1);
-        assert_eq!([(); 5].map(|()| upkeep.skips_round()), [true, true, true, false, true]);
+        assert_eq!([(); 5].map(|()| throttle.skips_round()), [true, true, true, false, true]);
     }
 }

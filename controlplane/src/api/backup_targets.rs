@@ -169,7 +169,7 @@ pub(crate) fn register(registry: &mut Registry, state: &State) {
     for target in state.backups().targets.values() {
         faults
             .get_or_create(&OfTarget { target: target.name.to_string() })
-            .set((!target.upkeep.fault.is_empty()).into());
+            .set((!target.maintenance.fault.is_empty()).into());
         for (subject, coverage) in subjects(state).filter_map(|it| Some((it, state.coverage(&target.name, it)?))) {
             let (kind, name) = (view::kind_tag(view::kind_of(subject)), view::name_of(state, subject));
             let (labels, is_overdue) =

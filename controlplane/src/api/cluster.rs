@@ -7,7 +7,7 @@ use cluster::apply::Done;
 use cluster::{Member, MemberId, Membership, Name, Names as _, Profile, RequestId, State};
 use proto::convert::capacity::capacity;
 use proto::convert::request::{self, Mutation, add_member, said_as};
-use proto::convert::{upkeep, view};
+use proto::convert::{rebalancing_and_updates, view};
 use proto::v1::cluster_service_server::ClusterService;
 use proto::{Problem, methods, v1};
 use replica::{Change, ProposeError};
@@ -218,7 +218,9 @@ impl ClusterService for ClusterApi {
         &self,
         call: Request<v1::GetRebalanceRequest>,
     ) -> Result<Response<v1::GetRebalanceReply>, Status> {
-        self.0.look(call, methods::cluster::GET_REBALANCE, |_, state, _| Ok(upkeep::rebalancing(state))).await
+        self.0
+            .look(call, methods::cluster::GET_REBALANCE, |_, state, _| Ok(rebalancing_and_updates::rebalancing(state)))
+            .await
     }
 
     async fn begin_update(&self, call: Request<v1::BeginUpdateRequest>) -> Result<Response<v1::Change>, Status> {
@@ -234,7 +236,7 @@ impl ClusterService for ClusterApi {
             .look(call, methods::cluster::GET_UPDATE, |active, state, _| {
                 let next = ::cluster::leader::next_of_update(state, active, crate::clock::cluster_time(state))
                     .filter(|_| active.handle.view().leads);
-                Ok(upkeep::update(state, next.map(|next| next.awaited(state)).unwrap_or_default()))
+                Ok(rebalancing_and_updates::update(state, next.map(|next| next.awaited(state)).unwrap_or_default()))
             })
             .await
     }

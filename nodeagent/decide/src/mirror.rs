@@ -375,10 +375,10 @@ impl Keeper {
         let is_due = |action: &Action| self.rests.is_none_or(|(last, until)| last != *action || until <= now);
         let pause = Some(self.pauses_sync(sight)).filter(|it| *it != device.is_sync_paused).map(Action::PauseSync);
         let tuning = (self.notes.sync_rate != order.sync_rate).then_some(Action::Tune).filter(is_due);
-        let upkeep = pause.or(growth.filter(is_due)).or(tuning).filter(|_| !device.is_frozen);
+        let adjustment = pause.or(growth.filter(is_due)).or(tuning).filter(|_| !device.is_frozen);
         // The peer may begin to write as soon as this copy is demoted.
         let first = caching.filter(|it| action == Some(Action::Demote) && is_due(it));
-        let action = first.or(action.filter(is_urgent)).or(caching).or(flush).or(upkeep).or(action);
+        let action = first.or(action.filter(is_urgent)).or(caching).or(flush).or(adjustment).or(action);
         let is_writable = device.is_primary && !device.is_frozen && is_wanted;
         Turn { action, state, ask, has_removed: false, is_writable }
     }

@@ -44,7 +44,7 @@ use crate::tasks::machine_check::MachineCheck;
 use crate::tasks::streams::Inside;
 use crate::tasks::updates::Updater;
 use crate::work::{Departure, StartOrder, Work};
-use crate::workers::{self, Upkeep};
+use crate::workers::{self, Throttle};
 
 /// The lowest real-time priority: before all containers, and after the guard.
 const HEARTBEAT_PRIORITY: i32 = 1;
@@ -263,7 +263,7 @@ impl AgentLoop {
             }
         };
         threads.spawn_blocking(prove);
-        threads.spawn(reconcile(config.run_dir.clone(), kept.clone(), work.workers().upkeep()));
+        threads.spawn(reconcile(config.run_dir.clone(), kept.clone(), work.workers().throttle()));
 
         let seeds: Vec<String> =
             [identity::known_members(&config.state_dir), config.members.clone(), identity.members.clone()].concat();
@@ -542,11 +542,11 @@ fn with_class(facts: NodeFacts, guarding: &Guarding) -> NodeFacts {
 }
 
 /// Restores what others on this machine take away from containers: their bridges and the firewall rules for their
-/// ports. Also does the upkeep of containers.
-async fn reconcile(run_dir: PathBuf, containers: Arc<Containers>, mut upkeep: Upkeep) {
+/// ports. Also runs the periodic checks of containers.
+async fn reconcile(run_dir: PathBuf, containers: Arc<Containers>, mut throttle: Throttle) {
     loop {
         sleep(MEND_EVERY).await;
-        if upkeep.skips_round() {
+        if throttle.skips_round() {
             continue;
         }
         let (run_dir, containers) = (run_dir.clone(), containers.clone());

@@ -13,7 +13,7 @@ use cluster::LiveReport;
 use super::Findings;
 use crate::containers::Containers;
 use crate::migration::checkpoint::{pre_copy, proof};
-use crate::workers::Upkeep;
+use crate::workers::Throttle;
 
 /// Interval of looks at the containers, and for a CRIU that was installed or replaced.
 const EVERY: Duration = Duration::from_secs(10);
@@ -26,7 +26,7 @@ const PROVES_WITHIN: Duration = Duration::from_secs(60);
 const PROOF_LOOK: Duration = Duration::from_millis(20);
 
 /// Looks again and again until the agent ends. Needs a thread of its own.
-pub fn monitor(findings: &Findings, containers: &Containers, mut upkeep: Upkeep) {
+pub fn monitor(findings: &Findings, containers: &Containers, mut throttle: Throttle) {
     let (mut proven, cpu_flags) = (None, cpu_flags(&fs::read_to_string("/proc/cpuinfo").unwrap_or_default()));
     let pre_copies = pre_copy::are_tracked();
     while !containers.has_chosen() && !findings.inputs.is_closed() {
@@ -57,7 +57,7 @@ pub fn monitor(findings: &Findings, containers: &Containers, mut upkeep: Upkeep)
             report.can_pause = containers.can_pause();
         });
         std::thread::sleep(EVERY);
-        while upkeep.skips_round() {
+        while throttle.skips_round() {
             std::thread::sleep(EVERY);
         }
     }

@@ -97,14 +97,14 @@ impl HostChecks {
 
     /// Also reports which of these containers can move live, and what happens to their mounts.
     pub fn watch_containers(&self, containers: Arc<Containers>, workers: &Arc<Workers>) -> std::io::Result<()> {
-        let (findings, watched, upkeep) = (self.findings.clone(), containers.clone(), workers.upkeep());
+        let (findings, watched, throttle) = (self.findings.clone(), containers.clone(), workers.throttle());
         std::thread::Builder::new()
             .name("moves".to_owned())
-            .spawn(move || live::monitor(&findings, &watched, upkeep))?;
-        let (findings, upkeep) = (self.findings.clone(), workers.upkeep());
+            .spawn(move || live::monitor(&findings, &watched, throttle))?;
+        let (findings, throttle) = (self.findings.clone(), workers.throttle());
         std::thread::Builder::new()
             .name("mounts".to_owned())
-            .spawn(move || mounts::monitor(&findings, &containers, upkeep))?;
+            .spawn(move || mounts::monitor(&findings, &containers, throttle))?;
         Ok(())
     }
 

@@ -16,7 +16,7 @@ use crate::containers::Containers;
 use crate::host::progress;
 use crate::network::carriers::Carriers;
 use crate::storage::block::watch;
-use crate::workers::Upkeep;
+use crate::workers::Throttle;
 
 const EVERY: Duration = Duration::from_secs(1);
 /// File systems are checked in every third round, because each check asks the file server.
@@ -27,7 +27,7 @@ const SERVER_WAS_AWAY: Duration = Duration::from_secs(2);
 const ROUNDS_PER_RETURN: u64 = 20 * ROUNDS_PER_CHECK;
 
 /// Looks again and again until the agent ends. Needs a thread of its own.
-pub fn monitor(findings: &Findings, containers: &Arc<Containers>, mut upkeep: Upkeep) {
+pub fn monitor(findings: &Findings, containers: &Arc<Containers>, mut throttle: Throttle) {
     // A check hangs with its storage, so each has a thread. Keyed by the note of the mount.
     let mut checks: BTreeMap<PathBuf, JoinHandle<()>> = BTreeMap::new();
     let mut carriers = Carriers::default();
@@ -63,7 +63,7 @@ pub fn monitor(findings: &Findings, containers: &Arc<Containers>, mut upkeep: Up
         }
         std::thread::sleep(EVERY);
         // The limits and the stalls of volumes cannot wait.
-        while upkeep.skips_round() {
+        while throttle.skips_round() {
             containers.storages().keep_up();
             std::thread::sleep(EVERY);
         }

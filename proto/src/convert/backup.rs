@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cluster::backups::{BackupCommand, Correction, Creation, RunEnd};
 use cluster::{
     Attempt, Backup, BackupSpec, BackupTarget, ContainerId, Coverage, DiskFill, DiskId, DiskSource, Epoch, FileRestore,
-    Keep, NodeId, Repository, Run, Schedule, Span, StorageMove, Subject, Upkeep, Work,
+    Keep, Maintenance, NodeId, Repository, Run, Schedule, Span, StorageMove, Subject, Work,
 };
 
 use super::fields::{Field, nested, same_fields};
@@ -13,7 +13,7 @@ use super::{ConvertError, NOTHING, Result, each, name, part, required, text};
 use crate::wire::{self, backup_command, disk_fill_source, subject, work};
 
 same_fields! {
-    BackupTarget = wire::BackupTarget { name, repository, schedule, upkeep }
+    BackupTarget = wire::BackupTarget { name, repository, schedule, maintenance }
     Repository = wire::Repository {
         address, password, environment, ssh_key, ssh_known_hosts, ca_certificate, is_read_only,
     }
@@ -26,7 +26,7 @@ same_fields! {
         alarm_after: alarm_after_ns,
     }
     Keep = wire::Keep { last, hourly, daily, weekly, monthly, yearly }
-    Upkeep = wire::TargetUpkeep {
+    Maintenance = wire::TargetMaintenance {
         scheduled: scheduled_unix_ms,
         tidied: tidied_unix_ms,
         pruned: pruned_unix_ms,

@@ -33,7 +33,7 @@ pub mod groups;
 pub mod shutdown;
 pub mod repairs;
 pub mod signals;
-pub mod upkeep;
+pub mod rebalancing_and_updates;
 pub mod site;
 pub mod hidden;
 #[cfg(feature = "services")]

@@ -21,9 +21,9 @@ fn backup(id: &str, subject_id: &str, name: &str) -> Backup {
 }
 
 fn choose(listed: &[Backup], kind: BackupKind, name: &str) -> Result<String, String> {
-    let (repository, schedule, upkeep) = (Arc::default(), Default::default(), Default::default());
+    let (repository, schedule, maintenance) = (Arc::default(), Default::default(), Default::default());
     let (state, target) =
-        (state(), BackupTarget { name: Name::new("vault").expect("a name"), repository, schedule, upkeep });
+        (state(), BackupTarget { name: Name::new("vault").expect("a name"), repository, schedule, maintenance });
     let chosen = Living::of(&state, &target).choose(listed, kind, name);
     chosen.map(|it| it.backup.id.clone()).map_err(|problem| problem.message.into())
 }

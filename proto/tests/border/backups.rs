@@ -31,7 +31,7 @@ fn snapshot_holds_targets_results_and_runs() {
     check(|persistent, container| {
         let (backups, fault) = (&mut persistent.backups, Arc::<str>::from("why"));
         let [a, b, c, d, e, f] = [1, 2, 3, 4, 5, 6].map(WallTime);
-        let upkeep = Upkeep {
+        let maintenance = Maintenance {
             scheduled: a,
             tidied: b,
             pruned: c,
@@ -43,7 +43,7 @@ fn snapshot_holds_targets_results_and_runs() {
             fault: fault.clone(),
             busy_since: WallTime(0),
         };
-        let target = BackupTarget { name: name("vault"), repository: repository(), schedule: schedule(), upkeep };
+        let target = BackupTarget { name: name("vault"), repository: repository(), schedule: schedule(), maintenance };
         backups.targets.insert(name("vault"), Arc::new(target));
         let (good, verify_fault) = (Some(backup()), "other".into());
         let coverage = Coverage {
@@ -101,11 +101,11 @@ fn snapshot_holds_what_level_16_adds_to_a_record() {
     ];
     for record in records {
         check_at(level::BACKUP_RECORDS, |persistent, _| {
-            let (repository, schedule, upkeep) = (repository(), schedule(), Upkeep::default());
-            persistent
-                .backups
-                .targets
-                .insert(name("vault"), Arc::new(BackupTarget { name: name("vault"), repository, schedule, upkeep }));
+            let (repository, schedule, maintenance) = (repository(), schedule(), Maintenance::default());
+            persistent.backups.targets.insert(
+                name("vault"),
+                Arc::new(BackupTarget { name: name("vault"), repository, schedule, maintenance }),
+            );
             persistent.backups.coverage.insert((name("vault"), Subject::Cluster), Arc::new(record));
         });
     }

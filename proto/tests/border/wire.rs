@@ -538,7 +538,7 @@ fn what_came_after_the_first_level_comes_back_and_asks_for_its_own() {
 /// Budgets and holds came after the first snapshots: a state with any of them survives the round trip and needs its
 /// level.
 #[test]
-fn upkeep_comes_back_and_asks_for_its_level() {
+fn failure_history_comes_back_and_asks_for_its_level() {
     use cluster::{Budget, Container, Failover, FailureHistory, NodeId, Placement, State, Status, Unplaced, WallTime};
     use std::sync::Arc;
     let state = samples::state();

@@ -14,7 +14,7 @@ const PUBLIC: &[(&str, &str)] = protos!("v1": "common" "dashboard" "access" "clu
     "services" "disks" "events" "manifests" "validation" "plans" "groups" "backups" "backup_targets" "notifications" "folders"
     "upkeep" "shutdown");
 const INNER: &[(&str, &str)] = protos!("wire/v1": "model" "services" "disks" "backups" "volumes" "notifications" "log" "snapshot" "agent" "peer" "transfer"
-    "upkeep" "shutdown");
+    "rebalancing_and_updates" "shutdown");
 
 pub fn source(file: &str) -> &'static str {
     INNER.iter().find(|(name, _)| *name == file).expect("a proto").1

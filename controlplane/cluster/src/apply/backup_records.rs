@@ -1,5 +1,5 @@
 //! Keeps the records of backup targets: the last good backup of each subject, whether the saved manifest is current,
-//! and the state of the upkeep.
+//! and the state of the maintenance.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::backups::{self, BackupCommand, BackupEvent, BackupNews, Correction, R
 use crate::command::{Command, GroupCommand};
 use crate::disks::DiskCommand;
 use crate::event::Event;
-use crate::model::backup::{BackupTarget, Coverage, Run, Subject, Upkeep, Work};
+use crate::model::backup::{BackupTarget, Coverage, Maintenance, Run, Subject, Work};
 use crate::model::ids::{Name, Revision};
 use crate::model::time::{Span, WallTime};
 use crate::notifications::NotificationCommand;
@@ -16,9 +16,9 @@ use crate::services::ServiceCommand;
 
 /// Time by which a node has ended an attempt that the leader no longer asks about, with a margin.
 pub(super) const ATTEMPT_ENDS: Span = Span::seconds(30);
-/// Wait after an upkeep that has failed.
-const UPKEEP_RETRY: Span = Span::seconds(10 * 60);
-/// Time for which the locks of other programs may keep the upkeep from its work without an alarm.
+/// Wait after a maintenance run that has failed.
+const MAINTENANCE_RETRY: Span = Span::seconds(10 * 60);
+/// Time for which the locks of other programs may keep the maintenance from its work without an alarm.
 const BUSY_MAX: Span = Span::seconds(6 * 60 * 60);
 
 /// Whether the command changes a part of the cluster's manifest other than a container.
@@ -57,34 +57,36 @@ impl Step<'_> {
             });
         }
         match run.made {
-            // The target answers again, so an upkeep that has failed need not wait any longer.
-            Some(_) => self.change_upkeep(target, |upkeep| upkeep.unlock_at = upkeep.unlock_at.min(now + ATTEMPT_ENDS)),
+            // The target answers again, so a maintenance run that has failed need not wait any longer.
+            Some(_) => self.change_maintenance(target, |maintenance| {
+                maintenance.unlock_at = maintenance.unlock_at.min(now + ATTEMPT_ENDS)
+            }),
             None => self.note_lock(run, false),
         }
     }
 
     pub(super) fn tidied(&mut self, run: &Run, target: &Name, end: &RunEnd) {
         let now = self.state.clock();
-        self.change_upkeep(target, |upkeep| {
-            upkeep.tidied = now;
-            upkeep.busy_since = match (end.is_busy, upkeep.busy_since) {
+        self.change_maintenance(target, |maintenance| {
+            maintenance.tidied = now;
+            maintenance.busy_since = match (end.is_busy, maintenance.busy_since) {
                 (true, WallTime(0)) => now,
                 (true, since) => since,
                 (false, _) => WallTime(0),
             };
-            if !end.is_busy || now.since(upkeep.busy_since) >= BUSY_MAX {
-                upkeep.fault = Arc::clone(&run.fault);
+            if !end.is_busy || now.since(maintenance.busy_since) >= BUSY_MAX {
+                maintenance.fault = Arc::clone(&run.fault);
             }
             // A lock of a run that could still be alive has stayed, or may yet come.
-            let is_unlocked = run.attempt.is_some_and(|attempt| attempt.begun >= upkeep.unlock_at);
-            upkeep.unlock_at = match run.fault.is_empty() {
+            let is_unlocked = run.attempt.is_some_and(|attempt| attempt.begun >= maintenance.unlock_at);
+            maintenance.unlock_at = match run.fault.is_empty() {
                 true if is_unlocked => WallTime(0),
-                true => upkeep.unlock_at,
-                false => now + UPKEEP_RETRY,
+                true => maintenance.unlock_at,
+                false => now + MAINTENANCE_RETRY,
             };
-            upkeep.pruned = if end.has_pruned { now } else { upkeep.pruned };
+            maintenance.pruned = if end.has_pruned { now } else { maintenance.pruned };
             if end.has_checked {
-                (upkeep.checked, upkeep.checks) = (now, upkeep.checks.wrapping_add(1));
+                (maintenance.checked, maintenance.checks) = (now, maintenance.checks.wrapping_add(1));
             }
         });
     }
@@ -128,11 +130,11 @@ impl Step<'_> {
         let is_due = |target: &Arc<BackupTarget>| backups::is_prune_due(target, !run.is_scheduled, attempt.begun);
         let prunes = matches!(run.work, Work::Tidy { .. }) && self.target(target).is_ok_and(is_due);
         let now = self.state.clock();
-        self.change_upkeep(target, |upkeep| {
-            upkeep.unlock_at = now + ATTEMPT_ENDS;
+        self.change_maintenance(target, |maintenance| {
+            maintenance.unlock_at = now + ATTEMPT_ENDS;
             if may_run_on {
                 let ends = now + if prunes { backups::LOST_RUN_ENDS } else { ATTEMPT_ENDS };
-                (upkeep.lost, upkeep.held_until) = (now, upkeep.held_until.max(ends));
+                (maintenance.lost, maintenance.held_until) = (now, maintenance.held_until.max(ends));
             }
         });
     }
@@ -151,9 +153,9 @@ impl Step<'_> {
         }
     }
 
-    pub(super) fn change_upkeep(&mut self, target: &Name, change: impl FnOnce(&mut Upkeep)) {
+    pub(super) fn change_maintenance(&mut self, target: &Name, change: impl FnOnce(&mut Maintenance)) {
         if let Ok(mut target) = self.target(target).map(|target| BackupTarget::clone(target)) {
-            change(&mut target.upkeep);
+            change(&mut target.maintenance);
             self.state.put_target(target);
         }
     }

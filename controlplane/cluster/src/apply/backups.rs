@@ -107,26 +107,26 @@ impl Step<'_> {
             Some(old) if (&old.repository, old.schedule) == (repository, schedule) => return Ok(()),
             _ => {}
         }
-        let mut upkeep = old.as_ref().map(|old| old.upkeep.clone()).unwrap_or_default();
+        let mut maintenance = old.as_ref().map(|old| old.maintenance.clone()).unwrap_or_default();
         if schedule.is_on()
             && old.as_ref().is_none_or(|old| !old.schedule.is_on() || old.schedule.every > schedule.every)
         {
-            upkeep.scheduled = self.state.clock();
+            maintenance.scheduled = self.state.clock();
         }
         // The change may be the remedy.
-        upkeep.unlock_at = upkeep.unlock_at.min(self.state.clock() + ATTEMPT_ENDS);
+        maintenance.unlock_at = maintenance.unlock_at.min(self.state.clock() + ATTEMPT_ENDS);
         self.state.put_target(BackupTarget {
             name: name.clone(),
             repository: Arc::clone(repository),
             schedule,
-            upkeep,
+            maintenance,
         });
         let writes = |run: &&Arc<Run>| repository.is_read_only && run.work.writes_to() == Some(name);
         for run in self.state.backups().runs.clone().values().filter(writes) {
             self.fail(Run::clone(run), "its target was made read-only");
         }
         if repository.is_read_only {
-            self.change_upkeep(name, |upkeep| upkeep.fault = Arc::default());
+            self.change_maintenance(name, |maintenance| maintenance.fault = Arc::default());
         }
         let text = format!("backup target {name} {}", if old.is_some() { "changed" } else { "added" });
         self.tell_of_target(BackupNews::TargetChanged, text);

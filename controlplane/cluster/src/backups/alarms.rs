@@ -17,7 +17,7 @@ const NAMED_MAX: usize = 5;
 pub fn is_overdue(state: &State, target: &BackupTarget, subject: Subject, now: WallTime) -> bool {
     // A subject without a record is new. It gets one when its first backup is asked for.
     let since = state.coverage(&target.name, subject).map(|it| it.good.as_ref().map_or(it.since, |good| good.at));
-    let since = since.map(|since| since.max(target.upkeep.scheduled));
+    let since = since.map(|since| since.max(target.maintenance.scheduled));
     target.schedule.is_on() && since.is_some_and(|since| now.since(since) > target.schedule.alarm_after())
 }
 
@@ -59,9 +59,9 @@ pub fn alarms(state: &State, now: WallTime) -> Vec<Alarm> {
             failed,
             &format!("failed their verification on {name}"),
         ));
-        if !target.upkeep.fault.is_empty() {
-            let text = format!("the upkeep of backup target {name} has failed: {}", target.upkeep.fault);
-            alarms.push(AlarmKind::BACKUP_UPKEEP_FAILED.about(name, text));
+        if !target.maintenance.fault.is_empty() {
+            let text = format!("the upkeep of backup target {name} has failed: {}", target.maintenance.fault);
+            alarms.push(AlarmKind::BACKUP_MAINTENANCE_FAILED.about(name, text));
         }
     }
     alarms

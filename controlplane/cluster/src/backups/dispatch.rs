@@ -1,5 +1,5 @@
 //! Decides which node carries out a run, when it may begin, and when its attempt is lost.
-//! Rule: the upkeep of a target runs alone, because it removes every lock of this cluster there.
+//! Rule: the maintenance of a target runs alone, because it removes every lock of this cluster there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -70,7 +70,7 @@ pub fn steps(state: &State, now: WallTime) -> Steps {
                 Err(Wait::Never(fault)) => Some(run.ending(fault)),
                 Err(Wait::Stuck(reason)) => steps.stuck.insert(number, reason).and(None),
                 Err(Wait::Queued(reason)) => {
-                    // An upkeep that was lost may have left a lock that shuts out all others.
+                    // A maintenance run that was lost may have left a lock that shuts out all others.
                     if let Work::Tidy { target, .. } = work
                         && (run.is_scheduled || losses > 0)
                     {
@@ -147,7 +147,7 @@ impl Load {
             Work::Save { .. } if self.by_node.get(&node) >= Some(&PER_NODE) => queued("other backups come first"),
             Work::Tidy { target, .. } if on_target > 0 || restores(target) => queued("its target is in use"),
             Work::Tidy { target, .. }
-                if state.backups().targets.get(target).is_some_and(|it| self.now < it.upkeep.held_until) =>
+                if state.backups().targets.get(target).is_some_and(|it| self.now < it.maintenance.held_until) =>
             {
                 queued("a run that was interrupted may still use its target")
             }

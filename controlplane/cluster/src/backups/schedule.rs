@@ -53,8 +53,8 @@ pub fn due(state: &State, now: WallTime) -> Vec<Work> {
             _ => None,
         });
         let (asked, before): (BTreeSet<Subject>, _) = (asked.collect(), works.len());
-        let is_starved =
-            target.schedule.is_on() && now.since(target.upkeep.tidied.max(target.upkeep.scheduled)) > TIDY_WITHIN;
+        let is_starved = target.schedule.is_on()
+            && now.since(target.maintenance.tidied.max(target.maintenance.scheduled)) > TIDY_WITHIN;
         if !is_starved {
             let saves = saves(state, target, now).into_iter().filter(|subject| !asked.contains(subject));
             let saves = saves.map(|subject| Work::Save { target: target.name.clone(), subject });
@@ -151,36 +151,37 @@ fn is_manifest_outdated(state: &State, target: &BackupTarget, now: WallTime) -> 
 }
 
 fn is_tidy_due(state: &State, target: &BackupTarget, now: WallTime) -> bool {
-    let (upkeep, schedule) = (&target.upkeep, &target.schedule);
-    if upkeep.unlock_at != WallTime(0) {
-        return now >= upkeep.unlock_at.max(upkeep.held_until);
+    let (maintenance, schedule) = (&target.maintenance, &target.schedule);
+    if maintenance.unlock_at != WallTime(0) {
+        return now >= maintenance.unlock_at.max(maintenance.held_until);
     }
     let saved = || records(state, target).filter_map(|(_, it)| Some(it.good.as_ref()?.at));
-    let is_next_period = schedule.is_on() && schedule.has_passed(schedule.every, upkeep.tidied, now);
+    let is_next_period = schedule.is_on() && schedule.has_passed(schedule.every, maintenance.tidied, now);
     // Others can remove backups too, so the records are compared with the repository once a day.
-    let is_unconfirmed = now.since(upkeep.tidied) >= DAY && state.has_level(BACKUP_RECORDS);
-    is_next_period && saved().any(|at| at > upkeep.tidied) || is_unconfirmed && saved().any(|at| now.since(at) >= DAY)
+    let is_unconfirmed = now.since(maintenance.tidied) >= DAY && state.has_level(BACKUP_RECORDS);
+    is_next_period && saved().any(|at| at > maintenance.tidied)
+        || is_unconfirmed && saved().any(|at| now.since(at) >= DAY)
 }
 
-/// Whether the next upkeep also frees the room of removed backups.
+/// Whether the next maintenance run also frees the room of removed backups.
 pub fn is_prune_due(target: &BackupTarget, is_asked: bool, now: WallTime) -> bool {
     let is_due =
-        target.schedule.keep != Default::default() && target.schedule.has_passed(DAY, target.upkeep.pruned, now);
-    (is_asked || is_due) && now.since(target.upkeep.lost) > LOST_RUN_ENDS
+        target.schedule.keep != Default::default() && target.schedule.has_passed(DAY, target.maintenance.pruned, now);
+    (is_asked || is_due) && now.since(target.maintenance.lost) > LOST_RUN_ENDS
 }
 
-/// Whether the next upkeep also checks that the repository has all files that its backups need. Otherwise new backups
+/// Whether the next maintenance run also checks that the repository has all files that its backups need. Otherwise new backups
 /// would go on relying on a file that was lost.
 pub fn is_index_check_due(target: &BackupTarget, is_asked: bool, now: WallTime) -> bool {
-    let upkeep = &target.upkeep;
-    let has_failed = !upkeep.fault.is_empty() || upkeep.busy_since != WallTime(0);
-    is_asked || has_failed || target.schedule.has_passed(DAY, upkeep.tidied, now)
+    let maintenance = &target.maintenance;
+    let has_failed = !maintenance.fault.is_empty() || maintenance.busy_since != WallTime(0);
+    is_asked || has_failed || target.schedule.has_passed(DAY, maintenance.tidied, now)
 }
 
-/// Whether the next upkeep also reads a part of the repository.
+/// Whether the next maintenance run also reads a part of the repository.
 pub fn is_check_due(target: &BackupTarget, now: WallTime) -> bool {
     let every = target.schedule.verify_every;
-    every != Span::ZERO && target.schedule.has_passed(every, target.upkeep.checked, now)
+    every != Span::ZERO && target.schedule.has_passed(every, target.maintenance.checked, now)
 }
 
 /// Returns the verification that has waited longest. One that has failed is repeated with the next backup.

@@ -353,7 +353,7 @@ fn lock_of_another_program_raises_an_alarm_only_when_it_lasts() {
 }
 
 #[test]
-fn read_only_target_gets_no_backup_and_no_upkeep() {
+fn read_only_target_gets_no_backup_and_no_maintenance() {
     let (mut story, web) = saved_cluster();
     story.done(save(web));
     let repository = Repository::clone(&story.state.backups().targets[&name("vault")].repository);

@@ -23,8 +23,8 @@ impl Level for Backups {
 
 impl Level for BackupTarget {
     fn level(&self) -> u32 {
-        let BackupTarget { name: _, repository, schedule, upkeep } = self;
-        of_target(repository, schedule).max(since(upkeep.busy_since != WallTime(0)))
+        let BackupTarget { name: _, repository, schedule, maintenance } = self;
+        of_target(repository, schedule).max(since(maintenance.busy_since != WallTime(0)))
     }
 }
 

@@ -81,7 +81,7 @@ kinds! {
     BACKUP_OVERDUE: "backup-overdue", Warning, 10;
     BACKUP_INCONSISTENT: "backup-inconsistent", Warning, 10;
     BACKUP_VERIFY_FAILED: "backup-verify-failed", Warning, 10;
-    BACKUP_UPKEEP_FAILED: "backup-upkeep-failed", Warning, 10;
+    BACKUP_MAINTENANCE_FAILED: "backup-upkeep-failed", Warning, 10;
     MEMBER_OUTDATED: "member-outdated", Warning, 3600;
     NOTIFICATION_FAILED: "notification-failed", Warning, 300;
 }

@@ -43,7 +43,7 @@ pub struct BackupTarget {
     pub name: Name,
     pub repository: Arc<Repository>,
     pub schedule: Schedule,
-    pub upkeep: Upkeep,
+    pub maintenance: Maintenance,
 }
 
 /// A restic repository, and the secrets that open it.
@@ -97,7 +97,7 @@ pub struct Keep {
 
 /// When the repository was last tidied. A time of 0 is never.
 #[derive(Clone, Debug, Default, PartialEq, Eq, StableHash)]
-pub struct Upkeep {
+pub struct Maintenance {
     /// When the schedule was switched on.
     pub scheduled: WallTime,
     pub tidied: WallTime,
@@ -107,13 +107,13 @@ pub struct Upkeep {
     pub checks: u32,
     /// A run may have left a lock, which can be removed from this time on.
     pub unlock_at: WallTime,
-    /// No upkeep begins before this time, because a lost run may still need its lock.
+    /// No maintenance begins before this time, because a lost run may still need its lock.
     pub held_until: WallTime,
     /// When a run was last lost with its node. Nothing is pruned while that run could still write.
     pub lost: WallTime,
     /// Why it could not be tidied; empty if it could.
     pub fault: Arc<str>,
-    /// Since when every upkeep has met the lock of another program.
+    /// Since when every maintenance run has met the lock of another program.
     #[added(10)]
     pub busy_since: WallTime,
 }

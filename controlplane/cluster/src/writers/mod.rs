@@ -4,7 +4,7 @@
 mod container_hash;
 mod backups;
 mod notifications;
-mod upkeep;
+mod rebalancing_and_updates;
 mod site;
 mod mirrors;
 
@@ -339,7 +339,7 @@ impl Derived {
         persistent.sessions.hash_into(hash);
         backups::hash_into(&persistent.backups, hash);
         notifications::hash_into(&persistent.notifications, hash);
-        upkeep::hash_into(persistent, hash);
+        rebalancing_and_updates::hash_into(persistent, hash);
         persistent.mirrors.iter().for_each(|(key, mirror)| hash.add(Table::Mirror, key, mirror));
         persistent.join_tokens.iter().for_each(|(secret, token)| hash.add(Table::JoinToken, secret, token));
         if *persistent.authorities != Authorities::default() {

@@ -49,7 +49,8 @@ pub(super) fn order(
             let now = attempt.begun;
             (end.has_pruned, end.has_checked) =
                 (is_prune_due(target, !run.is_scheduled, now), is_check_due(target, now));
-            let check = end.has_checked.then(|| format!("{}/{CHECK_PARTS}", target.upkeep.checks % CHECK_PARTS + 1));
+            let check =
+                end.has_checked.then(|| format!("{}/{CHECK_PARTS}", target.maintenance.checks % CHECK_PARTS + 1));
             // An agent of 0.4.0 would remove the only backup of a disk. Without a schedule only a request removes any.
             let removes = knows_records(state, attempt.node) && (target.schedule.is_on() || !run.is_scheduled);
             let keep = if removes { target.schedule.keep } else { Keep::default() };

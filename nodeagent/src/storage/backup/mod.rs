@@ -87,7 +87,7 @@ pub struct Outcome {
     pub version: String,
     /// A note on what the result does not cover.
     pub note: String,
-    /// Set after an upkeep that lists what stays: its failure, which may be empty, and whether that is only a lock.
+    /// Set after a maintenance run that lists what stays: its failure, which may be empty, and whether that is only a lock.
     pub tidied: Option<(String, bool)>,
 }
 

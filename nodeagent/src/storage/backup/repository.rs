@@ -228,7 +228,7 @@ pub fn void(restic: &Restic, id: &str) -> Result<()> {
 
 pub fn tidy(restic: &Restic, link: &mut Link, plan: &TidyPlan) -> Result<Outcome> {
     unlock(restic, link)?;
-    // The cache would hide a damaged snapshot. After a failure every upkeep checks.
+    // The cache would hide a damaged snapshot. After a failure every maintenance run checks.
     let options: &[&str] = if plan.checks_index { &["--no-cache"] } else { &[] };
     let (mut all, unreadable) = snapshots(restic, link, options)?;
     let tidied = match unreadable_note(&unreadable) {

@@ -292,8 +292,8 @@ mutations! {
     SetNameServersRequest, said, state => networks::set_name_servers(state, &said);
     SetDefaultNetworkRequest, said, _state => super::site::set_default_network(said.network).map(Command::Site);
     AbortRebalanceRequest, _said, _state => Ok(Command::Rebalance(RebalanceCommand::End { outcome: "it was aborted".into() }));
-    BeginUpdateRequest, said, state => super::upkeep::begin_update(&said, state);
-    ControlUpdateRequest, said, _state => super::upkeep::control_update(&said);
+    BeginUpdateRequest, said, state => super::rebalancing_and_updates::begin_update(&said, state);
+    ControlUpdateRequest, said, _state => super::rebalancing_and_updates::control_update(&said);
     RemoveMemberRequest, said, state => Ok(Command::RemoveMember { member: member(state, "member", &said.member)? });
 
     SetNodeRoleRequest, said, state => Ok(Command::SetNodeRole {

@@ -91,7 +91,7 @@ pub fn target_spec(target: &BackupTarget) -> v1::BackupTarget {
 }
 
 pub fn target(state: &State, target: &BackupTarget, now: WallTime) -> v1::BackupTarget {
-    let mut shown = v1::BackupTarget { fault: target.upkeep.fault.to_string(), ..target_spec(target) };
+    let mut shown = v1::BackupTarget { fault: target.maintenance.fault.to_string(), ..target_spec(target) };
     for subject in subjects(state) {
         let is_overdue = is_overdue(state, target, subject, now);
         shown.overdue += u32::from(is_overdue);
@@ -124,7 +124,7 @@ pub fn coverage(
         verify_fault: coverage.verify_fault.to_string(),
         off: is_off,
         verify_note: coverage.verify_note.to_string(),
-        target_fault: target.upkeep.fault.to_string(),
+        target_fault: target.maintenance.fault.to_string(),
         origin: coverage.origin.to_string(),
         outdated: coverage.outdated.0 > 0,
     }

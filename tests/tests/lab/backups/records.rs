@@ -89,8 +89,8 @@ fn restored_container_follows_renamed_members_and_keeps_its_identity_from_copies
 
 #[test]
 #[ignore = "tests/group lab-long"]
-fn upkeep_corrects_the_records_and_a_damaged_target_is_repaired_by_the_manual() {
-    let test = "backups::records::upkeep_corrects_the_records_and_a_damaged_target_is_repaired_by_the_manual";
+fn maintenance_corrects_the_records_and_a_damaged_target_is_repaired_by_the_manual() {
+    let test = "backups::records::maintenance_corrects_the_records_and_a_damaged_target_is_repaired_by_the_manual";
     with_vault(test, 128, |lab| {
         run(lab, "web", "");
         script(lab, "web", "head -c 3000000 /dev/urandom >/data/file");
