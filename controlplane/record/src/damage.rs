@@ -13,13 +13,13 @@ pub enum Damage {
     #[error("the {part} is gone, but this store has existed")]
     Missing { part: &'static str },
     #[error("no slot of the write-ahead ring verifies")]
-    GuardUnreadable,
+    RingUnreadable,
     #[error("the write-ahead ring is {found} bytes long, not {expected}")]
-    GuardLength { expected: u64, found: u64 },
-    #[error("the log goes on to group {log}, the write-ahead ring has seen group {guard}: it is an older copy")]
-    GuardOlder { log: u64, guard: u64 },
-    #[error("group {group} is neither in the log nor carried by the write-ahead ring, which has seen group {guard}")]
-    GroupLost { group: u64, guard: u64 },
+    RingLength { expected: u64, found: u64 },
+    #[error("the log goes on to group {log}, the write-ahead ring has seen group {in_ring}: it is an older copy")]
+    RingOlder { log: u64, in_ring: u64 },
+    #[error("group {group} is neither in the log nor carried by the write-ahead ring, which has seen group {in_ring}")]
+    GroupLost { group: u64, in_ring: u64 },
     #[error("the store is empty, the write-ahead ring has seen {groups} groups")]
     Empty { groups: u64 },
     #[error("the {part} belongs to {found}, not to {expected}")]
@@ -32,10 +32,10 @@ pub enum Damage {
     ChainBroken { group: u64 },
     #[error("group {group} breaks a rule of the log: {why}")]
     Rule { group: u64, why: String },
-    #[error("the {what} is {found}, the write-ahead ring has seen {guard}")]
-    BelowGuard { what: &'static str, found: u64, guard: u64 },
-    #[error("the store was closed at group {guard} but ends in something else")]
-    ChangedWhileClosed { guard: u64 },
+    #[error("the {what} is {found}, the write-ahead ring has seen {in_ring}")]
+    BelowRing { what: &'static str, found: u64, in_ring: u64 },
+    #[error("the store was closed at group {in_ring} but ends in something else")]
+    ChangedWhileClosed { in_ring: u64 },
     #[error("entries {first} to {last} are in neither log nor snapshot")]
     EntriesMissing { first: u64, last: u64 },
     #[error("commit index {commit} is beyond the last index {last}")]

@@ -50,8 +50,8 @@ pub fn replay(
     ring: &Ring,
     snapshot: Option<&SnapshotMeta>,
 ) -> Result<Replayed, Damage> {
-    let guard = ring.newest();
-    owned("write-ahead ring", &guard.identity, identity)?;
+    let newest = ring.newest();
+    owned("write-ahead ring", &newest.identity, identity)?;
     let mut chain = Chain { identity, ring, tip: None, spans: Spans::default(), log: Vec::new(), floor: 0 };
     let (mut kept, mut unfinished) = (0, false);
     for place in found {
@@ -63,15 +63,15 @@ pub fn replay(
     }
     let redo = chain.reach_newest()?;
     let Chain { tip, spans, log, floor, .. } = chain;
-    let tip = tip.ok_or(Damage::Empty { groups: guard.group })?;
-    if guard.clean && (unfinished || !redo.is_empty() || tip.number != guard.group) {
-        return Err(Damage::ChangedWhileClosed { guard: guard.group });
+    let tip = tip.ok_or(Damage::Empty { groups: newest.group })?;
+    if newest.clean && (unfinished || !redo.is_empty() || tip.number != newest.group) {
+        return Err(Damage::ChangedWhileClosed { in_ring: newest.group });
     }
     // The log is ahead by one group at most: one that is too big for its slot, which is written next.
-    if tip.number > guard.group + 1 {
-        return Err(Damage::GuardOlder { log: tip.number, guard: guard.group });
+    if tip.number > newest.group + 1 {
+        return Err(Damage::RingOlder { log: tip.number, in_ring: newest.group });
     }
-    check_snapshot_reaches(guard, snapshot)?;
+    check_snapshot_reaches(newest, snapshot)?;
     let saved = snapshot.map(SnapshotMeta::point).unwrap_or_default();
     let (entries, install) = tail(log, floor, &tip, saved)?;
 
@@ -83,7 +83,7 @@ pub fn replay(
     }
     let next_group = tip.number + 1 + u64::from(install.is_some());
     let loaded = Loaded { identity: *identity, hard_state, entries, snapshot: snapshot.cloned(), next_group };
-    Ok(Replayed { loaded, kept, unfinished, redo, install, tip, spans, sequence: guard.sequence })
+    Ok(Replayed { loaded, kept, unfinished, redo, install, tip, spans, sequence: newest.sequence })
 }
 
 /// Errs if `part` belongs to another member.
@@ -161,7 +161,7 @@ impl Chain<'_> {
             }
         }
         if let Some(seen) = self.ring.slot(number) {
-            check_guarded(seen, &group, last, crc)?;
+            check_against_ring(seen, &group, last, crc)?;
         }
         self.spans.push(number, &group, last.index, len as u64);
         self.tip = Some(Tip { number, crc, last, hard_state: group.hard_state });
@@ -192,16 +192,16 @@ impl Chain<'_> {
     /// Returns the records that only the ring has. Errs unless the chain ends at or behind the newest slot, or the ring
     /// carries all groups up to it.
     fn reach_newest(&mut self) -> Result<Vec<(u64, Bytes)>, Damage> {
-        let guard = self.ring.newest().group;
+        let in_ring = self.ring.newest().group;
         let Some(tip) = self.tip else {
-            return Err(Damage::Empty { groups: guard });
+            return Err(Damage::Empty { groups: in_ring });
         };
         if planted!("guard-file-not-asked") {
             return Ok(Vec::new());
         }
         let mut redo = Vec::new();
-        for group in tip.number + 1..=guard {
-            let lost = Damage::GroupLost { group, guard };
+        for group in tip.number + 1..=in_ring {
+            let lost = Damage::GroupLost { group, in_ring };
             let carried = self.ring.slot(group).map(|slot| &slot.carried).filter(|carried| !carried.is_empty());
             let Some(record) = carried.cloned() else { return Err(lost) };
             if !self.take(Found::Record(record.clone()))? {
@@ -214,26 +214,26 @@ impl Chain<'_> {
 }
 
 /// The log must hold the same group that the slot describes.
-fn check_guarded(seen: &Slot, group: &Group, last: LogPoint, crc: u32) -> Result<(), Damage> {
-    for (what, found, guard) in [
+fn check_against_ring(seen: &Slot, group: &Group, last: LogPoint, crc: u32) -> Result<(), Damage> {
+    for (what, found, in_ring) in [
         ("term", group.hard_state.term, seen.term),
         ("vote", group.hard_state.vote, seen.vote),
         ("last index", last.index, seen.last.index),
         ("last term", last.term, seen.last.term),
         ("checksum of a group", u64::from(crc), u64::from(seen.group_crc)),
     ] {
-        if found != guard {
-            return Err(Damage::BelowGuard { what, found, guard });
+        if found != in_ring {
+            return Err(Damage::BelowRing { what, found, in_ring });
         }
     }
     Ok(())
 }
 
-fn check_snapshot_reaches(guard: &Slot, snapshot: Option<&SnapshotMeta>) -> Result<(), Damage> {
+fn check_snapshot_reaches(newest: &Slot, snapshot: Option<&SnapshotMeta>) -> Result<(), Damage> {
     match snapshot {
-        None if guard.snapshot_index > 0 => Err(Damage::Missing { part: "snapshot" }),
-        Some(meta) if meta.index < guard.snapshot_index => {
-            Err(Damage::BelowGuard { what: "snapshot index", found: meta.index, guard: guard.snapshot_index })
+        None if newest.snapshot_index > 0 => Err(Damage::Missing { part: "snapshot" }),
+        Some(meta) if meta.index < newest.snapshot_index => {
+            Err(Damage::BelowRing { what: "snapshot index", found: meta.index, in_ring: newest.snapshot_index })
         }
         _ => Ok(()),
     }

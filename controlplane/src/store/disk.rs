@@ -5,10 +5,10 @@
 //! slot is not reused before that. `record::ring` explains why this is enough.
 
 use super::Lock;
-use super::fence::within;
 use super::log_writer::LogWriter;
 use super::ring_file::{RingFile, SHAPE};
 use super::snapshot::Snapshots;
+use super::timeout::within;
 use record::{Found, Group, Ledger, Loaded, RaftDisk, SnapshotFolder, SnapshotMeta, Stats, StoreError, Tip, replay};
 use std::sync::Arc;
 use std::time::Instant;
@@ -38,7 +38,7 @@ pub(super) trait Log: Send {
 pub(super) struct Disk {
     /// The log until `load`, which hands it to the background thread.
     log: Option<Box<dyn Log>>,
-    guard: RingFile,
+    ring_file: RingFile,
     snapshots: Snapshots,
     /// `None` before `load` has found the store in order, and after `close`.
     open: Option<Open>,
@@ -55,8 +55,8 @@ struct Open {
 }
 
 impl Disk {
-    pub fn new(log: Box<dyn Log>, guard: RingFile, snapshots: Snapshots, lock: Arc<Lock>) -> Self {
-        Self { log: Some(log), guard, snapshots, open: None, stats: Stats::default(), lock }
+    pub fn new(log: Box<dyn Log>, ring_file: RingFile, snapshots: Snapshots, lock: Arc<Lock>) -> Self {
+        Self { log: Some(log), ring_file, snapshots, open: None, stats: Stats::default(), lock }
     }
 
     fn opened(&mut self) -> Result<&mut Open, StoreError> {
@@ -76,7 +76,7 @@ impl Disk {
             // The ring must not get ahead of a group that it cannot restore.
             log_writer.feed(tip.number, record)?;
             log_writer.wait_for(tip.number)?;
-            return self.guard.write(ledger, tip, &[]);
+            return self.ring_file.write(ledger, tip, &[]);
         }
         log_writer.check()?;
         let awaited = ledger.must_be_logged(tip.number);
@@ -84,7 +84,7 @@ impl Disk {
             self.stats.waits_for_log += 1;
             log_writer.wait_for(awaited)?;
         }
-        self.guard.write(ledger, tip, &record)?;
+        self.ring_file.write(ledger, tip, &record)?;
         log_writer.feed(tip.number, record)
     }
 
@@ -92,7 +92,7 @@ impl Disk {
     fn rewrite_slot(&mut self, clean: bool) -> Result<(), StoreError> {
         let Open { ledger, log_writer } = self.open.as_mut().ok_or(StoreError::NotLoaded)?;
         log_writer.wait_for(ledger.tip().number)?;
-        self.guard.rewrite(ledger, clean)
+        self.ring_file.rewrite(ledger, clean)
     }
 }
 
@@ -102,7 +102,7 @@ impl RaftDisk for Disk {
             self.log = Some(log_writer.stop()?);
         }
         let mut log = self.log.take().ok_or(StoreError::NotLoaded)?;
-        let ring = self.guard.read()?;
+        let ring = self.ring_file.read()?;
         let snapshot = self.snapshots.newest()?;
         let mut replayed = replay(self.snapshots.identity(), log.records()?, &ring, snapshot.as_ref())?;
         let unfinished = replayed.unfinished.then(|| (replayed.kept, replayed.last_kept()));
@@ -121,7 +121,7 @@ impl RaftDisk for Disk {
         })?;
         self.snapshots.tidy(snapshot.as_ref())?;
         let mut ledger = Ledger::resume(&mut replayed, SHAPE);
-        self.guard.rewrite(&mut ledger, false)?;
+        self.ring_file.rewrite(&mut ledger, false)?;
         let log_writer = LogWriter::start(log, ledger.tip().number, SHAPE.feed_at(), self.lock.clone())?;
         self.open = Some(Open { ledger, log_writer });
         if let Some(group) = &replayed.install {
@@ -178,7 +178,7 @@ impl RaftDisk for Disk {
             let _lock = lock;
             log.close()
         })?;
-        self.guard.rewrite(&mut ledger, true)
+        self.ring_file.rewrite(&mut ledger, true)
     }
 
     fn stats(&self) -> Stats {

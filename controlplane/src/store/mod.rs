@@ -17,7 +17,7 @@ mod durable;
 mod permissions;
 mod disk;
 mod log_writer;
-mod fence;
+mod timeout;
 mod ring_file;
 mod snapshot;
 mod sled;
@@ -174,21 +174,21 @@ impl Folder {
         let log: Box<dyn Log> = match backend {
             Backend::Sled => {
                 let (folder, lock) = (self.log(), self.lock.clone());
-                Box::new(fence::within("make", "log", move || {
+                Box::new(timeout::within("make", "log", move || {
                     let _lock = lock;
                     sled::SledLog::create(&folder, tip.number, &record)
                 })?)
             }
             Backend::File => Box::new(file::FileLog::create(&self.log(), tip.number, &record)?),
         };
-        RingFile::create(&self.guard(), &mut ledger, &tip)?;
+        RingFile::create(&self.ring_path(), &mut ledger, &tip)?;
         let file = IdentityFile { identity, backend };
         file.write(&member.join("identity"))?;
         sync_folder(&member)?;
         file.write(&self.owner())?;
         remove_file(&self.creating())?;
         sync_folder(&self.path)?;
-        self.load(log, RingFile::open(&self.guard())?, identity)
+        self.load(log, RingFile::open(&self.ring_path())?, identity)
     }
 
     /// Moves a quarantined store aside, read-only, so that a new member can be created here. Returns its new place.
@@ -280,7 +280,7 @@ impl Folder {
             let (found, expected) = (file.backend.to_string(), backend.to_string());
             return Err(StoreError::OtherBackend { folder: folder(), found, expected });
         }
-        let guard = RingFile::open(&self.guard())?;
+        let ring_file = RingFile::open(&self.ring_path())?;
         if !exists(&self.log())? {
             return Err(Damage::Missing { part: "log" }.into());
         }
@@ -288,7 +288,7 @@ impl Folder {
             Backend::Sled => Box::new(sled::SledLog::open(&self.log())?),
             Backend::File => Box::new(file::FileLog::open(&self.log())?),
         };
-        let ready = self.load(log, guard, file.identity)?;
+        let ready = self.load(log, ring_file, file.identity)?;
         if IdentityFile::read(&self.owner()).ok().as_ref() != Some(&file) {
             file.write(&self.owner())?;
         }
@@ -298,12 +298,12 @@ impl Folder {
     fn load(
         &self,
         log: Box<dyn Log>,
-        guard: RingFile,
+        ring_file: RingFile,
         identity: Identity,
     ) -> Result<(Box<dyn RaftDisk>, Loaded), StoreError> {
         let snapshots = Snapshots::new(self.snapshots(), identity);
-        let mut disk = Box::new(Disk::new(log, guard, snapshots, self.lock.clone()));
-        let loaded = disk.load()?.expect("a guard is there, so there is a store or damage");
+        let mut disk = Box::new(Disk::new(log, ring_file, snapshots, self.lock.clone()));
+        let loaded = disk.load()?.expect("a ring is there, so there is a store or damage");
         Ok((disk, loaded))
     }
 
@@ -330,7 +330,7 @@ impl Folder {
         self.member().join("snapshots")
     }
 
-    fn guard(&self) -> PathBuf {
+    fn ring_path(&self) -> PathBuf {
         self.member().join("guard")
     }
 

@@ -4,7 +4,7 @@
 
 use super::disk::Log;
 use super::durable::{exists, io, open_file, remove_file, sync_folder};
-use super::fence::within;
+use super::timeout::within;
 use ::sled::{Batch, Config, Db, Tree};
 use record::{Assembler, Damage, Found, StoreError, piece_key, pieces};
 use std::fs::{self, File};
@@ -31,7 +31,7 @@ pub(super) struct SledLog {
     tree: Tree,
     /// Handle on sled's file for fdatasync. sled locks the file with flock(2), which is not released when a second
     /// handle is closed.
-    fence: File,
+    db_file: File,
 }
 
 impl SledLog {
@@ -39,7 +39,7 @@ impl SledLog {
     pub fn create(folder: &Path, number: u64, record: &[u8]) -> Result<Self, StoreError> {
         let mut log = Self::open_any(folder)?;
         log.append(&[(number, record.to_vec())])?;
-        log.fence.sync_all().map_err(io("sync", &db_path(folder)))?;
+        log.db_file.sync_all().map_err(io("sync", &db_path(folder)))?;
         for entry in fs::read_dir(folder).map_err(io("list", folder))? {
             let path = entry.map_err(io("list", folder))?.path();
             File::open(&path).and_then(|file| file.sync_all()).map_err(io("sync", &path))?;
@@ -60,7 +60,7 @@ impl SledLog {
     fn open_any(folder: &Path) -> Result<Self, StoreError> {
         remove_unfinished(folder)?;
         let path = folder.to_owned();
-        let (db, tree) = fenced("open", folder, move || {
+        let (db, tree) = with_timeout("open", folder, move || {
             let config = Config::new().path(path).cache_capacity(CACHE_BYTES).flush_every_ms(None);
             let until = Instant::now() + LET_GO_LIMIT;
             let db = loop {
@@ -74,16 +74,16 @@ impl SledLog {
             let tree = db.open_tree(TREE)?;
             Ok((db, tree))
         })?;
-        let fence = open_file(&db_path(folder))?;
-        let log = Self { folder: folder.to_owned(), db, tree, fence };
+        let db_file = open_file(&db_path(folder))?;
+        let log = Self { folder: folder.to_owned(), db, tree, db_file };
         log.check_blobs()?;
         Ok(log)
     }
 
     /// Turns our fdatasync off, to test what it is for.
     #[cfg(test)]
-    pub fn fence_elsewhere(&mut self, elsewhere: File) {
-        self.fence = elsewhere;
+    pub fn sync_elsewhere(&mut self, elsewhere: File) {
+        self.db_file = elsewhere;
     }
 
     /// Folder of values that sled does not sync.
@@ -97,14 +97,14 @@ impl SledLog {
     }
 
     fn flush(&self) -> Result<(), StoreError> {
-        guarded(&self.folder, "flush", || self.db.flush())?;
-        self.fence.sync_data().map_err(|source| io("sync", &db_path(&self.folder))(source))
+        catch_panics(&self.folder, "flush", || self.db.flush())?;
+        self.db_file.sync_data().map_err(|source| io("sync", &db_path(&self.folder))(source))
     }
 
     /// Removes the first records of `range` in one atomic batch. Returns false if there were none, and then earlier
     /// removals are durable. Only whole records are removed, because the rest of one would look like damage.
     fn remove_some(&self, range: impl RangeBounds<[u8; 12]>) -> Result<bool, StoreError> {
-        let removed = guarded(&self.folder, "compact", || {
+        let removed = catch_panics(&self.folder, "compact", || {
             let (mut batch, mut removed, mut newest) = (Batch::default(), 0, None);
             for key in self.tree.range(range).keys() {
                 let key = key?;
@@ -129,7 +129,7 @@ impl SledLog {
 impl Log for SledLog {
     fn records(&mut self) -> Result<Vec<Found>, StoreError> {
         let tree = self.tree.clone();
-        fenced("read", &self.folder, move || {
+        with_timeout("read", &self.folder, move || {
             let (mut assembler, mut found) = (Assembler::default(), Vec::new());
             for piece in tree.iter() {
                 let (key, value) = piece?;
@@ -146,7 +146,7 @@ impl Log for SledLog {
     }
 
     fn append(&mut self, records: &[(u64, Vec<u8>)]) -> Result<(), StoreError> {
-        guarded(&self.folder, "append to", || {
+        catch_panics(&self.folder, "append to", || {
             let mut batch = Batch::default();
             for (key, piece) in records.iter().flat_map(|(number, record)| pieces(*number, record)) {
                 batch.insert(&key, piece);
@@ -187,17 +187,17 @@ fn db_path(folder: &Path) -> PathBuf {
 }
 
 /// Runs `work` on a thread of its own, because sled panics on damage and might hang.
-fn fenced<T: Send + 'static>(
+fn with_timeout<T: Send + 'static>(
     operation: &'static str,
     folder: &Path,
     work: impl FnOnce() -> ::sled::Result<T> + Send + 'static,
 ) -> Result<T, StoreError> {
     let place = folder.to_owned();
-    within(operation, &folder.display().to_string(), move || guarded(&place, operation, work))
+    within(operation, &folder.display().to_string(), move || catch_panics(&place, operation, work))
 }
 
 /// Runs `work` and converts sled's errors and panics.
-fn guarded<T>(
+fn catch_panics<T>(
     folder: &Path,
     operation: &'static str,
     work: impl FnOnce() -> ::sled::Result<T>,

@@ -149,13 +149,13 @@ impl Disk {
 
     /// Returns whether it holds nothing of a store.
     pub fn is_empty(&self) -> bool {
-        [Part::Log, Part::Guard, Part::Snapshot].iter().all(|part| self.mem.part_bytes(*part) == 0)
+        [Part::Log, Part::Ring, Part::Snapshot].iter().all(|part| self.mem.part_bytes(*part) == 0)
     }
 
     /// Removes everything.
     pub fn wipe(&mut self) {
         self.crash(Crash::Lost);
-        for part in [Part::Log, Part::Guard, Part::Snapshot] {
+        for part in [Part::Log, Part::Ring, Part::Snapshot] {
             self.mem.remove(part);
         }
     }
@@ -167,7 +167,7 @@ impl Disk {
             && let Some(copies) = self.mem.newest_copies()
         {
             let copy = copies[(place >> 8) as usize % 2];
-            return self.mem.flip(Part::Guard, copy + (place >> 9) as usize % 100, (place % 8) as u8);
+            return self.mem.flip(Part::Ring, copy + (place >> 9) as usize % 100, (place % 8) as u8);
         }
         if place % 4 == 1 {
             let bytes = self.mem.part_bytes(Part::Log);

@@ -18,7 +18,7 @@ pub enum Crash {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Part {
     Log,
-    Guard,
+    Ring,
     Snapshot,
 }
 
@@ -54,7 +54,7 @@ impl MemDisk {
             // A full disk may end this early; what was written so far stays.
             let _ = self.feed();
         } else if let Some(file) =
-            self.guard.as_mut().filter(|_| ledger.must_be_logged(write.tip.number) <= self.logged)
+            self.ring_file.as_mut().filter(|_| ledger.must_be_logged(write.tip.number) <= self.logged)
         {
             let mut slot = Vec::new();
             let copies = ledger.slot(&write.tip, false, &write.record, &mut slot);
@@ -79,14 +79,14 @@ impl MemDisk {
     pub fn part_bytes(&self, part: Part) -> usize {
         match part {
             Part::Log => self.log.as_ref().map_or(0, Vec::len),
-            Part::Guard => self.guard.as_ref().map_or(0, Vec::len),
+            Part::Ring => self.ring_file.as_ref().map_or(0, Vec::len),
             Part::Snapshot => self.bodies().saved.as_ref().map_or(0, Vec::len),
         }
     }
 
     /// Returns what the ring holds now; `None` if it does not verify.
     pub fn ring(&self) -> Option<Ring> {
-        Ring::read(SHAPE, self.guard.as_ref()?).ok()
+        Ring::read(SHAPE, self.ring_file.as_ref()?).ok()
     }
 
     /// Returns the offsets of the two copies of the newest slot in the ring; `None` if no slot verifies.
@@ -116,7 +116,7 @@ impl MemDisk {
     pub fn copy(&self, part: Part) -> Option<Vec<u8>> {
         match part {
             Part::Log => self.log.clone(),
-            Part::Guard => self.guard.clone(),
+            Part::Ring => self.ring_file.clone(),
             Part::Snapshot => self.bodies().saved.clone(),
         }
     }
@@ -133,7 +133,7 @@ impl MemDisk {
     fn alter(&mut self, part: Part, change: impl FnOnce(&mut Option<Vec<u8>>)) {
         match part {
             Part::Log => change(&mut self.log),
-            Part::Guard => change(&mut self.guard),
+            Part::Ring => change(&mut self.ring_file),
             Part::Snapshot => {
                 let mut bodies = self.bodies();
                 let mut file = bodies.saved.take();

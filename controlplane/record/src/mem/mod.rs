@@ -33,7 +33,7 @@ pub struct MemDisk {
     /// The bytes written; `None` means the file is gone. The last `unsynced` bytes of the log are not durable.
     log: Option<Vec<u8>>,
     unsynced: usize,
-    guard: Option<Vec<u8>>,
+    ring_file: Option<Vec<u8>>,
     snapshots: Arc<Mutex<Bodies>>,
     /// Not written yet, oldest first.
     queue: VecDeque<Write>,
@@ -87,8 +87,8 @@ impl MemDisk {
         let mut ledger = Ledger::new(identity, SHAPE);
         let mut record = Vec::new();
         let tip = ledger.prepare(&Group::default(), &mut record).expect("an empty group follows nothing");
-        (disk.log, disk.guard) = (Some(record), Some(vec![0; SHAPE.file_bytes()]));
-        put_slot(&mut ledger, &mut disk.guard, &tip, false, &[]);
+        (disk.log, disk.ring_file) = (Some(record), Some(vec![0; SHAPE.file_bytes()]));
+        put_slot(&mut ledger, &mut disk.ring_file, &tip, false, &[]);
         disk
     }
 
@@ -98,7 +98,7 @@ impl MemDisk {
             identity,
             log: None,
             unsynced: 0,
-            guard: None,
+            ring_file: None,
             snapshots: Arc::new(Mutex::new(Bodies { identity, ..Bodies::default() })),
             queue: VecDeque::new(),
             behind: VecDeque::new(),
@@ -176,7 +176,7 @@ impl MemDisk {
         }
         let ledger = self.ledger.as_mut().ok_or(StoreError::NotLoaded)?;
         let record = self.behind.back().filter(|_| carried).map_or(&[][..], |write| &write.record);
-        put_slot(ledger, &mut self.guard, &tip, false, record);
+        put_slot(ledger, &mut self.ring_file, &tip, false, record);
         self.durable = tip;
         Ok(())
     }
@@ -242,10 +242,10 @@ impl RaftDisk for MemDisk {
         self.queue.clear();
         self.behind.clear();
         self.ledger = None;
-        if self.log.is_none() && self.guard.is_none() && self.bodies().saved.is_none() {
+        if self.log.is_none() && self.ring_file.is_none() && self.bodies().saved.is_none() {
             return Ok(None);
         }
-        let ring = Ring::read(SHAPE, self.guard.as_ref().ok_or(Damage::Missing { part: "write-ahead ring" })?)?;
+        let ring = Ring::read(SHAPE, self.ring_file.as_ref().ok_or(Damage::Missing { part: "write-ahead ring" })?)?;
         let log = Bytes::from(self.log.clone().ok_or(Damage::Missing { part: "log" })?);
         let snapshot = self.read_snapshot()?;
         let mut replayed = replay(&self.identity, Scan::new(log), &ring, snapshot.as_ref())?;
@@ -259,7 +259,7 @@ impl RaftDisk for MemDisk {
         self.durable = *ledger.tip();
         self.fed = self.durable.number;
         self.sync_log();
-        put_slot(&mut ledger, &mut self.guard, &self.durable, false, &[]);
+        put_slot(&mut ledger, &mut self.ring_file, &self.durable, false, &[]);
         self.ledger = Some(ledger);
         if let Some(group) = &replayed.install {
             self.append_group(group)?;
@@ -290,7 +290,7 @@ impl RaftDisk for MemDisk {
         }
         self.snapshots.lock().unwrap_or_else(PoisonError::into_inner).save(Some(file));
         ledger.saved(meta);
-        put_slot(ledger, &mut self.guard, &self.durable, false, &[]);
+        put_slot(ledger, &mut self.ring_file, &self.durable, false, &[]);
         Ok(())
     }
 
@@ -312,7 +312,7 @@ impl RaftDisk for MemDisk {
         self.sync(u64::MAX)?;
         self.drain()?;
         let ledger = self.ledger.as_mut().ok_or(StoreError::NotLoaded)?;
-        put_slot(ledger, &mut self.guard, &self.durable, true, &[]);
+        put_slot(ledger, &mut self.ring_file, &self.durable, true, &[]);
         self.ledger = None;
         Ok(())
     }

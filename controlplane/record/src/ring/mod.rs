@@ -84,7 +84,7 @@ impl Ring {
                 return Err(StoreError::Format { object: "write-ahead ring", found, expected: slot::VERSION });
             }
             let (expected, found) = (shape.file_bytes() as u64, file.len() as u64);
-            return Err(Damage::GuardLength { expected, found }.into());
+            return Err(Damage::RingLength { expected, found }.into());
         }
         let (mut slots, mut halved) = (Vec::new(), Vec::new());
         for place in 0..shape.slots {
@@ -99,7 +99,7 @@ impl Ring {
             halved.extend(slot.as_ref().filter(|_| differ).map(|slot| slot.group));
             slots.push(slot);
         }
-        let newest = slots.iter().flatten().max_by_key(|slot| slot.age()).cloned().ok_or(Damage::GuardUnreadable)?;
+        let newest = slots.iter().flatten().max_by_key(|slot| slot.age()).cloned().ok_or(Damage::RingUnreadable)?;
         let mut ring = Ring { carried_from: newest.group + 1, newest, slots, halved };
         while ring.carries(ring.carried_from - 1) {
             ring.carried_from -= 1;

@@ -36,8 +36,8 @@ proptest! {
         disk.sync(disk.durable_group() + synced as u64).expect("no fault");
         disk.crash(crash);
         if let Some((copy, slot, byte)) = rot {
-            let half = disk.part_bytes(Part::Guard) / 2;
-            disk.flip(Part::Guard, copy * half + slot % 8 * (half / 8) + byte, byte as u8);
+            let half = disk.part_bytes(Part::Ring) / 2;
+            disk.flip(Part::Ring, copy * half + slot % 8 * (half / 8) + byte, byte as u8);
         }
         let loaded = Model::of(&disk.load().expect("a crash is no damage").expect("exists"));
         prop_assert!(states[synced..].iter().take(2).any(|state| *state == loaded), "{} synced", synced);
@@ -65,7 +65,7 @@ proptest! {
 }
 
 #[test]
-fn a_group_that_only_the_guard_file_kept_is_written_again() {
+fn a_group_that_only_the_ring_file_kept_is_written_again() {
     let (_, model) = written(&[5, 37, 1], 10);
     let step = model.step(5, 100);
     let Step::Append(group) = &step else { panic!("an append") };

@@ -46,7 +46,7 @@ fn every_flipped_bit_of_the_log_is_found() {
 #[test]
 fn every_flipped_bit_of_one_copy_leaves_the_other() {
     let (disk, _) = written(HISTORY, 40);
-    let half = disk.part_bytes(Part::Guard) / 2;
+    let half = disk.part_bytes(Part::Ring) / 2;
     let slot = half / 8;
     for copy in [0, half] {
         // Every byte of the newest head and the start of its record, then samples of the rest.
@@ -54,14 +54,14 @@ fn every_flipped_bit_of_one_copy_leaves_the_other() {
         for start in (copy..copy + half).step_by(slot) {
             let step = if newest.contains(&start) { 1 } else { 13 };
             for byte in (start..start + 300).step_by(step).chain((start + 300..start + slot).step_by(1997)) {
-                let damage = intact_or_quarantined(|disk| disk.flip(Part::Guard, byte, (byte % 8) as u8));
+                let damage = intact_or_quarantined(|disk| disk.flip(Part::Ring, byte, (byte % 8) as u8));
                 assert_eq!(damage, None, "byte {byte}");
             }
         }
         let zeroed = intact_or_quarantined(|disk| {
-            let mut file = disk.copy(Part::Guard).expect("exists");
+            let mut file = disk.copy(Part::Ring).expect("exists");
             file[copy..copy + half].fill(0);
-            disk.replace(Part::Guard, file);
+            disk.replace(Part::Ring, file);
         });
         assert_eq!(zeroed, None, "a whole half");
     }
@@ -89,9 +89,9 @@ fn both_copies_of_a_slot_that_the_log_needs_are_missed() {
     for group in whole.carried_from()..newest {
         let damage = intact_or_quarantined(|disk| {
             cut_log(disk);
-            let half = disk.part_bytes(Part::Guard) / 2;
+            let half = disk.part_bytes(Part::Ring) / 2;
             let at = (group % 8) as usize * (half / 8);
-            [at, half + at].into_iter().for_each(|at| disk.flip(Part::Guard, at + 20, 0));
+            [at, half + at].into_iter().for_each(|at| disk.flip(Part::Ring, at + 20, 0));
         });
         assert!(matches!(damage, Some(Damage::GroupLost { .. })), "{group}: {damage:?}");
     }
@@ -100,28 +100,28 @@ fn both_copies_of_a_slot_that_the_log_needs_are_missed() {
 #[test]
 fn a_ring_that_carries_another_history_is_refused() {
     let (ours, theirs) = ([5, 5, 5, 5], [5, 5, 37, 5]);
-    let ring = |history| written(history, 40).0.copy(Part::Guard).expect("exists");
+    let ring = |history| written(history, 40).0.copy(Part::Ring).expect("exists");
     let (our_ring, mut mixed) = (ring(&ours), ring(&theirs));
     let (mut disk, _) = written(&ours, 40);
     disk.close().expect("in good order");
-    disk.replace(Part::Guard, mixed.clone());
+    disk.replace(Part::Ring, mixed.clone());
     let seen = disk.load().expect_err("group 4 is another");
-    assert!(matches!(seen, StoreError::Damaged(Damage::BelowGuard { .. })), "{seen:?}");
+    assert!(matches!(seen, StoreError::Damaged(Damage::BelowRing { .. })), "{seen:?}");
 
     // The log ends before the two differ. Their ring alone continues it; with our last group in the log nothing fits
     // together.
     let half = mixed.len() / 2;
     let slot = 5 * half / 8..6 * half / 8;
     let (mut disk, _) = written(&ours, 40);
-    disk.replace(Part::Guard, mixed.clone());
+    disk.replace(Part::Ring, mixed.clone());
     assert!(disk.load().is_ok());
     for start in [slot.start, half + slot.start] {
         mixed[start..start + slot.len()].copy_from_slice(&our_ring[start..start + slot.len()]);
     }
     let (mut disk, _) = written(&ours, 40);
-    disk.replace(Part::Guard, mixed);
+    disk.replace(Part::Ring, mixed);
     let seen = disk.load().expect_err("group 5 does not follow their group 4");
-    assert!(matches!(seen, StoreError::Damaged(Damage::GroupLost { group: 5, guard: 5 })), "{seen:?}");
+    assert!(matches!(seen, StoreError::Damaged(Damage::GroupLost { group: 5, in_ring: 5 })), "{seen:?}");
 }
 
 #[test]
@@ -142,25 +142,25 @@ fn no_shortened_file_passes_for_a_whole_one() {
             assert!(damage.is_some() || part == Part::Log, "{part:?} cut to {len}");
         }
     }
-    let whole = disk.part_bytes(Part::Guard);
+    let whole = disk.part_bytes(Part::Ring);
     for len in [0, 1, 4096, whole / 2, whole - 1] {
-        let damage = intact_or_quarantined(|disk| disk.truncate(Part::Guard, len));
-        assert_eq!(damage, Some(Damage::GuardLength { expected: whole as u64, found: len as u64 }));
+        let damage = intact_or_quarantined(|disk| disk.truncate(Part::Ring, len));
+        assert_eq!(damage, Some(Damage::RingLength { expected: whole as u64, found: len as u64 }));
     }
-    let zeroed = intact_or_quarantined(|disk| disk.replace(Part::Guard, vec![0; whole]));
-    assert_eq!(zeroed, Some(Damage::GuardUnreadable));
+    let zeroed = intact_or_quarantined(|disk| disk.replace(Part::Ring, vec![0; whole]));
+    assert_eq!(zeroed, Some(Damage::RingUnreadable));
 }
 
 #[test]
 fn a_missing_file_is_named() {
     let missing = |part| intact_or_quarantined(|disk| disk.remove(part)).expect("it is gone").to_string();
     assert_eq!(missing(Part::Log), "the log is gone, but this store has existed");
-    assert_eq!(missing(Part::Guard), "the write-ahead ring is gone, but this store has existed");
+    assert_eq!(missing(Part::Ring), "the write-ahead ring is gone, but this store has existed");
     assert_eq!(missing(Part::Snapshot), "the snapshot is gone, but this store has existed");
 }
 
 #[test]
-fn an_empty_log_under_a_guard_is_damage() {
+fn an_empty_log_under_a_ring_is_damage() {
     let damage = intact_or_quarantined(|disk| disk.truncate(Part::Log, 0));
     assert!(matches!(damage, Some(Damage::Empty { groups: 15.. })), "{damage:?}");
 }
@@ -169,12 +169,12 @@ fn an_empty_log_under_a_guard_is_damage() {
 fn a_member_without_any_file_is_new() {
     assert!(MemDisk::absent(IDENTITY).load().expect("nothing is wrong").is_none());
     let (mut disk, _) = written(HISTORY, 40);
-    [Part::Log, Part::Guard, Part::Snapshot].into_iter().for_each(|part| disk.remove(part));
+    [Part::Log, Part::Ring, Part::Snapshot].into_iter().for_each(|part| disk.remove(part));
     assert!(disk.load().expect("nothing is left to contradict it").is_none());
 }
 
 #[test]
-fn an_acknowledged_group_may_be_cut_off_only_if_the_guard_carries_it() {
+fn an_acknowledged_group_may_be_cut_off_only_if_the_ring_carries_it() {
     // The group is too big to carry: it was durable first, so its absence is a loss.
     let (mut disk, model) = written(&[5, 5], 10);
     let step = model.step(133, 40_000);
@@ -188,7 +188,7 @@ fn an_acknowledged_group_may_be_cut_off_only_if_the_guard_carries_it() {
 #[test]
 fn a_file_of_another_member_is_refused() {
     let other = MemDisk::create(Identity { member: 8, ..IDENTITY });
-    for part in [Part::Log, Part::Guard] {
+    for part in [Part::Log, Part::Ring] {
         let foreign = other.copy(part).expect("exists");
         let damage = intact_or_quarantined(|disk| disk.replace(part, foreign));
         assert!(matches!(damage, Some(Damage::OtherOwner { .. })), "{part:?}: {damage:?}");
@@ -198,7 +198,7 @@ fn a_file_of_another_member_is_refused() {
 #[test]
 fn an_older_copy_of_a_file_is_refused() {
     let (old, _) = written(&HISTORY[..12], 40);
-    for part in [Part::Log, Part::Guard, Part::Snapshot] {
+    for part in [Part::Log, Part::Ring, Part::Snapshot] {
         let stale = old.copy(part).expect("exists");
         let damage = intact_or_quarantined(|disk| disk.replace(part, stale));
         assert!(damage.is_some(), "an old {part:?} passed for the newest");
@@ -207,10 +207,10 @@ fn an_older_copy_of_a_file_is_refused() {
 
 /// A ring of an earlier time lacks groups that the log has not got yet.
 #[test]
-fn a_guard_file_older_than_the_log_is_refused() {
+fn a_ring_file_older_than_the_log_is_refused() {
     for groups_later in 0..20 {
         let (mut disk, mut model) = written(&[5, 5], 40);
-        let older = disk.copy(Part::Guard).expect("exists");
+        let older = disk.copy(Part::Ring).expect("exists");
         for _ in 0..groups_later {
             let step = model.step(5, 40);
             crate::model::perform(&mut disk, &step);
@@ -218,12 +218,12 @@ fn a_guard_file_older_than_the_log_is_refused() {
         }
         // Closing writes all of it to the log.
         disk.close().expect("in good order");
-        disk.replace(Part::Guard, older);
+        disk.replace(Part::Ring, older);
         let found = disk.load();
         match groups_later {
             0 | 1 => assert_eq!(Model::of(&found.expect("nothing is missing").expect("exists")), model),
             _ => assert!(
-                matches!(found, Err(StoreError::Damaged(Damage::GuardOlder { guard: 3, log })) if log == 3 + groups_later),
+                matches!(found, Err(StoreError::Damaged(Damage::RingOlder { in_ring: 3, log })) if log == 3 + groups_later),
                 "{groups_later}: {found:?}"
             ),
         }

@@ -162,10 +162,10 @@ fn another_length_is_damage_and_another_version_is_said() {
     let (_, file) = written(8);
     for len in [0, 5, SLOT, HALF, 2 * HALF - 1] {
         let Err(StoreError::Damaged(damage)) = Ring::read(SHAPE, &file[..len]) else { panic!("{len} bytes passed") };
-        assert_eq!(damage, Damage::GuardLength { expected: 2 * HALF as u64, found: len as u64 });
+        assert_eq!(damage, Damage::RingLength { expected: 2 * HALF as u64, found: len as u64 });
     }
     let longer = [&file[..], &[0; 4096]].concat();
-    assert!(matches!(Ring::read(SHAPE, &longer), Err(StoreError::Damaged(Damage::GuardLength { .. }))));
+    assert!(matches!(Ring::read(SHAPE, &longer), Err(StoreError::Damaged(Damage::RingLength { .. }))));
     // Two slots of 64 KiB, written in turn.
     let mut old = vec![0; 128 << 10];
     old[..6].copy_from_slice(b"QGRD\x01\x00");
@@ -174,7 +174,7 @@ fn another_length_is_damage_and_another_version_is_said() {
         said,
         "the write-ahead ring has format version 1, this program knows version 2; start the version that made it"
     );
-    assert!(matches!(Ring::read(SHAPE, &vec![0; 2 * HALF]), Err(StoreError::Damaged(Damage::GuardUnreadable))));
+    assert!(matches!(Ring::read(SHAPE, &vec![0; 2 * HALF]), Err(StoreError::Damaged(Damage::RingUnreadable))));
 }
 
 #[test]

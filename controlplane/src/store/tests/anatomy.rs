@@ -9,7 +9,7 @@ use std::path::Path;
 pub(super) enum Part {
     Identity,
     Owner,
-    Guard,
+    Ring,
     Segment,
     Snapshot,
     /// Files of sled, whose format only sled knows.
@@ -25,7 +25,7 @@ impl Part {
             "lock" => Part::Lock,
             "owner" => Part::Owner,
             "member/identity" => Part::Identity,
-            "member/guard" => Part::Guard,
+            "member/guard" => Part::Ring,
             _ if text.starts_with("member/snapshots/") => Part::Snapshot,
             _ if text.ends_with(".log") => Part::Segment,
             _ => Part::Engine,
@@ -37,7 +37,7 @@ impl Part {
         match self {
             Part::Identity => &["identity file"],
             Part::Owner => &["owner file"],
-            Part::Guard => &["write-ahead ring"],
+            Part::Ring => &["write-ahead ring"],
             Part::Snapshot => &["snapshot"],
             // A log consists of groups and their entries.
             Part::Segment | Part::Engine => {
@@ -51,7 +51,7 @@ impl Part {
     pub fn classes(self, bytes: &[u8]) -> Vec<(&'static str, Range<usize>)> {
         let mut classes = match self {
             Part::Identity | Part::Owner => lines(bytes),
-            Part::Guard => slots(bytes),
+            Part::Ring => slots(bytes),
             Part::Segment => records(bytes, 0..bytes.len()),
             Part::Snapshot => snapshot(bytes),
             Part::Engine => engine(bytes),

@@ -195,7 +195,7 @@ impl Specimen {
                 Fault::Grown(_) => self.clean || path != self.newest && self.goes_on(path),
                 _ => fault.from(len) < self.only_here(path),
             },
-            Part::Guard => matches!(fault, Fault::Missing | Fault::Truncate(_) | Fault::Grown(_)),
+            Part::Ring => matches!(fault, Fault::Missing | Fault::Truncate(_) | Fault::Grown(_)),
             Part::Engine | Part::Owner | Part::Lock => false,
         }
     }
@@ -241,7 +241,7 @@ fn fuzz(specimen: &Specimen, sample: usize, wanted: impl Fn(Part) -> bool) {
             let quarantined = matches!(verdict, Verdict::Quarantined(_));
             let loss = specimen.is_loss(&path, part, bytes.len(), &fault);
             assert!(quarantined || !loss, "{fault:?} of {} ({class}) was not noticed", path.display());
-            let elsewhere = part == Part::Guard && !loss;
+            let elsewhere = part == Part::Ring && !loss;
             assert!(!(quarantined && elsewhere), "{fault:?} of {} ({class}) has another copy", path.display());
             let tally = tallies.entry(part).or_default();
             tally.intact += u32::from(!quarantined);
@@ -364,7 +364,7 @@ fn an_older_copy_of_the_log_is_continued_or_found() {
 }
 
 #[test]
-fn an_unfinished_write_behind_the_guard_is_dropped() {
+fn an_unfinished_write_behind_the_ring_is_dropped() {
     for clean in [false, true] {
         let specimen = Specimen::new(Backend::File, clean);
         for garbage in [&b"QREC"[..], &[0; PAGE], &[0xff; 70_000]] {

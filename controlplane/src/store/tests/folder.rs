@@ -117,15 +117,15 @@ fn a_quarantined_store_stays_so_until_it_is_retired() {
         write(create(folder.path(), backend).as_mut(), &[5, 1], 10);
         let early = patiently(|| Folder::lock(folder.path())).retire();
         assert!(matches!(early, Err(StoreError::NotQuarantined { .. })));
-        let guard = folder.path().join("member/guard");
-        let whole = fs::read(&guard).expect("a file");
-        fs::remove_file(&guard).expect("a file");
+        let ring_file = folder.path().join("member/guard");
+        let whole = fs::read(&ring_file).expect("a file");
+        fs::remove_file(&ring_file).expect("a file");
         let OpenOutcome::Quarantined(first) = open(folder.path(), backend) else { panic!("the guard is gone") };
         assert_eq!(first.reason, "the write-ahead ring is gone, but this store has existed");
         assert_eq!(first.identity, Some(IDENTITY));
 
         // The quarantine stays even if the damage is repaired.
-        fs::write(&guard, whole).expect("a file");
+        fs::write(&ring_file, whole).expect("a file");
         let OpenOutcome::Quarantined(second) = open(folder.path(), backend) else { panic!("it was forgotten") };
         assert_eq!(first, second);
         let anew = patiently(|| Folder::lock(folder.path())).create(backend, IDENTITY);

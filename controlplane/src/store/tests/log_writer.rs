@@ -17,7 +17,7 @@ use tempfile::TempDir;
 /// A log of plain files whose operations the test can hold up.
 struct Gated {
     log: FileLog,
-    guard: PathBuf,
+    ring_file: PathBuf,
     gate: Arc<Gate>,
 }
 
@@ -38,7 +38,7 @@ struct Gate {
 impl Gated {
     fn ring(&self) -> Ring {
         // The writer may have written only one copy of a slot.
-        Ring::read(SHAPE, &std::fs::read(&self.guard).expect("a guard file")).expect("it verifies")
+        Ring::read(SHAPE, &std::fs::read(&self.ring_file).expect("a guard file")).expect("it verifies")
     }
 
     fn look_whether_the_ring_has(&self, records: &[(u64, Vec<u8>)]) {
@@ -102,10 +102,10 @@ fn gated(path: &Path) -> (Box<dyn RaftDisk>, Arc<Gate>) {
     let folder = patiently(|| Folder::lock(path));
     let gate = Arc::new(Gate::default());
     let log = FileLog::open(&folder.log()).expect("a log");
-    let log = Box::new(Gated { log, guard: folder.guard(), gate: gate.clone() });
-    let guard = RingFile::open(&folder.guard()).expect("a guard file");
+    let log = Box::new(Gated { log, ring_file: folder.ring_path(), gate: gate.clone() });
+    let ring_file = RingFile::open(&folder.ring_path()).expect("a guard file");
     let snapshots = Snapshots::new(folder.snapshots(), IDENTITY);
-    let mut disk = Box::new(Disk::new(log, guard, snapshots, folder.lock.clone()));
+    let mut disk = Box::new(Disk::new(log, ring_file, snapshots, folder.lock.clone()));
     disk.load().expect("intact").expect("it exists");
     (disk, gate)
 }

@@ -29,7 +29,7 @@ fn a_power_cut_loses_nothing_that_was_reported() {
 /// Tests the test: a log or ring that is written but not synced, as with sled's own `flush`, must lose data here.
 #[test]
 fn what_is_not_synced_is_caught_by_a_power_cut() {
-    for (backend, syncs) in BACKENDS.into_iter().flat_map(|it| [(it, Syncs::NotTheLog), (it, Syncs::NotTheGuard)]) {
+    for (backend, syncs) in BACKENDS.into_iter().flat_map(|it| [(it, Syncs::NotTheLog), (it, Syncs::NotTheRing)]) {
         let Some(disk) = LoopDisk::new("what is not synced is caught", IMAGE_BYTES) else { return };
         let caught = (0..40).find_map(|attempt| {
             let folder = disk.mount.join(format!("data-{attempt}"));

@@ -22,7 +22,7 @@ pub(super) enum Syncs {
     Really,
     /// It reports success without syncing. The tests must notice that.
     NotTheLog,
-    NotTheGuard,
+    NotTheRing,
 }
 
 /// Runs a writer on `folder` until `strike` and passes its messages to the oracle. The cycle decides where the writer
@@ -108,7 +108,7 @@ fn writer() {
             (disk, *loaded)
         }
         "NotTheLog" => wrong::open(folder, backend, Syncs::NotTheLog),
-        "NotTheGuard" => wrong::open(folder, backend, Syncs::NotTheGuard),
+        "NotTheGuard" => wrong::open(folder, backend, Syncs::NotTheRing),
         _ => panic!("{task}"),
     };
     let mut model = Model::of(&loaded);

@@ -17,23 +17,23 @@ use std::path::{Path, PathBuf};
 /// Opens the store at `path` with a log or ring that does not sync.
 pub(super) fn open(path: &Path, backend: Backend, syncs: Syncs) -> (Box<dyn RaftDisk>, Loaded) {
     let folder = patiently(|| Folder::lock(path));
-    let mut guard = RingFile::open(&folder.guard()).expect("a guard file");
-    if syncs == Syncs::NotTheGuard {
-        guard.never_sync();
+    let mut ring_file = RingFile::open(&folder.ring_path()).expect("a guard file");
+    if syncs == Syncs::NotTheRing {
+        ring_file.never_sync();
     }
     let snapshots = Snapshots::new(folder.snapshots(), IDENTITY);
     let log: Box<dyn Log> = match backend {
-        Backend::Sled if syncs == Syncs::NotTheGuard => Box::new(SledLog::open(&folder.log()).expect("a log")),
-        Backend::File if syncs == Syncs::NotTheGuard => Box::new(FileLog::open(&folder.log()).expect("a log")),
+        Backend::Sled if syncs == Syncs::NotTheRing => Box::new(SledLog::open(&folder.log()).expect("a log")),
+        Backend::File if syncs == Syncs::NotTheRing => Box::new(FileLog::open(&folder.log()).expect("a log")),
         // Trust sled's own `flush`.
         Backend::Sled => {
             let mut log = SledLog::open(&folder.log()).expect("a log");
-            log.fence_elsewhere(tempfile::tempfile_in("/dev/shm").expect("a file on another file system"));
+            log.sync_elsewhere(tempfile::tempfile_in("/dev/shm").expect("a file on another file system"));
             Box::new(log)
         }
         Backend::File => Box::new(Unsynced { log: FileLog::open(&folder.log()).expect("a log"), folder: folder.log() }),
     };
-    let mut disk = Box::new(Disk::new(log, guard, snapshots, folder.lock.clone()));
+    let mut disk = Box::new(Disk::new(log, ring_file, snapshots, folder.lock.clone()));
     let loaded = disk.load().expect("intact").expect("it exists");
     (disk, loaded)
 }

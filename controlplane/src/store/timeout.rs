@@ -21,7 +21,7 @@ pub(super) fn within<T: Send + 'static>(
         // The caller may have given up.
         let _ = send.send(work());
     };
-    let started = Builder::new().name("store-fence".into()).spawn(body);
+    let started = Builder::new().name("store-timeout".into()).spawn(body);
     started.map_err(|source| StoreError::io("start a thread for", object, source))?;
     receive.recv_timeout(LIMIT).unwrap_or_else(|error| match error {
         RecvTimeoutError::Timeout => {
