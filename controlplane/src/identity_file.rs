@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn papers_survive_the_disk_and_are_nobody_elses_business() {
+    fn identity_files_survive_the_disk_and_are_nobody_elses_business() {
         let folder = tempfile::tempdir().expect("a folder");
         assert_eq!(Admission::read(folder.path()).expect("readable"), None);
         let admission = admission();
@@ -265,7 +265,7 @@ mod tests {
 
     /// A damaged file must not be read as another member, another cluster, another secret, or no member at all.
     #[test]
-    fn damaged_papers_say_the_same_or_are_refused() {
+    fn damaged_identity_files_say_the_same_or_are_refused() {
         let folder = tempfile::tempdir().expect("a folder");
         let admission = admission();
         admission.write(folder.path()).expect("written");
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn papers_that_were_tampered_with_say_what_is_wrong() {
+    fn identity_files_that_were_tampered_with_say_what_is_wrong() {
         let folder = tempfile::tempdir().expect("a folder");
         fs::write(folder.path().join(FILE), "cluster = \"x\"\nsecert = 1\n").expect("written");
         let error = Admission::read(folder.path()).expect_err("a typo");

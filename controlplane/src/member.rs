@@ -192,9 +192,9 @@ impl MemberRole {
             MemberRole::Empty => Problem::new(Code::Unavailable, "no-cluster", "this member has no cluster yet").hint(
                 "create one with `quoratectl cluster init`, or add it to one with `quoratectl cluster add-member`",
             ),
-            MemberRole::Quarantined(burnt) => {
-                let text = format!("this member is quarantined, its data is damaged: {}", burnt.why);
-                Problem::new(Code::Unavailable, "quarantined", text).hint(burnt.remedy.clone())
+            MemberRole::Quarantined(quarantined) => {
+                let text = format!("this member is quarantined, its data is damaged: {}", quarantined.why);
+                Problem::new(Code::Unavailable, "quarantined", text).hint(quarantined.remedy.clone())
             }
             MemberRole::Removed => {
                 Problem::new(Code::Unavailable, "removed", "this member was removed from its cluster")

@@ -137,7 +137,7 @@ pub fn apply(plan: &RecoveryPlan, digest: &str) -> Result<PathBuf, RecoveryError
     let survivor = stopped.swap_remove(place.ok_or_else(|| RecoveryError::Changed(format!("m{}", plan.survivor)))?);
     survivor.make(plan)?;
     for other in stopped {
-        other.folder.condemn(&why)?;
+        other.folder.enter_quarantine(&why)?;
     }
     Ok(survivor.folder.succeed(&plan.aside(), &why)?)
 }
@@ -459,7 +459,7 @@ mod tests {
         let temporary = TempDir::new().expect("a folder");
         let dirs = [stopped(&temporary, 1, at(2, 9)), stopped(&temporary, 3, at(3, 4))];
         let plan = plan(&dirs, 0).expect("planned");
-        Folder::lock(&dirs[0]).expect("free").condemn(&plan.epitaph()).expect("condemned");
+        Folder::lock(&dirs[0]).expect("free").enter_quarantine(&plan.epitaph()).expect("quarantined");
         apply(&plan, &plan.digest).expect("applied");
         assert_eq!(admission(&dirs[1]).generation, plan.next);
     }
@@ -491,7 +491,7 @@ mod tests {
         let runs = Folder::lock(&whole).expect("free");
         assert!(matches!(plan(std::slice::from_ref(&whole), 0), Err(RecoveryError::Store(StoreError::Locked { .. }))));
         drop(runs);
-        Folder::lock(&whole).expect("free").condemn("its leader knows of more").expect("condemned");
+        Folder::lock(&whole).expect("free").enter_quarantine("its leader knows of more").expect("quarantined");
         assert!(matches!(plan(&[whole], 0), Err(RecoveryError::Quarantined { .. })));
     }
 

@@ -67,9 +67,9 @@ impl Leader {
         let (orders, receiver) = mpsc::unbounded_channel();
         let (candidates, receive_candidates) = watch::channel(seeds.into_iter().collect());
         let (say_where, at) = watch::channel(None);
-        let seeker =
+        let search =
             LeaderSearch { credentials, candidates: receive_candidates, heartbeat_age, lines: Mutex::default() };
-        tokio::spawn(run_sessions(seeker, receiver, inputs, say_where, tasks));
+        tokio::spawn(run_sessions(search, receiver, inputs, say_where, tasks));
         Leader { orders, candidates, at }
     }
 
@@ -124,7 +124,7 @@ enum Next {
 }
 
 async fn run_sessions(
-    seeker: LeaderSearch,
+    search: LeaderSearch,
     mut orders: mpsc::UnboundedReceiver<Order>,
     inputs: mpsc::UnboundedSender<Input>,
     say_where: watch::Sender<Option<String>>,
@@ -137,7 +137,7 @@ async fn run_sessions(
             Some(Order::Say(_) | Order::Announce(..)) => continue,
             None => return,
         }
-        let mut session = seeker.seek().await;
+        let mut session = search.seek().await;
         loop {
             tracing::info!(peer = session.address, member = %session.member, "connected to the leader");
             // Messages from before this session were meant for another leader.
@@ -148,7 +148,7 @@ async fn run_sessions(
             let _ = inputs.send(Input::LeaderConnected { member: session.member });
             let welcome = clock::now();
             let tasks = tasks.of_session(&session.address, session.outbox.clone());
-            let next = hold(&seeker, session, &mut orders, &inputs, &tasks).await;
+            let next = hold(&search, session, &mut orders, &inputs, &tasks).await;
             drop(tasks);
             let _ = inputs.send(Input::LeaderLost);
             match next {
@@ -164,7 +164,7 @@ async fn run_sessions(
 }
 
 async fn hold(
-    seeker: &LeaderSearch,
+    search: &LeaderSearch,
     mut session: Box<Session>,
     orders: &mut mpsc::UnboundedReceiver<Order>,
     inputs: &mpsc::UnboundedSender<Input>,
@@ -174,18 +174,18 @@ async fn hold(
     // reason for doubt.
     let mut look = interval_at(Instant::now() + DOUBT_AFTER, LOOK_EVERY);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let others = seeker.seek_beside(session.address.clone());
+    let others = search.seek_beside(session.address.clone());
     tokio::pin!(others);
     let mut in_doubt = false;
     let own = session.address.clone();
-    let moved = seeker.credentials.move_on(&seeker.credentials.to_leader, &own);
+    let moved = search.credentials.move_on(&search.credentials.to_leader, &own);
     tokio::pin!(moved);
     // Connections to the other members would only exchange keep-alives.
-    seeker.lines().clear();
+    search.lines().clear();
     let error = loop {
         let next_look = async {
             if !in_doubt {
-                seeker.heartbeat_age.doubted(&own).await;
+                search.heartbeat_age.doubted(&own).await;
             }
             look.tick().await
         };
@@ -194,7 +194,7 @@ async fn hold(
                 Ok(Heard::Core(input)) => drop(inputs.send(*input)),
                 Ok(Heard::AgentTask(task)) => tasks.take(*task),
                 Ok(Heard::Cancel(task)) => tasks.cancel(task),
-                Ok(Heard::Authorities(authorities)) => seeker.credentials.follow(&authorities),
+                Ok(Heard::Authorities(authorities)) => search.credentials.follow(&authorities),
                 Err(error) => break error,
             },
             order = orders.recv() => match order {
@@ -218,7 +218,7 @@ async fn hold(
             // The session is opened anew after the heartbeats: they hold the lease.
             _ = &mut moved => return Next::Seek,
             other = &mut others, if in_doubt => return Next::Move(other),
-            _ = next_look => in_doubt = seeker.heartbeat_age.silence(&session.address) > DOUBT_AFTER,
+            _ = next_look => in_doubt = search.heartbeat_age.silence(&session.address) > DOUBT_AFTER,
         }
     };
     tracing::warn!(member = %session.member, error = %crate::chain(&error), "the connection to the leader has ended");

@@ -269,10 +269,10 @@ fn shown(role: &MemberRole) -> v1::StatusReply {
     match role {
         MemberRole::Starting | MemberRole::Empty => bare(v1::MemberStanding::Empty),
         MemberRole::Removed => bare(v1::MemberStanding::Removed),
-        MemberRole::Quarantined(burnt) => v1::StatusReply {
-            cluster_id: burnt.cluster.map_or_else(String::new, |cluster| cluster.to_string()),
-            member: burnt.member.map_or(0, |member| member.0),
-            trouble: format!("{}; {}", burnt.why, burnt.remedy),
+        MemberRole::Quarantined(quarantined) => v1::StatusReply {
+            cluster_id: quarantined.cluster.map_or_else(String::new, |cluster| cluster.to_string()),
+            member: quarantined.member.map_or(0, |member| member.0),
+            trouble: format!("{}; {}", quarantined.why, quarantined.remedy),
             ..bare(v1::MemberStanding::Quarantined)
         },
         MemberRole::Member(active) => v1::StatusReply { version: version.clone(), ..member_status(active) },

@@ -199,7 +199,7 @@ impl Server {
         info!(%api, %peer, data = %server.config.data_dir.display(), "listening");
         server.open().await?;
         if matches!(*server.role.borrow(), MemberRole::Starting) {
-            server.stand(MemberRole::Empty).await;
+            server.set_role(MemberRole::Empty).await;
         }
         Ok(server)
     }
@@ -266,9 +266,9 @@ impl Server {
                 Ok(())
             }
             (OpenOutcome::Ready(disk, loaded), Ok(Some(mut admission))) => {
-                let (papers_of, store_of) = (identity(&admission), loaded.identity);
-                if papers_of != store_of {
-                    return Err(ServerError::OtherMember { admission: Box::new(papers_of), store: Box::new(store_of) });
+                let (in_file, in_store) = (identity(&admission), loaded.identity);
+                if in_file != in_store {
+                    return Err(ServerError::OtherMember { admission: Box::new(in_file), store: Box::new(in_store) });
                 }
                 if !admission.made {
                     admission.made = true;
@@ -280,16 +280,17 @@ impl Server {
             (OpenOutcome::Ready(_, loaded), Ok(None)) if !took_part(&loaded) => Err(ServerError::Unfinished),
             (OpenOutcome::Ready(disk, _), Ok(None)) => {
                 drop(disk);
-                self.condemn("member.toml is missing, but the member has been part of a cluster".to_owned()).await
+                self.enter_quarantine("member.toml is missing, but the member has been part of a cluster".to_owned())
+                    .await
             }
             // Without its secret the member cannot prove who it is; the others can give it a new id.
             (OpenOutcome::Ready(disk, _), Err(unreadable @ AdmissionError::Unreadable { .. })) => {
                 drop(disk);
-                self.condemn(unreadable.to_string()).await
+                self.enter_quarantine(unreadable.to_string()).await
             }
             (_, Err(error)) => Err(error.into()),
             (OpenOutcome::Fresh, Ok(Some(admission))) if admission.made => {
-                self.condemn("the store is missing, but member.toml says that there was one".to_owned()).await
+                self.enter_quarantine("the store is missing, but member.toml says that there was one".to_owned()).await
             }
             (OpenOutcome::Fresh, Ok(Some(admission))) => self.join(admission).await,
             (OpenOutcome::Fresh, Ok(None)) => self.begin().await,
@@ -297,9 +298,9 @@ impl Server {
     }
 
     /// Quarantines the store for `reason`.
-    async fn condemn(&mut self, reason: String) -> Result<(), ServerError> {
+    async fn enter_quarantine(&mut self, reason: String) -> Result<(), ServerError> {
         let folder = Arc::clone(&self.folder);
-        let quarantine = blocking(move || folder.condemn(&reason)).await?;
+        let quarantine = blocking(move || folder.enter_quarantine(&reason)).await?;
         self.quarantined(quarantine).await;
         Ok(())
     }
@@ -342,8 +343,8 @@ impl Server {
                 outcome
             }
             Order::Rejoin { via, reply } => match role {
-                MemberRole::Quarantined(burnt) => {
-                    let outcome = self.rejoin(&burnt, &via).await;
+                MemberRole::Quarantined(quarantined) => {
+                    let outcome = self.rejoin(&quarantined, &via).await;
                     answer(reply, outcome)
                 }
                 MemberRole::Member(_) => {
@@ -429,10 +430,10 @@ impl Server {
             self.streams.spawn(crate::loops::run(Arc::clone(&active))),
             self.streams.spawn(crate::notify::report_outages(Arc::clone(&active))),
             tokio::spawn(crate::ca_sync::run(Arc::clone(&active))),
-            tokio::spawn(keep_papers(Arc::clone(&active), self.config.data_dir.clone())),
+            tokio::spawn(keep_identity_current(Arc::clone(&active), self.config.data_dir.clone())),
         ];
         self.running = Some(Running { runtime, tasks });
-        self.stand(MemberRole::Member(active)).await;
+        self.set_role(MemberRole::Member(active)).await;
         Ok(())
     }
 
@@ -444,11 +445,11 @@ impl Server {
             Ended::Stopped => Ok(()),
             Ended::Halted(Halt::Removed) => {
                 info!("this member was removed from its cluster");
-                self.stand(MemberRole::Removed).await;
+                self.set_role(MemberRole::Removed).await;
                 Ok(())
             }
-            Ended::Halted(reason @ Halt::LostData { .. }) => self.condemn(reason.to_string()).await,
-            Ended::Store(StoreError::Damaged(damage)) => self.condemn(damage.to_string()).await,
+            Ended::Halted(reason @ Halt::LostData { .. }) => self.enter_quarantine(reason.to_string()).await,
+            Ended::Store(StoreError::Damaged(damage)) => self.enter_quarantine(damage.to_string()).await,
             Ended::Halted(reason) => Err(ServerError::Halted(reason)),
             Ended::Store(error) => Err(ServerError::Disk(error)),
             Ended::Panicked => Err(ServerError::Panicked),
@@ -464,16 +465,16 @@ impl Server {
             }
         };
         error!(reason, remedy, "quarantined: this member lost data and does not take part in the cluster");
-        let burnt = Damaged {
+        let quarantined = Damaged {
             why: reason,
             member: identity.map(|identity| MemberId(identity.member)),
             cluster: identity.map(|identity| ClusterId(u128::from_be_bytes(identity.cluster))),
             remedy,
         };
-        self.stand(MemberRole::Quarantined(Arc::new(burnt))).await;
+        self.set_role(MemberRole::Quarantined(Arc::new(quarantined))).await;
     }
 
-    async fn stand(&self, role: MemberRole) {
+    async fn set_role(&self, role: MemberRole) {
         let serving = match &role {
             MemberRole::Member(_) => ServingStatus::Serving,
             _ => ServingStatus::NotServing,
@@ -514,7 +515,7 @@ async fn ended(running: &mut Option<Running>) -> Ended {
 }
 
 /// Updates the members in the identity file whenever they change, so that a damaged member knows which ones it can ask.
-async fn keep_papers(active: Arc<ActiveMember>, data: std::path::PathBuf) {
+async fn keep_identity_current(active: Arc<ActiveMember>, data: std::path::PathBuf) {
     let mut views = active.handle.views();
     let mut admission = active.admission.clone();
     while views.changed().await.is_ok() {

@@ -27,7 +27,7 @@ const REJOIN: Duration = Duration::from_secs(20);
 
 impl Server {
     /// Gets a new id through the member at `via`, moves the damaged store aside and starts as a new member.
-    pub(super) async fn rejoin(&mut self, burnt: &Damaged, via: &str) -> Result<v1::RejoinReply, Problem> {
+    pub(super) async fn rejoin(&mut self, quarantined: &Damaged, via: &str) -> Result<v1::RejoinReply, Problem> {
         let before = match Admission::read(&self.config.data_dir) {
             // A damaged identity file is treated as missing, because its content cannot be trusted.
             Err(AdmissionError::Unreadable { .. }) => None,
@@ -35,7 +35,8 @@ impl Server {
         };
         let known = before.as_ref().map(|admission| (admission.name.to_string(), admission.learner));
         let seeds = before.iter().flat_map(|admission| &admission.seeds);
-        let others = seeds.filter(|seed| Some(MemberId(seed.member)) != burnt.member).map(|seed| seed.api.clone());
+        let others =
+            seeds.filter(|seed| Some(MemberId(seed.member)) != quarantined.member).map(|seed| seed.api.clone());
         let api: Vec<String> = if via.is_empty() { others.collect() } else { vec![via.to_owned()] };
         if api.is_empty() {
             return Err(Problem::invalid("via", "is required: this member has no addresses of other members")
@@ -56,12 +57,12 @@ impl Server {
             let readmitted = match encrypted {
                 Some(before) => by_token(&gateway, connector, before, &address).await,
                 None if self.encryption.is_on() => return Err(no_secret()),
-                None => readmit(&gateway, known.clone(), burnt.member, &address).await,
+                None => readmit(&gateway, known.clone(), quarantined.member, &address).await,
             };
             match readmitted {
                 Ok((message, revision)) => {
                     let admission = Admission::from_message(message)?;
-                    if burnt.cluster.is_some_and(|cluster| cluster != admission.cluster) {
+                    if quarantined.cluster.is_some_and(|cluster| cluster != admission.cluster) {
                         return Err(Problem::invalid("via", format!("{gateway} belongs to another cluster")));
                     }
                     let (member, learner) = (admission.member.0, admission.learner);
@@ -78,7 +79,7 @@ impl Server {
                     // The new id can have made promises only from now on.
                     self.started = clock::lease_clock();
                     self.join(admission).await.map_err(|error| broken(&error))?;
-                    let old_member = burnt.member.map_or(0, |member| member.0);
+                    let old_member = quarantined.member.map_or(0, |member| member.0);
                     return Ok(v1::RejoinReply { old_member, member, learner, revision });
                 }
                 Err(problem) => last = Some(problem),
@@ -160,11 +161,11 @@ async fn by_token(
 
 /// Asks a healthy member to remove the old member and to admit it again under a new id. Returns the admission and its
 /// revision. `known` is the name of the old member and whether it only learns. If that is lost, the healthy member
-/// looks it up by the `burnt` id: a guessed name could belong to another member.
+/// looks it up by the `quarantined` id: a guessed name could belong to another member.
 async fn readmit(
     gateway: &str,
     known: Option<(String, bool)>,
-    burnt: Option<MemberId>,
+    quarantined: Option<MemberId>,
     address: &v1::MemberAddress,
 ) -> Result<(v1::Admission, u64), Problem> {
     let unreachable = |error: tonic::transport::Error| {
@@ -176,7 +177,7 @@ async fn readmit(
     let mut members = ClusterServiceClient::new(channel);
     let (name, learner) = match known {
         Some(known) => known,
-        None => who_was(&mut members, burnt).await?,
+        None => who_was(&mut members, quarantined).await?,
     };
     let removal = v1::RemoveMemberRequest { request_id: fresh_request(), member: name.clone() };
     if let Err(refusal) = members.remove_member(removal).await
@@ -190,13 +191,13 @@ async fn readmit(
     Ok((reply.admission.ok_or_else(none)?, reply.revision))
 }
 
-/// Returns the name of the member with the id `burnt`, and whether it only learns.
+/// Returns the name of the member with the id `quarantined`, and whether it only learns.
 async fn who_was(
     members: &mut ClusterServiceClient<tonic::transport::Channel>,
-    burnt: Option<MemberId>,
+    quarantined: Option<MemberId>,
 ) -> Result<(String, bool), Problem> {
     let status = members.status(v1::StatusRequest {}).await.map_err(|refusal| Problem::from(&refusal))?.into_inner();
-    let was = status.members.into_iter().find(|member| Some(MemberId(member.id)) == burnt);
+    let was = status.members.into_iter().find(|member| Some(MemberId(member.id)) == quarantined);
     was.map(|member| (member.name.clone(), member.role() == v1::MemberRole::Learner)).ok_or_else(|| {
         let text = "the old id of this member is unknown: its identity file is lost, and the other members do not know the id in its store";
         Problem::new(Code::FailedPrecondition, "unknown-member", text)

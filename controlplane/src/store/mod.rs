@@ -241,7 +241,7 @@ impl Folder {
 
     /// Quarantines the store for a reason that its records do not show, for example a leader that knows of more
     /// entries. The disk must be closed.
-    pub fn condemn(&self, reason: &str) -> Result<Quarantine, StoreError> {
+    pub fn enter_quarantine(&self, reason: &str) -> Result<Quarantine, StoreError> {
         self.mark_quarantined(reason)
     }
 

@@ -209,7 +209,7 @@ impl Machine {
             })?),
             false => None,
         };
-        let (name, seated) = match status.as_ref().filter(|status| !status.cluster_id.is_empty()) {
+        let (name, membership) = match status.as_ref().filter(|status| !status.cluster_id.is_empty()) {
             Some(status) => {
                 is_of(&own, token, status).await?;
                 let known = status.members.iter().find(|member| member.id == status.member);
@@ -219,8 +219,8 @@ impl Machine {
         };
         // A node keeps its name, which may differ from that of its host and from that of the cluster's first member.
         let is_returning = self.name.is_none() && trusts(&self.identity, token);
-        let name = name_in(&self.identity).filter(|_| seated.is_some() || !votes || is_returning).unwrap_or(name);
-        if let (Some(status), false) = (seated, runs) {
+        let name = name_in(&self.identity).filter(|_| membership.is_some() || !votes || is_returning).unwrap_or(name);
+        if let (Some(status), false) = (membership, runs) {
             let (cluster, member) = (status.cluster_name.clone(), status.member);
             return Ok(Outcome { name, cluster, member, node: 0, already: true });
         }
@@ -240,15 +240,15 @@ impl Machine {
         };
         let join = wire::Join {
             name: name.clone(),
-            member: (votes && seated.is_none()).then_some(member),
+            member: (votes && membership.is_none()).then_some(member),
             node: runs.then_some(node),
             ..wire::Join::default()
         };
         let clock_ms = if asked.force { 0 } else { clock_ms() };
         let entering = wire::Entering { secret: token.secret.0.to_vec().into(), join: Some(join), clock_ms };
         let entered = enter(token, entering).await.with_context(|| format!("join as {name}"))?;
-        let mut already = seated.is_some() || !votes;
-        if votes && seated.is_none() {
+        let mut already = membership.is_some() || !votes;
+        if votes && membership.is_none() {
             let admission = proto::convert::admission(&entered, &name, secrets.member, false);
             let request = v1::EnrolRequest { request_id: own.request_id(), admission: Some(admission) };
             own.ask(request).await.context("start the member on this machine")?;
@@ -256,7 +256,7 @@ impl Machine {
         if runs {
             already &= self.become_node(&name, &entered, &secrets.node)?;
         }
-        let member = seated.map_or(entered.member, |status| status.member);
+        let member = membership.map_or(entered.member, |status| status.member);
         if votes {
             let joining = Joining { name: &name, id: member, learner: false, admitted: 1 };
             joining.wait(session, &own).await?;

@@ -308,8 +308,8 @@ async fn drained(session: &Session, member: &Member, change: v1::Change, wait: W
         };
         let look = async || {
             let mut members = get(session, service).await?.members.into_iter();
-            let seated = members.find(|it| it.container == *container && it.in_table);
-            Ok(seated.map_or(WaitStatus::Reached(()), |it| WaitStatus::NotYet(it.text)))
+            let backend = members.find(|it| it.container == *container && it.in_table);
+            Ok(backend.map_or(WaitStatus::Reached(()), |it| WaitStatus::NotYet(it.text)))
         };
         session.until(awaited, look).await?;
     }

@@ -15,7 +15,7 @@ use super::network::address;
 use super::{ConvertError, NOTHING, Result, each, maybe, name, part, required, same_variants, text};
 use crate::wire::{self, service_command};
 
-/// Stands for no seat in a bucket.
+/// Stands for no backend in a bucket.
 const NOBODY: u8 = u8::MAX;
 
 same_variants! {
@@ -40,7 +40,7 @@ fn bucket_bytes(buckets: &[Bucket]) -> Bytes {
     buckets.iter().flat_map(|it| [it.owner, it.earlier].map(|backend| backend.unwrap_or(NOBODY))).collect()
 }
 
-/// Reads the buckets of a table with that number of seats.
+/// Reads the buckets of a table with that number of backends.
 fn buckets(bytes: &[u8], backends: usize) -> Result<Arc<[Bucket]>> {
     if bytes.len() != 2 * (BUCKETS + 1)
         || bytes.iter().any(|backend| *backend != NOBODY && usize::from(*backend) >= backends)

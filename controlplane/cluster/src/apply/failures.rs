@@ -124,7 +124,7 @@ impl Step<'_> {
         let now = self.state.clock();
         let trigger = Trigger::GivenUp { on };
         let seeking = Unplaced::GivenUp { on, reason: "".into() };
-        let seeker =
+        let request =
             Container { placement: Placement::Unplaced { reason: seeking, since: self.index }, ..container.clone() };
         let group = self.state.shared_group_of(&container);
         if let Some(group) = group.filter(|_| is_optional(&container)) {
@@ -132,7 +132,7 @@ impl Step<'_> {
             return self.hold(container, why.into(), Retry::Later);
         }
         let together = group.and_then(|group| self.decide_for_group(group, trigger.clone(), |node| node != on));
-        let alone = || placement::decide(self.state, &seeker, trigger, Some(on), &BTreeSet::new());
+        let alone = || placement::decide(self.state, &request, trigger, Some(on), &BTreeSet::new());
         let decision = together.unwrap_or_else(alone);
         let (allowed, by_others) = self.failovers_allowed(&container);
         let made = container.failure_history().failovers.iter().filter(|made| made.at.is_within(allowed.period, now));

@@ -131,7 +131,7 @@ pub struct BucketTable {
     pub buckets: Arc<[Bucket]>,
 }
 
-/// Two places among the seats of its table. Each of the two members passes on to the other what it has no socket for.
+/// Two places among the backends of its table. Each of the two members passes on to the other what it has no socket for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, StableHash)]
 pub struct Bucket {
     /// Gets the new connections.
@@ -149,7 +149,7 @@ pub struct Backend {
     pub out: Option<Arc<str>>,
     /// Start of the wait for its connections, if it is to stop or has left the service.
     pub leaving: Option<WallTime>,
-    /// That wait is over. It keeps its seat until it has stopped, so that it can end its connections in order.
+    /// That wait is over. It keeps its entry until it has stopped, so that it can end its connections in order.
     pub released: bool,
 }
 
@@ -255,12 +255,12 @@ impl BucketTable {
         BucketTable { version: 0, made: WallTime(0), backends: Vec::new(), buckets }
     }
 
-    /// Returns the place of that epoch among the seats, with its seat.
+    /// Returns the place of that epoch among the backends, with its entry.
     pub fn backend(&self, container: ContainerId, epoch: Epoch) -> Option<(u8, &Backend)> {
         (0..=u8::MAX).zip(&self.backends).find(|(_, backend)| (backend.container, backend.epoch) == (container, epoch))
     }
 
-    /// Returns the number of hashed buckets that the seat at `place` owns.
+    /// Returns the number of hashed buckets that the backend at `place` owns.
     pub fn owned(&self, place: u8) -> usize {
         self.buckets.iter().take(BUCKETS).filter(|bucket| bucket.owner == Some(place)).count()
     }

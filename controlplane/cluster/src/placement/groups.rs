@@ -26,31 +26,31 @@ pub fn feasible_with_group(state: &State, container: &Container, node: NodeId) -
 pub struct Piece<'a> {
     state: &'a State,
     /// Never empty.
-    seekers: Vec<PlacementRequest<'a>>,
+    requests: Vec<PlacementRequest<'a>>,
 }
 
 impl<'a> Piece<'a> {
     /// Returns `None` without members.
     pub fn of(state: &'a State, members: impl IntoIterator<Item = &'a Arc<Container>>) -> Option<Piece<'a>> {
-        let seekers: Vec<_> =
+        let requests: Vec<_> =
             members.into_iter().map(|member| PlacementRequest::with_its_group(state, member)).collect();
-        (!seekers.is_empty()).then_some(Piece { state, seekers })
+        (!requests.is_empty()).then_some(Piece { state, requests })
     }
 
-    /// Returns how well the seat suits all members. Members that are there already are not judged again.
+    /// Returns how well the node suits all members. Members that are there already are not judged again.
     pub fn verdict(&self, load: &NodeLoad) -> Result<Score, Rejection> {
         let node = &*load.node;
-        let coming = || self.seekers.iter().filter(|request| runs_on(request.container) != Some(node.id));
+        let coming = || self.requests.iter().filter(|request| runs_on(request.container) != Some(node.id));
         let used = coming().fold(load.used, |used, request| used.plus(request.container.spec.resources));
         let case = |request| case(request, load, used);
         coming().try_for_each(|request| case(request).judge())?;
-        let mut score = Score { astray: false, flapping: load.flaps, ..Score::of(&case(&self.seekers[0])) };
-        for other in self.seekers[1..].iter().filter(|_| self.state.has_level(RULES)).map(|it| Score::of(&case(it))) {
+        let mut score = Score { astray: false, flapping: load.flaps, ..Score::of(&case(&self.requests[0])) };
+        for other in self.requests[1..].iter().filter(|_| self.state.has_level(RULES)).map(|it| Score::of(&case(it))) {
             score.copies_lacking += other.copies_lacking;
             score.same_node += other.same_node;
             score.same_domain += other.same_domain;
             // The preferred owners of the group replace those of its members, and count once.
-            if self.seekers[0].group.is_none_or(|group| group.spec.preferred_owners.is_empty()) {
+            if self.requests[0].group.is_none_or(|group| group.spec.preferred_owners.is_empty()) {
                 score.preferred_tier += other.preferred_tier;
             }
         }
@@ -71,12 +71,12 @@ impl<'a> Piece<'a> {
             score => Ok(Score { astray: shunned == Some(load.node()), ..score }),
         };
         let ranking = Ranking { verdicts: loads.iter().map(verdict).collect() };
-        ranking.decision(self.seekers[0].container.id, trigger, loads, self.state.revision())
+        ranking.decision(self.requests[0].container.id, trigger, loads, self.state.revision())
     }
 
     /// Whether a drain has sent the group away from `node`. Members that still stop there must not draw it back.
     fn has_left(&self, node: &Node) -> bool {
-        let group = self.state.group_of(self.seekers[0].container).filter(|_| self.state.has_level(RULES));
+        let group = self.state.group_of(self.requests[0].container).filter(|_| self.state.has_level(RULES));
         matches!(node.intent, Intent::Draining { .. }) && group.is_some_and(|group| group.node != Some(node.id))
     }
 }

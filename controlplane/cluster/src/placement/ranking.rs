@@ -53,7 +53,7 @@ impl NodeLoad {
 /// Valid for every container of the same shape: same needs, same owners, same history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ranking {
-    /// In the order of the seats.
+    /// In the order of the nodes.
     pub(super) verdicts: Vec<Result<Score, Rejection>>,
 }
 
@@ -63,7 +63,7 @@ impl Ranking {
         Ranking { verdicts: loads.iter().map(|load| verdict(&request, load, suspects)).collect() }
     }
 
-    /// Computes the verdicts of the seats at `places` again.
+    /// Computes the verdicts of the nodes at `places` again.
     pub fn refresh(
         &mut self,
         state: &State,
@@ -78,7 +78,7 @@ impl Ranking {
         }
     }
 
-    /// Returns the scores of the nodes that may take it, in the order of the seats.
+    /// Returns the scores of the nodes that may take it, in the order of the nodes.
     pub fn scores(&self) -> impl Iterator<Item = &Score> {
         self.verdicts.iter().filter_map(|verdict| verdict.as_ref().ok())
     }

@@ -22,7 +22,7 @@ const VERDICTS_MAX: usize = 1 << 21;
 pub(super) struct Rankings {
     loads: Vec<NodeLoad>,
     known: BTreeMap<Shape, Known>,
-    /// Places of seats whose free room has changed, in order.
+    /// Places of nodes whose free room has changed, in order.
     touched: Vec<usize>,
     based_on: Revision,
 }

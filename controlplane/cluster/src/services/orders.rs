@@ -58,7 +58,7 @@ pub struct Endpoint {
     pub hardware: HardwareAddress,
 }
 
-/// A table with the interfaces of its seats.
+/// A table with the interfaces of its backends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Routing {
     pub version: u64,
@@ -77,7 +77,7 @@ fn wanted(state: &State, service: &Service, node: NodeId, incarnation: Incarnati
         let address = &service.addresses[place];
         address.director.filter(|it| (it.node, it.incarnation) == here).map(|_| address.term)
     };
-    // A container that has left keeps the addresses for as long as it has a seat.
+    // A container that has left keeps the addresses for as long as it has an entry.
     let with_backends = service.table.backends.iter().chain(&service.newest().backends);
     let members: BTreeMap<ContainerId, &Arc<Container>> = state
         .service_members(&service.name)

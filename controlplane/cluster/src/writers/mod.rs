@@ -397,7 +397,7 @@ impl Derived {
         self.hash.add(Table::Spec, &container.id, &container.spec);
         self.hash.add(Table::Annotations, &container.id, &container.annotations);
         self.hash.add(Table::Container, &container.id, &ContainerHashFields(container));
-        self.stand(container);
+        self.add_to_indexes(container);
     }
 
     fn leave_container(&mut self, container: &Container) {
@@ -433,11 +433,11 @@ impl Derived {
         self.hash.add(Table::Container, &new.id, &ContainerHashFields(new));
         if index_entries(old) != index_entries(new) {
             self.unstand(old);
-            self.stand(new);
+            self.add_to_indexes(new);
         }
     }
 
-    fn stand(&mut self, container: &Container) {
+    fn add_to_indexes(&mut self, container: &Container) {
         let IndexEntries { claims, waits, handover, stops, displaced, copies, runs } = index_entries(container);
         for (node, claim) in claims.into_iter().flatten() {
             self.by_node.entry(node).or_default().insert(container.id, claim);

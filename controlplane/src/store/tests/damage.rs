@@ -314,10 +314,12 @@ fn a_missing_folder_is_found() {
 
 /// The quarantine mark must survive damage too, because some stores are quarantined for what only the leader knows.
 #[test]
-fn a_condemned_store_stays_so_whatever_happens_to_the_mark() {
+fn a_quarantined_store_stays_so_whatever_happens_to_the_mark() {
     let folder = scratch();
     write(create(folder.path(), Backend::File).as_mut(), &[5, 1], 10);
-    super::patiently(|| super::Folder::lock(folder.path())).condemn("the leader knows of more").expect("marked");
+    super::patiently(|| super::Folder::lock(folder.path()))
+        .enter_quarantine("the leader knows of more")
+        .expect("marked");
     let marks = files(folder.path()).into_iter().filter(|path| path.ends_with("quarantined"));
     let marks: Vec<_> = marks.map(|path| path.strip_prefix(folder.path()).expect("below it").to_owned()).collect();
     assert!(marks.len() > 1, "there is one mark only");

@@ -17,13 +17,13 @@ fn both(path: &Path, backend: Backend) -> Folder {
     write(&mut *disk, &[5, 37, 1], 40);
     disk.close().expect("closed");
     drop(disk);
-    fs::write(path.join("member.toml"), "before").expect("papers");
+    fs::write(path.join("member.toml"), "before").expect("the identity file");
     let folder = patiently(|| Folder::lock(path));
     let next = folder.next().expect("a folder");
     let (mut disk, _) = next.create(backend, HEIR).expect("made");
     disk.close().expect("closed");
     drop(disk);
-    fs::write(folder.next_path().join("member.toml"), "after").expect("papers");
+    fs::write(folder.next_path().join("member.toml"), "after").expect("the identity file");
     folder
 }
 
@@ -36,7 +36,7 @@ fn found(path: &Path, backend: Backend) -> (u64, String) {
     for rest in ["next", "succeeding"] {
         assert!(!path.join(rest).exists(), "{rest} is left");
     }
-    (loaded.identity.incarnation, fs::read_to_string(path.join("member.toml")).expect("papers"))
+    (loaded.identity.incarnation, fs::read_to_string(path.join("member.toml")).expect("the identity file"))
 }
 
 #[test]

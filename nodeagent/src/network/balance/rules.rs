@@ -240,7 +240,7 @@ fn shared(routing: &Routing, member: &WantedMember, place: usize) -> Vec<(usize,
     routing.buckets.iter().enumerate().filter_map(other).collect()
 }
 
-/// Returns the place of `member` among the seats.
+/// Returns the place of `member` among the backends.
 pub fn backend_of(routing: &Routing, member: &WantedMember) -> Option<u8> {
     let mut backends = (0..=u8::MAX).zip(&routing.backends);
     backends

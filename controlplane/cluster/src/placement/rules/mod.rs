@@ -90,7 +90,7 @@ impl<'a> PlacementRequest<'a> {
         }
     }
 
-    /// Returns the seeker for the question where its whole group could go.
+    /// Returns the request for the question where its whole group could go.
     pub fn with_its_group(state: &'a State, container: &'a Container) -> PlacementRequest<'a> {
         PlacementRequest { follows_group: false, ..PlacementRequest::of(state, container) }
     }

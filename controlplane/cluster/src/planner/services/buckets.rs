@@ -9,7 +9,7 @@ use planted::planted;
 
 use crate::model::service::Bucket;
 
-/// Returns `before` shared out among the seats, which have these `weights`. A seat of weight 0 gets no bucket.
+/// Returns `before` shared out among the backends, which have these `weights`. A backend of weight 0 gets no bucket.
 pub(super) fn share(before: &[Bucket], weights: &[u8]) -> Vec<Bucket> {
     let may_own = |backend: &u8| weights[usize::from(*backend)] > 0;
     let mut owners: Vec<Option<u8>> =
@@ -21,7 +21,7 @@ pub(super) fn share(before: &[Bucket], weights: &[u8]) -> Vec<Bucket> {
             surplus[usize::from(*backend)] += 1;
         }
     }
-    // The only two seats that a bucket can have; `None` if any seat can have it.
+    // The only two backends that a bucket can have; `None` if any backend can have it.
     let pair = |it: &Bucket| Some([it.owner?, it.earlier?]).filter(|pair| pair.iter().any(may_own));
     let pairs: Vec<Option<[u8; 2]>> = before.iter().map(pair).collect();
     while let Some(moves) = path(&owners, &pairs, &surplus, weights) {
@@ -41,8 +41,8 @@ pub(super) fn given(bucket: Bucket, owner: Option<u8>) -> Bucket {
     Bucket { owner, earlier: earlier.filter(|_| !planted!("earlier-owner-forgotten")) }
 }
 
-/// Returns for each seat how many buckets it owns beyond its share. Buckets that are left over by rounding go to the
-/// seats that have them already.
+/// Returns for each backend how many buckets it owns beyond its share. Buckets that are left over by rounding go to the
+/// backends that have them already.
 fn surplus(owners: &[Option<u8>], weights: &[u8]) -> Vec<isize> {
     let sum: usize = weights.iter().map(|weight| usize::from(*weight)).sum();
     let exact = |backend: usize| owners.len() * usize::from(weights[backend]);
@@ -57,7 +57,7 @@ fn surplus(owners: &[Option<u8>], weights: &[u8]) -> Vec<isize> {
     surplus
 }
 
-/// Returns the shortest chain of moves that takes one bucket from a seat with too many and gives one to a seat with too
+/// Returns the shortest chain of moves that takes one bucket from a backend with too many and gives one to a backend with too
 /// few. Each move is a bucket with its new owner. Source: augmenting paths, as for bipartite matching.
 fn path(
     owners: &[Option<u8>],

@@ -33,7 +33,7 @@ struct Candidate<'a> {
     container: &'a Container,
     node: NodeId,
     backend_status: BackendStatus,
-    /// Its seat in the table of the directors.
+    /// Its entry in the table of the directors.
     backend: Option<&'a Backend>,
     held: Option<&'a HeldBuckets>,
     /// Start of the wait for its connections.
@@ -98,7 +98,7 @@ fn unconfirmed(state: &State, service: &Service) -> BTreeSet<NodeId> {
     late.filter_map(|container| Some(container.assignment()?.node)).collect()
 }
 
-/// Returns the seats and buckets that `service` should have now.
+/// Returns the backends and buckets that `service` should have now.
 fn table_for(draft: &Draft, service: &Service) -> (Vec<Backend>, Vec<Bucket>) {
     let all = candidates(draft, service);
     let weights = weights(draft, service, &all);
@@ -129,7 +129,7 @@ fn table_for(draft: &Draft, service: &Service) -> (Vec<Backend>, Vec<Bucket>) {
     with_backends(draft, &all, buckets)
 }
 
-/// Returns the members and the seats of the service that still run, by container.
+/// Returns the members and the table entries of the service that still run, by container.
 fn candidates<'a>(draft: &'a Draft, service: &'a Service) -> Vec<Candidate<'a>> {
     let state = &draft.scratch;
     let with_backends = service.table.backends.iter().filter_map(|backend| state.container(backend.container));
@@ -186,7 +186,7 @@ fn first_in_rank(service: &Service, all: &[Candidate], weights: &[u8], present: 
     best.map(|(place, _)| place).filter(|_| service.has_mode(RuleMode::First))
 }
 
-/// Gives a seat to each candidate that `buckets` refer to, and returns the buckets with the places of these seats.
+/// Gives an entry to each candidate that `buckets` refer to, and returns the buckets with the places of these backends.
 fn with_backends(draft: &Draft, all: &[Candidate], buckets: Vec<Bucket>) -> (Vec<Backend>, Vec<Bucket>) {
     let (mut owns, mut named) = (vec![false; all.len()], vec![false; all.len()]);
     for bucket in &buckets {
