@@ -271,14 +271,14 @@ fn level_of(what: &agent_task::What) -> u32 {
         }
         agent_task::What::RunUpdate(_) | agent_task::What::RebootForUpdate(_) => proto::level::UPDATES,
         agent_task::What::ReadCatalogue(_) | agent_task::What::WriteUpload(_) | agent_task::What::AskDhcp(_) => {
-            proto::level::SITE
+            proto::level::EXTERNALS
         }
         agent_task::What::ImportTemplate(it)
             if it.empty
                 || it.source.contains("://")
                 || [&it.catalogue, &it.upload, &it.username].iter().any(|it| !it.is_empty()) =>
         {
-            proto::level::SITE
+            proto::level::EXTERNALS
         }
         agent_task::What::RunInside(wire::RunInside { copy: Some(_), .. })
         | agent_task::What::ReadLog(wire::ReadLog { since_ms: 1.., .. }) => cluster::level::REPAIRS,

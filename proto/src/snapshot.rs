@@ -61,7 +61,10 @@ fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
         .chain(backup_records(&persistent.backups))
         .chain(notification_records(&persistent.notifications))
         .chain(rebalancing.map(|rebalancing| Record::Rebalancing(rebalancing.into())))
-        .chain((persistent.site != cluster::Site::default()).then(|| Record::Site((&persistent.site).into())))
+        .chain(
+            (persistent.externals != cluster::Externals::default())
+                .then(|| Record::Externals((&persistent.externals).into())),
+        )
         .chain((persistent.power != cluster::Power::default()).then(|| Record::Power((&persistent.power).into())))
         .chain(persistent.updates.current.iter().map(|update| Record::Update((&**update).into())))
         .chain(persistent.updates.nodes.values().map(|update| Record::NodeUpdate((&**update).into())))
@@ -130,7 +133,7 @@ fn header(persistent: &PersistentState) -> wire::SnapshotHeader {
         backups: _,
         notifications: _,
         rebalancing: _,
-        site: _,
+        externals: _,
         power: _,
         deleted: _,
         leases: _,
@@ -326,9 +329,9 @@ impl Reader {
                 let messages = &mut persistent.notifications.messages;
                 once(messages.insert(it.number, Arc::new(part("notification", Some(it))?)), "notification")
             }
-            Record::Site(it) => {
-                let before = std::mem::replace(&mut persistent.site, part("site", Some(it))?);
-                once(Some(before).filter(|it| *it != cluster::Site::default()), "site")
+            Record::Externals(it) => {
+                let before = std::mem::replace(&mut persistent.externals, part("externals", Some(it))?);
+                once(Some(before).filter(|it| *it != cluster::Externals::default()), "externals")
             }
             Record::Lease(it) => {
                 let lease: cluster::DhcpLease = part("lease", Some(it))?;
@@ -436,7 +439,7 @@ impl Reader {
             backups: Default::default(),
             notifications: Default::default(),
             rebalancing: Default::default(),
-            site: Default::default(),
+            externals: Default::default(),
             power: Default::default(),
             deleted: Default::default(),
             leases: Default::default(),

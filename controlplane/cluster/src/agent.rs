@@ -8,6 +8,7 @@ use crate::digest::{StableHash, Stream};
 use crate::disks::{WantedDisk, WatchedDevice, wanted_disks, watched_devices};
 pub use crate::interface::Interface;
 use crate::model::backup::Repository;
+use crate::model::catalogue_and_folders::Folder;
 use crate::model::container::{Container, ContainerSpec, OnQuorumLoss, Order, added};
 use crate::model::disk::DiskFinding;
 use crate::model::fence::{FencingClass, Proof};
@@ -19,7 +20,6 @@ use crate::model::live::{LiveOrder, LiveStage};
 use crate::model::network::{Address, Network, Subnet};
 use crate::model::report::NodeReport;
 use crate::model::service::ServiceFinding;
-use crate::model::site::Folder;
 use crate::model::storage::Storage;
 use crate::model::template::Template;
 use crate::model::time::{Moment, Span};
@@ -250,7 +250,7 @@ impl Watch {
                 .unwrap_or_default(),
             recheck: Revision(0),
             reports_ready: false,
-            folders: Arc::clone(&state.site().folders),
+            folders: Arc::clone(&state.externals().folders),
         }
     }
 
@@ -466,7 +466,7 @@ impl WantedSpec {
             applications,
             health: None,
             interfaces: Interface::all_of(state, container, &spec)?,
-            folders: spec.folders.iter().map(|it| state.site().mounted(it)).collect::<Option<_>>()?,
+            folders: spec.folders.iter().map(|it| state.externals().mounted(it)).collect::<Option<_>>()?,
             job: AreaJob::of(state, container).map(Arc::new),
             live: live_order(state, container, claim).map(Arc::new),
             disks: wanted_disks(state, container, claim)?,

@@ -32,7 +32,8 @@ pub fn obstacle(state: &State, spec: &ContainerSpec, node: NodeId) -> Option<Str
             })
         })
         .or_else(|| {
-            let writable = spec.folders.iter().filter_map(|it| state.site().mounted(it)).find(|it| !it.read_only)?;
+            let writable =
+                spec.folders.iter().filter_map(|it| state.externals().mounted(it)).find(|it| !it.read_only)?;
             Some(format!("folder {} does not refuse late writes", writable.name))
         })
 }

@@ -112,7 +112,7 @@ pub fn recover(state: &State, recovery: &Recovery) -> Result<State, CannotRecove
         services: persistent.services.clone(),
         disks: persistent.disks.iter().map(|(name, disk)| (name.clone(), Arc::new(raised(disk, jump)))).collect(),
         notifications: persistent.notifications.clone(),
-        site: persistent.site.clone(),
+        externals: persistent.externals.clone(),
         // These were planned for machines as they were then.
         rebalancing: Default::default(),
         power: Default::default(),

@@ -77,7 +77,7 @@ pub struct PersistentState {
     pub backups: Backups,
     pub notifications: Notifications,
     pub rebalancing: Rebalancing,
-    pub site: crate::Site,
+    pub externals: crate::Externals,
     pub power: crate::Power,
     pub updates: Updates,
     /// By volume and storage.
@@ -213,7 +213,7 @@ impl State {
             backups: Backups::default(),
             notifications: Notifications::default(),
             rebalancing: Rebalancing::default(),
-            site: crate::Site::default(),
+            externals: crate::Externals::default(),
             power: crate::Power::default(),
             updates: Updates::default(),
             mirrors: OrdMap::new(),
@@ -540,8 +540,8 @@ impl State {
         &self.persistent.notifications
     }
 
-    pub fn site(&self) -> &crate::Site {
-        &self.persistent.site
+    pub fn externals(&self) -> &crate::Externals {
+        &self.persistent.externals
     }
 
     pub fn rebalancing(&self) -> &Rebalancing {

@@ -273,7 +273,7 @@ pub(crate) fn dependencies(state: &State, node: NodeId) -> impl Iterator<Item = 
     let networks =
         state.networks().map(move |it| ("network", &it.name, report.and_then(|report| report.networks.get(&it.name))));
     let folders = state
-        .site()
+        .externals()
         .folders
         .iter()
         .map(move |it| ("folder", &it.name, report.and_then(|report| report.folders.get(&it.name))));

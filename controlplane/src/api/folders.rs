@@ -1,6 +1,6 @@
 //! Folders of the nodes, which containers mount by name.
 
-use proto::convert::site;
+use proto::convert::catalogue_and_folders;
 use proto::v1::folder_service_server::FolderService;
 use proto::{methods, v1};
 use tonic::{Request, Response, Status};
@@ -23,7 +23,11 @@ impl FolderService for Folders {
 
     async fn list(&self, call: Request<v1::ListFoldersRequest>) -> Result<Response<v1::ListFoldersReply>, Status> {
         let list = self.0.look(call, methods::folder::LIST, |_, state, _| {
-            Ok(v1::ListFoldersReply { folders: site::folders(state), revision: state.revision().0, no_majority: None })
+            Ok(v1::ListFoldersReply {
+                folders: catalogue_and_folders::folders(state),
+                revision: state.revision().0,
+                no_majority: None,
+            })
         });
         list.await
     }

@@ -168,7 +168,7 @@ fn plan(active: &ActiveMember, state: &State, asked: &v1::PlanManifestRequest) -
     }
     for (place, folder) in folders.into_iter().enumerate() {
         let change = named("folders", place, &folder.name);
-        let there = Name::new(&folder.name).is_ok_and(|name| state.site().folder(&name).is_some());
+        let there = Name::new(&folder.name).is_ok_and(|name| state.externals().folder(&name).is_some());
         let request = v1::RegisterFolderRequest { folder: Some(folder), ..v1::RegisterFolderRequest::default() };
         changes.push(if asked.delete { gone(change, there) } else { registered(&mut scratch, change, request) });
     }
@@ -304,8 +304,8 @@ fn is_done(state: &State, command: &Command) -> bool {
                     && (architecture.is_empty() || it.architecture == *architecture)
             })
         }
-        Command::Site(::cluster::SiteCommand::RegisterFolder(folder)) => {
-            state.site().folder(&folder.name) == Some(folder)
+        Command::Externals(::cluster::ExternalsCommand::RegisterFolder(folder)) => {
+            state.externals().folder(&folder.name) == Some(folder)
         }
         Command::RegisterNetwork { name, plan } => state.network(name).is_some_and(|it| it.plan == *plan),
         _ => false,

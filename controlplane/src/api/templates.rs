@@ -87,7 +87,7 @@ impl TemplateService for Templates {
                 let page = page.cut(&mut templates, |template| template.name.clone());
                 Ok(v1::ListTemplatesReply {
                     templates,
-                    catalogue: state.site().catalogue.to_string(),
+                    catalogue: state.externals().catalogue.to_string(),
                     page: Some(page),
                     revision: state.revision().0,
                     no_majority: None,

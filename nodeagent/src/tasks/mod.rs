@@ -8,7 +8,7 @@ pub mod streams;
 pub mod machine_check;
 pub mod backups;
 pub mod updates;
-mod site;
+mod lookups;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -254,7 +254,7 @@ impl SessionTasks {
                 | agent_task::What::WriteUpload(_)
                 | agent_task::What::AskDhcp(_)),
             ) => {
-                return site::start(what, move |report| drop(reports.blocking_send(report_message(id, report))));
+                return lookups::start(what, move |report| drop(reports.blocking_send(report_message(id, report))));
             }
             Some(agent_task::What::SurveyTemplates(_)) => &self.tasks.looks,
             _ => &self.tasks.work,

@@ -181,7 +181,7 @@ impl From<&Command> for log_entry::Command {
             }),
             Command::Power(command) => Wire::Power(command.into()),
             Command::Repair(command) => Wire::Repair(command.into()),
-            Command::Site(command) => Wire::Site(command.into()),
+            Command::Externals(command) => Wire::Externals(command.into()),
             Command::SetOnQuorumLoss { container, on_quorum_loss } => Wire::SetOnQuorumLoss(wire::SetOnQuorumLoss {
                 container: container.0,
                 on_quorum_loss: wire::OnQuorumLoss::from(*on_quorum_loss).into(),
@@ -449,7 +449,7 @@ impl TryFrom<log_entry::Command> for Command {
             },
             Wire::Power(said) => Command::Power(said.try_into()?),
             Wire::Repair(said) => Command::Repair(said.try_into()?),
-            Wire::Site(said) => Command::Site(said.try_into()?),
+            Wire::Externals(said) => Command::Externals(said.try_into()?),
             Wire::SetOnQuorumLoss(said) => Command::SetOnQuorumLoss {
                 container: ContainerId(said.container),
                 on_quorum_loss: choice::<wire::OnQuorumLoss, _>("on_quorum_loss", said.on_quorum_loss)?,

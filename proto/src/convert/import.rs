@@ -32,7 +32,7 @@ pub fn is_alias(source: &str) -> bool {
 /// Returns the URL of the catalogue, or how to name one.
 pub fn catalogue(state: &State, field: &str) -> Result<String> {
     let missing = || ConvertError::not_found(field, "the cluster has no catalogue of templates").hint(NO_CATALOGUE);
-    Some(state.site().catalogue.to_string()).filter(|url| !url.is_empty()).ok_or_else(missing)
+    Some(state.externals().catalogue.to_string()).filter(|url| !url.is_empty()).ok_or_else(missing)
 }
 
 /// A checked request: everything it names exists.

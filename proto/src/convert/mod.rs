@@ -34,7 +34,7 @@ pub mod shutdown;
 pub mod repairs;
 pub mod signals;
 pub mod rebalancing_and_updates;
-pub mod site;
+pub mod catalogue_and_folders;
 pub mod hidden;
 #[cfg(feature = "services")]
 pub mod redaction;

@@ -182,7 +182,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
             feature_level,
             runs_systems,
             devices: super::disk::devices(devices)?,
-            folders: super::site::faults(folders)?,
+            folders: super::catalogue_and_folders::faults(folders)?,
             addresses: super::network::addresses("addresses", &addresses)?,
             networks_lost: Arc::new(networks_lost.into_iter().map(lost).collect::<Result<_>>()?),
             live: super::live::live_report(live),

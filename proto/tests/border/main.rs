@@ -16,6 +16,6 @@ mod drains_and_groups;
 mod privileges;
 mod requests;
 mod services;
-mod site;
+mod catalogue_and_folders;
 mod disks;
 mod wire;

@@ -198,7 +198,7 @@ impl fmt::Display for Ask {
             Ask::Rebalance => f.write_str("rebalance"),
             Ask::AllowRebalancing => f.write_str("allow rebalancing"),
             Ask::PreferLive => f.write_str("prefer live moves"),
-            Ask::Site(ask) => write!(f, "{ask:?}"),
+            Ask::Externals(ask) => write!(f, "{ask:?}"),
             Ask::AddService => f.write_str("add a service"),
             Ask::Disk(about) => about.fmt(f),
             Ask::ReleaseBrake => f.write_str("release the brake"),

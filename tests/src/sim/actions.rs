@@ -317,7 +317,7 @@ pub enum Ask {
     /// Adds `web` in `lan`, whose members are the containers named `lan-web-…`.
     AddService,
     Disk(crate::sim::disks::AboutDisk),
-    Site(crate::sim::site::SiteAsk),
+    Externals(crate::sim::externals::ExternalsAsk),
     Read,
     /// Reads one container through any member; with `stale`, whatever that member knows.
     Look {

@@ -401,7 +401,7 @@ impl World {
             }
             Ask::ReleaseBrake => Command::ReleaseBrake,
             Ask::AddNetwork => lan()?,
-            Ask::Site(ask) => self.site_command(ask)?,
+            Ask::Externals(ask) => self.site_command(ask)?,
             Ask::AddService => super::services::add_service()?,
             Ask::Disk(about) => self.disk_command(about)?,
             Ask::Read | Ask::Look { .. } => return None,

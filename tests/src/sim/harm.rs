@@ -15,9 +15,9 @@ use cluster::{
 use super::actions::{Action, Ask, Care};
 use super::clock::{SECOND, SimTime};
 use super::drains_and_groups::Planned;
+use super::externals::ExternalsAsk;
 use super::net::Site;
 use super::programs::{Trouble, UpdateEffect};
-use super::site::SiteAsk;
 use super::world::World;
 
 /// Most epochs that one episode may cost a container: a loss, a drain, a failback that fails, and the way back.
@@ -59,7 +59,7 @@ impl World {
         episode.actions += 1;
         episode.only_cuts &= matches!(action, Action::Isolate(_) | Action::Rejoin(_));
         match action {
-            Action::Ask { ask: Ask::Site(SiteAsk::Update { .. }), .. } => {
+            Action::Ask { ask: Ask::Externals(ExternalsAsk::Update { .. }), .. } => {
                 episode.touched.extend(episode.before.nodes().map(|node| node.id));
                 episode.must_update = matches!(self.programs.update, UpdateEffect::None | UpdateEffect::CrashInDrain);
             }
@@ -67,7 +67,7 @@ impl World {
                 episode.touched.extend(node(site));
                 episode.has_fault = true;
             }
-            Action::Ask { ask: Ask::Site(SiteAsk::Rename { .. }), .. } => {}
+            Action::Ask { ask: Ask::Externals(ExternalsAsk::Rename { .. }), .. } => {}
             Action::PowerOff(site) | Action::Isolate(site) => {
                 episode.away.insert(*site);
                 episode.touched.extend(node(site));

@@ -52,7 +52,7 @@ mod guards;
 mod kernel;
 mod jobs;
 pub mod programs;
-pub mod site;
+pub mod externals;
 mod loops;
 pub mod moves;
 mod drains_and_groups;

@@ -7,9 +7,9 @@ use super::actions::{Action, Ask, Care, RunPlan};
 use super::clock::{MS, SECOND};
 use super::drains_and_groups::Planned;
 use super::episodes::Script;
+use super::externals::ExternalsAsk;
 use super::net::Site;
 use super::programs::{Trouble, UpdateEffect};
-use super::site::SiteAsk;
 
 /// What a rename adds to a name.
 pub(crate) const RENAMED: &str = "-r";
@@ -46,7 +46,7 @@ impl Script {
     fn maybe_rename(&mut self, name: &mut String) {
         if self.chance.one_in(3) {
             let from = std::mem::replace(name, format!("{name}{RENAMED}"));
-            self.ask(Ask::Site(SiteAsk::Rename { from: from.into(), to: name.as_str().into() }));
+            self.ask(Ask::Externals(ExternalsAsk::Rename { from: from.into(), to: name.as_str().into() }));
         }
     }
 
@@ -91,10 +91,10 @@ impl Script {
             (*self.chance.pick(&[BreaksProbes, BreaksProbes, BreaksStorage, BreaksNetwork]), self.chance.one_in(3));
         for _ in 0..2 {
             self.action(Action::Trouble(Trouble::Update(effect)));
-            self.ask(Ask::Site(SiteAsk::Update { reboots, stops_blocked: false }));
+            self.ask(Ask::Externals(ExternalsAsk::Update { reboots, stops_blocked: false }));
             self.maybe_rename(&mut names[0]);
             self.now += 35 * SECOND;
-            self.ask(Ask::Site(SiteAsk::AbortUpdate));
+            self.ask(Ask::Externals(ExternalsAsk::AbortUpdate));
             self.action(Action::Trouble(Trouble::Over));
             // A container that was unready counts as ready again only after a minute.
             names.iter().for_each(|name| self.ask(Ask::Restart(name.as_str().into())));
@@ -111,7 +111,7 @@ impl Script {
             if crashes {
                 self.action(Action::Trouble(Trouble::Update(UpdateEffect::CrashInDrain)));
             }
-            self.ask(Ask::Site(SiteAsk::Update { reboots, stops_blocked: false }));
+            self.ask(Ask::Externals(ExternalsAsk::Update { reboots, stops_blocked: false }));
             self.maybe_rename(&mut names[0]);
             self.now += names.len() as u64 * if reboots { 30 * SECOND } else { 5 * SECOND };
             self.rest();
@@ -172,8 +172,8 @@ impl Script {
             let (name, memory_mib) = (format!("large-{number}").into(), *self.chance.pick(&[64, 2_560, 2_560]));
             self.ask(Ask::Create { name, memory_mib, policy: OnQuorumLoss::Stop, preferred: Some(at) });
         }
-        self.ask(Ask::Site(SiteAsk::KeepReserve));
-        self.ask(Ask::Site(SiteAsk::AddBackupTarget { verifies: true }));
+        self.ask(Ask::Externals(ExternalsAsk::KeepReserve));
+        self.ask(Ask::Externals(ExternalsAsk::AddBackupTarget { verifies: true }));
         let ahead_ms = *self.chance.pick(&[0, 7_200_000]);
         for ms in [ahead_ms, -ahead_ms].repeat(2) {
             self.now += 8 * SECOND;
@@ -184,7 +184,7 @@ impl Script {
 
     /// Containers that differ only in a folder lose their node while no node has the folder.
     fn missing_folder(&mut self) {
-        self.ask(Ask::Site(SiteAsk::AddFolder));
+        self.ask(Ask::Externals(ExternalsAsk::AddFolder));
         self.now += 5 * SECOND;
         ["player", "web"].into_iter().for_each(|name| self.place(name, Site(1), OnQuorumLoss::Stop));
         self.rest();

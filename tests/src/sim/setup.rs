@@ -17,6 +17,7 @@ use super::clients::Client;
 use super::clock::{Clock, MS, SECOND};
 use super::disk::Disk;
 use super::events::WorldEvent;
+use super::externals::ExternalsAsk;
 use super::histories::Histories;
 use super::host::{Machine, Member, Node};
 use super::log_mirror::Mirror;
@@ -25,7 +26,6 @@ use super::operator::Operator;
 use super::queue::Agenda;
 use super::random::Chance;
 use super::rules::Rules;
-use super::site::SiteAsk;
 use super::swarm::LONG;
 use super::table::Table;
 use super::timer::Alarm;
@@ -39,8 +39,9 @@ impl World {
         let RunPlan { seed, layout, schedule, .. } = plan.clone();
         let cluster = ClusterId(0x5eed_0000_0000_0000_0000_0000_0000_0000 | u128::from(seed));
         // An update finds the leader's node by its name.
-        let is_updated =
-            schedule.iter().any(|it| matches!(it.action, Action::Ask { ask: Ask::Site(SiteAsk::Update { .. }), .. }));
+        let is_updated = schedule
+            .iter()
+            .any(|it| matches!(it.action, Action::Ask { ask: Ask::Externals(ExternalsAsk::Update { .. }), .. }));
         let state = foundation(cluster, &layout, if is_updated { 'n' } else { 'm' });
         let mut world = World {
             now: 0,

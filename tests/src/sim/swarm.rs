@@ -78,7 +78,7 @@ impl RunPlan {
         super::services::services(&mut Chance::new(seed, "services"), &layout, length, &mut schedule);
         super::disks::disks(&mut Chance::new(seed, "disks"), &layout, length, &mut schedule);
         super::os_shutdown::shutdowns(&mut Chance::new(seed, "shutdowns"), &layout, length, &mut schedule);
-        super::site::site_work(&mut Chance::new(seed, "site"), &layout, length, &mut schedule);
+        super::externals::site_work(&mut Chance::new(seed, "site"), &layout, length, &mut schedule);
         schedule.sort_by_key(|timed| timed.at);
         RunPlan { seed, layout, schedule, faults_until: length }
     }

@@ -61,7 +61,7 @@ pub struct World {
     pub(crate) histories: Histories,
     pub(crate) rules: Rules,
     pub(crate) programs: crate::sim::programs::Programs,
-    pub(crate) site: crate::sim::site::Servers,
+    pub(crate) site: crate::sim::externals::Servers,
     pub(crate) episode: Option<crate::sim::harm::Episode>,
     pub(crate) going_off: BTreeMap<Site, crate::sim::os_shutdown::GoingOff>,
     pub transcript: Transcript,

@@ -6,15 +6,15 @@ use std::process::Command;
 use serde_json::{Value, json};
 use tests::processes::{Cluster, Ended, number, program, registry};
 
-struct Site(Cluster);
+struct Fixture(Cluster);
 
-impl Site {
-    fn new(name: &str) -> Site {
+impl Fixture {
+    fn new(name: &str) -> Fixture {
         let mut cluster = Cluster::start(name, 1, "relaxed");
         cluster.furnish();
         cluster.join("node-1").start(&[], &[]);
         cluster.until_up("node-1");
-        Site(cluster)
+        Fixture(cluster)
     }
 
     /// Runs `quoratectl` in the cluster's folder.
@@ -56,136 +56,141 @@ impl Site {
 
 #[test]
 fn a_template_comes_from_a_catalogue_an_address_or_the_operators_machine() {
-    let site = Site::new("catalogue");
-    let archive = site.archive();
+    let fixture = Fixture::new("catalogue");
+    let archive = fixture.archive();
     let create = "container create web --template debian/13 --memory 1MiB --cpu 10m";
-    site.says(create, 4, &["quoratectl template catalogue https://images.linuxcontainers.org"]);
+    fixture.says(create, 4, &["quoratectl template catalogue https://images.linuxcontainers.org"]);
 
     let mut damaged = archive.clone();
     damaged[4] ^= 1;
-    site.says(&format!("template catalogue {}", registry::serve_catalogue(&damaged, &archive).0), 0, &[]);
-    assert_ne!(site.ctl(create).code, Some(0), "its checksum differs");
-    assert!(!site.ctl("template list").out.contains("debian-13"));
+    fixture.says(&format!("template catalogue {}", registry::serve_catalogue(&damaged, &archive).0), 0, &[]);
+    assert_ne!(fixture.ctl(create).code, Some(0), "its checksum differs");
+    assert!(!fixture.ctl("template list").out.contains("debian-13"));
 
     let (url, path) = registry::serve_catalogue(&archive, &archive);
-    site.says(&format!("template catalogue {url}"), 0, &[]);
-    site.says("template search DEBIAN trixie", 0, &["debian/13", "20260318_07:42"]);
-    site.says("container create db --template debian/99", 4, &["template search"]);
-    site.write("db.yaml", "containers: [{name: db, template: debian/13, memory: 1MiB, cpu: 0.01}]");
-    site.says("apply -f db.yaml --dry-run", 0, &["+ template debian-13", "+ container db"]);
-    site.write("key.pub", "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl ann\r\n");
-    site.says(&format!("{create} --ssh-key key.pub"), 0, &["debian-13 is pinned to sha256:", "has no SSH server"]);
-    assert_eq!(site.spec("web")["template"], "debian-13");
-    site.says("container set web --unset sshKeys", 0, &["earlier SSH keys work until"]);
-    site.says("container set web --ssh-key key.pub --privileges program -- /bin/true", 0, &["only for a system"]);
+    fixture.says(&format!("template catalogue {url}"), 0, &[]);
+    fixture.says("template search DEBIAN trixie", 0, &["debian/13", "20260318_07:42"]);
+    fixture.says("container create db --template debian/99", 4, &["template search"]);
+    fixture.write("db.yaml", "containers: [{name: db, template: debian/13, memory: 1MiB, cpu: 0.01}]");
+    fixture.says("apply -f db.yaml --dry-run", 0, &["+ template debian-13", "+ container db"]);
+    fixture
+        .write("key.pub", "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl ann\r\n");
+    fixture.says(&format!("{create} --ssh-key key.pub"), 0, &["debian-13 is pinned to sha256:", "has no SSH server"]);
+    assert_eq!(fixture.spec("web")["template"], "debian-13");
+    fixture.says("container set web --unset sshKeys", 0, &["earlier SSH keys work until"]);
+    fixture.says("container set web --ssh-key key.pub --privileges program -- /bin/true", 0, &["only for a system"]);
 
-    site.says(&format!("template import by-url --from {url}/{path}"), 0, &["was already on"]);
-    site.says("template import by-file --from root.tar.gz", 0, &["was already on"]);
-    site.says("template import by-folder --from tree", 0, &["was already on"]);
-    site.says("template catalogue --off", 0, &[]);
-    site.says("apply -f db.yaml --stopped", 0, &["1 created"]);
-    let uploads = fs::read_dir(site.0.share().join("uploads")).into_iter().flatten();
+    fixture.says(&format!("template import by-url --from {url}/{path}"), 0, &["was already on"]);
+    fixture.says("template import by-file --from root.tar.gz", 0, &["was already on"]);
+    fixture.says("template import by-folder --from tree", 0, &["was already on"]);
+    fixture.says("template catalogue --off", 0, &[]);
+    fixture.says("apply -f db.yaml --stopped", 0, &["1 created"]);
+    let uploads = fs::read_dir(fixture.0.share().join("uploads")).into_iter().flatten();
     assert_eq!(uploads.count(), 0);
 }
 
 #[test]
 fn a_catalogue_may_lag_and_its_aliases_are_spelled_as_for_incus() {
-    let site = Site::new("lagging");
-    let archive = site.archive();
+    let fixture = Fixture::new("lagging");
+    let archive = fixture.archive();
     let serve = |kind: &str, newest: u8| {
-        site.says(&format!("template catalogue {}", registry::serve_lagging_catalogue(&archive, kind, newest)), 0, &[]);
+        fixture.says(
+            &format!("template catalogue {}", registry::serve_lagging_catalogue(&archive, kind, newest)),
+            0,
+            &[],
+        );
     };
     serve("squashfs", 3);
-    assert!(site.ctl("template search").err.contains("such as squashfs"));
+    assert!(fixture.ctl("template search").err.contains("such as squashfs"));
     serve("root.tar.xz", 0);
-    assert!(site.ctl("template import none --from debian/13").err.contains("none of its newest builds"));
+    assert!(fixture.ctl("template import none --from debian/13").err.contains("none of its newest builds"));
     for (newest, source) in [(1, "archlinux"), (2, "images:debian/13")] {
         serve("root.tar.xz", newest);
-        site.says(&format!("template import t{newest} --from {source}"), 0, &[]);
-        site.says(&format!("get template t{newest}"), 0, &[&format!("build{newest}")]);
+        fixture.says(&format!("template import t{newest} --from {source}"), 0, &[]);
+        fixture.says(&format!("get template t{newest}"), 0, &[&format!("build{newest}")]);
     }
-    assert_eq!(site.ctl("template search images:debian").out.matches("debian/13").count(), 1);
-    site.says("template search plan9", 0, &["no system matches"]);
+    assert_eq!(fixture.ctl("template search images:debian").out.matches("debian/13").count(), 1);
+    fixture.says("template search plan9", 0, &["no system matches"]);
     let with_architecture = format!("debian/13/{}", std::env::consts::ARCH);
     let aliases = [("archlinux", 0), ("images:debian/13", 0), (&with_architecture, 0), ("debian/13/vax", 4), ("no", 4)];
     for (index, (alias, code)) in aliases.into_iter().enumerate() {
-        site.says(&format!("container create c{index}x --template {alias} --memory 1MiB --cpu 10m"), code, &[]);
+        fixture.says(&format!("container create c{index}x --template {alias} --memory 1MiB --cpu 10m"), code, &[]);
     }
-    site.says("template catalogue --off", 0, &[]);
-    site.write("db.yaml", "containers: [{name: db, template: archlinux, memory: 1MiB, cpu: 0.01}]");
-    site.says("apply -f db.yaml --stopped", 0, &[]);
-    assert_eq!(site.spec("db")["template"], "archlinux-current");
+    fixture.says("template catalogue --off", 0, &[]);
+    fixture.write("db.yaml", "containers: [{name: db, template: archlinux, memory: 1MiB, cpu: 0.01}]");
+    fixture.says("apply -f db.yaml --stopped", 0, &[]);
+    assert_eq!(fixture.spec("db")["template"], "archlinux-current");
 }
 
 #[test]
 fn a_manifest_without_a_template_keeps_that_of_an_existing_container() {
-    let site = Site::new("kept-template");
-    site.archive();
-    site.says("template import empty --from tree", 0, &[]);
-    site.says(
+    let fixture = Fixture::new("kept-template");
+    fixture.archive();
+    fixture.says("template import empty --from tree", 0, &[]);
+    fixture.says(
         "container create old --template empty --memory 1MiB --cpu 10m --privileges system",
         0,
         &["old has no network"],
     );
-    site.write("both.yaml", "containers: [{name: old, memory: 2MiB}, {name: new, memory: 1MiB, cpu: 0.01}]");
-    site.says("apply -f both.yaml --stopped", 0, &["1 created, 1 changed"]);
-    assert_eq!(["old", "new"].map(|name| site.spec(name)["template"].clone()), ["empty", "plain"]);
-    site.says("template import second --from tree", 0, &[]);
-    site.says("apply -f both.yaml --exit-code", 0, &["2 as before"]);
-    site.write("third.yaml", "containers: [{name: old}, {name: third}]");
-    site.says("apply -f third.yaml", 2, &["container third", "several OS templates"]);
+    fixture.write("both.yaml", "containers: [{name: old, memory: 2MiB}, {name: new, memory: 1MiB, cpu: 0.01}]");
+    fixture.says("apply -f both.yaml --stopped", 0, &["1 created, 1 changed"]);
+    assert_eq!(["old", "new"].map(|name| fixture.spec(name)["template"].clone()), ["empty", "plain"]);
+    fixture.says("template import second --from tree", 0, &[]);
+    fixture.says("apply -f both.yaml --exit-code", 0, &["2 as before"]);
+    fixture.write("third.yaml", "containers: [{name: old}, {name: third}]");
+    fixture.says("apply -f third.yaml", 2, &["container third", "several OS templates"]);
 }
 
 #[test]
 fn containers_are_changed_by_commands_and_by_short_manifests() {
-    let site = Site::new("daily");
+    let fixture = Fixture::new("daily");
     let text = "containers:\n  - name: web\n    template: plain\n    command: [/bin/sleep, \"300\"]\n    memory: 32MiB\n    cpu: 0.05\n    stopGrace: 1s\n";
-    site.write("web.yaml", text);
-    site.says("apply -f web.yaml --dry-run --exit-code", 7, &["+ container web"]);
-    site.says("apply -f web.yaml --wait", 0, &[]);
-    assert_eq!(site.0.container("web")["state"], "CONTAINER_STATE_RUNNING");
-    site.says("apply -f web.yaml --dry-run --exit-code", 0, &[]);
-    site.says("status", 0, &["1 of 1 container running · 1 of 1 node up"]);
+    fixture.write("web.yaml", text);
+    fixture.says("apply -f web.yaml --dry-run --exit-code", 7, &["+ container web"]);
+    fixture.says("apply -f web.yaml --wait", 0, &[]);
+    assert_eq!(fixture.0.container("web")["state"], "CONTAINER_STATE_RUNNING");
+    fixture.says("apply -f web.yaml --dry-run --exit-code", 0, &[]);
+    fixture.says("status", 0, &["1 of 1 container running · 1 of 1 node up"]);
 
-    site.says(
+    fixture.says(
         "container set web --env A=1 --env B=2 --priority 7 --memory 48MiB --annotation team=shop --probe-grace 5s",
         0,
         &["at its next start: environment"],
     );
-    site.says("container set web --unset environment.A --now", 0, &[]);
-    site.says("storage register images --loop /srv/quorate-images", 0, &[]);
-    site.says("container create db --storage images --memory 1MiB --disk 1GiB", 0, &[]);
-    site.says("container set db --disk 2GiB", 0, &[]);
+    fixture.says("container set web --unset environment.A --now", 0, &[]);
+    fixture.says("storage register images --loop /srv/quorate-images", 0, &[]);
+    fixture.says("container create db --storage images --memory 1MiB --disk 1GiB", 0, &[]);
+    fixture.says("container set db --disk 2GiB", 0, &[]);
     // It has no volume yet. The lab shows the refusal for one that has.
-    site.says("container set db --disk 1GiB", 0, &["is changed"]);
-    site.says("folder add nas /srv/quorate-nas", 0, &[]);
-    site.says("folder add inner /srv/quorate-nas/inner", 5, &["overlaps folder nas"]);
-    site.says("container set web --priority 7", 0, &["was like that already"]);
-    site.says("container set web --unset nothing", 2, &["ports"]);
-    site.says("container rename web shop", 0, &[]);
-    site.says("container wait shop", 0, &["runs on node-1, epoch 2"]);
-    site.says("container wait shop --for stopped", 5, &[]);
-    let spec = site.spec("shop");
+    fixture.says("container set db --disk 1GiB", 0, &["is changed"]);
+    fixture.says("folder add nas /srv/quorate-nas", 0, &[]);
+    fixture.says("folder add inner /srv/quorate-nas/inner", 5, &["overlaps folder nas"]);
+    fixture.says("container set web --priority 7", 0, &["was like that already"]);
+    fixture.says("container set web --unset nothing", 2, &["ports"]);
+    fixture.says("container rename web shop", 0, &[]);
+    fixture.says("container wait shop", 0, &["runs on node-1, epoch 2"]);
+    fixture.says("container wait shop --for stopped", 5, &[]);
+    let spec = fixture.spec("shop");
     assert_eq!(
         [&spec["environment"], &spec["priority"], &spec["health"]["graceMs"]],
         [&json!({ "B": "2" }), &json!(7), &json!("5000")]
     );
 
-    let short = site.ctl("get --short").out;
+    let short = fixture.ctl("get --short").out;
     assert!(
         short.contains("    cpu: 0.05\n    memory: 48MiB\n") && !short.contains("pidsMax") && !short.contains("false"),
         "{short}"
     );
-    site.write("all.yaml", &short);
-    site.says("apply -f all.yaml --dry-run --exit-code", 0, &[]);
-    site.says("container list --annotation team=shop", 0, &["shop"]);
-    assert!(!site.ctl("container list --annotation team=other").out.contains("shop"));
+    fixture.write("all.yaml", &short);
+    fixture.says("apply -f all.yaml --dry-run --exit-code", 0, &[]);
+    fixture.says("container list --annotation team=shop", 0, &["shop"]);
+    assert!(!fixture.ctl("container list --annotation team=other").out.contains("shop"));
 }
 
 #[test]
 fn a_program_waits_and_changes_only_what_it_has_seen() {
-    let site = Site::new("revisions");
-    let member = &site.0.members[0];
+    let fixture = Fixture::new("revisions");
+    let member = &fixture.0.members[0];
     let put = |priority: u32, revision: u64| {
         let spec = json!({ "command": ["/bin/sleep", "300"], "priority": priority, "resources": { "cpuMillis": 10, "memoryBytes": 1 << 20 } });
         member.call("PUT", "/v1/containers/web", &json!({ "spec": spec, "ifRevision": revision }))
@@ -201,10 +206,10 @@ fn a_program_waits_and_changes_only_what_it_has_seen() {
     );
     assert_eq!(put(1, seen).good()["changed"], false);
     assert_eq!(put(2, seen).good()["changed"], true);
-    assert_eq!((put(3, seen).status, &site.spec("web")["priority"]), (409, &json!(2)));
+    assert_eq!((put(3, seen).status, &fixture.spec("web")["priority"]), (409, &json!(2)));
     assert_eq!(member.get("/v1/containers/web:wait?state=DESIRED_STATE_DELETED").problem().1, "wrong-state");
-    site.says("node cordon node-1", 0, &[]);
-    site.says("container create late --memory 1MiB --class none -- /bin/true", 0, &[]);
-    site.says("container start late", 0, &[]);
+    fixture.says("node cordon node-1", 0, &[]);
+    fixture.says("container create late --memory 1MiB --class none -- /bin/true", 0, &[]);
+    fixture.says("container start late", 0, &[]);
     assert_eq!(member.get("/v1/containers/late:wait?timeoutMs=50").problem().1, "not-in-time");
 }

@@ -12,7 +12,7 @@ mod pauses;
 mod postgres;
 mod pre_copy;
 mod setup;
-mod site;
+mod imports;
 mod volumes;
 
 use std::time::Instant;
@@ -84,7 +84,7 @@ fn systems_and_late_writes_on_nfs() {
     let stories = stories![
         postgres::debian_with_postgres_moves_live,
         pre_copy::memory_that_was_copied_ahead_arrives_whole,
-        site::vlan_dhcp_and_a_share_follow_a_system_that_has_moved_in,
+        imports::vlan_dhcp_and_a_share_follow_a_system_that_has_moved_in,
         late_writes::failed_file_system_ends_its_epoch_and_its_repair_is_reported,
         late_writes::cut_that_heals_loses_no_record_on_any_version_of_nfs,
     ];

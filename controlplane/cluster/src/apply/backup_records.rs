@@ -25,7 +25,7 @@ const BUSY_MAX: Span = Span::seconds(6 * 60 * 60);
 pub(super) fn changes_manifest(command: &Command) -> bool {
     use Command::*;
     match command {
-        UpdateSettings { .. } | SetAccount { .. } | RemoveAccount { .. } | SetNodeRole { .. } | Site(_) => true,
+        UpdateSettings { .. } | SetAccount { .. } | RemoveAccount { .. } | SetNodeRole { .. } | Externals(_) => true,
         RegisterTemplate { .. } | RemoveTemplate { .. } | RegisterStorage { .. } | RemoveStorage { .. } => true,
         ConfigureStorage { .. } | RegisterNetwork { .. } | RemoveNetwork { .. } | LeaseAddress { .. } => true,
         Network(command) => matches!(command, crate::NetworkCommand::SetNameService { .. }),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::containers::doing;
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, valid, wrong_state};
 use crate::command::ChangeOfSpec;
-use crate::event::{Event, SiteEvent};
+use crate::event::{Event, ExternalsEvent};
 use crate::model::container::{AfterStop, Container, ContainerSpec, Desired, Order, Placement};
 use crate::model::decision::Trigger;
 use crate::model::failures::BudgetSettings;
@@ -106,7 +106,7 @@ impl Step<'_> {
             all.push(changed(member, &Arc::new(spec), &member.annotations, budgets)?);
         }
         all.into_iter().for_each(|container| self.put(container));
-        self.events.push(Event::Site(SiteEvent::Renamed { container: id, name: name.clone(), former }));
+        self.events.push(Event::Externals(ExternalsEvent::Renamed { container: id, name: name.clone(), former }));
         Ok(Done::Container(id))
     }
 

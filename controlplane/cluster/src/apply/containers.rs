@@ -79,7 +79,7 @@ impl Step<'_> {
         valid::spec(self.state, spec)?;
         super::services::memberships(self.state, spec)?;
         super::disks::uses(self.state, spec)?;
-        super::site::uses(self.state, spec)?;
+        super::catalogue_and_folders::uses(self.state, spec)?;
         self.check_interfaces(spec)?;
         self.check_hardware(spec)?;
         valid::annotations(annotations)?;

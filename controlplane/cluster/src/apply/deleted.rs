@@ -217,7 +217,7 @@ impl Step<'_> {
         });
         spec.disks = disks.cloned().collect();
         let folders =
-            whole.folders.iter().filter(|it| keeps(state.site().mounted(it).is_some(), Kind::Folder, &it.folder));
+            whole.folders.iter().filter(|it| keeps(state.externals().mounted(it).is_some(), Kind::Folder, &it.folder));
         spec.folders = folders.cloned().collect();
         let fits = self.check_member(spec).is_ok();
         spec.group.take_if(|member| !keeps(fits, Kind::Group, &member.group));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::containers::doing;
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, wrong_state};
-use crate::event::{Event, SiteEvent};
+use crate::event::{Event, ExternalsEvent};
 use crate::level;
 use crate::model::container::{
     AddressedLink, AfterStop, Container, ContainerSpec, Order, Placement, chosen_hardware, interface_places,
@@ -231,7 +231,7 @@ impl Step<'_> {
         }
         Arc::make_mut(&mut container.addresses)[place] = address;
         let former = Some(former).filter(|former| *former != Address::PENDING);
-        self.events.push(Event::Site(SiteEvent::Leased { container: id, name, network, address, former }));
+        self.events.push(Event::Externals(ExternalsEvent::Leased { container: id, name, network, address, former }));
         self.put(container);
         Ok(Done::Container(id))
     }

@@ -9,7 +9,7 @@ mod settings;
 mod objects;
 mod networks;
 mod links;
-mod site;
+mod catalogue_and_folders;
 mod shutdown;
 mod services;
 mod disks;
@@ -425,7 +425,7 @@ impl<'a> Step<'a> {
             RenameContainer { container, name } => self.rename_container(*container, name),
             Network(command) => self.change_network(command),
             LeaseAddress { container, hardware, address } => self.lease_address(*container, *hardware, *address),
-            Site(command) => self.change_site(command),
+            Externals(command) => self.change_externals(command),
             MoveIn { spec, annotations, node, upload } => {
                 self.node(*node)?;
                 self.create_with(spec, annotations, crate::Job::MoveIn { node: *node, upload: upload.clone() }, None)

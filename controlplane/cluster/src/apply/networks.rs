@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, objects, valid};
-use crate::event::{Event, SiteEvent};
+use crate::event::{Event, ExternalsEvent};
 use crate::model::ids::{ContainerId, Name};
 use crate::model::network::{
     ATTACHMENTS_MAX, Access, Address, Attachment, NAME_SERVERS_MAX, NameService, Network, NetworkCommand, NetworkPlan,
@@ -63,7 +63,7 @@ impl Step<'_> {
             let role = NetworkRole::Public(Access { names: names.clone(), ..access.clone() });
             let network = Network { plan: Arc::new(NetworkPlan { role, ..*network.plan }), ..Network::clone(network) };
             self.state.put_network(network);
-            self.events.push(Event::Site(SiteEvent::NameServiceSet { network: name.clone() }));
+            self.events.push(Event::Externals(ExternalsEvent::NameServiceSet { network: name.clone() }));
         }
         Ok(Done::Nothing)
     }
@@ -76,8 +76,8 @@ impl Step<'_> {
             let by = format!("service {}", service.name).into();
             return Err(Rejected::InUse { kind: Kind::Network, what: name.as_str().into(), by });
         }
-        if self.state.site().default_network.as_ref() == Some(name) {
-            self.change_site(&crate::SiteCommand::SetDefaultNetwork { name: None })?;
+        if self.state.externals().default_network.as_ref() == Some(name) {
+            self.change_externals(&crate::ExternalsCommand::SetDefaultNetwork { name: None })?;
         }
         self.state.drop_network(name);
         self.events.push(Event::NetworkRemoved { name: name.clone() });

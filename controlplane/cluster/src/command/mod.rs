@@ -296,7 +296,7 @@ pub enum Command {
         name: Name,
     },
     /// Changes the catalogue or a folder.
-    Site(crate::SiteCommand),
+    Externals(crate::ExternalsCommand),
     Power(crate::PowerCommand),
     Repair(crate::RepairCommand),
     /// Changes a balanced service.

@@ -79,7 +79,7 @@ pub(crate) enum Table {
     Update,
     NodeUpdate,
     /// Absent while it has its default.
-    Site,
+    Externals,
     /// Absent while it has its default.
     Power,
     Deleted,

@@ -6,7 +6,7 @@ mod text;
 mod drains_and_groups;
 mod shutdown;
 mod repairs;
-mod site;
+mod catalogue_and_folders;
 
 use std::sync::Arc;
 
@@ -22,10 +22,10 @@ use crate::model::job::Job;
 use crate::model::node::Role;
 use crate::model::time::Span;
 
+pub use catalogue_and_folders::ExternalsEvent;
 pub use drains_and_groups::PlannedEvent;
 pub use repairs::{RepairEvent, RepairNews};
 pub use shutdown::ShutdownEvent;
-pub use site::SiteEvent;
 pub use text::confirm_down;
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
@@ -463,7 +463,8 @@ pub enum Event {
         node: NodeId,
         took: crate::Span,
     },
-    Site(SiteEvent),
+    #[serde(rename = "Site")] // as in the stored events
+    Externals(ExternalsEvent),
     Shutdown(ShutdownEvent),
     StorageChanged {
         name: Name,

@@ -56,7 +56,7 @@ impl Tell for Event {
             BrakeReleased => f.write_str("brake released"),
             LevelRaised { level } => write!(f, "all members are upgraded: the cluster follows feature level {level}"),
             Planned(event) => event.tell(names, f),
-            Site(event) => write!(f, "{event}"),
+            Externals(event) => write!(f, "{event}"),
             Shutdown(event) => write!(f, "{event}"),
             NodeJoined { node, name, role } => write!(f, "{name} (@{node}) joined as {role}"),
             NodeRegistered { name, incarnation, .. } => write!(f, "{name} is up, as incarnation {}", incarnation.0),

@@ -184,7 +184,8 @@ fn client_id_belongs_to_one_container_and_changes_with_the_next_start() {
 #[test]
 fn log_of_an_earlier_level_still_refuses_rented_addresses() {
     let mut story = Story::bare();
-    story.state = State::restore(PersistentState { feature_level: level::SITE, ..story.state.persistent().clone() });
+    story.state =
+        State::restore(PersistentState { feature_level: level::EXTERNALS, ..story.state.persistent().clone() });
     for (subnet, gateway, field) in [("10.1.0.0/31", "", "subnet"), ("fd00::/64", "fe80::1", "gateway")] {
         assert!(story.refused(network("wan", subnet, "br0", gateway)).to_string().contains(field));
     }

@@ -5,8 +5,8 @@ use super::{
     table::of_addresses,
 };
 use crate::command::{Command, GroupCommand};
+use crate::model::catalogue_and_folders::ExternalsCommand;
 use crate::model::mirror::{CopyState, MirrorAsk};
-use crate::model::site::SiteCommand;
 use crate::model::template::TemplateDefaults;
 use crate::volumes::MirrorCommand;
 
@@ -44,10 +44,10 @@ impl Level for Command {
             | Command::AnnotateContainer { if_revision: Some(_), .. }
             | Command::RenameContainer { container: _, name: _ } => super::REVISIONS,
             Command::LeaseAddress { container: _, hardware: _, address: _ } => super::NETWORK_CHANGES,
-            Command::Power(_) | Command::Site(SiteCommand::SetDefaultNetwork { name: _ }) => super::SHUTDOWN,
+            Command::Power(_) | Command::Externals(ExternalsCommand::SetDefaultNetwork { name: _ }) => super::SHUTDOWN,
             Command::Network(_) => super::MOVING_IN,
-            Command::Site(_) => super::SITE,
-            Command::MoveIn { spec, annotations: _, node: _, upload: _ } => spec.level().max(super::SITE),
+            Command::Externals(_) => super::EXTERNALS,
+            Command::MoveIn { spec, annotations: _, node: _, upload: _ } => spec.level().max(super::EXTERNALS),
             Command::ApplyContainer { spec, annotations: _, desired: _, change: _, if_revision: None }
             | Command::ImportContainer { spec, annotations: _, archive: _ } => spec.level().max(SYSTEM),
             Command::SetDesired { container: _, desired: _ }

@@ -11,7 +11,7 @@ impl Level for Job {
             Job::Clone { .. } | Job::Export { .. } | Job::Import { .. } => SYSTEM,
             Job::Retrieve { origin, is_copy, .. } if !origin.is_empty() || *is_copy => super::BACKUP_RECORDS,
             Job::Retrieve { .. } | Job::Adopt { .. } => BACKUPS,
-            Job::MoveIn { .. } => super::SITE,
+            Job::MoveIn { .. } => super::EXTERNALS,
             Job::Rescue => super::REPAIRS,
         }
     }

@@ -93,7 +93,7 @@ pub const PRE_COPY: u32 = 15;
 pub const UPDATES: u32 = 15;
 /// The cluster has a catalogue of templates and folders of the nodes. Files are uploaded, and containers imported from
 /// other products.
-pub const SITE: u32 = 15;
+pub const EXTERNALS: u32 = 15;
 /// Networks have a VLAN or addresses from DHCP. Containers choose MAC addresses, and change their networks.
 pub const NETWORK_CHANGES: u32 = 15;
 /// Containers are renamed and know the revision of their last change. Results say whether anything changed.

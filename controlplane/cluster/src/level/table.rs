@@ -5,12 +5,13 @@
 //! that store a field, and the agents that act on it. The plain settings have their levels in the table of [`settings`](crate::model::settings).
 
 use super::{
-    ACCESS, BACKUPS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DISK_FAULTS, DISKS, DRAINS, FILTERS, FIRST, GROUPS,
-    LATE_WRITES, Level, MIGRATION, MOVING_IN, NETWORK_CHANGES, NETWORK_LOSS, NOTIFICATIONS, PAUSES, PORTS_AND_USERS,
-    PRIVILEGES, READINESS, REBALANCE, RECOVERY, REHEARSALS, REPAIRS, REVISIONS, SHUTDOWN, SITE, SYSTEM,
+    ACCESS, BACKUPS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DISK_FAULTS, DISKS, DRAINS, EXTERNALS, FILTERS, FIRST,
+    GROUPS, LATE_WRITES, Level, MIGRATION, MOVING_IN, NETWORK_CHANGES, NETWORK_LOSS, NOTIFICATIONS, PAUSES,
+    PORTS_AND_USERS, PRIVILEGES, READINESS, REBALANCE, RECOVERY, REHEARSALS, REPAIRS, REVISIONS, SHUTDOWN, SYSTEM,
     TEMPLATE_REPLICATION, TEMPLATES, UPDATES, VOLUMES, newest,
 };
 use crate::command::{HealthChange, Registration, Report};
+use crate::model::catalogue_and_folders::Externals;
 use crate::model::container::{Assignment, Container, ContainerSpec, RestartPolicy, Status};
 use crate::model::decision::{Decision, RejectionCount};
 use crate::model::failures::{Budget, FailureHistory, Limit};
@@ -20,7 +21,6 @@ use crate::model::member::{Member, addresses};
 use crate::model::network::{Access, Attachment, Network, NetworkPlan};
 use crate::model::node::{Node, NodeFacts};
 use crate::model::report::{KeptReport, NodeReport, StorageFinding};
-use crate::model::site::Site;
 use crate::model::storage::Storage;
 use crate::model::template::{Template, TemplateDefaults};
 use crate::placement::Score;
@@ -109,7 +109,7 @@ since_for_members_and_agents! {
         pause_max: REHEARSALS, FIRST;
         group: GROUPS, GROUPS;
         backup: BACKUPS inside, FIRST;
-        folders: SITE, SITE;
+        folders: EXTERNALS, EXTERNALS;
         is_protected: REPAIRS, FIRST;
         user: REPAIRS, REPAIRS;
         stop_signal: REPAIRS, REPAIRS;
@@ -360,12 +360,12 @@ since! {
         has_update_program: UPDATES,
         rechecked: READINESS,
         interfaces_down: MOVING_IN,
-        folders: SITE,
+        folders: EXTERNALS,
     }
 
-    Site {
-        catalogue: SITE,
-        folders: SITE,
+    Externals {
+        catalogue: EXTERNALS,
+        folders: EXTERNALS,
         default_network: SHUTDOWN,
     }
 
@@ -408,7 +408,7 @@ since! {
         mirrors: VOLUMES,
         notifications: NOTIFICATIONS,
         rebalancing: REBALANCE,
-        site: inside,
+        externals: inside,
         power: SHUTDOWN,
         deleted: REPAIRS,
         leases: MOVING_IN,

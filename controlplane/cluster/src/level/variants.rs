@@ -185,7 +185,7 @@ impl Level for Rejection {
             Rejection::RunsNoSystems => PRIVILEGES,
             Rejection::DiskUnseen { disk: _, fault: _ } | Rejection::DiskMemberThere { disk: _ } => DISKS,
             Rejection::NoCopy { reason: _ } => VOLUMES,
-            Rejection::FolderMissing { folder: _, fault: _ } => super::SITE,
+            Rejection::FolderMissing { folder: _, fault: _ } => super::EXTERNALS,
             Rejection::PortTaken { port: _, by: _ } | Rejection::ForwardsNothing { fault: _ } => PORTS_AND_USERS,
             Rejection::GroupElsewhere { group: _ } => GROUPS,
             Rejection::TooClose { group: _ } | Rejection::WrongArchitecture { template: _, architecture: _ } => {

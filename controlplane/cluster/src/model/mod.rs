@@ -33,7 +33,7 @@ pub mod backup;
 pub mod alarm;
 pub mod notification;
 pub mod rebalancing;
-pub mod site;
+pub mod catalogue_and_folders;
 pub mod shutdown;
 pub mod repairs;
 pub mod update;

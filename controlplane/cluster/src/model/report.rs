@@ -53,7 +53,7 @@ pub struct NodeReport {
     #[serde(default)]
     pub has_update_program: bool,
     #[serde(default)]
-    pub folders: Arc<super::site::FolderFaults>,
+    pub folders: Arc<super::catalogue_and_folders::FolderFaults>,
     /// The [`Watch::recheck`](crate::agent::Watch::recheck) after which all checks of storages, networks and folders began.
     #[serde(default)]
     pub rechecked: Revision,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use super::{Observed, drain_blockers, explain, plan};
 use crate::command::{Command, IntentOrder, Reported};
 use crate::level;
+use crate::model::catalogue_and_folders::{ExternalsCommand, Folder, FolderUse};
 use crate::model::container::*;
 use crate::model::decision::Trigger;
 use crate::model::failures::{BACKOFF, Budget, LOST_UNNOTICED};
@@ -14,7 +15,6 @@ use crate::model::node::Role;
 use crate::model::privileges::Privileges;
 use crate::model::report::{NodeReport, StorageFinding};
 use crate::model::resources::Resources;
-use crate::model::site::{Folder, FolderUse, SiteCommand};
 use crate::model::storage::StorageKind;
 use crate::story::*;
 
@@ -73,7 +73,7 @@ fn container_that_fits_nowhere_blocks_no_other_of_its_size() {
     for (reason, feature_level, waiting) in unplaceable {
         let mut story = Story::with_nodes(1);
         let folder = Folder { name: name("media"), path: "/nas".into(), mount_point: "/nas".into(), read_only: true };
-        story.done(Command::Site(SiteCommand::RegisterFolder(folder)));
+        story.done(Command::Externals(ExternalsCommand::RegisterFolder(folder)));
         let folders = BTreeMap::from([(name("media"), "".into())]).into();
         let able = NodeReport { feature_level: level::NEWEST, runs_systems: true, folders, ..NodeReport::default() };
         for (node, report) in [(N1, able), (N2, NodeReport { feature_level, ..NodeReport::default() })] {

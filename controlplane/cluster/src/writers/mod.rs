@@ -5,7 +5,7 @@ mod container_hash;
 mod backups;
 mod notifications;
 mod rebalancing_and_updates;
-mod site;
+mod catalogue_and_folders;
 mod mirrors;
 
 use std::cmp::Reverse;

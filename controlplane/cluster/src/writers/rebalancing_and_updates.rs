@@ -42,7 +42,7 @@ impl State {
 pub(super) fn hash_into(persistent: &PersistentState, hash: &mut StateHash) {
     hash_rebalancing(&persistent.rebalancing, hash);
     hash_power(&persistent.power, hash);
-    super::site::hash_into(&persistent.site, hash);
+    super::catalogue_and_folders::hash_into(&persistent.externals, hash);
     persistent.updates.current.iter().for_each(|update| hash.add(Table::Update, &(), update));
     persistent.updates.nodes.iter().for_each(|(node, update)| hash.add(Table::NodeUpdate, node, update));
 }

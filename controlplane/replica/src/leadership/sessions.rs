@@ -11,9 +11,9 @@ use cluster::command::{Command, Registration, Report, Reported};
 use cluster::disks::DiskEvent;
 use cluster::services::{self, ServiceEvent, WantedService};
 use cluster::{
-    Address, Claim, Container, ContainerId, Event, FenceCause, Health, Incarnation, LeaseTerms, LiveStage, Moment,
-    NodeId, NodeReport, Observed, OnQuorumLoss, Order, Outcome, Privileges, Proof, ReceiptScope, Rejected, Revision,
-    SiteEvent, Span, State, pauses, readiness,
+    Address, Claim, Container, ContainerId, Event, ExternalsEvent, FenceCause, Health, Incarnation, LeaseTerms,
+    LiveStage, Moment, NodeId, NodeReport, Observed, OnQuorumLoss, Order, Outcome, Privileges, Proof, ReceiptScope,
+    Rejected, Revision, Span, State, pauses, readiness,
 };
 use planted::planted;
 
@@ -135,7 +135,7 @@ impl Sessions {
                 | Event::StorageRemoved { .. }
                 | Event::TemplateRegistered { .. }
                 | Event::TemplateRemoved { .. }
-                | Event::Site(SiteEvent::FolderRegistered { .. } | SiteEvent::FolderRemoved { .. })
+                | Event::Externals(ExternalsEvent::FolderRegistered { .. } | ExternalsEvent::FolderRemoved { .. })
                 | Event::NetworkRegistered { .. }
                 | Event::NetworkRemoved { .. } => self.all_dirty(),
                 _ => {}

@@ -290,7 +290,7 @@ mutations! {
     };
     ResumeClusterRequest, _said, _state => Ok(Command::Power(cluster::PowerCommand::Resume));
     SetNameServersRequest, said, state => networks::set_name_servers(state, &said);
-    SetDefaultNetworkRequest, said, _state => super::site::set_default_network(said.network).map(Command::Site);
+    SetDefaultNetworkRequest, said, _state => super::catalogue_and_folders::set_default_network(said.network).map(Command::Externals);
     AbortRebalanceRequest, _said, _state => Ok(Command::Rebalance(RebalanceCommand::End { outcome: "it was aborted".into() }));
     BeginUpdateRequest, said, state => super::rebalancing_and_updates::begin_update(&said, state);
     ControlUpdateRequest, said, _state => super::rebalancing_and_updates::control_update(&said);
@@ -411,11 +411,11 @@ mutations! {
         let template = required("template", said.template)?;
         templates::register(template).map_err(|error| error.under("template"))
     };
-    SetCatalogueRequest, said, _state => Ok(super::site::set_catalogue(&said.url));
+    SetCatalogueRequest, said, _state => Ok(super::catalogue_and_folders::set_catalogue(&said.url));
     RegisterFolderRequest "folder", said, _state => {
-        super::site::register_folder(required("folder", said.folder)?).map_err(|error| error.under("folder"))
+        super::catalogue_and_folders::register_folder(required("folder", said.folder)?).map_err(|error| error.under("folder"))
     };
-    RemoveFolderRequest, said, _state => Ok(Command::Site(cluster::SiteCommand::RemoveFolder { name: name("folder", &said.folder)? }));
+    RemoveFolderRequest, said, _state => Ok(Command::Externals(cluster::ExternalsCommand::RemoveFolder { name: name("folder", &said.folder)? }));
     RemoveTemplateRequest, said, _state => Ok(Command::RemoveTemplate { name: name("template", &said.template)? });
     RegisterStorageRequest "storage", said, state => {
         let storage = required("storage", said.storage)?;

@@ -73,7 +73,7 @@ pub(in crate::convert) fn named(state: &State, text: &str) -> Result<Name> {
         return name("template", text);
     }
     let called = name("template", &name_of_alias(text))?;
-    let hint = match state.site().catalogue.is_empty() {
+    let hint = match state.externals().catalogue.is_empty() {
         true => NO_CATALOGUE.to_owned(),
         false => format!("`quoratectl template import {called} --from {text}` brings it from the catalogue"),
     };
@@ -98,7 +98,7 @@ pub(in crate::convert) fn only(state: &State) -> Result<Name> {
 /// Tells where templates come from.
 pub(in crate::convert) fn where_from(state: &State) -> String {
     let list = "list them with `quoratectl template list`";
-    match state.site().catalogue.is_empty() {
+    match state.externals().catalogue.is_empty() {
         true => format!("{list}; {NO_CATALOGUE}"),
         false => format!("{list}, and those of the catalogue with `quoratectl template search`"),
     }

@@ -2,7 +2,7 @@
 
 use cluster::{Container, ContainerSpec, Desired, Disk, Service, State};
 
-use crate::convert::{groups, notification, settings, site, spec};
+use crate::convert::{catalogue_and_folders, groups, notification, settings, spec};
 use crate::v1;
 
 /// Returns a container with everything that it names. `spec` is its own, or that of its current epoch.
@@ -23,8 +23,9 @@ pub fn of_container(state: &State, container: &Container, spec: &ContainerSpec) 
     manifest.networks.dedup_by(|one, other| one.name == other.name);
     // The default is a setting of the cluster, and agents of 0.4.0 cannot read it.
     manifest.networks.iter_mut().for_each(|it| it.is_default = false);
-    let folders = state.site().folders.iter().filter(|it| spec.folders.iter().any(|mount| mount.folder == it.name));
-    manifest.folders = folders.map(site::folder_spec).collect();
+    let folders =
+        state.externals().folders.iter().filter(|it| spec.folders.iter().any(|mount| mount.folder == it.name));
+    manifest.folders = folders.map(catalogue_and_folders::folder_spec).collect();
     manifest.groups = state.group_of(container).map(|group| groups::spec(state, group)).into_iter().collect();
     saved
 }
@@ -76,7 +77,7 @@ pub fn of_cluster(state: &State) -> v1::SavedDefinition {
     manifest.templates = state.templates().map(|it| super::template(it)).collect();
     manifest.networks = state.networks().map(|it| super::network(state, it)).collect();
     manifest.services = state.services().map(|it| service(state, it)).collect();
-    manifest.folders = state.site().folders.iter().map(site::folder_spec).collect();
+    manifest.folders = state.externals().folders.iter().map(catalogue_and_folders::folder_spec).collect();
     manifest.nodes = state.nodes().map(|it| node(it)).collect();
     manifest.groups = state.groups().map(|it| groups::spec(state, it)).collect();
     manifest.backup_targets = state.backups().targets.values().map(|it| super::backups::target_spec(it)).collect();
@@ -91,7 +92,7 @@ pub fn of_cluster(state: &State) -> v1::SavedDefinition {
     saved.cluster = state.has_level(cluster::level::BACKUP_RECORDS).then(|| v1::SavedCluster {
         origins: restored.map(|((_, subject), it)| (super::backups::id_of(*subject), it.origin.to_string())).collect(),
         settings: Some(settings::shown(state)),
-        catalogue: state.site().catalogue.to_string(),
+        catalogue: state.externals().catalogue.to_string(),
         notification_targets: state.notifications().targets.values().map(|it| notification::definition(it)).collect(),
         accounts: state.accounts().map(|it| account(it)).collect(),
     });

@@ -32,7 +32,7 @@ pub fn network(state: &State, network: &Network) -> v1::Network {
         registered_revision: network.registered.0,
         addresses: state.network_uses(&network.name),
         findings,
-        is_default: state.site().default_network.as_ref() == Some(&network.name),
+        is_default: state.externals().default_network.as_ref() == Some(&network.name),
         members: state.members().filter(|member| is_in(member, plan.subnet)).map(|it| it.name.to_string()).collect(),
     }
 }

@@ -10,7 +10,7 @@ pub mod notifications;
 pub mod updates;
 mod shutdown;
 mod repairs;
-pub mod site;
+pub mod catalogue_and_folders;
 pub mod volumes;
 pub mod disks;
 
@@ -404,13 +404,13 @@ pub fn commands() -> Vec<(String, Command)> {
         ("notification", notifications::commands()),
         ("rebalance", updates::rebalancing()),
         ("update", updates::commands()),
-        ("site", site::commands()),
+        ("site", catalogue_and_folders::commands()),
         ("rename_container", vec![Command::RenameContainer { container, name: name("shop") }]),
-        ("lease_address", vec![site::lease(container)]),
-        ("move_in", vec![site::move_in(node)]),
+        ("lease_address", vec![catalogue_and_folders::lease(container)]),
+        ("move_in", vec![catalogue_and_folders::move_in(node)]),
         ("power", shutdown::commands(node, container)),
         ("repair", repairs::commands(node, container)),
-        ("network", site::interfaces(node, container)),
+        ("network", catalogue_and_folders::interfaces(node, container)),
         (
             "note_template_brought",
             [None, Some("no room".into())]

@@ -244,7 +244,7 @@ pub fn state() -> State {
         sessions: Sessions::restore(sessions, Some(SessionId(6))),
         rebalancing: Default::default(),
         updates: Default::default(),
-        site: Default::default(),
+        externals: Default::default(),
         power: Default::default(),
     })
 }

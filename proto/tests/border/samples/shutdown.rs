@@ -38,7 +38,8 @@ pub fn commands(node: NodeId, container: ContainerId) -> Vec<Command> {
         Command::Mirror { volume, storage: name("own"), command: MirrorCommand::Report { node, incarnation, finding } }
     };
     let mirrors = [(CopyState::Leaving, None), (CopyState::Ready, Some(MirrorAsk::Seal))].map(report);
-    let defaults = [Some(name("lan")), None].map(|name| Command::Site(SiteCommand::SetDefaultNetwork { name }));
+    let defaults =
+        [Some(name("lan")), None].map(|name| Command::Externals(ExternalsCommand::SetDefaultNetwork { name }));
     let reports = vec![Report { container, epoch: Epoch(5), what: Reported::Rechecked { after: Revision(8) } }];
     let findings = [(container, LiveFinding { skips_pre_copy: true, ..LiveFinding::default() })].into();
     let live = LiveReport { works: true, findings, ..LiveReport::default() }.into();

@@ -3,7 +3,7 @@
 
 pub mod clock;
 mod machine;
-pub mod site;
+pub mod lan;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -12,8 +12,8 @@ use std::time::Instant;
 use serde_json::Value;
 
 use self::clock::{PATIENCE, until};
+use self::lan::{FILES, Server};
 pub use self::machine::{CARD, Machine};
-use self::site::{FILES, Server};
 use super::records::{Ack, Records};
 use super::vm::Media;
 use super::{at_once, network, roots, shell, within};
@@ -59,18 +59,18 @@ impl Booted {
     /// that thread may switch machines on, because they end with it.
     pub fn up(count: u8, installed: Installed<'_>) -> Booted {
         let (root, alone, folder, began) = (roots::server(), alone(), Folder::new("booted"), Instant::now());
-        let today = site::publish(&root, folder.path());
+        let today = lan::publish(&root, folder.path());
         let package = match installed {
             Installed::Debian => None,
             Installed::Today => Some(today),
-            Installed::Released(release) => Some(site::package_of(release, folder.path())),
+            Installed::Released(release) => Some(lan::package_of(release, folder.path())),
         };
         network::enter();
         let thread = rustix::thread::gettid().as_raw_nonzero().to_string();
         let script =
             r#"ssh-keygen -q -t ed25519 -N '' -C admin -f id_ed25519; echo "$1" >thread; echo "$2" >on; chmod +x on"#;
         shell(folder.path(), script, &[thread.as_ref(), include_str!("on.sh").as_ref()]);
-        let (media, servers) = (Media { root, folder: folder.path().to_owned() }, site::serve(folder.path()));
+        let (media, servers) = (Media { root, folder: folder.path().to_owned() }, lan::serve(folder.path()));
         let (machines, records) = ((1..=count).map(|number| Machine::new(&media, number)).collect(), Records::listen());
         let lab = Booted { machines, records, package, media, began, _servers: servers, folder, _alone: alone };
         lab.note(&format!("consoles and logs are in {}", lab.folder().display()));

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use tests::vm_lab::booted::CARD;
 use tests::vm_lab::booted::clock::between;
-use tests::vm_lab::booted::site::FILES;
+use tests::vm_lab::booted::lan::FILES;
 use tests::vm_lab::shell;
 
 use super::*;

@@ -1,7 +1,7 @@
 //! The README's steps for real machines, as they stand there. Only the catalogue is the lab's own.
 
 use tests::vm_lab::at_once;
-use tests::vm_lab::booted::site::FILES;
+use tests::vm_lab::booted::lan::FILES;
 
 use super::*;
 

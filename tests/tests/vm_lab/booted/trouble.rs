@@ -1,7 +1,7 @@
 //! A real Debian in trouble: its figures, a kill for memory, a lost C library, a deletion, and the history of all that.
 
 use tests::processes::number;
-use tests::vm_lab::booted::site::FILES;
+use tests::vm_lab::booted::lan::FILES;
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use tests::processes::{number, releases};
 use tests::vm_lab::at_once;
-use tests::vm_lab::booted::site::VERSION;
+use tests::vm_lab::booted::lan::VERSION;
 
 use super::*;
 

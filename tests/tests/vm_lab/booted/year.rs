@@ -8,7 +8,7 @@ use std::time::Duration;
 use tests::processes::number;
 use tests::sim::random::Chance;
 use tests::vm_lab::booted::clock::hold;
-use tests::vm_lab::booted::site::{FILES, Server};
+use tests::vm_lab::booted::lan::{FILES, Server};
 use tests::vm_lab::postgres::{Writer, ask};
 use tests::vm_lab::{at_once, roots, shell};
 

@@ -86,8 +86,8 @@ fn loses_nothing(lab: &VmLab) {
     assert_says(&lab.ctl("container logs web"), &format!("epoch {} writes", epoch + 1));
     assert_eq!(lab.faults_of_volume("web"), NO_FAULTS);
 
-    site::move_in(lab, OWN, "");
-    site::assert_has_its_files(lab);
+    imports::move_in(lab, OWN, "");
+    imports::assert_has_its_files(lab);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::added;
 use crate::digest::{StableHash, Stream};
 use crate::model::backup::BackupSpec;
+use crate::model::catalogue_and_folders::FolderUse;
 use crate::model::disk::DiskUse;
 use crate::model::failures::{Budget, Limit};
 use crate::model::group::GroupMember;
@@ -19,7 +20,6 @@ use crate::model::port::PortForward;
 use crate::model::privileges::Privileges;
 use crate::model::resources::Resources;
 use crate::model::service::MemberOf;
-use crate::model::site::FolderUse;
 use crate::model::time::Span;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

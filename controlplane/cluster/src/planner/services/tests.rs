@@ -8,7 +8,7 @@ use crate::story::{Story, facts, name, spec};
 use crate::*;
 
 /// A cluster of three nodes with the service `web`.
-struct Site {
+struct Fixture {
     story: Story,
     /// The orders that each node has carried out.
     loaded: BTreeMap<NodeId, WantedService>,
@@ -48,8 +48,8 @@ fn member_spec(called: &str, node: NodeId) -> ContainerSpec {
     ContainerSpec { networks, services, resources, preferred_owners: [[node].into()].into(), ..spec(called) }
 }
 
-impl Site {
-    fn new(mode: RuleMode) -> Site {
+impl Fixture {
+    fn new(mode: RuleMode) -> Fixture {
         let mut story = Story::bare();
         let subnet: Subnet = "10.0.0.0/24".parse().expect("a subnet");
         let access = Access {
@@ -72,15 +72,15 @@ impl Site {
             story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
         }
         story.done(web(ServiceCommand::Create(service_spec(&[rule(80, 80, mode)]))));
-        Site { story, loaded: BTreeMap::new(), held: BTreeMap::new(), open: Vec::new(), deaf: BTreeSet::new() }
+        Fixture { story, loaded: BTreeMap::new(), held: BTreeMap::new(), open: Vec::new(), deaf: BTreeSet::new() }
     }
 
     /// Starts one member on each node.
-    fn with_members(mode: RuleMode) -> (Site, [ContainerId; 3]) {
-        let mut site = Site::new(mode);
-        let members = NODES.map(|node| site.story.run(member_spec(&format!("web-{}", node.0), node)));
-        site.settle();
-        (site, members)
+    fn with_members(mode: RuleMode) -> (Fixture, [ContainerId; 3]) {
+        let mut fixture = Fixture::new(mode);
+        let members = NODES.map(|node| fixture.story.run(member_spec(&format!("web-{}", node.0), node)));
+        fixture.settle();
+        (fixture, members)
     }
 
     fn service(&self) -> &Service {
@@ -193,7 +193,7 @@ fn at(routing: &Routing, backend: Option<u8>) -> Option<ContainerId> {
 #[test]
 fn no_connection_is_reset_in_whatever_order_nodes_load_their_tables() {
     for seed in 1..=6_u64 {
-        let (mut site, members) = Site::with_members(RuleMode::Spread);
+        let (mut fixture, members) = Fixture::with_members(RuleMode::Spread);
         let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let mut below = |limit: usize| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -202,134 +202,138 @@ fn no_connection_is_reset_in_whatever_order_nodes_load_their_tables() {
         for _ in 0..150 {
             let member = members[below(3)];
             match below(10) {
-                0 => site.set(member, Some(1 + below(100) as u8), None, None),
+                0 => fixture.set(member, Some(1 + below(100) as u8), None, None),
                 // One member at a time is out.
-                1 => members.into_iter().for_each(|it| site.set(it, None, None, Some(it == member))),
-                2 => site.open.retain(|_| below(4) == 0),
-                3..=5 => drop(site.story.plan()),
-                _ => site.load(NODES[below(3)]),
+                1 => members.into_iter().for_each(|it| fixture.set(it, None, None, Some(it == member))),
+                2 => fixture.open.retain(|_| below(4) == 0),
+                3..=5 => drop(fixture.story.plan()),
+                _ => fixture.load(NODES[below(3)]),
             }
-            (0..20).for_each(|_| site.connect(below(BUCKETS)));
-            site.assert_connections_go_on();
+            (0..20).for_each(|_| fixture.connect(below(BUCKETS)));
+            fixture.assert_connections_go_on();
         }
-        site.open.clear();
-        members.into_iter().for_each(|member| site.set(member, Some(50), None, Some(false)));
-        site.settle();
-        assert!(members.iter().all(|member| site.owned(*member) >= 341), "seed {seed}");
-        assert!(site.service().table.buckets.iter().all(|bucket| bucket.earlier.is_none()), "seed {seed}");
+        fixture.open.clear();
+        members.into_iter().for_each(|member| fixture.set(member, Some(50), None, Some(false)));
+        fixture.settle();
+        assert!(members.iter().all(|member| fixture.owned(*member) >= 341), "seed {seed}");
+        assert!(fixture.service().table.buckets.iter().all(|bucket| bucket.earlier.is_none()), "seed {seed}");
     }
 }
 
 #[test]
 fn a_stop_waits_for_connections_until_they_end_or_the_drain_time_is_over() {
-    let (mut site, members) = Site::with_members(RuleMode::Spread);
-    (0..BUCKETS).for_each(|bucket| site.connect(bucket));
-    site.story.done(Command::RestartContainer { container: members[0] });
-    site.settle();
-    assert!(site.is_draining(members[0]) && site.owned(members[0]) == 0);
-    site.open.retain(|(_, member)| *member != members[0]);
-    site.settle();
-    assert!(!site.is_draining(members[0]));
+    let (mut fixture, members) = Fixture::with_members(RuleMode::Spread);
+    (0..BUCKETS).for_each(|bucket| fixture.connect(bucket));
+    fixture.story.done(Command::RestartContainer { container: members[0] });
+    fixture.settle();
+    assert!(fixture.is_draining(members[0]) && fixture.owned(members[0]) == 0);
+    fixture.open.retain(|(_, member)| *member != members[0]);
+    fixture.settle();
+    assert!(!fixture.is_draining(members[0]));
 
-    site.story.done(Command::RestartContainer { container: members[1] });
-    site.settle();
-    site.story.pass(Span::seconds(59));
-    site.settle();
-    assert!(site.is_draining(members[1]));
-    site.story.pass(Span::seconds(1));
-    site.settle();
-    assert!(!site.is_draining(members[1]));
+    fixture.story.done(Command::RestartContainer { container: members[1] });
+    fixture.settle();
+    fixture.story.pass(Span::seconds(59));
+    fixture.settle();
+    assert!(fixture.is_draining(members[1]));
+    fixture.story.pass(Span::seconds(1));
+    fixture.settle();
+    assert!(!fixture.is_draining(members[1]));
 
-    site.open.retain(|(_, member)| *member == members[2]);
-    site.story.done(Command::RestartContainer { container: members[2] });
-    site.settle();
-    assert!(!site.is_draining(members[2]), "the last member has nobody to wait for");
+    fixture.open.retain(|(_, member)| *member == members[2]);
+    fixture.story.done(Command::RestartContainer { container: members[2] });
+    fixture.settle();
+    assert!(!fixture.is_draining(members[2]), "the last member has nobody to wait for");
 }
 
 #[test]
 fn a_machine_that_shuts_down_waits_five_seconds_for_connections() {
-    let (mut site, [member, ..]) = Site::with_members(RuleMode::Spread);
-    (0..BUCKETS).for_each(|bucket| site.connect(bucket));
-    let node = site.story.on(member).expect("it runs");
-    site.story.done(Command::RestartContainer { container: member });
-    site.story.done(Command::Work(crate::command::WorkCommand::DrainForShutdown { node }));
+    let (mut fixture, [member, ..]) = Fixture::with_members(RuleMode::Spread);
+    (0..BUCKETS).for_each(|bucket| fixture.connect(bucket));
+    let node = fixture.story.on(member).expect("it runs");
+    fixture.story.done(Command::RestartContainer { container: member });
+    fixture.story.done(Command::Work(crate::command::WorkCommand::DrainForShutdown { node }));
     for (seconds, waits) in [(0, true), (4, true), (1, false)] {
-        site.story.pass(Span::seconds(seconds));
-        site.settle();
-        assert_eq!(site.is_draining(member), waits);
+        fixture.story.pass(Span::seconds(seconds));
+        fixture.settle();
+        assert_eq!(fixture.is_draining(member), waits);
     }
 }
 
 #[test]
 fn a_member_that_has_left_keeps_the_address_until_an_operator_ends_its_drain() {
-    let (mut site, [container, ..]) = Site::with_members(RuleMode::Spread);
-    (0..BUCKETS).for_each(|bucket| site.connect(bucket));
-    assert_eq!(site.story.refused(web(ServiceCommand::EndDrain { container })).code(), "wrong-state");
-    site.story.done(web(ServiceCommand::RemoveMember { container }));
-    site.settle();
-    assert_eq!(site.service().table.backends.len(), 3);
-    site.story.done(web(ServiceCommand::EndDrain { container }));
-    site.open.clear();
-    site.story.plan();
-    assert_eq!(site.service().table.backends.len(), 2);
+    let (mut fixture, [container, ..]) = Fixture::with_members(RuleMode::Spread);
+    (0..BUCKETS).for_each(|bucket| fixture.connect(bucket));
+    assert_eq!(fixture.story.refused(web(ServiceCommand::EndDrain { container })).code(), "wrong-state");
+    fixture.story.done(web(ServiceCommand::RemoveMember { container }));
+    fixture.settle();
+    assert_eq!(fixture.service().table.backends.len(), 3);
+    fixture.story.done(web(ServiceCommand::EndDrain { container }));
+    fixture.open.clear();
+    fixture.story.plan();
+    assert_eq!(fixture.service().table.backends.len(), 2);
 }
 
 #[test]
 fn the_address_moves_when_a_majority_suspects_its_node_and_members_there_keep_their_connections() {
-    let (mut site, members) = Site::with_members(RuleMode::Spread);
-    (0..BUCKETS).for_each(|bucket| site.connect(bucket));
-    assert_eq!(site.director(), Some(NODES[0]));
-    site.story.suspects.insert(NODES[0]);
-    site.settle();
-    assert_eq!((site.director(), site.owned(members[0])), (Some(NODES[0]), 342), "the leader alone moves nothing");
-    site.story.unheard.insert(NODES[0]);
-    site.settle();
-    assert_eq!((site.director(), site.owned(members[0])), (Some(NODES[1]), 0));
-    site.story.suspects.clear();
-    site.settle();
-    assert_eq!(site.owned(members[0]), 0, "it must be heard for a while first");
-    site.story.unheard.clear();
-    site.settle();
-    assert_eq!((site.director(), site.owned(members[0]) / 10), (Some(NODES[1]), 34));
+    let (mut fixture, members) = Fixture::with_members(RuleMode::Spread);
+    (0..BUCKETS).for_each(|bucket| fixture.connect(bucket));
+    assert_eq!(fixture.director(), Some(NODES[0]));
+    fixture.story.suspects.insert(NODES[0]);
+    fixture.settle();
+    assert_eq!(
+        (fixture.director(), fixture.owned(members[0])),
+        (Some(NODES[0]), 342),
+        "the leader alone moves nothing"
+    );
+    fixture.story.unheard.insert(NODES[0]);
+    fixture.settle();
+    assert_eq!((fixture.director(), fixture.owned(members[0])), (Some(NODES[1]), 0));
+    fixture.story.suspects.clear();
+    fixture.settle();
+    assert_eq!(fixture.owned(members[0]), 0, "it must be heard for a while first");
+    fixture.story.unheard.clear();
+    fixture.settle();
+    assert_eq!((fixture.director(), fixture.owned(members[0]) / 10), (Some(NODES[1]), 34));
 }
 
 #[test]
 fn a_node_that_confirms_no_table_delays_it_for_three_seconds() {
-    let (mut site, members) = Site::with_members(RuleMode::Spread);
-    site.set(members[0], None, None, Some(true));
-    let others_follow = |site: &mut Site| {
+    let (mut fixture, members) = Fixture::with_members(RuleMode::Spread);
+    fixture.set(members[0], None, None, Some(true));
+    let others_follow = |fixture: &mut Fixture| {
         for _ in 0..3 {
-            site.story.plan();
-            NODES[..2].iter().for_each(|node| site.load(*node));
+            fixture.story.plan();
+            NODES[..2].iter().for_each(|node| fixture.load(*node));
         }
     };
-    others_follow(&mut site);
-    assert_ne!(site.owned(members[0]), 0);
-    site.story.pass(Span::seconds(3));
-    others_follow(&mut site);
-    assert_eq!(members.map(|member| site.owned(member)), [0, BUCKETS, 0]);
+    others_follow(&mut fixture);
+    assert_ne!(fixture.owned(members[0]), 0);
+    fixture.story.pass(Span::seconds(3));
+    others_follow(&mut fixture);
+    assert_eq!(members.map(|member| fixture.owned(member)), [0, BUCKETS, 0]);
 }
 
 #[test]
 fn the_ready_member_of_lowest_rank_is_first_and_stays_if_every_check_fails() {
-    let (mut site, members) = Site::with_members(RuleMode::First);
-    let first = |site: &mut Site| {
-        site.settle();
-        site.first_hop(FIRST_BUCKET).map(|(member, _)| member)
+    let (mut fixture, members) = Fixture::with_members(RuleMode::First);
+    let first = |fixture: &mut Fixture| {
+        fixture.settle();
+        fixture.first_hop(FIRST_BUCKET).map(|(member, _)| member)
     };
-    site.set(members[2], None, Some(1), None);
-    site.set(members[1], None, Some(2), None);
-    assert_eq!(first(&mut site), Some(members[2]));
-    site.connect(FIRST_BUCKET);
-    site.deaf.insert(members[2]);
-    assert_eq!(first(&mut site), Some(members[1]));
-    site.deaf.extend(members);
-    assert_eq!(first(&mut site), Some(members[1]));
+    fixture.set(members[2], None, Some(1), None);
+    fixture.set(members[1], None, Some(2), None);
+    assert_eq!(first(&mut fixture), Some(members[2]));
+    fixture.connect(FIRST_BUCKET);
+    fixture.deaf.insert(members[2]);
+    assert_eq!(first(&mut fixture), Some(members[1]));
+    fixture.deaf.extend(members);
+    assert_eq!(first(&mut fixture), Some(members[1]));
 }
 
 #[test]
 fn refusals_say_what_is_wrong() {
-    let (mut site, _) = Site::with_members(RuleMode::Spread);
+    let (mut fixture, _) = Fixture::with_members(RuleMode::Spread);
     let create = |spec| Command::CreateContainer {
         spec: Arc::new(spec),
         annotations: Arc::default(),
@@ -339,7 +343,7 @@ fn refusals_say_what_is_wrong() {
         let rules: Vec<_> = rules.iter().map(|(first, last)| rule(*first, *last, RuleMode::Spread)).collect();
         web(ServiceCommand::Apply(service_spec(&rules)))
     };
-    let taken = ServiceSpec { addresses: vec![lan(Some("10.0.0.2"))], ..ServiceSpec::clone(&site.service().spec) };
+    let taken = ServiceSpec { addresses: vec![lan(Some("10.0.0.2"))], ..ServiceSpec::clone(&fixture.service().spec) };
     let other = member_spec("other", NODES[0]);
     for (command, says) in [
         (rules(&[(400, 500), (443, 443)]), "rules: 443/tcp is in two rules"),
@@ -354,18 +358,18 @@ fn refusals_say_what_is_wrong() {
         (create(ContainerSpec { networks: [].into(), ..other.clone() }), "create it with --network lan"),
         (create(ContainerSpec { networks: [lan(Some("10.0.0.1"))].into(), ..other.clone() }), "in use by service web"),
     ] {
-        let said = site.story.refused(command).to_string();
+        let said = fixture.story.refused(command).to_string();
         assert!(said.contains(says), "{said}");
     }
     for number in 3..SERVICE_MEMBERS_MAX {
-        site.story.done(create(member_spec(&format!("more-{number}"), NODES[0])));
+        fixture.story.done(create(member_spec(&format!("more-{number}"), NODES[0])));
     }
-    assert!(site.story.refused(create(other)).to_string().contains("web has 64 members"));
+    assert!(fixture.story.refused(create(other)).to_string().contains("web has 64 members"));
 }
 
 #[test]
 fn clone_of_a_member_is_no_member() {
-    let mut story = Site::new(RuleMode::Spread).story;
+    let mut story = Fixture::new(RuleMode::Spread).story;
     let source = story.run(member_spec("web-1", NODES[0]));
     story.done(Command::SetDesired { container: source, desired: Desired::Stopped });
     story.close(source, End::Stopped);

@@ -10,7 +10,7 @@ use crate::model::ids::{ContainerId, Name};
 use crate::model::network::Address;
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
-pub enum SiteEvent {
+pub enum ExternalsEvent {
     CatalogueSet { url: Arc<str> },
     FolderRegistered { name: Name },
     FolderRemoved { name: Name },
@@ -20,9 +20,9 @@ pub enum SiteEvent {
     NameServiceSet { network: Name },
 }
 
-use SiteEvent::*;
+use ExternalsEvent::*;
 
-impl SiteEvent {
+impl ExternalsEvent {
     pub(super) fn kind(&self) -> &'static str {
         match self {
             CatalogueSet { .. } => "catalogue-set",
@@ -47,7 +47,7 @@ impl SiteEvent {
     }
 }
 
-impl fmt::Display for SiteEvent {
+impl fmt::Display for ExternalsEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             CatalogueSet { url } if url.is_empty() => f.write_str("the catalogue of templates was removed"),

@@ -10,9 +10,9 @@ use cluster::command::GroupCommand;
 use cluster::leader::Reply;
 use cluster::notifications::NotificationCommand;
 use cluster::{
-    Access, Address, ChangeOfSpec, Channel, Command, ContainerId, ContainerSpec, Desired, Failback, Folder, GroupSpec,
-    HardwareAddress, Inventory, NetworkPlan, NetworkRole, Pool, Repository, Schedule, SettingsChange, SiteCommand,
-    Span, StorageKind, StorageTemplates, Subject, TemplateKind, UpdateCommand, UpdateOptions,
+    Access, Address, ChangeOfSpec, Channel, Command, ContainerId, ContainerSpec, Desired, ExternalsCommand, Failback,
+    Folder, GroupSpec, HardwareAddress, Inventory, NetworkPlan, NetworkRole, Pool, Repository, Schedule,
+    SettingsChange, Span, StorageKind, StorageTemplates, Subject, TemplateKind, UpdateCommand, UpdateOptions,
 };
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +28,7 @@ const BACKUP_EVERY: u64 = 30 * SECOND;
 const STEP_MAX: Span = Span::seconds(40);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SiteAsk {
+pub enum ExternalsAsk {
     AddFolder,
     AddDhcpNetwork,
     AddLocalStorage,
@@ -58,15 +58,15 @@ pub enum SiteAsk {
     AbortUpdate,
 }
 
-impl SiteAsk {
+impl ExternalsAsk {
     /// What drawn definitions refer to, beside the network `lan`.
-    pub const FURNITURE: [SiteAsk; 6] = [
-        SiteAsk::AddFolder,
-        SiteAsk::AddDhcpNetwork,
-        SiteAsk::AddLocalStorage,
-        SiteAsk::AddTemplate,
-        SiteAsk::AddApplicationTemplate,
-        SiteAsk::AddIdleGroup,
+    pub const FURNITURE: [ExternalsAsk; 6] = [
+        ExternalsAsk::AddFolder,
+        ExternalsAsk::AddDhcpNetwork,
+        ExternalsAsk::AddLocalStorage,
+        ExternalsAsk::AddTemplate,
+        ExternalsAsk::AddApplicationTemplate,
+        ExternalsAsk::AddIdleGroup,
     ];
 }
 
@@ -83,21 +83,21 @@ pub struct Servers {
 }
 
 impl World {
-    pub(crate) fn site_command(&self, ask: &SiteAsk) -> Option<Command> {
+    pub(crate) fn site_command(&self, ask: &ExternalsAsk) -> Option<Command> {
         Some(match ask {
-            SiteAsk::AddFolder => Command::Site(SiteCommand::RegisterFolder(Folder {
+            ExternalsAsk::AddFolder => Command::Externals(ExternalsCommand::RegisterFolder(Folder {
                 name: name("media"),
                 path: "/srv/media".into(),
                 mount_point: "/srv/media".into(),
                 read_only: false,
             })),
-            SiteAsk::AddDhcpNetwork => dhcp_network()?,
-            SiteAsk::AddLocalStorage => {
+            ExternalsAsk::AddDhcpNetwork => dhcp_network()?,
+            ExternalsAsk::AddLocalStorage => {
                 Command::RegisterStorage { name: name("local"), kind: StorageKind::Local { path: "/local".into() } }
             }
-            SiteAsk::AddTemplate => template("other", TemplateKind::Os),
-            SiteAsk::AddApplicationTemplate => template("application", TemplateKind::Application),
-            SiteAsk::AddIdleGroup => {
+            ExternalsAsk::AddTemplate => template("other", TemplateKind::Os),
+            ExternalsAsk::AddApplicationTemplate => template("application", TemplateKind::Application),
+            ExternalsAsk::AddIdleGroup => {
                 let spec = GroupSpec {
                     failback: Failback::Idle,
                     failback_by_restart: true,
@@ -106,7 +106,7 @@ impl World {
                 };
                 Command::Group(GroupCommand::Apply { group: name("drawn"), spec: Arc::new(spec) })
             }
-            SiteAsk::AddNotificationTarget => {
+            ExternalsAsk::AddNotificationTarget => {
                 let channel = Arc::new(Channel { address: "https://chat.example".into(), ..Channel::default() });
                 Command::Notification(NotificationCommand::SetTarget {
                     name: name("chat"),
@@ -115,7 +115,7 @@ impl World {
                     ping_every: Span::ZERO,
                 })
             }
-            SiteAsk::AddBackupTarget { verifies } => {
+            ExternalsAsk::AddBackupTarget { verifies } => {
                 let repository = Arc::new(Repository {
                     address: "/backups".into(),
                     password: "secret".into(),
@@ -125,26 +125,26 @@ impl World {
                 let schedule = Schedule { every: Span(BACKUP_EVERY), verify_every, ..Schedule::default() };
                 Command::Backup(BackupCommand::SetTarget { name: name("vault"), repository, schedule })
             }
-            SiteAsk::KeepReserve => Command::UpdateSettings {
+            ExternalsAsk::KeepReserve => Command::UpdateSettings {
                 settings: Box::new(SettingsChange { tolerated_losses: Some(1), ..SettingsChange::default() }),
             },
-            SiteAsk::Define { name: own, seed } => Command::ApplyContainer {
+            ExternalsAsk::Define { name: own, seed } => Command::ApplyContainer {
                 spec: Arc::new(specs::draw(&self.newest, name(own), *seed)),
                 annotations: Arc::default(),
                 desired: Desired::Running,
                 change: if seed.is_multiple_of(2) { ChangeOfSpec::ByRestart } else { ChangeOfSpec::AtNextStart },
                 if_revision: None,
             },
-            SiteAsk::Rename { from, to } => {
+            ExternalsAsk::Rename { from, to } => {
                 Command::RenameContainer { container: self.newest.container_named(&name(from))?.id, name: name(to) }
             }
-            SiteAsk::Update { reboots, stops_blocked } => {
+            ExternalsAsk::Update { reboots, stops_blocked } => {
                 let options =
                     UpdateOptions { step_max: STEP_MAX, always_reboot: *reboots, stop_blocked: *stops_blocked };
                 Command::Update(UpdateCommand::Begin { nodes: Arc::default(), options })
             }
-            SiteAsk::ResumeUpdate => Command::Update(UpdateCommand::Resume),
-            SiteAsk::AbortUpdate => Command::Update(UpdateCommand::Abort),
+            ExternalsAsk::ResumeUpdate => Command::Update(UpdateCommand::Resume),
+            ExternalsAsk::AbortUpdate => Command::Update(UpdateCommand::Abort),
         })
     }
 
@@ -255,25 +255,25 @@ pub(crate) fn site_work(chance: &mut Chance, layout: &Layout, length: u64, sched
         return;
     }
     let client = chance.below(u64::from(layout.clients)) as u32;
-    let ask = |ask| Action::Ask { client, ask: Ask::Site(ask) };
-    let targets = [SiteAsk::AddNotificationTarget, SiteAsk::AddBackupTarget { verifies: chance.one_in(2) }];
-    let first = SiteAsk::FURNITURE.into_iter().chain(targets.into_iter().filter(|_| chance.one_in(2))).map(ask);
+    let ask = |ask| Action::Ask { client, ask: Ask::Externals(ask) };
+    let targets = [ExternalsAsk::AddNotificationTarget, ExternalsAsk::AddBackupTarget { verifies: chance.one_in(2) }];
+    let first = ExternalsAsk::FURNITURE.into_iter().chain(targets.into_iter().filter(|_| chance.one_in(2))).map(ask);
     let first = first.chain([Action::Ask { client, ask: Ask::AddNetwork }]);
     schedule.extend((0..).zip(first).map(|(place, action)| Timed { at: 1_500 * MS + place * 50 * MS, action }));
     let (nodes, mut at) = (layout.nodes(), 3 * SECOND);
     while passes(chance, &mut at, (length / 20).max(6 * SECOND), length) {
         let [one, other] = [0; 2].map(|_| Arc::from(format!("drawn-{}", chance.within(1..=6))));
         let action = match chance.below(20) {
-            0 | 1 => ask(SiteAsk::Rename { from: one, to: other }),
-            2 | 3 => ask(SiteAsk::Update { reboots: chance.one_in(2), stops_blocked: chance.one_in(2) }),
-            4 => ask(if chance.one_in(2) { SiteAsk::ResumeUpdate } else { SiteAsk::AbortUpdate }),
+            0 | 1 => ask(ExternalsAsk::Rename { from: one, to: other }),
+            2 | 3 => ask(ExternalsAsk::Update { reboots: chance.one_in(2), stops_blocked: chance.one_in(2) }),
+            4 => ask(if chance.one_in(2) { ExternalsAsk::ResumeUpdate } else { ExternalsAsk::AbortUpdate }),
             5 => Action::Trouble(Trouble::Crashes(one, *chance.pick(&nodes))),
             6 => Action::Trouble(if chance.one_in(2) { Trouble::FoldersGone } else { Trouble::Sick(one) }),
             7 => Action::Trouble(Trouble::Update(
                 *chance.pick(&[UpdateEffect::BreaksStorage, UpdateEffect::CrashInDrain]),
             )),
             8 => Action::Trouble(Trouble::Over),
-            _ => ask(SiteAsk::Define { name: one, seed: chance.below(1 << 32) }),
+            _ => ask(ExternalsAsk::Define { name: one, seed: chance.below(1 << 32) }),
         };
         schedule.push(Timed { at, action });
     }

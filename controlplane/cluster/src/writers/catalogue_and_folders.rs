@@ -2,8 +2,8 @@
 
 use super::one_less;
 use crate::digest::{StateHash, Table};
+use crate::model::catalogue_and_folders::Externals;
 use crate::model::container::Container;
-use crate::model::site::Site;
 use crate::state::{Derived, State};
 
 impl State {
@@ -11,18 +11,18 @@ impl State {
         super::backups::set(&mut self.persistent.leases, (Table::Lease, &mut self.derived.hash), address, lease);
     }
 
-    pub(crate) fn set_site(&mut self, site: Site) {
-        let old = std::mem::replace(&mut self.persistent.site, site);
-        if old != Site::default() {
-            self.derived.hash.remove(Table::Site, &(), &old);
+    pub(crate) fn set_externals(&mut self, externals: Externals) {
+        let old = std::mem::replace(&mut self.persistent.externals, externals);
+        if old != Externals::default() {
+            self.derived.hash.remove(Table::Externals, &(), &old);
         }
-        hash_into(&self.persistent.site, &mut self.derived.hash);
+        hash_into(&self.persistent.externals, &mut self.derived.hash);
     }
 }
 
-pub(super) fn hash_into(site: &Site, hash: &mut StateHash) {
-    if *site != Site::default() {
-        hash.add(Table::Site, &(), site);
+pub(super) fn hash_into(externals: &Externals, hash: &mut StateHash) {
+    if *externals != Externals::default() {
+        hash.add(Table::Externals, &(), externals);
     }
 }
 

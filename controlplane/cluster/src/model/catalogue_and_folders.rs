@@ -16,7 +16,7 @@ pub const FOLDERS_MAX: usize = 64;
 pub const FOLDER_USES_MAX: usize = 16;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Site {
+pub struct Externals {
     /// URL of a simplestreams server; empty for none.
     pub catalogue: Arc<str>,
     /// Ordered by name.
@@ -25,9 +25,9 @@ pub struct Site {
     pub default_network: Option<Name>,
 }
 
-impl StableHash for Site {
+impl StableHash for Externals {
     fn feed(&self, stream: &mut Stream) {
-        let Site { catalogue, folders, default_network } = self;
+        let Externals { catalogue, folders, default_network } = self;
         (catalogue, folders).feed(stream);
         added(3, default_network, stream);
     }
@@ -56,7 +56,7 @@ pub struct FolderUse {
 pub type FolderFaults = BTreeMap<Name, Arc<str>>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SiteCommand {
+pub enum ExternalsCommand {
     /// An empty URL removes the catalogue.
     SetCatalogue {
         url: Arc<str>,
@@ -70,7 +70,7 @@ pub enum SiteCommand {
     },
 }
 
-impl Site {
+impl Externals {
     pub fn folder(&self, name: &Name) -> Option<&Folder> {
         self.folders.iter().find(|folder| folder.name == *name)
     }

@@ -13,9 +13,9 @@ pub fn folder() -> Folder {
 }
 
 pub fn commands() -> Vec<Command> {
-    let catalogue = SiteCommand::SetCatalogue { url: "https://example.org".into() };
-    [catalogue, SiteCommand::RegisterFolder(folder()), SiteCommand::RemoveFolder { name: name("media") }]
-        .map(Command::Site)
+    let catalogue = ExternalsCommand::SetCatalogue { url: "https://example.org".into() };
+    [catalogue, ExternalsCommand::RegisterFolder(folder()), ExternalsCommand::RemoveFolder { name: name("media") }]
+        .map(Command::Externals)
         .into()
 }
 

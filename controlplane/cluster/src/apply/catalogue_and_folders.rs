@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, valid};
-use crate::event::{Event, SiteEvent};
+use crate::event::{Event, ExternalsEvent};
+use crate::model::catalogue_and_folders::{Externals, ExternalsCommand, FOLDER_USES_MAX, FOLDERS_MAX, Folder};
 use crate::model::container::{Container, ContainerSpec};
-use crate::model::site::{FOLDER_USES_MAX, FOLDERS_MAX, Folder, Site, SiteCommand};
 use crate::state::State;
 
 /// Folders of the kernel, which are neither given to a container nor covered in one.
@@ -14,34 +14,34 @@ const KERNEL: [&str; 3] = ["/proc", "/sys", "/dev"];
 const URL_MAX: usize = 2_048;
 
 impl Step<'_> {
-    pub(super) fn change_site(&mut self, command: &SiteCommand) -> Outcome {
-        let Site { mut catalogue, folders, mut default_network } = self.state.site().clone();
+    pub(super) fn change_externals(&mut self, command: &ExternalsCommand) -> Outcome {
+        let Externals { mut catalogue, folders, mut default_network } = self.state.externals().clone();
         let mut folders = folders.to_vec();
         let event = match command {
-            SiteCommand::SetCatalogue { url } if *url == catalogue => return Ok(Done::Nothing),
-            SiteCommand::SetCatalogue { url } => {
+            ExternalsCommand::SetCatalogue { url } if *url == catalogue => return Ok(Done::Nothing),
+            ExternalsCommand::SetCatalogue { url } => {
                 check_url(url)?;
                 catalogue = url.clone();
-                SiteEvent::CatalogueSet { url: url.clone() }
+                ExternalsEvent::CatalogueSet { url: url.clone() }
             }
-            SiteCommand::SetDefaultNetwork { name } if *name == default_network => return Ok(Done::Nothing),
-            SiteCommand::SetDefaultNetwork { name } => {
+            ExternalsCommand::SetDefaultNetwork { name } if *name == default_network => return Ok(Done::Nothing),
+            ExternalsCommand::SetDefaultNetwork { name } => {
                 if let Some(name) = name {
                     let network = self.state.network(name).ok_or_else(|| not_found(Kind::Network, name))?;
                     let private = || invalid("network", format!("{name} is private, so containers cannot use it"));
                     network.plan.access().ok_or_else(private)?;
                 }
                 default_network = name.clone();
-                SiteEvent::DefaultNetworkSet { name: name.clone() }
+                ExternalsEvent::DefaultNetworkSet { name: name.clone() }
             }
-            SiteCommand::RegisterFolder(folder) => {
-                check_folder(self.state.site(), folder)?;
+            ExternalsCommand::RegisterFolder(folder) => {
+                check_folder(self.state.externals(), folder)?;
                 folders.push(folder.clone());
                 folders.sort_by(|one, other| one.name.cmp(&other.name));
-                SiteEvent::FolderRegistered { name: folder.name.clone() }
+                ExternalsEvent::FolderRegistered { name: folder.name.clone() }
             }
-            SiteCommand::RemoveFolder { name } => {
-                self.state.site().folder(name).ok_or_else(|| not_found(Kind::Folder, name))?;
+            ExternalsCommand::RemoveFolder { name } => {
+                self.state.externals().folder(name).ok_or_else(|| not_found(Kind::Folder, name))?;
                 let mounts = |spec: &ContainerSpec| spec.folders.iter().any(|it| it.folder == *name);
                 let uses = |it: &Container| mounts(&it.spec) || mounts(it.spec_in_force());
                 if let Some(user) = self.state.containers().find(|it| uses(it)) {
@@ -49,11 +49,11 @@ impl Step<'_> {
                     return Err(Rejected::InUse { kind: Kind::Folder, what: name.as_str().into(), by });
                 }
                 folders.retain(|folder| folder.name != *name);
-                SiteEvent::FolderRemoved { name: name.clone() }
+                ExternalsEvent::FolderRemoved { name: name.clone() }
             }
         };
-        self.state.set_site(Site { catalogue, folders: folders.into(), default_network });
-        self.events.push(Event::Site(event));
+        self.state.set_externals(Externals { catalogue, folders: folders.into(), default_network });
+        self.events.push(Event::Externals(event));
         Ok(Done::Nothing)
     }
 }
@@ -69,26 +69,26 @@ fn check_url(url: &str) -> Result<(), Rejected> {
     }
 }
 
-fn check_folder(site: &Site, Folder { name, path, mount_point, read_only }: &Folder) -> Result<(), Rejected> {
+fn check_folder(externals: &Externals, Folder { name, path, mount_point, read_only }: &Folder) -> Result<(), Rejected> {
     check_path("path", path)?;
     valid::path("mount_point", mount_point)?;
     if !mount_point.starts_with('/') || !Path::new(&**path).starts_with(&**mount_point) {
         return Err(invalid("mount_point", format!("{mount_point:?} is neither {path} nor a folder above it")));
     }
-    if let Some(there) = site.folder(name) {
+    if let Some(there) = externals.folder(name) {
         return Err(Rejected::NameTaken { kind: Kind::Folder, name: name.as_str().into(), holder: there.path.clone() });
     }
     // A container that writes to the outer one could put a link in place of the inner one.
     let is_below =
         |inner: &str, outer: &str| Path::new(inner) != Path::new(outer) && Path::new(inner).starts_with(outer);
     let clashes = |it: &&Folder| !it.read_only && is_below(path, &it.path) || !read_only && is_below(&it.path, path);
-    if let Some(other) = site.folders.iter().find(clashes) {
+    if let Some(other) = externals.folders.iter().find(clashes) {
         return Err(invalid(
             "path",
             format!("it overlaps folder {}; a folder may lie only within one that is read-only", other.name),
         ));
     }
-    if site.folders.len() >= FOLDERS_MAX {
+    if externals.folders.len() >= FOLDERS_MAX {
         return Err(invalid("name", format!("there are {FOLDERS_MAX} folders already; remove one that is not used")));
     }
     Ok(())
@@ -101,7 +101,7 @@ pub(super) fn uses(state: &State, spec: &ContainerSpec) -> Result<(), Rejected> 
         return Err(invalid(FIELD, format!("{} folders; at most {FOLDER_USES_MAX} are allowed", spec.folders.len())));
     }
     for (place, mount) in spec.folders.iter().enumerate() {
-        state.site().folder(&mount.folder).ok_or_else(|| not_found(Kind::Folder, &mount.folder))?;
+        state.externals().folder(&mount.folder).ok_or_else(|| not_found(Kind::Folder, &mount.folder))?;
         check_path(FIELD, &mount.path)?;
         let path = Path::new(&*mount.path);
         let others = spec.folders[..place].iter().map(|it| &*it.path).chain(spec.disks.iter().map(|it| &*it.path));

@@ -4,44 +4,46 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::{Command, Folder, FolderFaults, FolderUse, Site, SiteCommand, State};
+use cluster::{Command, Externals, ExternalsCommand, Folder, FolderFaults, FolderUse, State};
 
 use super::fields::{empty_is_none, same_fields, under};
 use super::{ConvertError, Result, name, part, required};
 use crate::v1;
-use crate::wire::{self, site_command};
+use crate::wire::{self, externals_command};
 
 same_fields! {
-    Site = wire::Site { catalogue, folders, default_network with empty_is_none }
+    Externals = wire::Externals { catalogue, folders, default_network with empty_is_none }
     Folder = wire::Folder { name, path, mount_point, read_only }
     FolderUse = wire::FolderUse { folder, path, read_only }
 }
 
-impl From<&SiteCommand> for wire::SiteCommand {
-    fn from(command: &SiteCommand) -> wire::SiteCommand {
+impl From<&ExternalsCommand> for wire::ExternalsCommand {
+    fn from(command: &ExternalsCommand) -> wire::ExternalsCommand {
         let command = match command {
-            SiteCommand::SetCatalogue { url } => site_command::Command::SetCatalogue(url.to_string()),
-            SiteCommand::RegisterFolder(folder) => site_command::Command::RegisterFolder(folder.into()),
-            SiteCommand::RemoveFolder { name } => site_command::Command::RemoveFolder(name.to_string()),
-            SiteCommand::SetDefaultNetwork { name } => {
-                site_command::Command::SetDefaultNetwork(empty_is_none::write(name))
+            ExternalsCommand::SetCatalogue { url } => externals_command::Command::SetCatalogue(url.to_string()),
+            ExternalsCommand::RegisterFolder(folder) => externals_command::Command::RegisterFolder(folder.into()),
+            ExternalsCommand::RemoveFolder { name } => externals_command::Command::RemoveFolder(name.to_string()),
+            ExternalsCommand::SetDefaultNetwork { name } => {
+                externals_command::Command::SetDefaultNetwork(empty_is_none::write(name))
             }
         };
-        wire::SiteCommand { command: Some(command) }
+        wire::ExternalsCommand { command: Some(command) }
     }
 }
 
-impl TryFrom<wire::SiteCommand> for SiteCommand {
+impl TryFrom<wire::ExternalsCommand> for ExternalsCommand {
     type Error = ConvertError;
 
-    fn try_from(said: wire::SiteCommand) -> Result<SiteCommand> {
+    fn try_from(said: wire::ExternalsCommand) -> Result<ExternalsCommand> {
         Ok(match required("command", said.command)? {
-            site_command::Command::SetCatalogue(url) => SiteCommand::SetCatalogue { url: url.into() },
-            site_command::Command::RegisterFolder(it) => {
-                SiteCommand::RegisterFolder(part("register_folder", Some(it))?)
+            externals_command::Command::SetCatalogue(url) => ExternalsCommand::SetCatalogue { url: url.into() },
+            externals_command::Command::RegisterFolder(it) => {
+                ExternalsCommand::RegisterFolder(part("register_folder", Some(it))?)
             }
-            site_command::Command::SetDefaultNetwork(it) => set_default_network(it)?,
-            site_command::Command::RemoveFolder(it) => SiteCommand::RemoveFolder { name: name("remove_folder", &it)? },
+            externals_command::Command::SetDefaultNetwork(it) => set_default_network(it)?,
+            externals_command::Command::RemoveFolder(it) => {
+                ExternalsCommand::RemoveFolder { name: name("remove_folder", &it)? }
+            }
         })
     }
 }
@@ -54,11 +56,11 @@ pub(super) fn faults(said: BTreeMap<String, String>) -> Result<Arc<FolderFaults>
 /// Also takes the address of the index itself, which is what a browser shows.
 pub(super) fn set_catalogue(url: &str) -> Command {
     let url = url.trim().trim_end_matches("/streams/v1/index.json").trim_end_matches('/');
-    Command::Site(SiteCommand::SetCatalogue { url: url.into() })
+    Command::Externals(ExternalsCommand::SetCatalogue { url: url.into() })
 }
 
-pub(super) fn set_default_network(name: String) -> Result<SiteCommand> {
-    Ok(SiteCommand::SetDefaultNetwork { name: under("network", empty_is_none::read(name))? })
+pub(super) fn set_default_network(name: String) -> Result<ExternalsCommand> {
+    Ok(ExternalsCommand::SetDefaultNetwork { name: under("network", empty_is_none::read(name))? })
 }
 
 pub(super) fn register_folder(folder: v1::Folder) -> Result<Command> {
@@ -66,7 +68,7 @@ pub(super) fn register_folder(folder: v1::Folder) -> Result<Command> {
     let mount_point =
         if folder.mount_point.is_empty() { path.clone() } else { without_last_slash(&folder.mount_point) };
     let folder = Folder { name: name("name", &folder.name)?, path, mount_point, read_only: folder.read_only };
-    Ok(Command::Site(SiteCommand::RegisterFolder(folder)))
+    Ok(Command::Externals(ExternalsCommand::RegisterFolder(folder)))
 }
 
 pub(super) fn mounts(state: &State, said: &[v1::FolderUse]) -> Result<Arc<[FolderUse]>> {
@@ -74,7 +76,10 @@ pub(super) fn mounts(state: &State, said: &[v1::FolderUse]) -> Result<Arc<[Folde
         let field = format!("folders[{place}].name");
         let folder = name(&field, &it.name)?;
         let unknown = || ConvertError::not_found(&field, format!("there is no folder {folder}"));
-        state.site().folder(&folder).ok_or_else(|| unknown().hint("`quoratectl folder list` shows the folders"))?;
+        state
+            .externals()
+            .folder(&folder)
+            .ok_or_else(|| unknown().hint("`quoratectl folder list` shows the folders"))?;
         Ok(FolderUse { folder, path: without_last_slash(&it.path), read_only: it.read_only })
     };
     said.iter().enumerate().map(mount).collect()
@@ -114,5 +119,5 @@ pub fn folders(state: &State) -> Vec<v1::Folder> {
         findings.sort_unstable_by(|one, other| one.node.cmp(&other.node));
         v1::Folder { findings, containers: uses.get(&folder.name).copied().unwrap_or(0), ..folder_spec(folder) }
     };
-    state.site().folders.iter().map(shown).collect()
+    state.externals().folders.iter().map(shown).collect()
 }
