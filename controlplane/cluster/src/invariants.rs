@@ -488,12 +488,12 @@ fn room(before: &State, after: &State, found: &mut Found) {
 mod tests {
     use super::*;
     use crate::model::ids::{ContainerId, NodeId};
-    use crate::story::{Story, spec};
+    use crate::test_cluster::{TestCluster, spec};
 
     const WEB: ContainerId = ContainerId(1);
 
-    fn running() -> Story {
-        let mut story = Story::with_nodes(2);
+    fn running() -> TestCluster {
+        let mut story = TestCluster::with_nodes(2);
         assert_eq!(story.run(spec("web")), WEB);
         story
     }

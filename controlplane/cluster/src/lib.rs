@@ -40,7 +40,7 @@ pub mod validation;
 mod instructions;
 pub mod invariants;
 #[cfg(test)]
-mod story;
+mod test_cluster;
 
 pub use apply::{Applied, Outcome, Rejected, apply, apply_membership};
 pub use command::{Brought, ChangeOfSpec, Command, Entry, IntentOrder, Registration, Report, Reported, SettingsChange};

@@ -75,11 +75,11 @@ mod tests {
     use crate::model::container::Unplaced;
     use crate::model::decision::Trigger;
     use crate::model::ids::Epoch;
-    use crate::story::{Story, name};
+    use crate::test_cluster::{TestCluster, name};
 
     #[test]
     fn a_line_speaks_in_ids_or_in_the_names_people_gave() {
-        let story = Story::with_nodes(1);
+        let story = TestCluster::with_nodes(1);
         let state = &story.state;
         let node = state.nodes().next().map(|node| node.id).expect("a node");
         let (container, gone) = (ContainerId(9), NodeId(77));

@@ -209,18 +209,18 @@ mod tests {
     use crate::model::container::{OnQuorumLoss, Order};
     use crate::model::fence::Proof;
     use crate::model::ids::{MemberId, NodeId};
-    use crate::story::{Story, facts, lease_over, member, spec};
+    use crate::test_cluster::{TestCluster, facts, lease_over, member, spec};
     use crate::{invariants, planner};
 
     const GENERATION: Generation = Generation { number: 2, id: 0xfeed };
 
-    fn begun(story: &Story, logs: LogsRead) -> Result<State, CannotRecover> {
+    fn begun(story: &TestCluster, logs: LogsRead) -> Result<State, CannotRecover> {
         let survivor = Arc::new(member(2));
         recover(&story.state, &Recovery { generation: GENERATION, survivor, term: 9, logs })
     }
 
     /// Continues the test in the new generation, whose invariants are those of any state.
-    fn recovered(mut story: Story, logs: LogsRead) -> Story {
+    fn recovered(mut story: TestCluster, logs: LogsRead) -> TestCluster {
         story.state = begun(&story, logs).expect("a later generation");
         assert_eq!(invariants::check(&story.state), []);
         story
@@ -232,7 +232,7 @@ mod tests {
 
     #[test]
     fn everything_is_kept_and_nothing_that_was_granted_counts() {
-        let mut story = Story::with_nodes(2);
+        let mut story = TestCluster::with_nodes(2);
         let web = story.run(spec("web"));
         let before = story.container(web).clone();
         let story = recovered(story, LogsRead::Majority);
@@ -249,7 +249,7 @@ mod tests {
     /// epoch *(8)*.
     #[test]
     fn with_a_majority_time_is_a_receipt() {
-        let mut story = Story::with_nodes(2);
+        let mut story = TestCluster::with_nodes(2);
         let web = story.run(spec("web"));
         let (owner, epoch) = (story.on(web).expect("a place"), story.container(web).epoch);
         let other = NodeId(3 - owner.0);
@@ -266,7 +266,7 @@ mod tests {
     /// counts, and nothing is placed before every node is accounted for *(a5)*.
     #[test]
     fn without_a_majority_nothing_moves_before_every_node_is_accounted_for() {
-        let mut story = Story::with_nodes(3);
+        let mut story = TestCluster::with_nodes(3);
         let web = story.run(spec("web"));
         let owner = story.on(web).expect("a place");
         let others: Vec<NodeId> = (1..=4).map(NodeId).filter(|id| *id != owner).collect();
@@ -291,18 +291,21 @@ mod tests {
     /// A node that never registered, or was fenced, as far as the survivor knows, may have registered since.
     #[test]
     fn without_a_majority_no_node_is_known_to_be_idle() {
-        let mut story = Story::with_nodes(2);
+        let mut story = TestCluster::with_nodes(2);
         story.lose(NodeId(1));
         let joined = crate::Command::JoinNode {
-            name: crate::story::name("late"),
+            name: crate::test_cluster::name("late"),
             role: crate::Role::Active,
             labels: Default::default(),
             failure_domain: "".into(),
             secret: crate::SecretHash(9),
         };
         story.done(joined);
-        let waits = |story: &Story| story.state.nodes().filter(|node| node.may_serve_elsewhere()).count();
-        assert_eq!(waits(&recovered(Story { state: story.state.clone(), ..Story::bare() }, LogsRead::Majority)), 0);
+        let waits = |story: &TestCluster| story.state.nodes().filter(|node| node.may_serve_elsewhere()).count();
+        assert_eq!(
+            waits(&recovered(TestCluster { state: story.state.clone(), ..TestCluster::bare() }, LogsRead::Majority)),
+            0
+        );
         let mut story = recovered(story, LogsRead::Fewer);
         assert_eq!(waits(&story), 4);
         for id in 1..=4 {
@@ -313,7 +316,7 @@ mod tests {
 
     #[test]
     fn a_handover_and_what_was_kept_wait_for_their_receipt() {
-        let mut story = Story::with_nodes(2);
+        let mut story = TestCluster::with_nodes(2);
         let kept = story.run(crate::ContainerSpec { on_quorum_loss: OnQuorumLoss::Keep, ..spec("kept") });
         let owner = story.on(kept).expect("a place");
         story.lose(owner);
@@ -321,7 +324,7 @@ mod tests {
         let moved = story.run(spec("moved"));
         story.done(crate::Command::MoveContainer { container: moved, target: None });
         for logs in [LogsRead::Majority, LogsRead::Fewer] {
-            let mut story = recovered(Story { state: story.state.clone(), ..Story::bare() }, logs);
+            let mut story = recovered(TestCluster { state: story.state.clone(), ..TestCluster::bare() }, logs);
             for id in 1..=3 {
                 // A fenced node that keeps nothing needs no further proof.
                 let _ = story.record_fenced(NodeId(id), operator());
@@ -341,7 +344,7 @@ mod tests {
 
     #[test]
     fn a_generation_that_is_not_later_or_has_no_id_is_refused() {
-        let story = recovered(Story::with_nodes(1), LogsRead::Fewer);
+        let story = recovered(TestCluster::with_nodes(1), LogsRead::Fewer);
         assert!(matches!(begun(&story, LogsRead::Fewer), Err(CannotRecover::NotNewer { .. })));
         let survivor = Arc::new(member(1));
         let recovery = Recovery { generation: Generation::numbered(3), survivor, term: 1, logs: LogsRead::Fewer };
@@ -357,7 +360,7 @@ mod tests {
     /// may have used.
     #[test]
     fn epochs_and_ids_rise_with_every_generation_on_the_way() {
-        let mut story = Story::with_nodes(1);
+        let mut story = TestCluster::with_nodes(1);
         let web = story.run(spec("web"));
         let before = story.container(web).epoch.0;
         let recovery = |number| Recovery {

@@ -8,7 +8,7 @@ use tonic::Code;
 
 use super::route::{Route, percent_decoded};
 use super::strict::{self, Unfit};
-use super::{POOL, Refusal, frame, misfit};
+use super::{POOL, Refusal, frame, json_errors};
 use crate::problem::Problem;
 
 /// Maximum depth of field paths in queries and paths.
@@ -42,10 +42,10 @@ pub(super) fn decode(
         set(&route.input, &mut fields, field, value.clone(), UrlPart::Path)?;
     }
     let whole = Value::Object(fields);
-    read(&route.input, &whole).map_err(|_| misfit::problem(&route.input, fields_of(&whole)).into())
+    read(&route.input, &whole).map_err(|_| json_errors::problem(&route.input, fields_of(&whole)).into())
 }
 
-/// Reads a message. The errors of the parser do not say where the fault is; [`misfit`] finds that out.
+/// Reads a message. The errors of the parser do not say where the fault is; [`mismatch`] finds that out.
 pub(super) fn read(message: &MessageDescriptor, json: &Value) -> Result<DynamicMessage, serde_json::Error> {
     let options = DeserializeOptions::new().deny_unknown_fields(true);
     DynamicMessage::deserialize_with_options(message.clone(), json, &options)
@@ -61,7 +61,7 @@ fn body_fields(message: &MessageDescriptor, body: &[u8]) -> Result<Map<String, V
     }
     match strict::value(message, body) {
         Ok(Value::Object(fields)) => Ok(fields),
-        Ok(other) => Err(misfit::no_object(message, &other).into()),
+        Ok(other) => Err(json_errors::no_object(message, &other).into()),
         Err(Unfit::Twice(path)) => Err(Problem::new(Code::InvalidArgument, "given-twice", "is given twice")
             .at(path)
             .hint("remove one of the two")
@@ -147,7 +147,7 @@ fn field(message: &MessageDescriptor, name: &str, path: &str) -> Result<FieldDes
     message
         .get_field_by_name(name)
         .or_else(|| message.get_field_by_json_name(name))
-        .ok_or_else(|| misfit::unknown(message, path).into())
+        .ok_or_else(|| json_errors::unknown(message, path).into())
 }
 
 /// Returns the name under which the body already has the field, else the JSON name.
@@ -213,8 +213,8 @@ pub fn from_json<M: Message + Default>(name: &str, json: &str) -> Result<M, Stri
 /// As `from_json`, from a parsed value.
 pub fn from_value<M: Message + Default>(name: &str, json: &Value) -> Result<M, String> {
     let descriptor = self::message(name);
-    let Value::Object(fields) = json else { return Err(misfit::no_object(&descriptor, json).to_string()) };
-    let message = read(&descriptor, json).map_err(|_| misfit::problem(&descriptor, fields).to_string())?;
+    let Value::Object(fields) = json else { return Err(json_errors::no_object(&descriptor, json).to_string()) };
+    let message = read(&descriptor, json).map_err(|_| json_errors::problem(&descriptor, fields).to_string())?;
     message.transcode_to().map_err(|error| error.to_string())
 }
 

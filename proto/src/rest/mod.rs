@@ -6,7 +6,7 @@
 
 mod difference;
 mod message;
-mod misfit;
+mod json_errors;
 mod openapi;
 mod route;
 mod stream;

@@ -9,7 +9,7 @@ use prost_reflect::{Kind, MessageDescriptor};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-use super::misfit;
+use super::json_errors;
 
 /// Why a text is refused.
 pub(super) enum Unfit {
@@ -27,7 +27,7 @@ pub(super) fn value(message: &MessageDescriptor, text: &[u8]) -> Result<Value, U
     let read = read.and_then(|value| reader.end().map(|()| value));
     read.map_err(|error| match twice.take() {
         Some(path) => Unfit::Twice(path),
-        None => Unfit::NotJson(misfit::no_json(&error)),
+        None => Unfit::NotJson(json_errors::no_json(&error)),
     })
 }
 

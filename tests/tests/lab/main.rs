@@ -11,7 +11,7 @@ mod disks;
 mod clusters;
 mod loads;
 mod moves;
-mod newcomers;
+mod imports;
 mod dhcp;
 mod interfaces;
 mod limits;

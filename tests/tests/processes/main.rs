@@ -13,7 +13,7 @@ mod groups;
 mod configuration;
 mod confirm_down;
 mod exec;
-mod first_hour;
+mod everyday_commands;
 mod idle;
 mod restarted_agents;
 mod clients;

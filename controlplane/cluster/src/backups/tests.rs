@@ -5,14 +5,14 @@ use crate::model::backup::{Keep, Run};
 use crate::model::container::{Desired, End, Observed};
 use crate::model::report::NodeReport;
 use crate::model::time::Span;
-use crate::story::{Story, name, spec};
+use crate::test_cluster::{TestCluster, name, spec};
 use crate::{Command, level};
 
 const HOUR: Span = Span::seconds(3_600);
 
 /// Three nodes whose agents know backups, and the target `vault` with backups every `every`.
-fn cluster(every: Span) -> Story {
-    let mut story = Story::with_nodes(2);
+fn cluster(every: Span) -> TestCluster {
+    let mut story = TestCluster::with_nodes(2);
     for node in story.state.nodes().map(|node| node.id).collect::<Vec<_>>() {
         let report = Arc::new(NodeReport { feature_level: level::BACKUPS, ..NodeReport::default() });
         story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
@@ -52,7 +52,7 @@ fn restore(spec: Arc<ContainerSpec>) -> Command {
 }
 
 /// Takes the leader's steps until it has none, and returns the runs that are under way.
-fn lead(story: &mut Story) -> Vec<Arc<Run>> {
+fn lead(story: &mut TestCluster) -> Vec<Arc<Run>> {
     loop {
         let mut commands: Vec<_> = steps(&story.state, story.now).commands.into_values().collect();
         let works = due(&story.state, story.now);
@@ -79,7 +79,7 @@ fn success(run: &Run) -> Command {
 }
 
 /// Ends every run, with `fault` unless that is empty, until none is due. Returns their work.
-fn work_off(story: &mut Story, fault: &str) -> Vec<String> {
+fn work_off(story: &mut TestCluster, fault: &str) -> Vec<String> {
     let mut texts = Vec::new();
     while let Some(run) = lead(story).first() {
         story.done(if fault.is_empty() { success(run) } else { run.ending(fault) });
@@ -256,12 +256,12 @@ fn cancelled_verification_raises_no_alarm() {
     assert_eq!(alarms(&story.state, story.now), []);
 }
 
-fn vault(story: &Story, subject: Subject) -> crate::Coverage {
+fn vault(story: &TestCluster, subject: Subject) -> crate::Coverage {
     story.state.coverage(&name("vault"), subject).cloned().unwrap_or_default()
 }
 
 /// A cluster of the newest level with daily backups, whose container `web` is saved.
-fn saved_cluster() -> (Story, ContainerId) {
+fn saved_cluster() -> (TestCluster, ContainerId) {
     let mut story = cluster(HOUR * 24);
     story.done(Command::RaiseLevel { level: level::NEWEST });
     let web = story.run(spec("web"));
@@ -272,7 +272,7 @@ fn saved_cluster() -> (Story, ContainerId) {
 }
 
 /// Asks for `work`, and ends its run with `end`.
-fn end_with(story: &mut Story, work: Work, end: RunEnd) {
+fn end_with(story: &mut TestCluster, work: Work, end: RunEnd) {
     story.done(ask(work));
     let run = lead(story)[0].number;
     story.done(Command::Backup(BackupCommand::End(Box::new(RunEnd { run, ..end }))));
@@ -374,7 +374,7 @@ fn read_only_target_gets_no_backup_and_no_maintenance() {
 
 #[test]
 fn addresses_with_a_login_or_an_option_are_refused() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     for address in
         ["backups", "rest:https://me:word@host/", "sftp:-oA=x:/a", "sftp:me@-oA=x:/a", "rclone:remote:", "/a\nb"]
     {

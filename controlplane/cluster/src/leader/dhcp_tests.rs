@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::tests::Seen;
 use super::{LeasePurpose, LeaseRequest, Loops, Order};
 use crate::leader::{Failure, Reply, Task};
-use crate::story::*;
+use crate::test_cluster::*;
 use crate::*;
 
 const LENGTH: Span = Span::seconds(800);
@@ -33,14 +33,14 @@ fn attached(networks: &[(&str, &str)]) -> ContainerSpec {
 
 /// A cluster in which `web` runs with a lease.
 struct Office {
-    story: Story,
+    story: TestCluster,
     loops: Loops,
     web: ContainerId,
 }
 
 impl Office {
     fn new() -> Office {
-        let mut story = Story::bare();
+        let mut story = TestCluster::bare();
 
         let node = story.node(Role::Active, 8);
         story.lose(node);
@@ -183,7 +183,7 @@ fn client_id_belongs_to_one_container_and_changes_with_the_next_start() {
 
 #[test]
 fn log_of_an_earlier_level_still_refuses_rented_addresses() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     story.state =
         State::restore(PersistentState { feature_level: level::EXTERNALS, ..story.state.persistent().clone() });
     for (subnet, gateway, field) in [("10.1.0.0/31", "", "subnet"), ("fd00::/64", "fe80::1", "gateway")] {

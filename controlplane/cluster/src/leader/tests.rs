@@ -6,7 +6,7 @@ use super::templates::Templates;
 use super::*;
 use crate::notifications::NotificationCommand;
 use crate::planner::MissingTemplate;
-use crate::story::*;
+use crate::test_cluster::*;
 use crate::{Channel, Command, MemberId, NodeId, Severity};
 
 /// All is well, but for a panic when alarms are asked for, if that is `true`.
@@ -40,7 +40,7 @@ impl Observations for Seen {
     }
 }
 
-fn ping(story: &mut Story, target: &str, host: &str) {
+fn ping(story: &mut TestCluster, target: &str, host: &str) {
     let channel = Arc::new(Channel { address: format!("https://{host}.example").into(), ..Channel::default() });
     let (severity, ping_every) = (Severity::Warning, Span::seconds(60));
     story.done(Command::Notification(NotificationCommand::SetTarget {
@@ -53,7 +53,7 @@ fn ping(story: &mut Story, target: &str, host: &str) {
 
 /// Runs the loops for five minutes, in which every proposal is refused. Returns the number of pings, and the alarms.
 fn refusing(seen: &Seen) -> (usize, Vec<String>) {
-    let (mut story, mut loops, mut pings) = (Story::with_nodes(1), Loops::default(), 0);
+    let (mut story, mut loops, mut pings) = (TestCluster::with_nodes(1), Loops::default(), 0);
     ping(&mut story, "monitor", "monitor");
     for _ in 0..300 {
         for order in loops.step(&story.state, seen, story.now) {
@@ -77,14 +77,14 @@ fn refusal_or_panic_is_shown_and_holds_up_nothing_else() {
 
 #[test]
 fn loops_without_work_set_no_timer() {
-    let (story, mut loops) = (Story::with_nodes(2), Loops::default());
+    let (story, mut loops) = (TestCluster::with_nodes(2), Loops::default());
     assert_eq!(loops.step(&story.state, &Seen(false), story.now), []);
     assert_eq!(loops.next_due(&story.state), None);
 }
 
 #[test]
 fn task_of_a_changed_subject_is_cancelled_and_its_late_result_ignored() {
-    let (mut story, mut loops) = (Story::with_nodes(1), Loops::default());
+    let (mut story, mut loops) = (TestCluster::with_nodes(1), Loops::default());
     ping(&mut story, "monitor", "old");
     let Some(Order::Start(ticket, _)) = loops.step(&story.state, &Seen(false), story.now).pop() else {
         panic!("no ping")
@@ -98,7 +98,8 @@ fn task_of_a_changed_subject_is_cancelled_and_its_late_result_ignored() {
 
 #[test]
 fn copy_that_fails_is_tried_ever_more_rarely_and_logged_once() {
-    let (story, mut templates, template, storage) = (Story::bare(), Templates::default(), name("os"), name("shared"));
+    let (story, mut templates, template, storage) =
+        (TestCluster::bare(), Templates::default(), name("os"), name("shared"));
     let subject = &Subject::Template { template: template.clone(), storage: storage.clone(), node: None };
     let minutes: Vec<u64> =
         (1..=11).map(|failures| templates.retry_after(subject, failures).as_millis() / 60_000).collect();
@@ -115,7 +116,7 @@ fn copy_that_fails_is_tried_ever_more_rarely_and_logged_once() {
 
 #[test]
 fn each_node_copies_one_template_at_a_time() {
-    let (story, mut templates, mut entries) = (Story::bare(), Templates::default(), BTreeMap::new());
+    let (story, mut templates, mut entries) = (TestCluster::bare(), Templates::default(), BTreeMap::new());
     let mut copy = |missing: &[(&str, &[u64], bool)]| {
         let missing = missing.iter().map(|&(template, nodes, per_node)| MissingTemplate {
             template: name(template),

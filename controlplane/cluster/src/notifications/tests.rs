@@ -5,7 +5,7 @@ use crate::apply::Rejected;
 use crate::command::Command;
 use crate::model::notification::MESSAGES_KEPT;
 use crate::model::time::WallTime;
-use crate::story::{Story, name};
+use crate::test_cluster::{TestCluster, name};
 
 fn set_target(called: &str, channel: Channel, severity: Severity) -> Command {
     let (name, channel) = (name(called), Arc::new(channel));
@@ -17,14 +17,14 @@ fn at(address: &str) -> Channel {
 }
 
 struct Leader {
-    story: Story,
+    story: TestCluster,
     watch: AlarmWatch,
     now: WallTime,
 }
 
 impl Leader {
     fn new() -> Leader {
-        let mut story = Story::with_nodes(1);
+        let mut story = TestCluster::with_nodes(1);
         story.done(set_target("chat", at("https://chat.example/secret"), Severity::Warning));
         Leader { story, watch: AlarmWatch::default(), now: WallTime(1) }
     }
@@ -183,7 +183,7 @@ fn messages_are_short_and_the_oldest_go() {
 fn bad_channels_are_refused_without_their_secrets() {
     let mail = |to: &str| Channel { from: "q@example.org".into(), to: [to.into()].into(), ..at("smtp://mail") };
     let header = |line: &str| Channel { headers: [line.into()].into(), ..at("https://chat.example") };
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     for (channel, wrong) in [
         (at("ftp://chat.example/secret"), "address"),
         (at("https:///secret"), "address"),

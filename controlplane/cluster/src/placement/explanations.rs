@@ -62,11 +62,11 @@ mod tests {
     use super::*;
     use crate::model::container::{ContainerSpec, Placement, Unplaced};
     use crate::model::node::Role;
-    use crate::story::{GIB, Story, spec};
+    use crate::test_cluster::{GIB, TestCluster, spec};
     use crate::{Resources, Revision, planner};
 
-    fn too_large() -> (Story, Container) {
-        let mut story = Story::bare();
+    fn too_large() -> (TestCluster, Container) {
+        let mut story = TestCluster::bare();
         for gib in [2, 2, 4] {
             story.node(Role::Active, gib);
         }
@@ -80,7 +80,7 @@ mod tests {
     fn each_node_gets_its_own_reason() {
         let (mut story, web) = too_large();
         let decision = planner::explain(&story.state, &web);
-        let told = |story: &Story| format!("{:?}", decision.rejections[0].grouped(&story.state, &decision));
+        let told = |story: &TestCluster| format!("{:?}", decision.rejections[0].grouped(&story.state, &decision));
         assert_eq!(
             told(&story),
             r#"[("1024 MiB memory short", "node-3"), ("3072 MiB memory short", "node-1, node-2")]"#

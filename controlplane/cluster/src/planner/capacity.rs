@@ -593,7 +593,7 @@ mod tests {
     use crate::model::node::Role;
     use crate::model::settings::Settings;
     use crate::model::storage::StorageKind;
-    use crate::story::*;
+    use crate::test_cluster::*;
 
     const N1: NodeId = NodeId(1);
     const N2: NodeId = NodeId(2);
@@ -607,14 +607,14 @@ mod tests {
         Command::CreateContainer { spec: Arc::new(spec), annotations: Arc::default(), desired: Desired::Running }
     }
 
-    fn tolerate(story: &mut Story, losses: u32) {
+    fn tolerate(story: &mut TestCluster, losses: u32) {
         let settings = SettingsChange { tolerated_losses: Some(losses), ..SettingsChange::default() };
         story.done(Command::UpdateSettings { settings: Box::new(settings) });
     }
 
     /// Nodes of 8 GiB, with room kept for the loss of one.
-    fn guarded(nodes: u64) -> Story {
-        let mut story = Story::bare();
+    fn guarded(nodes: u64) -> TestCluster {
+        let mut story = TestCluster::bare();
         for _ in 0..nodes {
             story.node(Role::Active, 8);
         }
@@ -623,12 +623,12 @@ mod tests {
     }
 
     /// Four containers of 4 GiB.
-    fn half_full(story: &mut Story) -> [ContainerId; 4] {
+    fn half_full(story: &mut TestCluster) -> [ContainerId; 4] {
         ["c0", "c1", "c2", "c3"].map(|name| story.run(sized(name, 4)))
     }
 
     /// Returns why `command` alone would be refused.
-    fn weighed(story: &Story, command: &Command) -> Option<String> {
+    fn weighed(story: &TestCluster, command: &Command) -> Option<String> {
         let gap = weigh(&story.state, [], std::slice::from_ref(command)).remove(0);
         assert!(gap.is_none() || is_weighed(&story.state, command), "nobody would ask: {command:?}");
         gap.map(|gap| gap.to_string())
@@ -724,7 +724,7 @@ mod tests {
     /// need the room of the others.
     #[test]
     fn room_for_a_loss_is_kept_until_its_containers_run_elsewhere() {
-        let goes = |story: &mut Story, silent: bool| match silent {
+        let goes = |story: &mut TestCluster, silent: bool| match silent {
             true => story.begin_fencing(N1, FenceCause::Silence).expect("it is silent"),
             false => story.done(Command::SetNodeIntent { node: N1, intent: IntentOrder::Cordon }),
         };
@@ -799,8 +799,9 @@ mod tests {
         let fills = ContainerSpec { class: Class::BestEffort, possible_owners: Arc::new([home]), ..sized("fills", 5) };
         story.run(fills);
         let start = |container| Command::SetDesired { container, desired: Desired::Running };
-        let refused =
-            |story: &Story, asked: &[Command]| weigh(&story.state, [], asked).iter().map(Option::is_some).collect();
+        let refused = |story: &TestCluster, asked: &[Command]| {
+            weigh(&story.state, [], asked).iter().map(Option::is_some).collect()
+        };
         let judged: Vec<bool> = refused(&story, &[start(here), start(there)]);
         assert_eq!(judged, [true, false]);
 
@@ -823,7 +824,7 @@ mod tests {
         let mut story = guarded(4);
         tolerate(&mut story, 2);
         let apart = |name: &str| {
-            let group = crate::story::name("db");
+            let group = crate::test_cluster::name("db");
             ContainerSpec { apart: [AntiAffinity { group, strictly: true }].into(), ..sized(name, 2) }
         };
         let (a, b) = (story.run(apart("a")), story.run(apart("b")));
@@ -877,7 +878,7 @@ mod tests {
     /// If there was too little room before, commands that need none are accepted, and so are those that may close the gap.
     #[test]
     fn a_gap_that_there_is_holds_up_only_who_takes_more() {
-        let mut story = Story::bare();
+        let mut story = TestCluster::bare();
         story.node(Role::Active, 8);
         story.node(Role::Active, 8);
         let (web, other) = (story.run(sized("web", 6)), story.run(sized("other", 6)));
@@ -952,8 +953,8 @@ mod tests {
     }
 
     /// Returns a copy of the cluster, in which the test loses nodes.
-    fn again(story: &Story) -> Story {
-        Story {
+    fn again(story: &TestCluster) -> TestCluster {
+        TestCluster {
             state: story.state.clone(),
             now: story.now,
             suspects: BTreeSet::new(),
@@ -972,7 +973,7 @@ mod tests {
             nodes in prop::collection::vec(4_u64..12, 2..5),
             containers in prop::collection::vec((1_u64..6, 0_u8..3, 1_u16..4), 1..14),
         ) {
-            let mut story = Story::bare();
+            let mut story = TestCluster::bare();
             for (place, memory_gib) in nodes.iter().enumerate() {
                 story.node(if place == 0 { Role::Standby } else { Role::Active }, *memory_gib);
             }

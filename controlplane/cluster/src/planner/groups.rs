@@ -259,20 +259,20 @@ mod tests {
     use crate::model::resources::Resources;
     use crate::model::time::{Span, WallTime};
     use crate::planner::{self, Question, drain_blockers, foresee, why_no_failback};
-    use crate::story::*;
+    use crate::test_cluster::*;
 
     const N1: NodeId = NodeId(1);
     const N2: NodeId = NodeId(2);
     const N3: NodeId = NodeId(3);
 
-    fn reports_level(story: &mut Story, node: NodeId) {
+    fn reports_level(story: &mut TestCluster, node: NodeId) {
         let report = Arc::new(NodeReport { feature_level: crate::level::NEWEST, ..NodeReport::default() });
         story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
     }
 
     /// Two active nodes and a standby of 8 GiB each, and the group `shop`.
-    fn shop(spec: GroupSpec) -> Story {
-        let mut story = Story::with_nodes(2);
+    fn shop(spec: GroupSpec) -> TestCluster {
+        let mut story = TestCluster::with_nodes(2);
         [N1, N2, N3].into_iter().for_each(|node| reports_level(&mut story, node));
         story.done(Command::Group(GroupCommand::Add { group: name("shop"), spec: Arc::new(spec) }));
         story
@@ -288,7 +288,7 @@ mod tests {
     }
 
     /// Plans, and lets agents do what they are told, until nothing changes. Returns the starts and ends in their order.
-    fn settle(story: &mut Story) -> Vec<String> {
+    fn settle(story: &mut TestCluster) -> Vec<String> {
         let from = story.events.len();
         loop {
             story.plan();
@@ -314,7 +314,7 @@ mod tests {
     }
 
     /// `web` needs `db`; both have 3 GiB and run on n1.
-    fn running(spec: GroupSpec) -> (Story, ContainerId, ContainerId) {
+    fn running(spec: GroupSpec) -> (TestCluster, ContainerId, ContainerId) {
         let mut story = shop(spec);
         let (web, db) = (story.create(member("web", 3, "db")), story.create(member("db", 3, "")));
         assert_eq!(settle(&mut story), ["+db n1", "+web n1"]);
@@ -325,11 +325,11 @@ mod tests {
         Command::Group(GroupCommand::Move { group: name("shop"), target })
     }
 
-    fn intent(story: &mut Story, node: NodeId, intent: IntentOrder) {
+    fn intent(story: &mut TestCluster, node: NodeId, intent: IntentOrder) {
         story.done(Command::SetNodeIntent { node, intent });
     }
 
-    fn comes_back(story: &mut Story, node: NodeId) {
+    fn comes_back(story: &mut TestCluster, node: NodeId) {
         story.register(node, 77, false, facts(8)).expect("a fenced node may register");
         story.plan();
         reports_level(story, node);
@@ -462,8 +462,9 @@ mod tests {
             story.lose(N1);
             assert_eq!(settle(&mut story), ["+db n2", "+web n2"]);
             comes_back(&mut story, N1);
-            let why =
-                |story: &Story| why_no_failback(&story.state, story.state.groups().next().expect("shop"), story.now);
+            let why = |story: &TestCluster| {
+                why_no_failback(&story.state, story.state.groups().next().expect("shop"), story.now)
+            };
             assert_eq!(why(&story).is_some_and(|why| why.contains("not yet been well")), policy != "prevent");
             story.pass(FAILBACK_AFTER);
             assert_eq!(settle(&mut story), [""; 0], "{policy}");
@@ -540,7 +541,7 @@ mod tests {
 
     #[test]
     fn drain_restarts_one_container_of_an_anti_affinity_group_at_a_time() {
-        let mut story = Story::with_nodes(1);
+        let mut story = TestCluster::with_nodes(1);
         let apart: Arc<[_]> = [AntiAffinity { group: name("db"), strictly: false }].into();
         let [first, second] = ["db-1", "db-2"].map(|it| story.run(ContainerSpec { apart: apart.clone(), ..spec(it) }));
         intent(&mut story, N1, IntentOrder::Drain);
@@ -583,7 +584,7 @@ mod tests {
             (IntentOrder::Cordon, "cordoned"),
             (IntentOrder::Drain, "draining"),
         ] {
-            let mut story = Story::with_nodes(1);
+            let mut story = TestCluster::with_nodes(1);
             story.run(spec("web"));
             intent(&mut story, N1, before);
             story.done(Command::Work(WorkCommand::DrainForShutdown { node: N1 }));
@@ -662,7 +663,7 @@ mod tests {
     #[test]
     fn policy_for_a_lost_majority_changes_for_all_members() {
         let (mut story, web, db) = running(GroupSpec::default());
-        let policies = |story: &Story| [web, db].map(|id| story.container(id).spec.on_quorum_loss);
+        let policies = |story: &TestCluster| [web, db].map(|id| story.container(id).spec.on_quorum_loss);
         story.done(Command::SetOnQuorumLoss { container: db, on_quorum_loss: OnQuorumLoss::Keep });
         assert_eq!(policies(&story), [OnQuorumLoss::Keep; 2]);
         let (spec, change) = (Arc::new(member("web", 3, "db")), ChangeOfSpec::AtNextStart);

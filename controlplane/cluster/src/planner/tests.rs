@@ -16,7 +16,7 @@ use crate::model::privileges::Privileges;
 use crate::model::report::{NodeReport, StorageFinding};
 use crate::model::resources::Resources;
 use crate::model::storage::StorageKind;
-use crate::story::*;
+use crate::test_cluster::*;
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -31,8 +31,8 @@ fn drain(node: NodeId) -> Command {
 }
 
 /// Advances every handover step by step until none is in progress.
-fn carry_out_handovers(story: &mut Story) {
-    let next = |story: &Story| story.state.handovers().next().cloned();
+fn carry_out_handovers(story: &mut TestCluster) {
+    let next = |story: &TestCluster| story.state.handovers().next().cloned();
     while let Some(container) = next(story) {
         match story.order(container.id) {
             Order::Prepare { ready: false, .. } => story.target_says(container.id, Reported::Prepared),
@@ -45,7 +45,7 @@ fn carry_out_handovers(story: &mut Story) {
 
 #[test]
 fn standby_is_used_last() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let standby = NodeId(3);
     let all: Vec<ContainerId> = (0..5).map(|i| story.run(sized(&format!("c{i}"), 4))).collect();
     let places: Vec<NodeId> = all.iter().map(|id| story.on(*id).unwrap()).collect();
@@ -54,7 +54,7 @@ fn standby_is_used_last() {
 
 #[test]
 fn higher_priority_gets_the_room() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     story.node(Role::Active, 8);
     let low = story.create(ContainerSpec { priority: 100, ..sized("low", 8) });
     let high = story.create(ContainerSpec { priority: 900, ..sized("high", 8) });
@@ -71,7 +71,7 @@ fn container_that_fits_nowhere_blocks_no_other_of_its_size() {
         ("agent-too-old", level::SYSTEM, ContainerSpec { user_namespace: true, ..spec("waiting") }),
     ];
     for (reason, feature_level, waiting) in unplaceable {
-        let mut story = Story::with_nodes(1);
+        let mut story = TestCluster::with_nodes(1);
         let folder = Folder { name: name("media"), path: "/nas".into(), mount_point: "/nas".into(), read_only: true };
         story.done(Command::Externals(ExternalsCommand::RegisterFolder(folder)));
         let folders = BTreeMap::from([(name("media"), "".into())]).into();
@@ -90,7 +90,7 @@ fn container_that_fits_nowhere_blocks_no_other_of_its_size() {
 
 #[test]
 fn room_of_one_that_waits_after_a_failure_is_not_given_away() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     story.node(Role::Active, 8);
     let high = story.run(ContainerSpec { priority: 900, ..sized("high", 8) });
     story.close(high, End::Exited(Exit::Code(1)));
@@ -104,7 +104,7 @@ fn room_of_one_that_waits_after_a_failure_is_not_given_away() {
 
 #[test]
 fn no_room_anywhere_is_said_once_and_ends_when_room_turns_up() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     story.node(Role::Active, 8);
     let (first, second) = (story.run(sized("first", 8)), story.create(sized("second", 8)));
     assert_eq!((story.plan(), story.plan()), (1, 0));
@@ -118,7 +118,7 @@ fn no_room_anywhere_is_said_once_and_ends_when_room_turns_up() {
 
 #[test]
 fn changed_reason_is_recorded_again() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     story.node(Role::Active, 8);
     story.create(sized("big", 9));
     assert_eq!(story.plan(), 1);
@@ -128,7 +128,7 @@ fn changed_reason_is_recorded_again() {
 
 #[test]
 fn suspects_get_nothing_new_and_lose_nothing() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let old = story.run(ContainerSpec { preferred_owners: Arc::new([Arc::new([N1])]), ..spec("old") });
     story.suspects = BTreeSet::from([N1]);
     let new = story.run(ContainerSpec { preferred_owners: Arc::new([Arc::new([N1])]), ..spec("new") });
@@ -137,7 +137,7 @@ fn suspects_get_nothing_new_and_lose_nothing() {
 
 #[test]
 fn who_flaps_is_used_where_no_other_fits() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     (0..2).for_each(|_| {
         story.node(Role::Active, 8);
     });
@@ -151,7 +151,7 @@ fn who_flaps_is_used_where_no_other_fits() {
 
 #[test]
 fn failover_leaves_down_what_its_policy_keeps_down() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let home: Arc<[Arc<[NodeId]>]> = Arc::new([Arc::new([N1])]);
     let with =
         |name: &str, class, priority| ContainerSpec { class, priority, preferred_owners: home.clone(), ..spec(name) };
@@ -168,7 +168,7 @@ fn failover_leaves_down_what_its_policy_keeps_down() {
 
 #[test]
 fn class_none_is_restarted_in_place_or_not_at_all() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.run(ContainerSpec { class: Class::None, ..spec("web") });
     let home = story.on(web).unwrap();
     story.close(web, End::Exited(Exit::Code(1)));
@@ -183,7 +183,7 @@ fn class_none_is_restarted_in_place_or_not_at_all() {
 
 #[test]
 fn possible_owners_bind_and_preferred_owners_lead() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let only = story.run(ContainerSpec { possible_owners: Arc::new([NodeId(3)]), ..spec("only") });
     let tiers: Arc<[Arc<[NodeId]>]> = Arc::new([Arc::new([N2]), Arc::new([N1])]);
     let likes: Vec<ContainerId> = (0..3)
@@ -194,12 +194,12 @@ fn possible_owners_bind_and_preferred_owners_lead() {
 }
 
 fn apart(name: &str, strictly: bool) -> ContainerSpec {
-    ContainerSpec { apart: [AntiAffinity { group: crate::story::name("db"), strictly }].into(), ..spec(name) }
+    ContainerSpec { apart: [AntiAffinity { group: crate::test_cluster::name("db"), strictly }].into(), ..spec(name) }
 }
 
 #[test]
 fn those_of_a_group_go_to_different_nodes_and_share_one_where_there_are_no_more() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     // By free room alone the other node would be chosen.
     story.run(ContainerSpec { preferred_owners: Arc::new([Arc::new([N2])]), ..sized("large", 6) });
     let all: Vec<ContainerId> = ["a", "b", "c"].map(|name| story.run(apart(name, false))).into();
@@ -218,7 +218,7 @@ fn those_of_a_group_go_to_different_nodes_and_share_one_where_there_are_no_more(
 
 #[test]
 fn who_insists_on_being_apart_waits_for_a_node_of_its_own() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     (0..2).for_each(|_| {
         story.node(Role::Active, 8);
     });
@@ -242,7 +242,7 @@ fn who_insists_on_being_apart_waits_for_a_node_of_its_own() {
 /// without a place.
 #[test]
 fn nobody_is_restarted_to_be_apart_where_there_is_no_other_node() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     story.node(Role::Active, 8);
     let (web, _) = (story.run(spec("web")), story.run(apart("db", false)));
     let change = |strictly| Command::ApplyContainer {
@@ -260,7 +260,7 @@ fn nobody_is_restarted_to_be_apart_where_there_is_no_other_node() {
 
 #[test]
 fn work_on_a_private_area_keeps_nobody_away_and_is_kept_from_nowhere() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     story.node(Role::Active, 8);
     let resting = story.run(apart("a", true));
     story.done(Command::SetDesired { container: resting, desired: Desired::Stopped });
@@ -273,7 +273,7 @@ fn work_on_a_private_area_keeps_nobody_away_and_is_kept_from_nowhere() {
 
 #[test]
 fn those_of_a_group_go_to_different_racks() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     for (number, rack) in ["a", "a", "b"].into_iter().enumerate() {
         let node = NodeId(story.state.persistent().next_node);
         story.done(Command::JoinNode {
@@ -292,7 +292,7 @@ fn those_of_a_group_go_to_different_racks() {
 
 #[test]
 fn cpu_is_promised_four_times_and_memory_once() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     story.node(Role::Active, 64);
     let busy = |i: usize| {
         let resources = Resources { cpu_millis: 8_000, memory_bytes: GIB };
@@ -307,7 +307,7 @@ fn cpu_is_promised_four_times_and_memory_once() {
 
 #[test]
 fn drain_moves_everything_a_few_at_a_time() {
-    let mut story = Story::with_nodes(3);
+    let mut story = TestCluster::with_nodes(3);
     let home: Arc<[Arc<[NodeId]>]> = Arc::new([Arc::new([N1])]);
     let all: Vec<ContainerId> =
         (0..6).map(|i| story.run(ContainerSpec { preferred_owners: home.clone(), ..spec(&format!("c{i}")) })).collect();
@@ -324,7 +324,7 @@ fn drain_moves_everything_a_few_at_a_time() {
 
 #[test]
 fn drain_names_what_has_nowhere_to_go() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let stuck = story.run(ContainerSpec { possible_owners: Arc::new([N1]), ..spec("stuck") });
     story.run(ContainerSpec { preferred_owners: Arc::new([Arc::new([N1])]), ..spec("free") });
     story.done(drain(N1));
@@ -338,7 +338,7 @@ fn drain_names_what_has_nowhere_to_go() {
 
 #[test]
 fn drain_waits_for_one_blocked_handover_but_not_with_the_rest() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let home: Arc<[Arc<[NodeId]>]> = Arc::new([Arc::new([N1])]);
     let all: Vec<ContainerId> =
         (0..4).map(|i| story.run(ContainerSpec { preferred_owners: home.clone(), ..spec(&format!("c{i}")) })).collect();
@@ -357,7 +357,7 @@ fn drain_waits_for_one_blocked_handover_but_not_with_the_rest() {
 
 #[test]
 fn handover_whose_target_is_cordoned_goes_back() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.run(spec("web"));
     story.done(Command::MoveContainer { container: web, target: Some(N2) });
     story.done(Command::SetNodeIntent { node: N2, intent: IntentOrder::Cordon });
@@ -367,7 +367,7 @@ fn handover_whose_target_is_cordoned_goes_back() {
 
 #[test]
 fn node_that_shuts_down_does_not_get_back_what_it_gave_up() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.run(sized("web", 8));
     story.close(web, End::Stopped);
     story.plan();
@@ -376,7 +376,7 @@ fn node_that_shuts_down_does_not_get_back_what_it_gave_up() {
 
 #[test]
 fn plan_is_the_same_for_the_same_input_and_changes_nothing() {
-    let mut story = Story::with_nodes(3);
+    let mut story = TestCluster::with_nodes(3);
     for i in 0..12 {
         story.create(sized(&format!("c{i}"), 1 + i % 3));
     }
@@ -390,15 +390,15 @@ fn plan_is_the_same_for_the_same_input_and_changes_nothing() {
 
 #[test]
 fn grouped_planning_decides_as_one_by_one_would() {
-    let mut grouped = Story::with_nodes(3);
-    let mut single = Story::with_nodes(3);
+    let mut grouped = TestCluster::with_nodes(3);
+    let mut single = TestCluster::with_nodes(3);
     for i in 0..20 {
         let spec = || ContainerSpec { priority: 100 + (i % 4) as u16, ..sized(&format!("c{i}"), 1 + i % 3) };
         grouped.create(spec());
         single.create(spec());
     }
     grouped.plan();
-    let next = |story: &Story| story.state.unplaced().find(|container| container.decision.is_none()).cloned();
+    let next = |story: &TestCluster| story.state.unplaced().find(|container| container.decision.is_none()).cloned();
     while let Some(container) = next(&single) {
         let mut decision = explain(&single.state, &container);
         let (id, after) = (container.id, container.epoch);
@@ -412,9 +412,9 @@ fn grouped_planning_decides_as_one_by_one_would() {
         };
         single.done(command);
     }
-    let places = |story: &Story| story.state.containers().map(|c| story.on(c.id)).collect::<Vec<_>>();
+    let places = |story: &TestCluster| story.state.containers().map(|c| story.on(c.id)).collect::<Vec<_>>();
     assert_eq!(places(&grouped), places(&single));
-    let why = |story: &Story| {
+    let why = |story: &TestCluster| {
         let decisions = story.state.containers().map(|c| story.state.decision(c.decision.unwrap()).unwrap().clone());
         decisions.map(|d| (d.chosen, d.candidates.clone(), d.feasible, d.rejections.clone())).collect::<Vec<_>>()
     };
@@ -422,7 +422,7 @@ fn grouped_planning_decides_as_one_by_one_would() {
 }
 
 /// `node` reports on the only storage.
-fn finds(story: &mut Story, node: NodeId, fault: &str) {
+fn finds(story: &mut TestCluster, node: NodeId, fault: &str) {
     let finding = StorageFinding { fault: fault.into(), ..StorageFinding::default() };
     let report = Arc::new(NodeReport {
         storages: Arc::new(BTreeMap::from([(name("shared"), finding)])),
@@ -434,7 +434,7 @@ fn finds(story: &mut Story, node: NodeId, fault: &str) {
 
 #[test]
 fn storage_lost_on_a_node_moves_what_needs_it_and_nothing_else() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let disks = name("disks");
     let kind = StorageKind::Directory { path: "/srv/disks".into() };
     story.done(Command::RegisterStorage { name: disks.clone(), kind });
@@ -464,7 +464,7 @@ fn storage_lost_on_a_node_moves_what_needs_it_and_nothing_else() {
 /// once.
 #[test]
 fn what_failed_before_a_loss_was_known_is_not_charged() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.run(spec("web"));
     let (on, early) = (story.on(web).expect("it runs"), story.now);
     story.close(web, End::Exited(Exit::Code(1)));
@@ -491,7 +491,7 @@ fn what_failed_before_a_loss_was_known_is_not_charged() {
 fn moves_and_holds_for_a_loss_that_was_not_known_are_not_charged() {
     let none = Budget { max: Some(0), period: None };
     let restart = RestartPolicy { budget: none, ..RestartPolicy::default() };
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let moved = story.run(ContainerSpec { restart, ..spec("moved") });
     let on = story.on(moved).expect("it runs");
     let held = story.run(ContainerSpec { restart, possible_owners: Arc::new([on]), ..spec("held") });
@@ -532,7 +532,7 @@ fn moves_and_holds_for_a_loss_that_was_not_known_are_not_charged() {
 
 #[test]
 fn storage_lost_everywhere_moves_nothing_and_unknown_is_no_fault() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.run(spec("web"));
     let on = story.on(web).expect("it runs");
     for node in [N1, N2, NodeId(3)] {
@@ -553,7 +553,7 @@ fn storage_lost_everywhere_moves_nothing_and_unknown_is_no_fault() {
 
 #[test]
 fn what_lies_on_a_local_storage_waits_for_its_own_node() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let disks = name("disks");
     story
         .done(Command::RegisterStorage { name: disks.clone(), kind: StorageKind::Local { path: "/srv/disks".into() } });

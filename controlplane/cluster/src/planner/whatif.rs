@@ -520,9 +520,9 @@ mod tests {
     use super::*;
     use crate::command::SettingsChange;
     use crate::model::container::Class;
-    use crate::story::{GIB, Story, spec};
+    use crate::test_cluster::{GIB, TestCluster, spec};
 
-    fn ask(story: &Story, question: &Question) -> Result<Forecast, Refusal> {
+    fn ask(story: &TestCluster, question: &Question) -> Result<Forecast, Refusal> {
         foresee(&story.state, &Observed::default(), story.now, question)
     }
 
@@ -551,7 +551,7 @@ mod tests {
 
     #[test]
     fn foreseen_drain_is_the_drain_that_happens() {
-        let mut story = Story::with_nodes(3);
+        let mut story = TestCluster::with_nodes(3);
         let first = |spec| ContainerSpec { preferred_owners: [[NodeId(1)].into()].into(), ..spec };
         let all: Vec<_> =
             [1, 2, 1, 3, 1].iter().zip(1..).map(|(gib, at)| story.run(first(sized(&format!("c{at}"), *gib)))).collect();
@@ -573,7 +573,7 @@ mod tests {
 
     #[test]
     fn drain_names_what_stays_and_the_remedy() {
-        let mut story = Story::with_nodes(2);
+        let mut story = TestCluster::with_nodes(2);
         story.run(ContainerSpec { possible_owners: [NodeId(1)].into(), ..spec("db") });
         let forecast = ask(&story, &about(drain(1))).expect("a drain is accepted");
         assert_eq!(lines(&forecast), ["db blocked on n1"]);
@@ -582,7 +582,7 @@ mod tests {
 
     #[test]
     fn loss_shows_failovers_and_what_stays_down() {
-        let mut story = Story::with_nodes(1);
+        let mut story = TestCluster::with_nodes(1);
         story.run(sized("web", 5));
         story.run(ContainerSpec { class: Class::None, ..spec("scratch") });
         let like = Arc::new(sized("web", 2));
@@ -598,7 +598,7 @@ mod tests {
 
     #[test]
     fn stop_shows_the_container_that_takes_its_room() {
-        let mut story = Story::with_nodes(0);
+        let mut story = TestCluster::with_nodes(0);
         let web = story.run(sized("web", 5));
         story.create(sized("batch", 5));
         story.plan();
@@ -610,7 +610,7 @@ mod tests {
 
     #[test]
     fn what_happens_anyway_is_left_out() {
-        let mut story = Story::with_nodes(2);
+        let mut story = TestCluster::with_nodes(2);
         let (web, db) = (story.run(spec("web")), story.run(spec("db")));
         story.done(Command::MoveContainer { container: db, target: None });
         let forecast = ask(&story, &about(Command::RestartContainer { container: web })).expect("accepted");
@@ -619,9 +619,9 @@ mod tests {
 
     #[test]
     fn digest_changes_with_a_target_and_not_with_unrelated_entries() {
-        let mut story = Story::with_nodes(3);
+        let mut story = TestCluster::with_nodes(3);
         let web = story.run(spec("web"));
-        let digest = |story: &Story| ask(story, &about(drain(1))).expect("accepted").digest(b"drain");
+        let digest = |story: &TestCluster| ask(story, &about(drain(1))).expect("accepted").digest(b"drain");
         let first = digest(&story);
         story.pass(Span::seconds(60));
         story.done(Command::AnnotateContainer {
@@ -636,7 +636,7 @@ mod tests {
 
     #[test]
     fn refused_command_is_refused_in_its_plan() {
-        let mut story = Story::with_nodes(1);
+        let mut story = TestCluster::with_nodes(1);
         let web = story.run(sized("web", 5));
         let in_place = Command::MoveContainer { container: web, target: Some(NodeId(1)) };
         assert_eq!(ask(&story, &about(in_place.clone())).err(), Some(Refusal::Rejected(story.refused(in_place))));

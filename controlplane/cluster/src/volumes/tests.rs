@@ -14,15 +14,15 @@ use crate::model::node::Role;
 use crate::model::report::{NodeReport, StorageFinding};
 use crate::model::time::Span;
 use crate::planner::{self, Question};
-use crate::story::{GIB, Story, name, spec};
+use crate::test_cluster::{GIB, TestCluster, name, spec};
 use crate::{Command, IntentOrder, Reported, level};
 
 const N: [NodeId; 4] = [NodeId(0), NodeId(1), NodeId(2), NodeId(3)];
 const REPLACE_AFTER: Span = Span::seconds(600);
 
 /// Nodes in these failure domains, with the storage `own`.
-fn cluster(domains: &[&str]) -> Story {
-    let mut story = Story::bare();
+fn cluster(domains: &[&str]) -> TestCluster {
+    let mut story = TestCluster::bare();
     let kind =
         StorageKind::Mirror { path: "/srv".into(), bytes: GIB, first_port: 20_000, replace_after: REPLACE_AFTER };
     story.done(Command::RegisterStorage { name: name("own"), kind });
@@ -35,7 +35,7 @@ fn cluster(domains: &[&str]) -> Story {
     story
 }
 
-fn has_free(story: &mut Story, node: NodeId, percent: u64) {
+fn has_free(story: &mut TestCluster, node: NodeId, percent: u64) {
     let finding = StorageFinding { bytes_total: 100 * GIB, bytes_free: percent * GIB, ..StorageFinding::default() };
     let storages = Arc::new([(name("own"), finding)].into());
     let report = Arc::new(NodeReport { storages, feature_level: level::VOLUMES, ..NodeReport::default() });
@@ -46,20 +46,20 @@ fn mirrored(text: &str) -> ContainerSpec {
     ContainerSpec { storage: name("own"), ..spec(text) }
 }
 
-fn mirror(story: &Story, id: ContainerId) -> Mirror {
+fn mirror(story: &TestCluster, id: ContainerId) -> Mirror {
     Mirror::clone(story.state.mirror(id.into(), &name("own")).expect("it has one"))
 }
 
-fn current(story: &Story, id: ContainerId) -> Vec<NodeId> {
+fn current(story: &TestCluster, id: ContainerId) -> Vec<NodeId> {
     mirror(story, id).current().map(|copy| copy.node).collect()
 }
 
-fn says(story: &mut Story, id: ContainerId, node: NodeId, state: CopyState, ask: Option<MirrorAsk>) {
+fn says(story: &mut TestCluster, id: ContainerId, node: NodeId, state: CopyState, ask: Option<MirrorAsk>) {
     reports(story, id, node, |finding| (finding.state, finding.ask) = (state, ask));
 }
 
 /// Repeats the node's last report of its copy, with a change.
-fn reports(story: &mut Story, id: ContainerId, node: NodeId, change: impl FnOnce(&mut MirrorFinding)) {
+fn reports(story: &mut TestCluster, id: ContainerId, node: NodeId, change: impl FnOnce(&mut MirrorFinding)) {
     let (volume, storage, version) = (id.into(), name("own"), mirror(story, id).version);
     let (state, usage) = mirror(story, id).copy_on(node).map(|it| (it.state.clone(), it.usage)).unwrap_or_default();
     let (address, has_removed, ask, result) = Default::default();
@@ -80,7 +80,7 @@ fn reports(story: &mut Story, id: ContainerId, node: NodeId, change: impl FnOnce
 }
 
 /// Brings the second copy up to date from the first.
-fn sync(story: &mut Story, id: ContainerId) {
+fn sync(story: &mut TestCluster, id: ContainerId) {
     let source = current(story, id)[0];
     let target = mirror(story, id).peer_of(source).expect("it has two copies").node;
     says(story, id, source, CopyState::Ready, Some(MirrorAsk::Open));
@@ -89,14 +89,14 @@ fn sync(story: &mut Story, id: ContainerId) {
     story.plan();
 }
 
-fn run_whole(story: &mut Story, text: &str) -> ContainerId {
+fn run_whole(story: &mut TestCluster, text: &str) -> ContainerId {
     let id = story.run(mirrored(text));
     sync(story, id);
     id
 }
 
 #[track_caller]
-fn assert_alarm(story: &Story, words: &str) {
+fn assert_alarm(story: &TestCluster, words: &str) {
     let all = alarms(&story.state, &|_| false);
     assert!(matches!(&all[..], [only] if only.text.contains(words)), "{all:?}");
 }
@@ -132,12 +132,16 @@ fn update_may_repair_the_node_of_a_stale_copy_and_touches_no_other() {
         story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
     }
     says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
-    let next = |story: &Story| updates::next(&story.state, &LeaderView::default(), story.now).unwrap();
-    let entered = |story: &Story, node| story.state.updates().nodes[&node].entered;
-    let advance =
-        |story: &Story, node, to| UpdateCommand::Advance { node, entered: entered(story, node), to, output: None };
+    let next = |story: &TestCluster| updates::next(&story.state, &LeaderView::default(), story.now).unwrap();
+    let entered = |story: &TestCluster, node| story.state.updates().nodes[&node].entered;
+    let advance = |story: &TestCluster, node, to| UpdateCommand::Advance {
+        node,
+        entered: entered(story, node),
+        to,
+        output: None,
+    };
     let waits = Next::Wait("the copies on storage own".to_owned());
-    let retry = |story: &mut Story, node| {
+    let retry = |story: &mut TestCluster, node| {
         let options = UpdateOptions { step_max: Span::seconds(60), always_reboot: false, stop_blocked: false };
         story.done(Command::Update(UpdateCommand::Begin { nodes: [node].into(), options }));
         assert_eq!(next(story), waits);
@@ -206,7 +210,7 @@ fn shared_disk_keeps_its_copies_through_changes_until_it_is_removed() {
 fn stale_copy_counts_neither_for_the_reserve_nor_for_a_failover() {
     let mut story = cluster(&["", "", ""]);
     let web = run_whole(&mut story, "web");
-    let bound = |story: &Story| planner::capacity(&story.state).losses.iter().map(|loss| loss.bound).sum::<u32>();
+    let bound = |story: &TestCluster| planner::capacity(&story.state).losses.iter().map(|loss| loss.bound).sum::<u32>();
     assert_eq!(bound(&story), 0);
     says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
     assert_eq!(bound(&story), 1);
@@ -250,7 +254,7 @@ fn move_to_a_third_node_waits_for_its_copy() {
 }
 
 /// Returns a group whose drain from node-1 waits for copies on node-3, while node-2 is cordoned.
-fn group_on_its_way() -> (Story, [ContainerId; 2]) {
+fn group_on_its_way() -> (TestCluster, [ContainerId; 2]) {
     let mut story = cluster(&["", "", ""]);
     story.done(Command::Group(GroupCommand::Add { group: name("shop"), spec: Arc::default() }));
     let group = GroupMember { group: name("shop"), after: "".parse().unwrap(), optional: false };
@@ -271,13 +275,13 @@ fn group_on_its_way() -> (Story, [ContainerId; 2]) {
     (story, members)
 }
 
-fn target_of_group(story: &Story) -> Option<NodeId> {
+fn target_of_group(story: &TestCluster) -> Option<NodeId> {
     story.state.group(&name("shop")).unwrap().node
 }
 
 #[test]
 fn group_whose_target_fails_during_the_sync_runs_on_and_gets_another() {
-    let failures: [fn(&mut Story, ContainerId); 3] = [
+    let failures: [fn(&mut TestCluster, ContainerId); 3] = [
         |story, _| story.lose(N[3]),
         |story, member| says(story, member, N[3], CopyState::Failed("no disk".into()), None),
         |story, _| {
@@ -326,7 +330,7 @@ fn copy_of_a_node_that_stays_away_is_made_anew_where_there_is_room() {
     let web = run_whole(&mut story, "web");
     story.lose(N[2]);
     says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
-    let nodes_after = |story: &mut Story, span| {
+    let nodes_after = |story: &mut TestCluster, span| {
         story.pass(span);
         story.plan();
         mirror(story, web).copies.iter().map(|copy| copy.node).collect::<Vec<_>>()
@@ -343,7 +347,7 @@ fn copy_of_a_node_that_stays_away_is_made_anew_where_there_is_room() {
 fn lost_files_are_made_anew_only_under_a_new_name() {
     let mut story = cluster(&["", ""]);
     let web = run_whole(&mut story, "web");
-    let order = |story: &Story| watched(&story.state, N[2]).remove(0).mirror.unwrap();
+    let order = |story: &TestCluster| watched(&story.state, N[2]).remove(0).mirror.unwrap();
     let (before, missing) = (order(&story), || CopyState::Failed("its files are missing".into()));
     says(&mut story, web, N[2], missing(), Some(MirrorAsk::Renew));
     says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
@@ -352,14 +356,14 @@ fn lost_files_are_made_anew_only_under_a_new_name() {
     assert!(order(&story).is_fresh && order(&story).own.unwrap().born > before.own.unwrap().born);
 }
 
-fn lead(story: &mut Story) {
+fn lead(story: &mut TestCluster) {
     for command in steps(&story.state, story.now).commands.into_values() {
         story.done(command);
     }
 }
 
 /// Takes the leader's steps, and ends the run that is under way with `fault`.
-fn end_run(story: &mut Story, fault: &str) {
+fn end_run(story: &mut TestCluster, fault: &str) {
     lead(story);
     let run = story.state.backups().runs.values().find(|run| run.attempt.is_some()).expect("a run is under way");
     let end = RunEnd { run: run.number, losses: run.losses, fault: fault.into(), ..RunEnd::default() };
@@ -367,7 +371,7 @@ fn end_run(story: &mut Story, fault: &str) {
 }
 
 /// Returns a running container whose first copy has been made, and which has stopped for the last.
-fn stopped_for_its_move(story: &mut Story) -> ContainerId {
+fn stopped_for_its_move(story: &mut TestCluster) -> ContainerId {
     let container = story.run(spec("web"));
     let order =
         StorageMove { container, storage: name("own"), node: N[2], disk_bytes: 0, is_final: false, restarts: false };
@@ -378,7 +382,7 @@ fn stopped_for_its_move(story: &mut Story) -> ContainerId {
     container
 }
 
-fn discards(story: &Story) -> Vec<(String, u64)> {
+fn discards(story: &TestCluster) -> Vec<(String, u64)> {
     let of = |work: &Work| match work {
         Work::Discard { storage, failed_move, .. } => Some((storage.to_string(), *failed_move)),
         _ => None,

@@ -4,7 +4,7 @@ pub(super) mod snapshots;
 mod batch;
 mod before;
 mod copy;
-mod moving_in;
+mod import;
 mod set;
 mod attachments;
 pub(super) mod wait;

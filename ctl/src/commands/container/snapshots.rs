@@ -146,7 +146,7 @@ pub async fn run(session: &Session, command: Data) -> Result<()> {
             work(session, asked, &container, wait, words).await
         }
         Data::Import { spec, from: Some(from), plan, node, wait, .. } => {
-            super::moving_in::run(session, *spec, &from, plan, &node.unwrap_or_default(), wait).await
+            super::import::run(session, *spec, &from, plan, &node.unwrap_or_default(), wait).await
         }
         Data::Import { spec, archive, wait, .. } => {
             let (name, archive) = (spec.name().to_owned(), archive.unwrap_or_default());

@@ -13,7 +13,7 @@ mod changes;
 mod excludes;
 mod extract;
 mod files;
-pub(super) mod move_in;
+pub(super) mod import;
 pub mod link;
 pub mod relay;
 mod repository;

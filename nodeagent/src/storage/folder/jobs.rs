@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::layout::{IMAGE, Layout, image_of, refresh};
 use super::{Folder, Images};
 use crate::host::files::make_folder;
-use crate::storage::backup::{BackupError, move_in, restore};
+use crate::storage::backup::{BackupError, import, restore};
 use crate::storage::block::fence::return_delegation;
 use crate::storage::block::image;
 use crate::storage::claims::Claim;
@@ -85,7 +85,7 @@ enum Operation {
         cluster: String,
         from: u64,
     },
-    MoveIn(move_in::ImportPlan),
+    MoveIn(import::ImportPlan),
 }
 
 /// The result or the progress of a job.
@@ -157,7 +157,7 @@ impl JobPlan {
                 }))
             }
             AreaOperation::Adopt { from } => Operation::Adopt { cluster: claim.cluster.to_string(), from: from.0 },
-            AreaOperation::MoveIn { upload, name } => Operation::MoveIn(move_in::ImportPlan {
+            AreaOperation::MoveIn { upload, name } => Operation::MoveIn(import::ImportPlan {
                 upload: upload.to_string(),
                 name: name.to_string(),
                 image: folder.image_for_restore(area, spec)?,
@@ -236,7 +236,7 @@ impl JobPlan {
             }),
             Operation::MoveIn(plan) => replace(place(), |to| {
                 let places = [self.templates.as_ref().unwrap_or(&self.storage), &storage.restoring(container), to];
-                move_in::area(plan, places, &mut progress_lines())?;
+                import::area(plan, places, &mut progress_lines())?;
                 settle(to)
             }),
             Operation::Adopt { cluster, from } => {

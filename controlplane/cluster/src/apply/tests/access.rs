@@ -8,7 +8,7 @@ use crate::model::ids::*;
 use crate::model::node::Role;
 use crate::model::time::{Span, WallTime};
 use crate::state::{PersistentState, State};
-use crate::story::*;
+use crate::test_cluster::*;
 
 const ALICE: SecretHash = SecretHash(1 << 96);
 const DOOR: SecretHash = SecretHash(2 << 96);
@@ -17,8 +17,8 @@ fn token(secret: SecretHash, expires: Option<WallTime>) -> AccountToken {
     AccountToken { secret, label: "laptop".into(), created: WallTime(0), expires }
 }
 
-fn with_alice() -> Story {
-    let mut story = Story::bare();
+fn with_alice() -> TestCluster {
+    let mut story = TestCluster::bare();
     story.done(Command::SetAccount { name: name("alice"), role: AccountRole::Viewer, token: token(ALICE, None) });
     story
 }
@@ -42,7 +42,7 @@ fn join_request(called: &str, number: u128, votes: bool) -> Command {
     }))
 }
 
-fn issue_join_token(story: &mut Story, members: u32, nodes: u32) {
+fn issue_join_token(story: &mut TestCluster, members: u32, nodes: u32) {
     let expires = WallTime(story.now.0 + 3_600_000);
     story.done(Command::AddJoinToken(JoinToken { secret: DOOR, members, nodes, expires, for_node: None }));
 }
@@ -70,7 +70,7 @@ fn a_removed_account_has_no_token_and_a_replaced_token_has_ended() {
 
 #[test]
 fn a_join_token_is_counted_and_a_repetition_is_not() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     issue_join_token(&mut story, 1, 1);
     story.done(join_request("m9", 1, true));
     assert_eq!(story.state.join_token(DOOR).map(|it| (it.members, it.nodes)), Some((0, 1)));
@@ -84,7 +84,7 @@ fn a_join_token_is_counted_and_a_repetition_is_not() {
 
 #[test]
 fn a_machine_is_admitted_whole_or_not_at_all() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     let taken = story.node(Role::Active, 4);
     let taken = story.state.node(taken).expect("there").name.clone();
     issue_join_token(&mut story, 2, 0);
@@ -97,7 +97,7 @@ fn a_machine_is_admitted_whole_or_not_at_all() {
 
 #[test]
 fn a_node_that_shows_its_secret_becomes_a_member_and_stays_the_same_node() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     let feature_level = crate::level::SHUTDOWN - 1;
     story.state = State::restore(PersistentState { feature_level, ..story.state.persistent().clone() });
     issue_join_token(&mut story, 2, 1);
@@ -115,7 +115,7 @@ fn a_node_that_shows_its_secret_becomes_a_member_and_stays_the_same_node() {
 
 #[test]
 fn an_expired_join_token_admits_nobody() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     issue_join_token(&mut story, 1, 0);
     story.pass(Span::seconds(3_601));
     assert!(story.refused(join_request("m9", 1, true)).to_string().contains("expired"));
@@ -123,7 +123,7 @@ fn an_expired_join_token_admits_nobody() {
 
 #[test]
 fn a_token_for_a_node_renews_its_secret_alone() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     let node = story.node(Role::Active, 4);
     let called = story.state.node(node).expect("there").name.clone();
     let expires = WallTime(story.now.0 + 1_000);
@@ -137,7 +137,7 @@ fn a_token_for_a_node_renews_its_secret_alone() {
 
 #[test]
 fn encryption_cannot_be_refused_to_everybody() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     let before = story.state.hash();
     let none = Authorities { certificates: Arc::default(), accepts_plain: false };
     story.refused(Command::SetAuthorities(none));

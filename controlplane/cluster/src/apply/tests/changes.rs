@@ -6,7 +6,7 @@ use crate::model::container::*;
 use crate::model::ids::*;
 use crate::model::resources::Resources;
 use crate::state::Claim;
-use crate::story::*;
+use crate::test_cluster::*;
 
 const N1: NodeId = NodeId(1);
 const GIB: u64 = 1 << 30;
@@ -31,14 +31,14 @@ fn with_memory(gib: u64) -> ContainerSpec {
 }
 
 /// Returns the digest of the spec that its node gets.
-fn told(story: &Story, web: ContainerId) -> SpecDigest {
+fn told(story: &TestCluster, web: ContainerId) -> SpecDigest {
     let wanted = WantedSpec::of(&story.state, story.container(web), Claim::Owner).expect("all of it is registered");
     SpecDigest::of(&wanted)
 }
 
 #[test]
 fn what_is_applied_twice_is_created_once_and_then_changes_nothing() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     story.done(later(spec("web")));
     let state = story.state.clone();
     let web = state.container_named(&name("web")).expect("it was created").id;
@@ -49,7 +49,7 @@ fn what_is_applied_twice_is_created_once_and_then_changes_nothing() {
 
 #[test]
 fn what_a_node_needs_a_start_for_waits_for_the_next_epoch() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let web = story.run(spec("web"));
     let (before, used) = (told(&story, web), story.state.used(N1));
     let command: Arc<[Box<str>]> = Arc::new(["serve".into()]);
@@ -77,7 +77,7 @@ fn what_a_node_needs_a_start_for_waits_for_the_next_epoch() {
 
 #[test]
 fn templates_of_the_running_epoch_stay_in_use() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let web = story.run(spec("web"));
     story.template("alpine", crate::model::template::TemplateKind::Os, "");
     story.done(later(ContainerSpec { template: name("alpine"), ..spec("web") }));
@@ -90,7 +90,7 @@ fn templates_of_the_running_epoch_stay_in_use() {
 
 #[test]
 fn nothing_is_stopped_to_become_what_fits_nowhere() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.run(spec("web"));
     let before = story.container(web).clone();
     let refusal = story.refused(apply(with_memory(1_000), ChangeOfSpec::ByRestart));
@@ -105,7 +105,7 @@ fn nothing_is_stopped_to_become_what_fits_nowhere() {
 
 #[test]
 fn private_areas_stay_where_they_are() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let disks = crate::model::storage::StorageKind::Directory { path: "/srv/disks".into() };
     story.done(Command::RegisterStorage { name: name("disks"), kind: disks });
     let moved = ContainerSpec { storage: name("disks"), ..spec("web") };
@@ -118,7 +118,7 @@ fn private_areas_stay_where_they_are() {
 
 #[test]
 fn what_a_target_gets_ready_for_does_not_change() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.run(spec("web"));
     story.done(Command::MoveContainer { container: web, target: None });
     story.refused(later(with_memory(2)));
@@ -127,7 +127,7 @@ fn what_a_target_gets_ready_for_does_not_change() {
 
 #[test]
 fn resources_change_while_it_runs_if_its_node_has_room() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let web = story.run(spec("web"));
     let before = told(&story, web);
     let set = |memory_bytes| Command::SetResources {
@@ -152,7 +152,7 @@ fn resources_change_while_it_runs_if_its_node_has_room() {
 
 #[test]
 fn revision_that_the_cluster_has_not_reached_is_a_conflict() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     story.done(Command::RaiseLevel { level: crate::level::NEWEST });
     let container = story.create(spec("web"));
     let annotate = |seen| Command::AnnotateContainer {

@@ -12,7 +12,7 @@ use crate::model::resources::Resources;
 use crate::model::template::TemplateKind;
 use crate::model::time::Span;
 use crate::placement::common_failure;
-use crate::story::*;
+use crate::test_cluster::*;
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -27,7 +27,7 @@ fn exited(code: i32) -> End {
 
 #[test]
 fn bad_specs_are_refused_with_the_field() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let long = "x".repeat(65 << 10);
     let tier = |nodes: &[NodeId]| -> Arc<[Arc<[NodeId]>]> { Arc::new([nodes.into()]) };
     let resources = |cpu_millis, memory_bytes| Resources { cpu_millis, memory_bytes };
@@ -68,7 +68,7 @@ fn bad_specs_are_refused_with_the_field() {
 }
 
 /// Returns `count` application templates, from `app-0` on.
-fn with_applications(story: &mut Story, count: usize) -> Vec<Name> {
+fn with_applications(story: &mut TestCluster, count: usize) -> Vec<Name> {
     let names: Vec<Name> = (0..count).map(|number| name(&format!("app-{number}"))).collect();
     names.iter().for_each(|name| story.template(name.as_str(), TemplateKind::Application, "templates/app"));
     names
@@ -76,7 +76,7 @@ fn with_applications(story: &mut Story, count: usize) -> Vec<Name> {
 
 #[test]
 fn layers_are_application_templates_each_once_over_an_os() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let apps = with_applications(&mut story, 17);
     story.template("bare", TemplateKind::Application, "");
     let over = |template: &str, apps: &[Name]| ContainerSpec {
@@ -101,7 +101,7 @@ fn layers_are_application_templates_each_once_over_an_os() {
 
 #[test]
 fn templates_laid_over_others_are_kept_while_a_container_is_made_of_them() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let apps = with_applications(&mut story, 2);
     story.reports_templates(N1, &[]);
     let id = story.run(ContainerSpec { application_templates: apps.clone().into(), ..spec("a") });
@@ -140,7 +140,7 @@ fn what_a_spec_is_made_of_counts_in_its_hash_and_nothing_that_it_does_not_say() 
 
 #[test]
 fn name_is_free_again_after_deletion_and_the_id_is_not() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let first = story.run(spec("web"));
     assert!(matches!(story.refused(create(spec("web"))), Rejected::NameTaken { .. }));
     story.done(Command::SetDesired { container: first, desired: Desired::Deleted });
@@ -154,7 +154,7 @@ fn name_is_free_again_after_deletion_and_the_id_is_not() {
 
 #[test]
 fn stopping_keeps_the_claim_until_the_epoch_is_closed() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let web = story.run(spec("web"));
     story.done(Command::SetDesired { container: web, desired: Desired::Stopped });
     assert_eq!(story.order(web), Order::Stop { then: AfterStop::Rest });
@@ -167,7 +167,7 @@ fn stopping_keeps_the_claim_until_the_epoch_is_closed() {
 
 #[test]
 fn restart_closes_the_epoch_and_begins_the_next_in_place() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.run(spec("web"));
     let (home, _) = (story.on(web).unwrap(), story.run(spec("other")));
     story.done(Command::RestartContainer { container: web });
@@ -186,7 +186,7 @@ fn restart_policy_says_which_ends_are_final() {
         (RestartCondition::OnFailure, End::Exited(Exit::Signal(9)), true),
         (RestartCondition::Never, exited(2), false),
     ] {
-        let mut story = Story::with_nodes(1);
+        let mut story = TestCluster::with_nodes(1);
         let restart = RestartPolicy { condition, ..RestartPolicy::default() };
         let web = story.run(ContainerSpec { restart, ..spec("web") });
         story.close(web, end);
@@ -198,7 +198,7 @@ fn restart_policy_says_which_ends_are_final() {
 
 #[test]
 fn node_that_cannot_start_it_is_left_out_until_it_ran_somewhere() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.create(spec("web"));
     story.plan();
     let first = story.on(web).unwrap();
@@ -213,7 +213,7 @@ fn node_that_cannot_start_it_is_left_out_until_it_ran_somewhere() {
 
 #[test]
 fn container_only_one_node_may_take_is_tried_there_again_and_on_another_at_once() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.create(ContainerSpec { possible_owners: [N1, N2].into(), ..spec("web") });
     story.done(Command::SetNodeIntent { node: N2, intent: IntentOrder::Cordon });
     for wait in [30, 60, 120, 240, 300, 300] {
@@ -238,10 +238,10 @@ fn container_only_one_node_may_take_is_tried_there_again_and_on_another_at_once(
 /// before.
 #[test]
 fn a_start_that_fails_alike_on_every_node_is_known_as_such() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let web = story.create(spec("web"));
     let missing = |epoch: u64| End::StartFailed { reason: format!("start c1/{epoch}: /bin/sh not found").into() };
-    let common = |story: &Story| common_failure(&story.state, story.container(web));
+    let common = |story: &TestCluster| common_failure(&story.state, story.container(web));
     for epoch in [1, 2] {
         story.plan();
         assert_eq!(common(&story), None, "a node is left to try");
@@ -262,7 +262,7 @@ fn a_start_that_fails_alike_on_every_node_is_known_as_such() {
 
 #[test]
 fn what_a_person_holds_or_does_not_want_to_run_is_not_tried_again() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.create(ContainerSpec { possible_owners: [N1].into(), ..spec("web") });
     let again = || Command::TryAgain { container: web };
     assert!(story.refused(again()).to_string().contains("does not wait"));
@@ -276,7 +276,7 @@ fn what_a_person_holds_or_does_not_want_to_run_is_not_tried_again() {
 
 #[test]
 fn report_of_another_epoch_node_or_incarnation_changes_nothing() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.run(spec("web"));
     let (node, epoch) = (story.on(web).unwrap(), story.container(web).epoch);
     let other = if node == N1 { N2 } else { N1 };
@@ -294,7 +294,7 @@ fn report_of_another_epoch_node_or_incarnation_changes_nothing() {
 
 #[test]
 fn status_moves_only_forward_within_an_epoch() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let web = story.run(spec("web"));
     story.observe(web, Observed::Starting);
     assert_eq!(story.state.status(web).unwrap().observed, Observed::Running);
@@ -305,7 +305,7 @@ fn status_moves_only_forward_within_an_epoch() {
 
 #[test]
 fn stale_epoch_is_refused() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.create(spec("web"));
     let assign = |node: NodeId, after: u64, incarnation: Incarnation| Command::Assign {
         container: web,
@@ -324,7 +324,7 @@ fn stale_epoch_is_refused() {
 
 #[test]
 fn apply_itself_refuses_what_is_not_feasible() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let web = story.create(ContainerSpec { possible_owners: Arc::new([N1]), ..spec("web") });
     let incarnation = story.incarnation(N2);
     let decision = chosen(web, N2);
@@ -334,7 +334,7 @@ fn apply_itself_refuses_what_is_not_feasible() {
 
 #[test]
 fn deliberate_moves_change_home_and_record_their_decision() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.run(spec("web"));
     let from = story.on(web).unwrap();
     assert!(matches!(
@@ -355,7 +355,7 @@ fn deliberate_moves_change_home_and_record_their_decision() {
 
 #[test]
 fn move_of_one_without_a_place_starts_it_there() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let home: Arc<[Arc<[NodeId]>]> = Arc::new([Arc::new([N1])]);
     let web = story.run(ContainerSpec { class: Class::None, preferred_owners: home, ..spec("web") });
     story.lose(N1);
@@ -368,7 +368,7 @@ fn move_of_one_without_a_place_starts_it_there() {
 
 #[test]
 fn annotations_change_key_by_key_and_stay_bounded() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let web = story.create(spec("web"));
     let annotate = |key: &str, value: Option<String>| Command::AnnotateContainer {
         container: web,
@@ -386,9 +386,9 @@ fn annotations_change_key_by_key_and_stay_bounded() {
 
 #[test]
 fn a_changed_policy_waits_for_the_next_epoch() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.run(spec("web"));
-    let policies = |story: &Story| {
+    let policies = |story: &TestCluster| {
         let container = story.container(web);
         (container.assignment().map(|assignment| assignment.on_quorum_loss), container.spec.on_quorum_loss)
     };
@@ -407,7 +407,7 @@ fn a_changed_policy_waits_for_the_next_epoch() {
 
 #[test]
 fn cores_are_promised_as_often_as_the_settings_say() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     story.node(Role::Active, 8);
     let change = |times| {
         let settings = Box::new(SettingsChange { cpu_overcommit: Some(times), ..SettingsChange::default() });
@@ -433,7 +433,7 @@ fn cores_are_promised_as_often_as_the_settings_say() {
 
 #[test]
 fn used_templates_and_storages_cannot_be_removed() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let web = story.run(spec("web"));
     let (template, storage) =
         (Command::RemoveTemplate { name: name("debian") }, Command::RemoveStorage { name: name("shared") });

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::disks::DiskCommand;
 use crate::placement::Rejection;
-use crate::story::{Story, name, spec};
+use crate::test_cluster::{TestCluster, name, spec};
 use crate::*;
 
 const LUN: &str = "/dev/disk/by-id/wwn-1";
@@ -29,15 +29,15 @@ fn created(spec: ContainerSpec) -> Command {
     Command::CreateContainer { spec: Arc::new(spec), annotations: Arc::default(), desired: Desired::Running }
 }
 
-fn finds(story: &mut Story, node: NodeId, device: Option<&str>) {
+fn finds(story: &mut TestCluster, node: NodeId, device: Option<&str>) {
     let devices = Arc::new(device.map(|fault| (name("pg"), fault.into())).into_iter().collect());
     let report = Arc::new(NodeReport { feature_level: level::DISKS, devices, ..NodeReport::default() });
     story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
 }
 
 /// Returns a cluster of four nodes with the disk `pg`.
-fn with_disk(backing: Backing) -> Story {
-    let mut story = Story::with_nodes(3);
+fn with_disk(backing: Backing) -> TestCluster {
+    let mut story = TestCluster::with_nodes(3);
     (1..=4).for_each(|node| finds(&mut story, NodeId(node), None));
     story.done(defined(backing, DiskMode::OneWriter));
     story
@@ -45,7 +45,7 @@ fn with_disk(backing: Backing) -> Story {
 
 /// Reports as the member's node would, and returns the command.
 fn says(
-    story: &mut Story,
+    story: &mut TestCluster,
     container: ContainerId,
     mount: Option<(u64, MountState)>,
     ask: Option<(u64, DiskAsk)>,
@@ -57,13 +57,13 @@ fn says(
     command
 }
 
-fn holder(story: &mut Story) -> Option<(ContainerId, u64)> {
+fn holder(story: &mut TestCluster) -> Option<(ContainerId, u64)> {
     story.plan();
     story.state.disk(&name("pg"))?.writer().map(|(holder, held)| (holder, held.number))
 }
 
 /// Returns a cluster in which the second of two members holds the disk, because its rank is lower.
-fn pair() -> (Story, [ContainerId; 2]) {
+fn pair() -> (TestCluster, [ContainerId; 2]) {
     let mut story = with_disk(image("shared", 1 << 30));
     let members = [("a", 50), ("b", 1)].map(|(called, rank)| story.run(member(called, "/srv", rank)));
     members.iter().for_each(|member| drop(says(&mut story, *member, None, None)));
@@ -152,7 +152,7 @@ fn a_drain_tries_a_member_that_fails_only_once() {
 
 #[test]
 fn an_order_to_format_ends_when_members_get_the_device_itself() {
-    let mut story = Story::with_nodes(3);
+    let mut story = TestCluster::with_nodes(3);
     let device = || Backing::Device { path: LUN.into() };
     let spec = Arc::new(DiskSpec { backing: device(), mode: DiskMode::OneWriter, together: false });
     story.done(about(DiskCommand::Create { spec, format: true }));
@@ -201,7 +201,7 @@ fn a_member_without_a_node_is_told_what_the_nodes_have_found() {
 #[test]
 fn a_recovery_leaves_the_disk_with_its_holder_and_skips_numbers() {
     let (mut story, [_, b]) = pair();
-    let (generation, survivor) = (Generation { number: 2, id: 1 }, Arc::new(crate::story::member(2)));
+    let (generation, survivor) = (Generation { number: 2, id: 1 }, Arc::new(crate::test_cluster::member(2)));
     let recovery = recovery::Recovery { generation, survivor, term: 9, logs: LogsRead::Majority };
     story.state = recovery::recover(&story.state, &recovery).expect("a later generation");
     assert_eq!(invariants::check(&story.state), []);

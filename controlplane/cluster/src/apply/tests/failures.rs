@@ -9,7 +9,7 @@ use crate::model::lease::Profile;
 use crate::model::settings::Settings;
 use crate::model::storage::StorageKind;
 use crate::model::time::Span;
-use crate::story::*;
+use crate::test_cluster::*;
 
 const N1: NodeId = NodeId(1);
 const SECOND: Span = Span::seconds(1);
@@ -24,7 +24,7 @@ fn times(max: u32) -> Budget {
 }
 
 /// Crashes a second after its start, and is placed when its delay is over. Returns the delay.
-fn crash_and_wait(story: &mut Story, id: ContainerId) -> Span {
+fn crash_and_wait(story: &mut TestCluster, id: ContainerId) -> Span {
     story.pass(SECOND);
     story.close(id, crash());
     let delay = story.container(id).failure_history().not_before.still(story.now);
@@ -36,7 +36,7 @@ fn crash_and_wait(story: &mut Story, id: ContainerId) -> Span {
 
 #[test]
 fn three_restarts_in_place_then_each_other_node_then_held() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.run(spec("web"));
     let mut nodes = Vec::new();
     for _ in 0..3 {
@@ -61,7 +61,7 @@ fn three_restarts_in_place_then_each_other_node_then_held() {
 #[test]
 fn held_one_is_tried_once_an_hour_and_a_manual_one_never() {
     for (priority, tried) in [(500, true), (0, false)] {
-        let mut story = Story::with_nodes(1);
+        let mut story = TestCluster::with_nodes(1);
         let once = RestartPolicy { budget: times(0), ..RestartPolicy::default() };
         let stay = times(0);
         let web = story.run(ContainerSpec { restart: once, failover: stay, priority, ..spec("web") });
@@ -80,7 +80,7 @@ fn held_one_is_tried_once_an_hour_and_a_manual_one_never() {
 
 #[test]
 fn a_system_that_reboots_starts_again_at_once_where_it_was() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     // The restart condition is about programs that end, and this one goes on.
     let never = RestartPolicy { condition: RestartCondition::Never, ..RestartPolicy::default() };
     let web = story.run(ContainerSpec { restart: never, ..spec("web") });
@@ -99,7 +99,7 @@ fn a_system_that_reboots_starts_again_at_once_where_it_was() {
 
 #[test]
 fn a_system_that_powers_off_stays_off_until_somebody_starts_it() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let web = story.run(spec("web"));
     story.pass(SECOND);
     story.close(web, End::Exited(Exit::PoweredOff));
@@ -112,7 +112,7 @@ fn a_system_that_powers_off_stays_off_until_somebody_starts_it() {
 
 #[test]
 fn ten_good_minutes_forgive_everything() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let web = story.run(spec("web"));
     for _ in 0..10 {
         story.pass(FORGIVEN_AFTER);
@@ -141,7 +141,7 @@ fn who_never_gets_well_is_not_started_again_in_place_for_ever_in_a_new_cluster()
 /// A container that was never healthy has not been healthy for ten minutes, however long it runs.
 #[test]
 fn only_good_minutes_forgive() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let web = story.run(spec("web"));
     let mut ends = |well: Span| {
         story.observe(web, Observed::Running);
@@ -164,16 +164,17 @@ fn only_good_minutes_forgive() {
 
 #[test]
 fn who_is_well_again_is_so_from_then_on() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let web = story.run(spec("web"));
     crash_and_wait(&mut story, web);
     story.observe(web, Observed::Running);
     let Assignment { node, incarnation, epoch, .. } = *story.container(web).assignment().expect("it runs");
-    let says =
-        |story: &mut Story, what| story.report(node, incarnation, web, epoch, what).expect("the owner may report");
+    let says = |story: &mut TestCluster, what| {
+        story.report(node, incarnation, web, epoch, what).expect("the owner may report")
+    };
     says(&mut story, Reported::Unready { fault: "ping: no answer".into(), ready_for: Span::ZERO });
     story.pass(FORGIVEN_AFTER);
-    let restarts = |story: &Story| {
+    let restarts = |story: &TestCluster| {
         let status = story.state.status(web).map(|status| &**status);
         story.container(web).spent(status, &story.state.settings().budgets, story.state.clock()).restarts
     };
@@ -186,7 +187,7 @@ fn who_is_well_again_is_so_from_then_on() {
 
 #[test]
 fn delay_ends_though_the_clock_was_ahead() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let web = story.run(spec("web"));
     let right = story.now;
     story.pass(Span::seconds(365 * 24 * 60 * 60));
@@ -203,7 +204,7 @@ fn delay_ends_though_the_clock_was_ahead() {
 
 #[test]
 fn what_can_run_nowhere_else_is_held_and_says_so() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     story
         .done(Command::RegisterStorage { name: name("disks"), kind: StorageKind::Local { path: "/srv/disks".into() } });
     let once = RestartPolicy { budget: times(0), ..RestartPolicy::default() };
@@ -219,7 +220,7 @@ fn what_can_run_nowhere_else_is_held_and_says_so() {
 /// Each part of a budget comes from the first that sets it: the container, its class, the cluster, the default.
 #[test]
 fn budgets_that_are_left_out_are_those_of_the_class_or_the_cluster() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let mut set = |class, restarts, failovers| {
         let budgets = Some((class, Budgets { restarts, failovers }));
         story.done(Command::UpdateSettings { settings: Box::new(SettingsChange { budgets, ..Default::default() }) });
@@ -252,7 +253,7 @@ fn budgets_that_are_left_out_are_those_of_the_class_or_the_cluster() {
 
 #[test]
 fn loss_of_a_node_spends_nothing() {
-    let mut story = Story::with_nodes(3);
+    let mut story = TestCluster::with_nodes(3);
     let web = story.run(spec("web"));
     let _other = story.run(spec("other"));
     story.pass(CARRIER_WITHIN);
@@ -265,7 +266,7 @@ fn loss_of_a_node_spends_nothing() {
 
 #[test]
 fn container_that_takes_nodes_down_is_held() {
-    let lost_twice = |story: &mut Story, others: bool, apart: Span| {
+    let lost_twice = |story: &mut TestCluster, others: bool, apart: Span| {
         let web = story.run(spec("web"));
         for _ in 0..2 {
             if others {
@@ -282,7 +283,7 @@ fn container_that_takes_nodes_down_is_held() {
         }
         web
     };
-    let mut story = Story::with_nodes(3);
+    let mut story = TestCluster::with_nodes(3);
     let web = lost_twice(&mut story, false, SECOND);
     let Unplaced::Held { reason } = story.reason(web) else { panic!("{:?}", story.reason(web)) };
     assert!(reason.contains("were lost soon after"), "{reason}");
@@ -293,11 +294,11 @@ fn container_that_takes_nodes_down_is_held() {
     assert!(story.on(web).is_some());
 
     for (others, apart) in [(true, SECOND), (false, CARRIER_WITHIN)] {
-        let mut story = Story::with_nodes(3);
+        let mut story = TestCluster::with_nodes(3);
         let web = lost_twice(&mut story, others, apart);
         assert!(story.on(web).is_some(), "beside others: {others}, after {apart}");
     }
-    let mut story = Story::with_nodes(3);
+    let mut story = TestCluster::with_nodes(3);
     let off = SettingsChange { carrier_guard: Some(false), ..SettingsChange::default() };
     story.done(Command::UpdateSettings { settings: Box::new(off) });
     let web = lost_twice(&mut story, false, SECOND);
@@ -307,7 +308,7 @@ fn container_that_takes_nodes_down_is_held() {
 /// It was assigned to a node that was lost already, so it never started there.
 #[test]
 fn assignment_alone_makes_no_carrier() {
-    let mut story = Story::with_nodes(3);
+    let mut story = TestCluster::with_nodes(3);
     let web = story.create(spec("web"));
     for _ in 0..3 {
         story.plan();
@@ -319,7 +320,7 @@ fn assignment_alone_makes_no_carrier() {
 
 #[test]
 fn container_on_hold_runs_on_and_is_started_by_nobody() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let hold = |container| Command::Hold { container, reason: "database repair".into() };
     let [ended, lost] = ["ended", "lost"].map(|name| story.run(spec(name)));
     for id in [ended, lost] {
@@ -344,7 +345,7 @@ fn container_on_hold_runs_on_and_is_started_by_nobody() {
 
 #[test]
 fn budget_is_given_anew_and_ends_a_hold_for_failures_alone() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let once = RestartPolicy { budget: times(1), ..RestartPolicy::default() };
     let stay = times(0);
     let web = story.run(ContainerSpec { restart: once, failover: stay, ..spec("web") });
@@ -367,7 +368,7 @@ fn budget_is_given_anew_and_ends_a_hold_for_failures_alone() {
 
 #[test]
 fn failover_on_request_keeps_home_and_waits_for_no_delay() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.run(spec("web"));
     let home = story.on(web);
     story.done(Command::FailOver { container: web, target: None });

@@ -9,7 +9,7 @@ use crate::model::ids::*;
 use crate::model::lease::Profile;
 use crate::model::node::{Health, Intent, NodeFacts, Role};
 use crate::state::Brake;
-use crate::story::*;
+use crate::test_cluster::*;
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -28,7 +28,7 @@ fn only(node: NodeId) -> Arc<[Arc<[NodeId]>]> {
 
 #[test]
 fn lost_node_gives_up_its_containers_only_after_the_receipt() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.run(ContainerSpec { preferred_owners: only(N1), ..spec("web") });
     assert_eq!(story.on(web), Some(N1));
     story.begin_fencing(N1, FenceCause::Silence).unwrap();
@@ -44,7 +44,7 @@ fn lost_node_gives_up_its_containers_only_after_the_receipt() {
 
 #[test]
 fn fencing_begins_once_and_only_for_the_current_incarnation() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let incarnation = story.incarnation(N1);
     let late = Command::BeginFencing { node: N1, incarnation: Incarnation(1), cause: FenceCause::Silence };
     assert!(matches!(story.refused(late), Rejected::StaleIncarnation { current, .. } if current == incarnation));
@@ -57,20 +57,20 @@ fn fencing_begins_once_and_only_for_the_current_incarnation() {
 #[test]
 fn proofs_by_time_or_by_hand_need_an_open_fencing_and_the_nodes_own_word_does_not() {
     for proof in [lease_over(), operator(), Proof::Confirmed { method: "ipmi".into(), evidence: "off".into() }] {
-        let mut story = Story::with_nodes(1);
+        let mut story = TestCluster::with_nodes(1);
         assert!(matches!(story.record_fenced(N1, proof.clone()), Err(Rejected::NotProof { .. })));
         story.begin_fencing(N1, FenceCause::Operator { reason: "drill".into() }).unwrap();
         story.record_fenced(N1, proof).unwrap();
     }
     for proof in [Proof::Left, Proof::Guard, Proof::Empty] {
-        let mut story = Story::with_nodes(1);
+        let mut story = TestCluster::with_nodes(1);
         story.record_fenced(N1, proof).unwrap();
     }
 }
 
 #[test]
 fn time_proves_nothing_about_a_node_of_class_f0() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     let weak = NodeFacts { class: FencingClass::F0, ..facts(8) };
     let node = story.node(Role::Active, 8);
     story.record_fenced(node, Proof::Left).unwrap();
@@ -84,14 +84,14 @@ fn time_proves_nothing_about_a_node_of_class_f0() {
 }
 
 /// Returns the events about fencing classes and awaited operators since `from`.
-fn said_of_classes(story: &Story, from: usize) -> Vec<String> {
+fn said_of_classes(story: &TestCluster, from: usize) -> Vec<String> {
     let is_one = |event: &&Event| matches!(event.kind(), "node-class-changed" | "fencing-awaits-operator");
     story.events[from..].iter().filter(is_one).map(|event| event.to_string()).collect()
 }
 
 #[test]
 fn class_that_changes_while_a_node_serves_is_said_and_counts() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let web = story.run(spec("web"));
     let node = story.on(web).unwrap();
     let (incarnation, from) = (story.incarnation(node), story.events.len());
@@ -119,7 +119,7 @@ fn class_that_changes_while_a_node_serves_is_said_and_counts() {
 
 #[test]
 fn fencing_of_a_node_whose_lease_proves_nothing_says_who_is_waited_for() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let weak = NodeFacts { class: FencingClass::F0, class_reason: "no pid namespaces".into(), ..facts(8) };
     let from = story.events.len();
     story.record_fenced(N1, Proof::Left).unwrap();
@@ -142,7 +142,7 @@ fn fencing_of_a_node_whose_lease_proves_nothing_says_who_is_waited_for() {
 
 #[test]
 fn brake_stops_fencing_by_time_and_nothing_else() {
-    let mut story = Story::with_nodes(3);
+    let mut story = TestCluster::with_nodes(3);
     story.begin_fencing(N2, FenceCause::Silence).unwrap();
     story.done(Command::TripBrake { silent: 3, of: 4 });
     assert!(matches!(story.begin_fencing(N1, FenceCause::Silence), Err(Rejected::WrongState { .. })));
@@ -155,7 +155,7 @@ fn brake_stops_fencing_by_time_and_nothing_else() {
 
 #[test]
 fn fewer_than_three_voters_fence_nobody_by_time() {
-    let mut story = Story::of(2);
+    let mut story = TestCluster::of(2);
     let node = story.node(Role::Active, 8);
     assert!(matches!(story.begin_fencing(node, FenceCause::Silence), Err(Rejected::WrongState { .. })));
     story.begin_fencing(node, FenceCause::Operator { reason: "it burns".into() }).unwrap();
@@ -163,7 +163,7 @@ fn fewer_than_three_voters_fence_nobody_by_time() {
 
 #[test]
 fn kept_container_stays_until_a_proof_about_the_machine() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let (keep, stop) =
         (story.run(kept("keep")), story.run(ContainerSpec { preferred_owners: only(N1), ..spec("stop") }));
     story.lose(N1);
@@ -179,7 +179,7 @@ fn kept_container_stays_until_a_proof_about_the_machine() {
 
 #[test]
 fn policy_on_quorum_loss_belongs_to_the_epoch() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let keep = story.run(kept("keep"));
     // No command changes a spec in this way. If one ever does, the current epoch must keep the policy it was started
     // under.
@@ -192,7 +192,7 @@ fn policy_on_quorum_loss_belongs_to_the_epoch() {
 
 #[test]
 fn same_boot_takes_up_what_it_kept_and_another_boot_does_not() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let keep = story.run(kept("keep"));
     story.lose(N1);
     story.register(N1, 1, false, facts(8)).unwrap();
@@ -216,7 +216,7 @@ fn same_boot_takes_up_what_it_kept_and_another_boot_does_not() {
 #[test]
 fn empty_node_of_the_same_boot_is_its_own_receipt() {
     for fencing in [false, true] {
-        let mut story = Story::with_nodes(2);
+        let mut story = TestCluster::with_nodes(2);
         let (keep, stop) =
             (story.run(kept("keep")), story.run(ContainerSpec { preferred_owners: only(N1), ..spec("stop") }));
         if fencing {
@@ -232,7 +232,7 @@ fn empty_node_of_the_same_boot_is_its_own_receipt() {
 
 #[test]
 fn registration_without_proof_waits_for_the_receipt() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let old = story.incarnation(N1);
     for (boot, empty) in [(1, false), (2, true), (2, false)] {
         assert_eq!(story.register(N1, boot, empty, facts(8)), Err(Rejected::NotFenced { node: N1, old }));
@@ -245,7 +245,7 @@ fn registration_without_proof_waits_for_the_receipt() {
 
 #[test]
 fn late_duplicate_of_a_registration_is_refused() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let (current, facts) = (story.incarnation(N1), facts(8));
     let late = Registration {
         node: N1,
@@ -263,7 +263,7 @@ fn late_duplicate_of_a_registration_is_refused() {
 
 #[test]
 fn registration_whose_answer_was_lost_is_answered_again_and_only_that_one() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     story.record_fenced(N1, Proof::Left).unwrap();
     let (ended, facts) = (story.incarnation(N1), facts(8));
     let first = Registration {
@@ -280,7 +280,7 @@ fn registration_whose_answer_was_lost_is_answered_again_and_only_that_one() {
     assert!(matches!(story.done(register(&first)), Done::Registered(_)));
     let current = story.incarnation(N1);
     let events = story.events.len();
-    let later = Registration { facts: crate::story::facts(4), ..first.clone() };
+    let later = Registration { facts: crate::test_cluster::facts(4), ..first.clone() };
     for again in [&first, &later] {
         assert_eq!(story.done(register(again)), Done::Registered(current));
         assert_eq!((story.incarnation(N1), story.events.len()), (current, events), "it has no second effect");
@@ -303,7 +303,7 @@ fn registration_whose_answer_was_lost_is_answered_again_and_only_that_one() {
 
 #[test]
 fn fenced_node_may_come_back_cordoned() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let settings = Box::new(SettingsChange { rejoin_cordoned: Some(true), ..SettingsChange::default() });
     story.done(Command::UpdateSettings { settings });
     story.lose(N1);
@@ -316,7 +316,7 @@ fn fenced_node_may_come_back_cordoned() {
 
 #[test]
 fn old_terms_are_legal_until_every_unfenced_node_has_the_new_ones() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let (fast, old) = (Profile::Fast.terms(), Profile::Default.terms());
     let settings = Box::new(SettingsChange { terms: Some(fast), ..SettingsChange::default() });
     story.done(Command::UpdateSettings { settings });
@@ -332,7 +332,7 @@ fn old_terms_are_legal_until_every_unfenced_node_has_the_new_ones() {
 
 #[test]
 fn node_with_work_cannot_be_removed() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let keep = story.run(kept("keep"));
     assert!(matches!(story.refused(Command::RemoveNode { node: N1 }), Rejected::WrongState { .. }));
     story.lose(N1);

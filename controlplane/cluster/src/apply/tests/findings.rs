@@ -9,7 +9,7 @@ use crate::event::Event;
 use crate::model::fence::{FenceCause, Proof};
 use crate::model::ids::{Incarnation, NodeId};
 use crate::model::report::{NodeReport, PathFinding, StorageFinding};
-use crate::story::{Story, facts, name};
+use crate::test_cluster::{TestCluster, facts, name};
 
 const NODE: NodeId = NodeId(1);
 
@@ -18,19 +18,19 @@ fn report(fault: &str) -> Arc<NodeReport> {
     Arc::new(NodeReport { storages: Arc::new(BTreeMap::from([(name("shared"), finding)])), ..NodeReport::default() })
 }
 
-fn says(story: &Story, fault: &str) -> Command {
+fn says(story: &TestCluster, fault: &str) -> Command {
     Command::ReportNode { node: NODE, incarnation: story.incarnation(NODE), report: report(fault) }
 }
 
 /// Returns the events about storages, oldest first.
-fn news(story: &Story) -> Vec<String> {
+fn news(story: &TestCluster) -> Vec<String> {
     let about = |event: &&Event| matches!(event, Event::StorageLost { .. } | Event::StorageBack { .. });
     story.events.iter().filter(about).map(ToString::to_string).collect()
 }
 
 #[test]
 fn only_a_storage_that_is_lost_or_back_is_news() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     for fault in ["", "it hangs", "it hangs", "its path is no folder", "", ""] {
         let command = says(&story, fault);
         story.done(command);
@@ -41,7 +41,7 @@ fn only_a_storage_that_is_lost_or_back_is_news() {
 
 #[test]
 fn only_a_network_that_is_lost_or_back_is_news() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let incarnation = story.incarnation(NODE);
     let before = story.events.len();
     for fault in ["", "it is down", "it is down", "there is none", "", ""] {
@@ -67,7 +67,7 @@ fn only_a_network_that_is_lost_or_back_is_news() {
 
 #[test]
 fn one_of_several_ways_to_a_member_that_is_cut_is_news() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let member = story.state.members().next().expect("a member").clone();
     story.done(Command::AddMember {
         name: name("two-ways"),
@@ -96,13 +96,13 @@ fn one_of_several_ways_to_a_member_that_is_cut_is_news() {
 
 #[test]
 fn a_shared_storage_is_what_the_first_node_found_there() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let found = |mark: &str, fault: &str| {
         let finding = StorageFinding { mark: mark.into(), fault: fault.into(), ..StorageFinding::default() };
         let storages = Arc::new(BTreeMap::from([(name("shared"), finding)]));
         Arc::new(NodeReport { storages, ..NodeReport::default() })
     };
-    let mark = |story: &Story| story.state.storage(&name("shared")).expect("there").mark.to_string();
+    let mark = |story: &TestCluster| story.state.storage(&name("shared")).expect("there").mark.to_string();
     for (node, said, fault, known) in
         [(1, "lost", "it hangs", ""), (2, "first", "", "first"), (1, "second", "", "first"), (2, "", "", "first")]
     {
@@ -117,7 +117,7 @@ fn a_shared_storage_is_what_the_first_node_found_there() {
 
 #[test]
 fn report_of_another_incarnation_or_of_nobody_is_refused() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let current = story.incarnation(NODE);
     for given in [Incarnation(0), Incarnation(current.0 - 1), Incarnation(current.0 + 1)] {
         let refused = story.outcome(Command::ReportNode { node: NODE, incarnation: given, report: report("") });
@@ -137,7 +137,7 @@ fn report_of_another_incarnation_or_of_nobody_is_refused() {
 
 #[test]
 fn what_a_node_said_outlives_its_incarnation_and_ends_with_the_node() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let command = says(&story, "it hangs");
     story.done(command);
     let said = story.state.node_report(NODE).cloned().expect("it was said");
@@ -153,7 +153,7 @@ fn what_a_node_said_outlives_its_incarnation_and_ends_with_the_node() {
 
 #[test]
 fn report_that_would_fill_the_log_is_refused() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let incarnation = story.incarnation(NODE);
     let many = (0..2_000).map(|number| (name(&format!("s{number}")), StorageFinding::default())).collect();
     for report in [

@@ -7,11 +7,11 @@ use crate::model::container::*;
 use crate::model::fence::{FenceCause, Proof};
 use crate::model::ids::*;
 use crate::model::node::Health;
-use crate::story::*;
+use crate::test_cluster::*;
 
 /// Returns a container on n1 with a handover to n2 in progress.
-fn prepared(ready: bool) -> (Story, ContainerId) {
-    let mut story = Story::with_nodes(2);
+fn prepared(ready: bool) -> (TestCluster, ContainerId) {
+    let mut story = TestCluster::with_nodes(2);
     let home: Arc<[Arc<[NodeId]>]> = Arc::new([Arc::new([NodeId(1)])]);
     let web = story.run(ContainerSpec { preferred_owners: home, ..spec("web") });
     story.done(Command::MoveContainer { container: web, target: Some(NodeId(2)) });
@@ -21,7 +21,7 @@ fn prepared(ready: bool) -> (Story, ContainerId) {
     (story, web)
 }
 
-fn handed_off() -> (Story, ContainerId) {
+fn handed_off() -> (TestCluster, ContainerId) {
     let (mut story, web) = prepared(true);
     story.done(Command::BeginHandoff { container: web, epoch: Epoch(1) });
     (story, web)
@@ -39,7 +39,7 @@ fn handoff_needs_a_ready_target() {
 #[test]
 fn room_is_reserved_at_the_target_until_the_end() {
     let (mut story, web) = prepared(true);
-    let used = |story: &Story| [NodeId(1), NodeId(2)].map(|node| story.state.used(node).memory_bytes / GIB);
+    let used = |story: &TestCluster| [NodeId(1), NodeId(2)].map(|node| story.state.used(node).memory_bytes / GIB);
     assert_eq!(used(&story), [1, 1]);
     story.done(Command::BeginHandoff { container: web, epoch: Epoch(1) });
     assert_eq!(used(&story), [1, 1]);
@@ -134,7 +134,7 @@ fn target_that_registers_anew_before_it_is_ready_ends_the_move_aloud() {
 }
 
 /// Returns why the last handover was aborted.
-fn aborted(story: &Story) -> String {
+fn aborted(story: &TestCluster) -> String {
     let of = |event: &Event| match event {
         Event::HandoverAborted { reason, .. } => Some(reason.to_string()),
         _ => None,

@@ -12,14 +12,14 @@ use crate::model::report::{NodeReport, StorageFinding};
 use crate::model::storage::StorageKind;
 use crate::model::template::TemplateKind;
 use crate::placement::{self, Rejection};
-use crate::story::*;
+use crate::test_cluster::*;
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 
 /// Two nodes and a standby, an imported template `os`, and a storage `fast` beside `shared`.
-fn story() -> Story {
-    let mut story = Story::with_nodes(2);
+fn story() -> TestCluster {
+    let mut story = TestCluster::with_nodes(2);
     imported(&mut story, "os", TemplateKind::Os, 'a');
     imported(&mut story, "app", TemplateKind::Application, 'b');
     story.done(Command::RegisterStorage {
@@ -29,11 +29,11 @@ fn story() -> Story {
     story
 }
 
-fn imported(story: &mut Story, called: &str, kind: TemplateKind, digit: char) {
+fn imported(story: &mut TestCluster, called: &str, kind: TemplateKind, digit: char) {
     imported_from(story, called, kind, digit, "");
 }
 
-fn imported_from(story: &mut Story, called: &str, kind: TemplateKind, digit: char, origin: &str) {
+fn imported_from(story: &mut TestCluster, called: &str, kind: TemplateKind, digit: char, origin: &str) {
     let hex = digit.to_string().repeat(64);
     story.done(Command::RegisterTemplate {
         name: name(called),
@@ -53,7 +53,7 @@ fn of(template: &str, storage: &str) -> ContainerSpec {
 }
 
 /// Returns why `node` may not take the container.
-fn verdict(story: &Story, id: ContainerId, node: NodeId) -> Option<Rejection> {
+fn verdict(story: &TestCluster, id: ContainerId, node: NodeId) -> Option<Rejection> {
     placement::feasible(&story.state, story.container(id), node).err()
 }
 
@@ -124,7 +124,7 @@ fn what_was_said_before_the_template_or_by_the_incarnation_before_counts_no_more
     story.reports_templates(N1, &[("shared", &["os"], &[])]);
     assert_eq!(verdict(&story, web, N1), missing("new", "shared"));
     let template = story.state.template(&name("new")).expect("there").clone();
-    let sight = |story: &Story| story.state.sight(story.state.node(N1).expect("there"), &template);
+    let sight = |story: &TestCluster| story.state.sight(story.state.node(N1).expect("there"), &template);
     assert_eq!(sight(&story), TemplateSight::Unknown, "nobody has looked on fast");
     story.reports_templates(N1, &[("fast", &[], &[]), ("shared", &["os"], &[])]);
     assert_eq!(sight(&story), TemplateSight::Absent);
@@ -136,7 +136,7 @@ fn what_was_said_before_the_template_or_by_the_incarnation_before_counts_no_more
 }
 
 /// Returns which template must be copied to which storage, and by which nodes.
-fn missing_templates(story: &Story) -> Vec<(String, Vec<u64>)> {
+fn missing_templates(story: &TestCluster) -> Vec<(String, Vec<u64>)> {
     let of = |it: crate::planner::MissingTemplate| {
         (format!("{} to {}", it.template, it.storage), it.nodes.iter().map(|node| node.0).collect())
     };
@@ -241,7 +241,7 @@ fn nobody_runs_what_its_agent_would_only_half_understand() {
     let mut story = story();
     let web = story.create(ContainerSpec { user_namespace: true, ..of("os", "shared") });
     let plain = story.create(ContainerSpec { name: name("plain"), ..of("os", "shared") });
-    let says = |story: &mut Story, feature_level| {
+    let says = |story: &mut TestCluster, feature_level| {
         let report = Arc::new(NodeReport { feature_level, ..NodeReport::default() });
         let incarnation = story.incarnation(N1);
         story.done(Command::ReportNode { node: N1, incarnation, report });
@@ -315,7 +315,7 @@ fn programs_go_where_processors_run_them() {
     story.done(registered("aarch64"));
     let web = story.create(of("arm", "shared"));
     assert_eq!(verdict(&story, web, N1), None, "it has not said what it is");
-    let says = |story: &mut Story, kernel: &str| {
+    let says = |story: &mut TestCluster, kernel: &str| {
         let machine = Arc::new(crate::model::machine::Machine { kernel: kernel.into(), ..Default::default() });
         let report = Arc::new(NodeReport { machine, ..NodeReport::default() });
         let incarnation = story.incarnation(N1);

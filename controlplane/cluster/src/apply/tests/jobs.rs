@@ -11,7 +11,7 @@ use crate::model::ids::*;
 use crate::model::job::{Job, SNAPSHOTS_MAX};
 use crate::model::storage::StorageKind;
 use crate::model::template::TemplateKind;
-use crate::story::*;
+use crate::test_cluster::*;
 
 const DONE: End = End::Done { bytes: 5 << 20 };
 
@@ -36,27 +36,27 @@ fn want(container: ContainerId, desired: Desired) -> Command {
 }
 
 /// `web` ran once and is stopped.
-fn rested(nodes: u64) -> (Story, ContainerId) {
-    let mut story = Story::with_nodes(nodes);
+fn rested(nodes: u64) -> (TestCluster, ContainerId) {
+    let mut story = TestCluster::with_nodes(nodes);
     let web = story.run(spec("web"));
     stop(&mut story, web);
     (story, web)
 }
 
-fn stop(story: &mut Story, container: ContainerId) {
+fn stop(story: &mut TestCluster, container: ContainerId) {
     story.done(want(container, Desired::Stopped));
     story.close(container, End::Stopped);
 }
 
 /// Places the job, starts it and ends it.
-fn work(story: &mut Story, container: ContainerId, end: End) {
+fn work(story: &mut TestCluster, container: ContainerId, end: End) {
     story.plan();
     assert_eq!(story.order(container), Order::Job);
     story.observe(container, Observed::Running);
     story.close(container, end);
 }
 
-fn snapshots(story: &Story, container: ContainerId) -> Vec<&str> {
+fn snapshots(story: &TestCluster, container: ContainerId) -> Vec<&str> {
     story.container(container).snapshots.iter().map(|snapshot| snapshot.name.as_str()).collect()
 }
 
@@ -95,7 +95,7 @@ fn snapshots_are_taken_restored_and_removed_by_a_node_under_an_epoch_of_their_ow
 
 #[test]
 fn only_what_rests_has_a_job_and_whoever_has_one_does_nothing_else() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.create(spec("web"));
     assert!(is_wrong_state(&story.refused(take(web, "a"))), "it runs soon");
     story.plan();
@@ -264,7 +264,7 @@ fn a_snapshot_goes_with_the_templates_it_lay_over() {
 
 #[test]
 fn what_lies_on_a_local_storage_is_worked_on_where_it_lies() {
-    let mut story = Story::with_nodes(3);
+    let mut story = TestCluster::with_nodes(3);
     let kind = StorageKind::Local { path: "/srv/disk".into() };
     story.done(Command::RegisterStorage { name: name("disk"), kind });
     let web = story.run(ContainerSpec { storage: name("disk"), ..spec("web") });

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use crate::agent::WantedSpec;
 use crate::moves::{self, Method};
-use crate::story::{GIB, Story, spec};
+use crate::test_cluster::{GIB, TestCluster, spec};
 use crate::*;
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
 
-fn reports(story: &mut Story, node: NodeId, live: LiveReport) {
+fn reports(story: &mut TestCluster, node: NodeId, live: LiveReport) {
     let report = Arc::new(NodeReport { live: Arc::new(live), feature_level: level::NEWEST, ..NodeReport::default() });
     story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
 }
@@ -20,14 +20,14 @@ fn able(flags: &str) -> LiveReport {
     LiveReport { works: true, cpu_flags: flags.into(), ..LiveReport::default() }
 }
 
-fn prefer_live(story: &mut Story, prefer: bool) {
+fn prefer_live(story: &mut TestCluster, prefer: bool) {
     let settings = SettingsChange { prefer_live: Some(prefer), ..SettingsChange::default() };
     story.done(Command::UpdateSettings { settings: settings.into() });
 }
 
 /// Three nodes that can move containers live, and a container on the first.
-fn running(moves: Moves) -> (Story, ContainerId) {
-    let mut story = Story::with_nodes(3);
+fn running(moves: Moves) -> (TestCluster, ContainerId) {
+    let mut story = TestCluster::with_nodes(3);
     prefer_live(&mut story, true);
     [N1, N2, N3].into_iter().for_each(|node| reports(&mut story, node, able("avx sse2")));
     let web = story.run(ContainerSpec { moves, ..spec("web") });
@@ -35,7 +35,7 @@ fn running(moves: Moves) -> (Story, ContainerId) {
     (story, web)
 }
 
-fn stage(story: &Story, web: ContainerId) -> LiveStage {
+fn stage(story: &TestCluster, web: ContainerId) -> LiveStage {
     story.container(web).assignment().expect("an assignment").stage().clone()
 }
 
@@ -44,7 +44,7 @@ fn receiving(attempt: Revision) -> Reported {
 }
 
 /// Takes a live move that has begun to its handoff, and returns its attempt.
-fn hand_off(story: &mut Story, web: ContainerId) -> Revision {
+fn hand_off(story: &mut TestCluster, web: ContainerId) -> Revision {
     let attempt = story.container(web).assignment().and_then(Assignment::leaving).expect("a live move");
     story.target_says(web, receiving(attempt));
     story.plan();
@@ -52,21 +52,21 @@ fn hand_off(story: &mut Story, web: ContainerId) -> Revision {
     attempt
 }
 
-fn frozen(story: &mut Story, web: ContainerId) -> Revision {
+fn frozen(story: &mut TestCluster, web: ContainerId) -> Revision {
     story.done(Command::MoveContainer { container: web, target: Some(N2) });
     hand_off(story, web)
 }
 
-fn source_fails(story: &mut Story, web: ContainerId, attempt: Revision, refused: bool) {
+fn source_fails(story: &mut TestCluster, web: ContainerId, attempt: Revision, refused: bool) {
     let what = Reported::NotLive { attempt, reason: "no\nluck".into(), refused };
     story.report(N1, story.incarnation(N1), web, story.container(web).epoch, what).expect("taken");
 }
 
-fn order_to(story: &Story, web: ContainerId, claim: Claim) -> Option<LiveOrder> {
+fn order_to(story: &TestCluster, web: ContainerId, claim: Claim) -> Option<LiveOrder> {
     WantedSpec::of(&story.state, story.container(web), claim).expect("a spec").live.as_deref().cloned()
 }
 
-fn reason(story: &Story, web: ContainerId, target: NodeId) -> String {
+fn reason(story: &TestCluster, web: ContainerId, target: NodeId) -> String {
     match moves::method(&story.state, story.container(web), Some(target)) {
         Method::Live { .. } => "live".to_owned(),
         Method::Restart { reason } => reason.to_string(),
@@ -166,7 +166,7 @@ fn a_drain_takes_live_moves_first_and_a_container_limits_its_own_pause() {
 #[test]
 fn a_rehearsal_ends_at_the_source_and_clears_earlier_failures() {
     let (mut story, web) = running(Moves::Any);
-    let rehearse = |story: &mut Story| {
+    let rehearse = |story: &mut TestCluster| {
         story.done(Command::MoveBy { container: web, target: Some(N2), method: MoveMethod::Rehearsal });
         hand_off(story, web)
     };
@@ -292,7 +292,7 @@ fn a_target_that_is_lost_before_the_close_sends_the_memory_back() {
 
 #[test]
 fn memory_that_may_have_run_is_never_used_again() {
-    let ends: [fn(&mut Story, ContainerId); 2] =
+    let ends: [fn(&mut TestCluster, ContainerId); 2] =
         [|story, _| story.lose(N2), |story, web| story.close(web, End::StartFailed { reason: "late".into() })];
     for end in ends {
         let (mut story, web) = running(Moves::Any);

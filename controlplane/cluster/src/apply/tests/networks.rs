@@ -15,7 +15,7 @@ use crate::model::port::*;
 use crate::model::report::{Forwarding, NodeReport};
 use crate::placement::{self, Rejection};
 use crate::planner;
-use crate::story::*;
+use crate::test_cluster::*;
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -43,15 +43,15 @@ fn of_role(called: &str, subnet: &str, mtu: Option<u32>, role: NetworkRole) -> C
 }
 
 /// One node with a suitable runtime, and a network with three addresses.
-fn story() -> Story {
-    let mut story = Story::bare();
+fn story() -> TestCluster {
+    let mut story = TestCluster::bare();
     plugged(&mut story);
     story.done(network("lan", "10.0.0.0/24", ("10.0.0.1", "10.0.0.4")));
     story
 }
 
 /// Adds a node with a runtime that can connect containers to networks.
-fn plugged(story: &mut Story) -> NodeId {
+fn plugged(story: &mut TestCluster) -> NodeId {
     let node = story.node(crate::Role::Active, 8);
     let facts = NodeFacts { runtimes: Arc::new(["crun".into()]), ..facts(8) };
     story.lose(node);
@@ -73,16 +73,16 @@ fn create(spec: ContainerSpec) -> Command {
     Command::CreateContainer { spec: Arc::new(spec), annotations: Arc::default(), desired: Desired::Stopped }
 }
 
-fn has(story: &Story, id: ContainerId) -> Vec<String> {
+fn has(story: &TestCluster, id: ContainerId) -> Vec<String> {
     story.container(id).addresses.iter().map(ToString::to_string).collect()
 }
 
-fn says(story: &Story, fault: &str) -> Command {
+fn says(story: &TestCluster, fault: &str) -> Command {
     finds(story, N1, fault, false)
 }
 
 /// `node` reports on `lan`: lost just now, or lost for long.
-fn finds(story: &Story, node: NodeId, fault: &str, is_lost: bool) -> Command {
+fn finds(story: &TestCluster, node: NodeId, fault: &str, is_lost: bool) -> Command {
     let networks = Arc::new(BTreeMap::from([(name("lan"), fault.into())]));
     let networks_lost = Arc::new((is_lost && !fault.is_empty()).then(|| name("lan")).into_iter().collect());
     let report = NodeReport { networks, networks_lost, feature_level: level::PORTS_AND_USERS, ..NodeReport::default() };
@@ -201,7 +201,7 @@ fn interfaces_that_stay_keep_their_addresses_when_networks_change() {
         change: ChangeOfSpec::AtNextStart,
         if_revision: None,
     };
-    let macs = |story: &Story| {
+    let macs = |story: &TestCluster| {
         Vec::from_iter(
             story.container(one).links(story.state.cluster(), &story.container(one).spec).iter().map(|it| it.hardware),
         )
@@ -229,7 +229,7 @@ fn containers_keep_out_of_private_networks() {
 fn a_container_goes_only_where_its_network_is() {
     let mut story = story();
     let one = story.create(at("one", &[("lan", None)]));
-    let verdict = |story: &Story| placement::feasible(&story.state, story.container(one), N1).err();
+    let verdict = |story: &TestCluster| placement::feasible(&story.state, story.container(one), N1).err();
     assert_eq!(verdict(&story), Some(Rejection::AgentTooOld), "it has said nothing yet");
     let (there, gone) = (says(&story, ""), says(&story, "there is no interface br0"));
     story.done(there);
@@ -246,7 +246,7 @@ fn a_container_goes_only_where_its_network_is() {
 }
 
 /// Two nodes that have the network. The first runs a container with an address there, and one without.
-fn two_nodes() -> (Story, ContainerId, ContainerId) {
+fn two_nodes() -> (TestCluster, ContainerId, ContainerId) {
     let mut story = story();
     plugged(&mut story);
     for node in [N1, N2] {
@@ -350,7 +350,7 @@ fn a_port_of_a_node_leads_to_one_container() {
     let one = story.run(publishing("one", &[web]));
     let two = story.create(publishing("two", &[dns, web]));
     let other = story.create(publishing("other", &[dns]));
-    let verdict = |story: &Story, id| placement::feasible(&story.state, story.container(id), N1).err();
+    let verdict = |story: &TestCluster, id| placement::feasible(&story.state, story.container(id), N1).err();
     assert_eq!(verdict(&story, two), Some(Rejection::PortTaken { port: web.from, by: one }));
     assert_eq!((verdict(&story, other), verdict(&story, one)), (None, None));
     // A change that waits for the next start neither frees the old port nor takes the new one.

@@ -1,13 +1,13 @@
 //! A fenced node gets a frozen container back only if nothing has touched it.
 
-use crate::story::*;
+use crate::test_cluster::*;
 use crate::*;
 
 const N1: NodeId = NodeId(1);
 
 /// Whether `db` goes on in its first epoch, if `before` and `meanwhile` happen around the fence of its node.
-fn thaws(before: fn(&mut Story, ContainerId), meanwhile: fn(&mut Story, ContainerId)) -> bool {
-    let mut story = Story::with_nodes(2);
+fn thaws(before: fn(&mut TestCluster, ContainerId), meanwhile: fn(&mut TestCluster, ContainerId)) -> bool {
+    let mut story = TestCluster::with_nodes(2);
     story.done(Command::RaiseLevel { level: level::NEWEST });
     let db = story.run(ContainerSpec {
         on_quorum_loss: OnQuorumLoss::Pause,
@@ -35,9 +35,9 @@ fn thaws(before: fn(&mut Story, ContainerId), meanwhile: fn(&mut Story, Containe
     has_thawed
 }
 
-fn nothing(_: &mut Story, _: ContainerId) {}
+fn nothing(_: &mut TestCluster, _: ContainerId) {}
 
-fn rename(story: &mut Story, container: ContainerId) {
+fn rename(story: &mut TestCluster, container: ContainerId) {
     story.done(Command::RenameContainer { container, name: name("other") });
 }
 

@@ -1,4 +1,4 @@
-//! Random commands, valid and stale, in any order. `Story` checks every step by the invariants.
+//! Random commands, valid and stale, in any order. `TestCluster` checks every step by the invariants.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::model::lease::Profile;
 use crate::model::node::{NodeFacts, Role};
 use crate::model::port::Protocol;
 use crate::state::Claim;
-use crate::story::*;
+use crate::test_cluster::*;
 
 /// Four small numbers: the action, its object, its variant, and whether it is valid or stale.
 type Throw = (u8, u8, u8, u8);
@@ -29,7 +29,7 @@ proptest! {
 
     #[test]
     fn no_sequence_of_commands_breaks_an_invariant(throws in prop::collection::vec(any::<Throw>(), 1..160)) {
-        let mut story = Story::with_nodes(ACTIVE);
+        let mut story = TestCluster::with_nodes(ACTIVE);
         // Fewer addresses than containers, so that addresses are assigned, kept, refused and reused.
         story.done(networks::network("lan", "10.0.0.0/24", ("10.0.0.2", "10.0.0.4")));
         for node in story.state.nodes().map(|node| node.id).collect::<Vec<_>>() {
@@ -65,7 +65,7 @@ proptest! {
     }
 }
 
-fn command(story: &Story, (kind, who, how, wrong): Throw) -> Option<Command> {
+fn command(story: &TestCluster, (kind, who, how, wrong): Throw) -> Option<Command> {
     let node = NodeId(1 + u64::from(who) % NODES);
     let stale = u64::from(wrong.is_multiple_of(8));
     let incarnation =
@@ -176,7 +176,7 @@ fn any_spec(who: u8, how: u8) -> ContainerSpec {
 
 /// Mostly a report of the owner or the target, and now and then of another node.
 fn report(
-    story: &Story,
+    story: &TestCluster,
     container: ContainerId,
     epoch: Epoch,
     node: NodeId,
@@ -208,7 +208,7 @@ fn report(
     Command::ReportStatus { node: speaker.0, incarnation: speaker.1, reports: vec![Report { container, epoch, what }] }
 }
 
-fn registration(story: &Story, node: NodeId, ends: Incarnation, how: u8) -> Command {
+fn registration(story: &TestCluster, node: NodeId, ends: Incarnation, how: u8) -> Command {
     let boot = story.state.node(node).and_then(|node| node.health.boot()).unwrap_or_default();
     let boot = if how.is_multiple_of(3) { BootId(u128::from(how)) } else { boot };
     let class = if how.is_multiple_of(5) { FencingClass::F0 } else { FencingClass::F1 };

@@ -1,7 +1,7 @@
 //! Undelete, protection, rescue, forced stops, and kills for memory.
 
 use crate::apply::Rejected;
-use crate::story::*;
+use crate::test_cluster::*;
 use crate::*;
 
 fn want(container: ContainerId, desired: Desired) -> Command {
@@ -16,8 +16,8 @@ fn discard(container: ContainerId) -> Command {
     Command::Repair(RepairCommand::Discard { storage: spec("web").storage, node: None, containers: [container].into() })
 }
 
-fn running(spec: ContainerSpec) -> (Story, ContainerId) {
-    let mut story = Story::with_nodes(2);
+fn running(spec: ContainerSpec) -> (TestCluster, ContainerId) {
+    let mut story = TestCluster::with_nodes(2);
     story.done(Command::RaiseLevel { level: level::REPAIRS });
     for node in [1, 2].map(NodeId) {
         let report = NodeReport { feature_level: level::REPAIRS, ..NodeReport::default() }.into();
@@ -27,7 +27,7 @@ fn running(spec: ContainerSpec) -> (Story, ContainerId) {
     (story, web)
 }
 
-fn deleted() -> (Story, ContainerId) {
+fn deleted() -> (TestCluster, ContainerId) {
     let (mut story, web) = running(spec("web"));
     story.done(want(web, Desired::Deleted));
     story.close(web, End::Stopped);

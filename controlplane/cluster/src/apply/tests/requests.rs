@@ -9,13 +9,13 @@ use crate::model::member::Membership;
 use crate::model::time::{Span, WallTime};
 use crate::sessions::{Remembered, SESSIONS, WINDOW};
 use crate::state::State;
-use crate::story::*;
+use crate::test_cluster::*;
 
 fn request(session: u128, sequence: u64) -> Option<RequestId> {
     Some(RequestId { session: SessionId(session), sequence, fingerprint: 0 })
 }
 
-fn create(story: &Story, session: u128, sequence: u64) -> Entry {
+fn create(story: &TestCluster, session: u128, sequence: u64) -> Entry {
     let spec = Arc::new(spec("web"));
     let command = Command::CreateContainer { spec, annotations: Arc::default(), desired: Desired::Running };
     Entry { at: story.now, request: request(session, sequence), actor: None, command }
@@ -23,7 +23,7 @@ fn create(story: &Story, session: u128, sequence: u64) -> Entry {
 
 #[test]
 fn repeated_request_has_one_effect_and_the_same_answer() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let entry = create(&story, 1, 1);
     let first = story.apply(entry.clone());
     assert_eq!(first.outcome, Ok(Done::Container(ContainerId(1))));
@@ -35,7 +35,7 @@ fn repeated_request_has_one_effect_and_the_same_answer() {
 
 #[test]
 fn refusals_are_remembered_too() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     story.create(spec("web"));
     let entry = create(&story, 1, 1);
     let first = story.apply(entry.clone()).outcome;
@@ -47,7 +47,7 @@ fn refusals_are_remembered_too() {
 
 #[test]
 fn what_may_have_been_forgotten_is_refused() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     let settle = |session, sequence| Entry {
         at: WallTime(0),
         request: request(session, sequence),
@@ -61,7 +61,7 @@ fn what_may_have_been_forgotten_is_refused() {
 
 #[test]
 fn sessions_are_bounded_and_the_eldest_goes_first() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     for session in 0..=SESSIONS as u128 {
         let index = Revision(story.state.revision().0 + 1);
         let entry = Entry { at: WallTime(0), request: request(session, 1), actor: None, command: Command::Settle };
@@ -77,8 +77,8 @@ fn sessions_are_bounded_and_the_eldest_goes_first() {
 #[test]
 fn sessions_of_a_clock_that_is_ahead_push_out_nobody_else() {
     let now = WallTime(1_790_000_000_000);
-    let mut story = Story::bare();
-    let settle = |story: &mut Story, at: WallTime, born: u64, number: u128| {
+    let mut story = TestCluster::bare();
+    let settle = |story: &mut TestCluster, at: WallTime, born: u64, number: u128| {
         let session = SessionId::first_of(WallTime(born)).0 + number;
         let entry = Entry { at, request: request(session, 0), actor: None, command: Command::Settle };
         let index = Revision(story.state.revision().0 + 1);
@@ -102,7 +102,7 @@ fn sessions_of_a_clock_that_is_ahead_push_out_nobody_else() {
 
 #[test]
 fn clock_never_goes_back() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     let clock = story.state.clock();
     story.now = WallTime(5);
     story.done(Command::Settle);
@@ -111,7 +111,7 @@ fn clock_never_goes_back() {
 
 #[test]
 fn restored_state_equals_the_one_it_was_taken_from() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.run(spec("web"));
     let entry = create(&story, 3, 9);
     story.apply(entry);
@@ -123,7 +123,7 @@ fn restored_state_equals_the_one_it_was_taken_from() {
 
 #[test]
 fn any_difference_changes_the_hash() {
-    let story = Story::with_nodes(2);
+    let story = TestCluster::with_nodes(2);
     let mut hashes = vec![story.state.hash()];
     let changes: [fn(&mut crate::state::PersistentState); 5] = [
         |persistent| persistent.generation = Generation::numbered(2),
@@ -143,7 +143,7 @@ fn any_difference_changes_the_hash() {
 
 #[test]
 fn member_that_votes_cannot_be_forgotten_and_its_id_is_burnt() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     let add = |name_: &str, port: u16| Command::AddMember {
         name: name(name_),
         peer_address: format!("127.0.0.1:{port}").into(),
@@ -163,7 +163,7 @@ fn member_that_votes_cannot_be_forgotten_and_its_id_is_burnt() {
 
 #[test]
 fn a_member_has_up_to_four_addresses_and_none_of_anothers() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     let mut add = |name_: &str, peer: &str| {
         let command = Command::AddMember {
             name: name(name_),
@@ -187,7 +187,7 @@ fn a_member_has_up_to_four_addresses_and_none_of_anothers() {
 
 #[test]
 fn bad_settings_are_refused_with_the_field() {
-    let mut story = Story::bare();
+    let mut story = TestCluster::bare();
     let update = |change: SettingsChange| Command::UpdateSettings { settings: Box::new(change) };
     let mut terms = story.state.settings().terms;
     terms.heartbeat = terms.lease;
@@ -204,8 +204,8 @@ fn bad_settings_are_refused_with_the_field() {
 
 #[test]
 fn id_of_one_request_is_refused_for_another() {
-    let mut story = Story::with_nodes(1);
-    let entry = |story: &Story, fingerprint| Entry {
+    let mut story = TestCluster::with_nodes(1);
+    let entry = |story: &TestCluster, fingerprint| Entry {
         request: request(1, 1).map(|id| RequestId { fingerprint, ..id }),
         ..create(story, 1, 1)
     };

@@ -14,13 +14,13 @@ use crate::model::storage::StorageKind;
 use crate::model::time::Span;
 use crate::planner::{self, Observed as Seen, drain_blockers};
 use crate::state::{PersistentState, State};
-use crate::story::*;
+use crate::test_cluster::*;
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 
-fn with_neighbour() -> Story {
-    let mut story = Story::with_nodes(2);
+fn with_neighbour() -> TestCluster {
+    let mut story = TestCluster::with_nodes(2);
     for (called, node) in [("first", N1), ("second", N2)] {
         story.run(ContainerSpec { possible_owners: [node].into(), ..spec(called) });
     }
@@ -40,7 +40,7 @@ fn unhealthy_container_restarts_on_its_node() {
 
 #[test]
 fn container_that_ends_on_a_cordoned_node_restarts_there() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.run(ContainerSpec { possible_owners: [N1].into(), ..spec("web") });
     story.done(Command::SetNodeIntent { node: N1, intent: IntentOrder::Cordon });
     story.close(web, End::Exited(Exit::Unknown));
@@ -51,7 +51,7 @@ fn container_that_ends_on_a_cordoned_node_restarts_there() {
 
 #[test]
 fn container_of_class_none_starts_again_when_its_node_is_back() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.run(ContainerSpec { class: Class::None, ..spec("web") });
     story.lose(N1);
     story.plan();
@@ -63,7 +63,7 @@ fn container_of_class_none_starts_again_when_its_node_is_back() {
 
 #[test]
 fn container_of_class_none_starts_again_when_its_drained_node_returns() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.run(ContainerSpec { class: Class::None, ..spec("web") });
     story.done(Command::SetNodeIntent { node: N1, intent: IntentOrder::Drain });
     story.lose(N1);
@@ -77,7 +77,7 @@ fn container_of_class_none_starts_again_when_its_drained_node_returns() {
 
 #[test]
 fn node_that_has_spoken_and_does_not_register_is_given_up() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.run(spec("web"));
     story.record_fenced(N1, Proof::Guard).expect("a proof");
     story.plan();
@@ -89,7 +89,7 @@ fn node_that_has_spoken_and_does_not_register_is_given_up() {
 
 #[test]
 fn old_rules_hold_until_every_member_reads_the_new_ones() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     story.state = State::restore(PersistentState { feature_level: 0, ..story.state.persistent().clone() });
     let web = story.run(spec("web"));
     story.record_fenced(N1, Proof::Guard).expect("a proof");
@@ -106,7 +106,7 @@ fn old_rules_hold_until_every_member_reads_the_new_ones() {
 
 #[test]
 fn nothing_is_placed_on_a_node_before_its_first_report() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     story.create(spec("web"));
     let observed = Seen { unreported: [N1].into(), ..Seen::default() };
     assert_eq!(planner::plan(&story.state, &observed, story.now).commands, []);
@@ -114,7 +114,7 @@ fn nothing_is_placed_on_a_node_before_its_first_report() {
 
 #[test]
 fn drain_waits_until_a_new_node_has_tried_its_criu() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     story.run(spec("web"));
     story.done(Command::SetNodeIntent { node: N1, intent: IntentOrder::Drain });
     let moves =
@@ -124,7 +124,7 @@ fn drain_waits_until_a_new_node_has_tried_its_criu() {
 
 #[test]
 fn drain_gives_up_a_target_that_never_gets_ready() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = story.run(ContainerSpec { possible_owners: [N1, N2].into(), ..spec("web") });
     story.done(Command::SetNodeIntent { node: N1, intent: IntentOrder::Drain });
     story.plan();
@@ -136,7 +136,7 @@ fn drain_gives_up_a_target_that_never_gets_ready() {
 
 #[test]
 fn removed_node_may_stay_an_owner() {
-    let mut story = Story::with_nodes(2);
+    let mut story = TestCluster::with_nodes(2);
     let web = ContainerSpec { possible_owners: [N1, N2].into(), ..spec("web") };
     story.run(web.clone());
     story.lose(N2);
@@ -159,7 +159,7 @@ fn removed_node_may_stay_an_owner() {
 
 #[test]
 fn machine_that_joins_again_gets_its_local_files_back_on_request() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     story.done(Command::RegisterStorage { name: name("own"), kind: StorageKind::Local { path: "/own".into() } });
     let web = story.run(ContainerSpec { storage: name("own"), ..spec("web") });
     assert!(planner::stranded(&story.state, N1).is_some_and(|warning| warning.contains("web")));

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use crate::command::GroupCommand;
 use crate::planner::{Leave, begin_leaving, may_leave};
 use crate::shutdown::{TOGETHER_WITHIN, may_member_end};
-use crate::story::*;
+use crate::test_cluster::*;
 use crate::*;
 
 const N1: NodeId = NodeId(1);
 const STOPS: Order = Order::Stop { then: AfterStop::Restart };
 
-fn cluster() -> Story {
-    let mut story = Story::with_nodes(2);
+fn cluster() -> TestCluster {
+    let mut story = TestCluster::with_nodes(2);
     for node in (1..=3).map(NodeId) {
         let report = Arc::new(NodeReport { feature_level: level::NEWEST, ..NodeReport::default() });
         story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
@@ -21,7 +21,7 @@ fn cluster() -> Story {
 }
 
 /// Returns `db`, and `web`, which needs it.
-fn group(story: &mut Story) -> [ContainerId; 2] {
+fn group(story: &mut TestCluster) -> [ContainerId; 2] {
     story.done(Command::Group(GroupCommand::Add { group: name("shop"), spec: Arc::default() }));
     [("db", ""), ("web", "db")].map(|(called, after)| {
         let member = GroupMember { group: name("shop"), after: after.parse().expect("a condition"), optional: false };
@@ -29,36 +29,36 @@ fn group(story: &mut Story) -> [ContainerId; 2] {
     })
 }
 
-fn power(story: &mut Story, command: PowerCommand) {
+fn power(story: &mut TestCluster, command: PowerCommand) {
     story.done(Command::Power(command));
     story.plan();
 }
 
-fn note(story: &mut Story, member: u64, action: Option<PowerAction>, absent: &[u64]) {
+fn note(story: &mut TestCluster, member: u64, action: Option<PowerAction>, absent: &[u64]) {
     let absent = absent.iter().copied().map(MemberId).collect();
     power(story, PowerCommand::NoteMember { member: MemberId(member), action, absent, is_certain: true });
 }
 
-fn announce(story: &mut Story, node: NodeId) {
+fn announce(story: &mut TestCluster, node: NodeId) {
     for command in begin_leaving(&story.state, node, Leave::Drain) {
         story.done(command);
     }
     story.plan();
 }
 
-fn stop(story: &mut Story, container: ContainerId) {
+fn stop(story: &mut TestCluster, container: ContainerId) {
     assert_eq!(story.order(container), STOPS);
     story.close(container, End::Stopped);
     story.plan();
 }
 
-fn boot(story: &mut Story, node: NodeId) {
+fn boot(story: &mut TestCluster, node: NodeId) {
     story.register(node, u128::from(story.state.revision().0), false, facts(8)).expect("it registers");
     story.plan();
     story.plan();
 }
 
-fn may_end(story: &Story, member: u64) -> bool {
+fn may_end(story: &TestCluster, member: u64) -> bool {
     may_member_end(&story.state, MemberId(member), TOGETHER_WITHIN, story.now)
 }
 
@@ -157,7 +157,8 @@ fn empty_node_stays_for_the_containers_of_others_when_all_nodes_leave() {
     let mut story = cluster();
     let web = story.run(spec("web"));
     (1..=3).for_each(|node| announce(&mut story, NodeId(node)));
-    let leaves = |story: &Story| may_leave(&story.state, NodeId(3), (Span::seconds(61), Span::seconds(60)), story.now);
+    let leaves =
+        |story: &TestCluster| may_leave(&story.state, NodeId(3), (Span::seconds(61), Span::seconds(60)), story.now);
     assert!(!leaves(&story));
     stop(&mut story, web);
     assert!(leaves(&story));

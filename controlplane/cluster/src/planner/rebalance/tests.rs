@@ -16,13 +16,13 @@ use crate::model::resources::Resources;
 use crate::model::time::Span;
 use crate::model::update::{UpdateCommand, UpdateOptions, UpdateStatus};
 use crate::planner::{self, Question, foresee, misplaced};
-use crate::story::*;
+use crate::test_cluster::*;
 use crate::updates::{self, LeaderView, Next, ProgramEnd};
 
 const NODES: [NodeId; 4] = [NodeId(1), NodeId(2), NodeId(3), NodeId(4)];
 const BEGIN: Command = Command::Rebalance(RebalanceCommand::Begin { live_only: false });
 
-fn report(story: &mut Story, node: NodeId) {
+fn report(story: &mut TestCluster, node: NodeId) {
     let live = Arc::new(LiveReport { works: true, ..LiveReport::default() });
     let report =
         NodeReport { feature_level: crate::level::NEWEST, has_update_program: true, live, ..NodeReport::default() };
@@ -30,10 +30,10 @@ fn report(story: &mut Story, node: NodeId) {
 }
 
 /// Three active nodes and a standby, of which only `open` have taken the containers.
-fn crowded(open: NodeId, specs: impl IntoIterator<Item = ContainerSpec>) -> (Story, Vec<ContainerId>) {
-    let mut story = Story::with_nodes(3);
+fn crowded(open: NodeId, specs: impl IntoIterator<Item = ContainerSpec>) -> (TestCluster, Vec<ContainerId>) {
+    let mut story = TestCluster::with_nodes(3);
     story.done(Command::RaiseLevel { level: crate::level::NEWEST });
-    let order = |story: &mut Story, intent| {
+    let order = |story: &mut TestCluster, intent| {
         NODES
             .into_iter()
             .filter(|node| *node != open)
@@ -51,7 +51,7 @@ fn apart(called: &str) -> ContainerSpec {
 }
 
 /// Plans, and lets agents do by restart what they are told, until nothing changes. Returns the moves.
-fn settle(story: &mut Story, observed: &planner::Observed) -> Vec<(String, NodeId)> {
+fn settle(story: &mut TestCluster, observed: &planner::Observed) -> Vec<(String, NodeId)> {
     let from = story.events.len();
     loop {
         let before = story.state.revision();
@@ -83,7 +83,7 @@ fn settle(story: &mut Story, observed: &planner::Observed) -> Vec<(String, NodeI
     }
 }
 
-fn pass(story: &mut Story, observed: &planner::Observed) -> Vec<(String, NodeId)> {
+fn pass(story: &mut TestCluster, observed: &planner::Observed) -> Vec<(String, NodeId)> {
     let question = Question { command: Some(BEGIN), ..Question::default() };
     let planned = foresee(&story.state, observed, story.now, &question).expect("a plan").moves;
     story.done(BEGIN);
@@ -146,7 +146,7 @@ fn cluster_rebalances_itself_live_within_its_budget_and_comes_to_rest() {
         let (mut story, ids) = crowded(NODES[below(4) as usize], specs);
         let loads: BTreeMap<_, _> = ids.iter().map(|id| (*id, below(3_000))).collect();
         let calm = planner::Observed { loads: Arc::new(loads), is_calm: true, ..Default::default() };
-        let set = |story: &mut Story, change| story.done(Command::UpdateSettings { settings: Box::new(change) });
+        let set = |story: &mut TestCluster, change| story.done(Command::UpdateSettings { settings: Box::new(change) });
         assert_eq!(settle(&mut story, &calm), [], "it is off");
         set(&mut story, SettingsChange { rebalance_moves: Some(6), ..Default::default() });
         assert_eq!(settle(&mut story, &calm), [], "nothing can move live");
@@ -165,7 +165,7 @@ fn cluster_rebalances_itself_live_within_its_budget_and_comes_to_rest() {
 }
 
 /// Plays the leader and the nodes of an update until it takes no more steps. Returns what the nodes were asked.
-fn update(story: &mut Story, fails_on: Option<NodeId>) -> Vec<String> {
+fn update(story: &mut TestCluster, fails_on: Option<NodeId>) -> Vec<String> {
     let (mut asked, mut view) = (Vec::new(), LeaderView { leader: Some(name("node-1")), ..LeaderView::default() });
     while let Some(next) = updates::next(&story.state, &view, story.now) {
         match next {
@@ -202,7 +202,7 @@ fn begin_update(stop_blocked: bool) -> Command {
     Command::Update(UpdateCommand::Begin { nodes: Arc::default(), options })
 }
 
-fn status(story: &Story) -> (UpdateStatus, &str) {
+fn status(story: &TestCluster) -> (UpdateStatus, &str) {
     story.state.updates().current.as_ref().map(|it| (it.status, &*it.fault)).expect("an update")
 }
 
@@ -305,7 +305,7 @@ fn probed(spec: ContainerSpec) -> ContainerSpec {
     ContainerSpec { health: crate::HealthPolicy { probes, ..Default::default() }, ..spec }
 }
 
-fn tell(story: &mut Story, id: ContainerId, what: Reported) {
+fn tell(story: &mut TestCluster, id: ContainerId, what: Reported) {
     let held = story.container(id).assignment().expect("it runs").clone();
     story.report(held.node, held.incarnation, id, held.epoch, what).expect("taken");
 }
@@ -341,7 +341,7 @@ fn recheck_does_not_outlast_a_rollback_of_the_agent() {
 }
 
 /// Returns a failed update whose program has left a container held on `node`, the only one that may run it.
-fn held_by_update(node: NodeId) -> (Story, ContainerId) {
+fn held_by_update(node: NodeId) -> (TestCluster, ContainerId) {
     let restart = crate::RestartPolicy { budget: crate::Budget { max: Some(0), period: None }, ..Default::default() };
     let (mut story, ids) = crowded(node, [ContainerSpec { restart, possible_owners: [node].into(), ..spec("bound") }]);
     story.done(begin_update(true));
@@ -365,7 +365,8 @@ fn resumed_update_tries_a_held_container_on_the_repaired_node() {
 #[test]
 fn resumed_update_stops_if_the_held_container_crashes_again() {
     let (mut story, id) = held_by_update(NODES[2]);
-    let next = |story: &Story| updates::next(&story.state, &LeaderView::default(), story.now).expect("it goes on");
+    let next =
+        |story: &TestCluster| updates::next(&story.state, &LeaderView::default(), story.now).expect("it goes on");
     for _ in 0..2 {
         let command = match next(&story) {
             Next::Propose(command) => command,
@@ -407,7 +408,7 @@ fn return_from_a_node_that_a_drain_chose_is_free_and_the_next_drain_avoids_it() 
     let none = crate::Budget { max: Some(0), period: None };
     let restart = crate::RestartPolicy { budget: none, ..Default::default() };
     let (mut story, ids) = crowded(NODES[1], [ContainerSpec { restart, failover: none, ..spec("web") }]);
-    let drain = |story: &mut Story| {
+    let drain = |story: &mut TestCluster| {
         let node = story.on(ids[0]).expect("it runs");
         story.done(Command::SetNodeIntent { node, intent: IntentOrder::Drain });
         settle(story, &Default::default());

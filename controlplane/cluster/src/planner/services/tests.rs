@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::services::{Routing, ServiceCommand, WantedService, is_draining, wanted_services};
-use crate::story::{Story, facts, name, spec};
+use crate::test_cluster::{TestCluster, facts, name, spec};
 use crate::*;
 
 /// A cluster of three nodes with the service `web`.
 struct Fixture {
-    story: Story,
+    story: TestCluster,
     /// The orders that each node has carried out.
     loaded: BTreeMap<NodeId, WantedService>,
     held: BTreeMap<ContainerId, HeldBuckets>,
@@ -50,7 +50,7 @@ fn member_spec(called: &str, node: NodeId) -> ContainerSpec {
 
 impl Fixture {
     fn new(mode: RuleMode) -> Fixture {
-        let mut story = Story::bare();
+        let mut story = TestCluster::bare();
         let subnet: Subnet = "10.0.0.0/24".parse().expect("a subnet");
         let access = Access {
             bridge: "br0".into(),

@@ -7,14 +7,14 @@ use crate::model::mirror_work::{BlockVersion, CopyStep, CopyTaskResult, SyncStag
 
 const DAY: Span = Span::seconds(24 * 60 * 60);
 
-fn recent_cluster(nodes: usize) -> Story {
+fn recent_cluster(nodes: usize) -> TestCluster {
     let mut story = cluster(&vec![""; nodes]);
     N[1..=nodes].iter().for_each(|node| has_disk(&mut story, *node, 50, ""));
     story
 }
 
 /// The disk has 100 GiB, of which 2 are its floor.
-fn has_disk(story: &mut Story, node: NodeId, free_gib: u64, fault: &str) {
+fn has_disk(story: &mut TestCluster, node: NodeId, free_gib: u64, fault: &str) {
     let (bytes_total, bytes_free) = (100 * GIB, free_gib * GIB);
     let finding = StorageFinding { bytes_total, bytes_free, fault: fault.into(), ..StorageFinding::default() };
     let storages = Arc::new([(name("own"), finding)].into());
@@ -26,12 +26,12 @@ fn about(id: ContainerId, command: MirrorCommand) -> Command {
     Command::Mirror { volume: id.into(), storage: name("own"), command }
 }
 
-fn configure(story: &mut Story, settings: StorageSettings) {
+fn configure(story: &mut TestCluster, settings: StorageSettings) {
     story.done(Command::ConfigureStorage { name: name("own"), kind: None, settings });
 }
 
 /// Does what the leader's loop does, and returns the volumes whose turn has come.
-fn start_due(story: &mut Story) -> Vec<ContainerId> {
+fn start_due(story: &mut TestCluster) -> Vec<ContainerId> {
     let due = due_work(&story.state, story.now);
     let due: Vec<_> = due.into_iter().map(|(mirror, command)| (ContainerId(mirror.volume.0), command)).collect();
     due.iter().for_each(|(id, command)| _ = story.done(about(*id, command.clone())));
@@ -39,7 +39,7 @@ fn start_due(story: &mut Story) -> Vec<ContainerId> {
 }
 
 /// Answers the tasks of the mirror until none is due. With `differs`, each node has its own version of one block.
-fn work_off(story: &mut Story, id: ContainerId, differs: bool) {
+fn work_off(story: &mut TestCluster, id: ContainerId, differs: bool) {
     while let Some(task) = mirror(story, id).work.due_task().cloned() {
         let is_found = differs && matches!(task.step, CopyStep::Compare | CopyStep::Save | CopyStep::Confirm);
         let blocks = Vec::from_iter(is_found.then_some(BlockVersion {
@@ -52,13 +52,13 @@ fn work_off(story: &mut Story, id: ContainerId, differs: bool) {
     }
 }
 
-fn queue_sync(story: &mut Story, id: ContainerId) {
+fn queue_sync(story: &mut TestCluster, id: ContainerId) {
     work_off(story, id, false);
     says(story, id, current(story, id)[0], CopyState::Ready, Some(MirrorAsk::Open));
     work_off(story, id, false);
 }
 
-fn catch_up(story: &mut Story, id: ContainerId) {
+fn catch_up(story: &mut TestCluster, id: ContainerId) {
     queue_sync(story, id);
     start_due(story);
     work_off(story, id, false);
@@ -66,13 +66,13 @@ fn catch_up(story: &mut Story, id: ContainerId) {
     assert!(mirror(story, id).is_whole());
 }
 
-fn run_synced(story: &mut Story, spec: ContainerSpec) -> ContainerId {
+fn run_synced(story: &mut TestCluster, spec: ContainerSpec) -> ContainerId {
     let id = story.run(spec);
     catch_up(story, id);
     id
 }
 
-fn nodes_of(story: &Story, id: ContainerId) -> Vec<NodeId> {
+fn nodes_of(story: &TestCluster, id: ContainerId) -> Vec<NodeId> {
     mirror(story, id).copies.iter().map(|copy| copy.node).collect()
 }
 
@@ -174,7 +174,7 @@ fn lost_copy_is_replaced_only_where_its_content_fits() {
 fn overcommit_is_named_and_can_be_refused() {
     let mut story = recent_cluster(2);
     let large = |text| ContainerSpec { disk_bytes: 30 * GIB, ..mirrored(text) };
-    let storage = |story: &Story| Arc::clone(story.state.storage(&name("own")).expect("it is there"));
+    let storage = |story: &TestCluster| Arc::clone(story.state.storage(&name("own")).expect("it is there"));
     run_synced(&mut story, large("web"));
     assert_eq!(space::overcommit(&story.state, &storage(&story)), None);
     run_synced(&mut story, large("db"));
@@ -189,7 +189,7 @@ fn overcommit_is_named_and_can_be_refused() {
 fn primary_gives_up_a_peer_whose_disk_hangs() {
     let mut story = recent_cluster(2);
     let web = run_synced(&mut story, mirrored("web"));
-    let is_peer_up = |story: &Story| watched(&story.state, N[1])[0].mirror.as_ref().expect("a mirror").is_peer_up;
+    let is_peer_up = |story: &TestCluster| watched(&story.state, N[1])[0].mirror.as_ref().expect("a mirror").is_peer_up;
     assert!(is_peer_up(&story));
     has_disk(&mut story, N[2], 50, "it does not answer");
     assert!(!is_peer_up(&story));
@@ -197,7 +197,7 @@ fn primary_gives_up_a_peer_whose_disk_hangs() {
     assert_alarm(&story, "its disk is lost: it does not answer");
 }
 
-fn find_difference(story: &mut Story, id: ContainerId) {
+fn find_difference(story: &mut TestCluster, id: ContainerId) {
     story.done(about(id, MirrorCommand::Verify));
     start_due(story);
     work_off(story, id, true);
@@ -263,7 +263,7 @@ fn sync_that_was_cut_off_is_verified() {
         }
         if is_rebooted {
             story.lose(N[2]);
-            story.register(N[2], 99, true, crate::story::facts(8)).expect("it is back");
+            story.register(N[2], 99, true, crate::test_cluster::facts(8)).expect("it is back");
             has_disk(&mut story, N[2], 50, "");
         }
         catch_up(&mut story, web);
@@ -273,7 +273,7 @@ fn sync_that_was_cut_off_is_verified() {
 
 #[test]
 fn pool_raises_an_alarm_above_90_percent() {
-    let mut story = Story::with_nodes(1);
+    let mut story = TestCluster::with_nodes(1);
     let [path, pool, user, config] = ["/srv", "containers", "quorate", "/etc/ceph/ceph.conf"].map(Arc::from);
     let kind = StorageKind::Rbd { path, bytes: GIB, pool, user, config };
     story.done(Command::RegisterStorage { name: name("own"), kind });
@@ -349,7 +349,7 @@ fn replaced_copy_keeps_its_version_of_a_damaged_block() {
     let mut story = recent_cluster(3);
     let web = run_synced(&mut story, mirrored("web"));
     find_difference(&mut story, web);
-    let lose_disk = |story: &mut Story, node| {
+    let lose_disk = |story: &mut TestCluster, node| {
         has_disk(story, node, 50, "it does not answer");
         says(story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
         story.pass(DAY);

@@ -26,7 +26,7 @@ use crate::{invariants, planner};
 
 pub const GIB: u64 = 1 << 30;
 
-pub struct Story {
+pub struct TestCluster {
     pub state: State,
     pub now: WallTime,
     pub suspects: BTreeSet<NodeId>,
@@ -67,20 +67,20 @@ pub fn spec(text: &str) -> ContainerSpec {
     ContainerSpec::new(name(text), name("debian"), name("shared"), resources)
 }
 
-impl Story {
+impl TestCluster {
     /// Three members, one template, one storage, no node.
-    pub fn bare() -> Story {
-        Story::of(3)
+    pub fn bare() -> TestCluster {
+        TestCluster::of(3)
     }
 
-    pub fn of(members: u64) -> Story {
+    pub fn of(members: u64) -> TestCluster {
         let bootstrap = Bootstrap {
             cluster: ClusterId(7),
             settings: Settings::default(),
             members: (1..=members).map(member).collect(),
         };
         let state = State::bootstrap(bootstrap);
-        let mut story = Story {
+        let mut story = TestCluster {
             state,
             now: WallTime(1_000_000),
             suspects: BTreeSet::new(),
@@ -94,8 +94,8 @@ impl Story {
     }
 
     /// `active` nodes of 8 GiB, n1 and on, and one standby after them.
-    pub fn with_nodes(active: u64) -> Story {
-        let mut story = Story::bare();
+    pub fn with_nodes(active: u64) -> TestCluster {
+        let mut story = TestCluster::bare();
         for _ in 0..active {
             story.node(Role::Active, 8);
         }

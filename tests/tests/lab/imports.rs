@@ -68,7 +68,7 @@ fn is_itself(lab: &Lab, name: &str) {
 
 #[test]
 fn a_system_moves_in_and_is_still_itself() {
-    let test = "newcomers::a_system_moves_in_and_is_still_itself";
+    let test = "imports::a_system_moves_in_and_is_still_itself";
     if !["busybox", "restic", "setfacl", "zstd"].into_iter().all(namespaces::tool) {
         return not_run(test, "it needs busybox, restic, acl and zstd");
     }
@@ -144,7 +144,7 @@ fn a_system_moves_in_and_is_still_itself() {
 
 #[test]
 fn an_address_from_dhcp_and_a_folder_follow_their_container() {
-    let test = "newcomers::an_address_from_dhcp_and_a_folder_follow_their_container";
+    let test = "imports::an_address_from_dhcp_and_a_folder_follow_their_container";
     if !namespaces::tool("dnsmasq") {
         return not_run(test, "dnsmasq is not installed");
     }
