@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use tests::lab::namespaces::runtime;
-use tests::nemesis::{Options, false_fencing, hosts, run, witness, world};
+use tests::nemesis::{Options, false_fencing, hosts, recorder, run, world};
 
 const USAGE: &str = "\
 Runs a cluster of real processes under random faults and checks its promises. Needs root.
@@ -52,7 +52,7 @@ fn options() -> Result<(Options, Option<String>), String> {
 
 fn main() -> ExitCode {
     match std::env::args().nth(1).as_deref() {
-        Some("witness") => return done(witness::run()),
+        Some("recorder") => return done(recorder::run()),
         Some("burn") => return done(false_fencing::burn()),
         Some("churn") => {
             return done(false_fencing::churn(&PathBuf::from(std::env::args().nth(2).unwrap_or_default())));

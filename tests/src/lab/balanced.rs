@@ -1,4 +1,4 @@
-//! Balanced services in the lab: members that run the witness's echo server, and clients outside of the cluster.
+//! Balanced services in the lab: members that run the recorder's echo server, and clients outside of the cluster.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};

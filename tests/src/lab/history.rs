@@ -30,7 +30,7 @@ pub struct Life {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// A line that no witness wrote.
+    /// A line that no recorder wrote.
     Unreadable(String),
     /// `stale` still wrote after `newer` had begun.
     Together { stale: Runner, newer: Runner, for_ns: u64 },
@@ -195,7 +195,7 @@ mod tests {
             // Lines taken out, time turned back.
             ("1 a 5 0 100\n1 a 5 2 120\n", "wrote line 2 where line 1 was due"),
             ("1 a 5 0 100\n1 a 5 1 90\n", "e1 on a i5 wrote line 1"),
-            // Lines that no witness wrote.
+            // Lines that no recorder wrote.
             ("hello\n", "unreadable line \"hello\""),
             ("1 a 5 0 100 7\n", "unreadable"),
             ("\n", "unreadable"),

@@ -113,7 +113,7 @@ impl Lab {
         for node in lab.nodes() {
             assert_eq!(node.class, format!("FENCING_CLASS_{class}"), "the story is about what that class promises");
         }
-        // A witness that moved live would go on writing its old epoch.
+        // A recorder that moved live would go on writing its old epoch.
         if namespaces::tool("criu") {
             lab.ctl(&["cluster", "settings", "--prefer-live", "off"]);
         }
@@ -190,7 +190,7 @@ impl Lab {
         self.run_from("demo", node, name, count)
     }
 
-    /// Does the same with another template that holds the witness.
+    /// Does the same with another template that holds the recorder.
     #[track_caller]
     pub fn run_from(&self, template: &str, node: &str, name: &str, count: usize) -> Vec<String> {
         self.run_layered(template, &[], node, name, count)
@@ -221,7 +221,7 @@ impl Lab {
     pub fn create_idle(&self, names: &[String]) {
         let item = |name: &String| {
             let resources = json!({"cpuMillis": "10", "memoryBytes": (1u64 << 20).to_string()});
-            let command = ["/bin/witness", "--with", "some", "arguments", "as", "containers", "have", "them"];
+            let command = ["/bin/recorder", "--with", "some", "arguments", "as", "containers", "have", "them"];
             json!({"desired": "DESIRED_STATE_STOPPED", "spec": {"name": name, "template": "demo", "storage": "shared",
                 "command": command, "resources": resources}})
         };
@@ -244,7 +244,7 @@ impl Lab {
         });
     }
 
-    /// Creates containers of these names that run the witness and prefer `node`.
+    /// Creates containers of these names that run the recorder and prefer `node`.
     #[track_caller]
     pub fn create_on(&self, template: &str, storage: &str, node: &str, names: &[String]) {
         self.create_layered(template, &[], storage, node, names);
@@ -261,7 +261,7 @@ impl Lab {
         let item = |name: &String| {
             let mut spec = json!({
                 "name": name, "template": template, "storage": storage,
-                "command": [program("quoratectl").canonicalize().expect("a program"), "dev", "witness"],
+                "command": [program("quoratectl").canonicalize().expect("a program"), "dev", "recorder"],
                 "resources": {"cpuMillis": "100", "memoryBytes": (64u64 << 20).to_string()},
                 "preferredOwners": [{"nodes": [node]}],
                 "stopGraceMs": "2000",
@@ -281,7 +281,7 @@ impl Lab {
         [lan, six].iter().for_each(|line| drop(self.ctl(&line.split(' ').collect::<Vec<_>>())));
     }
 
-    /// Runs a witness that answers HTTP. Returns its addresses, in the order of its networks.
+    /// Runs a recorder that answers HTTP. Returns its addresses, in the order of its networks.
     #[track_caller]
     pub fn run_web(&self, name: &str, node: &str, more: &[&str]) -> Vec<IpAddr> {
         self.web("run", name, node, more);
@@ -300,7 +300,7 @@ impl Lab {
         let program = program("quoratectl").canonicalize().expect("a program").display().to_string();
         let spec = "--template demo --storage shared --memory 64MiB --cpu 100m --stop-grace 2s --env WITNESS_PORT=80";
         let spec: Vec<&str> = spec.split(' ').chain(["--preferred-owner", node]).collect();
-        self.ctl(&[&["container", verb, name][..], &spec, more, &["--", &program, "dev", "witness"]].concat());
+        self.ctl(&[&["container", verb, name][..], &spec, more, &["--", &program, "dev", "recorder"]].concat());
     }
 
     /// Gives `address`, with its prefix, to a machine outside of the cluster.
@@ -470,12 +470,12 @@ impl Lab {
     }
 
     /// Returns the container processes that run on `node` now, whatever the cluster knows.
-    pub fn witnesses_on(&self, node: &str) -> Vec<Process> {
+    pub fn recorders_on(&self, node: &str) -> Vec<Process> {
         let says = format!("QUORATE_NODE={node}\0");
         let is_one = |pid: &i32| {
             let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
             let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-            line.ends_with(b"\0witness\0") && contains(&environment, says.as_bytes())
+            line.ends_with(b"\0recorder\0") && contains(&environment, says.as_bytes())
         };
         let known = |pid: i32| Some(Process { pid, started: started(pid)? });
         pids().into_iter().filter(is_one).filter_map(known).collect()

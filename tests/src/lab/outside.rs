@@ -18,7 +18,7 @@ use super::{Lab, now_ns};
 const EVERY: Duration = Duration::from_millis(20);
 const PATIENCE: Duration = Duration::from_millis(200);
 
-/// The answer of a witness: the life of the container that sent it.
+/// The answer of a recorder: the life of the container that sent it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
     pub at_ns: u64,

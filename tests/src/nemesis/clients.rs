@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::api::{ANSWER, NoAnswer, ask, call};
 use super::checker::{self, Op, Outcome};
 use super::faults::Chance;
-use super::witness::now_ns;
+use super::recorder::now_ns;
 use crate::history::{Call, End, History, Operation, Reply, View};
 use crate::processes::request_id;
 

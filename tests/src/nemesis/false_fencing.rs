@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::hosts::Hosts;
 use super::observer::Observer;
-use super::witness::now_ns;
+use super::recorder::now_ns;
 use super::{Options, RECOVERY, container_of, events, furnish, plug_into_switch};
 use crate::lab::Lab;
 use crate::processes::die_with_test;

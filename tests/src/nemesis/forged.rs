@@ -106,7 +106,7 @@ fn f14_a_clock_that_goes_back() {
 }
 
 #[test]
-fn f15_what_is_no_witness_is_not_passed_over() {
+fn f15_what_is_no_recorder_is_not_passed_over() {
     for text in ["hello\n", "{}\n", "{\"container\": \"c\"}\n", "7\n"] {
         let mut judge = Judge::new(Record::Storage);
         judge.take_all(text);

@@ -82,7 +82,7 @@ impl Hosts {
 
     /// Resumes everything that was stopped on the machine. Containers go first, which is the most dangerous order.
     pub fn thaw(&self, host: Host) {
-        for process in self.lab.witnesses_on(&name(host)) {
+        for process in self.lab.recorders_on(&name(host)) {
             self.lab.signal(process.pid, Signal::CONT);
         }
         self.lab.dev("resume", &[&name(host)]);

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::faults::{Act, Action, Cell, Host, MEMBERS, Victim, name};
 use super::hosts::Hosts;
 use super::net::{self, Relay};
-use super::witness::now_ns;
+use super::recorder::now_ns;
 
 /// Pause between two kills of leaders.
 const NEXT_LEADER: Duration = Duration::from_secs(5);

@@ -14,7 +14,7 @@ pub mod net;
 pub mod observer;
 pub mod report;
 mod verdict;
-pub mod witness;
+pub mod recorder;
 pub mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,11 +33,11 @@ use faults::{Action, Host, MEMBERS, NODES, name};
 use hosts::{Hosts, api_of, apis};
 use inject::Stage;
 use observer::Observer;
+use recorder::now_ns;
 use report::{Done, Report};
-use witness::now_ns;
 
 /// Number of containers that report where they run: two for each node.
-const WITNESSES: usize = 6;
+const RECORDERS: usize = 6;
 const TEMPLATE: &str = "nemesis";
 /// Longest time from the end of a fault until everything runs again: longer than the boot grace, a quarantine and a
 /// slow machine need.
@@ -89,7 +89,7 @@ pub fn run(dir: &Path, runtime: &'static str, options: &Options) -> io::Result<b
         hosts: Hosts::new(lab),
         observer,
         clients: Clients::new(apis()),
-        containers: (1..=WITNESSES).map(|at| format!("w-{at}")).collect(),
+        containers: (1..=RECORDERS).map(|at| format!("w-{at}")).collect(),
         plugged: BTreeSet::new(),
         exposures: Vec::new(),
         degraded: BTreeSet::new(),
@@ -142,7 +142,7 @@ impl Nemesis {
         self.each = EACH.min(limit / HISTORIES);
         self.clients.start(options.seed, self.each);
         eprintln!(
-            "{:>6.1} s  six witnesses on three nodes, four clients; seed {}",
+            "{:>6.1} s  six recorders on three nodes, four clients; seed {}",
             began.elapsed().as_secs_f64(),
             options.seed
         );
@@ -335,7 +335,7 @@ fn furnish(hosts: &Hosts, containers: &[(String, String)]) -> io::Result<()> {
     insist("PUT", &format!("/v1/templates/{TEMPLATE}"), template)?;
     for (container, home) in containers {
         let spec = json!({
-            "name": container, "template": TEMPLATE, "storage": "shared", "command": [program, "witness"],
+            "name": container, "template": TEMPLATE, "storage": "shared", "command": [program, "recorder"],
             "resources": {"cpuMillis": "100", "memoryBytes": (64u64 << 20).to_string()},
             "preferredOwners": [{"nodes": [home]}], "stopGraceMs": "1000",
         });

@@ -1,4 +1,4 @@
-//! Watches containers from outside. It receives the witnesses' datagrams through a unix socket that every container
+//! Watches containers from outside. It receives the recorders' datagrams through a unix socket that every container
 //! sees in its private area and that no network fault can reach. It knows at once which container ran when, and writes
 //! everything to a file in the order of arrival.
 
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::checker::{Broken, Judge, Life, Record};
-use super::witness::OBSERVER;
+use super::recorder::OBSERVER;
 
 pub struct Observer {
     socket: PathBuf,

@@ -43,7 +43,7 @@ pub struct Report {
     /// By how much stale reads claimed to be fresher than they were.
     pub flattering_ms: Vec<u64>,
     pub repeated: u64,
-    pub witness_lines: u64,
+    pub recorder_lines: u64,
     pub observer_lines: u64,
     pub quarantined: usize,
     /// Nodes whose class fell below F1, and why.
@@ -103,7 +103,7 @@ impl Report {
              overlaps {}, lost acknowledgements {} of {}, lost containers {}\n\
              {} histories of {} operations, {} anomalies, {} undecided; {} calls repeated under their request id\n\
              {} stale reads where asked for, {} of them told their age, {} too low (by {} ms at most)\n\
-             {} lines of witnesses, {} seen by the observer; members compared {} times; {} quarantined\n\
+             {} lines of recorders, {} seen by the observer; members compared {} times; {} quarantined\n\
              {} incarnations below class F1, whose power cuts an operator confirmed; {} moves given up aloud\n",
             self.done.len(),
             self.seconds,
@@ -123,7 +123,7 @@ impl Report {
             self.stale_reads.1,
             self.flattering_ms.len(),
             self.flattering_ms.iter().max().unwrap_or(&0),
-            self.witness_lines,
+            self.recorder_lines,
             self.observer_lines,
             self.compared,
             self.quarantined,
@@ -165,7 +165,7 @@ impl Report {
             "repeated_calls": self.repeated,
             "stale_reads": self.stale_reads.0, "stale_reads_with_age": self.stale_reads.1,
             "stale_ages_too_low": self.flattering_ms.len(), "too_low_by_max_ms": self.flattering_ms.iter().max(),
-            "witness_lines": self.witness_lines, "observer_lines": self.observer_lines,
+            "recorder_lines": self.recorder_lines, "observer_lines": self.observer_lines,
             "members_compared": self.compared, "quarantined": self.quarantined,
             "below_f1": self.degraded, "moves_given_up": self.moves_given_up,
             "broken": self.broken,

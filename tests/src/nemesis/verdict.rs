@@ -13,7 +13,7 @@ use super::checker::{self, Broken, Judge, Record};
 use super::clients;
 use super::faults::MEMBERS;
 use super::hosts::api_of;
-use super::witness::{RECORD, now_ns};
+use super::recorder::{RECORD, now_ns};
 use super::{Nemesis, api, container_of, events};
 use crate::history::{End, Rule, judge};
 
@@ -58,7 +58,7 @@ impl Nemesis {
         broken = checker::judge(broken, &self.exposures).0;
         broken.retain(|fault| !violations.contains(fault));
         violations.extend(broken);
-        self.report.witness_lines = storage.lines;
+        self.report.recorder_lines = storage.lines;
         self.report.observer_lines = self.observer.lines();
         let running = |container: &&String| {
             self.observer.latest(container).is_some_and(|life| now_ns() - life.last_ns < 5_000_000_000)

@@ -191,7 +191,7 @@ fn an_address_from_dhcp_and_a_folder_follow_their_container() {
         lab.dev("kill", &["node-1"]);
         let node = lab.await_elsewhere(&names, "node-1", cut)[0].node.clone();
         until_so("it answers at its address", || outside::answers(lab, (addresses[0], 80)));
-        let nas = PathBuf::from(format!("/proc/{}/root/nas", lab.witnesses_on(&node)[0].pid));
+        let nas = PathBuf::from(format!("/proc/{}/root/nas", lab.recorders_on(&node)[0].pid));
         assert_eq!(fs::read_to_string(nas.join("file")).expect("it is mounted"), "shared");
         assert!(fs::write(nas.join("file"), "").is_err(), "it is read-only");
 

@@ -52,12 +52,12 @@ fn timed_node_loses_its_power_and_twenty_containers_come_back_elsewhere() {
     tell("timed_node_loses_its_power_and_twenty_containers_come_back_elsewhere", |lab| {
         let names = lab.run_on("node-1", "c", 20);
         let incarnation = lab.node("node-1").incarnation;
-        assert_eq!(lab.witnesses_on("node-1").len(), 20, "each container is a process of its own");
+        assert_eq!(lab.recorders_on("node-1").len(), 20, "each container is a process of its own");
         assert!(!lab.cgroups_of("node-1", incarnation).is_empty());
 
         let cut = now_ns();
         lab.dev("kill", &["node-1"]);
-        assert_eq!(lab.witnesses_on("node-1"), [], "no power, no processes");
+        assert_eq!(lab.recorders_on("node-1"), [], "no power, no processes");
         assert_eq!(lab.mounts_of("node-1"), Vec::<String>::new(), "no power, no mounts");
 
         let back = lab.await_elsewhere(&names, "node-1", cut);
@@ -74,7 +74,7 @@ fn timed_node_loses_its_power_and_twenty_containers_come_back_elsewhere() {
         lab.await_health("node-1", "UP");
         assert!(lab.node("node-1").incarnation > incarnation, "whoever comes back is somebody new");
         assert_eq!(lab.cgroups_of("node-1", incarnation), Vec::<std::path::PathBuf>::new());
-        assert_eq!(lab.witnesses_on("node-1"), [], "what moved away stays away");
+        assert_eq!(lab.recorders_on("node-1"), [], "what moved away stays away");
         lab.assert_single_runner(&names);
     });
 }
@@ -96,7 +96,7 @@ fn timed_node_off_the_network_ends_its_containers_before_others_start_them() {
         println!("cut off: nobody ran for {}", figures(nobody_ran_for(lab, &back)));
         // A heartbeat that was under way when the link went down may still have been acknowledged.
         assert!(longest(&ended) <= LEASE_AND_KILL + Duration::from_millis(500), "one lived for {:?}", longest(&ended));
-        assert_eq!(lab.witnesses_on("node-1"), [], "the node has power, its containers have not");
+        assert_eq!(lab.recorders_on("node-1"), [], "the node has power, its containers have not");
         lab.assert_single_runner(&names);
 
         lab.dev("heal", &["node-1"]);
@@ -153,13 +153,13 @@ fn timed_leaders_host_is_cut_off_and_the_cluster_goes_on() {
 fn timed_agent_is_killed_and_its_containers_are_adopted() {
     tell("timed_agent_is_killed_and_its_containers_are_adopted", |lab| {
         let names = lab.run_on("node-1", "c", 6);
-        let before = lab.witnesses_on("node-1");
+        let before = lab.recorders_on("node-1");
         let epochs: Vec<u64> = lab.containers(&names).iter().map(|it| it.epoch).collect();
         let kill = now_ns();
         lab.dev("kill", &["node-1", "--service", "agent"]);
         // Longer than the lease that the dead agent left, so only a restarted agent can have prolonged it.
         lab.await_writing_at(&names, kill + 2 * WAIT.as_nanos() as u64);
-        assert_eq!(lab.witnesses_on("node-1"), before, "the same processes, started once");
+        assert_eq!(lab.recorders_on("node-1"), before, "the same processes, started once");
         assert_eq!(lab.containers(&names).iter().map(|it| it.epoch).collect::<Vec<_>>(), epochs);
         assert_eq!(lab.fencings(), Vec::<String>::new());
         unbroken(lab, &names);
@@ -173,13 +173,13 @@ fn agent_and_guard_are_killed_and_the_kernel_ends_the_containers() {
     tell("agent_and_guard_are_killed_and_the_kernel_ends_the_containers", |lab| {
         let names = lab.run_on("node-1", "c", 6);
         let guard = lab.guard_of("node-1");
-        let before = lab.witnesses_on("node-1");
+        let before = lab.recorders_on("node-1");
         let kill = now_ns();
         // The agent is frozen first, so that neither sees the other die.
         lab.dev("pause", &["node-1", "--service", "agent"]);
         lab.signal(guard, Signal::KILL);
         until_so("the kernel has ended the containers", || {
-            lab.witnesses_on("node-1").iter().all(|now| !before.contains(now))
+            lab.recorders_on("node-1").iter().all(|now| !before.contains(now))
         });
         println!("agent and guard killed: nothing runs {} ms later", (now_ns() - kill) / 1_000_000);
         lab.dev("kill", &["node-1", "--service", "agent"]);
@@ -200,10 +200,10 @@ fn a_frozen_machine_is_the_exposure_of_its_class_and_is_shown() {
         let incarnation = lab.node("node-1").incarnation;
         let freeze = now_ns();
         lab.dev("pause", &["node-1"]);
-        let frozen = lab.witnesses_on("node-1");
+        let frozen = lab.recorders_on("node-1");
         let back = lab.await_elsewhere(&names, "node-1", freeze);
         println!("frozen: failover {}", figures(back_after(lab, &back, freeze)));
-        assert_eq!(lab.witnesses_on("node-1"), frozen, "no guard can act while it is frozen");
+        assert_eq!(lab.recorders_on("node-1"), frozen, "no guard can act while it is frozen");
 
         // Containers resume first, which is the worst order. Class F1 does not cover this, and the lab shows what
         // happens.
@@ -213,7 +213,7 @@ fn a_frozen_machine_is_the_exposure_of_its_class_and_is_shown() {
         });
         let thaw = now_ns();
         lab.dev("resume", &["node-1"]);
-        until_so("the guard has ended them", || lab.witnesses_on("node-1").is_empty());
+        until_so("the guard has ended them", || lab.recorders_on("node-1").is_empty());
         println!("frozen: the guard, thawed, has ended everything {} ms later", (now_ns() - thaw) / 1_000_000);
         lab.await_health("node-1", "UP");
         assert!(lab.node("node-1").incarnation > incarnation, "it knows that it was away");
@@ -271,7 +271,7 @@ fn drain_and_leave_move_everything_without_a_fence() {
             lab.ctl(&["node", verb, node, "--wait"]);
             let moved = lab.await_elsewhere(names, node, order);
             println!("{verb}: nobody ran for {}", figures(nobody_ran_for(lab, &moved)));
-            assert_eq!(lab.witnesses_on(node), []);
+            assert_eq!(lab.recorders_on(node), []);
         }
         // Leaving ends an incarnation for good. Its receipt is written at once, without a wait.
         let fencings = lab.fencings();
@@ -317,7 +317,7 @@ fn a_storage_lost_on_one_node_moves_what_needs_it_and_nothing_else() {
         assert_eq!(lab.node("node-1").incarnation, incarnation, "the node lives on");
         let after = lab.containers(&beside)[0].clone();
         assert_eq!((&*after.node, after.epoch, after.running), ("node-1", before.epoch, true), "it needs another one");
-        assert_eq!(lab.witnesses_on("node-1").len(), 1);
+        assert_eq!(lab.recorders_on("node-1").len(), 1);
         unbroken(lab, &others);
         lab.assert_single_runner(&[names, others].concat());
         let seen = lab.ctl(&["storage", "show", "shared"]);
@@ -352,7 +352,7 @@ fn a_nemesis_that_is_interrupted_leaves_nothing() {
     script.env("QUORATE_BIN_DIR", program("quoratectl").parent().expect("a folder of programs"));
     let mut script = script.spawn().expect("it starts");
     let mut said = BufReader::new(script.stderr.take().expect("it is piped")).lines();
-    assert!(said.any(|line| line.is_ok_and(|line| line.contains("six witnesses"))), "it never came so far");
+    assert!(said.any(|line| line.is_ok_and(|line| line.contains("six recorders"))), "it never came so far");
     let runs: Vec<u32> = namespaces::folders("quorate-nemesis-")
         .iter()
         .filter_map(|folder| folder.to_str()?.rsplit('-').next()?.parse().ok())

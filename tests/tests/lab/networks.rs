@@ -232,7 +232,7 @@ fn a_web_server_that_hangs_is_started_again_by_its_node() {
         unbroken(lab, &names);
 
         let hangs = now_ns();
-        lab.witnesses_on("node-1").iter().for_each(|process| lab.signal(process.pid, Signal::STOP));
+        lab.recorders_on("node-1").iter().for_each(|process| lab.signal(process.pid, Signal::STOP));
         until_so("it answers again", || {
             let web = &lab.containers(&names)[0];
             web.running && web.epoch > 1 && lab.writes_since(web, hangs)

@@ -31,7 +31,7 @@ fn container_goes_on_after_an_outage_even_with_a_new_agent() {
         let counter = pids().into_iter().rfind(is_counter).expect("it runs");
         for (round, kills_agent) in [(2, false), (3, true)] {
             MEMBERS.iter().for_each(|member| lab.dev("cut", &[member]));
-            until_so("one is frozen, the other killed", || is_frozen(counter) && lab.witnesses_on("node-1").is_empty());
+            until_so("one is frozen, the other killed", || is_frozen(counter) && lab.recorders_on("node-1").is_empty());
             if kills_agent {
                 lab.dev("kill", &["node-1", "--service", "agent"]);
             }

@@ -53,8 +53,8 @@ fn join(lab: &Lab, number: usize) {
 
 /// Returns a file of /proc/net as that member sees it.
 fn network_file(lab: &Lab, member: &str, file: &str) -> String {
-    let witness = &lab.witnesses_on(&lab.containers(&[member.to_owned()])[0].node)[0];
-    std::fs::read_to_string(format!("/proc/{}/net/{file}", witness.pid)).expect("it runs")
+    let recorder = &lab.recorders_on(&lab.containers(&[member.to_owned()])[0].node)[0];
+    std::fs::read_to_string(format!("/proc/{}/net/{file}", recorder.pid)).expect("it runs")
 }
 
 /// Returns how often the kernel of that member was told that a packet was too big, in the family of `address`.

@@ -67,7 +67,7 @@ fn application_templates_move_with_their_container() {
         let names = lab.run_layered("demo", &["lower", "upper"], "node-1", "layered", 2);
         let seen = |node: &str| {
             let read = |root: &Path, file: &str| std::fs::read_to_string(root.join(file)).unwrap_or_default();
-            let roots = lab.witnesses_on(node).into_iter().map(|it| PathBuf::from(format!("/proc/{}/root", it.pid)));
+            let roots = lab.recorders_on(node).into_iter().map(|it| PathBuf::from(format!("/proc/{}/root", it.pid)));
             roots.map(|root| ["etc-which", "lower", "upper"].map(|file| read(&root, file))).collect::<Vec<_>>()
         };
         let wanted = vec![["upper", "lower", "upper"].map(str::to_owned); 2];

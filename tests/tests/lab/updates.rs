@@ -31,7 +31,7 @@ fn follow(lab: &Lab) -> (Value, Vec<String>) {
         }
         let node = update["nodes"].as_array().into_iter().flatten().find(|it| it["step"] == "UPDATE_STEP_REBOOTING");
         let node = node.and_then(|it| it["node"].as_str()).expect("one node reboots");
-        assert_eq!(lab.witnesses_on(node), [], "{node} is drained");
+        assert_eq!(lab.recorders_on(node), [], "{node} is drained");
         lab.dev("kill", &[node]);
         lab.dev("power-on", &[node]);
         rebooted.push(node.to_owned());

@@ -20,7 +20,7 @@ fn a_container_with_users_of_its_own_takes_its_files_along() {
         let names = ["web".to_owned()];
         let area = lab.dir.join("shared/containers").join(&lab.containers(&names)[0].id);
         let its_root = |node: &str| {
-            let all = lab.witnesses_on(node);
+            let all = lab.recorders_on(node);
             assert_eq!(all.len(), 1, "{all:?}");
             std::fs::metadata(format!("/proc/{}", all[0].pid)).expect("it runs").uid()
         };
@@ -66,11 +66,11 @@ fn an_image_holds_what_belongs_to_users_of_a_containers_own() {
         let spec = "container run boxed --template packed --storage images --memory 64MiB --cpu 100m --user-namespace \
                     --stop-grace 1s --preferred-owner node-1 --";
         let run = || {
-            let witnesses = lab.witnesses_on("node-1");
+            let recorders = lab.recorders_on("node-1");
             let owner = |pid: i32| std::fs::metadata(format!("/proc/{pid}")).map(|process| process.uid()).ok();
-            witnesses.len() == 1 && owner(witnesses[0].pid).is_some_and(|uid| uid >= FIRST)
+            recorders.len() == 1 && owner(recorders[0].pid).is_some_and(|uid| uid >= FIRST)
         };
-        lab.ctl(&spec.split(' ').chain([&*program, "dev", "witness"]).collect::<Vec<_>>());
+        lab.ctl(&spec.split(' ').chain([&*program, "dev", "recorder"]).collect::<Vec<_>>());
         until_so("it writes as somebody that the node does not know", run);
         // Everything the container has must be released before it can start again.
         lab.ctl(&["container", "restart", "boxed", "--wait"]);

@@ -1,4 +1,4 @@
-//! A server for trying out balanced services, inside the witness. It answers each line of a TCP connection and each
+//! A server for trying out balanced services, inside the recorder. It answers each line of a TCP connection and each
 //! UDP datagram with the name of its container and the address of the client.
 
 use std::io::{self, BufRead, BufReader, Write};

@@ -8,7 +8,7 @@ mod machine;
 mod net;
 mod playground;
 mod rootfs;
-mod witness;
+mod recorder;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -106,8 +106,9 @@ pub enum Dev {
     },
     #[command(hide = true)]
     Switch,
-    #[command(hide = true)]
-    Witness {
+    /// Write a line to /data every few milliseconds; a test program to run in a container
+    #[command(alias = "witness")]
+    Recorder {
         /// Port on which it also answers HTTP requests with its epoch and node
         #[arg(long, env = "WITNESS_PORT")]
         port: Option<u16>,
@@ -196,7 +197,7 @@ pub fn before_threads(dev: &Dev) -> Option<Result<()>> {
         Dev::Machine { spec } => Some(machine::outer(spec)),
         Dev::MachineFirst { spec, own_proc } => Some(machine::first(spec, *own_proc)),
         Dev::Switch => Some(net::keep()),
-        Dev::Witness { port, every_ms } => Some(witness::run(*port, Duration::from_millis(*every_ms))),
+        Dev::Recorder { port, every_ms } => Some(recorder::run(*port, Duration::from_millis(*every_ms))),
         Dev::Counter { memory_mib, own_client } => Some(counter::run(*memory_mib, *own_client)),
         // This process reaches the cluster from inside the playground's network.
         Dev::Up { start } | Dev::Demo { start, .. } if start.net => net::enter_own().err().map(Err),
@@ -245,7 +246,7 @@ pub async fn run(format: Format, dev: Dev) -> Result<()> {
         Dev::Resume { target } => target.signal(format, Signal::CONT, "resumed"),
         Dev::Cut { machine, to, at } => cut(format, &Playground::load(&at.dir)?, &machine, to.as_deref()),
         Dev::Heal { machine, at } => heal(format, &Playground::load(&at.dir)?, &machine),
-        Dev::Machine { .. } | Dev::MachineFirst { .. } | Dev::Switch | Dev::Witness { .. } | Dev::Counter { .. } => {
+        Dev::Machine { .. } | Dev::MachineFirst { .. } | Dev::Switch | Dev::Recorder { .. } | Dev::Counter { .. } => {
             unreachable!("`before_threads` carries these out")
         }
     }

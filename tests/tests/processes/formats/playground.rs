@@ -30,7 +30,7 @@ const REFUSED: [(&str, i32, &str); 7] = [
 const DOWN: &str = "dev down";
 
 /// Subcommands that the playground runs itself.
-pub const INNER: [&str; 5] = ["dev counter", "dev machine", "dev machine-first", "dev switch", "dev witness"];
+pub const INNER: [&str; 5] = ["dev counter", "dev machine", "dev machine-first", "dev switch", "dev recorder"];
 
 pub fn lines() -> impl Iterator<Item = &'static str> {
     DONE.iter().map(|(line, _)| *line).chain(REFUSED.iter().map(|(line, ..)| *line)).chain([DOWN])

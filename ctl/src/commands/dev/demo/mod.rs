@@ -11,7 +11,7 @@ use proto::v1;
 use serde::{Deserialize, Serialize};
 
 use super::playground::{Playground, STORAGE, TEMPLATE, containers, nodes, status, wait_until};
-use super::{rootfs, witness};
+use super::{recorder, rootfs};
 use crate::client::Client;
 use crate::output::table;
 use crate::progress::Progress;
@@ -187,7 +187,7 @@ async fn create(client: &Client) -> Result<()> {
             name: wanted.name,
             template: TEMPLATE.into(),
             storage: STORAGE.into(),
-            command: [program.as_str(), "dev", "witness"].map(str::to_owned).into(),
+            command: [program.as_str(), "dev", "recorder"].map(str::to_owned).into(),
             resources: Some(v1::Resources { cpu_millis: 250, memory_bytes: wanted.memory_mib << 20 }),
             class: match wanted.class {
                 Class::Guaranteed => v1::ContainerClass::Guaranteed,
@@ -222,13 +222,13 @@ async fn wait_running(playground: &Playground, client: &Client) -> Result<()> {
 fn writes_now(playground: &Playground, container: &v1::Container) -> bool {
     let epoch = container.assignment.as_ref().map(|assignment| assignment.epoch);
     let record = record_of(playground, container).unwrap_or_default();
-    let fresh = witness::now_ns().saturating_sub(FRESH.as_nanos() as u64);
+    let fresh = recorder::now_ns().saturating_sub(FRESH.as_nanos() as u64);
     record.runs.last().is_some_and(|run| Some(run.epoch) == epoch && run.last_ns >= fresh)
 }
 
-fn record_of(playground: &Playground, container: &v1::Container) -> Result<witness::Record> {
+fn record_of(playground: &Playground, container: &v1::Container) -> Result<recorder::Record> {
     let id = container.id.trim_start_matches('c');
-    witness::read(&private_area(playground, id))
+    recorder::read(&private_area(playground, id))
 }
 
 /// Folder in which agents store the data of a container, on the storage.
@@ -346,7 +346,7 @@ async fn lose(
     let what = format!("{machine} loses its power: {others}, and {} containers with it", moved.len());
     progress.line(&what);
 
-    let cut_ns = witness::now_ns();
+    let cut_ns = recorder::now_ns();
     let cut = Instant::now();
     let cut_wall = unix_ms();
     playground.power_off(machine)?;

@@ -21,7 +21,7 @@ pub fn now_ns() -> u64 {
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
-/// `quoratectl dev witness`: runs until it is stopped or killed. The interval `every` must be shorter than any overlap that is to
+/// `quoratectl dev recorder`: runs until it is stopped or killed. The interval `every` must be shorter than any overlap that is to
 /// be found.
 pub fn run(port: Option<u16>, every: Duration) -> Result<()> {
     end_on_sigterm();
