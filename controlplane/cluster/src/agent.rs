@@ -296,22 +296,14 @@ pub enum Wanted {
 }
 
 /// Work on a private area, as the node needs to know it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash)]
 pub struct AreaJob {
     pub operation: AreaOperation,
     /// The epochs of all snapshots to keep. Other snapshots of this container are leftovers and are removed.
     pub keep: Arc<[Epoch]>,
     /// The volume of the container that is cloned, on a storage of block devices.
+    #[added(3)]
     pub source: Option<Loan>,
-}
-
-/// A job without a source keeps the digest it always had.
-impl StableHash for AreaJob {
-    fn feed(&self, stream: &mut Stream) {
-        let AreaJob { operation, keep, source } = self;
-        (operation, keep).feed(stream);
-        added(3, source, stream);
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash)]

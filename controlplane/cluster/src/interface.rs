@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::digest::{StableHash, Stream};
-use crate::model::container::{AddressedLink, Container, ContainerSpec, added};
+use crate::digest::StableHash;
+use crate::model::container::{AddressedLink, Container, ContainerSpec};
 use crate::model::dhcp::LeasedRouting;
 use crate::model::ids::Name;
 use crate::model::link_options::LinkOptions;
@@ -11,7 +11,7 @@ use crate::model::network::{Address, HardwareAddress, NameService};
 use crate::state::State;
 
 /// One address of a container, with its interface.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash)]
 pub struct Interface {
     pub network: Name,
     pub bridge: Arc<str>,
@@ -21,27 +21,18 @@ pub struct Interface {
     /// The gateway of the network. `options` may choose another.
     pub gateway: Option<Address>,
     pub hardware: HardwareAddress,
+    #[added(8)]
     pub names: NameService,
     /// Its network is [strict](crate::Access::strict).
+    #[added(230)]
     pub strict: bool,
     /// Unless this is 0, the node makes `bridge` for that VLAN: see [`vlan_bridge`](crate::vlan_bridge).
+    #[added(231)]
     pub vlan: u16,
+    #[added(232)]
     pub options: LinkOptions,
+    #[added(233)]
     pub routing: LeasedRouting,
-}
-
-/// An interface of a network without name servers keeps the digest it always had.
-impl StableHash for Interface {
-    fn feed(&self, stream: &mut Stream) {
-        let Interface { network, bridge, address, prefix, gateway, hardware, names, strict, vlan, options, routing } =
-            self;
-        (network, bridge, address, prefix, gateway, hardware).feed(stream);
-        added(8, names, stream);
-        added(230, strict, stream);
-        added(231, vlan, stream);
-        added(232, options, stream);
-        added(233, routing, stream);
-    }
 }
 
 impl Interface {

@@ -1,52 +1,20 @@
-//! Derives `StableHash` inside the crate `cluster`: the place of a variant among several, then the fields in their order.
-//! A field with `#[added(NUMBER)]` came after a release. It counts only where it differs from its default.
+//! Derive macros for the stored types of the crate `cluster`.
+
+mod hash;
 
 use proc_macro::TokenStream;
-use quote::{ToTokens, format_ident, quote};
-use syn::{Data, DeriveInput, Fields, parse_macro_input};
+use syn::{Attribute, parse_macro_input};
 
-#[proc_macro_derive(StableHash, attributes(added))]
+/// Hashes the place of a variant among several, then the fields in their order. So that order must stay.
+///
+/// - `#[added(NUMBER)]`: the field came after a release. It counts only where it differs from its default, so that
+///   older states keep their hash. A number is never used again.
+/// - `#[hashed_by(FUNCTION)]`: that function hashes the field.
+#[proc_macro_derive(StableHash, attributes(added, hashed_by))]
 pub fn stable_hash(input: TokenStream) -> TokenStream {
-    let DeriveInput { ident: name, generics, data, .. } = parse_macro_input!(input);
-    let arms: Vec<_> = match &data {
-        Data::Struct(it) => vec![arm(quote!(Self), None, &it.fields)],
-        Data::Enum(it) => {
-            let variants = (0_u64..).zip(&it.variants).map(|(place, variant)| {
-                assert!(variant.discriminant.is_none(), "variants are hashed by their place, not by a number");
-                let name = &variant.ident;
-                arm(quote!(Self::#name), Some(place).filter(|_| it.variants.len() > 1), &variant.fields)
-            });
-            variants.collect()
-        }
-        Data::Union(_) => panic!("a union cannot be hashed"),
-    };
-    let (parameters, arguments, bounds) = generics.split_for_impl();
-    let implementation = quote! {
-        impl #parameters crate::digest::StableHash for #name #arguments #bounds {
-            fn feed(&self, stream: &mut crate::digest::Stream) {
-                match self { #(#arms)* }
-            }
-        }
-    };
-    implementation.into()
+    hash::derive(parse_macro_input!(input))
 }
 
-fn arm<P: ToTokens>(path: P, place: Option<u64>, fields: &Fields) -> impl ToTokens + use<P> {
-    let (members, place) = (fields.members(), place.into_iter());
-    let values: Vec<_> = (0..fields.len()).map(|number| format_ident!("field_{number}")).collect();
-    let feeds = fields.iter().zip(&values).map(|(field, value)| {
-        match field.attrs.iter().find(|attribute| attribute.path().is_ident("added")) {
-            Some(attribute) => {
-                let number: syn::LitInt = attribute.parse_args().expect("`added` takes the number of the field");
-                quote!(crate::model::container::added(#number, #value, stream);)
-            }
-            None => quote!(crate::digest::StableHash::feed(#value, stream);),
-        }
-    });
-    quote! {
-        #path { #(#members: #values),* } => {
-            #(crate::digest::StableHash::feed(&#place, stream);)*
-            #(#feeds)*
-        }
-    }
+fn attribute<'a>(attributes: &'a [Attribute], name: &str) -> Option<&'a Attribute> {
+    attributes.iter().find(|attribute| attribute.path().is_ident(name))
 }

@@ -6,31 +6,23 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::container::added;
 use super::ids::Name;
-use crate::digest::{StableHash, Stream};
+use crate::digest::StableHash;
 
 /// Maximum number of folders of the cluster. Every node checks and reports each.
 pub const FOLDERS_MAX: usize = 64;
 /// Maximum number of folders of a container.
 pub const FOLDER_USES_MAX: usize = 16;
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash)]
 pub struct Externals {
     /// URL of a simplestreams server; empty for none.
     pub catalogue: Arc<str>,
     /// Ordered by name.
     pub folders: Arc<[Folder]>,
     /// The network that clients offer to a new container.
+    #[added(3)]
     pub default_network: Option<Name>,
-}
-
-impl StableHash for Externals {
-    fn feed(&self, stream: &mut Stream) {
-        let Externals { catalogue, folders, default_network } = self;
-        (catalogue, folders).feed(stream);
-        added(3, default_network, stream);
-    }
 }
 
 /// A folder that nodes have at the same path, such as a mounted NAS share.

@@ -126,7 +126,7 @@ impl BudgetSettings {
 }
 
 /// Failures and holds, beside the times of restarts. Empty for a container that never failed and is not held.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct FailureHistory {
     /// Moves after a node could not keep it running, newest last.
     pub failovers: Vec<Failover>,
@@ -142,16 +142,8 @@ pub struct FailureHistory {
     pub hold: Option<Arc<str>>,
     /// Number of retries after no node could start it, without running since. The wait before the next retry doubles
     /// with each.
+    #[added(7)]
     pub start_retries: u32,
-}
-
-/// A later field is hashed only if it is set, so states of earlier versions keep their hash.
-impl StableHash for FailureHistory {
-    fn feed(&self, stream: &mut Stream) {
-        let FailureHistory { failovers, failures, not_before, on_trial, lost_nodes, hold, start_retries } = self;
-        (failovers, failures, not_before, on_trial, lost_nodes, hold).feed(stream);
-        added(7, start_retries, stream);
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]

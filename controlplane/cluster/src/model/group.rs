@@ -5,13 +5,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::container::added;
 use super::failback::Failback;
 use super::failures::Budget;
 use super::ids::{ContainerId, Incarnation, Name, NodeId, Revision};
 use super::start_condition::After;
 use super::time::{Span, WallTime};
-use crate::digest::{StableHash, Stream};
+use crate::digest::StableHash;
 
 /// Maximum number of members of a group. Each is judged on every node whenever the group needs a place.
 pub const GROUP_MEMBERS_MAX: usize = 32;
@@ -22,7 +21,7 @@ const FAILBACK_BACKOFF_MAX: Span = Span::seconds(24 * 60 * 60);
 /// Default time for which a home must have been well before a group returns to it.
 pub const FAILBACK_AFTER: Span = Span::seconds(10 * 60);
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct Group {
     pub name: Name,
     pub spec: Arc<GroupSpec>,
@@ -36,16 +35,8 @@ pub struct Group {
     pub home_well: Option<(Incarnation, WallTime)>,
     /// While it waits for a failback: when it was last measured to be idle.
     pub idle_at: Option<WallTime>,
+    #[added(9)]
     pub failed_failback: Option<FailedFailback>,
-}
-
-/// Groups without a failed failback keep their hash.
-impl StableHash for Group {
-    fn feed(&self, stream: &mut Stream) {
-        let Group { name, spec, node, home, decision, home_well, idle_at, failed_failback } = self;
-        (name, spec, node, home, decision, home_well, idle_at).feed(stream);
-        added(9, failed_failback, stream);
-    }
 }
 
 /// The last failback, if a member could not start at home.

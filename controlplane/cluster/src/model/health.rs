@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::Revision;
 use super::time::Span;
-use crate::digest::{StableHash, Stream};
+use crate::digest::StableHash;
 
 /// Maximum number of probes of a container. Each costs the node a connection or a process every few seconds.
 pub const PROBES_MAX: usize = 8;
@@ -97,22 +97,14 @@ impl HealthSettingsChange {
 }
 
 /// The complete probes of one container, for its node.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash)]
 pub struct Probing {
     pub probes: Arc<[PacedProbe]>,
     pub grace: Span,
     pub failures: u32,
     /// See [`Assignment::recheck`](crate::Assignment::recheck).
+    #[added(4)]
     pub recheck: Revision,
-}
-
-/// Probes without a recheck keep their digest.
-impl StableHash for Probing {
-    fn feed(&self, stream: &mut Stream) {
-        let Probing { probes, grace, failures, recheck } = self;
-        (probes, grace, failures).feed(stream);
-        super::container::added(4, recheck, stream);
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash)]

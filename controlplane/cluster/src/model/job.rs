@@ -6,17 +6,17 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::container::{Container, Desired, Placement, added};
+use super::container::{Container, Desired, Placement};
 use super::ids::{ContainerId, Epoch, Name, NodeId};
 use super::time::WallTime;
-use crate::digest::{StableHash, Stream};
+use crate::digest::StableHash;
 use crate::names::{Ids, Names, Tell};
 
 /// Maximum number of snapshots of a container. Each is part of the replicated state and takes room on the storage.
 pub const SNAPSHOTS_MAX: usize = 64;
 
 /// A copy of a private area, beside it on the same storage. It never changes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct Snapshot {
     /// Unique among those of its container.
     pub name: Name,
@@ -29,15 +29,8 @@ pub struct Snapshot {
     /// Size of its files; less where the file system shares them with others.
     pub bytes: u64,
     /// Files could change while they were copied, so it is not of one moment.
+    #[added(250)]
     pub is_smeared: bool,
-}
-
-impl StableHash for Snapshot {
-    fn feed(&self, stream: &mut Stream) {
-        let Snapshot { name, epoch, taken, templates, bytes, is_smeared } = self;
-        (name, epoch, taken, templates, bytes).feed(stream);
-        added(250, is_smeared, stream);
-    }
 }
 
 /// Work that a node must do before the container can be started.

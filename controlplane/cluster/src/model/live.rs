@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::container::{Assignment, End, Order, added};
+use super::container::{Assignment, End, Order};
 use super::ids::{ContainerId, Epoch, Incarnation, NodeId, Revision};
 use super::time::{Span, WallTime};
-use crate::digest::{StableHash, Stream};
+use crate::digest::StableHash;
 
 /// The planned moves that a container allows. The loss of its node moves it in any case.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, StableHash, Serialize, Deserialize)]
@@ -36,21 +36,14 @@ pub enum MoveMethod {
 }
 
 /// The part of an assignment that concerns live moves.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct Live {
     pub stage: LiveStage,
     /// The last live move that failed since the container was started or last arrived.
     pub failed_migration: Option<FailedMigration>,
     /// The stage is `Leaving`, and the container is to run on once the target has its memory.
+    #[added(220)]
     pub rehearses: bool,
-}
-
-impl StableHash for Live {
-    fn feed(&self, stream: &mut Stream) {
-        let Live { stage, failed_migration, rehearses } = self;
-        (stage, failed_migration).feed(stream);
-        added(220, rehearses, stream);
-    }
 }
 
 /// An `attempt` is the revision at which the move was ordered. All attempts of one epoch look alike otherwise, and
@@ -171,7 +164,7 @@ pub enum LiveOrder {
 }
 
 /// A node's ability to move containers live. The default is that of a node that cannot.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct LiveReport {
     /// A throw-away container was saved and resumed there.
     pub works: bool,
@@ -180,19 +173,12 @@ pub struct LiveReport {
     /// Containers that cannot be saved or use much memory; at most [`LiveReport::FINDINGS_MAX`].
     pub findings: BTreeMap<ContainerId, LiveFinding>,
     /// Its agent also moves containers that have users of their own.
+    #[added(220)]
     pub own_users: bool,
     /// Its kernel tracks changed pages, so memory can be sent while a container runs.
     #[serde(default)]
+    #[added(242)]
     pub pre_copies: bool,
-}
-
-impl StableHash for LiveReport {
-    fn feed(&self, stream: &mut Stream) {
-        let LiveReport { works, cpu_flags, findings, own_users, pre_copies } = self;
-        (works, cpu_flags, findings).feed(stream);
-        added(220, own_users, stream);
-        added(242, pre_copies, stream);
-    }
 }
 
 impl LiveReport {
@@ -203,7 +189,7 @@ impl LiveReport {
 }
 
 /// The result of a look at a running container.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct LiveFinding {
     pub epoch: Epoch,
     /// Memory that would have to be sent, rounded up to a power of two, because each change is an entry of the log.
@@ -212,14 +198,6 @@ pub struct LiveFinding {
     pub obstacle: Arc<str>,
     /// A pre-copy would not shorten its pause, so the node makes none.
     #[serde(default)]
+    #[added(5)]
     pub skips_pre_copy: bool,
-}
-
-/// A later field is hashed only if it is set.
-impl StableHash for LiveFinding {
-    fn feed(&self, stream: &mut Stream) {
-        let LiveFinding { epoch, memory_bytes, obstacle, skips_pre_copy } = self;
-        (epoch, memory_bytes, obstacle).feed(stream);
-        super::container::added(5, skips_pre_copy, stream);
-    }
 }

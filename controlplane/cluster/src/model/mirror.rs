@@ -3,16 +3,15 @@
 
 use std::sync::Arc;
 
-use super::container::added;
 use super::ids::{Incarnation, Name, NodeId, VolumeId};
 use super::mirror_work::{CopyStep, CopyTaskResult, MirrorWork};
 use super::time::WallTime;
-use crate::digest::{StableHash, Stream};
+use crate::digest::StableHash;
 
 /// Number of ports that a storage of kind mirror uses at most, one for each volume.
 pub const MIRROR_PORTS: u32 = 4_000;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash)]
 pub struct Mirror {
     pub volume: VolumeId,
     pub storage: Name,
@@ -37,33 +36,11 @@ pub struct Mirror {
     pub dropped: Vec<DroppedCopy>,
     /// When the copy that is not current fell behind, or was added.
     pub behind_since: WallTime,
+    #[added(13)]
     pub work: MirrorWork,
 }
 
-impl StableHash for Mirror {
-    fn feed(&self, stream: &mut Stream) {
-        let Mirror {
-            volume,
-            storage,
-            port,
-            bytes,
-            version,
-            term,
-            is_open,
-            copies,
-            is_new,
-            swap,
-            dropped,
-            behind_since,
-            work,
-        } = self;
-        (volume, storage, port, bytes, version, term).feed(stream);
-        (is_open, copies, is_new, swap, dropped, behind_since).feed(stream);
-        added(13, work, stream);
-    }
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash)]
 pub struct MirrorCopy {
     pub node: NodeId,
     /// The version that added it. Its files are named after that, so those of an earlier copy are never taken for it.
@@ -78,7 +55,9 @@ pub struct MirrorCopy {
     pub address: Arc<str>,
     /// It had every acknowledged write when it disconnected, and does not connect while this is set. So it is proven even
     /// after a reboot.
+    #[added(8)]
     pub is_sealed: bool,
+    #[added(9)]
     pub usage: CopyUsage,
 }
 
@@ -89,16 +68,6 @@ pub struct CopyUsage {
     pub bytes: u64,
     /// The time that its sync still needs; 0 if that is not known.
     pub seconds_left: u32,
-}
-
-impl StableHash for MirrorCopy {
-    fn feed(&self, stream: &mut Stream) {
-        let MirrorCopy { node, born, is_current, is_blank, reported, state, address, is_sealed, usage } = self;
-        (node, born, is_current, is_blank).feed(stream);
-        (reported, state, address).feed(stream);
-        added(8, is_sealed, stream);
-        added(9, usage, stream);
-    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, StableHash)]
@@ -122,20 +91,13 @@ pub struct Swap {
     pub comes: NodeId,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, StableHash)]
 pub struct DroppedCopy {
     pub node: NodeId,
     pub born: u64,
     /// No sync was writing to it, so an operator can promote it.
+    #[added(3)]
     pub is_complete: bool,
-}
-
-impl StableHash for DroppedCopy {
-    fn feed(&self, stream: &mut Stream) {
-        let DroppedCopy { node, born, is_complete } = self;
-        (node, born).feed(stream);
-        added(3, is_complete, stream);
-    }
 }
 
 /// A node's report about its part in one mirror.

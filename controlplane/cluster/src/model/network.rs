@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::container::added;
 use super::dhcp::DhcpLease;
 use super::ids::{ClusterId, ContainerId, Name, Revision, ServiceId};
 use super::link_options::LinkOptions;
@@ -48,7 +47,7 @@ pub enum NetworkRole {
 }
 
 /// Where containers are connected, and what they get there.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct Access {
     /// Name of the bridge on the nodes.
     pub bridge: Arc<str>,
@@ -56,28 +55,20 @@ pub struct Access {
     pub gateway: Option<Address>,
     /// Addresses for containers that ask for no particular one.
     pub pool: Pool,
+    #[added(8)]
     pub names: NameService,
     /// Systems may use only the addresses that are assigned to them and to their services.
     #[serde(default)]
+    #[added(230)]
     pub strict: bool,
     /// The 802.1Q tag of its frames on the uplink of `bridge`; 0 for none.
     #[serde(default)]
+    #[added(231)]
     pub vlan: u16,
     /// The site's DHCP server gives the addresses. `pool` then covers the subnet, and only says which are valid.
     #[serde(default)]
+    #[added(232)]
     pub dhcp: bool,
-}
-
-/// A later field is hashed only if it is set, so older state hashes stay valid.
-impl StableHash for Access {
-    fn feed(&self, stream: &mut Stream) {
-        let Access { bridge, gateway, pool, names, strict, vlan, dhcp } = self;
-        (bridge, gateway, pool).feed(stream);
-        added(8, names, stream);
-        added(230, strict, stream);
-        added(231, vlan, stream);
-        added(232, dhcp, stream);
-    }
 }
 
 impl Access {
@@ -125,26 +116,18 @@ pub struct Pool {
 }
 
 /// A container's connection to a network.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct Attachment {
     pub network: Name,
     /// `None` takes one from the pool, or from DHCP.
     pub address: Option<Address>,
     /// `None` takes one that follows from the container's id.
     #[serde(default)]
+    #[added(3)]
     pub hardware: Option<HardwareAddress>,
     #[serde(default)]
+    #[added(4)]
     pub options: LinkOptions,
-}
-
-/// Hashed like [`Access`].
-impl StableHash for Attachment {
-    fn feed(&self, stream: &mut Stream) {
-        let Attachment { network, address, hardware, options } = self;
-        (network, address).feed(stream);
-        added(3, hardware, stream);
-        added(4, options, stream);
-    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -2,10 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::container::added;
 use super::node::{Intent, Node};
 use super::time::{Span, WallTime};
-use crate::digest::{StableHash, Stream};
+use crate::digest::StableHash;
 
 /// Longest deadline of a drain, and longest time that containers wait for a reboot. Longer work is maintenance.
 pub const WORK_MAX: Span = Span::seconds(7 * 24 * 60 * 60);
@@ -15,21 +14,14 @@ pub const REPORT_AWAITED: Span = Span::seconds(15);
 /// first is back.
 pub const RETURN_AWAITED: Span = Span::seconds(10);
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct PlannedWork {
     /// Kept while the node is draining, and while it is cordoned afterwards, which pauses the drain.
+    #[added(150)]
     pub drain: Option<Drain>,
     /// The node takes nothing new, and containers that stop there wait for it until this time. Ends when it registers.
+    #[added(151)]
     pub reboot_until: Option<WallTime>,
-}
-
-/// Nodes without planned work keep their hash.
-impl StableHash for PlannedWork {
-    fn feed(&self, stream: &mut Stream) {
-        let PlannedWork { drain, reboot_until } = self;
-        added(150, drain, stream);
-        added(151, reboot_until, stream);
-    }
 }
 
 /// A drain has no list of items: what is left are the claims on its node.

@@ -15,50 +15,67 @@ use super::network::Address;
 use super::time::Span;
 use crate::digest::{StableHash, Stream};
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct NodeReport {
     /// Findings about each storage that the node watches, as far as it has looked.
     pub storages: Arc<BTreeMap<Name, StorageFinding>>,
     pub templates: Inventory,
+    #[added(4)]
     pub machine: Arc<Machine>,
     /// Why each network that the node watches cannot be used there; empty where it can.
+    #[added(3)]
     pub networks: Arc<BTreeMap<Name, Arc<str>>>,
+    #[added(26)]
     pub forwarding: Forwarding,
     /// State of each address of members that have several, once it has been stable for a while.
+    #[added(27)]
     pub paths: Arc<BTreeMap<Arc<str>, PathFinding>>,
     /// Feature level of its agent; 0 if the agent did not say, which means [`SYSTEM`](crate::level::SYSTEM) or below.
+    #[added(28)]
     pub feature_level: u32,
     /// It can run containers with the privileges of a system.
+    #[hashed_by(hash_runs_systems)]
     pub runs_systems: bool,
+    /// Networks that have been missing or down for long. Containers that need them are moved. Older agents do not
+    /// report this, and older members never store it, because they could not read why a container was moved.
+    #[added(29)]
+    pub networks_lost: Arc<BTreeSet<Name>>,
+    #[added(140)]
+    pub live: Arc<LiveReport>,
+    /// Why the device of each shared disk cannot be used there; empty where it can.
+    #[added(200)]
+    pub devices: Arc<BTreeMap<Name, Arc<str>>>,
     /// Its addresses in the networks of the cluster and on their bridges; ascending, at most
     /// [`NodeReport::ADDRESSES_MAX`].
     #[serde(default)]
+    #[added(230)]
     pub addresses: Arc<[Address]>,
-    /// Networks that have been missing or down for long. Containers that need them are moved. Older agents do not
-    /// report this, and older members never store it, because they could not read why a container was moved.
-    pub networks_lost: Arc<BTreeSet<Name>>,
-    pub live: Arc<LiveReport>,
-    /// Why the device of each shared disk cannot be used there; empty where it can.
-    pub devices: Arc<BTreeMap<Name, Arc<str>>>,
     /// Starts that take long or have needed a repair lately; at most [`NodeReport::STARTS_MAX`].
     #[serde(default)]
+    #[added(240)]
     pub starts: Arc<BTreeMap<ContainerId, StartFinding>>,
     /// Version of its agent; empty before 0.2.0. The facts of a node have that of its registration, which outlasts an upgrade.
     #[serde(default)]
+    #[added(241)]
     pub agent_version: Arc<str>,
     /// Its guard can freeze containers.
     #[serde(default)]
+    #[added(242)]
     pub can_pause: bool,
     /// Its agent has a program for `cluster update`.
     #[serde(default)]
+    #[added(243)]
     pub has_update_program: bool,
     #[serde(default)]
+    #[added(244)]
     pub folders: Arc<super::catalogue_and_folders::FolderFaults>,
     /// The [`Watch::recheck`](crate::agent::Watch::recheck) after which all checks of storages, networks and folders began.
     #[serde(default)]
+    #[added(245)]
     pub rechecked: Revision,
     /// A name of an interface that a system has left down for a while; for at most [`NodeReport::STARTS_MAX`] systems.
     #[serde(default)]
+    #[added(246)]
     pub interfaces_down: Arc<BTreeMap<ContainerId, Arc<str>>>,
 }
 
@@ -80,61 +97,10 @@ impl NodeReport {
 }
 
 /// Later fields are hashed only if they are set, each with its number.
-impl StableHash for NodeReport {
-    fn feed(&self, stream: &mut Stream) {
-        let NodeReport {
-            storages,
-            templates,
-            machine,
-            networks,
-            forwarding,
-            paths,
-            feature_level,
-            runs_systems,
-            addresses,
-            networks_lost,
-            live,
-            devices,
-            starts,
-            agent_version,
-            can_pause,
-            has_update_program,
-            folders,
-            rechecked,
-            interfaces_down,
-        } = self;
-        (storages, templates).feed(stream);
-        if **machine != Machine::default() {
-            (4_u8, machine).feed(stream);
-        }
-        if !networks.is_empty() {
-            (3_u8, networks).feed(stream);
-        }
-        if *forwarding != Forwarding::default() {
-            (26_u8, forwarding).feed(stream);
-        }
-        if !paths.is_empty() {
-            (27_u8, paths).feed(stream);
-        }
-        if *feature_level != 0 {
-            (28_u8, feature_level).feed(stream);
-        }
-        if *runs_systems {
-            130_u8.feed(stream);
-        }
-        if !networks_lost.is_empty() {
-            (29_u8, networks_lost).feed(stream);
-        }
-        super::container::added(140, live, stream);
-        super::container::added(200, devices, stream);
-        super::container::added(230, addresses, stream);
-        super::container::added(240, starts, stream);
-        super::container::added(241, agent_version, stream);
-        super::container::added(242, can_pause, stream);
-        super::container::added(243, has_update_program, stream);
-        super::container::added(244, folders, stream);
-        super::container::added(245, rechecked, stream);
-        super::container::added(246, interfaces_down, stream);
+/// Unlike `added`, this hashes the number of the field without its value.
+fn hash_runs_systems(runs_systems: &bool, stream: &mut Stream) {
+    if *runs_systems {
+        130_u8.feed(stream);
     }
 }
 
@@ -172,7 +138,7 @@ pub struct KeptReport {
 }
 
 /// A storage as one node finds it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct StorageFinding {
     /// Why no container that needs it can run here; empty if containers can.
     pub fault: Arc<str>,
@@ -184,18 +150,23 @@ pub struct StorageFinding {
     pub latency: Span,
     pub areas: AreaMethod,
     /// The mark written there ([`Storage::mark`](super::storage::Storage::mark)).
+    #[hashed_by(super::storage::hash_mark)]
     pub mark: Arc<str>,
     /// The result of the last probe. It stays while the storage is lost.
     #[serde(default)]
+    #[added(41)]
     pub late_writes: LateWrites,
     /// `None` if it is not on NFS.
     #[serde(default)]
+    #[added(42)]
     pub nfs: Option<NfsMount>,
     /// The reason why a power cut can lose synced data there; empty if none is known.
     #[serde(default)]
+    #[added(43)]
     pub hazard: Arc<str>,
     /// Unused room that the file system keeps for root, rounded down. It is not in `bytes_free`.
     #[serde(default)]
+    #[added(44)]
     pub bytes_reserved: u64,
 }
 
@@ -226,32 +197,6 @@ pub struct NfsMount {
     pub version: Arc<str>,
     /// Requests fail after a time, instead of waiting for the server.
     pub is_soft: bool,
-}
-
-/// Hashed like [`NodeReport`].
-impl StableHash for StorageFinding {
-    fn feed(&self, stream: &mut Stream) {
-        let StorageFinding {
-            fault,
-            bytes_total,
-            bytes_free,
-            latency,
-            areas,
-            mark,
-            late_writes,
-            nfs,
-            hazard,
-            bytes_reserved,
-        } = self;
-        (fault, bytes_total, bytes_free, latency, areas).feed(stream);
-        if !mark.is_empty() {
-            ("mark", mark).feed(stream);
-        }
-        super::container::added(41, late_writes, stream);
-        super::container::added(42, nfs, stream);
-        super::container::added(43, hazard, stream);
-        super::container::added(44, bytes_reserved, stream);
-    }
 }
 
 /// How private areas are made from templates there: the best way that the file system allows.

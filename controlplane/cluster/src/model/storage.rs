@@ -8,15 +8,17 @@ use super::ids::{Name, Revision};
 use super::time::Span;
 use crate::digest::{StableHash, Stream};
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct Storage {
     pub name: Name,
     pub kind: StorageKind,
     pub registered: Revision,
     /// A mark that the first node wrote there. A node that finds another mark looks at another folder, for example
     /// because the share is not mounted. Empty before that, and for local storages.
+    #[hashed_by(hash_mark)]
     pub mark: Arc<str>,
     #[serde(default)]
+    #[added(41)]
     pub settings: StorageSettings,
 }
 
@@ -76,14 +78,10 @@ impl Storage {
 }
 
 /// A storage without a mark keeps the hash from before there were marks.
-impl StableHash for Storage {
-    fn feed(&self, stream: &mut Stream) {
-        let Storage { name, kind, registered, mark, settings } = self;
-        (name, kind, registered).feed(stream);
-        if !mark.is_empty() {
-            ("mark", mark).feed(stream);
-        }
-        super::container::added(41, settings, stream);
+/// Unlike `added`, this puts a word before the value, and no number.
+pub(super) fn hash_mark(mark: &Arc<str>, stream: &mut Stream) {
+    if !mark.is_empty() {
+        ("mark", mark).feed(stream);
     }
 }
 

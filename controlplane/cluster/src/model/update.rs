@@ -8,7 +8,7 @@ use imbl::OrdMap;
 use super::ids::{BootId, ContainerId, NodeId, Revision};
 use super::node::Intent;
 use super::time::{Span, WallTime};
-use crate::digest::{StableHash, Stream};
+use crate::digest::StableHash;
 
 /// The last update. It stays until the next one begins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -67,7 +67,7 @@ impl UpdateStatus {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash)]
 pub struct NodeUpdate {
     pub node: NodeId,
     pub step: UpdateStep,
@@ -82,16 +82,8 @@ pub struct NodeUpdate {
     /// The containers that it had before its drain.
     pub had: Arc<[ContainerId]>,
     /// What it could use before its program ran, such as `storage nas`. Ascending; empty once it is updated.
+    #[added(8)]
     pub usable: Arc<[Arc<str>]>,
-}
-
-/// A later field is hashed only if it is set.
-impl StableHash for NodeUpdate {
-    fn feed(&self, stream: &mut Stream) {
-        let NodeUpdate { node, step, entered, output, boot, intent, had, usable } = self;
-        (node, step, entered, output, boot, intent, had).feed(stream);
-        super::container::added(8, usable, stream);
-    }
 }
 
 impl NodeUpdate {

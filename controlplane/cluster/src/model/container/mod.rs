@@ -93,7 +93,7 @@ pub enum Placement {
     Assigned(Assignment),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct Assignment {
     pub node: NodeId,
     pub incarnation: Incarnation,
@@ -103,9 +103,12 @@ pub struct Assignment {
     pub order: Order,
     pub since: Revision,
     /// `None` unless a live move is under way or has failed.
+    #[added(140)]
     pub live: Option<Arc<Live>>,
+    #[added(242)]
     pub last_pause: Option<LastPause>,
     /// Only probes that began after this revision show that it is ready; 0 for all probes of the epoch.
+    #[added(243)]
     pub recheck: Revision,
 }
 
@@ -114,17 +117,6 @@ pub struct Assignment {
 pub struct LastPause {
     pub ended: WallTime,
     pub took: Span,
-}
-
-/// Hashed like [`ContainerSpec`].
-impl StableHash for Assignment {
-    fn feed(&self, stream: &mut Stream) {
-        let Assignment { node, incarnation, epoch, on_quorum_loss, order, since, live, last_pause, recheck } = self;
-        (node, incarnation, epoch, on_quorum_loss, order, since).feed(stream);
-        added(140, live, stream);
-        added(242, last_pause, stream);
-        added(243, recheck, stream);
-    }
 }
 
 /// The order to the assigned node.

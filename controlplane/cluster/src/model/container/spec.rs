@@ -22,7 +22,7 @@ use crate::model::resources::Resources;
 use crate::model::service::MemberOf;
 use crate::model::time::Span;
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct ContainerSpec {
     /// Unique among existing containers.
     pub name: Name,
@@ -45,52 +45,75 @@ pub struct ContainerSpec {
     /// Time from the stop signal to the kill.
     pub stop_grace: Span,
     /// Application templates over `template`, the lowest first; none twice.
+    #[added(15)]
     pub application_templates: Arc<[Name]>,
     /// Networks in which it has addresses. Without any it has only its loopback.
+    #[added(25)]
     pub networks: Arc<[Attachment]>,
+    /// Published ports of its node; no node port twice.
+    #[added(26)]
+    pub ports: Arc<[PortForward]>,
     /// Budget for moves to another node after its node could not keep it running. The loss of a node costs nothing.
+    #[hashed_by(hash_failover)]
     pub failover: Budget,
     /// Its probes. Changes take effect at once, for the current epoch too.
+    #[added(31)]
     pub health: HealthPolicy,
-    /// Published ports of its node; no node port twice.
-    pub ports: Arc<[PortForward]>,
     /// Its share of a busy disk, relative to other containers: 1 to [`IO_WEIGHT_MAX`]; 0 for the kernel's default.
+    #[added(41)]
     pub io_weight: u16,
     /// Its root is an unprivileged user on the node.
+    #[added(42)]
     pub user_namespace: bool,
     /// The rights of its root. `System` includes a user namespace.
+    #[added(130)]
     pub privileges: Privileges,
     /// It may mount file systems in user space. Only with the privileges of a system.
+    #[added(131)]
     pub fuse: bool,
     /// Size of its private area, on a storage that limits areas; 0 for the storage's default. Grows with the next epoch
     /// and never shrinks.
+    #[added(43)]
     pub disk_bytes: u64,
     /// Maximum number of processes and threads: [`PIDS_MAX_LOWEST`] to [`PIDS_MAX_HIGHEST`]; 0 for
     /// [`PIDS_MAX_DEFAULT`].
+    #[added(44)]
     pub pids_max: u32,
     /// Its anti-affinity groups; none twice, at most [`APART_MAX`]. Used by the control plane only.
+    #[added(46)]
     pub apart: Arc<[AntiAffinity]>,
     /// The balanced services that it is a member of; none twice. Changes take effect at once.
+    #[added(170)]
     pub services: Arc<[MemberOf]>,
-    /// The shared disks that it is a member of; none twice.
-    pub disks: Arc<[DiskUse]>,
     /// Lines for `authorized_keys` of its root, at most [`SSH_KEYS_MAX`]. Written at its first start only.
+    #[added(47)]
     pub ssh_keys: Arc<[Box<str>]>,
     /// The planned moves that it allows. Used by the control plane only.
+    #[added(140)]
     pub moves: Moves,
     /// Longest pause of a live move; zero takes that of the cluster. Used by the control plane only.
+    #[added(220)]
     pub pause_max: Span,
     /// Its resource group. Changes take effect at once.
+    #[added(150)]
     pub group: Option<Arc<GroupMember>>,
+    /// The shared disks that it is a member of; none twice.
+    #[added(200)]
+    pub disks: Arc<[DiskUse]>,
     /// Its wishes for backups and snapshots. Changes take effect at once.
+    #[added(250)]
     pub backup: BackupSpec,
     /// Folders of the nodes that it mounts.
+    #[added(251)]
     pub folders: Arc<[FolderUse]>,
     /// It cannot be deleted. Changes take effect at once.
+    #[added(252)]
     pub is_protected: bool,
     /// `USER` or `USER:GROUP` of its command; empty for root.
+    #[added(253)]
     pub user: Arc<str>,
     /// The signal that asks its command to end; 0 for SIGTERM.
+    #[added(254)]
     pub stop_signal: u32,
 }
 
@@ -121,78 +144,13 @@ pub const PIDS_MAX_HIGHEST: u32 = 4_194_304;
 /// Enough for most containers, and a stop to fork bombs.
 pub const PIDS_MAX_DEFAULT: u32 = 4_096;
 
-/// Fields of the first version are always hashed. A later field is hashed only if it is not the default, with a number
-/// that is never used again. So specs in older snapshots keep their hash.
-impl StableHash for ContainerSpec {
-    fn feed(&self, stream: &mut Stream) {
-        let ContainerSpec {
-            name,
-            template,
-            storage,
-            command,
-            environment,
-            resources,
-            class,
-            priority,
-            possible_owners,
-            preferred_owners,
-            restart,
-            on_quorum_loss,
-            stop_grace,
-            application_templates,
-            networks,
-            failover,
-            health,
-            ports,
-            io_weight,
-            user_namespace,
-            privileges,
-            fuse,
-            disk_bytes,
-            pids_max,
-            apart,
-            services,
-            disks,
-            ssh_keys,
-            moves,
-            pause_max,
-            group,
-            backup,
-            folders,
-            is_protected,
-            user,
-            stop_signal,
-        } = self;
-        (name, template, storage, command, environment, resources).feed(stream);
-        (class, priority, possible_owners, preferred_owners, restart, on_quorum_loss, stop_grace).feed(stream);
-        added(15, application_templates, stream);
-        added(25, networks, stream);
-        added(26, ports, stream);
-        let failovers = failover.or_usual(Limit::FAILOVERS);
-        if failovers != Limit::FAILOVERS {
-            (30_u8, failovers).feed(stream);
-        }
-        added(45, &failover.insists_on(Limit::FAILOVERS), stream);
-        added(31, health, stream);
-        added(41, io_weight, stream);
-        added(42, user_namespace, stream);
-        added(130, privileges, stream);
-        added(131, fuse, stream);
-        added(43, disk_bytes, stream);
-        added(44, pids_max, stream);
-        added(46, apart, stream);
-        added(170, services, stream);
-        added(47, ssh_keys, stream);
-        added(140, moves, stream);
-        added(220, pause_max, stream);
-        added(150, group, stream);
-        added(200, disks, stream);
-        added(250, backup, stream);
-        added(251, folders, stream);
-        added(252, is_protected, stream);
-        added(253, user, stream);
-        added(254, stop_signal, stream);
+/// The usual budget is hashed like one that is left out, as before the two were told apart.
+fn hash_failover(failover: &Budget, stream: &mut Stream) {
+    let failovers = failover.or_usual(Limit::FAILOVERS);
+    if failovers != Limit::FAILOVERS {
+        (30_u8, failovers).feed(stream);
     }
+    added(45, &failover.insists_on(Limit::FAILOVERS), stream);
 }
 
 impl ContainerSpec {
