@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::digest::StableHash;
+use crate::level::Level;
 use crate::model::access::{AccountRole, AccountToken, Authorities, JoinRequest, JoinToken};
 use crate::model::container::{ContainerSpec, Desired, Observed, OnQuorumLoss};
 use crate::model::decision::Decision;
@@ -397,7 +398,8 @@ pub enum Command {
 }
 
 /// Names the incarnation that it ends, so that a late duplicate changes nothing *(3)*.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Level)]
+#[first_level(node, ends, boot, empty, run)]
 pub struct Registration {
     pub node: NodeId,
     /// The incarnation that this registration ends; 0 for the first registration.
@@ -406,19 +408,24 @@ pub struct Registration {
     /// The machine has not rebooted, and nothing of the old incarnation is left. Read under the lock of the agent's
     /// journal *(b10)*.
     pub empty: bool,
+    #[level(inside)]
     pub facts: NodeFacts,
     /// The run of the agent that asks. It repeats the request until it gets the answer, which is then the same: a lost
     /// answer costs no incarnation.
     pub run: AgentRun,
     /// The epochs that the guard has frozen and that can run on. It has recorded the end of everything else of policies
     /// `stop` and `pause`.
+    #[level(PAUSES)]
     pub paused: Arc<[(ContainerId, Epoch)]>,
+    #[level(PAUSES)]
     pub paused_for: Span,
 }
 
 /// A change of probes; what is `None` stays.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Level)]
+#[first_level(grace, failures)]
 pub struct HealthChange {
+    #[level(inside)]
     pub probes: Option<Arc<[Probe]>>,
     pub grace: Option<Span>,
     pub failures: Option<u32>,
@@ -453,10 +460,12 @@ pub struct Brought {
     pub fault: Option<Arc<str>>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Level)]
+#[first_level(container, epoch)]
 pub struct Report {
     pub container: ContainerId,
     pub epoch: Epoch,
+    #[level(inside)]
     pub what: Reported,
 }
 

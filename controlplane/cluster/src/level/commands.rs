@@ -2,7 +2,7 @@
 
 use super::{
     ACCESS, BUDGETS, CAPACITY, DEFAULTS, FIRST, Level, SYSTEM, TEMPLATE_REPLICATION, TEMPLATES, newest,
-    table::of_addresses,
+    rules::of_addresses,
 };
 use crate::command::{Command, GroupCommand};
 use crate::model::catalogue_and_folders::ExternalsCommand;

@@ -1,10 +1,11 @@
 //! Feature levels: what each version brought, and the lowest level that reads something.
 //!
 //! An entry of the log and a snapshot name the lowest level that reads all they hold, so that members of two versions work together until
-//! something new is really used. [`table`] and [`variants`] say of every stored field which level brought it; a field without a level does not compile.
+//! something new is really used. Each stored field has its level in an attribute, and each variant in [`variants`].
+//! One without a level does not compile.
 //! This module does not know the levels of members and agents: members say them in their hellos, agents in their reports.
 
-mod table;
+pub(crate) mod rules;
 mod variants;
 mod commands;
 mod jobs;
@@ -15,6 +16,7 @@ pub use reduced::{made_plain, of_report, plain, reduced};
 
 use std::sync::Arc;
 
+pub(crate) use cluster_derive::Level;
 use imbl::OrdMap;
 
 use crate::model::container::ContainerSpec;

@@ -8,20 +8,24 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::Name;
 use crate::digest::StableHash;
+use crate::level::Level;
 
 /// Maximum number of folders of the cluster. Every node checks and reports each.
 pub const FOLDERS_MAX: usize = 64;
 /// Maximum number of folders of a container.
 pub const FOLDER_USES_MAX: usize = 16;
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Level)]
 pub struct Externals {
     /// URL of a simplestreams server; empty for none.
+    #[level(EXTERNALS)]
     pub catalogue: Arc<str>,
     /// Ordered by name.
+    #[level(EXTERNALS)]
     pub folders: Arc<[Folder]>,
     /// The network that clients offer to a new container.
     #[added(3)]
+    #[level(SHUTDOWN)]
     pub default_network: Option<Name>,
 }
 

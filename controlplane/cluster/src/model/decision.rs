@@ -7,27 +7,34 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::{ContainerId, Name, NodeId, Revision};
 use crate::digest::StableHash;
+use crate::level::Level;
 use crate::names::{Ids, Names, Tell};
 use crate::placement::{Rejection, Score};
 
-#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
+#[first_level(container, chosen, feasible, based_on)]
 pub struct Decision {
     pub container: ContainerId,
+    #[level(inside)]
     pub trigger: Trigger,
     /// `None` if no node fitted.
     pub chosen: Option<NodeId>,
     /// The best candidates with their scores, best first, at most three; the first is `chosen`.
+    #[level(inside)]
     pub candidates: Arc<[(NodeId, Score)]>,
     /// How many nodes could take it.
     pub feasible: u32,
     /// For each rule, how many nodes it rejected, with at most three examples.
+    #[level(inside)]
     pub rejections: Arc<[RejectionCount]>,
     /// The revision that the decision is based on.
     pub based_on: Revision,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
+#[first_level(nodes, examples)]
 pub struct RejectionCount {
+    #[level(inside)]
     pub reason: Rejection,
     pub nodes: u32,
     pub examples: Arc<[NodeId]>,

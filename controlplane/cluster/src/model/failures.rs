@@ -11,6 +11,7 @@ use super::container::{Class, Container, ContainerSpec, Observed, Placement, Sta
 use super::ids::NodeId;
 use super::time::{Span, WallTime};
 use crate::digest::{StableHash, Stream};
+use crate::level::Level;
 
 /// Delay before the first restart after a failure. Each further one is twice as long, up to [`BACKOFF_MAX`].
 pub const BACKOFF: Span = Span::seconds(5);
@@ -126,23 +127,30 @@ impl BudgetSettings {
 }
 
 /// Failures and holds, beside the times of restarts. Empty for a container that never failed and is not held.
-#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
 pub struct FailureHistory {
     /// Moves after a node could not keep it running, newest last.
+    #[level(SYSTEM)]
     pub failovers: Vec<Failover>,
     /// Number of failures without [`FORGIVEN_AFTER`] between two. The delay grows with it.
+    #[level(SYSTEM)]
     pub failures: u32,
     /// It is not placed before this time. 0 means at once, or, for a held container, never by itself.
+    #[level(SYSTEM)]
     pub not_before: WallTime,
     /// It was held and is being tried once. The next failure holds it again.
+    #[level(SYSTEM)]
     pub on_trial: bool,
     /// Nodes that were lost soon after it was started there, while nothing else had been started there lately.
+    #[level(SYSTEM)]
     pub lost_nodes: Vec<NodeId>,
     /// An operator's reason to hold it: it keeps running, and is not started again by itself.
+    #[level(SYSTEM)]
     pub hold: Option<Arc<str>>,
     /// Number of retries after no node could start it, without running since. The wait before the next retry doubles
     /// with each.
     #[added(7)]
+    #[level(DEFAULTS)]
     pub start_retries: u32,
 }
 

@@ -10,14 +10,17 @@ use serde::{Deserialize, Serialize};
 use super::ids::Revision;
 use super::time::Span;
 use crate::digest::StableHash;
+use crate::level::Level;
 
 /// Maximum number of probes of a container. Each costs the node a connection or a process every few seconds.
 pub const PROBES_MAX: usize = 8;
 
 /// Probes of a container's spec. Whatever is left out is as in the cluster's settings.
-#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
+#[first_level(grace, failures)]
 pub struct HealthPolicy {
     /// All must pass.
+    #[level(inside)]
     pub probes: Arc<[Probe]>,
     /// Failures within this time after a start do not count.
     pub grace: Option<Span>,
@@ -25,8 +28,10 @@ pub struct HealthPolicy {
     pub failures: Option<u32>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
+#[first_level(every, timeout)]
 pub struct Probe {
+    #[level(inside)]
     pub what: ProbeKind,
     /// `None` for the cluster's interval for this kind of probe.
     pub every: Option<Span>,

@@ -6,12 +6,15 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::{MemberId, Name, Revision, SecretHash};
 use crate::digest::StableHash;
+use crate::level::Level;
 
-#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
+#[first_level(id, name, api_address, secret, added)]
 pub struct Member {
     pub id: MemberId,
     pub name: Name,
     /// Address for members and agents. It may name several [`addresses`] to the same port.
+    #[level(by = of_addresses)]
     pub peer_address: Arc<str>,
     /// Address for clients, `host:port`.
     pub api_address: Arc<str>,

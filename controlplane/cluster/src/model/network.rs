@@ -12,6 +12,7 @@ use super::dhcp::DhcpLease;
 use super::ids::{ClusterId, ContainerId, Name, Revision, ServiceId};
 use super::link_options::LinkOptions;
 use crate::digest::{StableHash, Stream};
+use crate::level::Level;
 
 /// Resolvers read no more than three.
 pub const NAME_SERVERS_MAX: usize = 3;
@@ -19,9 +20,11 @@ pub const NAME_SERVERS_MAX: usize = 3;
 pub const ATTACHMENTS_MAX: usize = 16;
 
 /// A subnet that is the same on all nodes.
-#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
+#[first_level(name, registered, newest)]
 pub struct Network {
     pub name: Name,
+    #[level(inside)]
     pub plan: Arc<NetworkPlan>,
     pub registered: Revision,
     /// The address that was assigned last. The search for the next one begins behind it, so that other machines have
@@ -30,11 +33,13 @@ pub struct Network {
 }
 
 /// The definition of a network.
-#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
+#[first_level(subnet, mtu)]
 pub struct NetworkPlan {
     pub subnet: Subnet,
     /// Maximum frame size, the same on every node; `None` for each node's own.
     pub mtu: Option<u32>,
+    #[level(inside)]
     pub role: NetworkRole,
 }
 
@@ -47,7 +52,8 @@ pub enum NetworkRole {
 }
 
 /// Where containers are connected, and what they get there.
-#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
+#[first_level(bridge, gateway, pool)]
 pub struct Access {
     /// Name of the bridge on the nodes.
     pub bridge: Arc<str>,
@@ -56,18 +62,22 @@ pub struct Access {
     /// Addresses for containers that ask for no particular one.
     pub pool: Pool,
     #[added(8)]
+    #[level(PORTS_AND_USERS)]
     pub names: NameService,
     /// Systems may use only the addresses that are assigned to them and to their services.
     #[serde(default)]
     #[added(230)]
+    #[level(FILTERS)]
     pub strict: bool,
     /// The 802.1Q tag of its frames on the uplink of `bridge`; 0 for none.
     #[serde(default)]
     #[added(231)]
+    #[level(NETWORK_CHANGES)]
     pub vlan: u16,
     /// The site's DHCP server gives the addresses. `pool` then covers the subnet, and only says which are valid.
     #[serde(default)]
     #[added(232)]
+    #[level(NETWORK_CHANGES)]
     pub dhcp: bool,
 }
 
@@ -116,7 +126,8 @@ pub struct Pool {
 }
 
 /// A container's connection to a network.
-#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
+#[first_level(network, address)]
 pub struct Attachment {
     pub network: Name,
     /// `None` takes one from the pool, or from DHCP.
@@ -124,9 +135,11 @@ pub struct Attachment {
     /// `None` takes one that follows from the container's id.
     #[serde(default)]
     #[added(3)]
+    #[level(NETWORK_CHANGES)]
     pub hardware: Option<HardwareAddress>,
     #[serde(default)]
     #[added(4)]
+    #[level(MOVING_IN)]
     pub options: LinkOptions,
 }
 

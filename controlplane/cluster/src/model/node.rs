@@ -13,8 +13,10 @@ use super::lease::LeaseTerms;
 use super::planned_work::PlannedWork;
 use super::resources::Resources;
 use crate::digest::{StableHash, Stream};
+use crate::level::Level;
 
-#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
+#[first_level(id, name, role, intent, health, secret, labels, failure_domain, joined, registered_by)]
 pub struct Node {
     pub id: NodeId,
     pub name: Name,
@@ -27,10 +29,12 @@ pub struct Node {
     /// Machines that fail together have the same: a rack, a site. Empty for a domain of its own.
     pub failure_domain: Arc<str>,
     /// What the node reported at its last registration; `None` before that.
+    #[level(inside)]
     pub facts: Option<Arc<NodeFacts>>,
     pub joined: Revision,
     /// The registration that the current incarnation comes from.
     pub registered_by: RegisteredBy,
+    #[level(DRAINS)]
     pub work: PlannedWork,
 }
 
@@ -114,7 +118,8 @@ impl Health {
 }
 
 /// What a node reports at registration.
-#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
+#[first_level(class, class_reason, capacity, runtimes, runtimes_refused, version, terms)]
 pub struct NodeFacts {
     pub class: FencingClass,
     /// Why the class is not higher.

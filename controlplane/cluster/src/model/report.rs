@@ -14,68 +14,88 @@ use super::machine::Machine;
 use super::network::Address;
 use super::time::Span;
 use crate::digest::{StableHash, Stream};
+use crate::level::Level;
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
 pub struct NodeReport {
     /// Findings about each storage that the node watches, as far as it has looked.
+    #[level(SYSTEM, inside)]
     pub storages: Arc<BTreeMap<Name, StorageFinding>>,
+    #[level(SYSTEM)]
     pub templates: Inventory,
     #[added(4)]
+    #[level(SYSTEM)]
     pub machine: Arc<Machine>,
     /// Why each network that the node watches cannot be used there; empty where it can.
     #[added(3)]
+    #[level(SYSTEM)]
     pub networks: Arc<BTreeMap<Name, Arc<str>>>,
     #[added(26)]
+    #[level(PORTS_AND_USERS)]
     pub forwarding: Forwarding,
     /// State of each address of members that have several, once it has been stable for a while.
     #[added(27)]
+    #[level(PORTS_AND_USERS)]
     pub paths: Arc<BTreeMap<Arc<str>, PathFinding>>,
     /// Feature level of its agent; 0 if the agent did not say, which means [`SYSTEM`](crate::level::SYSTEM) or below.
     #[added(28)]
+    #[level(PORTS_AND_USERS)]
     pub feature_level: u32,
     /// It can run containers with the privileges of a system.
     #[hashed_by(hash_runs_systems)]
+    #[level(PRIVILEGES)]
     pub runs_systems: bool,
     /// Networks that have been missing or down for long. Containers that need them are moved. Older agents do not
     /// report this, and older members never store it, because they could not read why a container was moved.
     #[added(29)]
+    #[level(NETWORK_LOSS)]
     pub networks_lost: Arc<BTreeSet<Name>>,
     #[added(140)]
+    #[level(MIGRATION, inside)]
     pub live: Arc<LiveReport>,
     /// Why the device of each shared disk cannot be used there; empty where it can.
     #[added(200)]
+    #[level(DISKS)]
     pub devices: Arc<BTreeMap<Name, Arc<str>>>,
     /// Its addresses in the networks of the cluster and on their bridges; ascending, at most
     /// [`NodeReport::ADDRESSES_MAX`].
     #[serde(default)]
     #[added(230)]
+    #[level(FILTERS)]
     pub addresses: Arc<[Address]>,
     /// Starts that take long or have needed a repair lately; at most [`NodeReport::STARTS_MAX`].
     #[serde(default)]
     #[added(240)]
+    #[level(LATE_WRITES)]
     pub starts: Arc<BTreeMap<ContainerId, StartFinding>>,
     /// Version of its agent; empty before 0.2.0. The facts of a node have that of its registration, which outlasts an upgrade.
     #[serde(default)]
     #[added(241)]
+    #[level(LATE_WRITES)]
     pub agent_version: Arc<str>,
     /// Its guard can freeze containers.
     #[serde(default)]
     #[added(242)]
+    #[level(PAUSES)]
     pub can_pause: bool,
     /// Its agent has a program for `cluster update`.
     #[serde(default)]
     #[added(243)]
+    #[level(UPDATES)]
     pub has_update_program: bool,
     #[serde(default)]
     #[added(244)]
+    #[level(EXTERNALS)]
     pub folders: Arc<super::catalogue_and_folders::FolderFaults>,
     /// The [`Watch::recheck`](crate::agent::Watch::recheck) after which all checks of storages, networks and folders began.
     #[serde(default)]
     #[added(245)]
+    #[level(READINESS)]
     pub rechecked: Revision,
     /// A name of an interface that a system has left down for a while; for at most [`NodeReport::STARTS_MAX`] systems.
     #[serde(default)]
     #[added(246)]
+    #[level(MOVING_IN)]
     pub interfaces_down: Arc<BTreeMap<ContainerId, Arc<str>>>,
 }
 
@@ -129,44 +149,56 @@ pub struct PathFinding {
 }
 
 /// The last report of a node.
-#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
+#[first_level(incarnation, since)]
 pub struct KeptReport {
     /// The incarnation that sent the report. A report of an earlier one describes that time.
     pub incarnation: Incarnation,
     pub since: Revision,
+    #[level(inside)]
     pub report: Arc<NodeReport>,
 }
 
 /// A storage as one node finds it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
 pub struct StorageFinding {
     /// Why no container that needs it can run here; empty if containers can.
+    #[level(SYSTEM)]
     pub fault: Arc<str>,
     /// Size of its file system.
+    #[level(SYSTEM)]
     pub bytes_total: u64,
     /// Free space, rounded down.
+    #[level(SYSTEM)]
     pub bytes_free: u64,
     /// Time for a small write to become durable, rounded up.
+    #[level(SYSTEM)]
     pub latency: Span,
+    #[level(SYSTEM)]
     pub areas: AreaMethod,
     /// The mark written there ([`Storage::mark`](super::storage::Storage::mark)).
     #[hashed_by(super::storage::hash_mark)]
+    #[level(SYSTEM)]
     pub mark: Arc<str>,
     /// The result of the last probe. It stays while the storage is lost.
     #[serde(default)]
     #[added(41)]
+    #[level(LATE_WRITES)]
     pub late_writes: LateWrites,
     /// `None` if it is not on NFS.
     #[serde(default)]
     #[added(42)]
+    #[level(LATE_WRITES)]
     pub nfs: Option<NfsMount>,
     /// The reason why a power cut can lose synced data there; empty if none is known.
     #[serde(default)]
     #[added(43)]
+    #[level(DISK_FAULTS)]
     pub hazard: Arc<str>,
     /// Unused room that the file system keeps for root, rounded down. It is not in `bytes_free`.
     #[serde(default)]
     #[added(44)]
+    #[level(DISK_FAULTS)]
     pub bytes_reserved: u64,
 }
 

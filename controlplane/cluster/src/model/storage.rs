@@ -7,18 +7,23 @@ use serde::{Deserialize, Serialize};
 use super::ids::{Name, Revision};
 use super::time::Span;
 use crate::digest::{StableHash, Stream};
+use crate::level::Level;
 
-#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
+#[first_level(name, registered)]
 pub struct Storage {
     pub name: Name,
+    #[level(inside)]
     pub kind: StorageKind,
     pub registered: Revision,
     /// A mark that the first node wrote there. A node that finds another mark looks at another folder, for example
     /// because the share is not mounted. Empty before that, and for local storages.
     #[hashed_by(hash_mark)]
+    #[level(SYSTEM)]
     pub mark: Arc<str>,
     #[serde(default)]
     #[added(41)]
+    #[level(DISK_FAULTS)]
     pub settings: StorageSettings,
 }
 

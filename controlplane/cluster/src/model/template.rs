@@ -8,11 +8,13 @@ use serde::{Deserialize, Serialize};
 use super::container::added;
 use super::ids::{Name, Revision};
 use crate::digest::{StableHash, Stream};
+use crate::level::Level;
 
 /// Prefix of an origin whose registry is read without TLS.
 pub const PLAIN_HTTP: &str = "http://";
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Level, Serialize, Deserialize)]
+#[first_level(name, version, digest, kind, path, registered)]
 pub struct Template {
     pub name: Name,
     pub version: Arc<str>,
@@ -23,13 +25,17 @@ pub struct Template {
     pub path: Arc<str>,
     pub registered: Revision,
     /// Size of all files; 0 if unknown.
+    #[level(TEMPLATES)]
     pub bytes: u64,
+    #[level(TEMPLATES, inside)]
     pub defaults: Arc<TemplateDefaults>,
     /// Registry image with the same content, as `host/name@sha256:…`, after [`PLAIN_HTTP`] if that was allowed; empty
     /// if unknown.
+    #[level(TEMPLATE_REPLICATION)]
     pub origin: Arc<str>,
     /// Architecture of its programs, as `uname -m` prints it; empty if it has none or is unknown, and then every node
     /// can run it.
+    #[level(CAPACITY)]
     pub architecture: Arc<str>,
 }
 
@@ -67,7 +73,8 @@ impl Template {
 }
 
 /// How containers of a template run if their spec does not say.
-#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
+#[first_level(command, environment, working_dir)]
 pub struct TemplateDefaults {
     /// Argument vector; empty for the template's init.
     pub command: Arc<[Box<str>]>,
@@ -76,8 +83,10 @@ pub struct TemplateDefaults {
     pub working_dir: Arc<str>,
     /// The user and the stop signal that new containers get.
     #[added(4)]
+    #[level(REPAIRS)]
     pub user: Arc<str>,
     #[added(5)]
+    #[level(REPAIRS)]
     pub stop_signal: u32,
 }
 

@@ -9,28 +9,34 @@ use serde::{Deserialize, Serialize};
 
 use super::rules::{Case, anti_affinity, copies};
 use crate::digest::{StableHash, Stream};
+use crate::level::Level;
 use crate::level::RULES;
 use crate::model::container::{Placement, Unplaced, added};
 use crate::model::ids::NodeId;
 use crate::model::node::Role;
 
 /// Smaller is better. Equal scores are ordered by node id, so that all members agree.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Level, Serialize, Deserialize)]
+#[first_level(astray, role, preferred_tier, memory_headroom, cpu_headroom, node)]
 pub struct Score {
     /// The node does not fit the container's history: one that ended or was unhealthy restarts on its node, and one that its
     /// node gave up goes to another.
     pub astray: bool,
     /// Copies of its mirrors that would have to be brought there first.
+    #[level(VOLUMES)]
     pub copies_lacking: u32,
     /// A standby node is used only if no active one fits.
     pub role: Role,
     /// The node has fallen silent again and again lately, as the leader saw it.
+    #[level(CAPACITY)]
     pub flapping: bool,
     /// Index of its tier of preferred owners. A node in no tier comes after all of them.
     pub preferred_tier: u32,
     /// Containers of its anti-affinity groups on the node …
+    #[level(CAPACITY)]
     pub same_node: u32,
     /// … and in the node's failure domain.
+    #[level(CAPACITY)]
     pub same_domain: u32,
     /// Memory left after placement, in thousandths of the capacity. More is better.
     pub memory_headroom: Reverse<u32>,

@@ -19,21 +19,38 @@ use super::node_history::NodeHistory;
 use super::port::PortForward;
 use super::time::{Span, WallTime};
 use crate::digest::{StableHash, Stream};
+use crate::level::Level;
 use crate::names::{Ids, Names, Tell};
 
 pub use self::links::AddressedLink;
 pub(crate) use self::links::{chosen_hardware, interface_places};
 pub use self::spec::*;
 
-#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
+#[first_level(
+    id,
+    annotations,
+    desired,
+    epoch,
+    home,
+    restarts,
+    start_failures,
+    displacements,
+    decision,
+    created,
+    addresses
+)]
 pub struct Container {
     pub id: ContainerId,
+    #[level(inside)]
     pub spec: Arc<ContainerSpec>,
     /// The spec that the current epoch was started with, if the spec has changed since in a way that needs a start.
     /// Only while it is assigned.
+    #[level(SYSTEM, inside)]
     pub begun_as: Option<Arc<ContainerSpec>>,
     pub annotations: Arc<BTreeMap<String, String>>,
     pub desired: Desired,
+    #[level(inside)]
     pub placement: Placement,
     /// The highest epoch that was ever assigned. Only rises.
     pub epoch: Epoch,
@@ -51,19 +68,27 @@ pub struct Container {
     /// Its address in each network of its spec, in that order; [`Address::PENDING`] until DHCP has given one.
     pub addresses: Arc<[Address]>,
     /// Cost of its failures beside restarts, and holds by operators; `None` for most containers.
+    #[level(inside)]
     pub failure_history: Option<Arc<FailureHistory>>,
     /// Snapshots of its private area, oldest first, at most [`SNAPSHOTS_MAX`](super::job::SNAPSHOTS_MAX).
+    #[level(SYSTEM, inside)]
     pub snapshots: Arc<[Snapshot]>,
     /// Work on its private area that must be done before it can be started.
+    #[level(SYSTEM, inside)]
     pub job: Option<Arc<Job>>,
     /// Its MAC address in each network of its spec, once its networks have changed. Until then they follow from its id.
+    #[level(NETWORK_CHANGES)]
     pub hardware: Arc<[HardwareAddress]>,
     /// The revision at which its spec, annotations or desired state last changed; 0 if none has.
+    #[level(REVISIONS)]
     pub revised: Revision,
     /// `None` for most containers.
+    #[level(READINESS)]
     pub node_history: Option<Arc<NodeHistory>>,
+    #[level(REPAIRS)]
     pub oom_kills: Option<Arc<super::repairs::OomKills>>,
     /// The account that has deleted it; empty without accounts. `None` unless its files can be brought back.
+    #[level(REPAIRS)]
     pub deleted_by: Option<Arc<str>>,
 }
 
@@ -93,22 +118,28 @@ pub enum Placement {
     Assigned(Assignment),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
+#[first_level(node, incarnation, epoch, since)]
 pub struct Assignment {
     pub node: NodeId,
     pub incarnation: Incarnation,
     pub epoch: Epoch,
     /// Belongs to the epoch. A change of the spec takes effect with the next one *(7, a4)*.
+    #[level(inside)]
     pub on_quorum_loss: OnQuorumLoss,
+    #[level(inside)]
     pub order: Order,
     pub since: Revision,
     /// `None` unless a live move is under way or has failed.
     #[added(140)]
+    #[level(MIGRATION, inside)]
     pub live: Option<Arc<Live>>,
     #[added(242)]
+    #[level(PAUSES)]
     pub last_pause: Option<LastPause>,
     /// Only probes that began after this revision show that it is ready; 0 for all probes of the epoch.
     #[added(243)]
+    #[level(READINESS)]
     pub recheck: Revision,
 }
 
@@ -209,17 +240,22 @@ impl StartFailure {
 }
 
 /// The last report about a container. Separate from the container, so that a report rewrites only this.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Level, Serialize, Deserialize)]
+#[first_level(node, epoch, since)]
 pub struct Status {
     pub node: NodeId,
     pub epoch: Epoch,
+    #[level(inside)]
     pub observed: Observed,
     pub since: Revision,
     /// When the first report about this epoch came.
+    #[level(SYSTEM)]
     pub started: WallTime,
     /// Why its probes fail, while it runs.
+    #[level(CAPACITY)]
     pub unready: Option<Arc<str>>,
     /// When its probes last began to pass; 0 if they have yet to. Ask [`crate::readiness`] instead of reading this.
+    #[level(CAPACITY)]
     pub ready_since: WallTime,
 }
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::added;
 use crate::digest::{StableHash, Stream};
+use crate::level::Level;
 use crate::model::backup::BackupSpec;
 use crate::model::catalogue_and_folders::FolderUse;
 use crate::model::disk::DiskUse;
@@ -22,7 +23,20 @@ use crate::model::resources::Resources;
 use crate::model::service::MemberOf;
 use crate::model::time::Span;
 
-#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
+#[first_level(
+    name,
+    template,
+    storage,
+    command,
+    environment,
+    resources,
+    class,
+    priority,
+    possible_owners,
+    preferred_owners,
+    stop_grace
+)]
 pub struct ContainerSpec {
     /// Unique among existing containers.
     pub name: Name,
@@ -40,80 +54,105 @@ pub struct ContainerSpec {
     pub possible_owners: Arc<[NodeId]>,
     /// Tiers of nodes, best first; nodes of a tier are equal.
     pub preferred_owners: Arc<[Arc<[NodeId]>]>,
+    #[level(inside, agent = FIRST)]
     pub restart: RestartPolicy,
+    #[level(inside, agent = FIRST)]
     pub on_quorum_loss: OnQuorumLoss,
     /// Time from the stop signal to the kill.
     pub stop_grace: Span,
     /// Application templates over `template`, the lowest first; none twice.
     #[added(15)]
+    #[level(SYSTEM, agent = SYSTEM)]
     pub application_templates: Arc<[Name]>,
     /// Networks in which it has addresses. Without any it has only its loopback.
     #[added(25)]
+    #[level(SYSTEM, inside, agent = SYSTEM)]
     pub networks: Arc<[Attachment]>,
     /// Published ports of its node; no node port twice.
     #[added(26)]
+    #[level(PORTS_AND_USERS, agent = PORTS_AND_USERS)]
     pub ports: Arc<[PortForward]>,
     /// Budget for moves to another node after its node could not keep it running. The loss of a node costs nothing.
     #[hashed_by(hash_failover)]
+    #[level(by = of_failovers, agent = FIRST)]
     pub failover: Budget,
     /// Its probes. Changes take effect at once, for the current epoch too.
     #[added(31)]
+    #[level(SYSTEM, inside, agent = FIRST)]
     pub health: HealthPolicy,
     /// Its share of a busy disk, relative to other containers: 1 to [`IO_WEIGHT_MAX`]; 0 for the kernel's default.
     #[added(41)]
+    #[level(PORTS_AND_USERS, agent = PORTS_AND_USERS)]
     pub io_weight: u16,
     /// Its root is an unprivileged user on the node.
     #[added(42)]
+    #[level(PORTS_AND_USERS, agent = PORTS_AND_USERS)]
     pub user_namespace: bool,
     /// The rights of its root. `System` includes a user namespace.
     #[added(130)]
+    #[level(PRIVILEGES, agent = PRIVILEGES)]
     pub privileges: Privileges,
     /// It may mount file systems in user space. Only with the privileges of a system.
     #[added(131)]
+    #[level(PRIVILEGES, agent = PRIVILEGES)]
     pub fuse: bool,
     /// Size of its private area, on a storage that limits areas; 0 for the storage's default. Grows with the next epoch
     /// and never shrinks.
     #[added(43)]
+    #[level(PORTS_AND_USERS, agent = PORTS_AND_USERS)]
     pub disk_bytes: u64,
     /// Maximum number of processes and threads: [`PIDS_MAX_LOWEST`] to [`PIDS_MAX_HIGHEST`]; 0 for
     /// [`PIDS_MAX_DEFAULT`].
     #[added(44)]
+    #[level(TEMPLATE_REPLICATION, agent = TEMPLATE_REPLICATION)]
     pub pids_max: u32,
     /// Its anti-affinity groups; none twice, at most [`APART_MAX`]. Used by the control plane only.
     #[added(46)]
+    #[level(CAPACITY, agent = FIRST)]
     pub apart: Arc<[AntiAffinity]>,
     /// The balanced services that it is a member of; none twice. Changes take effect at once.
     #[added(170)]
+    #[level(BALANCE, agent = BALANCE)]
     pub services: Arc<[MemberOf]>,
     /// Lines for `authorized_keys` of its root, at most [`SSH_KEYS_MAX`]. Written at its first start only.
     #[added(47)]
+    #[level(ACCESS, agent = ACCESS)]
     pub ssh_keys: Arc<[Box<str>]>,
     /// The planned moves that it allows. Used by the control plane only.
     #[added(140)]
+    #[level(MIGRATION, agent = FIRST)]
     pub moves: Moves,
     /// Longest pause of a live move; zero takes that of the cluster. Used by the control plane only.
     #[added(220)]
+    #[level(REHEARSALS, agent = FIRST)]
     pub pause_max: Span,
     /// Its resource group. Changes take effect at once.
     #[added(150)]
+    #[level(GROUPS, agent = GROUPS)]
     pub group: Option<Arc<GroupMember>>,
     /// The shared disks that it is a member of; none twice.
     #[added(200)]
+    #[level(DISKS, agent = DISKS)]
     pub disks: Arc<[DiskUse]>,
     /// Its wishes for backups and snapshots. Changes take effect at once.
     #[added(250)]
+    #[level(BACKUPS, inside, agent = FIRST)]
     pub backup: BackupSpec,
     /// Folders of the nodes that it mounts.
     #[added(251)]
+    #[level(EXTERNALS, agent = EXTERNALS)]
     pub folders: Arc<[FolderUse]>,
     /// It cannot be deleted. Changes take effect at once.
     #[added(252)]
+    #[level(REPAIRS, agent = FIRST)]
     pub is_protected: bool,
     /// `USER` or `USER:GROUP` of its command; empty for root.
     #[added(253)]
+    #[level(REPAIRS, agent = REPAIRS)]
     pub user: Arc<str>,
     /// The signal that asks its command to end; 0 for SIGTERM.
     #[added(254)]
+    #[level(REPAIRS, agent = REPAIRS)]
     pub stop_signal: u32,
 }
 
@@ -316,10 +355,12 @@ pub enum OnQuorumLoss {
 }
 
 /// What happens after a container ended by itself.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Level, Serialize, Deserialize)]
+#[first_level(condition)]
 pub struct RestartPolicy {
     pub condition: RestartCondition,
     /// Budget for restarts on the same node.
+    #[level(by = of_restarts)]
     pub budget: Budget,
 }
 
