@@ -30,7 +30,7 @@ const STATE: &str = "/proc/drbd";
 /// File in the directory of a copy with the path and the inode of the data that is attached.
 const ATTACHED: &str = "attached";
 const WITHIN: Duration = Duration::from_secs(120);
-const KNOCK_WITHIN: Duration = Duration::from_secs(2);
+const PROBE_WITHIN: Duration = Duration::from_secs(2);
 /// Room for the bitmap of the largest volume, and for the activity log.
 const METADATA_BYTES: u64 = 257 << 20;
 /// A link counts as broken after a second without a packet and half a second without an answer to a ping.
@@ -273,7 +273,7 @@ impl Resource {
             Action::Flush => Ok(File::open(self.data())?.sync_all()?),
             Action::Tune => self.tune(),
             Action::PauseSync(is_on) => self.setup(if is_on { "pause-sync" } else { "resume-sync" }, ""),
-            Action::ProbePeer => Ok(TcpStream::connect_timeout(&self.ends()?[1], KNOCK_WITHIN).map(drop)?),
+            Action::ProbePeer => Ok(TcpStream::connect_timeout(&self.ends()?[1], PROBE_WITHIN).map(drop)?),
             Action::Connect { discards } => self.connect(discards),
             Action::Disconnect => self.on_link("disconnect", &["--force"]),
             // A primary with a fencing policy has its peer outdate itself first (`conn_try_disconnect` in drbd_nl.c).
