@@ -1,4 +1,4 @@
-//! Work on private areas, and snapshots.
+//! Work on volumes, and snapshots.
 
 use std::sync::Arc;
 

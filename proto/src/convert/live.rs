@@ -1,4 +1,4 @@
-//! Live moves: their state, the orders to agents, and what nodes report about them.
+//! Live migrations: their state, the orders to agents, and what nodes report about them.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Private areas that are file systems of their own survive the round trip, and need their level.
+//! Volumes that are file systems of their own survive the round trip, and need their level.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Live moves: everything about them is read as it was written, and needs their feature level.
+//! Live migrations: everything about them is read as it was written, and needs their feature level.
 
 use std::sync::Arc;
 

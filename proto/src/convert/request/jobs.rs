@@ -1,4 +1,4 @@
-//! Requests for work on private areas.
+//! Requests for work on volumes.
 
 use std::sync::Arc;
 

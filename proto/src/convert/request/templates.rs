@@ -45,7 +45,7 @@ pub(super) fn register(template: v1::Template) -> Result<Command> {
 }
 
 /// Errs if `there` cannot change to the templates of `spec`. On a storage without overlay its first start copied its
-/// templates to the private area, and a change would silently have no effect.
+/// templates to the volume, and a change would silently have no effect.
 pub(super) fn may_change(state: &State, there: &Container, spec: &ContainerSpec) -> Result<()> {
     let storage = &there.spec.storage;
     let copies = |node: &cluster::Node| {

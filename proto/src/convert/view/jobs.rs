@@ -1,4 +1,4 @@
-//! Shows snapshots and work on private areas.
+//! Shows snapshots and work on volumes.
 
 use cluster::{Container, Snapshot, State, Tell as _};
 

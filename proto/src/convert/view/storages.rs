@@ -169,13 +169,13 @@ pub fn storage_outages(state: &State) -> impl Iterator<Item = cluster::Alarm> {
     })
 }
 
-/// Returns how many containers have their private area on this node alone.
+/// Returns how many containers have their volume on this node alone.
 pub fn containers_bound(state: &State, node: &Node) -> u32 {
     let bound = state.claims(node.id).filter(|(container, _)| is_bound(state, container));
     u32::try_from(bound.count()).unwrap_or(u32::MAX)
 }
 
-/// Whether its private area is on one node alone.
+/// Whether its volume is on one node alone.
 pub(super) fn is_bound(state: &State, container: &Container) -> bool {
     state.storage(&container.spec.storage).is_some_and(|storage| storage.kind.is_local())
 }

@@ -102,7 +102,7 @@ pub fn to_agent() -> Vec<ToAgent> {
     ]
 }
 
-/// Returns every kind of work on private areas.
+/// Returns every kind of work on volumes.
 pub fn area_jobs() -> Vec<ToAgent> {
     let set = to_agent().into_iter().find_map(|said| if let ToAgent::Desired(set) = said { Some(set) } else { None });
     let set = set.expect("there is a desired set");
