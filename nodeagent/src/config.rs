@@ -22,13 +22,13 @@ const RUN_DIR: &str = "/run/quorate/agent";
 #[derive(Args, Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Options {
-    /// Folder for journal, identity and records, which must survive a reboot [default: /var/lib/quorate/agent]
+    /// Directory for journal, identity and records, which must survive a reboot [default: /var/lib/quorate/agent]
     #[arg(long, env = "QUORATE_AGENT_STATE_DIR", value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
-    /// Folder for sockets, locks and logs [default: /run/quorate/agent, or `run` below --state-dir if that is given]
+    /// Directory for sockets, locks and logs [default: /run/quorate/agent, or `run` below --state-dir if that is given]
     #[arg(long, env = "QUORATE_AGENT_RUN_DIR", value_name = "DIR")]
     pub run_dir: Option<PathBuf>,
-    /// Identity file written by `quoratectl node join` [default: identity.json in the state folder]
+    /// Identity file written by `quoratectl node join` [default: identity.json in the state directory]
     #[arg(long, env = "QUORATE_AGENT_IDENTITY", value_name = "FILE")]
     pub identity: Option<PathBuf>,
     /// Agent address of a member to ask first, besides those in the identity file; can be repeated
@@ -38,19 +38,20 @@ pub struct Options {
     /// Container runtime; `auto` takes the best one that works on this machine
     #[arg(long, env = "QUORATE_AGENT_RUNTIME", value_enum)]
     pub runtime: Option<RuntimeChoice>,
-    /// Fate of the containers when the agent is told to end [default: keep]
+    /// What happens to the containers when the agent is stopped [default: keep]
     #[arg(long, env = "QUORATE_AGENT_ON_SHUTDOWN", value_enum)]
     pub on_shutdown: Option<OnShutdown>,
-    /// Longest time that leaving the cluster may take before the agent ends anyway [default: 90]
+    /// Longest time that leaving the cluster may take before the agent exits anyway [default: 90]
     #[arg(long, env = "QUORATE_AGENT_LEAVE_SECONDS", value_name = "SECONDS")]
     pub leave_seconds: Option<u64>,
     /// Number of containers that may be started at the same time [default: 4 per core]
     #[arg(long, env = "QUORATE_AGENT_WORKERS", value_name = "N")]
     pub workers: Option<usize>,
-    /// Folder on a local disk for the memory of containers during live moves [default: `moves` in the state folder]
+    /// Directory on a local disk for the memory of containers during live migrations [default: `moves` in the state
+    /// directory]
     #[arg(long, env = "QUORATE_AGENT_MOVES_DIR", value_name = "DIR")]
     pub moves_dir: Option<PathBuf>,
-    /// Port at which other nodes send the memory of containers in live moves [default: 7442]
+    /// Port on which this node receives the memory of containers in live migrations [default: 7442]
     #[arg(long, env = "QUORATE_AGENT_MOVES_PORT", value_name = "PORT")]
     pub moves_port: Option<u16>,
     /// Address for the traffic of mirrors, which is not encrypted [default: the one that reaches the members]
@@ -62,40 +63,40 @@ pub struct Options {
     /// Memory for containers, in bytes [default: all memory minus the reserve]
     #[arg(long, env = "QUORATE_AGENT_MEMORY_BYTES", value_name = "N")]
     pub memory_bytes: Option<u64>,
-    /// CPU kept for the host, in thousandths of a core; ignored with --cpu-millis [default: 0]
+    /// CPU reserved for the host, in thousandths of a core; ignored with --cpu-millis [default: 0]
     #[arg(long, env = "QUORATE_AGENT_RESERVE_CPU_MILLIS", value_name = "N")]
     pub reserve_cpu_millis: Option<u64>,
-    /// Memory kept for the host, in bytes; ignored with --memory-bytes [default: a sixteenth, at most 2 GiB]
+    /// Memory reserved for the host, in bytes; ignored with --memory-bytes [default: a sixteenth, at most 2 GiB]
     #[arg(long, env = "QUORATE_AGENT_RESERVE_MEMORY_BYTES", value_name = "N")]
     pub reserve_memory_bytes: Option<u64>,
-    /// Program that starts the guard [default: agent]
+    /// Who starts the guard [default: agent]
     #[arg(long, env = "QUORATE_AGENT_GUARD", value_enum)]
     pub guard: Option<GuardStart>,
-    /// Program of the guard [default: quorate-guard in the folder of this program]
+    /// Path of the guard program [default: quorate-guard in the directory of this program]
     #[arg(long, env = "QUORATE_AGENT_GUARD_PROGRAM", value_name = "FILE")]
     pub guard_program: Option<PathBuf>,
-    /// File shared with the guard [default: a file in memory, named after the run folder]
+    /// File shared with the guard [default: a file in memory, named after the run directory]
     #[arg(long, env = "QUORATE_AGENT_SLOT", value_name = "FILE")]
     pub slot: Option<PathBuf>,
-    /// Folder in the cgroup2 hierarchy for the control groups of this node, or `none` to do without [default: a
-    /// folder of its own]
+    /// Directory in the cgroup2 hierarchy for the cgroups of this node, or `none` to use no cgroups [default: a
+    /// directory of its own]
     #[arg(long, env = "QUORATE_AGENT_CGROUP_ROOT", value_name = "DIR")]
     pub cgroup_root: Option<PathBuf>,
-    /// Do without pid namespaces; the node then has fencing class F0
+    /// Use no pid namespaces; the node then has fencing class F0
     #[arg(long, env = "QUORATE_AGENT_NO_NAMESPACES", num_args = 0..=1, default_missing_value = "true")]
     pub no_namespaces: Option<bool>,
-    /// Let the guard reboot this machine if containers cannot be ended in time, and let `quoratectl node reboot` do it
+    /// Let the guard reboot this machine if containers cannot be killed in time, and allow `quoratectl node reboot`
     #[arg(long, env = "QUORATE_AGENT_ALLOW_REBOOT", num_args = 0..=1, default_missing_value = "true")]
     pub allow_reboot: Option<bool>,
     /// Program that `quoratectl cluster update` runs here, as the agent's user. The machine is rebooted if it exits with 102
     /// or leaves /run/reboot-required.
     #[arg(long, env = "QUORATE_AGENT_UPDATE_PROGRAM", value_name = "PATH")]
     pub update_program: Option<PathBuf>,
-    /// Require a fence method or an operator to confirm that this machine is off; waiting does not count. For virtual
-    /// machines that may be paused.
+    /// Require a fence method or an operator to confirm that this machine is off; an expired lease is not enough. For
+    /// virtual machines that may be paused.
     #[arg(long, env = "QUORATE_AGENT_FENCE_BY_POWER", num_args = 0..=1, default_missing_value = "true")]
     pub fence_by_power: Option<bool>,
-    /// Hardware watchdog, such as /dev/watchdog, that resets this machine if containers cannot be ended in time or
+    /// Hardware watchdog, such as /dev/watchdog, that resets this machine if containers cannot be killed in time or
     /// the guard stops working
     #[arg(long, env = "QUORATE_AGENT_WATCHDOG", value_name = "DEVICE")]
     pub watchdog: Option<PathBuf>,
@@ -113,7 +114,7 @@ pub struct Options {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OnShutdown {
-    /// Containers run on, and the next agent adopts them.
+    /// Containers keep running, and the next agent adopts them.
     #[default]
     Keep,
     /// Stop all containers and leave the cluster, so that other nodes take over at once.
@@ -126,7 +127,7 @@ pub enum GuardStart {
     /// The agent starts the guard if none runs, and again if it dies.
     #[default]
     Agent,
-    /// Something else does, such as a service of its own.
+    /// Something else starts the guard, such as a separate service.
     External,
 }
 
@@ -167,7 +168,7 @@ pub struct Config {
 pub struct GuardConfig {
     pub start: GuardStart,
     pub program: PathBuf,
-    /// `None`: a file in memory, named after the run folder.
+    /// `None`: a file in memory, named after the run directory.
     pub slot: Option<PathBuf>,
     pub cgroup_root: Option<PathBuf>,
     pub no_namespaces: bool,
@@ -268,7 +269,7 @@ impl Options {
         }
         let boot = match &said.boot_id {
             Some(text) => clock::parse_boot_id(text)
-                .ok_or_else(|| ConfigError::Value { key: "boot-id", reason: format!("{text:?} is no UUID") })?,
+                .ok_or_else(|| ConfigError::Value { key: "boot-id", reason: format!("{text:?} is not a UUID") })?,
             None => clock::boot_id().map_err(|source| ConfigError::Machine { what: "boot id", source })?,
         };
         Ok(Config {
@@ -306,7 +307,7 @@ impl Options {
     }
 }
 
-/// The run folder of these options, for commands that talk to a running agent.
+/// The run directory of these options, for commands that talk to a running agent.
 pub fn run_dir(options: &Options) -> PathBuf {
     match (&options.run_dir, &options.state_dir) {
         (Some(run_dir), _) => run_dir.clone(),
@@ -345,7 +346,7 @@ fn capacity(said: &Options, machine: Resources) -> Result<Resources, ConfigError
         memory_bytes: said.memory_bytes.unwrap_or(left.memory_bytes),
     };
     if capacity.cpu_millis == 0 || capacity.memory_bytes == 0 {
-        let reason = format!("{reserve} kept for the host of {machine} leave nothing for containers");
+        let reason = format!("{reserve} reserved for the host, out of {machine}, leave nothing for containers");
         return Err(ConfigError::Value { key: "reserve-cpu-millis or reserve-memory-bytes", reason });
     }
     if !capacity.within(Resources::LIMIT) {
@@ -396,7 +397,7 @@ impl fmt::Display for Suggestion {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(key) => write!(out, "; did you mean `{key}`?"),
-            None => write!(out, "; known are {}", KEYS.join(", ")),
+            None => write!(out, "; valid keys are {}", KEYS.join(", ")),
         }
     }
 }

@@ -129,7 +129,7 @@ impl Control {
     /// Tells every waiting caller that the node has left, and returns when they were told. Later callers find a file.
     pub async fn say_left(&self) {
         if let Err(error) = std::fs::write(self.path.with_file_name(LEFT), "") {
-            tracing::warn!(%error, "cannot note in the run folder that the node has left");
+            tracing::warn!(%error, "cannot record in the run directory that the node has left");
         }
         self.left.send_replace(true);
         let _ = tokio::time::timeout(Duration::from_secs(1), self.left.closed()).await;

@@ -272,7 +272,7 @@ impl Places {
     fn find(config: &Config) -> Result<Places, GuardingError> {
         let run_dir = config.run_dir.clone();
         for folder in [&run_dir, &config.state_dir] {
-            make_private(folder).map_err(io_error("make folder", folder))?;
+            make_private(folder).map_err(io_error("create directory", folder))?;
         }
         let slot = match &config.guard.slot {
             Some(slot) => slot.clone(),
@@ -293,8 +293,8 @@ fn slot_in_memory(run_dir: &Path) -> Result<PathBuf, GuardingError> {
     }
     let user = rustix::process::getuid().as_raw();
     let folder = shm.join(format!("quorate-{user}"));
-    make_private(&folder).map_err(io_error("make folder", &folder))?;
-    let found = fs::symlink_metadata(&folder).map_err(io_error("look at", &folder))?;
+    make_private(&folder).map_err(io_error("create directory", &folder))?;
+    let found = fs::symlink_metadata(&folder).map_err(io_error("check", &folder))?;
     if !found.is_dir() || found.uid() != user || found.mode() & 0o077 != 0 {
         // Another user made the folder, and could put any deadline into the slot.
         return Ok(run_dir.join("slot"));
@@ -360,7 +360,7 @@ fn rouse(places: &Places) {
         && !link.tick()
         && has_left_undone(&link.slot().state(), clock::now())
     {
-        tracing::error!("killing a stopped guard that has missed a deadline; the kernel ends its containers with it");
+        tracing::error!("killing a stopped guard that has missed a deadline; the kernel kills its containers with it");
         link.kill();
     }
 }

@@ -56,8 +56,8 @@ pub enum IdentityError {
     #[error("--member: {reason}")]
     BadMember { reason: String },
     #[error(
-        "state folder {path} belongs to node {theirs} and the identity is of node {ours}: \
-         two nodes must not share a state folder"
+        "state directory {path} belongs to node {theirs} and the identity is of node {ours}: two nodes must not share \
+         a state directory"
     )]
     Conflict { path: PathBuf, theirs: String, ours: String },
 }
@@ -101,7 +101,7 @@ impl Identity {
         let authority = |text: &String| Some(PublicKey(from_hex(text)?.try_into().ok()?));
         let authorities: Option<Vec<PublicKey>> = file.authorities.iter().map(authority).collect();
         Ok(Identity {
-            authorities: authorities.ok_or_else(|| bad("`authorities` has something that is not a key".to_owned()))?,
+            authorities: authorities.ok_or_else(|| bad("`authorities` has an entry that is not a key".to_owned()))?,
             cluster: ClusterId(cluster),
             generation: file.generation,
             node: NodeId(file.node),

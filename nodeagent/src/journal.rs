@@ -32,7 +32,7 @@ const RETRY: Duration = Duration::from_millis(500);
 pub enum JournalError {
     #[error("{operation} {path}")]
     Io { operation: &'static str, path: PathBuf, source: io::Error },
-    #[error("state folder {path} is in use by another agent: stop that one, or give this one its own --state-dir")]
+    #[error("state directory {path} is in use by another agent: stop that one, or give this one its own --state-dir")]
     Locked { path: PathBuf },
 }
 
@@ -48,7 +48,7 @@ impl StateLock {
             let path = path.clone();
             move |source| JournalError::Io { operation, path, source }
         };
-        fs::create_dir_all(state_dir).map_err(io("make the folder of"))?;
+        fs::create_dir_all(state_dir).map_err(io("create the directory of"))?;
         let file = fs::OpenOptions::new()
             .write(true)
             .create(true)
@@ -101,7 +101,7 @@ impl Keeper {
                 Err(reason) => {
                     let set_aside = free_name(state_dir);
                     fs::rename(&path, &set_aside).map_err(io("set aside the damaged"))?;
-                    durable::sync_folder(state_dir).map_err(io("sync the folder of"))?;
+                    durable::sync_folder(state_dir).map_err(io("sync the directory of"))?;
                     (fresh, Found::Damaged { reason, set_aside })
                 }
             },

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use clap::{CommandFactory, Parser, Subcommand};
-use cluster::Generation;
+use cluster::{Generation, Span};
 use nodeagent::agent::{self, Ended};
 use nodeagent::config::{self, LogFormat, Options};
 use nodeagent::control::{self, Status};
@@ -48,13 +48,13 @@ enum Order {
         #[arg(long)]
         json: bool,
     },
-    /// Make this node serve a new generation of its cluster, after a recovery. Restart the agent afterwards: it ends
+    /// Make this node serve a new generation of its cluster, after a recovery. Restart the agent afterwards: it stops
     /// the containers of the old generation and registers again.
     CrossOver {
-        /// State folder of the agent, as given to `run`
+        /// State directory of the agent, as given to `run`
         #[arg(long, env = "QUORATE_AGENT_STATE_DIR", value_name = "DIR")]
         state_dir: Option<PathBuf>,
-        /// Identity file of the agent, as given to `run` [default: identity.json in the state folder]
+        /// Identity file of the agent, as given to `run` [default: identity.json in the state directory]
         #[arg(long, env = "QUORATE_AGENT_IDENTITY", value_name = "FILE")]
         identity: Option<PathBuf>,
         /// New generation, as printed by `quorated recover apply` and `quoratectl cluster status`
@@ -65,16 +65,16 @@ enum Order {
         member: Vec<String>,
     },
     /// Accept the disk that is now at the path of a mirror, after the old one was replaced. The copies that it lacks are
-    /// made anew from the other nodes.
+    /// created again from the other nodes.
     NewDisk {
         /// Name of the storage
         #[arg(value_parser = |name: &str| cluster::Name::new(name))]
         storage: cluster::Name,
-        /// State folder of the agent, as given to `run`
+        /// State directory of the agent, as given to `run`
         #[arg(long, env = "QUORATE_AGENT_STATE_DIR", value_name = "DIR", default_value = config::STATE_DIR)]
         state_dir: PathBuf,
     },
-    /// Mount the private area of a container (used by the agent itself)
+    /// Mount the volume of a container (used by the agent itself)
     #[command(hide = true)]
     Attach { plan: String },
     /// Mount, unmount or copy a shared disk (used by the agent itself)
@@ -121,7 +121,7 @@ enum Order {
     #[command(hide = true)]
     Resume {
         plan: String,
-        /// Words that were meant for the runtime's `start`
+        /// Arguments for the runtime's `start`
         _start: Vec<String>,
     },
     /// Run a program with the clocks of a resumed container (used by the agent itself)
@@ -135,10 +135,10 @@ enum Order {
     /// Save and resume a test process (used by the agent itself)
     #[command(hide = true)]
     ProveCriu { part: proof::Part },
-    /// Copy or replace a private area (used by the agent itself)
+    /// Copy or replace a volume (used by the agent itself)
     #[command(hide = true)]
     WorkOnArea { plan: String },
-    /// Make, list or restore a backup (used by the agent itself)
+    /// Create, list or restore a backup (used by the agent itself)
     #[command(hide = true)]
     Backup { socket: PathBuf },
     /// Connect rsync to another node (used by the agent itself)
@@ -159,10 +159,10 @@ enum Order {
     /// Write a manual page for each command
     #[command(hide = true)]
     Manual {
-        /// Folder for the pages, which must exist
+        /// Directory for the pages, which must exist
         folder: PathBuf,
     },
-    /// Stop every container and leave the cluster in order, before a shutdown or reboot. Other nodes take over at
+    /// Stop every container and leave the cluster cleanly, before a shutdown or reboot. Other nodes take over at
     /// once.
     Leave {
         #[command(flatten)]
@@ -173,13 +173,14 @@ enum Order {
         /// Longest time that moving the containers to other nodes may take [default: two thirds of --within]
         #[arg(long, env = "QUORATE_DRAIN_WITHIN_SECONDS", value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=604_800))]
         drain_within: Option<u64>,
-        /// Treatment of the containers; the unit quorate-leave sets this to drain
+        /// What to do with the containers; the unit quorate-leave sets this to drain
         #[arg(long, value_enum, env = "QUORATE_ON_OS_SHUTDOWN", default_value = "leave", value_name = "HOW")]
         containers: OnOsShutdown,
-        /// Time for which containers that stay wait for this node
+        /// How long containers wait for this node to return, with `stay`
         #[arg(long, env = "QUORATE_BACK_WITHIN_SECONDS", default_value_t = 600, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=604_800))]
         back_within: u64,
-        /// Start an agent for this if the last one was stopped or has crashed; its settings come from --config and the environment
+        /// Start an agent for this if the last one was stopped or has crashed; its settings come from --config and the
+        /// environment
         #[arg(long)]
         start_agent: bool,
     },
@@ -191,10 +192,10 @@ struct AgentOptions {
     /// TOML file with the settings of the agent, as given to `run`
     #[arg(long, env = "QUORATE_AGENT_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// State folder of the agent, as given to `run`
+    /// State directory of the agent, as given to `run`
     #[arg(long, env = "QUORATE_AGENT_STATE_DIR", value_name = "DIR")]
     state_dir: Option<PathBuf>,
-    /// Run folder of the agent, as given to `run`
+    /// Run directory of the agent, as given to `run`
     #[arg(long, env = "QUORATE_AGENT_RUN_DIR", value_name = "DIR")]
     run_dir: Option<PathBuf>,
 }
@@ -241,7 +242,7 @@ fn carry_out(order: Order) -> anyhow::Result<()> {
             end_on_panic();
             tracing::info!(version = env!("CARGO_PKG_VERSION"), state = %config.state_dir.display(), "the agent starts");
             match agent::run(config)? {
-                Ended::Kept => tracing::info!("the agent has ended; containers run on under the guard"),
+                Ended::Kept => tracing::info!("the agent has ended; containers keep running under the guard"),
                 Ended::Left => tracing::info!("the agent has ended; nothing runs here any more"),
             }
             Ok(())
@@ -266,9 +267,7 @@ fn carry_out(order: Order) -> anyhow::Result<()> {
         Order::NewDisk { storage, state_dir } => {
             let is_known = nodeagent::storage::forget_disk(&state_dir, &storage).context("forget the old disk")?;
             anyhow::ensure!(is_known, "the agent of {} has used no mirror named {storage}", state_dir.display());
-            println!(
-                "this node takes the disk that is there now; `quoratectl storage show {storage}` shows its copies"
-            );
+            println!("this node accepts the new disk; `quoratectl storage show {storage}` shows its copies");
             Ok(())
         }
         Order::Attach { plan } => Ok(attach::run(&serde_json::from_str(&plan)?)?),
@@ -325,7 +324,7 @@ fn carry_out(order: Order) -> anyhow::Result<()> {
 fn nobody(error: io::Error, run_dir: &std::path::Path) -> anyhow::Error {
     match error.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => anyhow!(
-            "no agent is running with the run folder {}; if yours has another one, give --state-dir or --run-dir",
+            "no agent is running with the run directory {}; if yours has another one, give --state-dir or --run-dir",
             run_dir.display()
         ),
         _ => anyhow!(error).context("ask the agent"),
@@ -333,13 +332,14 @@ fn nobody(error: io::Error, run_dir: &std::path::Path) -> anyhow::Error {
 }
 
 fn table(status: &Status) -> String {
+    let span = |millis: i64| Span::millis(millis.unsigned_abs());
     let lease = match status.lease_left_ms {
         None => "none yet".to_owned(),
-        Some(left) if left < 0 => format!("over for {} ms", -left),
+        Some(left) if left < 0 => format!("expired {} ago", span(left)),
         Some(left) => {
             let least =
-                status.lease_left_least_ms.map_or(String::new(), |least| format!(", never less than {least} ms"));
-            format!("{left} ms left{least}")
+                status.lease_left_least_ms.map_or(String::new(), |least| format!(", never less than {}", span(least)));
+            format!("{} left{least}", span(left))
         }
     };
     let leader = status.leader.map_or("none".to_owned(), |member| format!("m{member}"));

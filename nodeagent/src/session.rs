@@ -244,7 +244,7 @@ enum Heard {
 fn hear(address: &str, message: Result<Option<wire::ToAgent>, tonic::Status>) -> Result<Heard, LinkError> {
     let address = || address.to_owned();
     let said = message
-        .map_err(|status| LinkError::call("hear from", &address(), status))?
+        .map_err(|status| LinkError::call("receive from", &address(), status))?
         .ok_or_else(|| LinkError::Closed { address: address() })?;
     match said.message {
         Some(to_agent::Message::PleaseLeave(_)) => Ok(Heard::Core(Box::new(Input::Leave))),

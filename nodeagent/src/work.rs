@@ -75,9 +75,9 @@ pub enum WorkError {
     Step(#[from] StepError),
     #[error("no container runtime works on this node")]
     NoRuntime,
-    #[error("this node is still trying out its container runtimes")]
+    #[error("this node is still testing its container runtimes")]
     RuntimeNotChosen,
-    #[error("the guard made no namespace for {incarnation} within {seconds} s; see guard.log in the run folder")]
+    #[error("the guard created no namespace for {incarnation} within {seconds} s; see guard.log in the run directory")]
     NoNamespace { incarnation: Incarnation, seconds: u64 },
     #[error("the namespace of {0} is gone")]
     NamespaceGone(Incarnation),
@@ -87,7 +87,7 @@ pub enum WorkError {
     Ended,
     #[error("it is a plain process without a root file system; restore it under another name instead")]
     NoOwnRoot,
-    #[error("it is to be paused without a majority, and the disk would take its late writes")]
+    #[error("it is to be paused without a majority, and the disk would accept its late writes")]
     NotContained,
     #[error("it was killed")]
     Killed,

@@ -112,7 +112,7 @@ impl Agent {
 
     /// Reports that the attempt has failed and the container runs on.
     pub(crate) fn stay(&mut self, now: Moment, key: Key, attempt: Revision, reason: Arc<str>, refused: bool) {
-        self.say(format!("{} {} does not move live: {reason}", key.0, key.1));
+        self.say(format!("{} {} cannot migrate live: {reason}", key.0, key.1));
         self.run_on(now, key, attempt, Reported::NotLive { attempt, reason, refused });
     }
 

@@ -298,7 +298,7 @@ impl Agent {
             ),
             (_, Some((Urgency::End, reason))) => self.end_holder(now, at.0, reason),
             (Step::Releasing { until, .. }, _) if until <= now => {
-                self.end_holder(now, at.0, format!("it did not let go of disk {}", attachment.wanted.part.disk).into())
+                self.end_holder(now, at.0, format!("it did not release disk {}", attachment.wanted.part.disk).into())
             }
             (Step::Releasing { urgency: Urgency::Gentle, fault, .. }, Some((Urgency::Now, _))) => {
                 self.release(now, at, attachment, Urgency::Now, fault)

@@ -51,7 +51,7 @@ impl Agent {
             return;
         }
         if self.lease.is_over(now) && !planted!("gap-is-forgiven") {
-            self.end("its lease is over", false);
+            self.end("its lease has expired", false);
         } else if self.guard.is_some_and(|guard| guard.incarnation == self.journal.incarnation && guard.latched) {
             self.end("its guard latched it", false);
         }
@@ -77,10 +77,10 @@ impl Agent {
             return;
         }
         match &mut self.phase {
-            AgentPhase::Serving { .. } => self.end("the cluster has it as ended", self.lease.end().is_some()),
+            AgentPhase::Serving { .. } => self.end("the cluster has recorded it as ended", self.lease.end().is_some()),
             AgentPhase::Left { again: Some(_) } => {
                 self.say_farewell();
-                self.say(format!("left: the cluster has {incarnation} as ended"));
+                self.say(format!("left: the cluster has recorded {incarnation} as ended"));
             }
             _ => {}
         }
@@ -88,7 +88,7 @@ impl Agent {
 
     pub(crate) fn begin_leaving(&mut self) {
         self.leaving = true;
-        self.say(format!("leaving: {} ends everything it runs", self.journal.incarnation));
+        self.say(format!("leaving: {} stops all its containers", self.journal.incarnation));
         if let AgentPhase::Ending(ending) = &mut self.phase {
             *ending = Ending { everything: true, look: None, over: None, ..ending.clone() };
         }
@@ -151,7 +151,7 @@ impl Agent {
         let crossing = self.is_crossing() && !planted!("crosses-with-what-it-keeps");
         if crossing {
             let (of, told) = (self.journal.generation, self.config.generation);
-            self.say(format!("crossing from generation {of} to {told}: everything ends first"));
+            self.say(format!("changing from generation {of} to {told}: all containers stop first"));
         }
         match (&self.journal.life, ours) {
             (Life::Current | Life::Latched, true) if crossing => self.end("it is of an earlier generation", true),
@@ -171,7 +171,7 @@ impl Agent {
             (Life::Over(_), true) => self.begin_ending(crossing, unfinished),
             (life, false) => {
                 if !matches!(life, Life::Over(_)) {
-                    self.say(format!("{incarnation}: over with the boot it belonged to"));
+                    self.say(format!("{incarnation}: ended by a reboot"));
                     self.write(Record::Over { incarnation, proof: None });
                 }
                 self.begin_ending(crossing, unfinished);
@@ -267,7 +267,7 @@ impl Agent {
             } else if waking && self.was_starting(key) {
                 // `close_what_is_gone` takes it, and its remains go when it is stopped.
             } else {
-                self.say(format!("{} {} is here and has to go", workload.container, workload.epoch));
+                self.say(format!("{} {} cannot be adopted and is stopped", workload.container, workload.epoch));
                 self.clear_away(key, workload);
             }
         }

@@ -333,7 +333,7 @@ impl Keeper {
         let is_synced = (device.link, device.disk) == (Link::Connected, Disk::UpToDate);
         self.is_flushed &= is_synced;
         if device.disk == Disk::Missing && !self.notes.is_deposed && self.fault.is_none() {
-            self.fail(now, "its disk has failed or is full; the kernel's log of its node says more".into());
+            self.fail(now, "its disk has failed or is full; see the kernel log of its node".into());
         }
         if device.disk == Disk::Missing || device.is_primary && !own.is_current {
             return Turn { action: self.leave(device, is_wanted), state: self.failure(), ..Turn::default() };

@@ -6,28 +6,28 @@ use std::process::ExitCode;
 use guard::{CgroupChoice, Config, NamespaceChoice, run_guard, selftest};
 
 const HELP: &str = "\
-quorate-guard - ends or pauses the containers of this node when its lease is over
+quorate-guard - stops or pauses the containers of this node when its lease expires
 
 The agent starts the guard. Start it yourself only for an agent with `--guard external`.
-Ending the guard ends every container that must not outlive the lease (`--on-quorum-loss stop` and `pause`).
+Stopping the guard kills every container that must not outlive the lease (`--on-quorum-loss stop` and `pause`).
 
 Usage: quorate-guard --slot PATH --run-dir DIR --state-dir DIR [OPTIONS]
        quorate-guard --self-test [--slot PATH]
 
 Options:
-  --slot PATH          File shared with the agent; made if missing. Put it in memory, below /dev/shm or /run.
-  --run-dir DIR        Folder for sockets, lock and logs; made if missing
-  --state-dir DIR      Folder for records that must survive a reboot; made if missing
-  --k-ms N             Milliseconds from a deadline until no container can run, until the agent sets them
+  --slot PATH          File shared with the agent; created if missing. Put it in memory, below /dev/shm or /run.
+  --run-dir DIR        Directory for sockets, lock and logs; created if missing
+  --state-dir DIR      Directory for records that must survive a reboot; created if missing
+  --k-ms N             Milliseconds allowed for killing all containers after a deadline; the agent overrides this
                        [default: 300]
-  --allow-reboot       Reboot this machine if containers cannot be ended in time
+  --allow-reboot       Reboot this machine if containers cannot be killed in time
   --watchdog DEV       Hardware watchdog, such as /dev/watchdog, that resets this machine if containers cannot be
-                       ended in time or the guard stops working
-  --cgroup-root PATH   Folder in the cgroup2 hierarchy for the control groups of this node, or `none` to do without
-                       [default: a folder of its own]
-  --no-namespaces      Do without pid namespaces; the node then has fencing class F0
+                       killed in time or the guard stops working
+  --cgroup-root PATH   Directory in the cgroup2 hierarchy for the cgroups of this node, or `none` to use no cgroups
+                       [default: a directory of its own]
+  --no-namespaces      Use no pid namespaces; the node then has fencing class F0
   --self-test          Check and print what works on this machine; exit with 1 if the guard cannot work
-  --with-pause         The same; versions that cannot pause containers refuse this option
+  --with-pause         Like --self-test; versions that cannot pause containers refuse this option
   --help               Print help
   --version            Print version
 ";

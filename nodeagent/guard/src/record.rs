@@ -111,7 +111,7 @@ impl Note {
                     (true, left) => format!("{left} more make this node F1 again"),
                     (false, left) => format!("that took longer than K; {left} in a row make this node F1 again"),
                 };
-                format!("{level} rehearsed an end: done {:.2} ms after it was due; {what}", milliseconds(after_ns))
+                format!("{level} rehearsed a kill: done {:.2} ms after it was due; {what}", milliseconds(after_ns))
             }
             Note::NamespaceReady { incarnation, policy: number } => {
                 format!("INFO incarnation {incarnation}: namespace for {} workloads is ready", policy(number))

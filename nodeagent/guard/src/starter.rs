@@ -39,7 +39,7 @@ impl fmt::Display for StarterError {
             StarterError::Unreachable { operation, .. } => write!(out, "{operation}: the starter cannot be reached"),
             StarterError::Refused { reason, .. } => write!(out, "the starter refused: {reason}"),
             StarterError::Unexpected { operation } => {
-                write!(out, "{operation}: the starter's answer does not fit; use agent and guard of one release")
+                write!(out, "{operation}: the starter sent an unexpected answer; use agent and guard of one release")
             }
             StarterError::TimedOut { operation } => write!(out, "{operation}: the starter did not answer in time"),
         }

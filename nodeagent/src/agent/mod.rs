@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::agent::MembershipIdentity;
-use cluster::{AgentRun, FencingClass, MemberId, NodeFacts, NodeReport, Profile, addresses};
+use cluster::{AgentRun, FencingClass, MemberId, NodeFacts, NodeReport, Profile, Span, addresses};
 use decide::{Effect, Input, Journal};
 use tokio::runtime::{Builder, Handle, Runtime as Threads};
 use tokio::signal::unix::{SignalKind, signal};
@@ -75,7 +75,10 @@ pub enum AgentError {
     Guarding(#[from] GuardingError),
     #[error("{operation}")]
     Start { operation: &'static str, source: io::Error },
-    #[error("the node could not leave within {} s; its containers end with the lease", .0.as_secs())]
+    #[error(
+        "the node could not leave within {}; its containers stop when its lease expires",
+        Span::seconds(.0.as_secs())
+    )]
     NotLeft(Duration),
 }
 
@@ -106,7 +109,7 @@ pub fn run(config: Config) -> Result<Ended, AgentError> {
         tracing::error!(
             reason,
             set_aside = %set_aside.display(),
-            "journal is damaged: nothing is adopted, whatever runs here ends, and the node registers anew"
+            "journal is damaged: nothing is adopted, all containers here stop, and the node registers again"
         );
     }
     keeper.sum().admits(identity.generation)?;
@@ -173,7 +176,7 @@ async fn live(
             }
         }
         if leave && (config.on_shutdown == OnShutdown::Keep || leave_by.is_some()) {
-            tracing::info!("the agent was told to end; containers run on");
+            tracing::info!("the agent was told to stop; containers keep running");
             agent.end();
             return Ok(Ended::Kept);
         }

@@ -17,10 +17,10 @@ impl AgentLoop {
             return None;
         }
         Some(format!(
-            "no member has answered for {} s at any of {}; if none of them is a member any more, start the agent again \
-             with `--member HOST:PORT` of one that is (`peer` in `quoratectl cluster status`): its containers are not \
-             touched by that",
-            silence.as_secs(),
+            "no member has answered for {} at any of {}; if none of them is a member any more, start the agent \
+             again with `--member HOST:PORT` of a current member (`peer` in `quoratectl cluster status`); this does \
+             not affect its containers",
+            cluster::Span::seconds(silence.as_secs()),
             self.leader.asked().join(", "),
         ))
     }

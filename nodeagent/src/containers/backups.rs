@@ -325,7 +325,7 @@ fn converse(
     note: &Path,
     control: &Control,
 ) -> Result<Outcome, Failure> {
-    let lost = || interrupted("its program was ended, as when the container is stopped or moved");
+    let lost = || interrupted("its program was ended, for example because the container was stopped or moved");
     stream.set_read_timeout(Some(LOOK)).map_err(|_| lost())?;
     let (mut reader, mut line) = (BufReader::new(stream), Vec::new());
     // Why the program was told to end, and until when it may take.
@@ -357,7 +357,11 @@ fn converse(
         };
         let is_cancelled = control.is_cancelled.load(Ordering::Relaxed) && ending.is_none();
         match answer.and_then(|reply| {
-            if is_cancelled { Err(interrupted("it gave way to a stop, a move or a new leader")) } else { Ok(reply) }
+            if is_cancelled {
+                Err(interrupted("it was interrupted by a stop, a move or a new leader"))
+            } else {
+                Ok(reply)
+            }
         }) {
             Ok(reply) => reply.iter().for_each(|reply| drop(write_line(stream, reply))),
             Err(failure) => {
@@ -383,7 +387,7 @@ impl Debts<'_> {
         }
         let owed = serde_json::to_vec(&(self.beside.key, &self.beside.hooks)).unwrap_or_default();
         let noted = fs::create_dir_all(note.with_file_name("")).and_then(|()| fs::write(note, owed));
-        noted.step("note the backup").map_err(WorkError::from)?;
+        noted.step("record the backup").map_err(WorkError::from)?;
         self.is_after_due = true;
         self.run("before", &self.beside.hooks.before, || control.is_cancelled.load(Ordering::Relaxed))
     }

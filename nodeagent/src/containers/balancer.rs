@@ -223,7 +223,7 @@ impl Shared {
             }
         }
         if let Some(Err(error)) = director.as_mut().map(Director::remove) {
-            tracing::error!(service = %id, error = %fault(&error), "cannot remove the director of an address");
+            tracing::error!(service = %id, error = %fault(&error), "cannot remove the director of a VIP");
         }
     }
 

@@ -264,7 +264,7 @@ impl Attachment {
 
     fn complain(&self, fault: &str) {
         let (container, disk) = (self.key.0, &self.disk.part.disk);
-        tracing::warn!(%container, %disk, fault, "the program `down` has failed; the disk is unmounted all the same");
+        tracing::warn!(%container, %disk, fault, "the program `down` has failed; the disk is unmounted anyway");
     }
 
     fn tell(&self, what: DiskHappened) {

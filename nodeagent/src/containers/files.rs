@@ -66,11 +66,11 @@ impl Containers {
         let receive = move || {
             let _running = turns.running.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
             if arrival.is_some() && turns.ordered.load(Ordering::Relaxed) != turn {
-                return Err(io::Error::other("a later transfer has taken its place"));
+                return Err(io::Error::other("a later transfer has replaced it"));
             }
             containers.receive_files(arrival, &storage, own).map_err(|failure| io::Error::other(failure.text))
         };
-        let address = self.moves.own_address().ok_or_else(|| io::Error::other("it reaches no member"));
+        let address = self.moves.own_address().ok_or_else(|| io::Error::other("it cannot reach any member"));
         let (threads, receivers) = self.moves.transfers();
         let pipe = Pipe { socket, receive: Box::new(receive) };
         Ok(address.and_then(|address| receivers.expect_files(threads, address, pipe)).step("listen for files")?)
@@ -129,7 +129,7 @@ impl Containers {
         match received.map(|joined| joined.unwrap_or_else(|panic| Err(panic.into()))) {
             _ if control.is_cancelled.load(Ordering::Relaxed) => Err(Failure {
                 cause: Cause::Interrupted,
-                text: "it gave way to a stop, a move or a new leader".to_owned(),
+                text: "it was interrupted by a stop, a move or a new leader".to_owned(),
             }),
             Ok(Err(why)) => {
                 let own = outcome.err().map(|failure| format!("; the sender: {}", failure.text)).unwrap_or_default();

@@ -11,7 +11,7 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cluster::{PacedProbe, ProbeKind};
+use cluster::{PacedProbe, ProbeKind, Span};
 use decide::Input;
 use rustix::net::{AddressFamily, Protocol, SocketFlags, SocketType, ipproto, socket_with};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -130,7 +130,9 @@ impl Prober {
                     return drop(prober.inputs.send(Input::StillBooting { container, epoch, ask }));
                 }
                 // The core hears nothing and asks again.
-                Err(Fault::Ours(why)) => return tracing::warn!(%container, probe = %probe.what, why, "could not ask"),
+                Err(Fault::Ours(why)) => {
+                    return tracing::warn!(%container, probe = %probe.what, why, "cannot run a health check");
+                }
             };
             // The core is gone only when the agent ends.
             let _ = prober.inputs.send(Input::Probed { container, epoch, ask, fault });
@@ -150,7 +152,7 @@ impl Prober {
         let opened =
             tokio::task::spawn_blocking(move || containers.socket_to(key, open).map_err(|error| crate::chain(&error)))
                 .await;
-        let opened = opened.unwrap_or_else(|_| Err("the agent failed; its log says why".to_owned()));
+        let opened = opened.unwrap_or_else(|_| Err("the agent failed; see its log".to_owned()));
         let (socket, at) = opened.map_err(Fault::Ours)?;
         bounded(within, ask(socket, at)).await
     }
@@ -162,7 +164,7 @@ impl Prober {
         let containers = self.containers.clone();
         let asked =
             tokio::task::spawn_blocking(move || containers.booting(key).map_err(|error| crate::chain(&error))).await;
-        let booting = asked.unwrap_or_else(|_| Err("the agent failed; its log says why".to_owned()));
+        let booting = asked.unwrap_or_else(|_| Err("the agent failed; see its log".to_owned()));
         let Some(mark) = booting.map_err(Fault::Ours)? else { return Ok(()) };
         let command = ["systemctl".into(), "is-system-running".into()].into();
         let answer = self.run(key, &command, within).await.map_err(|_| Fault::StillBooting)?;
@@ -177,11 +179,11 @@ impl Prober {
     /// Runs `command` in the container and kills it if it does not end in time.
     async fn run(&self, key: Key, command: &Arc<[Box<str>]>, within: Duration) -> Result<Answer, Fault> {
         let Ok(Ok(place)) = timeout(PATIENCE, self.programs.clone().acquire_owned()).await else {
-            return Err(Fault::Ours(format!("{PROGRAMS} programs are being run already")));
+            return Err(Fault::Ours(format!("{PROGRAMS} health check programs are running already")));
         };
         let probe = (key, command.clone());
         if !self.under_way().insert(probe.clone()) {
-            return Err(Fault::Its("the last one was killed and does not end".to_owned()));
+            return Err(Fault::Its("the previous health check was killed and has not exited".to_owned()));
         }
         let program = Program { command: command.iter().map(ToString::to_string).collect(), ..Program::default() };
         let containers = self.containers.clone();
@@ -193,7 +195,7 @@ impl Prober {
                 return Err(match failed {
                     Ok(Err(NotRun::Refused(why))) => Fault::Its(why),
                     Ok(Err(NotRun::Unable(why))) => Fault::Ours(why),
-                    _ => Fault::Ours("the agent failed; its log says why".to_owned()),
+                    _ => Fault::Ours("the agent failed; see its log".to_owned()),
                 });
             }
         }) else {
@@ -234,6 +236,7 @@ impl Prober {
         match ended {
             Ok(Ok(code)) if in_time => Ok(Answer { code, said, complained }),
             Ok(Err(_)) if in_time => Err(Fault::Its("it ended with the whole container".to_owned())),
+            // Members of every version find the output by these words, to hide it: see `BEFORE_OUTPUT` in `proto`.
             _ => Err(Fault::Its(format!("no end within {} ms{}", within.as_millis(), words_of(said, complained)))),
         }
     }
@@ -268,7 +271,8 @@ fn words_of(said: String, complained: String) -> String {
 
 async fn bounded<T>(within: Duration, probe: impl Future<Output = Result<T, String>>) -> Result<T, Fault> {
     let answer = timeout(within, probe).await;
-    answer.unwrap_or_else(|_| Err(format!("no answer within {} ms", within.as_millis()))).map_err(Fault::Its)
+    let limit = Span::millis(within.as_millis() as u64);
+    answer.unwrap_or_else(|_| Err(format!("no answer within {limit}"))).map_err(Fault::Its)
 }
 
 fn stream(at: IpAddr) -> io::Result<OwnedFd> {
@@ -305,7 +309,7 @@ async fn request(socket: OwnedFd, at: SocketAddr, path: &str) -> Result<(), Stri
     match status(&answer) {
         Some(200..=399) => Ok(()),
         Some(status) => Err(format!("status {status}")),
-        None => Err("the answer is no HTTP".to_owned()),
+        None => Err("the answer is not HTTP".to_owned()),
     }
 }
 
@@ -330,7 +334,7 @@ async fn echo(socket: OwnedFd, at: IpAddr) -> Result<(), String> {
     socket.send(&packet).await.map_err(failed("send"))?;
     let mut heard = [0; 256];
     loop {
-        let length = socket.recv(&mut heard).await.map_err(failed("hear the answer to"))?;
+        let length = socket.recv(&mut heard).await.map_err(failed("receive the answer to"))?;
         // Raw sockets of IPv4 return the packet's header, too.
         let header = if length > 40 && heard[0] >> 4 == 4 { usize::from(heard[0] & 0xf) * 4 } else { 0 };
         let message = heard.get(header..length).unwrap_or_default();

@@ -431,7 +431,7 @@ impl Driver for Containers {
             progress::sweep(self.link.run_dir());
             found.iter().for_each(|(_, found)| self.end_if_rescue(&found.workload));
             let _ = fs::remove_dir_all(crate::storage::backup::Tools::folder(&self.state_dir).join("files"));
-            self.abandon_remains(&known).step("note what is left of ended containers")?;
+            self.abandon_remains(&known).step("record what is left of ended containers")?;
             known.extend(self.abandoned());
             self.storages.sweep(&known)?;
             let bundles = self.starters.orphaned_bundles(self.link.slot(), &known);

@@ -153,7 +153,7 @@ impl Containers {
         }
         let failed = |what: &str, error| NotMoved::Failed(format!("{} cannot {what}: {error}", self.node_name));
         let image = self.moves.images.begin(key.0, attempt).map_err(|error| failed("store its memory", error))?;
-        let address = self.moves.own_address().ok_or_else(|| std::io::Error::other("it reaches no member"));
+        let address = self.moves.own_address().ok_or_else(|| std::io::Error::other("it cannot reach any member"));
         let (threads, receivers) = self.moves.transfers();
         let receiver = address.and_then(|address| receivers.expect(threads, address, key.0, image));
         self.moves.make_room(spec.spec.resources.memory_bytes);
@@ -180,7 +180,7 @@ impl Containers {
         let image = self.moves.images.of(order.key.0, *attempt);
         let outcome = match proof::program() {
             _ if !image.is_sealed() => Err(NotStarted::NotResumed("its memory is not on this node".to_owned())),
-            None => Err(NotStarted::NotResumed("there is no criu".to_owned())),
+            None => Err(NotStarted::NotResumed("criu is not installed".to_owned())),
             Some(criu) => match start(Some(Memory { criu, image: image.clone() })) {
                 // With the seal in this hand, no process of the image has run or ever will.
                 Err(NotStarted::Failed(reason)) if image.unseal() => Err(NotStarted::NotResumed(reason)),
@@ -289,7 +289,7 @@ impl Containers {
         let images = &self.moves.images;
         let folder = images.0.display();
         let image =
-            images.begin(key.0, attempt).map_err(|error| NotMoved::Failed(format!("make {folder}: {error}")))?;
+            images.begin(key.0, attempt).map_err(|error| NotMoved::Failed(format!("create {folder}: {error}")))?;
         let bytes = Hierarchies::find().held_memory(&sighted.name).unwrap_or(0);
         self.moves.make_room(bytes);
         if images.free_bytes() < bytes {
@@ -333,7 +333,7 @@ impl Containers {
         let is_whole = greeting.is_ok_and(|it| it.cgroup.is_some() && it.pid_namespace && !it.user_namespace);
         match runtime.name() {
             "process" => Some("it runs containers as plain processes; install crun or runc".to_owned()),
-            _ => (!is_whole).then(|| "its guard has no control groups or no pid namespaces".to_owned()),
+            _ => (!is_whole).then(|| "its guard has no cgroups or no pid namespaces".to_owned()),
         }
     }
 

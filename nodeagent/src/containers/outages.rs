@@ -35,7 +35,7 @@ impl Containers {
         let (incarnation, policy) = (order.incarnation.0, workload::guard_policy(order.policy));
         let storages = vec![order.spec.storage.name.to_string()];
         let note = Note { incarnation, policy, writes: Writes::Fenced, is_abandoned: false, storages };
-        Ok(note.write(self.run_dir(), &leaf(order.key.0, order.key.1)).step("note its start")?)
+        Ok(note.write(self.run_dir(), &leaf(order.key.0, order.key.1)).step("record its start")?)
     }
 
     /// Adds to the note of a workload before it gets something to write to. Errs if it was abandoned meanwhile.
@@ -51,7 +51,7 @@ impl Containers {
         }
         note.writes = note.writes.max(writes);
         note.storages.extend(storage.map(Name::to_string).filter(|name| !note.storages.contains(name)));
-        Ok(note.write(self.run_dir(), &leaf).step("note what it writes to")?)
+        Ok(note.write(self.run_dir(), &leaf).step("record what it writes to")?)
     }
 
     /// Carries out [`decide::Effect::Abandon`]. Returns whether the workload is abandoned.
@@ -68,7 +68,7 @@ impl Containers {
         let _changing = self.clearing();
         let Some(note) = contained() else { return Ok(false) };
         let noted = Note { is_abandoned: true, ..note }.write(self.run_dir(), &leaf);
-        Ok(noted.map(|()| true).step("note that it is abandoned")?)
+        Ok(noted.map(|()| true).step("record that it is abandoned")?)
     }
 
     /// Returns the control groups of the abandoned workloads.

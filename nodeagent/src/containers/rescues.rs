@@ -53,7 +53,7 @@ impl Containers {
         (spec.working_dir, spec.user, spec.stop_signal) = (Some("/".to_owned()), String::new(), 0);
         make_folder(&self.room_of_job(key), 0o700)
             .and_then(|()| fs::write(self.mark_of_rescue(key), ""))
-            .step("note its rescue")?;
+            .step("record its rescue")?;
         runtime.start(&spec)?;
 
         let (visit, starters, began) = (Visit::default(), Arc::clone(&self.starters), Instant::now());

@@ -95,7 +95,7 @@ impl Containers {
     fn start_job(&self, order: &StartOrder, (plan, writes): (jobs::JobPlan, Writes)) -> Result<(), WorkError> {
         self.note_writes(order.key, writes, None)?;
         let room = self.room_of_job(order.key);
-        make_folder(&room, 0o700).step(format_args!("make {}", room.display()))?;
+        make_folder(&room, 0o700).step(format_args!("create {}", room.display()))?;
         let plan = serde_json::to_string(&plan).step("describe its job")?;
         let secrets = repository(order).map(serde_json::to_string).transpose().step("describe its job")?;
         let secrets = secrets.map(|json| (jobs::REPOSITORY.to_owned(), json));

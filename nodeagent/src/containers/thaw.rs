@@ -93,8 +93,8 @@ impl Containers {
         let spared: BTreeSet<String> = spared.iter().map(|key| leaf(key.0, key.1)).filter(is_whole).collect();
         let noted = Note::all(self.run_dir()).into_iter().filter(|(_, note)| note.policy == Policy::Pause);
         let mut doomed: BTreeSet<String> = noted.map(|(leaf, _)| leaf).filter(|leaf| !spared.contains(leaf)).collect();
-        for group in fs::read_dir(&work).step("list their control groups")? {
-            let group = group.step("list their control groups")?;
+        for group in fs::read_dir(&work).step("list their cgroups")? {
+            let group = group.step("list their cgroups")?;
             let name = group.file_name().to_string_lossy().into_owned();
             let leaf = name.strip_suffix(cgroup::START).unwrap_or(&name);
             if group.path().is_dir() && !spared.contains(leaf) {
@@ -120,7 +120,7 @@ impl Containers {
                 greeting => greeting?,
             };
         let found = cgroup::Hierarchy::find().zip(greeting.cgroup).ok_or(io::Error::from(io::ErrorKind::NotFound));
-        let (hierarchy, name) = found.step("find their control groups")?;
+        let (hierarchy, name) = found.step("find their cgroups")?;
         Ok(Some(hierarchy.mount.join(name.trim_start_matches('/'))))
     }
 }

@@ -18,7 +18,7 @@ pub enum DriverError {
     /// Another workload of this container is still alive.
     #[error("start {workload}: {living} is still running")]
     StillLives { workload: Workload, living: Workload },
-    #[error("stop {workload}: processes are left {waited_ms} ms after the kill")]
+    #[error("stop {workload}: processes are left {} after the kill", cluster::Span::millis(*waited_ms))]
     WillNotDie { workload: Workload, waited_ms: u64 },
     /// The runtime's own message.
     #[error("{operation} {workload}: {reason}")]

@@ -108,7 +108,7 @@ impl ScratchDir {
         let path = run_dir.join(ROOMS).join(&name);
         // An earlier process may have had the same number.
         let _ = fs::remove_dir_all(&path);
-        make_folder(&path, 0o700).map_err(DriverError::io("make folder", &path))?;
+        make_folder(&path, 0o700).map_err(DriverError::io("create directory", &path))?;
         Ok(ScratchDir { path, name })
     }
 
@@ -120,7 +120,7 @@ impl ScratchDir {
         let paths = ["in", "out", "err"].map(|name| self.path.join(name));
         for path in &paths {
             let made = rustix::fs::mknodat(CWD, path, FileType::Fifo, Mode::from_raw_mode(0o600), 0);
-            made.map_err(|error| DriverError::io("make pipe", path)(error.into()))?;
+            made.map_err(|error| DriverError::io("create pipe", path)(error.into()))?;
         }
         let open = |path: &PathBuf, flags: OFlags| {
             let opened = rustix::fs::open(path, flags | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty());

@@ -34,7 +34,7 @@ impl Namespaces {
                 unshare_unsafe(UnshareFlags::NEWUSER | UnshareFlags::NEWNET).map_err(io::Error::from)
             });
         }
-        let namespaces = Namespaces(holder.spawn().step("make a user namespace")?);
+        let namespaces = Namespaces(holder.spawn().step("create a user namespace")?);
         for map in ["uid_map", "gid_map"] {
             let path = format!("/proc/{}/{map}", namespaces.0.id());
             fs::write(&path, users).step(format_args!("write {path}"))?;

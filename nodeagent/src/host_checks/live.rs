@@ -34,7 +34,7 @@ pub fn monitor(findings: &Findings, containers: &Containers, mut throttle: Throt
     }
     while !findings.inputs.is_closed() {
         let verdict = match (proof::program(), containers.live_fault()) {
-            (None, _) => Err("there is no criu".to_owned()),
+            (None, _) => Err("criu is not installed".to_owned()),
             (_, Some(fault)) => Err(fault),
             (Some(criu), None) => Proven::renewed(&mut proven, criu),
         };

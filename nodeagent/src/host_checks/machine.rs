@@ -25,7 +25,7 @@ pub async fn monitor(findings: Findings, own: PathBuf) {
         let (done, looked) = oneshot::channel();
         let spawned = std::thread::Builder::new().name("machine".to_owned()).spawn(move || done.send(look()).is_ok());
         if let Err(error) = spawned {
-            return tracing::warn!(%error, "no thread to look at this machine");
+            return tracing::warn!(%error, "cannot start a thread to check this machine");
         }
         let Ok(machine) = looked.await else { return };
         findings.note(|report| report.machine = Arc::new(steady(&report.machine, machine)));

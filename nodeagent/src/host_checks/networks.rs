@@ -60,7 +60,7 @@ pub async fn monitor(
                 // A fault that is found first is reported at once: no container is sent here meanwhile, and none has
                 // to leave.
                 if said.get(&network).is_some_and(|fault| fault.is_empty()) {
-                    tracing::warn!(%network, %why, "network: there -> in doubt");
+                    tracing::warn!(%network, %why, "network: usable -> in doubt");
                     (why, after) = (Arc::default(), None);
                 }
             }

@@ -163,7 +163,10 @@ impl Watched {
                 match std::thread::Builder::new().name("probe".to_owned()).spawn(work) {
                     Ok(_) => self.looking = Some(Instant::now()),
                     Err(error) => {
-                        tracing::warn!(storage = %self.storage.name, %error, "no thread to look at a storage");
+                        tracing::warn!(
+                            storage = %self.storage.name, %error,
+                            "cannot start a thread to check a storage"
+                        );
                         self.due = Instant::now() + pace.every;
                     }
                 }

@@ -59,12 +59,12 @@ impl Credentials {
             let same = Identity::read(&kept.path).is_ok_and(|now| now.secret == kept.identity.secret);
             if same && let Err(error) = kept.identity.write(&kept.path) {
                 // The cluster tells it again after the next start, as long as it serves the old authority too.
-                tracing::warn!(error = %crate::chain(&error), "could not keep the new authority of the cluster");
+                tracing::warn!(error = %crate::chain(&error), "cannot save the new CA of the cluster");
             }
         }
         self.connector.trust().replace(keys, authorities.accepts_plain);
         if is_new {
-            tracing::info!("the cluster has a new certificate authority; connections move to it");
+            tracing::info!("the cluster has a new CA; connections switch to it");
         }
     }
 

@@ -221,7 +221,7 @@ impl Conversation {
             let due = owed.map_or_else(|| Instant::now() + ANSWER_WITHIN, |since| since + ANSWER_WITHIN);
             tokio::select! {
                 message = incoming.message() => {
-                    let message = message.map_err(|status| LinkError::call("hear from", &address, status))?;
+                    let message = message.map_err(|status| LinkError::call("receive from", &address, status))?;
                     let down = message.and_then(|down| down.message);
                     self.hear(down.ok_or_else(|| LinkError::Closed { address: address.clone() })?)?;
                     *answers += 1;

@@ -205,7 +205,7 @@ impl TransferService for Receivers {
         let (mut begun, mut bytes) = (std::collections::BTreeSet::new(), 0);
         while piece.total_bytes.is_none() {
             if !image::is_file_name(&piece.file) {
-                return Err(Status::invalid_argument(format!("{:?} is no file of an image", piece.file)));
+                return Err(Status::invalid_argument(format!("{:?} is not a file of a memory image", piece.file)));
             }
             let is_new = begun.insert(piece.file.clone());
             let mut options = File::options();

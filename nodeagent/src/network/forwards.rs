@@ -36,7 +36,8 @@ const CHAINS: [(&str, &str, i32); 3] =
 const NOTES: &str = "ports";
 const WITHIN: Duration = Duration::from_secs(10);
 /// With forwarding, the kernel ignores announcements of routers unless `accept_ra` is 2.
-const KEEP_ROUTES: &str = "; first set net.ipv6.conf.INTERFACE.accept_ra=2 where it takes routes from announcements";
+const KEEP_ROUTES: &str =
+    "; first set net.ipv6.conf.INTERFACE.accept_ra=2 on interfaces that get routes from router advertisements";
 /// Held while rules and files change together.
 static ALONE: Mutex<()> = Mutex::new(());
 
@@ -48,7 +49,8 @@ pub enum PortError {
     #[error("it has no program nft; install the package nftables")]
     NoNft,
     #[error(
-        "it forwards no packets that arrive at {interface}; `sysctl -w {sysctl}` lets it, once its firewall says which{caution}"
+        "it forwards no packets that arrive at {interface}; `sysctl -w {sysctl}` enables forwarding, which its \
+         firewall should restrict first{caution}"
     )]
     NotForwarded { interface: String, sysctl: &'static str, caution: &'static str },
     #[error("a program of this node listens at port {port} of {address}; publish another one")]
@@ -70,7 +72,7 @@ pub fn open(run_dir: &Path, leaf: &str, ports: &[PortForward], interfaces: &[Int
     }
     let own: Vec<IpAddr> = Netlink::open()
         .and_then(|mut netlink| netlink.addresses())
-        .step("look for this node's addresses")?
+        .step("list this node's addresses")?
         .into_iter()
         .map(|(_, address)| address)
         .collect();
@@ -279,7 +281,7 @@ fn able(family: &str, advice: &'static str) -> Result<(), PortError> {
         let reached: BTreeSet<u32> = addresses.iter().filter(others).map(|(index, _)| *index).collect();
         Ok(netlink.links()?.into_iter().filter(|link| reached.contains(&link.index)).collect::<Vec<_>>())
     });
-    let reached = reached.step("look for this node's addresses")?;
+    let reached = reached.step("list this node's addresses")?;
     let forwards = |link: &Link| {
         let path = format!("/proc/sys/net/{family}/conf/{}/forwarding", link.name);
         fs::read_to_string(path).is_ok_and(|said| said.trim() != "0")
@@ -416,7 +418,7 @@ fn nft(orders: &[Value]) -> Result<Vec<Value>, PortError> {
     let ended = command::output(child, WITHIN).step("nft")?;
     if !ended.status.success() {
         let complaint = String::from_utf8_lossy(&ended.stderr);
-        let line = complaint.lines().find(|line| !line.trim().is_empty()).unwrap_or("it failed and said nothing");
+        let line = complaint.lines().find(|line| !line.trim().is_empty()).unwrap_or("it failed and printed nothing");
         return Err(PortError::Nft(line.trim().to_owned()));
     }
     given.transpose().step("nft")?;

@@ -101,7 +101,7 @@ pub fn run(plan: &PlugPlan) -> anyhow::Result<()> {
             .context("enter the network namespace")?;
     } else {
         // SAFETY: this process has one thread, and no open file depends on its network.
-        unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNET) }.context("make a network namespace")?;
+        unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNET) }.context("create a network namespace")?;
     }
     let netns = File::open(NETNS).context("open the network namespace")?;
     let mut own = Netlink::open().context("open netlink")?;
@@ -114,12 +114,12 @@ pub fn run(plan: &PlugPlan) -> anyhow::Result<()> {
     // A failure costs only live moves.
     let _ = settings::switch_mptcp_off();
     let loopback = own.index("lo").context("find lo")?;
-    own.switch_on(loopback).context("switch lo on")?;
+    own.switch_on(loopback).context("bring lo up")?;
     let mut connected = Vec::new();
     for (end, card) in layout::cables(&plan.ends) {
         let (index, bridge) =
             connect(&mut node, &mut own, &netns, &card, end).with_context(|| format!("bridge {}", end.bridge))?;
-        let port = node.index(&end.host).context("find the node's end")?;
+        let port = node.index(&end.host).context("find the node's end of the veth pair")?;
         let joined = if plan.is_paused { node.switch_on(port) } else { super::plug_into(&mut node, port, bridge) };
         joined.with_context(|| format!("bridge {}: connect to the bridge", end.bridge))?;
         connected.push((index, bridge, card, end));
@@ -135,7 +135,7 @@ pub fn run(plan: &PlugPlan) -> anyhow::Result<()> {
             let prober =
                 prober.context("listen for neighbours")?.map(|it| it.asking_as(asker(end.hardware, bridge.hardware)));
             prober.iter().try_for_each(|prober| claim(prober, end, Duration::from_millis(plan.patience_ms)))?;
-            own.add_address(index, end.address, end.prefix).with_context(|| format!("take {}", end.address))?;
+            own.add_address(index, end.address, end.prefix).with_context(|| format!("assign {}", end.address))?;
             prober.iter().try_for_each(AddressProber::announce).context("announce")?;
         }
         for route in &card.routes {
@@ -174,20 +174,21 @@ fn connect(
 ) -> anyhow::Result<(u32, Bridge)> {
     let (bridge, name) = (node.bridge(&end.bridge)?, card.name.as_str());
     let (near, hardware, mtu, group) = (end.host.as_str(), end.hardware, bridge.mtu, end.group);
-    node.make_pair(&Pair { near, far: name, netns: netns.as_fd(), hardware, mtu, group }).context("make interfaces")?;
+    node.make_pair(&Pair { near, far: name, netns: netns.as_fd(), hardware, mtu, group })
+        .context("create interfaces")?;
     // The link-local address follows from the hardware address. If an old copy of the container still has it, the
     // kernel's check for duplicates would disable the address for good. Without IPv6 there is no such file.
     let _ = fs::write(format!("/proc/sys/net/ipv6/conf/{name}/accept_dad"), "0");
     let set = if card.takes_router_routes { settings::take_only_routes(name) } else { settings::ignore_routers(name) };
     set.context("switch IPv6 autoconfiguration off")?;
-    let port = node.index(near).context("find the node's end")?;
+    let port = node.index(near).context("find the node's end of the veth pair")?;
     node.note(port, &end.alias).context("set its alias")?;
-    let index = own.index(name).context("find the container's end")?;
+    let index = own.index(name).context("find the container's end of the veth pair")?;
     // The node's end keeps its MTU, because a bridge takes the lowest of its ports.
     if let Some(lower) = card.mtu.filter(|lower| *lower < mtu) {
         own.set_mtu(index, lower).context("set its MTU")?;
     }
-    own.switch_on(index).context("switch the container's end on")?;
+    own.switch_on(index).context("bring the container's interface up")?;
     Ok((index, bridge))
 }
 
@@ -224,7 +225,7 @@ fn claim(prober: &AddressProber, end: &End, patience: Duration) -> anyhow::Resul
         if is_copy {
             bail!("another copy of this container still answers for {}", end.address);
         }
-        bail!("{} is in use: {conflict} answers for it; take the address from that machine", end.address);
+        bail!("{} is in use: {conflict} answers for it; remove the address from that machine", end.address);
     }
     Ok(())
 }

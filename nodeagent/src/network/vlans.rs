@@ -84,14 +84,15 @@ fn make(name: &str, vlan: u16, _: &MutexGuard<'_, ()>) -> io::Result<bool> {
         |doing: &str, error: io::Error| io::Error::other(format!("{doing} for VLAN {vlan} of {trunk_name}: {error}"));
     netlink.remove(&uplink)?;
     if trunk.default_vlan.is_some() {
-        netlink.make_cable(&port, &uplink, trunk.mtu).map_err(|error| step("make a veth pair", error))?;
+        netlink.make_cable(&port, &uplink, trunk.mtu).map_err(|error| step("create a veth pair", error))?;
         let index = netlink.index(&port)?;
         netlink.note(index, MARK)?;
-        netlink.make_access_port(index, trunk, vlan).map_err(|error| step("make an access port", error))?;
+        netlink.make_access_port(index, trunk, vlan).map_err(|error| step("create an access port", error))?;
     } else {
         if let Some(own) = links.iter().find(|link| (link.parent, link.vlan) == (trunk.index, vlan)) {
             return Err(io::Error::other(format!(
-                "the node is in VLAN {vlan} itself by {}, and would be cut off; give {trunk_name} vlan_filtering, or make the bridge {name} yourself",
+                "the node is in VLAN {vlan} itself by {}, and would be cut off; give {trunk_name} vlan_filtering, or \
+                 create the bridge {name} yourself",
                 own.name
             )));
         }
@@ -107,11 +108,11 @@ fn make(name: &str, vlan: u16, _: &MutexGuard<'_, ()>) -> io::Result<bool> {
                 "{} has an interface for VLAN {vlan} already; put that into a bridge {name}",
                 card.name
             )),
-            _ => step("make an interface, which needs the module 8021q,", error),
+            _ => step("create an interface, which needs the module 8021q,", error),
         })?;
     }
     if named(name).is_none() {
-        netlink.make_bridge(name).map_err(|error| step("make a bridge", error))?;
+        netlink.make_bridge(name).map_err(|error| step("create a bridge", error))?;
     }
     let (index, uplink) = (netlink.index(name)?, netlink.index(&uplink)?);
     netlink.note(index, &format!("{MARK}{trunk_name}"))?;

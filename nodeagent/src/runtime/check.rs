@@ -36,16 +36,16 @@ pub enum RuntimeChoice {
 #[derive(Debug, thiserror::Error)]
 pub enum RuntimeFault {
     #[error(
-        "there is no program {name} in {path:?} nor where administrators keep theirs: install it (on Debian `apt-get install \
+        "there is no program {name} in {path:?} or in the system directories: install it (on Debian `apt-get install \
          {name}`), or start the agent with another --runtime"
     )]
     Missing { name: &'static str, path: String },
     /// The runtime's own message.
     #[error("{0}")]
     Refused(String),
-    #[error("ended with code {0} and said nothing")]
+    #[error("ended with code {0} and printed nothing")]
     Silent(i32),
-    #[error("a throw-away process ended with code {0}")]
+    #[error("a test process ended with code {0}")]
     Process(i32),
     #[error(transparent)]
     Starter(#[from] StarterError),

@@ -87,7 +87,7 @@ pub fn run(plan: &CopyPlan) -> Result<()> {
     if !plan.is_inward {
         let out = BufWriter::with_capacity(PIECE_BYTES, File::from(io::stdout().as_fd().try_clone_to_owned()?));
         for path in template::copy::send(&plan.path, &HIDDEN.map(Path::new), out)? {
-            eprintln!("{} is left out: it is no file, folder or link", path.display());
+            eprintln!("{} is left out: it is not a file, directory or link", path.display());
         }
         return Ok(());
     }

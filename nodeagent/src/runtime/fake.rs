@@ -109,7 +109,7 @@ impl Runtime for FakeRuntime {
         if self.lock().containers.get(workload).is_none_or(|found| found.code.is_some()) {
             return Err(refused("it does not run"));
         }
-        let pipe = || std::io::pipe().map_err(DriverError::io("make pipe", ""));
+        let pipe = || std::io::pipe().map_err(DriverError::io("create pipe", ""));
         let ((mut given, input), (output, mut say), (errors, _)) = (pipe()?, pipe()?, pipe()?);
         let (code, ended) = oneshot::channel();
         let words = program.command.clone();

@@ -69,7 +69,7 @@ impl Runtime for ProcessRuntime {
             |reason: &str| DriverError::Runtime { operation: RUN_INSIDE, workload: *workload, reason: reason.into() };
         let failed = |source| DriverError::starter(RUN_INSIDE, *workload)(source);
         if program.user.is_some() {
-            return Err(refused("runtime process knows no users"));
+            return Err(refused("runtime process cannot run a program as another user"));
         }
         let task = self.starters.task_of(workload).map_err(failed)?.ok_or(refused("it does not run"))?;
         let scratch = ScratchDir::new(self.starters.run_dir())?;
@@ -92,7 +92,7 @@ impl Runtime for ProcessRuntime {
                 Ok(Inside { streams: pipes.streams, guest })
             }
             Some(size) => {
-                let (master, path) = terminal(size).map_err(DriverError::io("make terminal", "/dev/ptmx"))?;
+                let (master, path) = terminal(size).map_err(DriverError::io("create terminal", "/dev/ptmx"))?;
                 let guest = join([path.clone(), path.clone(), path])?;
                 Ok(Inside { streams: Streams::Terminal(master), guest })
             }

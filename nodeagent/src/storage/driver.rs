@@ -262,7 +262,10 @@ impl Storages {
         let made = fs::create_dir_all(link.with_file_name(""))
             .and_then(|()| std::os::unix::fs::symlink(volume.folder(), &link));
         if let Err(error) = made {
-            tracing::warn!(%error, link = %link.display(), "the log of this container will not be cut when it gets long");
+            tracing::warn!(
+                %error, link = %link.display(),
+                "the log of this container will not be shortened when it gets long"
+            );
         }
     }
 
@@ -294,9 +297,9 @@ impl Storages {
     /// workloads that are there. Call this while nothing is being started.
     pub fn sweep(&self, known: &BTreeSet<String>) -> Result<()> {
         for leaf in image::holders(&self.run_dir)?.iter().filter(|leaf| !known.contains(*leaf)) {
-            tracing::warn!(leaf, "unmounting a private area that has no container");
+            tracing::warn!(leaf, "unmounting a volume that has no container");
             mount_points::remove(&self.run_dir.join("bundles").join(leaf))
-                .step(format_args!("unmount the area of {leaf}"))?;
+                .step(format_args!("unmount the volume of {leaf}"))?;
             image::release(&self.run_dir, leaf)?;
         }
         disks::sweep(&self.run_dir, known)?;

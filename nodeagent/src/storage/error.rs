@@ -25,20 +25,20 @@ pub enum StorageError {
     NotMounted,
     #[error("something else is mounted there: it has the mark of another storage")]
     OtherMark,
-    #[error("its path is a symbolic link, which may lead elsewhere tomorrow")]
+    #[error("its path is a symbolic link, whose target could change")]
     PathIsLink,
-    #[error("its path is no folder")]
+    #[error("its path is not a directory")]
     PathIsNoFolder,
     #[error("its server treats root as another user; export it with no_root_squash")]
     RootSquashed,
     #[error("its server does not let root write; export it with no_root_squash")]
     RootDenied,
     #[error(
-        "it was mounted after the agent began, and containers do not see it; run `mount --make-rshared /` now and at each \
-         boot, then `quorate-agent leave`, and start the agent again"
+        "it was mounted after the agent started, and containers do not see it; run `mount --make-rshared /` now and \
+         at each boot, then `quorate-agent leave`, and start the agent again"
     )]
     HiddenFromContainers,
-    #[error("{} has no claim that tells whose it is; look at it, and remove it by hand", .0.display())]
+    #[error("{} has no claim that identifies its owner; check it, and remove it by hand", .0.display())]
     Unclaimed(PathBuf),
     #[error("{} belongs to another cluster: {cluster}", volume.display())]
     OtherCluster { volume: PathBuf, cluster: ClusterId },
@@ -48,11 +48,11 @@ pub enum StorageError {
     NoRestic,
 
     #[error(
-        "its files lie on a file system that cannot show them as those of a system's own users, such as NFS; give it the \
+        "its files are on a file system that cannot map them into a user namespace, such as NFS; give it the \
          privileges of a program again, or create a new container"
     )]
     FilesNotShiftable,
-    #[error("its private area is an image, and the guard makes no namespace here that would close it")]
+    #[error("its volume is an image, and the guard of this node has no pid namespace, which images need")]
     NoNamespace,
     #[error("{} contains a comma, colon, quote or backslash, which overlay options cannot express", .0.display())]
     OverlayPath(PathBuf),
@@ -76,7 +76,8 @@ pub enum StorageError {
     #[error("{0} has claimed it meanwhile")]
     ClaimedMeanwhile(Epoch),
     #[error(
-        "{} exists: either both storages are the same folder, or an earlier move has left it, and it must be removed by hand",
+        "{} exists: either both storages are the same directory, or an earlier move has left it, and it must be \
+         removed by hand",
         .0.display()
     )]
     MoveFindsFiles(PathBuf),
@@ -108,7 +109,7 @@ pub enum StorageError {
          client.{user} mon 'profile rbd' osd 'profile rbd pool={pool}'` to /etc/ceph/ceph.client.{user}.keyring"
     )]
     CephKey { user: String, pool: String },
-    #[error("Ceph has no pool {0}; make it with `ceph osd pool create {0}` and `rbd pool init {0}`")]
+    #[error("Ceph has no pool {0}; create it with `ceph osd pool create {0}` and `rbd pool init {0}`")]
     CephPool(String),
     #[error("{}", cluster::StorageFinding::POOL_FULL)]
     PoolFull,
@@ -168,7 +169,7 @@ pub enum DeviceError {
     Missing(PathBuf),
     #[error("{} is not a block device", .0.display())]
     NotBlock(PathBuf),
-    #[error("{} is a partition; reservations hold for whole devices", .0.display())]
+    #[error("{} is a partition; reservations apply to whole devices", .0.display())]
     Partition(PathBuf),
     #[error("{} is offline", .0.display())]
     Offline(PathBuf),

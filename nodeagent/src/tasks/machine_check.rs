@@ -84,7 +84,7 @@ impl MachineCheck {
         let mut found =
             wire::MachineChecked { connections, conflicts: conflicts.unwrap_or_default(), ..Default::default() };
         found.has_lxcfs = self.runs_systems.then(|| lxcfs::program().is_some());
-        match disk.unwrap_or_else(|| Err(io::Error::other("there is no thread for it"))) {
+        match disk.unwrap_or_else(|| Err(io::Error::other("cannot start a thread for it"))) {
             Ok(times) => {
                 found.sync_ns = validation::p99(&times).unwrap_or_default().0;
                 found.syncs = times.len() as u32;

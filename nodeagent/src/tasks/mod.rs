@@ -227,8 +227,15 @@ impl SessionTasks {
             Some(agent_task::What::DiscardAreas(wire::AreaPlaces { storage, containers, failed_move })) => {
                 let name = storage.as_ref().map(|storage| storage.name.clone()).unwrap_or_default();
                 return self.tasks.on_storage(id, storage, reports, move |storage| {
-                    tracing::info!(storage = %name, ?containers, failed_move, "removes files that containers have left");
-                    areas(if failed_move == 0 { storage.remove(&containers) } else { storage.undo_move(&containers, failed_move) })
+                    tracing::info!(
+                        storage = %name, ?containers, failed_move,
+                        "removing files that containers have left"
+                    );
+                    areas(if failed_move == 0 {
+                        storage.remove(&containers)
+                    } else {
+                        storage.undo_move(&containers, failed_move)
+                    })
                 });
             }
             Some(agent_task::What::Backup(task)) => {

@@ -158,7 +158,7 @@ impl Inside {
             Ok(Err(NotRun::Refused(text) | NotRun::Unable(text))) => {
                 return exec_stream.fail("not-started", text).await;
             }
-            Err(_) => return exec_stream.fail("not-started", "the agent failed; its log says why".to_owned()).await,
+            Err(_) => return exec_stream.fail("not-started", "the agent failed; see its log".to_owned()).await,
         };
         let Ends { input, output, errors, terminal } = match Ends::of(begun.streams) {
             Ok(ends) => ends,
@@ -215,7 +215,7 @@ impl Inside {
         let attached =
             tokio::task::spawn_blocking(move || containers.console(key, size).map_err(|error| crate::chain(&error)))
                 .await;
-        let attached = attached.unwrap_or_else(|_| Err("the agent failed; its log says why".to_owned()));
+        let attached = attached.unwrap_or_else(|_| Err("the agent failed; see its log".to_owned()));
         let opened = attached.and_then(|Console { master, said }| {
             let failed = |error: io::Error| format!("open its console: {error}");
             let terminal = master.try_clone().map_err(failed)?;
@@ -287,7 +287,7 @@ impl Inside {
                     .fail("storage-failed", format!("read the log in {}: {error}", volume.folder().display()))
                     .await
             }
-            Err(_) => exec_stream.fail("storage-failed", "the agent failed; its log says why".to_owned()).await,
+            Err(_) => exec_stream.fail("storage-failed", "the agent failed; see its log".to_owned()).await,
         }
     }
 }

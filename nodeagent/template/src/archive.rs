@@ -305,7 +305,7 @@ fn has_content(kind: EntryType) -> bool {
 }
 
 fn header_of_nothing(size: u64) -> EntryError {
-    EntryError::Header(format!("{size} bytes of what has no content"))
+    EntryError::Header(format!("{size} bytes in an entry of a type without content"))
 }
 
 fn zero_ended(mut text: Vec<u8>) -> Vec<u8> {

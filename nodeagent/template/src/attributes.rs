@@ -29,7 +29,7 @@ pub fn group(gid: u32) -> Result<Gid, EntryError> {
 pub fn owner(uid: u32, gid: u32) -> impl Fn(Errno) -> EntryError {
     move |errno| match errno {
         Errno::PERM | Errno::INVAL => EntryError::Owner { uid, gid },
-        errno => EntryError::io("give away")(errno),
+        errno => EntryError::io("set owner")(errno),
     }
 }
 

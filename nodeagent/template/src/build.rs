@@ -427,7 +427,7 @@ impl<'a, 'm> Build<'a, 'm> {
         let given = self
             .tree
             .within(path, |parent, name| Ok(rustix::fs::chownat(parent, name, Some(user), Some(group), flags)))
-            .map_err(made("give away"))?;
+            .map_err(made("set owner"))?;
         given.map_err(owner(uid, gid))?;
         let times = times(attributes);
         self.tree

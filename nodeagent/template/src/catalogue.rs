@@ -141,7 +141,7 @@ fn list<T: DeserializeOwned>(root: &Url, path: &str, meter: &Meter<'_>) -> Resul
         .ok_or_else(|| ImportError::Source { source_text: path.to_owned(), why: "it leads out of the catalogue" })?;
     let (download, mut text) = (Download { url, login: None, bytes_max: LIST_MAX }, Vec::new());
     download.run(&mut text, meter, &|_| Ok(()))?;
-    serde_json::from_slice(&text).map_err(|error| download.failed(format!("this is no list of simplestreams: {error}")))
+    serde_json::from_slice(&text).map_err(|error| download.failed(format!("this is not a simplestreams list: {error}")))
 }
 
 /// A list cannot send the node to another server.

@@ -93,7 +93,7 @@ struct Bomb;
 
 impl fmt::Display for Bomb {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("too much comes out of too little")
+        f.write_str("the compression ratio is too high")
     }
 }
 

@@ -37,7 +37,7 @@ impl ConfinedFolder {
 
     /// Returns size and free space of the file system.
     pub fn room(&self) -> Result<StatVfs, EntryError> {
-        fstatvfs(&self.root).map_err(EntryError::io("look for room"))
+        fstatvfs(&self.root).map_err(EntryError::io("check free space"))
     }
 
     /// Opens the folder at `path`, to list it or to create something in it.
@@ -74,7 +74,7 @@ impl ConfinedFolder {
     /// Returns the status of `path` itself, or `None` if nothing is there.
     pub fn look(&mut self, path: &TreePath) -> Result<Option<Stat>, EntryError> {
         let Some((parent, name)) = path.split() else {
-            return rustix::fs::fstat(&self.root).map(Some).map_err(EntryError::io("look at"));
+            return rustix::fs::fstat(&self.root).map(Some).map_err(EntryError::io("check"));
         };
         let parent = match self.folder(&parent) {
             Ok(parent) => parent,
@@ -84,23 +84,23 @@ impl ConfinedFolder {
         match statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(stat) => Ok(Some(stat)),
             Err(Errno::NOENT) => Ok(None),
-            Err(errno) => Err(EntryError::io("look at")(errno)),
+            Err(errno) => Err(EntryError::io("check")(errno)),
         }
     }
 
     pub fn make_folder(&mut self, path: &TreePath) -> Result<(), EntryError> {
-        self.within(path, |parent, name| mkdirat(parent, name, OURS)).map_err(made("make folder"))
+        self.within(path, |parent, name| mkdirat(parent, name, OURS)).map_err(made("create directory"))
     }
 
     /// Creates a file and opens it for writing.
     pub fn make_file(&mut self, path: &TreePath) -> Result<File, EntryError> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let file = self.within(path, |parent, name| openat(parent, name, flags, Mode::RUSR | Mode::WUSR));
-        file.map(File::from).map_err(made("make file"))
+        file.map(File::from).map_err(made("create file"))
     }
 
     pub fn make_link(&mut self, path: &TreePath, target: &[u8]) -> Result<(), EntryError> {
-        self.within(path, |parent, name| symlinkat(target, parent, name)).map_err(made("make symbolic link"))
+        self.within(path, |parent, name| symlinkat(target, parent, name)).map_err(made("create symbolic link"))
     }
 
     /// Creates the hard link `path` to `of`. The caller has checked what `of` is.
@@ -108,12 +108,12 @@ impl ConfinedFolder {
         let (folder, old) = of.split().ok_or(EntryError::Empty)?;
         let folder = self.folder(&folder)?;
         let link = |parent: &OwnedFd, name: &[u8]| linkat(&folder, old, parent, name, AtFlags::empty());
-        self.within(path, link).map_err(made("make hard link"))
+        self.within(path, link).map_err(made("create hard link"))
     }
 
     pub fn make_node(&mut self, path: &TreePath, kind: FileType, device: u64) -> Result<(), EntryError> {
         self.within(path, |parent, name| mknodat(parent, name, kind, Mode::RUSR | Mode::WUSR, device))
-            .map_err(made("make node"))
+            .map_err(made("create node"))
     }
 
     /// Calls `act` with the parent folder of `path` and the name in it.
@@ -137,13 +137,13 @@ impl ConfinedFolder {
             self.remove(&path.join(name.as_bytes())?)?;
         }
         self.last = None;
-        self.within(path, |parent, name| unlinkat(parent, name, AtFlags::REMOVEDIR)).map_err(made("remove folder"))
+        self.within(path, |parent, name| unlinkat(parent, name, AtFlags::REMOVEDIR)).map_err(made("remove directory"))
     }
 
     /// Lists the names in the folder at `path`, in no particular order.
     pub fn names(&mut self, path: &TreePath) -> Result<Vec<CString>, EntryError> {
         let folder = self.folder(path)?;
-        let failed = EntryError::io("list folder");
+        let failed = EntryError::io("list directory");
         let mut names = Vec::new();
         for entry in Dir::read_from(folder.as_fd()).map_err(&failed)? {
             let entry = entry.map_err(&failed)?;
@@ -184,6 +184,6 @@ fn through(errno: Errno) -> EntryError {
     match errno {
         Errno::LOOP | Errno::XDEV => EntryError::ThroughLink,
         Errno::NOTDIR => EntryError::ThroughFile,
-        errno => EntryError::io("open folder")(errno),
+        errno => EntryError::io("open directory")(errno),
     }
 }

@@ -31,7 +31,7 @@ pub struct Download<'a> {
 /// Checks a URL that a user has given.
 pub fn parse(text: &str, http: Http) -> Result<Url, ImportError> {
     let refused = |why| ImportError::Source { source_text: text.to_owned(), why };
-    let url = Url::parse(text).map_err(|_| refused("it is no valid URL"))?;
+    let url = Url::parse(text).map_err(|_| refused("it is not a valid URL"))?;
     match url.scheme() {
         _ if url.password().is_some() => Err(ImportError::Source {
             source_text: url.host_str().unwrap_or_default().to_owned(),
@@ -39,7 +39,7 @@ pub fn parse(text: &str, http: Http) -> Result<Url, ImportError> {
         }),
         "https" => Ok(url),
         "http" if http == Http::Allowed || url.host_str().is_some_and(registry::is_loopback) => Ok(url),
-        "http" => Err(refused("anybody on the way could change it; use https://, or --plain-http with --digest")),
+        "http" => Err(refused("it could be altered in transit; use https://, or --plain-http with --digest")),
         _ => Err(refused("only https:// and http:// are supported")),
     }
 }

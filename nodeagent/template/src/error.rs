@@ -35,9 +35,7 @@ pub enum ImportError {
         "the storage has too little space: at least {needed} more bytes are needed, {free} are free, and {spare} must stay free"
     )]
     NoRoom { needed: u64, free: u64, spare: u64 },
-    #[error(
-        "at {at:?} the archive expands to more than {ratio} times its size, as one does that is made to fill the storage"
-    )]
+    #[error("at {at:?} the archive expands to more than {ratio} times its size, like a decompression bomb")]
     Bomb { at: String, ratio: u64 },
     #[error("{what} has digest {found}, expected {wanted}")]
     Digest { what: String, wanted: Digest, found: Digest },
@@ -80,7 +78,7 @@ pub enum ImportError {
 fn conversion(format: &str) -> String {
     match format.strip_prefix("compressed by ") {
         Some(program) => format!("decompress it with `{program} -d` first"),
-        None => "give a folder, or a tar archive as it is or compressed by gzip, xz or zstd".to_owned(),
+        None => "give a directory, or a tar archive as it is or compressed by gzip, xz or zstd".to_owned(),
     }
 }
 
@@ -149,7 +147,7 @@ impl ImportError {
     /// As [`ImportError::line`], for the archive of a container: with the remedy, where the line has none.
     pub fn with_remedy(&self) -> String {
         match self {
-            ImportError::Damaged { .. } => format!("{}; copy the archive again, or make a new one", self.line()),
+            ImportError::Damaged { .. } => format!("{}; copy the archive again, or create a new one", self.line()),
 
             _ => self.line(),
         }
@@ -175,7 +173,7 @@ pub enum EntryError {
     TooDeep { max: usize },
     #[error("the path leads through a symbolic link")]
     ThroughLink,
-    #[error("the path leads through something that is not a folder")]
+    #[error("the path leads through something that is not a directory")]
     ThroughFile,
     #[error("the source has it twice")]
     Twice,
@@ -185,7 +183,7 @@ pub enum EntryError {
     HardLinkOut(String),
     #[error("a hard link to {0:?}, which the source does not have before it")]
     HardLinkToNothing(String),
-    #[error("a hard link to {0:?}, which is a folder")]
+    #[error("a hard link to {0:?}, which is a directory")]
     HardLinkToFolder(String),
     #[error("a device node; `--leave-out devices` imports the rest")]
     Device,
@@ -205,7 +203,7 @@ pub enum EntryError {
         "a whiteout of a file that this image does not have: an application template cannot remove files of the OS below it"
     )]
     WhiteoutBeneath,
-    #[error("a sparse file in an old format; make the archive with `tar --sparse-version=1.0`")]
+    #[error("a sparse file in an old format; create the archive with `tar --sparse-version=1.0`")]
     Sparse,
     #[error("its access control list cannot be read")]
     Acl,

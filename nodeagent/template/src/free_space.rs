@@ -18,7 +18,7 @@ pub fn ensure(folder: &Path, needed: u64, limits: &Limits) -> Result<(), ImportE
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         fstatvfs(rustix::fs::open(folder, flags, rustix::fs::Mode::empty())?)
     };
-    let found = look().map_err(|errno: Errno| ImportError::io("look for room in", folder)(errno.into()))?;
+    let found = look().map_err(|errno: Errno| ImportError::io("check free space in", folder)(errno.into()))?;
     fits(&found, needed, limits)
 }
 

@@ -149,7 +149,7 @@ impl<'m> Import<'_, 'm> {
             return self.import_archive(path, found.len());
         }
         if !found.is_dir() {
-            let why = "is neither a folder nor a file";
+            let why = "is neither a directory nor a file";
             return Err(ImportError::Unusable { found: path.to_owned(), why });
         }
         let mut folder = match Layout::find(folder::open_at(path)?) {
@@ -205,7 +205,7 @@ impl<'m> Import<'_, 'm> {
     fn import_url(&self, url: reqwest::Url, wanted: Option<Digest>) -> Result<Imported, ImportError> {
         let (stage, limits) = (self.store.stage()?, &self.request.limits);
         let path = stage.path().join("download");
-        let mut file = File::create_new(&path).map_err(ImportError::io("make", &path))?;
+        let mut file = File::create_new(&path).map_err(ImportError::io("create", &path))?;
         let begin = |bytes: u64| {
             free_space::ensure(&self.request.storage, bytes.saturating_mul(2), limits)?;
             self.meter.phase(Phase::Fetching, bytes)
@@ -352,8 +352,8 @@ impl<'m> Import<'_, 'm> {
             Found::NoRoot | Found::Nothing => return Ok(false),
         };
         self.editions_differ.set(true);
-        let why = "has the metadata of Incus or LXD, but no folder `rootfs`; give the image's rootfs.tar.xz, or its \
-                   rootfs.squashfs unpacked by `unsquashfs`";
+        let why = "has the metadata of Incus or LXD, but no directory `rootfs`; give the image's rootfs.tar.xz, or \
+             its rootfs.squashfs unpacked by `unsquashfs`";
         let root = root.ok_or_else(|| ImportError::Unusable { found: self.request.source.clone().into(), why })?;
         stage.narrow_to(root).map(|()| true)
     }

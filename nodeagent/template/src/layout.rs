@@ -125,7 +125,7 @@ impl Layout {
                 }
             }
         }
-        Err(ImportError::Image(format!("more than {DEPTH_MAX} indexes lie within each other")))
+        Err(ImportError::Image(format!("more than {DEPTH_MAX} indexes are nested")))
     }
 
     fn choose_saved(&mut self) -> Result<Chosen, ImportError> {

@@ -90,7 +90,7 @@ pub fn fetch(
         user_agent: concat!("quorate/", env!("CARGO_PKG_VERSION")),
         ..ClientConfig::default()
     };
-    let client = Client::try_from(config).map_err(failed("make a client for", reference.image.registry()))?;
+    let client = Client::try_from(config).map_err(failed("create a client for", reference.image.registry()))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(ImportError::io("start threads for", into))?;
     let fetching = Fetching { client, reference, into, meter };
@@ -123,7 +123,7 @@ struct Fetching<'a, 'm> {
 impl Fetching<'_, '_> {
     async fn all(&self, limits: &Limits, known: &dyn Fn(&Digest) -> bool) -> Result<(), ImportError> {
         let blobs = self.into.join("blobs/sha256");
-        fs::create_dir_all(&blobs).map_err(ImportError::io("make folder", &blobs))?;
+        fs::create_dir_all(&blobs).map_err(ImportError::io("create directory", &blobs))?;
         self.write(layout::MARK, br#"{"imageLayoutVersion":"1.0.0"}"#)?;
         let mut image = self.reference.image.clone();
         let mut is_first = true;
@@ -159,7 +159,7 @@ impl Fetching<'_, '_> {
                 }
             }
         }
-        Err(ImportError::Image(format!("more than {DEPTH_MAX} indexes lie within each other")))
+        Err(ImportError::Image(format!("more than {DEPTH_MAX} indexes are nested")))
     }
 
     async fn manifest(&self, image: &oci_client::Reference) -> Result<(Vec<u8>, Digest), ImportError> {
@@ -190,7 +190,7 @@ impl Fetching<'_, '_> {
         let name = digest.to_string();
         let stream = self.client.pull_blob_stream(&self.reference.image, name.as_str()).await;
         let mut stream = stream.map_err(failed("fetch blob", &name))?.stream;
-        let mut file = File::create(&path).map_err(ImportError::io("make", &path))?;
+        let mut file = File::create(&path).map_err(ImportError::io("create", &path))?;
         let mut found = 0;
         while let Some(part) = stream.next().await {
             let part = part.map_err(failed("fetch blob", &name))?;

@@ -76,7 +76,7 @@ impl Store {
     /// on the local disk. `owner` identifies this node among those that import at the same time.
     pub fn open(path: &Path, owner: &str) -> Result<Store, ImportError> {
         if !path.is_absolute() || !path.is_dir() {
-            let why = "is not the absolute path of an existing folder";
+            let why = "is not the absolute path of an existing directory";
             return Err(ImportError::Unusable { found: path.to_owned(), why });
         }
         let store = Store::at(path, owner);
@@ -225,7 +225,7 @@ impl Store {
             let path = self.folder.join(format!("{}{}-{number}", self.stages(), std::process::id()));
             match DirBuilder::new().mode(0o700).create(&path) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                Err(error) => return Err(ImportError::io("make folder", &path)(error)),
+                Err(error) => return Err(ImportError::io("create directory", &path)(error)),
                 Ok(()) => {
                     let lock = File::open(&path).map_err(ImportError::io("open", &path))?;
                     let locked = flock(&lock, FlockOperation::NonBlockingLockExclusive);
@@ -364,7 +364,9 @@ fn clear(path: &Path) -> Result<(), ImportError> {
 
 fn make_folder(path: &Path, mode: u32) -> Result<(), ImportError> {
     match DirBuilder::new().mode(mode).create(path) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(ImportError::io("make folder", path)(error)),
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+            Err(ImportError::io("create directory", path)(error))
+        }
         _ => Ok(()),
     }
 }

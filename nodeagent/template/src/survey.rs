@@ -50,6 +50,6 @@ pub fn path_of(digest: &Digest) -> String {
 
 fn reachable(storage: &Path, owner: &str) -> Result<Store, ImportError> {
     // An unmounted share is often an empty folder, which has no templates. A missing folder is an error.
-    storage.read_dir().map_err(ImportError::io("look into", storage))?;
+    storage.read_dir().map_err(ImportError::io("read", storage))?;
     Ok(Store::at(storage, owner))
 }

@@ -30,7 +30,7 @@ const SHIFT_MIN: u32 = 1 << 16;
 /// vzdump adds files with these beginnings to the root file system.
 const OF_VZDUMP: [&str; 2] = ["etc/vzdump/pct.", "etc/vzdump/vps."];
 pub(crate) const NO_ROOT: &str =
-    "has no root file system at its top; pack the content of the root folder, as `tar -C ROOT -c .` does";
+    "has no root file system at its top; pack the content of the root directory, as `tar -C ROOT -c .` does";
 const VIRTUAL_MACHINE: &str = "is a virtual machine; Quorate runs only containers";
 
 /// Ids that the archive has in place of those inside the container, as Incus writes them.

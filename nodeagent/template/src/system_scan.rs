@@ -63,7 +63,7 @@ pub fn scan(source: &Path, selection: Selection, is_wanted: fn(&str) -> bool) ->
         let why = if tops.contains("metadata.yaml") {
             "is an image, not a container; use `quoratectl template import`"
         } else if tops.iter().any(|name| name.starts_with("root.hdd")) {
-            "holds a ploop image; mount it on the old node with `prlctl mount`, and import that folder"
+            "holds a ploop image; mount it on the old node with `prlctl mount`, and import that directory"
         } else {
             NO_ROOT
         };

@@ -26,7 +26,7 @@ pub fn write(storage: &Path, name: &str, offset: u64, data: &[u8]) -> Result<(),
     if offset == 0 {
         match DirBuilder::new().mode(0o700).create(&folder) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => sweep(&folder),
-            made => made.map_err(ImportError::io("make folder", &folder))?,
+            made => made.map_err(ImportError::io("create directory", &folder))?,
         }
     }
     let write = || {

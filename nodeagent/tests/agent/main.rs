@@ -530,7 +530,7 @@ fn second_agent_foreign_folder_and_bad_configuration_end_with_words() {
     let path = machine.state_dir().join("identity.json");
     let other = Identity { node: NodeId(4), ..Identity::read(&path).expect("read") };
     other.write(&path).expect("write");
-    assert!(refused(&mut machine.command(&[])).contains("two nodes must not share a state folder"));
+    assert!(refused(&mut machine.command(&[])).contains("two nodes must not share a state directory"));
     fs::remove_file(&path).expect("remove");
     assert!(refused(&mut machine.command(&[])).contains("quoratectl node join"));
 

@@ -111,7 +111,7 @@ fn exec(
 /// stopped and hold up the end of the namespace. The new pid is written to `pid_file`.
 fn join(joined_task: Option<OwnedFd>, pid_file: &Path, in_namespace: bool) -> Result<(), String> {
     let failed = |step: &str, error: io::Error| format!("{step}: {error}");
-    let mut file = fs::File::create(pid_file).map_err(|error| failed("make pid file", error))?;
+    let mut file = fs::File::create(pid_file).map_err(|error| failed("create pid file", error))?;
     if let Some(joined_task) = joined_task {
         let all = ThreadNameSpaceType::PROCESS_ID
             | ThreadNameSpaceType::MOUNT

@@ -37,7 +37,7 @@ impl Init<'_> {
             return Err(Refused { no_lease: true, reason });
         }
         let helpers = root.map(|root| cgroup::leaf_there(root, &format!("i{incarnation}/starters")));
-        helpers.transpose().map_err(|error| Refused { no_lease: false, reason: format!("open control group: {error}") })
+        helpers.transpose().map_err(|error| Refused { no_lease: false, reason: format!("open cgroup: {error}") })
     }
 
     /// Kills runtimes that are still starting something when the latch falls.

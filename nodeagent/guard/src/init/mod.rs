@@ -209,7 +209,7 @@ impl Init<'_> {
         if let Some(leaf) = &start.leaf
             && !cgroup::is_leaf_name(leaf)
         {
-            return Err(refused(format!("{leaf:?} cannot be the name of a control group")));
+            return Err(refused(format!("{leaf:?} cannot be the name of a cgroup")));
         }
         if let Action::Exec { argv, .. } | Action::Join { argv, .. } = &start.action
             && argv.is_empty()
@@ -218,12 +218,16 @@ impl Init<'_> {
         }
         let beside = matches!(start.mode, Mode::Beside { .. });
         if beside && !self.greeting.pid_namespace && self.groups.branch.is_none() {
-            return Err(refused("nothing here ends its child processes together with the container: there are neither pid namespaces nor cgroup.kill".to_owned()));
+            return Err(refused(
+                "this node cannot stop child processes together with the container: it has neither pid \
+                 namespaces nor cgroup.kill"
+                    .to_owned(),
+            ));
         }
         let leaf = match (&self.groups.branch, &start.leaf) {
             (Some(branch), Some(name)) => {
                 let opened = if beside { cgroup::leaf_there(branch, name) } else { cgroup::fresh_leaf(branch, name) };
-                Some(opened.map_err(|error| refused(format!("open control group {name}: {error}")))?)
+                Some(opened.map_err(|error| refused(format!("open cgroup {name}: {error}")))?)
             }
             _ => None,
         };
@@ -241,7 +245,7 @@ impl Init<'_> {
         let flags =
             if isolated { sys::CLONE_NEWPID | sys::CLONE_NEWNS | sys::CLONE_NEWIPC | sys::CLONE_NEWUTS } else { 0 };
         let (failure, writer) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)
-            .map_err(|error| refused(format!("make pipe: {}", io::Error::from(error))))?;
+            .map_err(|error| refused(format!("create pipe: {}", io::Error::from(error))))?;
         let home = leaf.as_ref().or(helpers.as_ref()).or(self.groups.starters.as_ref()).map(AsFd::as_fd);
         // SAFETY: the init has one thread.
         match unsafe { sys::fork_into(flags, home) }.map_err(|error| refused(format!("fork: {error}")))? {

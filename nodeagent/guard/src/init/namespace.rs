@@ -81,7 +81,7 @@ pub(crate) fn own_mounts() -> Result<bool, String> {
     // Isolated tasks get copies of these mounts. Unmounting here must unmount the copies too: a file system is closed only
     // with its last mount.
     rustix::mount::mount_change("/", MountPropagationFlags::SHARED | MountPropagationFlags::REC)
-        .map_err(step("share mounts with what is born here"))?;
+        .map_err(step("share mounts with child processes"))?;
     mount_proc().map_err(step("mount /proc"))
 }
 

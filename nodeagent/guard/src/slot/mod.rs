@@ -150,7 +150,7 @@ impl Slot {
         let io = |operation| move |source: io::Error| SlotError::Io { operation, path: path.to_owned(), source };
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC;
         let file = rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR).map_err(|error| io("open")(error.into()))?;
-        let stat = rustix::fs::fstat(&file).map_err(|error| io("look at")(error.into()))?;
+        let stat = rustix::fs::fstat(&file).map_err(|error| io("check")(error.into()))?;
         if stat.st_size < SLOT_BYTES as i64 {
             rustix::fs::ftruncate(&file, SLOT_BYTES as u64).map_err(|error| io("size")(error.into()))?;
         }
@@ -168,7 +168,7 @@ impl Slot {
         let io = |operation| move |source: io::Error| SlotError::Io { operation, path: path.to_owned(), source };
         let file = rustix::fs::open(path, OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())
             .map_err(|error| io("open")(error.into()))?;
-        let stat = rustix::fs::fstat(&file).map_err(|error| io("look at")(error.into()))?;
+        let stat = rustix::fs::fstat(&file).map_err(|error| io("check")(error.into()))?;
         let being_made = || io("open")(io::ErrorKind::NotFound.into());
         if stat.st_size < SLOT_BYTES as i64 {
             return Err(if stat.st_size == 0 {
@@ -459,7 +459,7 @@ impl Slot {
     }
 
     pub(crate) fn word(&self, word: usize) -> &AtomicU64 {
-        assert!(word < SLOT_BYTES / 8, "word {word} lies outside the slot");
+        assert!(word < SLOT_BYTES / 8, "word {word} is outside the slot");
         // SAFETY: in bounds of the mapping, aligned, and only ever accessed as an atomic.
         unsafe { self.words.add(word).as_ref() }
     }

@@ -163,21 +163,22 @@ impl SlotState {
         let mut reason = if let Some(overrun) = overrun {
             let Overrun { rehearsed, .. } = overrun;
             format!(
-                "an end took longer than K and a reboot is not allowed; {rehearsed} of {} rehearsals in a row were in time",
+                "killing containers took longer than K and a reboot is not allowed; {rehearsed} of {} rehearsals in a \
+                 row were in time",
                 overrun.needed()
             )
         } else if has(facts::USER_NAMESPACE) {
-            "workloads live in a pid namespace (user namespace) that ends with the guard".to_owned()
+            "workloads run in a pid namespace (user namespace) that ends with the guard".to_owned()
         } else if has(facts::PID_NAMESPACE) {
-            "workloads live in a pid namespace that ends with the guard".to_owned()
+            "workloads run in a pid namespace that ends with the guard".to_owned()
         } else {
-            "no pid namespace: nothing ends the workloads if agent and guard are killed together".to_owned()
+            "no pid namespace: nothing stops the workloads if agent and guard are killed together".to_owned()
         };
         reason.push_str(if has(facts::CGROUP_KILL) { "; cgroup.kill works" } else { "; no cgroup.kill" });
         reason.push_str(match (has(facts::REBOOT_ALLOWED), has(facts::WATCHDOG)) {
-            (true, _) => "; the machine reboots if an end hangs",
-            (false, true) => "; a hardware watchdog resets the machine if an end hangs",
-            (false, false) => "; an end that hangs is only reported",
+            (true, _) => "; the machine reboots if a kill hangs",
+            (false, true) => "; a hardware watchdog resets the machine if a kill hangs",
+            (false, false) => "; a kill that hangs is only reported",
         });
         match (self.facts >> facts::OVERRUNS) as u8 {
             0 => {}

@@ -171,7 +171,7 @@ impl Switch {
             move |source: io::Error| GuardError::Io { operation, path, source }
         };
         for folder in [&config.run_dir, &config.state_dir] {
-            make_private_folder(folder).map_err(io("create folder", folder))?;
+            make_private_folder(folder).map_err(io("create directory", folder))?;
         }
         // The agent recognises the guard by this name.
         let _ = rustix::thread::set_name(c"quorate-guard");
@@ -202,10 +202,10 @@ impl Switch {
         let _ = fs::write("/proc/self/oom_score_adj", "-1000");
 
         let log_pipe = LogPipe::start(&slot, &config.state_dir, watchdog.as_ref().map(Watchdog::number))
-            .map_err(io("start scribe for", &config.state_dir))?;
+            .map_err(io("start the record writer for", &config.state_dir))?;
         let proc = Path::new("/proc");
         let timer = rustix::time::timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)
-            .map_err(|error| io("make timer of", proc)(error.into()))?;
+            .map_err(|error| io("create timer of", proc)(error.into()))?;
         let own_pidfd = rustix::process::pidfd_open(rustix::process::getpid(), PidfdFlags::empty())
             .map_err(|error| io("open own pid in", proc)(error.into()))?;
         note(facts::MEMORY_LOCKED, rustix::mm::mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE).is_ok());
@@ -300,9 +300,7 @@ impl Switch {
     fn guarded(&self, incarnation: u64) -> GuardedIncarnation {
         let tree = self.cgroup_root.as_ref().and_then(|root| {
             Tree::create(root, incarnation)
-                .inspect_err(|error| {
-                    eprintln!("quorate-guard: WARN no control groups for incarnation {incarnation}: {error}")
-                })
+                .inspect_err(|error| eprintln!("quorate-guard: WARN no cgroups for incarnation {incarnation}: {error}"))
                 .ok()
         });
         let interfaces = network::group_of(&self.config.run_dir, incarnation);

@@ -182,8 +182,8 @@ fn what_cannot_be_executed_is_refused_with_its_reason_and_leaves_nothing() {
     for (argv, leaf, words) in [
         (&["/does/not/exist"][..], "c1", "No such file"),
         (&[][..], "c1", "the program has no arguments"),
-        (&["/bin/true"][..], "../up", "cannot be the name of a control group"),
-        (&["/bin/true"][..], "", "cannot be the name of a control group"),
+        (&["/bin/true"][..], "../up", "cannot be the name of a cgroup"),
+        (&["/bin/true"][..], "", "cannot be the name of a cgroup"),
     ] {
         match client.start(start(argv, leaf), PATIENCE) {
             Err(StarterError::Refused { reason, no_lease: false }) => assert!(reason.contains(words), "{reason}"),

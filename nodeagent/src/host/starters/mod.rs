@@ -502,7 +502,7 @@ impl Own<'_> {
         match client.run(label.clone(), action, within) {
             Ok(0) => Ok(()),
             Ok(code) => {
-                Err(failed(stderr_tail(log).unwrap_or_else(|| format!("ended with code {code} and said nothing"))))
+                Err(failed(stderr_tail(log).unwrap_or_else(|| format!("ended with code {code} and printed nothing"))))
             }
             Err(source) => Err(DriverError::starter(operation, workload)(source)),
         }

@@ -52,7 +52,7 @@ impl Tree {
             // CRIU would wait for its processes for ever.
             let is_frozen =
                 folder != top && fs::read(folder.join("cgroup.freeze")).is_ok_and(|it| it.starts_with(b"1"));
-            ensure!(!is_frozen, "it has frozen its control group {path:?}; thaw that first");
+            ensure!(!is_frozen, "it has frozen its cgroup {path:?}; thaw that first");
             let mut group = Group { controllers: fs::read_to_string(folder.join(CONTROLLERS))?, ..Group::default() };
             for entry in fs::read_dir(&folder)? {
                 let entry = entry?;
@@ -66,7 +66,7 @@ impl Tree {
             noted += attributes.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
             ensure!(
                 noted <= ATTRIBUTES_MIB_MAX << 20,
-                "its control groups have more than {ATTRIBUTES_MIB_MAX} MiB of extended attributes"
+                "its cgroups have more than {ATTRIBUTES_MIB_MAX} MiB of extended attributes"
             );
             groups.push(Group { path: path.into(), attributes, ..group });
         }
@@ -123,7 +123,7 @@ impl Tree {
             let mut files = owners.iter().map(|(name, ..)| name).chain(limits.iter().map(|(name, _)| name));
             let is_inside = Path::new(path).components().all(|part| matches!(part, Component::Normal(_)));
             let is_own = |name: &String| !path.is_empty() && !name.contains('/') && !name.starts_with('.');
-            ensure!(is_inside && files.all(is_own), "its image names a file outside its control groups");
+            ensure!(is_inside && files.all(is_own), "its image names a file outside its cgroups");
         }
         Ok(self.0.iter().map(|group| (top.join(&group.path), group)).collect())
     }

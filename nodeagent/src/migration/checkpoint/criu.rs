@@ -299,7 +299,8 @@ impl Criu {
         let mut request = Request { kind, options: Some(options), notify_success: None };
         let mut refusal = None;
         loop {
-            rustix::net::send(&self.socket, &request.encode_to_vec(), SendFlags::NOSIGNAL).context("speak to criu")?;
+            rustix::net::send(&self.socket, &request.encode_to_vec(), SendFlags::NOSIGNAL)
+                .context("communicate with criu")?;
             let (response, file) = self.receive()?;
             let Some(notice) = response.notice.filter(|_| response.kind == NOTIFY) else {
                 return refusal.map_or(Ok(response.success), Err);
@@ -334,7 +335,7 @@ struct Silence;
 
 fn first_error(folder: &Path) -> String {
     let log = fs::read(folder.join(LOG)).unwrap_or_default();
-    cause(&String::from_utf8_lossy(&log)).unwrap_or("its log names no reason").to_owned()
+    cause(&String::from_utf8_lossy(&log)).unwrap_or("its log gives no reason").to_owned()
 }
 
 /// Returns the first error of a log, which is the cause of the others. CRIU goes on after a limit that it cannot

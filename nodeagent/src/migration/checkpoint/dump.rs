@@ -114,7 +114,7 @@ impl Frozen {
 pub fn end_if_orphaned(bundle: &Path, group: &Path) {
     let Ok(mark) = File::open(bundle.join(MARK)) else { return };
     if mark.try_lock().is_ok() && mark.metadata().is_ok_and(|found| found.len() > 0) {
-        tracing::warn!(group = %group.display(), "killing a container whose dump was broken off");
+        tracing::warn!(group = %group.display(), "killing a container whose dump was interrupted");
         kill(group);
     }
 }
@@ -216,7 +216,7 @@ pub(super) fn take_turn(plan: &DumpPlan) -> anyhow::Result<File> {
     mark.lock().context("wait for an earlier dump")?;
     if mark.metadata()?.len() > 0 {
         kill(&plan.group);
-        bail!("an earlier dump was broken off");
+        bail!("an earlier dump was interrupted");
     }
     let own = plan.group.with_file_name(guard::cgroup::SAVING);
     fs::create_dir_all(&own)
@@ -229,7 +229,7 @@ pub(super) fn take_turn(plan: &DumpPlan) -> anyhow::Result<File> {
 fn prepare(plan: &DumpPlan) -> anyhow::Result<Prepared> {
     let mark = take_turn(plan)?;
     networks(plan).iter().try_for_each(network::check_listing)?;
-    let groups = fs::read_to_string(format!("/proc/{}/cgroup", plan.pid)).context("read its control groups")?;
+    let groups = fs::read_to_string(format!("/proc/{}/cgroup", plan.pid)).context("read its cgroups")?;
     let mut options = Options {
         // CRIU would otherwise save only groups with processes, and lose the owners and limits of those above them.
         cgroup_roots: criu::cgroup_roots(&groups, &plan.leaf),
@@ -244,7 +244,7 @@ fn prepare(plan: &DumpPlan) -> anyhow::Result<Prepared> {
     let netns = File::open(format!("/proc/{}/ns/net", plan.pid)).context("open its network namespace")?;
     let users = OwnUsers::of(plan.pid, &netns).context("read its settings")?;
     let externals =
-        Externals { users, rounds: plan.rounds, ..externals(plan, &mut options).context("look at its mounts")? };
+        Externals { users, rounds: plan.rounds, ..externals(plan, &mut options).context("check its mounts")? };
     if externals.users.is_some() {
         user_namespace::detach_from_node(plan.pid).context("make its mounts private")?;
     } else {

@@ -81,7 +81,7 @@ pub fn run(part: Part) -> anyhow::Result<()> {
         Part::Outside => {
             let all = UnshareFlags::NEWPID | UnshareFlags::NEWNET | UnshareFlags::NEWNS;
             // SAFETY: this process has one thread.
-            unsafe { rustix::thread::unshare_unsafe(all) }.context("make namespaces")?;
+            unsafe { rustix::thread::unshare_unsafe(all) }.context("create namespaces")?;
             std::process::exit(command("inside").status()?.code().unwrap_or(1))
         }
         Part::Inside => prove(),
@@ -96,10 +96,11 @@ pub fn run(part: Part) -> anyhow::Result<()> {
 
 fn prove() -> anyhow::Result<()> {
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
-    let program = program().context("there is no criu")?;
+    let program = program().context("criu is not installed")?;
     rustix::mount::mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
     rustix::mount::mount("proc", "/proc", "proc", MountFlags::empty(), None).context("mount /proc")?;
-    rustix::mount::mount("tmpfs", ROOM, "tmpfs", MountFlags::empty(), None).context("mount a folder for the image")?;
+    rustix::mount::mount("tmpfs", ROOM, "tmpfs", MountFlags::empty(), None)
+        .context("mount a directory for the image")?;
     pause::switch_loopback_on()?;
     let listener = TcpListener::bind(ADDRESS)?;
     // By its path: /proc/self/exe would lead to a mount of another namespace, which CRIU refuses.

@@ -74,18 +74,18 @@ pub fn run(plan: &RestorePlan) -> anyhow::Result<()> {
     [programs::patch, routes::patch, cgroup_mounts::patch]
         .iter()
         .try_for_each(|patch| patch(image))
-        .context("mend the image")?;
+        .context("adjust the image")?;
     let append = |path: &Path| guard::nfs::open(path, rustix::fs::OFlags::WRONLY | rustix::fs::OFlags::APPEND, 0);
     let output = guard::nfs::append(&plan.output).context("open the log")?;
     let output = shifted_outputs(&config)?.iter().find_map(|(path, _)| append(path).ok()).unwrap_or(output);
     let placeholder = if plan.is_created { created(plan)? } else { create(plan)? };
     let open_network = |pid: i32| File::open(format!("/proc/{pid}/ns/net")).context("open the network namespace");
     let mut network = open_network(placeholder)?;
-    let groups = fs::read_to_string(format!("/proc/{placeholder}/cgroup")).context("read the control groups")?;
+    let groups = fs::read_to_string(format!("/proc/{placeholder}/cgroup")).context("read the cgroups")?;
     let users = externals.users.as_ref();
     users.map_or(Ok(()), |users| users.fit(placeholder))?;
-    end(placeholder).context("end the runtime's first process")?;
-    tree.make(&plan.group).context("make its control groups")?;
+    end(placeholder).context("stop the runtime's first process")?;
+    tree.make(&plan.group).context("create its cgroups")?;
 
     let files = externals.output.clone().map(|key| (key, &output)).into_iter();
     let files = files.chain(users.is_none().then(|| (NETWORK.to_owned(), &network)));
@@ -109,9 +109,9 @@ pub fn run(plan: &RestorePlan) -> anyhow::Result<()> {
             }
         }
         remounts = mount_flags::remounts(&options.external_mounts, &externals.mount_options)?;
-        dumpable::patch(image).context("mend the image")?;
+        dumpable::patch(image).context("adjust the image")?;
         lift_shared_limits();
-        image.open_to_all().context("open the image to its users")?;
+        image.open_to_all().context("give its user namespace access to the image")?;
         let ends = pause::take_ends(&network, &plan.network).context("take its interfaces")?;
         options.external = ends.iter().map(|(inside, here)| format!("netdev[{inside}]:{here}")).collect();
     }
@@ -147,7 +147,7 @@ pub fn run(plan: &RestorePlan) -> anyhow::Result<()> {
             let_run(plan, notice.pid, &network, users)
         }
         "post-resume" => {
-            complain("limit its control groups", tree.limit(&plan.group).map_err(io::Error::other));
+            complain("limit its cgroups", tree.limit(&plan.group).map_err(io::Error::other));
             post_restore::patch_pressure_watches(first);
             if users.is_some() && !plan.network.ends.is_empty() {
                 complain("announce its addresses again", pause::announce_again(&network, &plan.network));
@@ -169,7 +169,10 @@ fn let_run(plan: &RestorePlan, pid: i32, network: &File, users: Option<&OwnUsers
     ensure!(image.unseal(), "its memory is no longer valid");
     // Not earlier: without the sockets the kernel would answer every segment by a reset.
     complain("connect it", pause::plug_in(run_dir, leaf).and_then(|()| pause::announce(network)));
-    complain("deliver the segments of its pause", pause::backlog::deliver(run_dir, leaf, &image.backlog()));
+    complain(
+        "deliver the TCP segments that arrived during its pause",
+        pause::backlog::deliver(run_dir, leaf, &image.backlog()),
+    );
     Ok(())
 }
 

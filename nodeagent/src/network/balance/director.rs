@@ -167,7 +167,7 @@ impl Director {
         self.remove()?;
         (self.loaded, self.counted) = Default::default();
         // SAFETY: only the network of this thread changes, and no open file depends on it.
-        unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNET) }.context("make a network namespace")?;
+        unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNET) }.context("create a network namespace")?;
         let netns = File::open(NETNS).context("open the network namespace")?;
         let mut own = Netlink::open().context("open netlink")?;
         settings::switch_forwarding_off().context("switch forwarding off")?;
@@ -180,13 +180,13 @@ impl Director {
             mtu,
             group: self.group,
         };
-        self.node.make_pair(&pair).context("make interfaces")?;
-        let port = self.node.index(&near).context("find the node's end")?;
+        self.node.make_pair(&pair).context("create interfaces")?;
+        let port = self.node.index(&near).context("find the node's end of the veth pair")?;
         self.node.note(port, &format!("{ALIAS} director of {}", wanted.address)).context("set its alias")?;
         // A kernel without IPv6 lacks some.
         SWITCHED_OFF.iter().for_each(|setting| drop(fs::write(format!("/proc/sys/net/{setting}"), "0")));
         let index = own.index("eth0").context("find its interface")?;
-        own.switch_on(index).context("switch its interface on")?;
+        own.switch_on(index).context("bring its interface up")?;
         let prober =
             AddressProber::open(index, wanted.hardware.0, wanted.address.0).context("listen for neighbours")?;
         if !wanted.claimed {
@@ -194,7 +194,8 @@ impl Director {
             claim(&prober, wanted)?;
         }
         self.load(service, is_muted, &rules::director_base())?;
-        own.add_address(index, wanted.address.0, wanted.prefix).with_context(|| format!("take {}", wanted.address))?;
+        own.add_address(index, wanted.address.0, wanted.prefix)
+            .with_context(|| format!("assign {}", wanted.address))?;
         if let Some(gateway) = wanted.gateway {
             let routes = crate::network::layout::default_routes(
                 cluster::Subnet::around(wanted.address, wanted.prefix),
@@ -203,7 +204,7 @@ impl Director {
             routes
                 .iter()
                 .try_for_each(|route| own.add_route(index, route))
-                .with_context(|| format!("route by {gateway}"))?;
+                .with_context(|| format!("route via {gateway}"))?;
         }
         fs::create_dir_all(self.path.parent().expect("it is in a folder"))
             .and_then(|()| fs::write(&self.path, []))
@@ -237,8 +238,10 @@ impl Director {
         if self.node.forwards(&near).context("read the state of its port")? {
             return Ok(());
         }
-        let (bridge, port) =
-            (self.node.bridge(&wanted.bridge)?, self.node.index(&near).context("find the node's end")?);
+        let (bridge, port) = (
+            self.node.bridge(&wanted.bridge)?,
+            self.node.index(&near).context("find the node's end of the veth pair")?,
+        );
         plug_into(&mut self.node, port, bridge).with_context(|| format!("connect to bridge {}", wanted.bridge))?;
         while !self.node.forwards(&near).context("read the state of its port")? {
             if Instant::now() >= until {
@@ -262,7 +265,7 @@ fn claim(prober: &AddressProber, wanted: &WantedAddress) -> Result<()> {
         let until = Instant::now() + PROBE_EVERY;
         while let Some(conflict) = prober.listen(until).context("probe")? {
             if conflict != Conflict(wanted.hardware.0) {
-                bail!("{} is in use: {conflict} answers for it; take the address from that machine", wanted.address);
+                bail!("{} is in use: {conflict} answers for it; remove the address from that machine", wanted.address);
             }
         }
     }

@@ -43,7 +43,7 @@ impl Member {
     /// Moves this thread into the container's namespace `netns`.
     pub fn enter(netns: &OwnedFd) -> Result<Member> {
         let of_node = fs::metadata("/proc/self/ns/net").context("find the node's network namespace")?;
-        if rustix::fs::fstat(netns).context("look at its network namespace")?.st_ino == of_node.ino() {
+        if rustix::fs::fstat(netns).context("check its network namespace")?.st_ino == of_node.ino() {
             bail!("it has no network of its own");
         }
         move_into_link_name_space(netns.as_fd(), Some(LinkNameSpaceType::Network)).context("enter its network")?;

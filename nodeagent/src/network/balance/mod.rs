@@ -57,7 +57,7 @@ fn explain(complaint: &str, version: &str) -> String {
         let oldest = NFT_OLDEST.map(|part| part.to_string()).join(".");
         format!("this node has nftables {old}, and services need {oldest} or later; upgrade it: {lines}")
     } else if ["No such file or directory", "not supported"].iter().any(|words| lines.contains(words)) {
-        format!("nft failed, perhaps for want of a kernel module: {lines}")
+        format!("nft failed, perhaps because a kernel module is missing: {lines}")
     } else {
         format!("nft failed: {lines}")
     }

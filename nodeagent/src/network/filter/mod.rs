@@ -51,7 +51,7 @@ impl Filters {
         let of_node = self.netlink.addresses().context("list the node's addresses")?;
         for (end, _) in super::layout::cables(ends) {
             let program = self.program_for(end, ends, plan, &of_node).context("find the bridge")?;
-            let index = self.netlink.index(&end.host).context("find the node's end")?;
+            let index = self.netlink.index(&end.host).context("find the node's end of the veth pair")?;
             let loaded = self.make_hook(index).and_then(|()| self.load(index, &program));
             loaded.context("filter its frames, which needs the modules sch_ingress and cls_bpf")?;
         }

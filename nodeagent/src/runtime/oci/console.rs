@@ -43,8 +43,8 @@ pub(super) fn attach(
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => DriverError::Runtime {
             operation: "attach to the console of",
             workload: *workload,
-            reason: "it has none. Only a container that runs an init is started with one, on a node that has `quorate-console` beside its \
-                     agent, and namespaces and control groups of its own"
+            reason: "it has none. Only a container that runs an init is started with one, on a node that has \
+                 `quorate-console` beside its agent, and namespaces and cgroups of its own"
                 .to_owned(),
         },
         _ => DriverError::io("attach to the console at", &viewers)(error),

@@ -141,7 +141,7 @@ impl Identity {
             // Before the machine id, by which it is known that a copy has its own.
             complain("the SSH host keys", self.renew_host_keys(is_copy));
             complain("the network configuration", addresses.write(&self.root, &self.layers));
-            complain("the settings for live moves", self.allow_live_moves());
+            complain("the settings for live migrations", self.allow_live_moves());
             complain("the settings of Podman", self.allow_podman());
             if self.first_start.is_some() && has(&self.root, "etc/systemd") {
                 // With this folder the journal outlasts a restart.
@@ -194,8 +194,9 @@ impl Identity {
         for (unit, name, setting) in MOVABLE.iter().filter(|_| has(&self.root, "etc/systemd")) {
             let folder = format!("etc/systemd/system/{unit}.d");
             if !has(&self.root, &format!("{folder}/{name}")) {
-                let text =
-                    format!("# Written by Quorate if it is missing. Live moves need this.\n[Service]\n{setting}\n");
+                let text = format!(
+                    "# Written by Quorate if it is missing. Live migrations need this.\n[Service]\n{setting}\n"
+                );
                 make_folder(&self.root, &folder).and_then(|()| write(&self.root, &folder, name, 0o644, &text))?;
             }
         }

@@ -108,7 +108,7 @@ impl OciRuntime {
     fn prove_in(&self, client: &mut Client, greeting: &Greeting, place: &BundleDir) -> Result<(), RuntimeFault> {
         let (volume, label) = (Volume::of_folder(place.bundle.join("area")), Label::default());
         place.make()?;
-        make_folder(volume.folder(), 0o700).map_err(DriverError::io("make", volume.folder()))?;
+        make_folder(volume.folder(), 0o700).map_err(DriverError::io("create", volume.folder()))?;
         let mounts = volume.mount(&mut self.starter(client, Workload::PROOF, &label, place), &[]);
         let Mounts { root, data, .. } = mounts.map_err(DriverError::from)?;
         let spec = Bundle {
@@ -217,7 +217,7 @@ impl OciRuntime {
         disks::add(self.starters.run_dir(), place, spec)?;
         if init == Some(Init::Systemd) {
             let mark = place.booting();
-            fs::write(&mark, "").map_err(DriverError::io("make", &mark))?;
+            fs::write(&mark, "").map_err(DriverError::io("create", &mark))?;
         }
         // Addresses of sockets are short, so the console's socket is named by a path relative to the runtime's
         // working directory.
@@ -404,7 +404,10 @@ impl OciRuntime {
         let _ = fs::remove_dir_all(place.state.join(&place.id));
         // The container's data lie below what is still mounted.
         if let Err(error) = mount_points::remove(&place.bundle) {
-            return tracing::warn!(%error, bundle = %place.bundle.display(), "something is still mounted in this folder, so it is not removed");
+            return tracing::warn!(
+                %error, bundle = %place.bundle.display(),
+                "something is still mounted in this directory, so it is not removed"
+            );
         }
         // Overlays make this folder without any permission, which stops everybody but root.
         let work = Volume::of_folder(place.bundle.join("area")).notes().join("work/work");
@@ -528,7 +531,7 @@ fn log_of(spec: &StartSpec, volume: &Mounts) -> Result<PathBuf, DriverError> {
     }
     // Opened in the way the container's users see it, because programs open their own output again. The node's root
     // cannot make files there.
-    guard::nfs::append(&log).map_err(DriverError::io("make", &log))?;
+    guard::nfs::append(&log).map_err(DriverError::io("create", &log))?;
     Ok(volume.notes.join(LOG))
 }
 

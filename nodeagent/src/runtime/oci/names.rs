@@ -32,7 +32,7 @@ pub(super) fn mounts(
     interfaces: Option<&[Interface]>,
 ) -> Result<Vec<Mount>, DriverError> {
     let folder = last_start::folder(volume);
-    make_folder(&folder, 0o755).map_err(DriverError::io("make folder", &folder))?;
+    make_folder(&folder, 0o755).map_err(DriverError::io("create directory", &folder))?;
     let named = hostname.map(|hostname| {
         let former = last_start::read(volume).map(|started| started.name).filter(|former| former != hostname);
         let keeps = if former.is_some() { Keeps::NothingOnce } else { Keeps::WhatIsThere };
@@ -133,7 +133,7 @@ fn of_node(files: impl Iterator<Item = Vec<u8>>) -> String {
         }
     }
     // Programs inside will ask 127.0.0.1, where nothing answers. This line tells why.
-    format!("# The node asks only itself for names. Give the container's network name servers of its own.\n{lines}")
+    format!("# The node asks only itself for names. Give the container's network DNS servers of its own.\n{lines}")
 }
 
 /// False for the node's loopback, and for an address that needs an interface of the node.

@@ -64,7 +64,7 @@ impl BundleDir {
 
     pub fn make(&self) -> Result<(), DriverError> {
         for folder in [&self.state, &self.root()] {
-            make_folder(folder, 0o700).map_err(DriverError::io("make folder", folder))?;
+            make_folder(folder, 0o700).map_err(DriverError::io("create directory", folder))?;
         }
         Ok(())
     }

@@ -74,7 +74,7 @@ pub(super) fn prepare(
     place: &BundleDir,
     spec: &StartSpec,
 ) -> Result<(Prepared, Mounts), DriverError> {
-    let operation = "give users of its own to";
+    let operation = "create a user namespace for";
     let refused = |reason: String| DriverError::Runtime { operation, workload: spec.workload, reason };
     if greeting.user_namespace {
         return Err(refused("only an agent that runs as root can do this".to_owned()));
@@ -82,7 +82,7 @@ pub(super) fn prepare(
     let (mut plan, mounts) = spec.volume.plan_shifted(starter, &spec.layers, spec.is_system())?;
     plan.boots = spec.memory.is_none();
     for part in [devices::DEVICES, devices::NUMBERS].map(|part| plan.folder.join(part)) {
-        make_folder(&part, 0o711).map_err(DriverError::io("make folder", &part))?;
+        make_folder(&part, 0o711).map_err(DriverError::io("create directory", &part))?;
     }
     // Saved memory needs the users that it had, which were not its first choice if another container had those.
     let had = spec.memory.as_ref().and_then(|memory| memory.image.first_user());
@@ -123,7 +123,9 @@ pub(super) fn prepare(
     let run = exec(vec![starter.agent.into(), "shift-users".into(), text.into()], &place.log);
     match starter.client.run(starter.label.clone(), run, if spec.is_system() { COPY_WITHIN } else { CLEAR }) {
         Ok(0) => Ok((Prepared { first, users: plan.users, system }, mounts)),
-        Ok(code) => Err(refused(stderr_tail(&place.log).unwrap_or(format!("ended with code {code} and said nothing")))),
+        Ok(code) => {
+            Err(refused(stderr_tail(&place.log).unwrap_or(format!("ended with code {code} and printed nothing"))))
+        }
         Err(source) => Err(DriverError::starter(operation, spec.workload)(source)),
     }
 }
@@ -150,12 +152,12 @@ pub fn run(plan: &NamespacePlan) -> anyhow::Result<()> {
         keep(&namespaces.path("net"), netns)?;
     }
     if let Some(system) = &plan.system {
-        system.make_devices(&plan.mounts.folder, plan.first).context("make its devices")?;
+        system.make_devices(&plan.mounts.folder, plan.first).context("create its devices")?;
     }
     if let Some(group) = &plan.group {
-        give_group(group, plan.first).context("give it a control group")?;
+        give_group(group, plan.first).context("give it a cgroup")?;
     }
-    let users = File::open(namespaces.path("user")).context("open its users")?;
+    let users = File::open(namespaces.path("user")).context("open its user namespace")?;
     for (folder, target) in &plan.folders {
         let points = plan.inner_mounts.get(&*folder.path).cloned().unwrap_or_default();
         folders::mount(folder, &points, target, Some(&users))

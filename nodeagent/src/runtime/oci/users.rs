@@ -46,7 +46,7 @@ pub(super) fn prepare(starter: &mut Starter<'_>, spec: &StartSpec) -> Result<Use
     let uppermost = |path: &str| layers.iter().rev().find_map(|layer| read(File::open(layer).ok()?.as_fd(), path).ok());
     let who = with_groups(&spec.user, &uppermost("etc/passwd").unwrap_or_default());
     let user = find(&who, |path| Ok(uppermost(path).unwrap_or_default())).map_err(|_| {
-        let reason = format!("its templates do not know the user {:?}; give numbers, as in 1000:1000", spec.user);
+        let reason = format!("its templates have no user {:?}; give numbers, as in 1000:1000", spec.user);
         DriverError::Runtime { operation: "start", workload: spec.workload, reason }
     })?;
     spec.volume.give_to(starter, user.uid, user.gid)?;
@@ -119,7 +119,7 @@ fn read(root: BorrowedFd<'_>, path: &str) -> anyhow::Result<String> {
     let open = || openat2(root, path, flags, Mode::empty(), resolve);
     let opened = (0..AGAIN_MAX).map(|_| open()).find(|opened| !matches!(opened, Err(rustix::io::Errno::AGAIN)));
     let file = File::from(opened.unwrap_or(Err(rustix::io::Errno::AGAIN)).map_err(io::Error::from)?);
-    ensure!(file.metadata()?.is_file(), "it is no file");
+    ensure!(file.metadata()?.is_file(), "it is not a file");
     let mut text = Vec::new();
     file.take(FILE_MAX + 1).read_to_end(&mut text)?;
     ensure!(text.len() as u64 <= FILE_MAX, "it has more than {FILE_MAX} bytes");

@@ -69,7 +69,7 @@ pub fn run(stage: &Stage, restic: &Restic, link: &mut Link, plan: &FilesPlan) ->
                 "does not exist in the container; create it, or restore it whole",
             ));
         }
-        cloned => cloned.step(format_args!("open the folder {folder:?} in the container"))?,
+        cloned => cloned.step(format_args!("open the directory {folder:?} in the container"))?,
     };
     let place = TargetDir { folder: stage.attach(&tree)?, users: container.own_users()? };
     if place.folder.join(name).symlink_metadata().is_ok() && !plan.replaces {
@@ -95,7 +95,7 @@ pub fn run(stage: &Stage, restic: &Restic, link: &mut Link, plan: &FilesPlan) ->
         if is_folder(&place.folder.join(name)) && !is_folder(&found) {
             return Err(BackupError::Path(
                 plan.to.clone(),
-                "is a folder, which no file replaces; end --to with a slash to restore into it",
+                "is a directory, which a file cannot replace; end --to with a slash to restore into it",
             ));
         }
         place.clear(&incoming)?;
@@ -117,7 +117,7 @@ fn unsaved(saved: &v1::ContainerSpec, plan: &FilesPlan) -> Result<String> {
         return refuse("had a shared disk below it; restore its parts one by one");
     }
     if saved.folders.iter().any(|it| plan.path.starts_with(&it.path)) {
-        return refuse("lies in a folder of the node, which backups do not hold");
+        return refuse("is in a folder of the node, which backups do not include");
     }
     let excluded = saved.backup.iter().flat_map(|it| &it.exclude);
     let on_disk = saved.disks.iter().map(|it| Path::new(&it.path)).find(|point| plan.path.starts_with(point));
@@ -173,7 +173,7 @@ fn fetch(
     {
         let place = checked(&root, point.strip_prefix("/").unwrap_or(point), plan).ok();
         let place = place.filter(|it| it.symlink_metadata().is_ok_and(|found| found.is_dir()));
-        let alone = || BackupError::Path(point.clone(), "had a store that must be restored by itself");
+        let alone = || BackupError::Path(point.clone(), "had a separate mount, which must be restored by itself");
         stage::show(&top.join(part), &place.ok_or_else(alone)?)?;
     }
     checked(&root, relative, plan)

@@ -88,9 +88,10 @@ fn fill(plan: &ImportPlan, archive: &Path, top: &Path, tell: &mut dyn FnMut(u64,
         }
         Some(data) => fs::rename(data, top.join(DATA))?,
         None if root.join(DATA).symlink_metadata().is_ok() => {
-            return Err(
-                io::Error::other(format!("its /{DATA} is no folder, and Quorate mounts one there; rename it")).into()
-            );
+            return Err(io::Error::other(format!(
+                "its /{DATA} is not a directory, and Quorate mounts one there; rename it"
+            ))
+            .into());
         }
         None => make_folder(&top.join(DATA), 0o755)?,
     }
@@ -99,7 +100,7 @@ fn fill(plan: &ImportPlan, archive: &Path, top: &Path, tell: &mut dyn FnMut(u64,
             Some(folder) => fs::rename(folder, top.join(STORED).join(store))?,
             None if folder_in(&root, "var/lib").is_some_and(|it| it.join(store).is_symlink()) => {
                 return Err(io::Error::other(format!(
-                    "its /var/lib/{store} is a link, and Quorate mounts a folder there; replace the link"
+                    "its /var/lib/{store} is a link, and Quorate mounts a directory there; replace the link"
                 ))
                 .into());
             }

@@ -110,7 +110,7 @@ pub enum BackupError {
     Io(#[from] io::Error),
     #[error(transparent)]
     Storage(#[from] StorageError),
-    #[error("the agent has ended the work")]
+    #[error("the agent has stopped the work")]
     Cancelled,
     #[error("its files got a new writer while they were read")]
     Claimed,
@@ -120,7 +120,7 @@ pub enum BackupError {
     NoRestic,
     #[error("{} is restic {version}; install 0.17.1 or later, from Debian 13 or from restic.net", program.display())]
     OldRestic { program: PathBuf, version: String },
-    #[error("there is no repository at {0}; a folder must be mounted at that path on every node")]
+    #[error("there is no repository at {0}; a directory must be mounted at that path on every node")]
     NoRepository(String),
     #[error("the password does not open the repository; one that exists needs its own password")]
     WrongPassword,
@@ -132,13 +132,14 @@ pub enum BackupError {
     Locked(String),
     #[error("the target is full; see \"Repair a target\" in backups.md. restic: {0}")]
     Full(String),
-    #[error("the node has no room for restic's cache or temporary files; free some there. restic: {0}")]
+    #[error("the node has no space for restic's cache or temporary files; free some there. restic: {0}")]
     NodeFull(String),
     #[error(
-        "the container has changed more during the backup than its node has room to keep; free some in the folder of its storage"
+        "the container has changed more during the backup than its node has space to keep; free some in the directory \
+         of its storage"
     )]
     Overflow,
-    #[error("one of its volumes had to be released during the backup; make the backup again")]
+    #[error("one of its volumes had to be released during the backup; run the backup again")]
     Recalled,
     #[error("the repository is damaged; see \"Repair a target\" in backups.md. restic: {0}")]
     Damaged(String),

@@ -131,7 +131,7 @@ fn check_new_folder(address: &Path) -> Result<()> {
             Err(BackupError::Path(above.to_owned(), "does not exist; mount or create it on every node"))
         }
         Some(_) if fs::read_dir(address).is_ok_and(has_files) => {
-            Err(BackupError::Path(address.to_owned(), "has files but no repository; name a new folder in it"))
+            Err(BackupError::Path(address.to_owned(), "has files but no repository; name a new directory in it"))
         }
         _ => Ok(()),
     }
@@ -316,7 +316,7 @@ fn unlock(restic: &Restic, link: &mut Link) -> Result<()> {
     unsafe { command.pre_exec(skip_pids) };
     let run = || {
         // SAFETY: it concerns only the children of this thread.
-        unsafe { unshare_unsafe(UnshareFlags::NEWPID) }.step("make a pid namespace")?;
+        unsafe { unshare_unsafe(UnshareFlags::NEWPID) }.step("create a pid namespace")?;
         restic.run(command, link).map(drop)
     };
     std::thread::scope(|scope| scope.spawn(run).join().expect("it does not panic"))

@@ -129,12 +129,12 @@ pub(super) fn saved_manifest(definition: &str) -> Result<v1::Manifest> {
     let saved: v1::SavedDefinition =
         proto::rest::from_json("quorate.v1.SavedDefinition", definition).map_err(BackupError::Unfit)?;
     let manifest = saved.manifest.filter(|manifest| manifest.containers.len() == 1 && manifest.nodes.is_empty());
-    manifest.ok_or_else(|| BackupError::Unfit("it is not that of a container".to_owned()))
+    manifest.ok_or_else(|| BackupError::Unfit("it is not a backup of a container".to_owned()))
 }
 
 /// Errs unless the container has the templates that it had in the backup. Its changes apply only to those.
 fn check_templates(plan: &AreaPlan, config: &Path) -> Result<()> {
-    let text = fs::read_to_string(config).map_err(|_| BackupError::Unfit("Quorate has not made it".to_owned()))?;
+    let text = fs::read_to_string(config).map_err(|_| BackupError::Unfit("Quorate did not create it".to_owned()))?;
     let saved = saved_manifest(&text)?.templates;
     let is_same = |(saved, own): (&v1::Template, &Template)| {
         saved.digest == own.digest && (own.is_imported || saved.path == own.path)
@@ -221,7 +221,7 @@ pub fn disk(stage: &Stage, restic: Option<&Restic>, link: &mut Link, plan: &Disk
     let DiskPlan { disk, bytes, snapshot, run, backup: (backup, name), orphan } = plan;
     let to = if *snapshot == 0 { disk.image.clone() } else { snapshot_of(&disk.image, *snapshot) };
     let folder = to.parent().expect("it is in the folder of a disk");
-    make_folder(folder, 0o700).step(format_args!("make {}", folder.display()))?;
+    make_folder(folder, 0o700).step(format_args!("create {}", folder.display()))?;
     let (mark, fresh) = (disk.folder.join(format!("run-{run}")), disk.folder.join(format!("run-{run}.img")));
     if to.try_exists()? && mark.try_exists()? {
         return Ok(());

@@ -416,7 +416,7 @@ impl Saving<'_> {
                 let left_out = self.plan.excludes.note(&sparse.chain(too_long).collect::<Vec<_>>());
                 Ok(Made { id: id.to_owned(), bytes, added_bytes, left_out, ..Made::default() })
             }
-            (None, Ok(())) => Err(BackupError::Restic("it has named no snapshot".to_owned())),
+            (None, Ok(())) => Err(BackupError::Restic("it has reported no snapshot".to_owned())),
             (id, Err(error)) => {
                 let _ = id.map(|id| repository::void(self.restic, id));
                 Err(error)

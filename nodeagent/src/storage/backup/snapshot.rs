@@ -75,7 +75,7 @@ pub fn remove_others(plan: &SnapshotPlan) -> Result<()> {
 fn copy(stage: &Stage, link: &mut Link, area: &Source, to: &Path) -> Result<Made> {
     let view = area.open(stage)?.ok_or(BackupError::Claimed)?;
     let has_reflinks = area.has_reflinks()?;
-    make_folder(&to.join(OWN), 0o700).step(format_args!("make {}", to.display()))?;
+    make_folder(&to.join(OWN), 0o700).step(format_args!("create {}", to.display()))?;
     let pause = match (view.is_block, has_reflinks) {
         (true, true) => {
             link.ask(&Request::Before)?;

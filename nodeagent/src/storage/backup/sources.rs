@@ -223,7 +223,7 @@ fn attach(stage: &Stage, tree: &OwnedFd) -> Result<View> {
 
 /// Makes a new image, calls `fill` with its top, and returns when everything is in the file.
 pub fn fill_image<T>(stage: &Stage, new: &image::Image, fill: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
-    image::make(new).step(format_args!("make {}", new.file.display()))?;
+    image::make(new).step(format_args!("create {}", new.file.display()))?;
     change_image(stage, new, fill)
 }
 

@@ -33,10 +33,10 @@ impl Stage {
         // Containers and the agent come first. A failure only leaves the usual priorities.
         let _ = (rustix::process::nice(5), std::fs::write("/proc/self/oom_score_adj", "500"));
         // SAFETY: no descriptors are unshared.
-        unsafe { unshare_unsafe(UnshareFlags::NEWNS | UnshareFlags::NEWUTS) }.step("make a mount namespace")?;
+        unsafe { unshare_unsafe(UnshareFlags::NEWNS | UnshareFlags::NEWUTS) }.step("create a mount namespace")?;
         // The volumes of other containers still go from here when they are unmounted.
         mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
-        make_folder(Path::new(ROOT), 0o700).step(format_args!("make {ROOT}"))?;
+        make_folder(Path::new(ROOT), 0o700).step(format_args!("create {ROOT}"))?;
         mount("tmpfs", ROOT, "tmpfs", MountFlags::NODEV | MountFlags::NOSUID, c"mode=700")
             .step(format_args!("mount {ROOT}"))?;
         Ok(Stage { folders: Cell::new(0) })

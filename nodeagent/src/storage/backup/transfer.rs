@@ -89,7 +89,7 @@ pub fn send(stage: &Stage, link: &mut Link, plan: &SendPlan) -> Result<()> {
         for name in PARTS.into_iter().take(if plan.is_template { 1 } else { PARTS.len() }) {
             match place(&view.top, view.is_block, name).symlink_metadata() {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                found => parts.extend(found.step(format_args!("look at its folder {name}"))?.is_dir().then_some(name)),
+                found => parts.extend(found.step(format_args!("check its directory {name}"))?.is_dir().then_some(name)),
             }
         }
         parts.iter().try_for_each(|name| stage::show(&place(&view.top, view.is_block, name), &tree.join(name)))?;
@@ -182,7 +182,7 @@ pub fn receive(stage: &Stage, link: &mut Link, plan: &ReceivePlan) -> Result<()>
     rustix::fs::syncfs(File::open(&plan.folder)?).step("write the files")?;
     let Some(area) = &plan.becomes else { return Ok(()) };
     // This replaces only an empty folder, which no private area is.
-    fs::rename(&plan.folder, area).step(format_args!("make {}", area.display()))?;
+    fs::rename(&plan.folder, area).step(format_args!("create {}", area.display()))?;
     Ok(File::open(area.with_file_name(""))?.sync_all()?)
 }
 

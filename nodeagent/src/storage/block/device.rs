@@ -97,7 +97,7 @@ fn usable_paths(device: &Path) -> io::Result<Vec<DevicePath>> {
 pub fn number_of(path: &Path) -> Result<u64, DeviceError> {
     let found = match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(DeviceError::Missing(path.into())),
-        found => found.step(format_args!("look at {}", path.display()))?,
+        found => found.step(format_args!("check {}", path.display()))?,
     };
     if !found.file_type().is_block_device() {
         return Err(DeviceError::NotBlock(path.into()));

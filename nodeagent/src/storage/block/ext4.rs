@@ -210,7 +210,7 @@ pub fn mount(device: &Path, options: &[&str], attributes: MountAttrFlags) -> Res
         fsconfig_create(&config)?;
         fsmount(&config, FsMountFlags::FSMOUNT_CLOEXEC, attributes)
     };
-    Ok(mount().step("mount it; the kernel's log says more")?)
+    Ok(mount().step("mount it (see the kernel log)")?)
 }
 
 /// Returns a path to the top of a file system that is mounted nowhere yet.

@@ -52,7 +52,7 @@ impl fence::Image for Taken<'_> {
     type Error = StorageError;
 
     fn owner(&self) -> Result<u32> {
-        let owner = owner(&self.image.file).step("ask for its owner")?;
+        let owner = owner(&self.image.file).step("read its owner")?;
         // Only holders behind the fence are known to have declined a delegation.
         if owner != fence::owner_of(Epoch(self.image.epoch.0.saturating_sub(1))) {
             return_delegation(&self.image.file);

@@ -67,7 +67,7 @@ pub(super) fn take(image: &Image, access: Access, progress: &Progress) -> Result
     missing_is_fine(fs::remove_file(image.file.with_extension("new")))?;
     match fence::owner(&image.file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
-        Err(_) if access == Access::Create => make(image).step("make it")?,
+        Err(_) if access == Access::Create => make(image).step("create it")?,
         Err(_) => return Err(StorageError::ImageMissing),
         Ok(_) => {}
     }

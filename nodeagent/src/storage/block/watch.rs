@@ -60,7 +60,7 @@ impl Watched {
         let errors = errors(&self.device)?;
         match self.image.as_ref().zip(self.owner).map(|(file, owner)| fence::owner(file).map(|now| now == owner)) {
             Some(Ok(false)) => Some(format!("another node has taken the image of {subject}, or its owner was changed")),
-            _ if errors > self.errors => Some(format!("{subject} has failed; the kernel's log of its node says why")),
+            _ if errors > self.errors => Some(format!("{subject} has failed; see the kernel log of its node")),
             _ => None,
         }
     }

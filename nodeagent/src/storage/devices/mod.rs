@@ -138,7 +138,7 @@ impl Devices {
     fn prepare_folder(&self) -> Result<()> {
         self.engine.check_folder(&self.storage)?;
         let folder = template_folder(&self.storage);
-        Ok(make_folder(folder, 0o700).step(format_args!("make {}", folder.display()))?)
+        Ok(make_folder(folder, 0o700).step(format_args!("create {}", folder.display()))?)
     }
 }
 

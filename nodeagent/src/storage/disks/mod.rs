@@ -51,8 +51,8 @@ pub(super) fn release(run_dir: &Path, leaf: &str) -> Result<()> {
         missing_is_fine(fs::remove_dir_all(state_files::folder(run_dir, leaf)))?;
         Ok(fs::remove_dir_all(&folder)?)
     };
-    if folder.try_exists().step(format_args!("look at {}", folder.display()))? {
-        end().step("let go of its shared disks")?;
+    if folder.try_exists().step(format_args!("check {}", folder.display()))? {
+        end().step("release its shared disks")?;
     }
     Ok(())
 }

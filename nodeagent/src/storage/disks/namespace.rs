@@ -34,7 +34,7 @@ impl Container {
     /// Mounts `tree` at `path`, so that files of user 0 belong to the container's root.
     pub fn mount(&self, tree: &OwnedFd, path: &Path) -> Result<()> {
         if let Some(users) = self.own_users()? {
-            idmap::shift(tree, &users).step("show its files as those of the container's users")?;
+            idmap::shift(tree, &users).step("map its files into the container's user namespace")?;
         }
         let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_SYMLINKS;
         Ok(self

@@ -79,7 +79,7 @@ fn nfs_mount(mounts: &[Mount], device: u64) -> Option<NfsMount> {
 /// Writes to the file `own`, so that two checks at the same time read back their own data.
 fn look(folder: &Folder, own: &str, health: &mut Health) -> Result<()> {
     let path = folder.layout.path();
-    let there = fs::symlink_metadata(path).step("look at it")?;
+    let there = fs::symlink_metadata(path).step("check it")?;
     if there.is_symlink() {
         return Err(StorageError::PathIsLink);
     }
@@ -91,7 +91,7 @@ fn look(folder: &Folder, own: &str, health: &mut Health) -> Result<()> {
     if has_images {
         image::possible()?;
     }
-    let room = statvfs(path).step("ask for its room")?;
+    let room = statvfs(path).step("read its free space")?;
     health.bytes_total = room.f_blocks.saturating_mul(room.f_frsize);
     health.bytes_free = room.f_bavail.saturating_mul(room.f_frsize);
     health.bytes_reserved = room.f_bfree.saturating_sub(room.f_bavail).saturating_mul(room.f_frsize);
@@ -206,7 +206,8 @@ mod tests {
         fs::create_dir(&real).expect("folder");
         std::os::unix::fs::symlink(&real, share.path().join("link")).expect("link");
         fs::write(share.path().join("file"), "x").expect("file");
-        for (path, says) in [("link", "symbolic link"), ("file", "no folder"), ("none", "look at it: No such file")] {
+        for (path, says) in [("link", "symbolic link"), ("file", "not a directory"), ("none", "check it: No such file")]
+        {
             let fault = at(&share.path().join(path)).fault.expect("a fault");
             assert!(fault.contains(says), "{fault}");
         }

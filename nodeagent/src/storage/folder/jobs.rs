@@ -107,11 +107,11 @@ enum AreaError {
     Copy { path: PathBuf, said: String },
     #[error("{} changed while it was read", path.display())]
     Changed { path: PathBuf },
-    #[error("{} is not a folder", path.display())]
+    #[error("{} is not a directory", path.display())]
     NoFolder { path: PathBuf },
     #[error(
-        "{} was written on a storage of {from}, and this storage is of {to}; restore it on a storage of the same kind, or, \
-         if it is that of a system on NFS, with `--privileges system`",
+        "{} was written on a storage of {from}, and this storage is of {to}; restore it on a storage of the same \
+         kind, or, if it is from a system on NFS, with `--privileges system`",
         path.display()
     )]
     OtherKind { path: PathBuf, from: &'static str, to: &'static str },
@@ -296,7 +296,7 @@ impl JobPlan {
 /// Copies `area` to `snapshot`.
 fn take(area: &Path, snapshot: &Path) -> Result<u64, AreaError> {
     let snapshots = snapshot.parent().expect("it is beneath the storage");
-    make_folder(snapshots, 0o700).map_err(failed("make", snapshots))?;
+    make_folder(snapshots, 0o700).map_err(failed("create", snapshots))?;
     let fresh = snapshot.with_extension("new");
     let bytes = copy(area, &fresh)?;
     rename(&fresh, snapshot)?;
@@ -341,7 +341,7 @@ fn copy(from: &Path, to: &Path) -> Result<u64, AreaError> {
 /// Writes an archive of `area` and returns its size. Replaces an archive of the same name.
 fn pack(area: &Path, archive: &Path) -> Result<u64, AreaError> {
     let archives = archive.parent().expect("it is beneath the storage");
-    make_folder(archives, 0o700).map_err(failed("make", archives))?;
+    make_folder(archives, 0o700).map_err(failed("create", archives))?;
     let fresh = archive.with_extension("new");
     let mut command = tar("--create", &fresh, area);
     command.args(["--sparse", "--anchored"]);
@@ -349,7 +349,7 @@ fn pack(area: &Path, archive: &Path) -> Result<u64, AreaError> {
     at_rest(area, |bytes| carry(command, area, bytes))?;
     sync(&fresh)?;
     rename(&fresh, archive)?;
-    Ok(archive.metadata().map_err(failed("look at", archive))?.len())
+    Ok(archive.metadata().map_err(failed("check", archive))?.len())
 }
 
 /// Calls `read` with the size of the area while nobody writes to it. The container has ended, but the kernel of its last node may
@@ -368,9 +368,9 @@ fn at_rest(from: &Path, read: impl FnOnce(u64) -> Result<(), AreaError>) -> Resu
 
 /// Unpacks an archive to `to` and returns the size of the copy.
 fn unpack(archive: &Path, to: &Path) -> Result<u64, AreaError> {
-    let bytes = archive.metadata().map_err(failed("look at", archive))?.len();
+    let bytes = archive.metadata().map_err(failed("check", archive))?.len();
     remove(to)?;
-    make_folder(to, 0o700).map_err(failed("make", to))?;
+    make_folder(to, 0o700).map_err(failed("create", to))?;
     let mut command = tar("--extract", archive, to);
     command.args(["--same-owner", "--preserve-permissions"]);
     carry(command, archive, bytes)?;
@@ -422,7 +422,7 @@ fn settle(to: &Path) -> Result<u64, AreaError> {
     if own.symlink_metadata().is_ok_and(|found| !found.is_dir()) {
         remove(&own)?;
     }
-    make_folder(&own, 0o700).map_err(failed("make", &own))?;
+    make_folder(&own, 0o700).map_err(failed("create", &own))?;
     for entry in fs::read_dir(&own).map_err(failed("list", &own))? {
         let entry = entry.map_err(failed("list", &own))?;
         let is = |name: &str, kind: fn(&fs::FileType) -> bool| {
@@ -537,7 +537,7 @@ fn a_folder(path: &Path) -> Result<(), AreaError> {
     match path.symlink_metadata() {
         Ok(found) if found.is_dir() => Ok(()),
         Ok(_) => Err(AreaError::NoFolder { path: path.to_owned() }),
-        Err(error) => Err(failed("look at", path)(error)),
+        Err(error) => Err(failed("check", path)(error)),
     }
 }
 

@@ -114,7 +114,7 @@ impl Layout {
             return Err(refused(operation, path, "a symbolic link leads out of the storage"));
         }
         if !real.is_dir() {
-            return Err(refused(operation, path, "it is not a folder"));
+            return Err(refused(operation, path, "it is not a directory"));
         }
         Ok(path)
     }
@@ -124,11 +124,11 @@ impl Layout {
         self.check()?;
         let area = self.area(container);
         refresh(&self.path.join("containers"));
-        self.finish_replacement(container).map_err(DriverError::io("repair private area", &area))?;
-        make_folder(&area, 0o700).map_err(DriverError::io("make private area", &area))?;
+        self.finish_replacement(container).map_err(DriverError::io("repair volume", &area))?;
+        make_folder(&area, 0o700).map_err(DriverError::io("create volume", &area))?;
         // Check before creating anything inside: a link here would lead the writes elsewhere.
-        let area = self.below(area, "open private area")?;
-        make_folder(&area.join(OWN), 0o700).map_err(DriverError::io("make private area", &area))?;
+        let area = self.below(area, "open volume")?;
+        make_folder(&area.join(OWN), 0o700).map_err(DriverError::io("create volume", &area))?;
         refresh(&area.join(OWN));
         Ok(area)
     }
@@ -138,7 +138,7 @@ impl Layout {
         // A missing folder means an unmounted share. Creating it would put the cluster's data on the local disk.
         match fs::metadata(&self.path) {
             Ok(found) if found.is_dir() && self.path.is_absolute() => Ok(()),
-            Ok(_) => Err(refused("use storage", self.path.clone(), "it must be an absolute path to a folder")),
+            Ok(_) => Err(refused("use storage", self.path.clone(), "it must be an absolute path to a directory")),
             Err(source) => Err(DriverError::io("use storage", &self.path)(source)),
         }
     }

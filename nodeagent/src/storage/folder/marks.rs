@@ -52,7 +52,7 @@ pub fn read_or_make(path: &Path) -> io::Result<String> {
     fs::remove_file(&fresh)?;
     linked?;
     fs::File::open(&folder)?.sync_all()?;
-    read(path)?.ok_or_else(|| io::Error::other("the mark that was just made is not there"))
+    read(path)?.ok_or_else(|| io::Error::other("the mark that was just written is missing"))
 }
 
 fn file_of(path: &Path) -> PathBuf {

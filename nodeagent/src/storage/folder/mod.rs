@@ -86,7 +86,7 @@ impl Folder {
         if let Images::Always { bytes, protected } = self.images {
             return Ok(Some(Image { protected, ..sized(bytes) }));
         }
-        let (image, look) = (sized(USUAL_BYTES), format!("look at {}", area.display()));
+        let (image, look) = (sized(USUAL_BYTES), format!("check {}", area.display()));
         if image.file.try_exists().step(&look)? {
             return Ok(Some(image));
         }
@@ -103,7 +103,7 @@ impl Folder {
     /// Returns the image that `area` gets with a restore. A file system without overlays cannot hold the files as they were
     /// saved, so there every container gets one.
     fn image_for_restore(&self, area: &Path, spec: &VolumeSpec) -> Result<Option<Image>> {
-        let look = format!("look at {}", area.display());
+        let look = format!("check {}", area.display());
         let (bytes, protected) = match self.images {
             _ if spec.is_unmounted => return Ok(None),
             Images::Always { bytes, protected } => (bytes, protected),
@@ -144,7 +144,7 @@ impl Folder {
         let image = self.layout.disk(disk);
         let folder = image.parent().expect("it is beneath the storage");
         if let Some(claim) = claim {
-            make_folder(folder, 0o700).step(format_args!("make {}", folder.display()))?;
+            make_folder(folder, 0o700).step(format_args!("create {}", folder.display()))?;
             claims::claim(folder, claim)?;
         }
         refresh(folder);
@@ -195,7 +195,7 @@ impl StorageDriver for Folder {
         if area.try_exists()? {
             return Err(StorageError::MoveFindsFiles(area));
         }
-        make_folder(&folder.join(OWN), 0o700).step(format_args!("make {}", folder.display()))?;
+        make_folder(&folder.join(OWN), 0o700).step(format_args!("create {}", folder.display()))?;
         std::fs::write(orphans::mark_of_move(&folder, run), "").step(format_args!("write to {}", folder.display()))?;
         if claims::newest(&folder)?.is_none_or(|newest| newest.epoch < claim.epoch) {
             claims::claim(&folder, claim)?;

@@ -90,11 +90,11 @@ pub(super) fn entries(folder: &Folder) -> Result<BTreeMap<u64, Vec<PathBuf>>> {
     folder.layout.check()?;
     let listed = match fs::read_dir(folder.layout.area(ContainerId(0)).parent().expect("it is beneath the storage")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
-        listed => listed.step("list the private areas")?,
+        listed => listed.step("list the volumes")?,
     };
     let mut found: BTreeMap<u64, Vec<PathBuf>> = BTreeMap::new();
     for entry in listed {
-        let path = entry.step("list the private areas")?.path();
+        let path = entry.step("list the volumes")?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if let Some(container) = name.split('.').next().and_then(|number| number.parse().ok()) {
             found.entry(container).or_default().push(path);

@@ -15,7 +15,7 @@ pub fn look(place: &TemplatePlace) -> TemplateFound {
     let storage = Path::new(&place.storage_path);
     let Some(digest) = imported(place) else {
         return match storage.read_dir() {
-            Err(error) => found(Is::Unreadable, format!("look into {}: {error}", storage.display())),
+            Err(error) => found(Is::Unreadable, format!("read {}: {error}", storage.display())),
             Ok(_) if storage.join(&place.path).is_dir() => found(Is::Present, String::new()),
             Ok(_) => found(Is::Absent, String::new()),
         };
@@ -40,7 +40,7 @@ pub fn verify(
     tell: &mut dyn FnMut(&Progress) -> ControlFlow<()>,
 ) -> Result<TemplateFound, ImportError> {
     let Some(digest) = imported(place) else {
-        return Ok(found(Is::Unreadable, "it was not imported, and nothing says what it should hold".to_owned()));
+        return Ok(found(Is::Unreadable, "it was not imported, so it has no digest to verify".to_owned()));
     };
     match template::verify(Path::new(&place.storage_path), &digest, tell) {
         Ok(kept) => Ok(TemplateFound { bytes: kept.bytes, ..found(Is::Present, String::new()) }),
@@ -52,7 +52,7 @@ pub fn verify(
 /// Removes a copy, unless it was imported again after its claim was read.
 pub fn discard(place: &TemplatePlace, node: NodeId) -> TemplateFound {
     let Some(digest) = imported(place) else {
-        return found(Is::Unreadable, "it was not imported: it is not ours to remove".to_owned());
+        return found(Is::Unreadable, "it was not imported, so Quorate does not remove it".to_owned());
     };
     let storage = Path::new(&place.storage_path);
     match template::discard(storage, &node.to_string(), &digest, &place.claim) {

@@ -26,13 +26,13 @@ pub struct AttachPlan {
 
 pub fn run(plan: &AttachPlan) -> Result<()> {
     let AttachPlan { image, target, watched, progress } = plan;
-    make_folder(target, 0o700).step(format_args!("make {}", target.display()))?;
+    make_folder(target, 0o700).step(format_args!("create {}", target.display()))?;
     let (source, attributes) = (&Source::Image(image.clone()), MountAttrFlags::empty());
     let tree =
         block::mount(&block::Order { source, access: Access::Create, attributes, hold: None, watched, progress })?;
     for folder in [DATA, UPPER, WORK] {
         make_folder(&ext4::top_of(&tree).join(folder), 0o755)
-            .step(format_args!("make {folder} in {}", image.file.display()))?;
+            .step(format_args!("create {folder} in {}", image.file.display()))?;
     }
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
     Ok(move_mount(&tree, "", CWD, target, flags).step(format_args!("mount {}", target.display()))?)

@@ -101,7 +101,7 @@ impl Volume {
 
     /// Returns [`Volume::log`] in a folder that exists.
     pub fn prepare_log(&self) -> std::result::Result<PathBuf, DriverError> {
-        make_folder(&self.notes(), 0o700).map_err(DriverError::io("make folder", self.notes()))?;
+        make_folder(&self.notes(), 0o700).map_err(DriverError::io("create directory", self.notes()))?;
         Ok(self.log())
     }
 
@@ -126,7 +126,7 @@ impl Volume {
     /// Makes a user the owner of the mounted /data, and of the log, which programs open again as /dev/stdout.
     pub fn give_to(&self, starter: &mut Starter<'_>, user: u32, group: u32) -> std::result::Result<(), DriverError> {
         let log = self.prepare_log()?;
-        guard::nfs::append(&log).map_err(DriverError::io("make", &log))?;
+        guard::nfs::append(&log).map_err(DriverError::io("create", &log))?;
         let data =
             if self.image.is_some() { mount_points::image(starter.bundle).join(DATA) } else { self.folder.clone() };
         let argv = vec![
@@ -150,7 +150,7 @@ impl Volume {
     /// Mounts the file system of a volume that has one of its own, and returns its top. Creates it if it is missing.
     fn attach(&self, starter: &mut Starter<'_>) -> Result<Option<PathBuf>> {
         let Starter { workload, label, agent, run_dir, bundle, log, .. } = *starter;
-        let doing = "mount the area of";
+        let doing = "mount the volume of";
         let Some(plan) =
             self.plan_attach(run_dir, &leaf_of(&workload), bundle).step(format_args!("{doing} {workload}"))?
         else {

@@ -38,14 +38,15 @@ pub(super) fn mount_root(
     let node_root = [PathBuf::from("/")];
     let layers = if layers.is_empty() { &node_root } else { layers };
     let (root, copy) = (mount_points::root(starter.bundle), notes.join(COPY));
-    let failed = |reason: String| DriverError::io("make root file system", &root)(std::io::Error::other(reason)).into();
+    let failed =
+        |reason: String| DriverError::io("create root file system", &root)(std::io::Error::other(reason)).into();
     if top.is_none() && copy.exists() {
         return Ok(copy);
     }
     let changes = top.unwrap_or(notes);
     // The agent cannot see into a block volume, which has got these folders with its mount.
     for folder in [UPPER, WORK].map(|name| changes.join(name)).iter().filter(|_| top.is_none()) {
-        make_folder(folder, 0o755).map_err(DriverError::io("make folder", folder))?;
+        make_folder(folder, 0o755).map_err(DriverError::io("create directory", folder))?;
     }
     let Some(refused) = overlay(starter, layers, Some(changes))? else {
         let mkdir = ["mkdir".into()].into_iter().chain(spare_inodes(changes).map(Into::into));
@@ -59,7 +60,10 @@ pub(super) fn mount_root(
     if layers[0] == node_root[0] {
         return Err(failed(format!("{refused}; {}", StorageError::NothingToCopy)));
     }
-    tracing::info!(layers = ?layers, reason = refused, "this storage cannot carry an overlay; templates are copied");
+    tracing::info!(
+        layers = ?layers, reason = refused,
+        "this storage does not support overlay mounts; templates are copied"
+    );
     let source = match layers {
         [only] => only.clone(),
         // The kernel merges several layers. Without an upper layer that works on any file system.

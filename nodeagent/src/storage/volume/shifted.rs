@@ -56,7 +56,8 @@ impl Volume {
         is_system: bool,
     ) -> Result<(IdmapPlan, Mounts)> {
         let (top, own, folder) = (self.attach(starter)?, self.notes(), mount_points::shifted(starter.bundle));
-        let make = |folder: PathBuf, mode| make_folder(&folder, mode).map_err(DriverError::io("make folder", &folder));
+        let make =
+            |folder: PathBuf, mode| make_folder(&folder, mode).map_err(DriverError::io("create directory", &folder));
         // Other users who go through these folders find them empty.
         [ROOT, AREA, OURS, STORED].iter().try_for_each(|name| make(folder.join(name), 0o711))?;
         if top.is_none() {
@@ -89,17 +90,17 @@ impl IdmapPlan {
         show(&self.area, &self.folder.join(AREA), users)?;
         // Here alone the agent's folder has an owner, so that the node's root may enter it.
         let wider = Namespaces::make(&format!("{map}{FOREIGN} {NOBODY} 1\n"))?;
-        let (wider, notes) = (File::open(wider.path("user")).step("open its users")?, self.folder.join(OURS));
+        let (wider, notes) = (File::open(wider.path("user")).step("open its user namespace")?, self.folder.join(OURS));
         // Names and log are of use to the container even if they belong to nobody there.
         show(&self.own, &notes, &wider)
             .or_else(|_| mount_bind(&self.own, &notes).step(format_args!("mount {}", notes.display())))?;
         if is_system {
             for store in STORES.map(|store| self.kept().join(STORED).join(store)) {
-                make_folder(&store, 0o755).step(format_args!("make {}", store.display()))?;
+                make_folder(&store, 0o755).step(format_args!("create {}", store.display()))?;
             }
             // Runtimes look for these as the container's root, who may not enter the agent's folder.
             mount_bind(self.changes.join(STORED), self.folder.join(STORED))
-                .step("mount the folders for container engines")?;
+                .step("mount the directories for container engines")?;
         }
         match &self.layers[..] {
             [] if is_system => {
@@ -116,7 +117,7 @@ impl IdmapPlan {
             self.forget_other_copies();
         }
         let shown = self.layers.iter().zip(&targets).try_for_each(|(layer, target)| {
-            make_folder(target, 0o711).step(format_args!("make {}", target.display()))?;
+            make_folder(target, 0o711).step(format_args!("create {}", target.display()))?;
             match show(layer, target, users) {
                 Err(_) if is_system => {
                     show(&self.copy_of(layer).step(format_args!("copy {}", layer.display()))?, target, users)

@@ -67,7 +67,7 @@ impl AreaSizes {
             }
         };
         if let Err(error) = std::thread::Builder::new().name("sizes".to_owned()).spawn(looks) {
-            tracing::warn!(%error, "cannot start a thread to measure private areas; their sizes stay unknown");
+            tracing::warn!(%error, "cannot start a thread to measure volumes; their sizes stay unknown");
         }
         sizes
     }

@@ -75,7 +75,7 @@ impl Receiver<'_> {
             let mut path = match (&top, folders.last().zip(name.file_name())) {
                 (None, _) => self.first_path(&name)?,
                 (_, Some((folder, name))) => folder.path.join(name),
-                _ => return Err(at(&name)(io::Error::other("it does not follow its folder"))),
+                _ => return Err(at(&name)(io::Error::other("it does not follow its directory"))),
             };
             if self.links == Links::All && !header.entry_type().is_symlink() {
                 path = followed(&path)?;
@@ -113,7 +113,7 @@ impl Receiver<'_> {
                 EntryType::Link if let Some(first) = files.get(&plain(&link)?) => {
                     replace(&path, |fresh| fs::hard_link(first, fresh))
                 }
-                _ => Err(io::Error::other("it is no file, folder or link")),
+                _ => Err(io::Error::other("it is not a file, directory or link")),
             };
             put.map_err(at(&path))?;
         }

@@ -70,7 +70,7 @@ impl<W: Write> Sender<W> {
     fn walk(&mut self, source: &Path, hidden: &[&Path]) -> io::Result<()> {
         let top = fs::canonicalize(source).map_err(at(source))?;
         if !top.is_dir() && !top.is_file() {
-            return Err(at(source)(io::Error::other("it is no file or folder")));
+            return Err(at(source)(io::Error::other("it is not a file or directory")));
         }
         let mut waiting = vec![(top.clone(), name_of(source).to_owned())];
         while let Some((path, name)) = waiting.pop() {

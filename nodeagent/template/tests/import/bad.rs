@@ -139,7 +139,7 @@ fn invalid_headers_are_refused() {
     entry_refused(
         Tar::default().add(&folder, &[0; 512]),
         "x",
-        EntryError::Header("512 bytes of what has no content".into()),
+        EntryError::Header("512 bytes in an entry of a type without content".into()),
     );
     entry_refused(Tar::default().extended(&[("GNU.sparse.map", b"0,1")]).file("x", b"x"), "", EntryError::Sparse);
     entry_refused(

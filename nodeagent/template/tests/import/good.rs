@@ -409,7 +409,7 @@ fn devices_are_kept_only_on_request() {
             let tree = fs::read_to_string(fixture.root(&imported).with_file_name("tree")).expect("read");
             assert!(tree.contains("dev/null c 0666") && tree.contains(" 1:3\n"), "{tree}");
         }
-        Err(ImportError::Entry { source: template::EntryError::Io { operation: "make node", .. }, .. }) => {
+        Err(ImportError::Entry { source: template::EntryError::Io { operation: "create node", .. }, .. }) => {
             eprintln!("this system lets nobody here make device nodes, nothing was tested");
         }
         Err(other) => panic!("{}", other.line()),

@@ -41,7 +41,7 @@ fn place_after(bundle: &Path, change: impl FnOnce() -> std::io::Result<()>) {
     static ALONE: Mutex<()> = Mutex::new(());
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     if let Err(error) = change() {
-        tracing::warn!(%error, bundle = %bundle.display(), "the processors of this system could not be noted");
+        tracing::warn!(%error, bundle = %bundle.display(), "the CPUs of this system could not be recorded");
     }
     let bundles = bundle.parent().and_then(|bundles| fs::read_dir(bundles).ok()).into_iter().flatten().flatten();
     let notes = bundles.filter_map(|bundle| serde_json::from_slice(&fs::read(bundle.path().join(NOTE)).ok()?).ok());
@@ -52,7 +52,7 @@ fn place_after(bundle: &Path, change: impl FnOnce() -> std::io::Result<()>) {
     for (note, chosen) in notes.iter().zip(spread(&processors, &wanted)) {
         let list = chosen.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
         if let Err(error) = fs::write(note.group.join("cpuset.cpus"), list) {
-            tracing::warn!(%error, group = %note.group.display(), "the processors of this system could not be set");
+            tracing::warn!(%error, group = %note.group.display(), "the CPUs of this system could not be set");
         }
     }
 }

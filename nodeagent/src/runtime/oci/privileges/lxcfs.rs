@@ -58,7 +58,7 @@ pub fn program() -> Option<PathBuf> {
 pub(super) fn provide(folder: &Path, pid_file: &Path, config: &Path) -> Result<()> {
     let Some(program) = program() else { return Ok(()) };
     let log = config.with_file_name("lxcfs.log");
-    let said = File::create(&log).context("make the log of lxcfs")?;
+    let said = File::create(&log).context("create the log of lxcfs")?;
     let plan = LxcfsPlan { program, folder: folder.to_owned(), pid_file: pid_file.to_owned() };
     let mut parent = Command::new("/proc/self/exe");
     parent.arg0("quorate-agent").arg("serve-numbers").arg(serde_json::to_string(&plan)?);

@@ -102,7 +102,7 @@ impl TwoStepPlan {
         user_namespace::keep(Path::new(&format!("/proc/{}/ns/net", pid.trim())), &self.netns)?;
         mount_uncovered(pid.trim()).context("mount its second /proc and /sys")?;
         if let Some(group) = &self.group {
-            delegate(group, self.first).context("give it its control group")?;
+            delegate(group, self.first).context("give it its cgroup")?;
         }
         let Some((interfaces, rules)) = &self.network else { return Ok(()) };
         // Opened first, because plugging in moves this process into the container's network.
@@ -110,7 +110,7 @@ impl TwoStepPlan {
         plug::run(interfaces).context("plug in")?;
         filters.attach(&interfaces.ends, rules)?;
         let bundle = self.pid_file.parent().expect("it is in the bundle");
-        filter::note(bundle, &interfaces.ends).context("note its interfaces")
+        filter::note(bundle, &interfaces.ends).context("record its interfaces")
     }
 }
 

@@ -337,8 +337,8 @@ impl Resource {
         // The programs keep their locks there, and do not make it.
         let _ = make_folder(Path::new("/run/lock"), 0o755);
         let data = self.data();
-        if !data.try_exists().step(format_args!("look at {}", data.display()))? {
-            self.create(creates.ok_or_else(|| StorageError::CopyMissing(data.clone()))?).step("make its files")?;
+        if !data.try_exists().step(format_args!("check {}", data.display()))? {
+            self.create(creates.ok_or_else(|| StorageError::CopyMissing(data.clone()))?).step("create its files")?;
         }
         let metadata = data.with_file_name("metadata");
         if !metadata.try_exists()? {

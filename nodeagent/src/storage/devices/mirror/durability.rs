@@ -35,9 +35,12 @@ fn judge(kernel: &str, file_system: &str, options: &str) -> Option<String> {
     let is_old = kernel.split('.').next().and_then(|major| major.parse::<u32>().ok()).is_some_and(|major| major < 6);
     match (file_system, unflushed) {
         ("ext4" | "xfs" | "btrfs", Some(option)) => Some(format!("it is mounted with {option}; mount it without that")),
-        ("ext4" | "xfs" | "btrfs", None) => is_old
-            .then(|| format!("loop devices of Linux {kernel} do not write a sync through; install Linux 6.0 or later")),
-        _ => Some(format!("{file_system} does not write a sync through; put the folder on ext4, XFS or Btrfs")),
+        ("ext4" | "xfs" | "btrfs", None) => is_old.then(|| {
+            format!("loop devices of Linux {kernel} do not pass a sync on to the disk; install Linux 6.0 or later")
+        }),
+        _ => {
+            Some(format!("{file_system} does not pass a sync on to the disk; put the directory on ext4, XFS or Btrfs"))
+        }
     }
 }
 

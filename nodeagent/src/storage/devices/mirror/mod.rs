@@ -453,7 +453,7 @@ fn step(
         return kept.turn.0.is_writable = false;
     };
     if let Err(error) = kept.save(storages, port) {
-        return kept.turn = failed(format!("its notes cannot be written to the run folder: {error}"));
+        return kept.turn = failed(format!("its state cannot be written to the run directory: {error}"));
     }
     if let (CopyState::Failed(fault), true) = (&turn.state, is_wanted) {
         storages.mounts.note_fault(&key_of(&kept.id), &format!("its copy on this node cannot be used: {fault}"));

@@ -307,7 +307,7 @@ impl Engine for Rbd {
     }
 
     fn open(&self, volume: VolumeId, turn: u64, bytes: u64, progress: &Progress) -> Result<Opened> {
-        progress.waits_for("Ceph, which shuts out the earlier holders of its image");
+        progress.waits_for("Ceph, which blocklists the earlier holders of its image");
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         let _taking = Taking::begin(&self.storage, TAKEN_AT_ONCE * processors);
         let holders = Holders { bytes, ..self.holders(volume) };
