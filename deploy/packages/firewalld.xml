@@ -1,7 +1,7 @@
 <?xml version="1.0" encoding="utf-8"?>
 <service>
   <short>Quorate</short>
-  <description>Cluster manager for system containers: its API, the traffic between members and nodes, and live moves.</description>
+  <description>Cluster manager for system containers: its API, the traffic between members and nodes, and live migrations.</description>
   <port protocol="tcp" port="7440"/>
   <port protocol="tcp" port="7441"/>
   <port protocol="tcp" port="7442"/>

@@ -10,7 +10,7 @@ use NeedRestart ':cont';
 
 needrestart_cont_register(__PACKAGE__) if $< == 0;
 
-# Whether the text of /proc/PID/cgroup names a group below the default cgroup root of an agent, or that of a playground.
+# Whether the text of /proc/PID/cgroup names a cgroup below the default root of an agent or of a practice cluster.
 sub is_in_container {
     my ($cgroups) = @_;
     return $cgroups =~ m{^0::.*/quorate-(?:dev-)?[0-9a-f]{8,16}/}m ? 1 : 0;
