@@ -14,7 +14,7 @@ pub enum Format {
     /// Tables for people
     #[default]
     Table,
-    /// Tables with more columns
+    /// Tables with more columns, and results with their revision or epoch
     Wide,
     /// The messages of the API, as its REST interface has them; one per line where events or logs are followed
     Json,

@@ -180,6 +180,16 @@ impl Session {
         }
     }
 
+    /// Prints `change` for programs, or `done` for people.
+    pub fn print_change(&self, change: &v1::Change, done: &str) {
+        self.print("Change", change, || format!("{done}{}", self.revision_note(change.revision)));
+    }
+
+    /// Returns ` (revision 7)` with `-o wide`, and otherwise nothing.
+    pub fn revision_note(&self, revision: u64) -> String {
+        if self.is_wide() { format!(" (revision {revision})") } else { String::new() }
+    }
+
     /// Returns the time limit that the user gave for waiting.
     pub fn patience(&self) -> Option<Duration> {
         self.global.timeout
@@ -202,7 +212,7 @@ impl Session {
     /// Makes a change and prints `done`.
     pub async fn change<A: Ask<Reply = v1::Change>>(&self, request: A, doing: &str, done: &str) -> Result<()> {
         let change = self.order(request, doing).await?;
-        self.print("Change", &change, || format!("{done} (revision {})", change.revision));
+        self.print_change(&change, done);
         Ok(())
     }
 

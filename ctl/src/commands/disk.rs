@@ -317,7 +317,7 @@ async fn settled(
 ) -> Result<()> {
     let (what, next) = (format!("{doing} disk {name}"), format!("`quoratectl disk show {name}` shows its members"));
     if !wait.or(true) {
-        session.print("Change", &change, || format!("{what} (revision {})", change.revision));
+        session.print_change(&change, &what);
         return Ok(());
     }
     let kinds = ["granted", "held", "releasing", "released", "failed", "job-done", "job-failed"];

@@ -182,7 +182,7 @@ async fn follow(
 ) -> Result<Option<v1::Group>> {
     let Some(change) = change else { return Ok(None) };
     if !waits {
-        session.print("Change", &change, || format!("group {group} is {doing} (revision {})", change.revision));
+        session.print_change(&change, &format!("group {group} is {doing}"));
         return Ok(None);
     }
     let kinds = ["group-placed", "group-member-ready", "container-stop-ordered"].map(str::to_owned).into();

@@ -64,7 +64,7 @@ impl Planning {
         A: Ask<Reply = v1::Change> + Into<v1::Action>,
     {
         if let Some(change) = self.order(session, request, doing).await? {
-            session.print("Change", &change, || format!("{done} (revision {})", change.revision));
+            session.print_change(&change, done);
         }
         Ok(())
     }

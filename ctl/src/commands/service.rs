@@ -313,7 +313,7 @@ async fn drained(session: &Session, member: &Member, change: v1::Change, wait: W
         };
         session.until(awaited, look).await?;
     }
-    session.print("Change", &change, || format!("{done} (revision {})", change.revision));
+    session.print_change(&change, done);
     Ok(())
 }
 

@@ -259,8 +259,7 @@ async fn set(session: &Session, Set { container, before, after, mut exclude, pau
     let request = v1::ApplyContainerRequest { spec: Some(spec), ..Default::default() };
     let reply = session.client.ask(request).await.with_context(|| format!("change the backups of {container}"))?;
     let change = v1::Change { revision: reply.revision, changed: None };
-    session
-        .print("Change", &change, || format!("{container} has its new backup settings (revision {})", reply.revision));
+    session.print_change(&change, &format!("{container} has its new backup settings"));
     Ok(())
 }
 

@@ -220,7 +220,7 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
     let reply = session.client.ask(request).await.with_context(|| format!("restore {name}"))?;
     let notes: String = notes.iter().map(|note| format!("{note}\n")).collect();
     if !asked.wait.or(true) {
-        let text = format!("{notes}{name} gets the files of {source} (revision {})", reply.revision);
+        let text = format!("{notes}{name} gets the files of {source}{}", session.revision_note(reply.revision));
         session.print("CreateContainerReply", &reply, || text);
         return whole;
     }

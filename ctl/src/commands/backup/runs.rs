@@ -22,8 +22,10 @@ const LINE_EVERY: Duration = Duration::from_secs(5);
 pub async fn order<A: Ask<Reply = v1::Change>>(session: &Session, request: A, doing: &str, wait: Wait) -> Result<()> {
     let change = session.order(request, doing).await?;
     if !wait.or(true) {
-        let text =
-            format!("it has been ordered (revision {}); `quoratectl backup runs` shows the progress", change.revision);
+        let text = format!(
+            "it has been ordered{}; `quoratectl backup runs` shows the progress",
+            session.revision_note(change.revision)
+        );
         session.print("Change", &change, || text);
         return Ok(());
     }

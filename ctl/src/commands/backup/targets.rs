@@ -183,8 +183,7 @@ pub async fn run(session: &Session, command: Target) -> Result<()> {
                 (Some(secrets.message(BTreeMap::new())?), (read_only || writable).then_some(read_only));
             let change =
                 apply(session, v1::BackupTarget { secrets, read_only, ..named(session, &name).await? }).await?;
-            session
-                .print("Change", &change, || format!("backup target {name} is changed (revision {})", change.revision));
+            session.print_change(&change, &format!("backup target {name} is changed"));
             Ok(())
         }
         Target::List { stale } => {

@@ -247,7 +247,7 @@ impl Joining<'_> {
             return WaitStatus::Reached(member.clone());
         }
         if !has_it_all {
-            return WaitStatus::NotYet(format!("it has revision {} of {}", status.revision, self.admitted));
+            return WaitStatus::NotYet(format!("it has {} of {} log entries", status.revision, self.admitted));
         }
         not_yet(if status.joint { "the set of voters is being changed" } else { "it has the state and does not vote" })
     }
@@ -464,7 +464,9 @@ mod tests {
         assert!(matches!(joining(4, false).progress(&status), WaitStatus::NotYet(is) if is.contains("does not vote")));
         assert!(matches!(joining(4, true).progress(&status), WaitStatus::Reached(_)));
         let behind = v1::StatusReply { revision: 3, ..status.clone() };
-        assert!(matches!(joining(4, true).progress(&behind), WaitStatus::NotYet(is) if is == "it has revision 3 of 5"));
+        assert!(
+            matches!(joining(4, true).progress(&behind), WaitStatus::NotYet(is) if is == "it has 3 of 5 log entries")
+        );
         status.members[3].role = v1::MemberRole::Voter as i32;
         status.joint = true;
         assert!(matches!(joining(4, false).progress(&status), WaitStatus::NotYet(_)));

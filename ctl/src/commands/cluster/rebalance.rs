@@ -32,7 +32,7 @@ pub async fn run(session: &Session, Rebalance { live_only, abort, planning, wait
     let request = v1::RebalanceRequest { request_id: String::new(), live_only };
     let Some(change) = planning.order(session, request, "rebalance").await? else { return Ok(()) };
     if !wait.or(true) {
-        session.print("Change", &change, || format!("rebalancing has begun (revision {})", change.revision));
+        session.print_change(&change, "rebalancing has begun");
         return Ok(());
     }
     let kinds = ["handover-begun", "handover-aborted", "group-placed", "container-running"];

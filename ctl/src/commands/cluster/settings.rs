@@ -118,7 +118,7 @@ pub async fn settings(session: &Session, wanted: Settings) -> Result<()> {
     };
     if wanted.planning.is_asked_for() {
         if let Some(change) = wanted.planning.act(session, request.into(), "change the settings").await? {
-            session.print("Change", &change, || format!("the settings are changed (revision {})", change.revision));
+            session.print_change(&change, "the settings are changed");
         }
         return Ok(());
     }

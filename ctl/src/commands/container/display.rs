@@ -9,10 +9,11 @@ use crate::commands::health;
 use crate::manifest;
 use crate::output::{cores, dash, facts, memory, table, time, word};
 
-pub(super) fn runs(name: &str, container: &v1::Container) -> String {
+pub(super) fn runs(name: &str, container: &v1::Container, wide: bool) -> String {
     let node = node_of(container).unwrap_or("-");
     let at = addresses(container).map_or(String::new(), |at| format!(", at {at}"));
-    format!("{name} ({}) runs on {node}, epoch {}{at}", container.id, container.epoch)
+    let epoch = if wide { format!(", epoch {}", container.epoch) } else { String::new() };
+    format!("{name} ({}) runs on {node}{epoch}{at}", container.id)
 }
 
 fn addresses(container: &v1::Container) -> Option<String> {
@@ -304,6 +305,12 @@ mod tests {
             ]
         );
         assert!(listed(&[example()], true).contains("250") || listed(&[example()], true).contains("0.25"));
+    }
+
+    #[test]
+    fn a_result_has_the_epoch_only_if_wide() {
+        assert_eq!(runs("web", &example(), false), "web (c12) runs on node-2");
+        assert_eq!(runs("web", &example(), true), "web (c12) runs on node-2, epoch 3");
     }
 
     #[test]

@@ -92,6 +92,8 @@ async fn visit(session: &Session, container: &str, before: &v1::Container, node:
         return Err(anyhow::anyhow!("it runs on {} instead", node_of(&there).unwrap_or("no node")).into());
     }
     let took = began.elapsed().as_millis() as u64;
-    session.print("Container", &there, || format!("{} (moved in {})", runs(&container, &there), time(took)));
+    session.print("Container", &there, || {
+        format!("{} (moved in {})", runs(&container, &there, session.is_wide()), time(took))
+    });
     Ok(there)
 }

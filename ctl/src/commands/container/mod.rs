@@ -408,12 +408,12 @@ async fn create(session: &Session, spec: Spec, desired: v1::DesiredState, wait: 
         let found = running(session, &name, &reference, (reply.revision, 0)).await?;
         template::warn_of_plain_process(session, &found).await;
         let chosen = left_out.chosen(&found.spec.clone().unwrap_or_default());
-        session.print("Container", &found, || runs(&name, &found) + &chosen);
+        session.print("Container", &found, || runs(&name, &found, session.is_wide()) + &chosen);
         return Ok(());
     }
     let chosen = reply.spec.as_ref().map_or(String::new(), |spec| left_out.chosen(spec));
     session.print("CreateContainerReply", &reply, || {
-        format!("{name} is created as {} (revision {}){chosen}", reply.container, reply.revision)
+        format!("{name} is created as {}{}{chosen}", reply.container, session.revision_note(reply.revision))
     });
     Ok(())
 }
@@ -445,7 +445,7 @@ async fn start(session: &Session, Target { container, wait, planning }: Target) 
         return ordered(session, &change, &format!("{container} is being started"));
     }
     let found = running(session, &container, &container, (change.revision, 0)).await?;
-    session.print("Container", &found, || runs(&container, &found));
+    session.print("Container", &found, || runs(&container, &found, session.is_wide()));
     Ok(())
 }
 
@@ -458,7 +458,7 @@ async fn restart(session: &Session, Target { container, wait, planning }: Target
         return ordered(session, &change, &format!("{container} is being restarted"));
     }
     let found = running(session, &container, &container, (change.revision, before.of(&change).epoch + 1)).await?;
-    session.print("Container", &found, || runs(&container, &found));
+    session.print("Container", &found, || runs(&container, &found, session.is_wide()));
     Ok(())
 }
 
@@ -493,7 +493,7 @@ async fn fail_over(session: &Session, Target { container, wait, planning }: Targ
         return ordered(session, &change, &format!("{container} is being moved"));
     }
     let moved = moved(session, &container, &before.of(&change), change.revision).await?;
-    session.print("Container", &moved, || runs(&container, &moved));
+    session.print("Container", &moved, || runs(&container, &moved, session.is_wide()));
     Ok(())
 }
 
@@ -555,7 +555,7 @@ fn awaited(doing: &str, name: &str, reference: &str, from: u64) -> Awaited {
 }
 
 fn ordered(session: &Session, change: &v1::Change, done: &str) -> Result<()> {
-    session.print("Change", change, || format!("{done} (revision {})", change.revision));
+    session.print_change(change, done);
     Ok(())
 }
 

@@ -29,7 +29,7 @@ pub(super) async fn run(session: &Session, target: Target, to: String, method: v
     let events = events_since(session, &container, change.revision).await;
     let last = |kind: &str| events.iter().rfind(|event| event.kind == kind);
     if let Some(lost) = last("memory-lost").filter(|_| method == v1::MoveMethod::Live) {
-        bail!("{}; {}", runs(&container, &moved), lost.text);
+        bail!("{}; {}", runs(&container, &moved, session.is_wide()), lost.text);
     }
     let how = match (last("memory-resumed"), last("memory-lost").or(last("moves-by-restart"))) {
         _ if node_of(&before).is_none() || events.is_empty() => String::new(),
@@ -40,7 +40,7 @@ pub(super) async fn run(session: &Session, target: Target, to: String, method: v
             _ => "\nmoved by restart".to_owned(),
         },
     };
-    session.print("Container", &moved, || runs(&container, &moved) + &how);
+    session.print("Container", &moved, || runs(&container, &moved, session.is_wide()) + &how);
     Ok(())
 }
 

@@ -143,7 +143,7 @@ pub async fn run(session: &Session, asked: Set) -> Result<()> {
     session.print("Change", &change, || {
         let is = if change.changed == Some(false) { "was like that already" } else { "is changed" };
         let later: String = awaited.lines().map(|line| format!("\nat its next start: {line}")).collect();
-        format!("{container} {is} (revision {}){later}", change.revision)
+        format!("{container} {is}{}{later}", session.revision_note(change.revision))
     });
     Ok(())
 }

@@ -226,8 +226,9 @@ async fn begin<R: Ask<Reply = v1::CreateContainerReply>>(
     if !wait.or(true) {
         session.print("CreateContainerReply", &reply, || {
             format!(
-                "{name} is created as {} and gets the data of {source} (revision {})",
-                reply.container, reply.revision
+                "{name} is created as {} and gets the data of {source}{}",
+                reply.container,
+                session.revision_note(reply.revision)
             )
         });
         return Ok(());

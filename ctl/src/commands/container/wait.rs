@@ -39,7 +39,7 @@ pub(super) async fn run(session: &Session, Wait { container, state }: Wait) -> R
     };
     let reply = until(session, &container, state, Instant::now()).await?;
     session.print("WaitContainerReply", &reply, || match &reply.container {
-        Some(found) if state == v1::DesiredState::Running => runs(&container, found),
+        Some(found) if state == v1::DesiredState::Running => runs(&container, found, session.is_wide()),
         Some(_) => format!("{container} is stopped"),
         None => format!("{container} is deleted"),
     });

@@ -68,7 +68,7 @@ pub async fn drain(session: &Session, asked: Drain) -> Result<()> {
         v1::DrainRequest { request_id: String::new(), node: node.clone(), live_only, within_ms: within, at_deadline };
     let Some(change) = planning.order(session, request, &format!("drain {node}")).await? else { return Ok(()) };
     if !wait.or(true) {
-        session.print("Change", &change, || format!("{node} is being drained (revision {})", change.revision));
+        session.print_change(&change, &format!("{node} is being drained"));
         return Ok(());
     }
     let awaited = Awaited {

@@ -211,8 +211,9 @@ pub async fn run(session: &Session, command: Node) -> Result<()> {
             let notes = session.client.ask(question).await.map(|plan| plan.notes).unwrap_or_default();
             if let Some(change) = planning.order(session, request, &doing).await? {
                 let notes: String = notes.iter().map(|note| format!("\nnote: {note}")).collect();
-                session
-                    .print("Change", &change, || format!("{node} is forgotten (revision {}){notes}", change.revision));
+                session.print("Change", &change, || {
+                    format!("{node} is forgotten{}{notes}", session.revision_note(change.revision))
+                });
             }
             Ok(())
         }
@@ -317,7 +318,8 @@ async fn confirm_down(session: &Session, asked: ConfirmDown) -> Result<()> {
         }
     };
     let request = v1::ConfirmDownRequest { request_id: String::new(), node: node.clone(), incarnation, reason };
-    let done = format!("{node}, incarnation {incarnation}, is confirmed down; its containers start elsewhere");
+    let which = if session.is_wide() { format!(", incarnation {incarnation},") } else { String::new() };
+    let done = format!("{node}{which} is confirmed down; its containers start elsewhere");
     session.change(request, &format!("confirm that {node} is down"), &done).await
 }
 

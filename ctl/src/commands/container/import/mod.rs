@@ -91,8 +91,9 @@ pub async fn run(session: &Session, options: Spec, path: &Path, only_plan: bool,
     if !wait.or(true) {
         session.print("CreateContainerReply", &created, || {
             format!(
-                "{name} is created as {} and gets the files of {from} (revision {})",
-                created.container, created.revision
+                "{name} is created as {} and gets the files of {from}{}",
+                created.container,
+                session.revision_note(created.revision)
             )
         });
         return Ok(());

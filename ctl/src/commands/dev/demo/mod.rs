@@ -405,7 +405,7 @@ async fn lose(
                 && !failover_ms.contains_key(&name)
             {
                 let after_ms = (run.first_ns - cut_ns) / 1_000_000;
-                let what = format!("{name} writes again: {}, epoch {}", run.node, run.epoch);
+                let what = format!("{name} writes again on {}", run.node);
                 timeline.push(Step { after_ms, what });
                 failover_ms.insert(name, after_ms);
             }
@@ -431,7 +431,7 @@ async fn bring_back(playground: &mut Playground, client: &Client, machine: &str,
         })
         .await?;
     }
-    progress.line(&format!("{machine} is back: its node is up under a new incarnation, its member follows"));
+    progress.line(&format!("{machine} is back; its node is up, and its member has caught up"));
     Ok(())
 }
 
