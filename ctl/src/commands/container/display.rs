@@ -7,7 +7,7 @@ use proto::v1;
 use super::snapshots;
 use crate::commands::health;
 use crate::manifest;
-use crate::output::{cores, dash, facts, memory, table, time, word};
+use crate::output::{command_line, cores, dash, facts, memory, table, time, word};
 
 pub(super) fn runs(name: &str, container: &v1::Container, wide: bool) -> String {
     let node = node_of(container).unwrap_or("-");
@@ -112,7 +112,7 @@ pub(super) fn shown(container: &v1::Container, volume: Option<v1::VolumeUsage>) 
         ),
         ("addresses", container.addresses.iter().map(address).collect::<Vec<_>>().join("\n")),
         ("ports", spec.ports.iter().map(port).collect::<Vec<_>>().join("\n")),
-        ("command", words(&spec.command)),
+        ("command", command_line(&spec.command)),
         ("user", spec.user().to_owned()),
         ("reserves", format!("{} cpu, {} memory", cores(asks.cpu_millis), memory(asks.memory_bytes))),
         ("io weight", if spec.io_weight == 0 { String::new() } else { spec.io_weight.to_string() }),
@@ -205,18 +205,6 @@ pub(super) fn awaited(container: &v1::Container) -> String {
     let differences = proto::rest::differences(SPEC, runs_as, spec);
     let line = |it: &proto::rest::Difference| manifest::difference(SPEC, &it.field, &it.before, &it.after);
     differences.iter().map(line).collect::<Vec<_>>().join("\n")
-}
-
-/// Returns a command line as it would be typed in a shell.
-fn words(command: &[String]) -> String {
-    let plain = |word: &&String| {
-        !word.is_empty() && word.chars().all(|it| it.is_ascii_alphanumeric() || "-_./:=,@%+".contains(it))
-    };
-    let quoted = |word: &String| match Some(word).filter(plain) {
-        Some(word) => word.clone(),
-        None => format!("'{}'", word.replace('\'', r"'\''")),
-    };
-    command.iter().map(quoted).collect::<Vec<_>>().join(" ")
 }
 
 fn lines(map: &BTreeMap<String, String>) -> String {

@@ -4,6 +4,7 @@ mod cgroups;
 mod counter;
 mod demo;
 mod echo;
+mod env;
 mod machine;
 mod net;
 mod playground;
@@ -43,6 +44,12 @@ pub enum Dev {
     Up {
         #[command(flatten)]
         start: Start,
+    },
+    /// Prints the `export` lines that point a shell at the practice cluster
+    #[command(after_help = "Example: eval \"$(quoratectl dev env)\"")]
+    Env {
+        #[command(flatten)]
+        at: At,
     },
     /// Stops the cluster and all its processes
     Down {
@@ -211,6 +218,7 @@ pub async fn run(format: Format, dev: Dev) -> Result<()> {
             run_demo(if json { Format::Json } else { format }, start, rounds, keep).await
         }
         Dev::Up { start } => up(format, start).await,
+        Dev::Env { at } => env::run(format, &Playground::load(&at.dir)?),
         Dev::Down { at, purge } => {
             let mut playground = Playground::load(&at.dir)?;
             playground.down()?;
@@ -319,7 +327,7 @@ impl Start {
             None => default_dir(),
         };
         if let Ok(mut before) = Playground::load(&dir) {
-            if before.machines.values().any(|machine| machine.root.is_some_and(machine::Root::is_alive)) {
+            if before.is_up() {
                 let next = format!("stop it with `quoratectl dev down --dir {0}`", dir.display());
                 bail!(CliError::refused(format!("a playground is up in {}", dir.display()), next));
             }

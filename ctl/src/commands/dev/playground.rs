@@ -188,6 +188,11 @@ impl Playground {
         json!({ "dir": self.dir, "servers": self.apis(), "machines": machines.collect::<Value>() })
     }
 
+    /// Whether any of its machines is on.
+    pub fn is_up(&self) -> bool {
+        self.machines.values().any(|machine| machine.root.is_some_and(Root::is_alive))
+    }
+
     pub fn apis(&self) -> Vec<String> {
         self.members().map(|(_, member)| member.api.clone()).collect()
     }

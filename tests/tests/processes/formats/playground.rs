@@ -6,7 +6,8 @@ use tests::processes::{Ended, Folder, run};
 use super::{Format, is_plain, is_refused};
 
 /// Commands that succeed, with the keys of their output for programs.
-const DONE: [(&str, &[&str]); 7] = [
+const DONE: [(&str, &[&str]); 8] = [
+    ("dev env", &["environment", "networkNamespace"]),
     ("dev status", &["dir", "machines", "servers"]),
     ("dev pause machine-1 --service agent", &["done", "machine", "service"]),
     ("dev resume node-1 --service agent", &["done", "machine", "service"]),
@@ -75,11 +76,15 @@ fn the_playground_answers_in_every_format() {
     let playground = Playground(Folder::new("formats"));
     for format in Format::ALL {
         is_refused(format, "dev status", &playground.ask(format, "dev status"), 4, "not-found");
+        is_refused(format, "dev env", &playground.ask(format, "dev env"), 4, "not-found");
     }
     let up = playground.ask(Format::Json, "dev up --runtime process --profile relaxed");
     let up = is_done(Format::Json, "dev up", &["dir", "machines", "servers"], &up);
     assert_eq!(up["machines"].as_array().map(Vec::len), Some(4), "{up}");
     assert_eq!(up["machines"][0]["power"], "on", "{up}");
+    let exports = playground.ask(Format::Table, "dev env").out;
+    let first_server = up["servers"][0].as_str().expect("an address");
+    assert!(exports.contains(&format!("\nexport QUORATE_SERVERS={first_server},")), "{exports}");
     for format in Format::ALL {
         for (line, keys) in DONE {
             is_done(format, line, keys, &playground.ask(format, line));
@@ -90,5 +95,6 @@ fn the_playground_answers_in_every_format() {
     }
     for format in Format::ALL {
         is_done(format, DOWN, &["dir", "done"], &playground.ask(format, DOWN));
+        is_refused(format, "dev env", &playground.ask(format, "dev env"), 4, "not-found");
     }
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::playground::{Playground, STORAGE, TEMPLATE, containers, nodes, status, wait_until};
 use super::{recorder, rootfs};
 use crate::client::Client;
-use crate::output::table;
+use crate::output::{shell_word, table};
 use crate::progress::Progress;
 
 /// The containers of the demonstration.
@@ -497,21 +497,26 @@ pub fn how_to_reach(playground: &Playground) -> String {
     let apis = playground.apis();
     let api = apis.first().map(String::as_str).unwrap_or_default();
     let inside = playground.net.map_or(String::new(), |net| format!("nsenter --net={} ", net.path()));
-    if let Some(token) = &playground.token {
-        return format!(
-            "The cluster stays up. Its administrator is:\n\nexport QUORATE_TOKEN={token}\n\n  page  https://{api}/\n  ctl   {inside}quoratectl container list\n  \
-             files {}\n  end   quoratectl dev down --dir {}",
-            playground.dir.display(),
-            playground.dir.display()
-        );
-    }
+    let access = match &playground.token {
+        Some(token) => format!(
+            "The cluster stays up. Its administrator's token is:\n\nexport QUORATE_TOKEN={token}\n\n  \
+             page  https://{api}/\n  \
+             ctl   {inside}quoratectl container list"
+        ),
+        None => format!(
+            "The cluster stays up.\n  \
+             page  http://{api}/\n  \
+             ctl   {inside}quoratectl --server {} container list\n  \
+             REST  {inside}curl http://{api}/v1/containers\n  \
+             gRPC  {api} (reflection is on; service quorate.v1.ContainerService)",
+            apis.join(",")
+        ),
+    };
+    let dir = playground.dir.to_string_lossy();
     format!(
-        "The cluster stays up.\n  page  http://{api}/\n  ctl   {inside}quoratectl --server {} container list\n  REST  {inside}curl \
-         http://{api}/v1/containers\n  gRPC  {api} \
-         (reflection is on; service quorate.v1.ContainerService)\n  files {}\n  end   quoratectl dev down --dir {}",
-        apis.join(","),
-        playground.dir.display(),
-        playground.dir.display()
+        "{access}\n  files {dir}\n  end   quoratectl dev down --dir {}\n\nTo use it from this shell: {}",
+        shell_word(&dir),
+        super::env::eval_line(playground)
     )
 }
 
