@@ -1,6 +1,7 @@
 //! Reads manifests, in YAML or JSON, from any number of files and documents, and remembers the place of each object.
 //! The fields come from the descriptors of the API: none is named here. Described in docs/manifests.
 
+mod difference;
 pub mod schema;
 mod write;
 
@@ -10,10 +11,10 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use prost_reflect::Kind;
 use proto::v1;
-use serde_json::Value;
 
 use crate::errors::CliError;
 use crate::text;
+pub use difference::difference;
 use proto::manifest::read::{self, Fault};
 use proto::manifest::{MANIFEST, is_answered_only, is_bytes, is_millis, words, yaml};
 pub use write::{write, write_short};
@@ -274,21 +275,6 @@ fn lines<'n>(document: &'n yaml::Node, key: &'n str) -> impl Iterator<Item = usi
         _ => &[],
     });
     items.filter(|item| !item.is_empty()).map(|item| item.line)
-}
-
-/// Describes the change of a field in one line, from its path in the API and both values as JSON.
-pub fn difference(message: &str, path: &str, before: &str, after: &str) -> String {
-    format!("{}: {} -> {}", as_written(message, path), value_as_written(path, before), value_as_written(path, after))
-}
-
-/// Returns a value as a manifest has it: `512MiB` for 536870912 in `resources.memory_bytes`.
-fn value_as_written(path: &str, json: &str) -> String {
-    let value: Value = serde_json::from_str(json).unwrap_or(Value::Null);
-    match write::amount(path, &value).unwrap_or(value) {
-        Value::Null => "-".to_owned(),
-        Value::String(text) => text,
-        value => value.to_string(),
-    }
 }
 
 /// Returns a path of the API with the keys of a manifest: `resources.memoryBytes` for `resources.memory_bytes`. Keys
