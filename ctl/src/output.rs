@@ -224,12 +224,7 @@ pub fn part(done: u64, of: u64) -> String {
 
 /// Returns a time for people, from milliseconds: `1.5 s`, `15 min`.
 pub fn time(millis: u64) -> String {
-    match millis {
-        0..1_000 => format!("{millis} ms"),
-        1_000..60_000 => format!("{} s", cores(millis)),
-        _ if millis.is_multiple_of(60_000) => format!("{} min", millis / 60_000),
-        _ => format!("{} min {} s", millis / 60_000, millis % 60_000 / 1_000),
-    }
+    cluster::Span::millis(millis).to_string()
 }
 
 /// Returns a time in UTC to the second; empty for 0, which means that it is not known.

@@ -312,11 +312,10 @@ pub async fn schedule(session: &Session, asked: Schedule) -> Result<()> {
 }
 
 pub(super) fn when(schedule: &v1::BackupSchedule) -> String {
-    let span = |millis| humantime::format_duration(std::time::Duration::from_millis(millis)).to_string();
     let every = |millis: u64| match (millis / 86_400_000, millis % 86_400_000) {
         (1, 0) => "every day".to_owned(),
         (days, 0) => format!("every {days} days"),
-        _ => format!("every {}", span(millis)),
+        _ => format!("every {}", time(millis)),
     };
     let mut text = if schedule.every_ms == 0 { "on request".to_owned() } else { every(schedule.every_ms) };
     let is_weekly = schedule.every_ms.is_multiple_of(7 * 86_400_000);

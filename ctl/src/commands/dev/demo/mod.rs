@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::playground::{Playground, STORAGE, TEMPLATE, containers, nodes, status, wait_until};
 use super::{recorder, rootfs};
 use crate::client::Client;
-use crate::output::{shell_word, table};
+use crate::output::{shell_word, table, time};
 use crate::progress::Progress;
 
 /// The containers of the demonstration.
@@ -157,7 +157,7 @@ impl Report {
         }
         let rows = self.containers.iter().map(|place| {
             let gaps = self.rounds.iter().filter_map(|round| round.failover_ms.get(&place.container));
-            let gaps: Vec<String> = gaps.map(|ms| format!("{ms} ms")).collect();
+            let gaps: Vec<String> = gaps.map(|ms| time(*ms)).collect();
             let gaps = if gaps.is_empty() { "-".to_owned() } else { gaps.join(", ") };
             vec![place.container.clone(), place.node.clone(), format!("e{}", place.epoch), gaps, place.why.clone()]
         });
@@ -414,7 +414,7 @@ async fn lose(
     }
     timeline.sort_by_key(|step| step.after_ms);
     let slowest = failover_ms.values().max().copied().unwrap_or_default();
-    progress.line(&format!("all {} are back after {slowest} ms", moved.len()));
+    progress.line(&format!("all {} are back after {}", moved.len(), time(slowest)));
     wait_running(playground, &client).await?;
     Ok(Round { what, machine: machine.to_owned(), node, leader_lost, failover_ms, timeline })
 }
