@@ -139,7 +139,7 @@ pub fn follow(login: &Token, authorities: &[PublicKey]) -> Result<()> {
 
 /// Replaces the logins. Only their owner can read the file.
 pub fn keep(logins: &[Token]) -> Result<()> {
-    let path = file().context("there is no home folder in which a login could be kept; use QUORATE_TOKEN")?;
+    let path = file().context("there is no home directory in which a login could be kept; use QUORATE_TOKEN")?;
     let what = || format!("write the logins to {}", path.display());
     if let Some(folder) = path.parent() {
         fs::create_dir_all(folder).with_context(what)?;

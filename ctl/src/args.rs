@@ -84,7 +84,7 @@ pub fn since(text: &str) -> Result<u64, String> {
     }
     let text = text.trim_end_matches("UTC").trim_end_matches([' ', 'Z']);
     let time = humantime::parse_rfc3339_weak(&format!("{text}{}", MIDNIGHT.get(text.len()..).unwrap_or_default()));
-    let time = time.map_err(|_| "is no time in UTC, such as '2026-11-22 03:00', and no span, such as 2h")?;
+    let time = time.map_err(|_| "is neither a time in UTC, such as '2026-11-22 03:00', nor a duration, such as 2h")?;
     Ok(time.elapsed().map_err(|_| "is in the future; times are in UTC")?.as_millis() as u64 + 1)
 }
 

@@ -31,7 +31,7 @@ impl IdentityFile {
 
     /// Writes the identity in place of an older one. It is on the disk when this returns.
     pub fn write(mut self, name: &str, reply: &v1::JoinReply) -> Result<()> {
-        let node: u64 = reply.node.trim_start_matches('n').parse().context("the node's id is no number")?;
+        let node: u64 = reply.node.trim_start_matches('n').parse().context("the node's id is not a number")?;
         let key = |certificate: &Vec<u8>| tls::PublicKey::of_certificate(certificate).map(|key| hex::encode(key.0));
         let authorities = reply.authorities.iter().map(key).collect::<Result<Vec<_>, _>>()?;
         let mut identity = serde_json::json!({

@@ -55,14 +55,14 @@ enum Command {
     Login(account::Login),
     /// Forgets the last login on this machine
     Logout(account::Logout),
-    /// Shows as whom this program uses the cluster
+    /// Shows your account and its role
     Whoami,
-    /// Says whether everything is well, and lists what is not, worst first
+    /// Reports the health of the cluster, and lists its problems, worst first
     Status(Monitoring),
     /// Manages accounts: who may use the cluster
     #[command(subcommand)]
     Account(account::Account),
-    /// Manages the cluster: members, settings, quorum, spare capacity
+    /// Manages the cluster: members, settings, quorum, failover capacity
     #[command(subcommand)]
     Cluster(cluster::Cluster),
     /// Enrols a new member, or brings back one that lost data
@@ -71,7 +71,7 @@ enum Command {
     /// Manages the nodes, the machines that run containers
     #[command(subcommand)]
     Node(node::Node),
-    /// Manages templates, the file systems that containers are made from
+    /// Manages templates, the file systems that containers are created from
     #[command(subcommand)]
     Template(template::Template),
     /// Manages storages, the places where containers keep their data
@@ -80,13 +80,13 @@ enum Command {
     /// Manages networks, in which containers have addresses of their own
     #[command(subcommand)]
     Network(network::Network),
-    /// Manages balanced services: one address with many containers behind it
+    /// Manages balanced services: a VIP with containers as its backends
     #[command(subcommand)]
     Service(service::Service),
     /// Manages shared disks: one file system that several containers may hold, one at a time
     #[command(subcommand)]
     Disk(commands::disk::Disk),
-    /// Manages the folders of the nodes that containers may mount, such as the share of a NAS
+    /// Manages folders: directories of the nodes that containers may mount, such as the share of a NAS
     #[command(subcommand)]
     Folder(commands::folder::Folder),
     /// Creates, runs, moves and inspects containers
@@ -95,7 +95,7 @@ enum Command {
     /// Manages resource groups: containers that run on one node, start in order and move as one
     #[command(subcommand)]
     Group(group::Group),
-    /// Makes, lists, verifies and restores backups
+    /// Creates, lists, verifies and restores backups
     #[command(subcommand)]
     Backup(commands::backup::Backup),
     /// Applies a manifest: shows how the cluster differs from it, then changes that
@@ -106,11 +106,11 @@ enum Command {
     Get(apply::Get),
     /// Prints the JSON schema of manifests, for editors
     Schema,
-    /// Checks the cluster: clocks, disks, connections, storages, spare room; takes ten seconds
+    /// Checks the cluster: clocks, disks, connections, storages, failover capacity; takes ten seconds
     Validate(validate::Validate),
     /// Lists the active alarms, worst first
     Alarms(Monitoring),
-    /// Manages notifications: who is told of alarms, by webhook, mail or a program
+    /// Manages notifications of alarms, by webhook, mail or a program
     #[command(subcommand)]
     Notify(commands::notify::Notify),
     /// Lists the events of the cluster, or follows them
@@ -120,7 +120,7 @@ enum Command {
     Operation(commands::operation::Operation),
     /// Packs what a bug report needs into one file, without secrets
     Report(commands::report::Report),
-    /// Runs a cluster of real processes on this machine, to try things out
+    /// Runs a practice cluster of real processes on this machine
     #[command(subcommand)]
     Dev(dev::Dev),
     /// Prints the script that completes commands and names in a shell
@@ -128,7 +128,7 @@ enum Command {
     /// Writes a manual page for each command
     #[command(hide = true)]
     Manual {
-        /// Folder for the pages; created if it is missing
+        /// Directory for the pages; created if it is missing
         folder: PathBuf,
     },
     /// Prints the methods of the API that the commands call, one per line; with -o json also the commands

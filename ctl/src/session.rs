@@ -29,7 +29,7 @@ const ASIDE: Duration = Duration::from_secs(1);
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Global options")]
 pub struct Global {
-    /// Addresses of members, best of all of them; the first that answers leads to the leader [default: those of the last
+    /// Addresses of members, preferably of all; the leader is found through any of them [default: those of the last
     /// login; else the member on this machine]
     #[arg(
         long,
@@ -254,7 +254,7 @@ impl Session {
             () = tokio::time::sleep(patience) => {
                 let is = if now.is_empty() { "no member has answered" } else { &now };
                 let waited = output::time(u64::try_from(patience.as_millis()).unwrap_or(u64::MAX));
-                Err(CliError::late(format!("{what}: not done after {waited}: {is}; the cluster goes on with it"), next).into())
+                Err(CliError::late(format!("{what}: not done after {waited}: {is}; the cluster keeps working on it"), next).into())
             }
         }
     }

@@ -42,7 +42,7 @@ fn decoded(bytes: Vec<u8>) -> Result<String, String> {
     };
     match text.find('\0') {
         None => Ok(text),
-        Some(at) => Err(format!("line {}: it holds zero bytes, so it is no text", line(&text.as_bytes()[..at]))),
+        Some(at) => Err(format!("line {}: it contains NUL bytes, so it is not text", line(&text.as_bytes()[..at]))),
     }
 }
 

@@ -48,7 +48,7 @@ pub enum Account {
     Create {
         /// Name of the account
         account: String,
-        /// What it may do
+        /// Role of the account
         #[arg(long, value_enum, default_value = "viewer")]
         role: Role,
     },
@@ -62,18 +62,18 @@ pub enum Account {
         /// Where the token will be kept, for example the name of the program
         #[arg(long, default_value = "", hide_default_value = true)]
         label: String,
-        /// Time until the token ends [default: never]
+        /// Time until the token expires [default: never]
         #[arg(long, value_name = "TIME", value_parser = args::span)]
         expires: Option<Duration>,
     },
-    /// Ends a token, effective immediately
+    /// Revokes a token, effective immediately
     RemoveToken {
         /// Name of the account
         account: String,
         /// Token, as `account list` shows it
         token: String,
     },
-    /// Removes an account and ends its tokens, effective immediately
+    /// Removes an account and revokes its tokens, effective immediately
     #[command(visible_aliases = ["delete", "rm"])]
     Remove {
         /// Name of the account
@@ -121,12 +121,12 @@ pub async fn run(session: &Session, command: Account) -> Result<()> {
         Account::Token { account, label, expires } => {
             let expires_ms = expires.map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
             let request = v1::CreateTokenRequest { request_id, account: account.clone(), label, expires_ms };
-            let reply = session.client.ask(request).await.with_context(|| format!("make a token for {account}"))?;
+            let reply = session.client.ask(request).await.with_context(|| format!("create a token for {account}"))?;
             session.print("CreateTokenReply", &reply, || reply.token.clone());
             Ok(())
         }
         Account::RemoveToken { account, token } => {
-            let (doing, done) = (format!("remove token {token} of {account}"), format!("token {token} has ended"));
+            let (doing, done) = (format!("remove token {token} of {account}"), format!("token {token} is revoked"));
             session.change(v1::RemoveTokenRequest { request_id, account, token_id: token }, &doing, &done).await
         }
         Account::Remove { account } => {
@@ -188,7 +188,7 @@ pub fn logout(session: &Session, asked: &Logout) -> Result<()> {
         || json!({ "forgotten": forgotten }),
         || match forgotten {
             0 => "there was no login".to_owned(),
-            _ => "the token is forgotten here; `quoratectl account remove-token` ends it everywhere".to_owned(),
+            _ => "the token is forgotten here; `quoratectl account remove-token` revokes it everywhere".to_owned(),
         },
     );
     Ok(())

@@ -148,7 +148,7 @@ pub async fn verify(session: &Session, asked: Verify) -> Result<()> {
 pub async fn repair(session: &Session, Repair { container, disk, keep, accept_data_loss }: Repair) -> Result<()> {
     let (container, disk) = (container.unwrap_or_default(), disk.unwrap_or_default());
     let doing = format!("repair {container}{disk}");
-    let done = format!("{container}{disk} keeps its copy on {keep}; the other copy is being made anew");
+    let done = format!("{container}{disk} keeps its copy on {keep}; the other copy is being rebuilt");
     let request = v1::RepairCopiesRequest { request_id: String::new(), container, disk, keep, accept_data_loss };
     session.change(request, &doing, &done).await
 }

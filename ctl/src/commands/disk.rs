@@ -26,7 +26,7 @@ pub enum Disk {
         /// Whole device that every node sees at this path in /dev/disk/by-id
         #[arg(long, value_name = "PATH", conflicts_with_all = ["storage", "size"])]
         device: Option<String>,
-        /// Make a file system on the device, which destroys what is there
+        /// Create a file system on the device, which destroys what is there
         #[arg(long, conflicts_with = "storage")]
         format: bool,
         /// Sharing mode
@@ -58,14 +58,14 @@ pub enum Disk {
     Show {
         /// Name of the disk
         name: String,
-        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },
     /// Lists the shared disks
     #[command(visible_alias = "ls")]
     List {
-        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },
@@ -83,7 +83,7 @@ pub enum Disk {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Makes its holders let go, and keeps the disk free until `disk move`
+    /// Releases the disk from its holders, and keeps it free until `disk move`
     Free {
         /// Name of the disk
         name: String,
@@ -93,7 +93,7 @@ pub enum Disk {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Copies the image. The copy of a disk in use is as after a power cut, and needs a storage with reflinks
+    /// Copies the image. The copy of a disk in use is crash-consistent, and needs a storage with reflinks
     Snapshot(Snapshot),
     /// Replaces the content of a free disk by a snapshot
     Restore(Snapshot),

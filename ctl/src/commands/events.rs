@@ -15,7 +15,7 @@ pub struct Events {
     /// First revision to print [default: the oldest that is kept; with --follow, the next one]
     #[arg(long, value_name = "REVISION")]
     from: Option<u64>,
-    /// Only events of this last span, for example 2h, or from this time in UTC, for example '2026-11-22 03:00'
+    /// Only events of this recent period, for example 2h, or from this time in UTC, for example '2026-11-22 03:00'
     #[arg(long, value_name = "TIME", value_parser = crate::args::since, conflicts_with = "from")]
     since: Option<u64>,
     /// Only the newest events, at most 1000
@@ -30,7 +30,7 @@ pub struct Events {
     /// Only events of these kinds, for example node-fenced
     #[arg(long, value_name = "KIND,…", value_delimiter = ',')]
     kind: Vec<String>,
-    /// Answer from the state of the member that is asked, which may be old; works without a majority
+    /// Read the local state of one member, which may be outdated; works without a majority
     #[arg(long, conflicts_with = "follow")]
     stale: bool,
 }

@@ -9,7 +9,7 @@ use crate::session::Session;
 
 #[derive(Subcommand)]
 pub enum Folder {
-    /// Registers a folder that nodes have at the same path; operators can then mount it with --folder
+    /// Registers a directory that nodes have at the same path as a folder; operators can then mount it with --folder
     #[command(after_help = "Example: quoratectl folder add media /mnt/nas/media --mount-point /mnt/nas")]
     #[command(visible_alias = "create")]
     Add {
@@ -17,8 +17,8 @@ pub enum Folder {
         name: String,
         /// Absolute path on the nodes
         path: String,
-        /// The path or a folder above it. A node on which nothing is mounted there lacks the folder; / suits a plain
-        /// folder [default: the path]
+        /// Mount point that a node must have to offer the folder: the path or a directory above it; / for a plain
+        /// directory [default: the path]
         #[arg(long, value_name = "PATH")]
         mount_point: Option<String>,
         /// Let no container write there
@@ -28,7 +28,7 @@ pub enum Folder {
     /// Lists the folders, with the nodes that lack them
     #[command(visible_alias = "ls")]
     List {
-        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },

@@ -22,7 +22,7 @@ pub enum Group {
     /// Lists the groups
     #[command(visible_alias = "ls")]
     List {
-        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },
@@ -31,7 +31,7 @@ pub enum Group {
     Show {
         /// Name of the group
         group: String,
-        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },
@@ -77,7 +77,7 @@ pub struct Spec {
     /// Let a failback restart the members; a group of several needs this for any failback
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     failback_by_restart: Option<bool>,
-    /// Time for which its home must have been well before a failback [default: 10m]
+    /// Time for which its home must have been healthy before a failback [default: 10m]
     #[arg(long, value_name = "TIME", value_parser = args::millis)]
     failback_after: Option<u64>,
 }
@@ -154,7 +154,7 @@ pub async fn run(session: &Session, command: Group) -> Result<()> {
             let change = planning.order(session, request, &format!("move group {group}")).await?;
             match follow(session, &group, change, "moving", wait.or(true)).await? {
                 Some(now) if now.node != now.home => {
-                    bail!("group {group} runs on {} instead; `quoratectl group show {group}` says why", now.node)
+                    bail!("group {group} runs on {} instead; `quoratectl group show {group}` shows why", now.node)
                 }
                 _ => Ok(()),
             }
@@ -168,7 +168,7 @@ pub async fn run(session: &Session, command: Group) -> Result<()> {
 
 async fn get(session: &Session, group: &str) -> Result<v1::Group> {
     let request = v1::GetGroupRequest { group: group.to_owned(), ..Default::default() };
-    Ok(session.client.ask(request).await.with_context(|| format!("look at group {group}"))?.group.unwrap_or_default())
+    Ok(session.client.ask(request).await.with_context(|| format!("read group {group}"))?.group.unwrap_or_default())
 }
 
 /// Prints that `change` was made, or waits until the group has come to rest and returns it. Without a change there was
@@ -188,7 +188,7 @@ async fn follow(
     let kinds = ["group-placed", "group-member-ready", "container-stop-ordered"].map(str::to_owned).into();
     let awaited = Awaited {
         what: format!("{doing} group {group}"),
-        next: format!("`quoratectl group show {group}` says what it waits for"),
+        next: format!("`quoratectl group show {group}` shows what it waits for"),
         patience: PATIENCE,
         from: change.revision,
         about: v1::EventFilter { kinds, ..v1::EventFilter::default() },
@@ -197,7 +197,7 @@ async fn follow(
         use v1::GroupState::{Empty, Held, PartlyRunning, Running, Stopped};
         let now = get(session, group).await?;
         match now.state() {
-            Held => bail!("group {group} is held; `quoratectl group show {group}` says why"),
+            Held => bail!("group {group} is held; `quoratectl group show {group}` shows why"),
             Empty | PartlyRunning | Running | Stopped => Ok(WaitStatus::Reached(now)),
             _ => Ok(WaitStatus::NotYet(format!("{}, {} ready", state(&now), ready(&now)))),
         }
@@ -231,7 +231,7 @@ fn shown(group: &v1::Group) -> String {
     let by_restart = if spec.failback_by_restart { ", also by restart" } else { "" };
     let after = spec
         .failback_after_ms
-        .map_or_else(String::new, |after| format!(", once its home was well for {}", time(after)));
+        .map_or_else(String::new, |after| format!(", once its home was healthy for {}", time(after)));
     let text = facts(&[
         ("name", spec.name),
         ("state", state(group)),

@@ -8,18 +8,18 @@ use crate::output::time;
 
 #[derive(Args, Debug, Clone, Default)]
 pub struct Probes {
-    /// Probe that must pass while the container runs: `http:PORT/PATH`, `tcp:PORT`, `ping`, `exec:PROGRAM ARGUMENTS`
-    /// (exit code 0 passes) or `boot` (systemd did not end in rescue or emergency mode; always on). May be repeated
-    /// [default: none; a container that ends is noticed without a probe]
+    /// Health check that must pass while the container runs: `http:PORT/PATH`, `tcp:PORT`, `ping`, `exec:PROGRAM
+    /// ARGUMENTS` (exit code 0 passes) or `boot` (systemd did not end in rescue or emergency mode; always on). May be
+    /// repeated [default: none; a container that ends is noticed without a health check]
     #[arg(long = "probe", value_name = "PROBE", value_parser = probe)]
     probes: Vec<v1::Probe>,
-    /// Interval of the probes [default: from the cluster's settings]
+    /// Interval of the health checks [default: from the cluster's settings]
     #[arg(long, value_name = "TIME", value_parser = args::millis, requires = "probes")]
     probe_every: Option<u64>,
-    /// Time limit of a probe [default: from the cluster's settings]
+    /// Time limit of a health check [default: from the cluster's settings]
     #[arg(long, value_name = "TIME", value_parser = args::millis, requires = "probes")]
     probe_timeout: Option<u64>,
-    /// Time after a start in which failed probes do not count [default: from the cluster's settings]
+    /// Time after a start in which failed health checks do not count [default: from the cluster's settings]
     #[arg(long, value_name = "TIME", value_parser = args::millis)]
     probe_grace: Option<u64>,
     /// Number of failures in a row that make the container unhealthy [default: from the cluster's settings]
@@ -71,7 +71,9 @@ fn probe(text: &str) -> Result<v1::Probe, String> {
         None if text == "ping" => What::Ping(v1::PingProbe {}),
         None if text == "boot" => What::Boot(v1::BootProbe {}),
         _ => {
-            return Err("is not a probe; use http:PORT/PATH, tcp:PORT, ping, boot or exec:PROGRAM ARGUMENTS".to_owned());
+            return Err(
+                "is not a health check; use http:PORT/PATH, tcp:PORT, ping, boot or exec:PROGRAM ARGUMENTS".to_owned()
+            );
         }
     };
     Ok(v1::Probe { what: Some(what), ..v1::Probe::default() })
@@ -88,7 +90,7 @@ pub fn describe(health: &v1::HealthPolicy) -> String {
             Some(What::Http(http)) => format!("http:{}{}", http.port, http.path),
             Some(What::Ping(_)) => "ping".to_owned(),
             Some(What::Boot(_)) => "boot".to_owned(),
-            None => "a probe that this version does not know".to_owned(),
+            None => "a health check that this version does not know".to_owned(),
         };
         let every = probe.every_ms.map_or(String::new(), |it| format!(" every {}", time(it)));
         let within = probe.timeout_ms.map_or(String::new(), |it| format!(" within {}", time(it)));

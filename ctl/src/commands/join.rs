@@ -51,7 +51,7 @@ pub struct Join {
     /// File with the token, which is deleted once the machine has joined
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
     token_file: Option<PathBuf>,
-    /// Be only one of the two
+    /// Join only as a member, or only as a node
     #[arg(long, value_enum)]
     only: Option<Only>,
     /// Join although a check of this machine fails, as `quoratectl validate --local` shows them, or its clock is wrong
@@ -77,7 +77,8 @@ pub struct Machine {
     /// Name shared by machines that fail together, for example a rack or a site [default: a domain of its own]
     #[arg(long, default_value = "", hide_default_value = true)]
     failure_domain: String,
-    /// Draw a new secret for the node, because somebody else may have seen the old one; needs a token made with `--for`
+    /// Generate a new secret for the node, because somebody else may have seen the old one; needs a token made with
+    /// `--for`
     #[arg(long)]
     new_secret: bool,
     /// Identity file of the agent on this machine
@@ -86,7 +87,7 @@ pub struct Machine {
     /// Socket of the member on this machine
     #[arg(long, value_name = "PATH", env = "QUORATE_SOCKET", default_value = SOCKET, hide = true)]
     socket: PathBuf,
-    /// Leave the start of the agent to somebody else
+    /// Do not start the agent
     #[arg(long, hide = true)]
     no_start: bool,
 }
@@ -147,7 +148,7 @@ async fn check(machine: &Machine, runs_containers: bool) -> Result<()> {
     if text.is_empty() {
         return Ok(());
     }
-    let next = "mend that, or join nevertheless with --force";
+    let next = "fix that, or join anyway with --force";
     Err(CliError::refused(format!("this machine is not fit for a cluster: {}", text.join("; ")), next).into())
 }
 
@@ -339,7 +340,7 @@ async fn is_of(own: &Client, token: &Token, status: &v1::StatusReply) -> Result<
     }
     let text = format!("this machine is a member of another cluster already: {}", status.cluster_name);
     let problem = Problem::new(Code::FailedPrecondition, "has-cluster", text).hint(
-        "remove it there with `quoratectl cluster remove-member`, then stop `quorated` and empty its data folder",
+        "remove it there with `quoratectl cluster remove-member`, then stop `quorated` and empty its data directory",
     );
     Err(Failure::from(problem).into())
 }
@@ -434,6 +435,6 @@ fn start_agent(is_new: bool) -> Result<()> {
         return Ok(());
     }
     Err(Problem::new(Code::Internal, "agent-not-started", "systemctl could not start the agent")
-        .hint("`journalctl -u quorate-agent` says why")
+        .hint("`journalctl -u quorate-agent` shows why")
         .into())
 }

@@ -21,7 +21,7 @@ pub enum Network {
         #[command(flatten)]
         plan: NetworkOptions,
     },
-    /// Changes the name servers of a network, or whether it is the default
+    /// Changes the DNS servers of a network, or whether it is the default
     #[command(group = clap::ArgGroup::new("changes").required(true).multiple(true))]
     Set {
         /// Name of the network
@@ -46,14 +46,14 @@ pub enum Network {
     Show {
         /// Name of the network
         name: String,
-        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },
     /// Lists the networks
     #[command(visible_alias = "ls")]
     List {
-        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },
@@ -68,7 +68,7 @@ pub enum Network {
 #[derive(Args)]
 pub struct NetworkOptions {
     /// Address range, for example 10.78.0.0/16; it must not overlap other networks [default with --dhcp: what the
-    /// server says, with its gateway and name servers]
+    /// server offers, with its gateway and DNS servers]
     #[arg(long, value_name = "ADDRESS/BITS", required_unless_present = "dhcp")]
     subnet: Option<String>,
     /// Use the network for heartbeats and data transfers instead of containers; each node needs an interface in it
@@ -87,7 +87,7 @@ pub struct NetworkOptions {
     /// VLAN tag with which its frames leave through the uplink of the bridge [default: none]
     #[arg(long, value_name = "TAG", value_parser = clap::value_parser!(u32).range(1..=4094))]
     vlan: Option<u32>,
-    /// Default gateway of the containers; it may lie outside the subnet [default: none]
+    /// Default gateway of the containers; it may be outside the subnet [default: none]
     #[arg(long, value_name = "ADDRESS")]
     gateway: Option<String>,
     /// DNS servers of the containers, at most 3 [default: those of the node]

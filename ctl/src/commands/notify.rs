@@ -35,7 +35,7 @@ pub enum Notify {
 
 #[derive(Args)]
 pub struct Read {
-    /// Answer from the state of the member that is asked, which may be old; works without a majority
+    /// Read the local state of one member, which may be outdated; works without a majority
     #[arg(long)]
     stale: bool,
 }

@@ -69,7 +69,7 @@ pub async fn run(session: &Session, command: Operation) -> Result<()> {
 
 async fn get(session: &Session, id: &str, wait_ms: u64) -> Result<v1::Operation> {
     let request = v1::GetOperationRequest { operation: id.to_owned(), wait_ms };
-    session.client.ask(request).await.with_context(|| format!("look at operation {id}"))
+    session.client.ask(request).await.with_context(|| format!("read operation {id}"))
 }
 
 async fn until_ended(session: &Session, id: &str) -> Result<v1::Operation> {
@@ -85,7 +85,7 @@ async fn until_ended(session: &Session, id: &str) -> Result<v1::Operation> {
             progress.step(&line);
             shown.clone_from(&line);
         }
-        let late = CliError::late(format!("{line}; the cluster goes on with it"), "");
+        let late = CliError::late(format!("{line}; the cluster keeps working on it"), "");
         ensure!(began.elapsed() < session.patience().unwrap_or(UNLIMITED), late);
     }
 }

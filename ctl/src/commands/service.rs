@@ -15,18 +15,18 @@ const BUCKETS: u32 = 1_024;
 
 #[derive(Subcommand)]
 pub enum Service {
-    /// Creates a service, and waits until nodes receive its addresses
+    /// Creates a service, and waits until nodes receive its VIPs
     #[command(after_help = "Example: quoratectl service add web --address lan=10.78.0.80 --port 443 --port 53/udp")]
     #[command(visible_alias = "create")]
     Add {
         /// Name of the service
         name: String,
-        /// Network of the service, a fixed address, or both: lan, 10.78.0.80 or lan=10.78.0.80; up to 4 times
+        /// Network of the service, a fixed VIP, or both: lan, 10.78.0.80 or lan=10.78.0.80; up to 4 times
         #[arg(long = "address", value_name = "NETWORK[=ADDRESS]", required = true, value_parser = args::attachment)]
         addresses: Vec<v1::NetworkAttachment>,
         #[arg(long = "port", value_name = RULE, required = true, value_parser = rule, help = RULE_HELP)]
         rules: Vec<v1::PortRule>,
-        /// Longest wait for the connections of a member that is stopped, moved or taken out; 0 for none [default: 60s]
+        /// Longest wait for the connections of a backend that is stopped, moved or taken out; 0 for none [default: 60s]
         #[arg(long, value_name = "TIME", value_parser = args::millis)]
         drain: Option<u64>,
         #[command(flatten)]
@@ -41,35 +41,35 @@ pub enum Service {
         /// of its ports
         #[arg(long = "port", value_name = RULE, group = "change", value_parser = rule)]
         rules: Vec<v1::PortRule>,
-        /// Longest wait for the connections of a member that is stopped, moved or taken out; 0 for none
+        /// Longest wait for the connections of a backend that is stopped, moved or taken out; 0 for none
         #[arg(long, value_name = "TIME", group = "change", value_parser = args::millis)]
         drain: Option<u64>,
     },
-    /// Shows a service: its addresses, the nodes that receive them, and what each member gets and why
+    /// Shows a service: its VIPs, the nodes that receive them, and what each backend gets and why
     Show {
         /// Name of the service
         name: String,
-        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },
     /// Lists the services
     #[command(visible_alias = "ls")]
     List {
-        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },
-    /// Shows connections, packets and bytes of each member
+    /// Shows connections, packets and bytes of each backend
     Stats {
         /// Name of the service
         name: String,
     },
-    /// Makes a container a member, or changes its weight or rank, effective immediately
+    /// Makes a container a backend, or changes its weight or rank, effective immediately
     Join {
         #[command(flatten)]
         member: Member,
-        /// Share of new connections relative to the other members, from 0 to 100 [default: as before, or 50]
+        /// Share of new connections relative to the other backends, from 0 to 100 [default: as before, or 50]
         #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(0..=100))]
         weight: Option<u32>,
         /// Place in the order for rules of mode first, from 1 to 100, lowest first [default: as before, or 50]
@@ -84,7 +84,7 @@ pub enum Service {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Sends no new connections to a member until `service resume`. Open ones go on without a time limit
+    /// Sends no new connections to a backend until `service resume`. Open ones go on without a time limit
     #[command(mut_args(crate::session::returns_at_once))]
     Drain {
         #[command(flatten)]
@@ -92,11 +92,11 @@ pub enum Service {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Sends new connections to a drained member again
+    /// Sends new connections to a drained backend again
     Resume(Member),
-    /// Stops waiting for the connections of a member that is being stopped or moved, or has been taken out
+    /// Stops waiting for the connections of a backend that is being stopped or moved, or has been taken out
     EndDrain(Member),
-    /// Removes a service that has no members, and frees its addresses
+    /// Removes a service that has no backends, and frees its VIPs
     #[command(visible_aliases = ["delete", "rm"])]
     Remove {
         /// Name of the service
@@ -114,8 +114,8 @@ pub struct Member {
 
 const RULE: &str = "PORT[-PORT][/udp][,OPTION…]";
 const RULE_HELP: &str = "Port or range to balance, for example 443, 53/udp or 8000-8099,affinity=client; up to 16 times. \
-    Options: mode=spread (by weight; the default), mode=first (the ready member of lowest rank), mode=drop; \
-    affinity=connection (the default), affinity=client (one member for each address), affinity=network (for each /24 or /64)";
+    Options: mode=spread (by weight; the default), mode=first (the ready backend of lowest rank), mode=drop; \
+    affinity=connection (the default), affinity=client (one backend for each client address), affinity=network (for each /24 or /64)";
 
 /// Parses a rule: `443`, `53/udp`, `8000-8099/tcp,affinity=client`, `5432,mode=first`.
 fn rule(text: &str) -> Result<v1::PortRule, String> {
@@ -227,7 +227,7 @@ pub async fn run(session: &Session, command: Service) -> Result<()> {
         }
         Service::Join { member: Member { service, container }, weight, rank } => {
             let (doing, done) =
-                (format!("join {container} to {service}"), format!("{container} is a member of {service}"));
+                (format!("join {container} to {service}"), format!("{container} is a backend of {service}"));
             session.change(v1::JoinServiceRequest { request_id, service, container, weight, rank }, &doing, &done).await
         }
         Service::Part { member, wait } => {
@@ -271,8 +271,8 @@ async fn get(session: &Session, name: &str) -> Result<v1::Service> {
 /// Prints a new service, once each address is received or has a fault. Errs if no node has its network.
 async fn added(session: &Session, name: &str, change: v1::Change, wait: Wait) -> Result<()> {
     let awaited = Awaited {
-        what: format!("waiting until nodes receive the addresses of {name}"),
-        next: format!("`quoratectl service show {name}` says why none does"),
+        what: format!("waiting until nodes receive the VIPs of {name}"),
+        next: format!("`quoratectl service show {name}` shows why none does"),
         patience: PATIENCE,
         from: change.revision,
         about: v1::EventFilter { kinds: vec!["address-moved".into(), "address-failed".into()], ..Default::default() },
@@ -340,7 +340,7 @@ fn shown(service: &v1::Service) -> String {
         ("table", format!("version {}{}", service.table_version, if service.settled { "" } else { ", changing" })),
     ]);
     if service.members.is_empty() {
-        return format!("{head}\nno members; `quoratectl container run … --service {}` adds one", service.name);
+        return format!("{head}\nno backends; `quoratectl container run … --service {}` adds one", service.name);
     }
     let row = |it: &v1::ServiceMember| {
         vec![

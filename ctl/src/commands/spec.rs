@@ -25,7 +25,7 @@ pub struct Spec {
 
 #[derive(Args, Debug)]
 pub struct Options {
-    /// Template to make it from, or its name in the catalogue, for example debian/13 [default: the only OS template]
+    /// Template to create it from, or its name in the catalogue, for example debian/13 [default: the only OS template]
     #[arg(long, value_name = "NAME")]
     template: Option<String>,
     /// Application template to lay over the template; may be repeated, later ones cover earlier ones
@@ -42,8 +42,8 @@ pub struct Options {
     /// may be repeated
     #[arg(long = "publish", value_name = "PORT:PORT[/udp]", value_parser = args::forward)]
     ports: Vec<v1::PortForward>,
-    /// Balanced service to be a member of, for example web or web,weight=80,rank=1; may be repeated. It needs --network
-    /// for each network of the service
+    /// Balanced service to be a backend of, for example web or web,weight=80,rank=1; may be repeated. It needs
+    /// --network for each network of the service
     #[arg(long = "service", value_name = "NAME[,OPTION…]", value_parser = super::service::part)]
     services: Vec<v1::MemberOf>,
     #[command(flatten)]
@@ -66,7 +66,7 @@ pub struct Options {
     /// Maximum number of processes and threads, from 64 to 4194304 [default: 4096]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(64..=4_194_304))]
     pids_max: Option<u32>,
-    /// Map its users to unprivileged users of the node, so that its root is not root there
+    /// Run it as an unprivileged container, in a user namespace, so that its root is not root on the node
     #[arg(long)]
     user_namespace: bool,
     /// Rights of its root [default: system if it runs the init of its template, else program]
@@ -85,7 +85,7 @@ pub struct Options {
     /// Annotation, a free note that programs and people can read; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = args::pair)]
     annotation: Vec<(String, String)>,
-    /// Protection when nodes are lost and room is short [default: guaranteed]
+    /// Protection when nodes are lost and capacity is short [default: guaranteed]
     #[arg(long, value_enum)]
     class: Option<Class>,
     /// Order of recovery within its class, from 0 to 1000, highest first; 0 is never started automatically [default:
@@ -98,8 +98,7 @@ pub struct Options {
     /// Nodes that it prefers, all equally; may be repeated for the next best nodes
     #[arg(long, value_name = "NODE,…", value_parser = args::tier)]
     preferred_owner: Vec<v1::OwnerTier>,
-    /// Keep it on another node, and in another failure domain, than containers of the same group, if possible; may be
-    /// repeated
+    /// Anti-affinity group: avoid the nodes and failure domains of its other containers, if possible; may be repeated
     #[arg(long, value_name = "GROUP")]
     apart: Vec<String>,
     /// Like --apart, but wait for a free node rather than share one; may be repeated
@@ -111,7 +110,7 @@ pub struct Options {
     /// Members of its group that must be ready before it starts, for example db or 'db & (cache-1 | cache-2)'
     #[arg(long, value_name = "MEMBERS", requires = "group")]
     after: Option<String>,
-    /// Leave its group where it is when this container fails or finds no room there
+    /// Leave its group where it is when this container fails or finds no capacity there
     #[arg(long, requires = "group")]
     optional: bool,
     /// When to restart it on its node after it ended: always, on-failure or never, optionally with a limit such as
@@ -131,13 +130,13 @@ pub struct Options {
     /// Planned moves that it allows, such as those of a drain [default: any]
     #[arg(long, value_enum)]
     moves: Option<Moves>,
-    /// Longest pause of a live move [default: that of `cluster settings --pause-max`]
+    /// Longest pause of a live migration [default: that of `cluster settings --pause-max`]
     #[arg(long, value_name = "TIME", value_parser = args::positive_millis)]
     pause_max: Option<u64>,
     /// Time between the stop signal and the kill [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = args::millis)]
     stop_grace: Option<u64>,
-    /// Signal that asks its program to end, for example SIGINT [default: that of its image, else SIGTERM]
+    /// Signal that asks its program to stop, for example SIGINT [default: that of its image, else SIGTERM]
     #[arg(long, value_name = "SIGNAL")]
     stop_signal: Option<String>,
     /// User of its program, optionally with a group, by the names or numbers in the container [default: that of its image,
@@ -186,9 +185,10 @@ impl LeftOut {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum Class {
-    /// Is started on another node when its node is lost; room for that can be kept free (`cluster settings --tolerate`)
+    /// Is started on another node when its node is lost; failover capacity can be reserved for that (`cluster settings
+    /// --tolerate`)
     Guaranteed,
-    /// Is started on another node if the guaranteed containers leave room
+    /// Is started on another node if the guaranteed containers leave capacity
     BestEffort,
     /// Is never started on another node
     None,
@@ -357,7 +357,7 @@ fn keys(file: &Path) -> Result<Vec<String>> {
         let at_line = |problem| CliError::usage(format!("line {number} of {} {problem}", file.display()));
         keys.push(proto::ssh_keys::checked(line).map_err(at_line)?);
     }
-    if keys.is_empty() { wrong("holds no key; `ssh-keygen` makes one") } else { Ok(keys) }
+    if keys.is_empty() { wrong("holds no key; `ssh-keygen` creates one") } else { Ok(keys) }
 }
 
 #[cfg(test)]

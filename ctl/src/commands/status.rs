@@ -11,7 +11,7 @@ use crate::session::Session;
 
 #[derive(Args, Clone, Copy)]
 pub struct Monitoring {
-    /// End with code 1 for a warning, 2 for critical trouble and 3 without an answer, as checks of Nagios do
+    /// Exit with code 1 for a warning, 2 for critical trouble and 3 without an answer, as checks of Nagios do
     #[arg(long)]
     exit_code: bool,
 }
@@ -32,7 +32,8 @@ impl Monitoring {
 }
 
 pub async fn run(session: &Session) -> Result<v1::Severity> {
-    let overview = session.client.ask(v1::OverviewRequest::default()).await.context("look at the cluster")?;
+    let overview =
+        session.client.ask(v1::OverviewRequest::default()).await.context("read the status of the cluster")?;
     let v1::Verdict { tone, headline, detail, findings } =
         overview.verdict.clone().unwrap_or_else(|| of_older_member(overview));
     let programs = || {

@@ -41,14 +41,14 @@ pub enum Storage {
     Show {
         /// Name of the storage
         name: String,
-        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },
     /// Lists the storages
     #[command(visible_alias = "ls")]
     List {
-        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },
@@ -69,16 +69,16 @@ pub enum Storage {
         /// Verify each mirrored volume at this interval, or `never` [default: 30d]
         #[arg(long, value_name = "TIME", value_parser = interval, group = "settings")]
         verify_every: Option<u64>,
-        /// Make a copy anew on another node after its own has been away, or its disk has failed, for this time
+        /// Rebuild a copy on another node after its own has been away, or its disk has failed, for this time
         #[arg(long, value_name = "TIME", value_parser = args::positive_millis, group = "settings")]
         replace_after: Option<u64>,
         /// Let the sizes of the volumes add up to more than the storage holds [default: on]
         #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true, group = "settings")]
         overcommit: Option<bool>,
     },
-    /// Compares the two copies of mirrored volumes while they are in use, and ends with 1 if it finds damage
+    /// Compares the two copies of mirrored volumes while they are in use, and exits with 1 if it finds damage
     Verify(copies::Verify),
-    /// Keeps one node's version of the damaged blocks of a mirrored volume, and makes the other copy anew
+    /// Keeps one node's version of the damaged blocks of a mirrored volume, and rebuilds the other copy
     Repair(copies::Repair),
     /// Makes a copy of a mirrored volume the only current one, although it may lack writes
     #[command(group = clap::ArgGroup::new("volume").required(true))]
@@ -92,7 +92,7 @@ pub enum Storage {
         /// The node that has the copy
         #[arg(long)]
         node: String,
-        /// Every write that this copy lacks is lost for good, even if it was acknowledged
+        /// Every write that this copy lacks is lost permanently, even if it was acknowledged
         #[arg(long, required = true)]
         accept_data_loss: bool,
     },
@@ -102,11 +102,11 @@ pub enum Storage {
     Leftovers {
         /// Name of the storage
         name: String,
-        /// Node that looks [default: any that can use the storage; required for the kinds local and mirror]
+        /// Node that lists them [default: any that can use the storage; required for the kinds local and mirror]
         #[arg(long, default_value = "", hide_default_value = true)]
         node: String,
     },
-    /// Deletes the data and snapshots of deleted containers for good
+    /// Deletes the data and snapshots of deleted containers permanently
     Discard {
         /// Name of the storage
         name: String,
@@ -136,8 +136,8 @@ pub struct StorageOptions {
     /// With --mirror: each volume gets a TCP port from here on [default: 20000]
     #[arg(long, value_name = "PORT", conflicts_with_all = ["directory", "local", "images", "rbd"])]
     first_port: Option<u16>,
-    /// With --mirror: time after which a copy whose node is away, or whose disk has failed, is made anew on another
-    /// node [default: 30m]
+    /// With --mirror: time after which a copy whose node is away, or whose disk has failed, is rebuilt on another node
+    /// [default: 30m]
     #[arg(long, value_name = "TIME", value_parser = args::positive_millis, conflicts_with_all = ["directory", "local", "images", "rbd"])]
     replace_after: Option<u64>,
     /// With --rbd: the user of Ceph whose key every node has [default: quorate]
@@ -151,17 +151,17 @@ pub struct StorageOptions {
 #[derive(Args)]
 #[group(required = true, multiple = false)]
 struct Folder {
-    /// Folder that every node has at this absolute path; programs keep plain files there. On NFS use --loop
+    /// Directory that every node has at this absolute path; programs keep plain files there. On NFS use --loop
     #[arg(long, value_name = "PATH")]
     directory: Option<String>,
-    /// Folder on the disks of each node, at this absolute path; containers there never fail over to another node
+    /// Directory on the disks of each node, at this absolute path; containers there never fail over to another node
     #[arg(long, value_name = "PATH")]
     local: Option<String>,
-    /// Folder that every node has at this absolute path; the data of each container is an ext4 file system in a file
+    /// Directory that every node has at this absolute path; the data of each container is an ext4 file system in a file
     /// there. For NFS, and to limit the size of each container's data
     #[arg(long = "loop", id = "images", value_name = "PATH")]
     images: Option<String>,
-    /// Folder on the disks of each node, at this absolute path; each container has two copies on two nodes. Needs
+    /// Directory on the disks of each node, at this absolute path; each container has two copies on two nodes. Needs
     /// drbd-utils
     #[arg(long, value_name = "PATH")]
     mirror: Option<String>,
@@ -332,7 +332,7 @@ fn left(leftovers: &[v1::Leftover], more: bool) -> String {
 /// Describes in a line what a node reports about a storage.
 pub fn seen(found: &v1::StorageFinding) -> String {
     if found.fault == cluster::StorageFinding::POOL_FULL {
-        return "full: writes wait for room in the pool".to_owned();
+        return "full: writes wait for space in the pool".to_owned();
     } else if !found.usable {
         return format!("lost: {}", found.fault);
     }
@@ -349,7 +349,7 @@ pub fn seen(found: &v1::StorageFinding) -> String {
         words.push(format!("a write takes {}", time(found.latency_ms)));
     }
     if !matches!(found.areas(), v1::AreaMethod::Unspecified | v1::AreaMethod::Unknown) {
-        words.push(format!("areas by {}", word(found.areas().as_str_name(), "AREA_METHOD_")));
+        words.push(format!("volumes by {}", word(found.areas().as_str_name(), "AREA_METHOD_")));
     }
     words.join(", ")
 }

@@ -57,7 +57,7 @@ impl Upload {
             let written = upload.write(session, &what, 0, tar.stdout.take().expect("it is piped")).await;
             let ended = tar.wait()?;
             written?;
-            let next = "stop whatever writes to the folder, and run this as root with GNU tar";
+            let next = "stop whatever writes to the directory, and run this as root with GNU tar";
             ensure!(ended.success(), CliError::refused("tar could not read all files as they are", next));
             Ok(())
         };

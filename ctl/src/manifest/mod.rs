@@ -133,7 +133,7 @@ fn files(paths: &[PathBuf]) -> Result<Vec<PathBuf>> {
             files.push(path.clone());
             continue;
         }
-        let what = || format!("look into {}", path.display());
+        let what = || format!("list {}", path.display());
         let entries = std::fs::read_dir(path).with_context(what)?.collect::<Result<Vec<_>, _>>().with_context(what)?;
         let is_manifest = |path: &PathBuf| {
             let extension = path.extension().and_then(|it| it.to_str()).unwrap_or_default().to_ascii_lowercase();

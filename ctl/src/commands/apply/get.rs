@@ -22,7 +22,7 @@ pub struct Get {
     /// Use short keys, such as memory and cpu, and leave out defaults
     #[arg(long)]
     short: bool,
-    /// Answer from the state of the member that is asked, which may be old; works without a majority
+    /// Read the local state of one member, which may be outdated; works without a majority
     #[arg(long)]
     stale: bool,
 }

@@ -40,7 +40,7 @@ const DIFFERS: i32 = 7;
 
 #[derive(Args)]
 pub struct Files {
-    /// File, folder (its .yaml, .yml and .json files) or - for standard input; may be repeated
+    /// File, directory (its .yaml, .yml and .json files) or - for standard input; may be repeated
     #[arg(short = 'f', long = "file", value_name = "PATH", required = true)]
     files: Vec<PathBuf>,
     /// Print what would be done, without doing it
@@ -59,10 +59,10 @@ pub struct Apply {
     /// Create new containers without starting them; existing ones are not stopped
     #[arg(long)]
     stopped: bool,
-    /// Wait until the containers of the manifest that should run do, and their probes pass
+    /// Wait until the containers that should run are running, and pass their health checks
     #[arg(long, conflicts_with = "dry_run")]
     wait: bool,
-    /// End with code 7 if the cluster differs from the manifest; with --dry-run that is a check for drift
+    /// Exit with code 7 if the cluster differs from the manifest; with --dry-run that is a check for drift
     #[arg(long)]
     exit_code: bool,
 }

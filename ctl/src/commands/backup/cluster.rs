@@ -217,7 +217,7 @@ fn needs(source: &Source, plan: &ClusterPlan<'_>, asked: &RestoreCluster) -> Vec
 /// Returns the names of the containers that were restored from `target`, by the `CLUSTER/ID` that they had.
 async fn origins(session: &Session, target: &str) -> Result<BTreeMap<String, String>> {
     let request = v1::BackupStatusRequest { target: target.to_owned(), consistent: true, ..Default::default() };
-    let coverage = session.client.ask_all(request).await.context("look at the backups")?.coverage;
+    let coverage = session.client.ask_all(request).await.context("read the backup status")?.coverage;
     Ok(coverage.into_iter().filter(|it| !it.origin.is_empty()).map(|it| (it.origin, it.name)).collect())
 }
 

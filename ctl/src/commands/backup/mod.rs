@@ -27,11 +27,11 @@ pub enum Backup {
     /// Manages backup targets, the restic repositories that backups go to
     #[command(subcommand)]
     Target(targets::Target),
-    /// Sets when everything is saved, and which backups stay. Omitted options keep their values
+    /// Sets the backup schedule and retention. Omitted options keep their values
     Schedule(targets::Schedule),
-    /// Changes how a container is saved, effective immediately. Omitted options keep their values
+    /// Changes how a container is backed up, effective immediately. Omitted options keep their values
     Set(Set),
-    /// Makes backups now, and waits until they are done
+    /// Creates backups now, and waits until they are done
     Now {
         /// Containers to save [default: all containers and disks, and the cluster's manifest]
         containers: Vec<String>,
@@ -43,7 +43,7 @@ pub enum Backup {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Restores the newest backup of containers without networks, starts the copies, and waits for their probes
+    /// Restores the newest backup of containers without networks, starts the copies, and waits for their health checks
     Verify {
         /// Containers whose backups are verified [default: all that should run and have one]
         containers: Vec<String>,
@@ -54,12 +54,12 @@ pub enum Backup {
     },
     /// Shows the last good backup and the last failure of every container and disk
     Status {
-        /// Name of a container, or its id behind an @ [default: everything]
+        /// Name of a container, or @ID [default: everything]
         container: Option<String>,
         /// Name of a backup target [default: all]
         #[arg(long, value_name = "NAME")]
         target: Option<String>,
-        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },
@@ -81,13 +81,13 @@ pub enum Backup {
         #[command(flatten)]
         on: On,
     },
-    /// Restores a container, or one of its files or folders, and waits until that is done
+    /// Restores a container, or one of its files or directories, and waits until that is done
     Restore(restore::Restore),
     /// Restores a shared disk. One that has files gets the backup as a snapshot
     RestoreDisk(restore::RestoreDisk),
     /// Restores everything that another cluster has saved into this one, and starts the containers that ran
     RestoreCluster(cluster::RestoreCluster),
-    /// Removes backups for good, and frees their room
+    /// Removes backups permanently, and frees their space
     Forget {
         /// Ids of the backups [default: none; only stale locks and what the schedule does not keep are removed]
         backups: Vec<String>,
@@ -119,7 +119,7 @@ pub struct On {
 #[derive(Args)]
 #[command(after_help = "Example: quoratectl backup set db --before /usr/local/sbin/dump-db")]
 pub struct Set {
-    /// Name of the container, or its id behind an @
+    /// Name of the container, or @ID
     container: String,
     /// Program to run inside before a backup or snapshot; split at spaces, no shell; '' for none
     #[arg(long, value_name = "COMMAND")]
@@ -207,7 +207,7 @@ pub async fn run(session: &Session, command: Backup) -> Result<()> {
         Backup::Status { container, target, stale } => {
             let (container, target) = (container.unwrap_or_default(), target.unwrap_or_default());
             let request = v1::BackupStatusRequest { container, target, stale, ..Default::default() };
-            let reply = session.client.ask_all(request).await.context("look at the backups")?;
+            let reply = session.client.ask_all(request).await.context("read the backup status")?;
             session.print("BackupStatusReply", &reply, || status(&reply.coverage));
             Ok(())
         }
@@ -242,7 +242,7 @@ pub async fn run(session: &Session, command: Backup) -> Result<()> {
 
 async fn set(session: &Session, Set { container, before, after, mut exclude, pause_max, off, on }: Set) -> Result<()> {
     let request = v1::GetContainerRequest { container: container.clone(), ..Default::default() };
-    let found = session.client.ask(request).await.with_context(|| format!("look at {container}"))?;
+    let found = session.client.ask(request).await.with_context(|| format!("read {container}"))?;
     let mut spec = found.container.and_then(|it| it.spec).unwrap_or_default();
     let old = spec.backup.unwrap_or_default();
     let (before, after) = (before.map_or(old.before, words), after.map_or(old.after, words));
@@ -309,7 +309,7 @@ fn called(backup: &v1::Backup) -> String {
 fn flaw(backup: &v1::Backup) -> Option<String> {
     let flaws = [
         backup.repaired.then(|| "repaired or rewritten by restic, so files may be missing".to_owned()),
-        backup.smeared.then(|| "not of one moment".to_owned()),
+        backup.smeared.then(|| "not crash-consistent".to_owned()),
         (!backup.consistent_id.is_empty())
             .then(|| format!("the last consistent one is {}", short(&backup.consistent_id))),
         (!backup.left_out.is_empty()).then(|| backup.left_out.clone()),
@@ -391,11 +391,11 @@ fn state(coverage: &v1::BackupCoverage) -> String {
         when(coverage.overdue, "overdue"),
         when(coverage.outdated, "later changes are not saved yet"),
         when(coverage.off, "only on request"),
-        when(coverage.good.as_ref().is_some_and(|it| it.smeared), "not of one moment"),
+        when(coverage.good.as_ref().is_some_and(|it| it.smeared), "not crash-consistent"),
         coverage.good.as_ref().map(|it| it.left_out.clone()).filter(|text| !text.is_empty()),
         when(
             coverage.good.is_some() && !coverage.target_fault.is_empty(),
-            "not confirmed, because the upkeep has failed",
+            "not confirmed, because maintenance of the target has failed",
         ),
         fault("last backup", &coverage.fault),
         fault("verification", &coverage.verify_fault),

@@ -173,7 +173,10 @@ impl<'s> Rebuild<'s> {
         unknown.sort();
         unknown.dedup();
         if !unknown.is_empty() {
-            self.note(format!("{name} no longer has the owners {}, which are no nodes here", unknown.join(", ")));
+            self.note(format!(
+                "{name} no longer has the owners {}, which are not nodes of this cluster",
+                unknown.join(", ")
+            ));
         }
     }
 
@@ -338,6 +341,6 @@ pub fn report(session: &Session, items: &[Item], notes: &[String]) {
 pub fn unconfirmed() -> CliError {
     CliError::refused(
         "nothing was changed: if a machine of the old cluster still runs, or comes back, containers run twice",
-        "switch off all its machines for good, then repeat the command with --old-cluster-is-off",
+        "switch off all its machines permanently, then repeat the command with --old-cluster-is-off",
     )
 }

@@ -38,10 +38,10 @@ pub struct Restore {
     /// Give a new container no networks
     #[arg(long)]
     no_network: bool,
-    /// Restore only this file or folder, into the container, running or stopped
+    /// Restore only this file or directory, into the container, running or stopped
     #[arg(long, value_name = "PATH", conflicts_with_all = ["new_name", "storage", "no_network"])]
     path: Option<String>,
-    /// With --path: the path that it gets, or with a slash at the end its folder [default: the same]
+    /// With --path: destination path, or destination directory if it ends with a slash [default: the same]
     #[arg(long, value_name = "PATH", requires = "path")]
     to: Option<String>,
     /// With --path: the container that gets it [default: the same]
@@ -128,7 +128,7 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
         return restored;
     }
     let request = v1::GetContainerRequest { container: saved_name.clone(), ..Default::default() };
-    let present = unless_missing(session.client.ask(request).await).with_context(|| format!("look at {saved_name}"))?;
+    let present = unless_missing(session.client.ask(request).await).with_context(|| format!("read {saved_name}"))?;
     let present = present.map(|reply| reply.container.unwrap_or_default());
     let (exists, is_renamed) = (present.is_some(), present.is_none() && !backup.current_name.is_empty());
     let name = asked.new_name.clone().unwrap_or(saved_name.clone());
@@ -173,12 +173,12 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
             .extract_if(.., |part| !rebuild.here.services.iter().any(|it| it.name == part.name))
             .collect::<Vec<_>>()
         {
-            rebuild.note(format!("{name} is no longer a member of service {}, which does not exist here", part.name));
+            rebuild.note(format!("{name} is no longer a backend of service {}, which does not exist here", part.name));
         }
         for part in spec.disks.extract_if(.., |part| found.replaced_disks.contains(&part.name)).collect::<Vec<_>>() {
             let disk = part.name;
             rebuild.note(format!(
-                "{name} is no member of disk {disk}, which is not known to be the disk that it had; \
+                "{name} is not a member of disk {disk}, which is not known to be the disk that it had; \
                  `quoratectl backup list {disk}` shows the backups of both"
             ));
             rebuild.missing.insert(format!("disk {disk}"));
@@ -271,7 +271,7 @@ pub async fn disk(session: &Session, asked: RestoreDisk) -> Result<()> {
     }
     let name = asked.new_name.unwrap_or(asked.disk.clone());
     let request = v1::GetDiskRequest { disk: name.clone(), ..Default::default() };
-    let own = unless_missing(session.client.ask(request).await).with_context(|| format!("look at disk {name}"))?;
+    let own = unless_missing(session.client.ask(request).await).with_context(|| format!("read disk {name}"))?;
     if own.is_none() {
         let saved = found.definition.and_then(|it| it.manifest).unwrap_or_default();
         let old = saved.disks.iter().find(|it| it.name == asked.disk).cloned().unwrap_or_default();

@@ -47,7 +47,7 @@ pub async fn until_ended(session: &Session, asked: u64) -> Result<Vec<v1::Run>> 
             match session.client.ask_all(v1::ListRunsRequest { asked_revision: asked, ..Default::default() }).await {
                 // Members of an older version have no runs.
                 Err(failure) if failure.problem().code == Code::Unimplemented => Vec::new(),
-                listed => listed.context("follow the work, which the cluster goes on with")?.runs,
+                listed => listed.context("follow the operation, which continues in the cluster")?.runs,
             };
         let (open, ended): (Vec<_>, Vec<_>) = listed.into_iter().partition(|run| run.ended_unix_ms == 0);
         runs.extend(ended.into_iter().map(|run| (run.number, run)));
@@ -59,7 +59,7 @@ pub async fn until_ended(session: &Session, asked: u64) -> Result<Vec<v1::Run>> 
         let now = format!("{}{}: {}", others.unwrap_or_default(), first.work, state(first));
         if let Some(patience) = session.patience().filter(|patience| began.elapsed() > *patience) {
             let text =
-                format!("not done after {}: {now}; the cluster goes on with it", time(patience.as_millis() as u64));
+                format!("not done after {}: {now}; the cluster keeps working on it", time(patience.as_millis() as u64));
             bail!(CliError::late(text, "`quoratectl backup runs` shows the progress"));
         }
         match &progress {
@@ -89,7 +89,9 @@ pub fn ensure_done(runs: &[v1::Run]) -> Result<()> {
 pub fn pause_of(run: &v1::Run) -> String {
     match (&run.made, time(run.pause_ms)) {
         (Some(made), pause) if made.smeared => {
-            format!(", which is not of one moment: a pause of {pause} was too short; --pause-max allows a longer one")
+            format!(
+                ", which is not crash-consistent: a pause of {pause} was too short; --pause-max allows a longer one"
+            )
         }
         (Some(_), pause) if run.pause_ms > 0 => format!("; it was paused for {pause}"),
         _ => String::new(),

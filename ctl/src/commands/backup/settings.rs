@@ -95,9 +95,11 @@ pub async fn restore_accounts(session: &Session, rebuild: &mut Rebuild<'_>, save
         match create(account).await.with_context(|| format!("create account {name}")) {
             // A practice cluster has no encryption, and so no accounts.
             Err(error) if rebuild.is_rehearsal => rebuild.note(format!("{error:#}")),
-            result => {
-                rebuild.attempt(&what, &format!("is created; `quoratectl account token {name}` makes a token"), result)
-            }
+            result => rebuild.attempt(
+                &what,
+                &format!("is created; `quoratectl account token {name}` creates a token"),
+                result,
+            ),
         }
     }
     Ok(())

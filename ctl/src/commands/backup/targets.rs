@@ -22,7 +22,7 @@ const LOGINS: [(&str, &[&str]); 2] = [
 
 #[derive(Subcommand)]
 pub enum Target {
-    /// Adds a target, creates its repository if there is none, and has every node open it
+    /// Adds a target, creates its repository if there is none, and checks that every node can open it
     #[command(
         after_help = "An S3 login is taken from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_DEFAULT_REGION, \
         and that of a REST server from RESTIC_REST_USERNAME and RESTIC_REST_PASSWORD.\n\n\
@@ -32,36 +32,37 @@ pub enum Target {
     Add {
         /// Name of the target
         name: String,
-        /// Folder that every node has at this path, sftp:USER@HOST:/PATH, s3:https://HOST/BUCKET or
+        /// Directory that every node has at this path, sftp:USER@HOST:/PATH, s3:https://HOST/BUCKET or
         /// rest:https://HOST:PORT/PATH
         address: String,
         #[command(flatten)]
         secrets: Secrets,
-        /// Only restore from it: make and remove no backups there
+        /// Only restore from it: create and remove no backups there
         #[arg(long)]
         read_only: bool,
     },
-    /// Changes a target. New secrets count after a node has opened it with them. Omitted options keep their values
+    /// Changes a target. New secrets take effect after a node has opened it with them. Omitted options keep their
+    /// values
     Set {
         /// Name of the target
         name: String,
         #[command(flatten)]
         secrets: Secrets,
-        /// Only restore from it: make and remove no backups there
+        /// Only restore from it: create and remove no backups there
         #[arg(long, overrides_with = "writable")]
         read_only: bool,
-        /// Make and remove backups there again
+        /// Create and remove backups there again
         #[arg(long, overrides_with = "read_only")]
         writable: bool,
     },
     /// Lists the targets with their schedules
     #[command(visible_alias = "ls")]
     List {
-        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },
-    /// Has every node open a target
+    /// Checks that every node can open a target
     Check {
         /// Name of the target [default: the only one]
         name: Option<String>,
@@ -133,7 +134,7 @@ pub struct Schedule {
     /// Time between two verifications of each running container; 0 for none [default: 0]
     #[arg(long, value_name = "TIME", value_parser = args::millis)]
     verify_every: Option<u64>,
-    /// Longest pause of a container that sets none. If that is too short, its backup is not of one moment [default:
+    /// Longest pause of a container that sets none. If that is too short, its backup is not crash-consistent [default:
     /// 10s]
     #[arg(long, value_name = "TIME", value_parser = args::millis)]
     pause_max: Option<u64>,
@@ -238,7 +239,7 @@ async fn add(session: &Session, target: v1::BackupTarget, secrets: Secrets) -> R
         let password = drawn.as_ref().map_or(String::new(), |it| format!(" Its password is\n\n    {it}\n"));
         format!(
             "backup target {name} is added.{password}\n\
-             The password lies in the cluster's state, on the disks of its members. Keep a copy outside the cluster:\n\
+             The password is stored in the cluster's state, on the disks of its members. Keep a copy outside the cluster:\n\
              without it no backup can be read, and nobody can recover it.\n{next}"
         )
     });
@@ -353,7 +354,7 @@ fn listed(targets: &[v1::BackupTarget]) -> String {
     let row = |it: &v1::BackupTarget| {
         let schedule = it.schedule.clone().unwrap_or_default();
         let overdue = if it.overdue > 0 { format!(", {} overdue", it.overdue) } else { String::new() };
-        let fault = if it.fault.is_empty() { String::new() } else { format!("; upkeep failed: {}", it.fault) };
+        let fault = if it.fault.is_empty() { String::new() } else { format!("; maintenance failed: {}", it.fault) };
         let failing = if it.failing > 0 { format!(", {} failing", it.failing) } else { String::new() };
         let made = if it.read_only() { "read-only".to_owned() } else { when(&schedule) };
         let state = format!("{} saved{overdue}{failing}{fault}", it.covered);

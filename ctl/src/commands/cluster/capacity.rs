@@ -15,7 +15,7 @@ pub fn shown(capacity: &v1::CapacityReply) -> String {
         (_, 0) if *tolerated_losses == 0 => {
             "none is kept free; `cluster settings --tolerate 1` changes that".to_owned()
         }
-        (_, 0) => "used up: as many nodes are away as room is kept for".to_owned(),
+        (_, 0) => "used up: as many nodes are away as failover capacity is kept for".to_owned(),
         (_, more) => format!("for the loss of {}", count(*more, "node")),
     };
     let mut text = facts(&[

@@ -23,20 +23,20 @@ pub struct JoinToken {
     /// How many machines may join as nodes only
     #[arg(long, value_name = "NUMBER")]
     nodes: Option<u32>,
-    /// Time until the token ends
+    /// Time until the token expires
     #[arg(long, value_name = "TIME", value_parser = args::span, default_value = "1h")]
     expires: Duration,
-    /// Admit no machine, but let this node join again, after it was off while the cluster changed its authority
+    /// Admit no machine, but let this node join again, after it was off during a CA rotation
     #[arg(long = "for", value_name = "NODE", conflicts_with_all = ["members", "nodes"])]
     for_node: Option<String>,
 }
 
 #[derive(Args)]
 pub struct Secure {
-    /// End connections without encryption, and older authorities
+    /// Refuse unencrypted connections and older CAs from now on
     #[arg(long)]
     finish: bool,
-    /// Only show who has not moved
+    /// Only list the members and nodes that have not moved to the new CA yet
     #[arg(long, visible_alias = "plan", conflicts_with = "finish")]
     dry_run: bool,
 }
@@ -91,7 +91,7 @@ pub async fn init(
 
 /// Makes this machine a node, and returns the token for the others. `None` in a cluster without encryption.
 async fn begin_encrypted(session: &Session, member_only: bool, machine: &Machine) -> Result<Option<String>> {
-    let authorities = session.client.ask(v1::AuthoritiesRequest {}).await.context("ask for the authorities")?;
+    let authorities = session.client.ask(v1::AuthoritiesRequest {}).await.context("ask for the CA certificates")?;
     if authorities.authorities.is_empty() {
         return Ok(None);
     }
@@ -99,7 +99,7 @@ async fn begin_encrypted(session: &Session, member_only: bool, machine: &Machine
         become_node(session, machine).await?;
     }
     let request = v1::CreateJoinTokenRequest { members: OTHERS, ..v1::CreateJoinTokenRequest::default() };
-    let made = session.client.ask(request).await.context("make the token for the other machines")?;
+    let made = session.client.ask(request).await.context("create the token for the other machines")?;
     Ok(Some(made.token))
 }
 
@@ -120,7 +120,7 @@ pub async fn join_token(session: &Session, asked: JoinToken) -> Result<()> {
         expires_ms: u64::try_from(expires.as_millis()).unwrap_or(u64::MAX),
         for_node: for_node.unwrap_or_default(),
     };
-    let reply = session.client.ask(request).await.context("make a join token")?;
+    let reply = session.client.ask(request).await.context("create a join token")?;
     // The token alone, so that scripts can pass it on.
     session.print("CreateJoinTokenReply", &reply, || reply.token.clone());
     Ok(())

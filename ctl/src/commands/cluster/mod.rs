@@ -42,14 +42,14 @@ pub enum Cluster {
     JoinToken(entry::JoinToken),
     /// Lists the tokens with which machines can still join
     JoinTokens,
-    /// Ends a token with which machines join, effective immediately
+    /// Revokes a token with which machines join, effective immediately
     RemoveJoinToken {
         /// Token, as `cluster join-tokens` shows it
         token: String,
     },
-    /// Prints the certificates by which programs recognize the members, for curl and Prometheus
+    /// Prints the CA certificates of the cluster, for curl and Prometheus
     Ca,
-    /// Moves the cluster to encryption, or to a new certificate authority, while it runs
+    /// Turns on encryption, or starts a CA rotation, while the cluster runs
     #[command(
         after_help = "Run it, wait until nobody is left to move, then run it with --finish. From then on only encrypted connections \
                             are accepted, and older versions cannot take part any more."
@@ -84,18 +84,18 @@ pub enum Cluster {
     /// Removes a member from the control plane; its id is never used again
     #[command(visible_alias = "delete-member")]
     RemoveMember {
-        /// Name of the member, or its id behind an @
+        /// Name of the member, or @ID
         member: String,
     },
     /// Makes another member the leader
     TransferLeader {
-        /// Name of the member, or its id behind an @ [default: the one with the most complete log]
+        /// Name of the member, or @ID [default: the one with the most complete log]
         #[arg(default_value = "", hide_default_value = true)]
         member: String,
     },
     /// Shows which losses of members and nodes the cluster survives, with advice
     Quorum,
-    /// Shows which losses of nodes the others have room for
+    /// Shows the failover capacity: which losses of nodes the other nodes can absorb
     Capacity,
     /// Shows what would happen if nodes were lost or containers were added; changes nothing
     Whatif(WhatIf),
@@ -120,7 +120,7 @@ pub async fn run(session: &Session, command: Cluster) -> Result<()> {
         Cluster::JoinToken(asked) => entry::join_token(session, asked).await,
         Cluster::JoinTokens => entry::join_tokens(session).await,
         Cluster::RemoveJoinToken { token } => {
-            let (doing, done) = (format!("remove join token {token}"), format!("join token {token} has ended"));
+            let (doing, done) = (format!("remove join token {token}"), format!("join token {token} is revoked"));
             let request = v1::RemoveJoinTokenRequest { request_id: String::new(), token_id: token };
             session.change(request, &doing, &done).await
         }
@@ -261,7 +261,7 @@ fn status(status: &v1::StatusReply) -> String {
     };
     use v1::MemberStanding::{Empty, Quarantined, Removed, Unspecified};
     let cluster = match status.standing() {
-        Removed => "none: this member was removed; start it with a new data folder to use it again",
+        Removed => "none: this member was removed; start it with a new data directory to use it again",
         Quarantined => {
             "unknown: this member lost data and is quarantined; `quoratectl member rejoin` brings it back under a new id"
         }

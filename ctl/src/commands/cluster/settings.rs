@@ -14,7 +14,7 @@ use crate::session::Session;
 
 #[derive(Args, Default)]
 pub struct Settings {
-    /// Answer from the state of the member that is asked, which may be old; works without a majority
+    /// Read the local state of one member, which may be outdated; works without a majority
     #[arg(long, conflicts_with_all = ["profile", "brake", "brake_nodes_min", "brake_percent", "brake_quiet", "brake_longest",
         "probe_fast", "probe_thorough", "probe_timeout", "probe_grace", "probe_failures",
         "restarts", "failovers"])]
@@ -39,16 +39,16 @@ pub struct Settings {
     brake_longest: Option<u64>,
     #[command(flatten)]
     plain: Plain,
-    /// Default interval of TCP and ping probes
+    /// Default interval of TCP and ping health checks
     #[arg(long, value_name = "TIME", value_parser = args::millis)]
     probe_fast: Option<u64>,
-    /// Default interval of HTTP and exec probes
+    /// Default interval of HTTP and exec health checks
     #[arg(long, value_name = "TIME", value_parser = args::millis)]
     probe_thorough: Option<u64>,
-    /// Default time limit of a probe
+    /// Default time limit of a health check
     #[arg(long, value_name = "TIME", value_parser = args::millis)]
     probe_timeout: Option<u64>,
-    /// Default time after a start in which failed probes do not count
+    /// Default time after a start in which failed health checks do not count
     #[arg(long, value_name = "TIME", value_parser = args::millis)]
     probe_grace: Option<u64>,
     /// Default number of failures in a row that make a container unhealthy

@@ -16,8 +16,8 @@ const NAMED_MAX: usize = 5;
 
 #[derive(Args)]
 pub struct Shutdown {
-    /// Time limit, for example 5m. Containers stop out of turn to have their grace before it; the command fails if any
-    /// is left then [default: long enough for every grace]
+    /// Time limit, for example 5m. Containers stop out of order if their stop grace requires it; the command fails if
+    /// any is left then [default: long enough for every grace]
     #[arg(long, value_name = "TIME", value_parser = args::positive_millis)]
     within: Option<u64>,
     /// Show which containers would stop, in which order and how long that may take; change nothing
@@ -84,7 +84,7 @@ pub async fn note_delayed_start(session: &Session) {
 }
 
 async fn progress(session: &Session) -> Result<v1::GetShutdownReply> {
-    session.client.ask(v1::GetShutdownRequest::default()).await.context("look at the shutdown")
+    session.client.ask(v1::GetShutdownRequest::default()).await.context("read the state of the shutdown")
 }
 
 fn left(reply: &v1::GetShutdownReply) -> String {

@@ -18,7 +18,7 @@ impl Before {
             return Ok(Before::default());
         }
         let request = v1::GetContainerRequest { container: container.to_owned(), ..Default::default() };
-        let reply = session.client.ask(request).await.with_context(|| format!("look at {container}"))?;
+        let reply = session.client.ask(request).await.with_context(|| format!("read {container}"))?;
         Ok(Before { container: reply.container.unwrap_or_default(), revision: reply.revision })
     }
 

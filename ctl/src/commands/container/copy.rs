@@ -28,9 +28,11 @@ const STANDARD_INPUT: [&str; 2] = ["-", "/dev/stdin"];
 const STANDARD_OUTPUT: [&str; 3] = ["-", "/dev/stdout", "/dev/fd/1"];
 
 #[derive(Args)]
-#[command(after_help = "If the target is a folder, the copy is put into it. A file is replaced only when its copy is \
+#[command(
+    after_help = "If the target is a directory, the copy is put into it. A file is replaced only when its copy is \
     complete, and keeps its owner. Modes and times are copied.\n\n\
-    Example: quoratectl container cp nginx.conf web:/etc/nginx/")]
+    Example: quoratectl container cp nginx.conf web:/etc/nginx/"
+)]
 pub struct Copy {
     /// A path on this machine, - for standard input, or CONTAINER:PATH
     source: String,
@@ -99,7 +101,7 @@ async fn put(session: &Session, source: &Path, start: v1::CopyStart) -> Result<(
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
             left_out => left_out?
                 .iter()
-                .for_each(|it| note(&format!("{} is left out: it is no file, folder or link", it.display()))),
+                .for_each(|it| note(&format!("{} is left out: it is not a file, directory or link", it.display()))),
         }
         succeeded(ended?)
     };

@@ -36,7 +36,7 @@ const LEAVE: u8 = 0x1d;
 #[derive(Args)]
 #[command(after_help = "Example: quoratectl container exec web -- ps aux")]
 pub struct Exec {
-    /// Name of the container, or its id behind an @
+    /// Name of the container, or @ID
     container: String,
     /// Connect standard input to the program; on a terminal, give it a terminal too
     #[arg(short, long)]
@@ -44,7 +44,7 @@ pub struct Exec {
     /// Environment variable for the program; may be repeated
     #[arg(short, long, value_name = "NAME=VALUE", value_parser = args::pair)]
     env: Vec<(String, String)>,
-    /// Folder to start it in [default: as for the container's main program; for a login shell the home folder]
+    /// Working directory [default: as for the container's main program; for a login shell the home directory]
     #[arg(short, long, value_name = "FOLDER", default_value = "", hide_default_value = true)]
     workdir: String,
     /// User to run it as, optionally with a group, by the names or numbers in the container, for example www-data or
@@ -58,18 +58,19 @@ pub struct Exec {
 
 #[derive(Args)]
 pub struct Console {
-    /// Name of the container, or its id behind an @
+    /// Name of the container, or @ID
     container: String,
 }
 
 #[derive(Args)]
 pub struct Logs {
-    /// Name of the container, or its id behind an @
+    /// Name of the container, or @ID
     container: String,
     /// Print only this number of lines from the end
     #[arg(short = 'n', long, value_name = "LINES")]
     tail: Option<u32>,
-    /// Print only the output of this last span, for example 10m, or from this time in UTC; up to 5 seconds more may appear
+    /// Print only the output of this recent period, for example 10m, or from this time in UTC; up to 5 seconds more may
+    /// appear
     #[arg(long, value_name = "TIME", value_parser = args::since)]
     since: Option<u64>,
     /// Wait for new output and print it, until the container stops or moves

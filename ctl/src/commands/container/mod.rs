@@ -63,16 +63,16 @@ pub enum Container {
     List(List),
     /// Shows everything about a container
     Show {
-        /// Name of the container, or its id behind an @
+        /// Name of the container, or @ID
         container: String,
-        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },
     /// Starts a container
     #[command(mut_args(returns_at_once))]
     Start(Target),
-    /// Stops a container and releases its room on the node; its definition and data are kept
+    /// Stops a container and releases its capacity on the node; its definition and data are kept
     #[command(mut_args(returns_at_once))]
     Stop {
         #[command(flatten)]
@@ -94,10 +94,10 @@ pub enum Container {
         /// Move it with its memory and open connections, or not at all
         #[arg(long, conflicts_with = "restart")]
         live: bool,
-        /// Stop it and start it on the other node, even if it could move live
+        /// Stop it and start it on the other node, even if it could migrate live
         #[arg(long)]
         restart: bool,
-        /// Freeze it and send its memory as in a live move, then let it run on where it is; costs one pause
+        /// Freeze it and send its memory as in a live migration, then let it run on where it is; costs one pause
         #[arg(long, conflicts_with_all = ["restart", "plan", "as_planned"])]
         rehearse: bool,
         /// Take it to this storage: its files are copied while it runs, and it is stopped only for the rest
@@ -123,28 +123,28 @@ pub enum Container {
     Set(Box<set::Set>),
     /// Gives a container another name; its host name follows at its next start
     Rename {
-        /// Name of the container, or its id behind an @
+        /// Name of the container, or @ID
         container: String,
         /// The new name
         name: String,
     },
-    /// Waits until a container runs and its probes pass, has stopped, or is gone
+    /// Waits until a container runs and its health checks pass, has stopped, or is gone
     Wait(wait::Wait),
-    /// Copies a file or a folder into a container, running or stopped, or out of it
+    /// Copies a file or a directory into a container, running or stopped, or out of it
     Cp(copy::Copy),
-    /// Changes the health probes of a container, effective immediately; omitted options keep their values
+    /// Changes the health checks of a container, effective immediately; omitted options keep their values
     SetHealth {
-        /// Name of the container, or its id behind an @
+        /// Name of the container, or @ID
         container: String,
         #[command(flatten)]
         probes: Probes,
-        /// Remove all probes
+        /// Remove all health checks
         #[arg(long, conflicts_with = "probes")]
         no_probes: bool,
     },
     /// Suspends automatic restarts and failover of a container until `container unhold`; it keeps running
     Hold {
-        /// Name of the container, or its id behind an @
+        /// Name of the container, or @ID
         container: String,
         /// Reason, shown with the container
         #[arg(long)]
@@ -152,12 +152,12 @@ pub enum Container {
     },
     /// Ends a hold and resets the budgets of restarts and failovers
     Unhold {
-        /// Name of the container, or its id behind an @
+        /// Name of the container, or @ID
         container: String,
     },
     /// Resets the budgets of restarts and failovers; starts the container if it was held because they were spent
     ResetBudget {
-        /// Name of the container, or its id behind an @
+        /// Name of the container, or @ID
         container: String,
     },
     #[command(flatten)]
@@ -172,13 +172,13 @@ pub enum Container {
     Rescue(rescue::Rescue),
     /// Explains why a container runs where it does, or why it does not run
     Why {
-        /// Name of the container, or its id behind an @
+        /// Name of the container, or @ID
         container: String,
-        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },
-    /// Runs a program in a container, and ends with its exit code
+    /// Runs a program in a container, and returns its exit code
     Exec(exec::Exec),
     /// Opens the console of a system container; Ctrl-] closes it
     Console(exec::Console),
@@ -188,12 +188,12 @@ pub enum Container {
     Stats(usage::Stats),
     /// Lists the processes of a container
     Top {
-        /// Name of the container, or its id behind an @
+        /// Name of the container, or @ID
         container: String,
     },
     /// Sets annotations (KEY=VALUE) or removes them (KEY-)
     Annotate {
-        /// Name of the container, or its id behind an @
+        /// Name of the container, or @ID
         container: String,
         /// Annotations to set or to remove
         #[arg(required = true, value_name = "KEY=VALUE|KEY-", value_parser = annotation)]
@@ -202,7 +202,7 @@ pub enum Container {
     /// Sets what happens to a container when its node loses contact to the majority; effective from its next start or
     /// move
     SetOnQuorumLoss {
-        /// Name of the container, or its id behind an @
+        /// Name of the container, or @ID
         container: String,
         /// New policy
         #[arg(value_enum, value_name = "POLICY")]
@@ -218,7 +218,7 @@ pub enum Container {
 
 #[derive(Args)]
 pub struct Target {
-    /// Name of the container, or its id behind an @
+    /// Name of the container, or @ID
     container: String,
     #[command(flatten)]
     wait: Wait,
@@ -237,7 +237,7 @@ pub struct List {
     /// Only containers with this annotation; may be repeated
     #[arg(long = "annotation", value_name = "KEY[=VALUE]")]
     annotations: Vec<String>,
-    /// Answer from the state of the member that is asked, which may be old; works without a majority
+    /// Read the local state of one member, which may be outdated; works without a majority
     #[arg(long)]
     stale: bool,
 }
@@ -343,7 +343,11 @@ pub async fn run(session: &Session, command: Container) -> Result<()> {
         Container::SetHealth { container, probes, no_probes } => {
             let request = probes.change(container.clone(), no_probes);
             session
-                .change(request, &format!("set the health of {container}"), &format!("{container} has its new probes"))
+                .change(
+                    request,
+                    &format!("set the health of {container}"),
+                    &format!("{container} has its new health checks"),
+                )
                 .await
         }
         Container::Hold { container, reason } => {
@@ -508,7 +512,7 @@ async fn moved(session: &Session, container: &str, before: &v1::Container, from:
         }
         // The move begins with the order, so a container that runs on its old node was not moved.
         if node_of(&now) == Some(source) {
-            bail!("{container} stays on {source}: the cluster gave up the move; `quoratectl events --container {container}` says why");
+            bail!("{container} stays on {source}: the cluster gave up the move; `quoratectl events --container {container}` shows why");
         }
         Ok(WaitStatus::Reached(now))
     });
@@ -540,14 +544,14 @@ async fn annotate(session: &Session, container: String, annotations: Vec<Annotat
 
 async fn get(session: &Session, container: &str) -> Result<v1::Container> {
     let request = v1::GetContainerRequest { container: container.to_owned(), ..Default::default() };
-    let reply = session.client.ask(request).await.with_context(|| format!("look at {container}"))?;
+    let reply = session.client.ask(request).await.with_context(|| format!("read {container}"))?;
     Ok(reply.container.unwrap_or_default())
 }
 
 fn awaited(doing: &str, name: &str, reference: &str, from: u64) -> Awaited {
     Awaited {
         what: format!("{doing} {name}"),
-        next: format!("`quoratectl container why {name}` says what it waits for"),
+        next: format!("`quoratectl container why {name}` shows what it waits for"),
         patience: PATIENCE,
         from,
         about: v1::EventFilter { container: reference.to_owned(), ..v1::EventFilter::default() },
@@ -583,7 +587,7 @@ fn ensure_may_run(name: &str, now: &v1::Container) -> Result<()> {
         bail!(CliError::refused(format!("{name} is not started: {reason}"), next));
     }
     if matches!(now.desired(), v1::DesiredState::Stopped | v1::DesiredState::Deleted) {
-        bail!("{name} was stopped by another command; `quoratectl events --container {name}` says when");
+        bail!("{name} was stopped by another command; `quoratectl events --container {name}` shows when");
     }
     Ok(())
 }

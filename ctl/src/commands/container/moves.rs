@@ -18,7 +18,7 @@ pub(super) async fn run(session: &Session, target: Target, to: String, method: v
     if method == v1::MoveMethod::Rehearsal {
         return match wait.or(true) {
             true => rehearsed(session, &container, change.revision).await,
-            false => ordered(session, &change, &format!("{container} is rehearsing a live move")),
+            false => ordered(session, &change, &format!("{container} is rehearsing a live migration")),
         };
     }
     if !wait.or(true) {
@@ -33,7 +33,7 @@ pub(super) async fn run(session: &Session, target: Target, to: String, method: v
     }
     let how = match (last("memory-resumed"), last("memory-lost").or(last("moves-by-restart"))) {
         _ if node_of(&before).is_none() || events.is_empty() => String::new(),
-        (Some(_), _) => "\nmoved live, with its memory and connections".to_owned(),
+        (Some(_), _) => "\nmigrated live, with its memory and connections".to_owned(),
         (None, Some(why)) => format!("\n{}", why.text),
         (None, None) => match before.move_outlook.filter(|it| !it.reason.is_empty()) {
             Some(outlook) if method != v1::MoveMethod::Restart => format!("\nmoved by restart: {}", outlook.reason),
@@ -79,8 +79,8 @@ pub(super) fn outlook(container: &v1::Container) -> String {
         _ => None,
     };
     let now = container.move_outlook.as_ref().map(|outlook| match outlook.method() {
-        v1::MoveMethod::Live => format!("can move live, with a pause of about {}", time(outlook.pause_ms)),
-        _ => format!("would not move live: {}", outlook.reason),
+        v1::MoveMethod::Live => format!("can migrate live, with a pause of about {}", time(outlook.pause_ms)),
+        _ => format!("would not migrate live: {}", outlook.reason),
     });
     let pause_max = container.spec.as_ref().map(|spec| spec.pause_max_ms).filter(|millis| *millis > 0);
     let pause_max = pause_max.map(|millis| format!("may pause for {}", time(millis)));
@@ -105,7 +105,7 @@ pub async fn to_storage(
     };
     crate::commands::backup::runs::order(session, request, &doing, target.wait).await.map_err(|error| match error {
         _ if error.to_string().contains("No space left") => {
-            error.context("its files do not fit there; give it more with --disk, or make room on that storage")
+            error.context("its files do not fit there; give it more with --disk, or free space on that storage")
         }
         error => error,
     })?;
@@ -128,7 +128,7 @@ pub async fn rename(session: &Session, container: String, name: String) -> Resul
     super::ordered(session, &change, &format!("{container} is now called {name}"))?;
     if super::get(session, &name).await.is_ok_and(|renamed| renamed.runs_as.is_some()) {
         eprintln!(
-            "{name} keeps its old host name until its next start, so it cannot move live: a drain or an update restarts it. `quoratectl container restart {name}` does that now."
+            "{name} keeps its old host name until its next start, so it cannot migrate live: a drain or an update restarts it. `quoratectl container restart {name}` does that now."
         );
     }
     Ok(())

@@ -27,7 +27,7 @@ const CLOSING: Duration = Duration::from_secs(10);
     Example: quoratectl container rescue web -- rm -r /var/spool/old"
 )]
 pub struct Rescue {
-    /// Name of the container, or its id behind an @
+    /// Name of the container, or @ID
     container: String,
     /// Program to run, with its arguments [default: sh]
     #[arg(last = true, value_name = "COMMAND")]
@@ -105,7 +105,7 @@ async fn until_open(session: &Session, container: &str) -> Result<()> {
     let began = Instant::now();
     loop {
         let now = get(session, container).await?;
-        let next = format!("`quoratectl container why {container}` says more");
+        let next = format!("`quoratectl container why {container}` shows more");
         match now.state() {
             _ if now.is_in_rescue => return Ok(()),
             ContainerState::Stopped => bail!(CliError::refused(format!("rescue {container}: {}", now.last_end), next)),

@@ -32,12 +32,12 @@ const KEPT_UNLESS_EMPTY: [&str; 3] = ["protected", "user", "stopSignal"];
                   Example: quoratectl container set web --disk 40GiB --add-network dmz --unset ports"
 )]
 pub struct Set {
-    /// Name of the container, or its id behind an @
+    /// Name of the container, or @ID
     container: String,
     /// Network to attach it to in addition, as for --network; may be repeated
     #[arg(long, value_name = "NAME[=ADDRESS]", value_parser = args::attachment, conflicts_with = "networks")]
     add_network: Vec<v1::NetworkAttachment>,
-    /// Network to take from it; may be repeated
+    /// Network to detach it from; may be repeated
     #[arg(long, value_name = "NAME", conflicts_with = "networks")]
     remove_network: Vec<String>,
     /// Key of a manifest that gets its default again, for example ports or environment.DEBUG; may be repeated
@@ -141,7 +141,7 @@ pub async fn run(session: &Session, asked: Set) -> Result<()> {
     }
     let awaited = if now { String::new() } else { display::awaited(&get(session, &container).await?) };
     session.print("Change", &change, || {
-        let is = if change.changed == Some(false) { "was like that already" } else { "is changed" };
+        let is = if change.changed == Some(false) { "already has these settings" } else { "is changed" };
         let later: String = awaited.lines().map(|line| format!("\nat its next start: {line}")).collect();
         format!("{container} {is}{}{later}", session.revision_note(change.revision))
     });
@@ -172,7 +172,7 @@ async fn size_in_force(session: &Session, container: &v1::Container) -> Result<u
         _ if spec.disk_bytes > 0 => spec.disk_bytes,
         _ => {
             let request = v1::GetStorageRequest { storage: spec.storage, ..Default::default() };
-            match session.client.ask(request).await.context("look at its storage")?.storage.and_then(|it| it.kind) {
+            match session.client.ask(request).await.context("read its storage")?.storage.and_then(|it| it.kind) {
                 Some(Kind::Loop(it)) => it.size_bytes,
                 Some(Kind::Rbd(it)) => it.size_bytes,
                 _ => 0,

@@ -20,7 +20,7 @@ use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus};
 
 #[derive(Args)]
 pub struct Target {
-    /// Name of the container, or its id behind an @
+    /// Name of the container, or @ID
     container: String,
     #[command(flatten)]
     wait: Wait,
@@ -38,13 +38,14 @@ pub enum Data {
         target: Target,
         /// Name of the snapshot
         name: String,
-        /// Longest pause of a running container. If that is too short, the snapshot is not of one moment [default: 10s]
+        /// Longest pause of a running container. If that is too short, the snapshot is not crash-consistent [default:
+        /// 10s]
         #[arg(long, value_name = "TIME", value_parser = args::positive_millis)]
         pause_max: Option<u64>,
     },
     /// Lists the snapshots of a container, oldest first
     Snapshots {
-        /// Name of the container, or its id behind an @
+        /// Name of the container, or @ID
         container: String,
     },
     /// Replaces the data of a stopped container by a snapshot, and waits until it is done
@@ -80,8 +81,8 @@ pub enum Data {
         /// Name of the archive
         archive: String,
     },
-    /// Creates a stopped container from one of Proxmox, OpenVZ, Incus or LXD, from a root folder, or from an archive of
-    /// `container export`; waits until it is done
+    /// Creates a stopped container from one of Proxmox, OpenVZ, Incus or LXD, from a root directory, or from an archive
+    /// of `container export`; waits until it is done
     #[command(
         after_help = "With --from, the original's settings replace the defaults above, and options override them.\n\
                       It gets the original's interfaces, not the default network, and the template `empty`.\n\n\
@@ -93,7 +94,7 @@ pub enum Data {
         /// Name of an archive of `container export` on the storage, without .tar.zst
         #[arg(long, value_name = "NAME", required_unless_present = "from")]
         archive: Option<String>,
-        /// A vzdump, an `incus export`, an `lxc export`, or a root folder or its tar archive, on this machine
+        /// A vzdump, an `incus export`, an `lxc export`, or a root directory or its tar archive, on this machine
         #[arg(long, value_name = "PATH", conflicts_with_all = ["archive", "template", "apps"])]
         from: Option<PathBuf>,
         /// Print the manifest and each difference from the original, and change nothing
@@ -157,7 +158,7 @@ pub async fn run(session: &Session, command: Data) -> Result<()> {
         }
         Data::Snapshots { container } => {
             let request = v1::GetContainerRequest { container: container.clone(), ..Default::default() };
-            let reply = session.client.ask(request).await.with_context(|| format!("look at {container}"))?;
+            let reply = session.client.ask(request).await.with_context(|| format!("read {container}"))?;
             session.print("GetContainerReply", &reply, || {
                 listed(&reply.container.as_ref().map_or(Vec::new(), |container| container.snapshots.clone()))
             });
@@ -208,7 +209,7 @@ pub async fn until_done(
     });
     let over = over.await?;
     if over.last_end != DONE {
-        bail!("{container}: {doing}: {}; `quoratectl events --container {container}` says more", over.last_end);
+        bail!("{container}: {doing}: {}; `quoratectl events --container {container}` shows more", over.last_end);
     }
     Ok(over)
 }
@@ -262,7 +263,7 @@ pub async fn until_filled(
             Some(now) => Ok(WaitStatus::Reached(now)),
             None => {
                 let why = job_fault(session, name, created.revision).await;
-                let why = why.map_or("; `quoratectl events` says why".to_owned(), |why| format!(": {why}"));
+                let why = why.map_or("; `quoratectl events` shows why".to_owned(), |why| format!(": {why}"));
                 bail!("{source} could not be copied, so {name} was deleted{why}")
             }
         }
@@ -293,7 +294,7 @@ fn is_busy(container: &v1::Container) -> bool {
 }
 
 pub(super) fn listed(snapshots: &[v1::Snapshot]) -> String {
-    let takes = |it: &v1::Snapshot| memory(it.bytes) + if it.smeared { " (not of one moment)" } else { "" };
+    let takes = |it: &v1::Snapshot| memory(it.bytes) + if it.smeared { " (not crash-consistent)" } else { "" };
     let rows = snapshots.iter().map(|it| vec![it.name.clone(), utc(it.taken_unix_ms), takes(it)]);
     table(&["snapshot", "taken", "takes"], rows)
 }

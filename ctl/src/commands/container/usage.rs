@@ -17,16 +17,16 @@ const BETWEEN: Duration = Duration::from_secs(1);
 
 #[derive(Args)]
 pub struct Stats {
-    /// Name of the container, or its id behind an @ [default: all that run]
+    /// Name of the container, or @ID [default: all that run]
     #[arg(default_value = "", hide_default_value = true)]
     container: String,
     /// Only containers on this node
     #[arg(long, default_value = "", hide_default_value = true)]
     node: String,
-    /// Put those first that use most of this
+    /// Resource to sort by, highest use first
     #[arg(long, value_enum, ignore_case = true)]
     sort: Option<Figure>,
-    /// Show the past instead, up to 35 days: averages and peaks of all containers, or the course of one
+    /// Show the past instead, up to 35 days: averages and peaks of all containers, or the history of one
     #[arg(long, value_name = "TIME", value_parser = crate::args::since, conflicts_with = "node")]
     since: Option<u64>,
 }

@@ -17,7 +17,7 @@ const TURN_MS: u64 = 1_000;
 
 #[derive(Args)]
 pub struct Wait {
-    /// Name of the container, or its id behind an @
+    /// Name of the container, or @ID
     container: String,
     /// State to wait for
     #[arg(long = "for", value_enum, value_name = "STATE", default_value = "running")]
@@ -63,7 +63,7 @@ pub async fn until(
             match session.client.ask(request.clone()).await {
                 Err(failure) if &*failure.problem().reason != NOT_IN_TIME => bail!(failure),
                 Err(failure) if began.elapsed() >= session.patience().unwrap_or(PATIENCE) => {
-                    let next = format!("`quoratectl container why {container}` says what it waits for");
+                    let next = format!("`quoratectl container why {container}` shows what it waits for");
                     let message = &failure.problem().message;
                     bail!(CliError::late(message.strip_prefix(&format!("{container}: ")).unwrap_or(message), next))
                 }

@@ -26,7 +26,7 @@ use playground::{Layout, Playground, Profile};
 
 #[derive(Subcommand)]
 pub enum Dev {
-    /// Demonstrates a live move, and failover: a node loses power, then a node together with the leader
+    /// Demonstrates a live migration, and failover: a node loses power, then a node together with the leader
     Demo {
         #[command(flatten)]
         start: Start,
@@ -40,7 +40,7 @@ pub enum Dev {
         #[arg(long)]
         keep: bool,
     },
-    /// Starts a cluster with three members, two active nodes and a standby node
+    /// Starts a practice cluster with three members, two active nodes and a standby node
     Up {
         #[command(flatten)]
         start: Start,
@@ -55,7 +55,7 @@ pub enum Dev {
     Down {
         #[command(flatten)]
         at: At,
-        /// Delete its folder, too
+        /// Delete its directory, too
         #[arg(long)]
         purge: bool,
     },
@@ -113,7 +113,7 @@ pub enum Dev {
     },
     #[command(hide = true)]
     Switch,
-    /// Write a line to /data every few milliseconds; a test program to run in a container
+    /// Writes a line to /data every few milliseconds; a test program to run in a container
     #[command(alias = "witness")]
     Recorder {
         /// Port on which it also answers HTTP requests with its epoch and node
@@ -136,14 +136,14 @@ pub enum Dev {
 
 #[derive(Args)]
 pub struct At {
-    /// Folder of the cluster
+    /// Directory of the cluster
     #[arg(long, env = "QUORATE_DEV_DIR", value_name = "DIR", default_value_os_t = default_dir())]
     dir: PathBuf,
 }
 
 #[derive(Args)]
 pub struct Start {
-    /// Folder for the cluster; must be empty or missing
+    /// Directory for the cluster; must be empty or missing
     #[arg(long, env = "QUORATE_DEV_DIR", value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Lease profile: how soon the loss of a node is acted upon
@@ -225,7 +225,7 @@ pub async fn run(format: Format, dev: Dev) -> Result<()> {
             if purge {
                 std::fs::remove_dir_all(&at.dir).with_context(|| format!("delete {}", at.dir.display()))?;
             }
-            let words = format!("the playground in {} is down", at.dir.display());
+            let words = format!("the practice cluster in {} is down", at.dir.display());
             output::answer(format, || json!({ "dir": playground.dir, "done": "down" }), || words);
             Ok(())
         }
@@ -329,16 +329,16 @@ impl Start {
         if let Ok(mut before) = Playground::load(&dir) {
             if before.is_up() {
                 let next = format!("stop it with `quoratectl dev down --dir {0}`", dir.display());
-                bail!(CliError::refused(format!("a playground is up in {}", dir.display()), next));
+                bail!(CliError::refused(format!("a practice cluster is up in {}", dir.display()), next));
             }
             before.down()?;
             std::fs::remove_dir_all(&dir).with_context(|| format!("delete {}", dir.display()))?;
         }
         if dir.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
-            let text = format!("{} is not empty, and is not a playground", dir.display());
-            bail!(CliError::refused(text, "name another folder with --dir"));
+            let text = format!("{} is not empty, and is not a practice cluster", dir.display());
+            bail!(CliError::refused(text, "name another directory with --dir"));
         }
-        std::fs::create_dir_all(&dir).with_context(|| format!("make {}", dir.display()))?;
+        std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
         let dir = dir.canonicalize()?;
         let net = if self.net { Some(net::Net::start()?) } else { None };
         let layout = match self.nodes {
@@ -436,7 +436,7 @@ fn in_own_network(playground: &Playground, machine: &str) -> Result<(net::Net, S
     let machine = playground.machine_named(machine)?;
     let net = playground.net.ok_or_else(|| {
         CliError::refused(
-            format!("{machine} has no network of its own: the machines of this playground share loopback"),
+            format!("{machine} has no network of its own: the machines of this practice cluster share loopback"),
             format!(
                 "start one with `quoratectl dev up --net` (as root), or freeze the machine with `quoratectl dev pause {machine}`"
             ),

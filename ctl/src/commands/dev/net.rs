@@ -39,9 +39,9 @@ pub struct Plug {
 
 /// Moves this process into a new network namespace with both bridges. Must be called before any thread is started.
 pub fn enter_own() -> Result<()> {
-    ensure!(rustix::process::getuid().is_root(), "--net needs root: it makes network namespaces and bridges");
+    ensure!(rustix::process::getuid().is_root(), "--net needs root: it creates network namespaces and bridges");
     // Safety: this process has one thread.
-    unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNET) }.context("make a network namespace")?;
+    unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNET) }.context("create a network namespace")?;
     ip(
         None,
         &format!(
@@ -120,8 +120,8 @@ impl Net {
     }
 
     fn open(self) -> Result<File> {
-        ensure!(self.is_ours(), "the playground's network is gone; `quoratectl dev down` and start again");
-        File::open(self.path()).context("open the playground's network")
+        ensure!(self.is_ours(), "the practice cluster's network is gone; `quoratectl dev down` and start again");
+        File::open(self.path()).context("open the practice cluster's network")
     }
 }
 
@@ -131,7 +131,7 @@ impl Plug {
     pub fn connect(self) -> Result<()> {
         let switch = self.net.open()?;
         // Safety: this process has one thread.
-        unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNET) }.context("make a network namespace")?;
+        unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNET) }.context("create a network namespace")?;
         let (number, own) = (self.number, std::process::id());
         // The kernel removes the interfaces of a machine without power some time after its namespace.
         for (kind, (bridge, end)) in [("private", "private"), ("public", "uplink")].into_iter().enumerate() {

@@ -149,7 +149,7 @@ impl Playground {
         let path = dir.join("dev.json");
         let text = match fs::read(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                let text = format!("there is no playground in {}", dir.display());
+                let text = format!("there is no practice cluster in {}", dir.display());
                 bail!(CliError::missing(
                     text,
                     "`quoratectl dev up` starts one; --dir or QUORATE_DEV_DIR names another"
@@ -313,7 +313,7 @@ impl Playground {
             bail!(CliError::refused(format!("{name} is on already"), "`quoratectl dev status` shows what runs where"));
         }
         let home = self.dir.join(name);
-        fs::create_dir_all(home.join("agent")).with_context(|| format!("make {}", home.display()))?;
+        fs::create_dir_all(home.join("agent")).with_context(|| format!("create {}", home.display()))?;
         let spec = self.spec(name, &Programs::find()?);
         // A machine that boots has no control groups from before.
         cgroups::remove(&self.dir, Some(name));
@@ -380,14 +380,14 @@ impl Playground {
 
     /// Starts everything in an empty folder. The nodes are up when this returns.
     pub async fn bring_up(&mut self, progress: &Progress) -> Result<()> {
-        fs::create_dir_all(self.shared()).with_context(|| format!("make {}", self.shared().display()))?;
+        fs::create_dir_all(self.shared()).with_context(|| format!("create {}", self.shared().display()))?;
         progress.say("starting machines");
         for name in self.machines.keys().cloned().collect::<Vec<_>>() {
             self.power_on(&name)?;
         }
-        progress.say("making a cluster of three members");
+        progress.say("creating a cluster of three members");
         let members: Vec<Member> = self.members().map(|(_, member)| member.clone()).collect();
-        let [first, others @ ..] = members.as_slice() else { bail!("a playground has members") };
+        let [first, others @ ..] = members.as_slice() else { bail!("a practice cluster has members") };
         self.init(first).await?;
         for member in others {
             self.add_member(first, member).await?;
@@ -433,11 +433,11 @@ impl Playground {
         client
             .ask(request)
             .await
-            .with_context(|| format!("make a cluster of {} ({})", first.name, self.log_of(&first.name)))?;
+            .with_context(|| format!("create a cluster of {} ({})", first.name, self.log_of(&first.name)))?;
         if self.token.is_some() {
             let role = v1::AccountRole::Admin.into();
             let request = v1::SetAccountRequest { request_id: client.request_id(), account: "admin".into(), role };
-            let token = client.ask(request).await.context("make an account")?.token;
+            let token = client.ask(request).await.context("create an account")?.token;
             // The cluster has one member so far, and the token must work when that one is off.
             let token: tls::Token = token.parse().context("read the token of the account")?;
             self.token = Some(tls::Token { addresses: self.apis(), ..token }.to_string());
@@ -559,7 +559,7 @@ pub async fn wait_until(within: Duration, what: &str, mut holds: impl AsyncFnMut
             return Ok(());
         }
         if began.elapsed() >= within {
-            let late = CliError::late(format!("waited {} s in vain until {what}", within.as_secs()), "");
+            let late = CliError::late(format!("timed out after {} s waiting until {what}", within.as_secs()), "");
             return Err(match answer {
                 Err(error) => error.context(late),
                 Ok(_) => late.into(),

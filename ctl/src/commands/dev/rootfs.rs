@@ -17,7 +17,7 @@ pub fn program() -> Result<PathBuf> {
 pub fn lay_out(shared: &Path, path: &str) -> Result<String> {
     let root = shared.join(path);
     for folder in ["bin", "proc", "sys", "dev", "tmp", "etc", "data", "run"] {
-        fs::create_dir_all(root.join(folder)).with_context(|| format!("make {}", root.join(folder).display()))?;
+        fs::create_dir_all(root.join(folder)).with_context(|| format!("create {}", root.join(folder).display()))?;
     }
     let own = program()?;
     for file in libraries(&own)?.iter().chain([&own]) {

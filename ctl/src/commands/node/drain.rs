@@ -18,9 +18,9 @@ const LONG: Duration = Duration::from_secs(3_600);
 
 #[derive(Args)]
 pub struct Drain {
-    /// Name of the node, or its id behind an @
+    /// Name of the node, or @ID
     node: String,
-    /// Move only containers that can move live; the others stay and are shown as blocked
+    /// Move only containers that can migrate live; the others stay and are shown as blocked
     #[arg(long)]
     live_only: bool,
     /// Time until the deadline of the drain, for example 1h [default: no deadline]
@@ -39,7 +39,7 @@ pub struct Drain {
 enum AtDeadline {
     /// Keep what is left, and cordon the node
     Pause,
-    /// Move by restart what may otherwise only move live
+    /// Move by restart what may otherwise only migrate live
     Restart,
     /// Stop what is left; it starts again as soon as another node can take it
     Stop,
@@ -47,7 +47,7 @@ enum AtDeadline {
 
 #[derive(Args)]
 pub struct Reboot {
-    /// Name of the node, or its id behind an @
+    /// Name of the node, or @ID
     node: String,
     /// Time for which its containers wait for it before they start elsewhere
     #[arg(long, value_name = "TIME", value_parser = args::millis, default_value = "10m")]
@@ -74,7 +74,7 @@ pub async fn drain(session: &Session, asked: Drain) -> Result<()> {
     let awaited = Awaited {
         what: format!("draining {node}"),
         next: format!(
-            "`quoratectl node show {node}` says what keeps each container; `quoratectl node return {node}` ends the drain"
+            "`quoratectl node show {node}` shows what keeps each container; `quoratectl node return {node}` ends the drain"
         ),
         patience: LONG + Duration::from_millis(within.unwrap_or(0)),
         from: change.revision,

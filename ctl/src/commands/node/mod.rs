@@ -25,22 +25,22 @@ const IDENTITY: &str = "/var/lib/quorate/agent/identity.json";
 pub enum Node {
     /// Registers a node, and writes the identity file that its agent needs
     Join(Join),
-    /// Prints the configuration that puts this machine's network card into a bridge for containers, or applies it
+    /// Prints the configuration that puts this machine's network interface into a bridge for containers, or applies it
     Bridge(bridge::Bridge),
     /// Lists the nodes
     #[command(visible_alias = "ls")]
     List(List),
     /// Shows everything about a node
     Show {
-        /// Name of the node, or its id behind an @
+        /// Name of the node, or @ID
         node: String,
-        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },
     /// Makes a node active or standby; containers that run there stay
     SetRole {
-        /// Name of the node, or its id behind an @
+        /// Name of the node, or @ID
         node: String,
         /// New role of the node
         #[arg(value_enum)]
@@ -48,12 +48,12 @@ pub enum Node {
     },
     /// Stops new containers from being placed on a node; running ones stay
     Cordon {
-        /// Name of the node, or its id behind an @
+        /// Name of the node, or @ID
         node: String,
     },
     /// Allows new containers on a node again
     Uncordon {
-        /// Name of the node, or its id behind an @
+        /// Name of the node, or @ID
         node: String,
     },
     /// Moves all containers off a node, and waits until it is empty; `node cordon` pauses this, `node return` ends it
@@ -62,12 +62,12 @@ pub enum Node {
     Reboot(drain::Reboot),
     /// Marks a drained node as under maintenance, so that switching it off raises no alarm
     Maintain {
-        /// Name of the node, or its id behind an @
+        /// Name of the node, or @ID
         node: String,
     },
     /// Ends a drain or maintenance; containers that were moved stay where they are
     Return {
-        /// Name of the node, or its id behind an @
+        /// Name of the node, or @ID
         node: String,
         #[command(flatten)]
         planning: Planning,
@@ -75,7 +75,7 @@ pub enum Node {
     /// Has a node stop its containers and leave the cluster; they start elsewhere at once
     #[command(mut_args(crate::session::returns_at_once))]
     Leave {
-        /// Name of the node, or its id behind an @
+        /// Name of the node, or @ID
         node: String,
         #[command(flatten)]
         wait: Wait,
@@ -85,7 +85,7 @@ pub enum Node {
     /// Removes a node that has left or is fenced; its id is never used again
     #[command(visible_aliases = ["delete", "rm"])]
     Remove {
-        /// Name of the node, or its id behind an @
+        /// Name of the node, or @ID
         node: String,
         #[command(flatten)]
         planning: Planning,
@@ -122,7 +122,7 @@ pub struct List {
     /// Only nodes in this condition
     #[arg(long, value_enum)]
     health: Option<Health>,
-    /// Answer from the state of the member that is asked, which may be old; works without a majority
+    /// Read the local state of one member, which may be outdated; works without a majority
     #[arg(long)]
     stale: bool,
 }
@@ -147,13 +147,13 @@ pub enum Health {
                         the network: switch it off, or unplug it."
 )]
 pub struct ConfirmDown {
-    /// Name of the node, or its id behind an @
+    /// Name of the node, or @ID
     node: String,
     /// Name of the person who checked the machine, and how; stored as evidence
     #[arg(long)]
     reason: String,
-    /// Number of the registration that is meant, as shown by `node show` [default: the present one; if the node is up
-    /// again, the earlier one that containers wait for]
+    /// Incarnation of the node, as shown by `node show` [default: the present one; if the node is up again, the earlier
+    /// one that containers wait for]
     #[arg(long, value_name = "NUMBER")]
     incarnation: Option<u64>,
     /// Confirms that you have seen that the machine is off
@@ -212,7 +212,7 @@ pub async fn run(session: &Session, command: Node) -> Result<()> {
             if let Some(change) = planning.order(session, request, &doing).await? {
                 let notes: String = notes.iter().map(|note| format!("\nnote: {note}")).collect();
                 session.print("Change", &change, || {
-                    format!("{node} is forgotten{}{notes}", session.revision_note(change.revision))
+                    format!("{node} is removed{}{notes}", session.revision_note(change.revision))
                 });
             }
             Ok(())
@@ -266,7 +266,7 @@ async fn list(session: &Session, asked: List) -> Result<()> {
 
 async fn get(session: &Session, node: &str) -> Result<v1::Node> {
     let request = v1::GetNodeRequest { node: node.to_owned(), ..Default::default() };
-    let reply = session.client.ask(request).await.with_context(|| format!("look at {node}"))?;
+    let reply = session.client.ask(request).await.with_context(|| format!("read {node}"))?;
     Ok(reply.node.unwrap_or_default())
 }
 
@@ -468,7 +468,7 @@ fn example() -> v1::Node {
             left: 2,
             blockers: vec![v1::DrainBlocker {
                 container: "db".into(),
-                text: "no node has room".into(),
+                text: "no node has capacity".into(),
                 remedy: String::new(),
             }],
             ..v1::DrainProgress::default()
@@ -509,7 +509,7 @@ mod tests {
         for line in [
             "health         fenced",
             "drain          2 containers left",
-            "               db: no node has room",
+            "               db: no node has capacity",
             "receipt        lease-over for incarnation 2, revision 77, covers only containers that stop on quorum loss",
             "               2 of 3 members",
             "fencing class  F1: no power switch",
@@ -529,7 +529,7 @@ mod tests {
             ..v1::StorageFinding::default()
         };
         for (fault, says) in [
-            ("", "storages shared: usable, 3 GiB free of 8 GiB, a write takes 10 ms, areas by copy"),
+            ("", "storages shared: usable, 3 GiB free of 8 GiB, a write takes 10 ms, volumes by copy"),
             ("it hangs", "storages shared: lost: it hangs"),
         ] {
             let report = v1::NodeReport { storages: vec![finding(fault)], ..v1::NodeReport::default() };
@@ -543,8 +543,8 @@ mod tests {
         );
         assert!(!text.contains("labels") && !text.contains("needs your action"), "{text}");
         let fencing = v1::NodeHealth::Fencing as i32;
-        let awaited = v1::Node { health: fencing, awaits_operator: "class F0: look at it".into(), ..example() };
-        assert!(squeezed(&shown(&awaited)).contains("needs your action class F0: look at it"), "{}", shown(&awaited));
+        let awaited = v1::Node { health: fencing, awaits_operator: "class F0: read it".into(), ..example() };
+        assert!(squeezed(&shown(&awaited)).contains("needs your action class F0: read it"), "{}", shown(&awaited));
     }
 
     fn squeezed(text: &str) -> String {
@@ -553,7 +553,7 @@ mod tests {
 
     #[test]
     fn what_keeps_a_drain_is_said_in_a_line() {
-        assert_eq!(left(&example()), "2 containers left; db: no node has room");
+        assert_eq!(left(&example()), "2 containers left; db: no node has capacity");
         let silent = v1::Node { health: v1::NodeHealth::Suspect as i32, ..example() };
         assert!(left(&silent).contains("it is suspect"));
     }

@@ -14,8 +14,7 @@ const REMOTE: &str = "images:";
 /// Names the server, none for an empty `url`. Without `url` it shows the server.
 pub async fn name(session: &Session, url: Option<String>) -> Result<()> {
     let Some(url) = url else {
-        let mut reply =
-            session.client.ask(v1::ListTemplatesRequest::default()).await.context("look at the catalogue")?;
+        let mut reply = session.client.ask(v1::ListTemplatesRequest::default()).await.context("read the catalogue")?;
         (reply.templates, reply.page) = Default::default();
         let none = || format!("there is no catalogue; {NO_CATALOGUE}");
         session.print("ListTemplatesReply", &reply, || {
@@ -127,7 +126,7 @@ pub async fn warn_of_plain_process(session: &Session, container: &v1::Container)
     if templates.iter().any(|it| it.name == spec.template && !it.digest.is_empty()) {
         eprintln!(
             "note: {} runs as a plain process on the files of {}, without its template and /data, because that node has no \
-             container runtime; `quoratectl node show {1}` says why",
+             container runtime; `quoratectl node show {1}` shows why",
             spec.name, held.node
         );
     }

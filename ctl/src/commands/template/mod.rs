@@ -41,7 +41,7 @@ pub enum Template {
     Register {
         /// Name of the template
         name: String,
-        /// Folder of the root file system below the shared storage, for example templates/debian-12 [default: the
+        /// Directory of the root file system below the shared storage, for example templates/debian-12 [default: the
         /// node's own root]
         #[arg(long, default_value = "", hide_default_value = true)]
         path: String,
@@ -61,15 +61,15 @@ pub enum Template {
     },
     /// Copies a template to a storage and registers it
     ///
-    /// A node reads the source, checks it, and stores the files under their digest, so that equal templates take room
+    /// A node reads the source, checks it, and stores the files under their digest, so that equal templates are stored
     /// once.
     #[command(after_help = "Example: quoratectl template import debian-12 --from docker.io/library/debian:12")]
     Import {
         /// Name of the template
         name: String,
-        /// Source: a folder, a tar archive (plain, gzip, xz or zstd) or a saved image; the HTTPS address of an archive; an
-        /// image in a registry, for example docker.io/library/debian:12; or a name in the catalogue, for example debian/13. A
-        /// relative path is uploaded from this machine, an absolute one only if the node lacks it
+        /// Source: a directory, a tar archive (plain, gzip, xz or zstd) or a saved image; the HTTPS address of an
+        /// archive; an image in a registry, for example docker.io/library/debian:12; or a name in the catalogue, for
+        /// example debian/13. A relative path is uploaded from this machine, an absolute one only if the node lacks it
         #[arg(long, value_name = "SOURCE")]
         from: String,
         /// Storage to copy it to [default: the only shared one]
@@ -107,7 +107,7 @@ pub enum Template {
     /// Lists the templates, with the nodes that lack them or have not reported yet
     #[command(visible_alias = "ls")]
     List {
-        /// Answer from the state of the member that is asked, which may be old; works without a majority
+        /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },

@@ -91,7 +91,7 @@ fn shown(nodes: &[v1::SyncedTemplate]) -> String {
             (Some(_), ..) => "failed".to_owned(),
             (None, true, _) => "was there".to_owned(),
             (None, false, "") => "brought".to_owned(),
-            (None, false, from) => format!("brought from {from}"),
+            (None, false, from) => format!("copied from {from}"),
         };
         let problem = it.problem.as_ref().map_or("", |problem| problem.message.as_str());
         vec![it.template.clone(), it.node.clone(), became, dash(problem)]
@@ -189,7 +189,7 @@ mod tests {
         let from = v1::SyncedTemplate { from: "nfs".into(), ..synced("a", None) };
         let there = v1::SyncedTemplate { was_there: true, ..synced("b", None) };
         let table = shown(&[from, there, synced("c", None), synced("d", Some("no room"))]);
-        for words in ["brought from nfs", "was there", "brought", "failed", "no room"] {
+        for words in ["copied from nfs", "was there", "brought", "failed", "no room"] {
             assert!(table.contains(words), "{words:?} is not in\n{table}");
         }
     }

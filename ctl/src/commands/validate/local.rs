@@ -58,7 +58,12 @@ fn look(machine: &Local) -> Vec<validation::Check> {
         Ok(times) => validation::sync(SUBJECT, validation::p99(&times).unwrap_or_default(), times.len()),
         Err(error) => {
             let why = format!("{}: {error}", existing(&machine.data).display());
-            validation::unmeasured("disk-sync", SUBJECT, &why, "run this as root, or name another folder with --data")
+            validation::unmeasured(
+                "disk-sync",
+                SUBJECT,
+                &why,
+                "run this as root, or name another directory with --data",
+            )
         }
     });
     for port in &machine.ports {

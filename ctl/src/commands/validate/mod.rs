@@ -23,7 +23,7 @@ pub struct Validate {
     /// Check this machine alone: clock, kernel, runtimes, disk, ports; needs no cluster
     #[arg(long)]
     local: bool,
-    /// Folder whose disk is measured
+    /// Directory whose disk is measured
     #[arg(long, value_name = "FOLDER", default_value = "/var/lib/quorate", requires = "local")]
     data: PathBuf,
     /// Leave out what only machines with containers need

@@ -18,7 +18,7 @@ pub fn read(key: &str, value: &str, original: &mut Original) {
         }
         ("init.cmd", ["/sbin/init"]) | ("init.cwd", ["/"]) | ("init.uid" | "init.gid", ["0"]) => {}
         ("init.cmd", _) => original.portable.command = shell::arguments(value),
-        ("init.cwd", _) => original.lose(Weight::Breaks, key, value, "let its command change to that folder"),
+        ("init.cwd", _) => original.lose(Weight::Breaks, key, value, "let its command change to that directory"),
         ("init.uid" | "init.gid" | "init.groups", _) => {
             original.lose(Weight::Breaks, key, value, "its command runs as root unless --user names another")
         }

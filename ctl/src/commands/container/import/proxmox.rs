@@ -121,7 +121,12 @@ fn volume(key: &str, value: &str, original: &mut Original) -> Option<Limit> {
         return None;
     }
     for name in ["ro", "quota", "mountoptions"].into_iter().filter(|name| !["", "0"].contains(&option(name))) {
-        original.lose(Weight::Changes, &format!("{key} {name}"), option(name), "all files lie in one writable volume");
+        original.lose(
+            Weight::Changes,
+            &format!("{key} {name}"),
+            option(name),
+            "all files are stored in one writable volume",
+        );
     }
     Some(match option("size") {
         "" => Limit::None,

@@ -27,7 +27,7 @@ impl Source {
         }
         let mut pipe = File::open(path).context("open it")?;
         let copy = tempfile::tempfile().and_then(|mut copy| io::copy(&mut pipe, &mut copy).map(|_| copy));
-        let copy = copy.context("copy the pipe to a temporary file, whose folder TMPDIR chooses")?;
+        let copy = copy.context("copy the pipe to a temporary file, whose directory TMPDIR chooses")?;
         Ok(Source { path: format!("/proc/self/fd/{}", copy.as_raw_fd()).into(), _copy: Some(copy) })
     }
 
@@ -55,7 +55,7 @@ fn note_mounts(root: &Path, original: &mut Original) {
     for point in mounts.lines().filter_map(|line| Some(line.split(' ').nth(1)?.replace("\\040", " "))) {
         let below = Path::new(&point).strip_prefix(root).ok().filter(|it| *it != Path::new(""));
         if below.is_some_and(|it| !["proc", "sys", "dev", "run"].iter().any(|own| it.starts_with(own))) {
-            original.lose(Weight::Breaks, "mount", &point, "other file systems in the folder are not copied");
+            original.lose(Weight::Breaks, "mount", &point, "other file systems in the directory are not copied");
         }
     }
 }

@@ -79,8 +79,9 @@ impl Target {
             None => {
                 let [needed, most] =
                     [needed, most].map(|it| format!("{} and {} CPU", memory(it.memory_bytes), cores(it.cpu_millis)));
-                let problem = format!("no node has room for it: it needs {needed}, and the emptiest has {most} free");
-                Err(CliError::refused(problem, "make room, or give it less with --memory and --cpu"))
+                let problem =
+                    format!("no node has the capacity for it: it needs {needed}, and the emptiest has {most} free");
+                Err(CliError::refused(problem, "free some capacity, or give it less with --memory and --cpu"))
             }
         }
     }

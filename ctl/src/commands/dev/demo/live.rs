@@ -30,17 +30,17 @@ impl LiveMove {
     pub fn for_people(&self) -> String {
         match self {
             LiveMove::Moved { from, to, pause_ms, count_before, count_after } => format!(
-                "{NAME} moved live from {from} to {to}: its connection paused for {pause_ms} ms and counted on, from \
+                "{NAME} migrated live from {from} to {to}: its connection paused for {pause_ms} ms and counted on, from \
                  {count_before} to {count_after}"
             ),
-            LiveMove::NotShown { reason } => format!("no live move is shown: {reason}"),
+            LiveMove::NotShown { reason } => format!("no live migration is shown: {reason}"),
         }
     }
 }
 
 /// Plays the scene, and removes its container.
 pub async fn show(playground: &Playground, client: &Client, progress: &Progress) -> Result<LiveMove> {
-    progress.say("asking the nodes whether they can move containers live");
+    progress.say("asking the nodes whether they can migrate containers live");
     if let Some(reason) = fault(client).await? {
         return Ok(LiveMove::NotShown { reason });
     }

@@ -101,7 +101,7 @@ pub async fn run(playground: &mut Playground, rounds: usize, progress: &Progress
     let runtime = describe_runtime(&client).await?;
     progress.line(&format!("six containers run on {} ({})", playground.profile.name(), runtime.text));
 
-    let live_move = live::show(playground, &client, progress).await.context("the live move")?;
+    let live_move = live::show(playground, &client, progress).await.context("the live migration")?;
     progress.line(&live_move.for_people());
 
     if rounds > 1 {
@@ -359,7 +359,7 @@ async fn lose(
         // is known to be cut.
         let incarnation = lost_incarnation;
         wait_until(Duration::from_secs(10), &format!("{node} is confirmed off"), async || {
-            let reason = "the playground's power switch reports off".to_owned();
+            let reason = "the practice cluster's power switch reports off".to_owned();
             let request_id = client.request_id();
             client.ask(v1::ConfirmDownRequest { request_id, node: node.clone(), incarnation, reason }).await?;
             Ok(true)

@@ -90,7 +90,7 @@ pub fn parse(addresses: &str, routes: &str, resolver: &str) -> serde_json::Resul
 
 /// Returns the interface with this name; without one, that of the default route, or the only one with an address.
 pub fn choose<'a>(cards: &'a [Card], name: Option<&str>) -> Result<&'a Card, CliError> {
-    let next = "name the card with --card; `ip address` lists them";
+    let next = "name the interface with --card; `ip address` lists them";
     if let Some(name) = name {
         let named = cards.iter().find(|card| card.name == name);
         return named.ok_or_else(|| CliError::missing(format!("this machine has no interface {name}"), next));
@@ -105,7 +105,7 @@ pub fn choose<'a>(cards: &'a [Card], name: Option<&str>) -> Result<&'a Card, Cli
         [] => Err(CliError::refused("no interface of this machine has an address", next)),
         _ => {
             let names: Vec<&str> = candidates.iter().map(|card| card.name.as_str()).collect();
-            Err(CliError::refused(format!("several cards could be meant: {}", names.join(", ")), next))
+            Err(CliError::refused(format!("several interfaces could be meant: {}", names.join(", ")), next))
         }
     }
 }
@@ -144,7 +144,7 @@ impl Card {
         let servers = before.name_servers.iter().filter(|it| !self.name_servers.contains(it));
         let mut lacking: Vec<String> = addresses.map(|it| format!("the address {it}")).collect();
         lacking.extend(routes.map(|it| format!("the route {it}")));
-        lacking.extend(servers.map(|it| format!("the name server {it}")));
+        lacking.extend(servers.map(|it| format!("the DNS server {it}")));
         lacking.extend((self.mac != before.mac).then(|| format!("the MAC address {}", before.mac)));
         lacking.extend((self.mtu != before.mtu).then(|| format!("the MTU {}", before.mtu)));
         lacking

@@ -169,7 +169,7 @@ pub fn plan(files: &[File], card: &Card, bridge: &str) -> Option<BridgePlan> {
         texts.push(if line.text.ends_with("\r\n") { text.replace("\r\n", "\n").replace('\n', "\r\n") } else { text });
     }
     if !all.iter().any(|line| line.starts_at_boot() && line.words.contains(&card.name)) {
-        plan.obstacles.push(format!("no line `auto {}` brings the card up at boot", card.name));
+        plan.obstacles.push(format!("no line `auto {}` brings the interface up at boot", card.name));
     }
     for file in files {
         let text: String =

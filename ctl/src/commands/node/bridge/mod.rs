@@ -25,13 +25,13 @@ use plan::BridgePlan;
 #[derive(Args)]
 #[command(after_help = "Run this as root on the machine itself. A second run changes nothing and succeeds.")]
 pub struct Bridge {
-    /// Network card to put into the bridge [default: that of the default route, or the only one with an address]
+    /// Network interface to put into the bridge [default: that of the default route, or the only one with an address]
     #[arg(long, value_name = "INTERFACE", value_parser = interface_name)]
     card: Option<String>,
     /// Name of the bridge; use the same on all nodes
     #[arg(long, default_value = "br0", value_parser = bridge_name)]
     name: String,
-    /// Make the change, and roll it back if the machine is cut off; for a plain card under ifupdown or netplan
+    /// Make the change, and roll it back if the machine is cut off; for a physical interface under ifupdown or netplan
     #[arg(long)]
     apply: bool,
     /// Make the change in this process, and write an error to this file instead of failing
@@ -83,8 +83,8 @@ fn print_or_apply(format: Format, asked: &Bridge) -> Result<()> {
     }
     if Path::new(&format!("/sys/class/net/{name}/phy80211")).exists() {
         bail!(CliError::refused(
-            format!("{name} is a Wi-Fi card, which cannot be bridged"),
-            "name a wired card with --card"
+            format!("{name} is a Wi-Fi interface, which cannot be bridged"),
+            "name a wired interface with --card"
         ));
     }
     let plan = machine::plan(&cards, card, bridge)?;
@@ -117,14 +117,14 @@ fn print_or_apply(format: Format, asked: &Bridge) -> Result<()> {
 
 /// Returns the bridge that `card` is, or is a port of. Errs if there is none, and `bridge` cannot be made for it.
 fn existing_bridge<'a>(cards: &'a [Card], card: &'a Card, bridge: &str) -> Result<Option<&'a str>, CliError> {
-    let (name, another) = (&card.name, "name another card with --card");
+    let (name, another) = (&card.name, "name another interface with --card");
     let top = cards.iter().find(|it| Some(&it.name) == card.master.as_ref()).unwrap_or(card);
     if top.kind() == Some("bridge") {
         Ok(Some(&top.name))
     } else if top.name != *name {
         Err(CliError::refused(format!("{name} is a port of {}", top.name), another))
     } else if card.link_type != "ether" {
-        Err(CliError::refused(format!("{name} is not an Ethernet card"), another))
+        Err(CliError::refused(format!("{name} is not an Ethernet interface"), another))
     } else if let Err(rule) = interface_name(name) {
         Err(CliError::refused(format!("the name of {name} cannot be used: {rule}"), another))
     } else if cards.iter().any(|it| it.name == bridge) {

@@ -57,7 +57,8 @@ pub fn plan(files: &[File], context: &Context<'_>, card: &Card, bridge: &str) ->
         // Two cards of one switch in a bridge would make a loop.
         if may_match_others(port, card) {
             *child(child(port, "match"), "name") = text(&card.name);
-            plan.obstacles.extend(context.has_other_cards.then(|| format!("{id} in {path} may match other cards too")));
+            plan.obstacles
+                .extend(context.has_other_cards.then(|| format!("{id} in {path} may match other interfaces too")));
         }
         let mtu = (card.mtu != MTU_DEFAULT).then(|| plain(card.mtu));
         if let Some(mtu) = &mtu {

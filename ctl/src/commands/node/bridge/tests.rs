@@ -37,7 +37,7 @@ fn the_card_is_that_of_the_default_route_and_is_never_guessed() {
     let chosen =
         |changes, name| card::choose(&cards(changes), name).map_or_else(|it| it.to_string(), |it| it.name.clone());
     assert_eq!(chosen(&[], None), "eth0");
-    assert_eq!(chosen(&[("default", "10.5.0.0/16")], None), "several cards could be meant: eth0, vmbr0");
+    assert_eq!(chosen(&[("default", "10.5.0.0/16")], None), "several interfaces could be meant: eth0, vmbr0");
     assert_eq!(chosen(&[], Some("eth7")), "this machine has no interface eth7");
 }
 
@@ -47,7 +47,7 @@ fn an_existing_bridge_is_left_alone() {
     let existing = |at: usize, bridge| existing_bridge(&all, &all[at], bridge).map_err(|it| it.to_string());
     assert_eq!([1, 2, 3].map(|at| existing(at, "br0")), [Ok(None), Ok(Some("vmbr0")), Ok(Some("vmbr0"))]);
     assert_eq!(existing(1, "vmbr0"), Err("vmbr0 exists already, without eth0".into()));
-    assert_eq!(existing(0, "br0"), Err("lo is not an Ethernet card".into()));
+    assert_eq!(existing(0, "br0"), Err("lo is not an Ethernet interface".into()));
     for name in ["", "-a", "br 0", "br0\nup x", "br$0", "br.5", "a234567890123456"] {
         assert!(bridge_name(name).is_err(), "{name}");
     }
@@ -59,7 +59,7 @@ fn the_bridge_must_have_what_the_card_had() {
         ("10.0.0.1", "10.0.0.2", "the address 10.0.0.1/24"),
         ("fd00::a", "fd01::a", "the address fd00::a/64"),
         ("10.0.0.254", "10.0.0.253", "the route default via 10.0.0.254 onlink"),
-        ("nameserver", "#", "the name server 10.0.0.53"),
+        ("nameserver", "#", "the DNS server 10.0.0.53"),
         ("1500", "1400", "the MTU 1500"),
         ("01:01", "01:02", "the MAC address 02:00:00:00:01:01"),
         ("fd00::a", "fd00::c", ""),
@@ -125,7 +125,7 @@ fn ifupdown_lines_of_unknown_effect_are_left_to_the_operator() {
         assert_eq!(plan.obstacles, [format!("`{line}` in /etc/network/interfaces must be adapted by hand")]);
     }
     let obstacles = under_ifupdown("iface eth0 inet dhcp\n", &eth0(&[])).obstacles;
-    assert_eq!(obstacles, ["no line `auto eth0` brings the card up at boot"]);
+    assert_eq!(obstacles, ["no line `auto eth0` brings the interface up at boot"]);
 }
 
 #[test]

@@ -94,7 +94,7 @@ impl Comparison<'_> {
         } else if mac.is_empty() || links.iter().all(|link| link.attachment.mac != *mac) {
             "the address may change, because it gets another MAC address".to_owned()
         } else if addressing.client_id.is_none() && attachment.client_id.is_empty() {
-            "the address may change, because the source does not tell its client id".to_owned()
+            "the address may change, because the source does not contain its client id".to_owned()
         } else {
             return;
         };
@@ -205,7 +205,7 @@ impl Comparison<'_> {
         let links = &self.plan.links;
         let servers = links.iter().flat_map(|link| &link.network.name_servers).collect();
         let fallback = if links.iter().any(Link::asks_dhcp) { "those from DHCP" } else { "those of the node, if any" };
-        self.resolver_list(("name servers", "--name-server"), before, servers, fallback);
+        self.resolver_list(("DNS servers", "--name-server"), before, servers, fallback);
     }
 
     /// The agent keeps the list in the system's resolv.conf, unless a network, DHCP or the node's file has one.
@@ -255,7 +255,7 @@ impl Comparison<'_> {
         }
         if !paths.is_empty() {
             let paths: Vec<String> = paths.iter().map(|path| format!("/{path}")).collect();
-            let after = "Quorate replaces or overrides only their addresses, gateways, DHCP clients and name servers, \
+            let after = "Quorate replaces or overrides only their addresses, gateways, DHCP clients and DNS servers, \
                          and keeps each changed file in /etc/quorate/original";
             self.add(Minor, format!("files: {}", paths.join(", ")), after);
         }

@@ -50,7 +50,7 @@ fn what_the_network_has_differently_is_listed() {
         .lists("MTU 9000")
         .lists("bridge vmbr1")
         .lists("automatic IPv6")
-        .lists("name servers: 10.0.0.53");
+        .lists("DNS servers: 10.0.0.53");
 }
 
 #[test]
