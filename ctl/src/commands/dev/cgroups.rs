@@ -1,5 +1,5 @@
-//! Control groups of a playground: a folder for each machine in every cgroup hierarchy, so that a machine without power
-//! leaves none behind.
+//! Cgroups of a playground: a folder for each machine in every cgroup hierarchy, so that a machine without power leaves
+//! none behind.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -20,7 +20,7 @@ use super::machine;
 const PRIVATE: &str = "10.77.0";
 /// Network in which services can be reached.
 const PUBLIC: &str = "10.78.0";
-/// A hardware address that nobody has: what is sent there is lost.
+/// A MAC address that nobody has: what is sent there is lost.
 const NOWHERE: &str = "02:00:00:00:00:fe";
 
 /// The network, identified by the process that keeps its namespace.
@@ -136,8 +136,8 @@ impl Plug {
         // The kernel removes the interfaces of a machine without power some time after its namespace.
         for (kind, (bridge, end)) in [("private", "private"), ("public", "uplink")].into_iter().enumerate() {
             let _ = ip(Some(&switch), &format!("link del {bridge}{number}\n"));
-            // A machine keeps its hardware address: with a new one, its neighbours would use the old one for up to half
-            // a minute.
+            // A machine keeps its MAC address: with a new one, its neighbours would use the old one for up to half a
+            // minute.
             let address = format!("02:00:00:00:{kind:02x}:{number:02x}");
             ip(
                 Some(&switch),

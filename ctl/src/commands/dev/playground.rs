@@ -315,7 +315,7 @@ impl Playground {
         let home = self.dir.join(name);
         fs::create_dir_all(home.join("agent")).with_context(|| format!("create {}", home.display()))?;
         let spec = self.spec(name, &Programs::find()?);
-        // A machine that boots has no control groups from before.
+        // A machine that boots has no cgroups from before.
         cgroups::remove(&self.dir, Some(name));
         // Nor does it hold images. Its agent would take the loop device of another machine on this kernel for its own.
         let _ = fs::remove_dir_all(home.join("agent/run/images"));
@@ -401,7 +401,7 @@ impl Playground {
         Ok(())
     }
 
-    /// Waits until the nodes have tried CRIU, if it is installed. Before that a live move would be refused.
+    /// Waits until the nodes have tried CRIU, if it is installed. Before that a live migration would be refused.
     async fn wait_for_criu(&self) {
         if !std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).any(|dir| dir.join("criu").exists()) {
             return;
@@ -417,7 +417,7 @@ impl Playground {
             }
             Ok(true)
         });
-        // Everything but live moves works without the result.
+        // Everything but live migrations works without the result.
         let _ = tried.await;
     }
 

@@ -1,4 +1,4 @@
-//! The scene of the live move: a container changes its node while a connection to it counts on. With `--net` this
+//! The scene of the live migration: a container changes its node while a connection to it counts on. With `--net` this
 //! program holds the connection; without, the container has no network and holds both ends itself.
 
 use std::net::SocketAddr;

@@ -1,5 +1,6 @@
 //! The demonstration: a machine loses power, then the machine with the leader; all containers come back on other nodes.
-//! The result is judged by what the containers themselves wrote down. Before that, one container moves live (`live`).
+//! The result is judged by what the containers themselves wrote down. Before that, one container migrates live
+//! (`live`).
 
 mod live;
 

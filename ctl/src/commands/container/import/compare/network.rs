@@ -1,4 +1,4 @@
-//! Compares interfaces, addresses, default routes and name servers.
+//! Compares interfaces, addresses, default routes and DNS servers.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
-//! Completes the description of the original from the system's own files: addresses, name servers and mounts.
-//! The product's settings come first, and what the files say against them is listed. Only a MAC address that is set
-//! inside wins, as it did on the old host.
+//! Completes the description of the original from the system's own files: addresses, DNS servers and mounts. The
+//! product's settings come first, and what the files say against them is listed. Only a MAC address that is set inside
+//! wins, as it did on the old host.
 
 mod ifupdown;
 mod netplan;
