@@ -59,7 +59,7 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     let (status, mut alarms) = (active.handle.status(), Vec::new());
     if let Brake::On { silent, of, .. } = state.brake() {
         alarms.push(AlarmKind::BRAKE.in_general(format!(
-            "the brake holds back time-based fencing: {silent} of {of} nodes fell silent together; look at the network, \
+            "the brake holds back time-based fencing: {silent} of {of} nodes fell silent together; check the network, \
              then `quoratectl cluster release-brake`"
         )));
     }
@@ -106,7 +106,7 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
         );
         AlarmKind::MEMBER_OUTDATED.in_general(text)
     }));
-    let no_room = |gap| format!("there is not enough room for the loss of a node: {gap}");
+    let no_room = |gap| format!("there is not enough failover capacity for the loss of a node: {gap}");
     alarms.extend(active.handle.gap().map(|gap| AlarmKind::NO_RESERVE.in_general(no_room(gap))));
     alarms.extend(cluster::shutdown::alarm(state));
     alarms.retain(|alarm| !cluster::shutdown::explains(state, alarm.kind));
@@ -119,7 +119,9 @@ fn inside_containers(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     alarms.sort_by_key(|alarm| alarm.kind.rank());
     if let Some(kind) = alarms.get(NAMED_MAX).map(|alarm| alarm.kind) {
         let more = alarms.split_off(NAMED_MAX).len();
-        alarms.push(kind.in_general(format!("{more} more file systems lack room: see `quoratectl container stats`")));
+        alarms.push(
+            kind.in_general(format!("{more} more file systems are low on space: see `quoratectl container stats`")),
+        );
     }
     let now = clock::cluster_time(state);
     let killed = state.containers().filter_map(|container| {

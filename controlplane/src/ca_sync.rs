@@ -33,7 +33,7 @@ pub async fn run(active: Arc<ActiveMember>) {
             if !followed.as_ref().is_some_and(|known| Arc::ptr_eq(known, authorities)) {
                 match encryption.follow(state.revision(), authorities) {
                     Ok(()) => followed = Some(Arc::clone(authorities)),
-                    Err(error) => warn!(error = %chain(&error), "could not take over the authorities of the cluster"),
+                    Err(error) => warn!(error = %chain(&error), "could not install the CA certificates of the cluster"),
                 }
             }
             let own = state.members().find(|member| member.id == active.handle.id);
@@ -45,10 +45,10 @@ pub async fn run(active: Arc<ActiveMember>) {
         if let Some(key) = lacks {
             match ask_for_keys(&active).await {
                 Ok(()) if encryption.held().lacks().is_none() => {
-                    info!(authority = %key.id(), "got the key of the authority")
+                    info!(authority = %key.id(), "received the CA key")
                 }
-                Ok(()) => warn!(authority = %key.id(), "no member that can be reached has the key of the authority"),
-                Err(error) => warn!(error = %chain(&error), "could not keep the key of the authority"),
+                Ok(()) => warn!(authority = %key.id(), "no reachable member has the CA key"),
+                Err(error) => warn!(error = %chain(&error), "could not save the CA key"),
             }
         }
         if renewed.elapsed() >= RENEW {

@@ -212,7 +212,7 @@ impl Layer {
             _ => {
                 return Err(ConfigError::Value {
                     key: "tls_cert",
-                    problem: "needs tls_key, and the other way round".into(),
+                    problem: "must be given together with tls_key".into(),
                 });
             }
         };

@@ -117,7 +117,7 @@ impl Admission {
     pub fn put_aside(folder: &Path, target: &Path) -> Result<(), AdmissionError> {
         let path = folder.join(FILE);
         match fs::rename(&path, target) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed("put aside", &path)(error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed("move aside", &path)(error)),
             _ => {}
         }
         File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed("sync", folder))

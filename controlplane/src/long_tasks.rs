@@ -57,9 +57,9 @@ impl LongTasks {
                 return task.percent =
                     it.bytes.saturating_mul(100).checked_div(it.bytes_total).map(|it| it.min(100) as u32);
             }
-            Some(Report::Failed(failed)) => Some(format!("it has ended with the error {}", failed.reason)),
+            Some(Report::Failed(failed)) => Some(format!("it failed with the error {}", failed.reason)),
             Some(_) => None,
-            None => Some("its caller or its node went away".to_owned()),
+            None => Some("its caller or its node disconnected".to_owned()),
         };
         task.set_state(if fault.is_some() { OperationState::Failed } else { OperationState::Done });
         (task.text, task.percent, task.ended_unix_ms) = (fault.unwrap_or_default(), None, clock::wall().0 as i64);

@@ -24,23 +24,23 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Runs this member until it is told to stop.
+    /// Runs this member until it is stopped.
     #[command(after_help = CONFIG_HELP)]
     Run(Box<Run>),
-    /// Moves the damaged data of a quarantined member aside, so that its folder can be used for a new member. The
+    /// Moves the damaged data of a quarantined member aside, so that a new member can use its directory. The
     /// member must be stopped. `quoratectl member rejoin` does this and also brings the member back.
     Retire {
-        /// Data folder of the member.
+        /// Data directory of the member.
         #[arg(long, env = "QUORATE_DATA_DIR")]
         data_dir: PathBuf,
     },
-    /// Restores a cluster that lost a majority of its members for good, from the data folders of stopped members.
+    /// Restores a cluster that lost a majority of its members for good, from stopped members' data directories.
     #[command(subcommand, after_help = RECOVER_HELP)]
     Recover(Recover),
     /// Writes a manual page for each command.
     #[command(hide = true)]
     Manual {
-        /// Folder for the pages, which must exist.
+        /// Directory for the pages, which must exist.
         folder: PathBuf,
     },
 }
@@ -50,8 +50,8 @@ enum Recover {
     /// Reads stopped members, shows what is there and what may be lost, and writes a plan. Marks damaged stores, as a
     /// start of the member would, and changes nothing else.
     Plan {
-        /// Data folder of a stopped member; repeat the option for every member whose disk can be read. Do not use a
-        /// copy of a folder whose member may start again.
+        /// Data directory of a stopped member; repeat it for every member whose disk can be read. Do not use a
+        /// copy of a directory whose member may start again.
         #[arg(long, required = true, value_name = "DIR")]
         data_dir: Vec<PathBuf>,
         /// File for the plan.
@@ -79,10 +79,10 @@ Run these commands in order:
   quorated run …                                  # start the survivor as before
   quorate-agent cross-over --generation 2-…       # on every node; restart its agent
   quoratectl node confirm-down NODE --i-verified --reason …  # for each node that is off or was rebooted
-  quoratectl cluster add-member …                 # members with empty data folders
+  quoratectl cluster add-member …                 # members with empty data directories
 
 The plan names one survivor. The other stores that were read can never be started again.
-Members whose folders were not read may still run. The survivor refuses them, and so does
+Members whose directories were not read may still run. The survivor refuses them, and so does
 every node after `cross-over`.";
 
 const CONFIG_HELP: &str = "\
@@ -105,13 +105,13 @@ time to wait; streams are read more slowly instead.";
 
 #[derive(Args)]
 struct Run {
-    /// Configuration file (TOML). Options on the command line win over it.
+    /// Configuration file (TOML). Options on the command line override it.
     #[arg(long, env = "QUORATE_CONFIG")]
     config: Option<PathBuf>,
-    /// Data folder; created if it is missing.
+    /// Data directory; created if it is missing.
     #[arg(long, env = "QUORATE_DATA_DIR")]
     data_dir: Option<PathBuf>,
-    /// Name of this member if it begins a cluster.
+    /// Name of this member if it creates a cluster.
     #[arg(long, env = "QUORATE_NAME")]
     name: Option<String>,
     /// Address of the public API, gRPC and REST [default: 127.0.0.1:7440]
@@ -127,7 +127,7 @@ struct Run {
     /// in networks that fail independently, are all used
     #[arg(long, env = "QUORATE_ADVERTISE_PEER", value_name = "HOST:PORT,…")]
     advertise_peer: Option<String>,
-    /// Storage engine, chosen when the data folder is created: sled or file [default: sled]
+    /// Storage engine, chosen when the data directory is created: sled or file [default: sled]
     #[arg(long, env = "QUORATE_STORE")]
     store: Option<Backend>,
     /// Log level or tracing filter [default: info]
@@ -149,24 +149,24 @@ struct Run {
     /// Further host names and addresses in the certificate for browsers, separated by commas.
     #[arg(long, env = "QUORATE_TLS_NAME", value_name = "NAME,…")]
     tls_name: Option<String>,
-    /// Certificate for browsers from elsewhere, with its chain, in PEM. It is read again on SIGHUP and once a day.
+    /// Your own certificate for browsers, with its chain, in PEM. It is read again on SIGHUP and once a day.
     #[arg(long, env = "QUORATE_TLS_CERT", value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
     /// Private key of that certificate.
     #[arg(long, env = "QUORATE_TLS_KEY", value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// Begins a cluster of this name if the data folder is empty.
+    /// Creates a cluster of this name if the data directory is empty.
     #[arg(long, env = "QUORATE_BOOTSTRAP", value_name = "NAME", conflicts_with = "join")]
     bootstrap: Option<String>,
     /// Lease profile of the new cluster: fast, default or relaxed.
     #[arg(long, env = "QUORATE_PROFILE", requires = "bootstrap")]
     profile: Option<String>,
-    /// Joins a cluster with the admission in this file, if the data folder is empty. The file has the JSON output of
+    /// Joins a cluster with the admission in this file, if the data directory is empty. The file has the JSON output of
     /// `quoratectl cluster add-member`.
     #[arg(long, env = "QUORATE_JOIN", value_name = "FILE")]
     join: Option<PathBuf>,
-    /// Folder of the programs that notification targets may name [default: /etc/quorate/notify].
-    #[arg(long, env = "QUORATE_NOTIFY_PROGRAMS", value_name = "FOLDER")]
+    /// Directory of the programs that notification targets may name [default: /etc/quorate/notify].
+    #[arg(long, env = "QUORATE_NOTIFY_PROGRAMS", value_name = "DIR")]
     notify_programs: Option<PathBuf>,
     /// Number of log entries between two snapshots.
     #[arg(long, env = "QUORATE_SNAPSHOT_EVERY", hide = true)]
@@ -319,7 +319,7 @@ fn recovered(order: Recover) -> anyhow::Result<()> {
                 aside.display()
             );
             println!(
-                "accounts and tokens are those of the old log, also ones that had been removed since: `quoratectl account \
+                "accounts and tokens are those of the old log, including any that were removed later: `quoratectl account \
                  list` shows them once the member runs"
             );
             println!("on every node: quorate-agent cross-over --generation {}, then restart its agent", plan.next);

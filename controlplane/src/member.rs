@@ -171,7 +171,7 @@ impl ActiveMember {
         lacks_all(&own.peer_address, &present).then(|| {
             format!(
                 "the machine of member {0} lacks its registered address {1}: give that address back; or run `quoratectl \
-                 cluster remove-member {0}` on another member, restart `quorated` with an empty data folder, and join again",
+                 cluster remove-member {0}` on another member, restart `quorated` with an empty data directory, and join again",
                 own.name, own.peer_address
             )
         })
@@ -198,7 +198,7 @@ impl MemberRole {
             }
             MemberRole::Removed => {
                 Problem::new(Code::Unavailable, "removed", "this member was removed from its cluster")
-                    .hint("stop it; to use the machine again, start with an empty data folder")
+                    .hint("stop it; to use the machine again, start with an empty data directory")
             }
             MemberRole::Member(_) => Problem::new(Code::Internal, "internal", "this member runs"),
         }

@@ -23,7 +23,7 @@ use crate::store::{Backend, Folder, OpenOutcome};
 
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
-    #[error("{0} is not the data folder of a member")]
+    #[error("{0} is not the data directory of a member")]
     NoMember(String),
     #[error("{folder} is quarantined: {reason}")]
     Quarantined { folder: String, reason: String },
@@ -325,17 +325,20 @@ impl RecoveryPlan {
         line("not read", if unread.is_empty() { "none".to_owned() } else { unread.clone() });
         let elsewhere = self.above >= self.generation.number;
         if elsewhere {
-            line("seen elsewhere", format!("generation {}: it may live, and nodes may serve it", self.above));
+            line(
+                "seen elsewhere",
+                format!("generation {}: it may still run, and nodes may still follow it", self.above),
+            );
         }
         line("keeps", format!("{} nodes, {} containers", self.nodes, self.containers));
         if self.uncommitted > 0 {
             let one = if self.uncommitted == 1 { "entry" } else { "entries" };
-            line("counts now", format!("{} {one} that nobody read knows as committed", self.uncommitted));
+            line("counts now", format!("{} {one} not marked as committed in any log that was read", self.uncommitted));
         }
         match self.logs {
             LogsRead::Majority => {
                 line("lost", "nothing: the logs of a majority were read".to_owned());
-                line("nodes", "each is fenced by time, or by its own word once it has crossed over".to_owned());
+                line("nodes", "each is fenced by time, or by its own report once it has crossed over".to_owned());
             }
             LogsRead::Fewer => {
                 let survivor = self.read.iter().find(|read| read.member == self.survivor);
@@ -350,11 +353,11 @@ impl RecoveryPlan {
                 line("may be lost", format!("whatever {who} decided after {from}, and the nodes that joined since"));
                 line(
                     "nodes",
-                    "no time counts: nothing is placed before every node has crossed over or an operator has \
+                    "no time-based fencing: nothing is placed before every node has crossed over or an operator has \
                     confirmed that it is down"
                         .to_owned(),
                 );
-                line("", "one that is confirmed must not come back before it is told of the new generation".to_owned());
+                line("", "a node that is confirmed down must not come back before it has crossed over".to_owned());
             }
         }
         line(
@@ -505,7 +508,7 @@ mod tests {
         let beside = plan(&dirs, 2).expect("planned");
         assert_eq!((beside.next.number, beside.logs), (3, LogsRead::Fewer));
         let told = beside.told();
-        for line in ["seen elsewhere generation 2: it may live", "whatever generation 2 decided after r9"] {
+        for line in ["seen elsewhere generation 2: it may still run", "whatever generation 2 decided after r9"] {
             assert!(told.contains(line), "{line}: {told}");
         }
     }
@@ -528,7 +531,9 @@ mod tests {
         let plan = plan(&[stopped(&temporary, 2, at(1, 2))], 4).expect("planned");
         assert_eq!((plan.next.number, plan.logs), (5, LogsRead::Fewer));
         let told = plan.told();
-        for line in ["not read       m1, m3", "whatever m1, m3 and generation 4 decided after r2", "no time counts"] {
+        for line in
+            ["not read       m1, m3", "whatever m1, m3 and generation 4 decided after r2", "no time-based fencing"]
+        {
             assert!(told.contains(line), "{line}: {told}");
         }
     }

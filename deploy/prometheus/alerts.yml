@@ -1,5 +1,5 @@
 # Alert rules for Prometheus. They expect the job `quorate`, which scrapes every member every 15 s. The label `cluster`
-# tells several clusters apart. See api.md, "Monitoring and alerts".
+# tells several clusters apart. See docs/operate/monitoring.md.
 #
 # Alerts about the whole cluster use only the leader's figures, because those of other members may be outdated. They drop
 # the label `instance` and look back one minute, so that a change of leader neither ends an alert nor restarts its `for`.
@@ -43,7 +43,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Member {{ $labels.instance }} needs more than 300 ms for some writes to its disk
-          description: Give its data folder a faster disk, or one that containers do not use.
+          description: Give its data directory a faster disk, or one that containers do not use.
 
       - alert: QuorateApiOverloaded
         expr: rate(quorate_api_calls_refused_total[5m]) > 0
@@ -63,7 +63,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: The fencing of a node does not end
+          summary: The fencing of a node does not finish
           description: Its containers cannot fail over until then. Run `quoratectl node list`.
 
       - alert: QuorateBrakeEngaged
@@ -119,7 +119,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The cluster has no room for the loss of a node
+          summary: The cluster has no failover capacity for the loss of a node
           description: Add a node or stop containers. `quoratectl cluster status` has the details.
 
       - alert: QuorateStorageAlmostFull
@@ -142,7 +142,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: No node receives an address of service {{ $labels.service }}
+          summary: No node serves a VIP of service {{ $labels.service }}
           description: Run `quoratectl service show {{ $labels.service }}`.
 
       - alert: QuorateServiceNoBackend
@@ -160,7 +160,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: Every member of shared disk {{ $labels.disk }} has failed, or its holder does not let go
+          summary: Every member of shared disk {{ $labels.disk }} has failed, or its holder does not release it
           description: Run `quoratectl disk show {{ $labels.disk }}`.
 
       # A disk may be unused on purpose, and one with several readers needs no standby. So these two report only a loss.
@@ -207,7 +207,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The upkeep or the check of backup target {{ $labels.target }} has failed
+          summary: The maintenance of backup target {{ $labels.target }} has failed
           description: Run `quoratectl backup target list`.
 
       - alert: QuorateBackupSmeared
@@ -215,5 +215,5 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The last backup of {{ $labels.kind }} {{ $labels.name }} on {{ $labels.target }} is not of one moment
+          summary: The last backup of {{ $labels.kind }} {{ $labels.name }} on {{ $labels.target }} is not crash-consistent
           description: Allow a longer pause with `quoratectl backup schedule --pause-max`, or use a file system with reflinks.

@@ -44,7 +44,7 @@ pub enum Damage {
     SnapshotContradicts { index: u64, term: u64 },
     #[error("snapshot {object} does not verify: {fault}")]
     Snapshot { object: String, fault: SnapshotFault },
-    #[error("the storage engine gave up on its files: {why}")]
+    #[error("the storage engine cannot read its files: {why}")]
     Engine { why: String },
 }
 
@@ -69,7 +69,7 @@ pub enum RecordFault {
     Shape,
     #[error("part {0} is missing")]
     Part(u32),
-    #[error("a key is not one of ours")]
+    #[error("a key has an unknown format")]
     Key,
 }
 
@@ -90,6 +90,6 @@ pub enum SnapshotFault {
     Frame(u64),
     #[error("its body has a wrong hash")]
     Hash,
-    #[error("its name says another place in the log")]
+    #[error("its name gives another position in the log")]
     Name,
 }

@@ -25,21 +25,25 @@ pub enum StoreError {
     NotLoaded,
     #[error("{operation} of {object} took longer than {limit_s} s")]
     Timeout { operation: &'static str, object: String, limit_s: u64 },
-    #[error("data folder {folder} is in use by another process; stop that one or give this member its own folder")]
+    #[error(
+        "data directory {folder} is in use by another process; stop that one or give this member its own directory"
+    )]
     Locked { folder: String },
     #[error(
-        "data folder {folder} belongs to cluster {found}, this member was told {expected}; check the path, or use an empty folder"
+        "data directory {folder} belongs to cluster {found}, but this member to {expected}; check the path, or use an empty directory"
     )]
     OtherCluster { folder: String, found: String, expected: String },
-    #[error("data folder {folder} was made by the {found} store, the configuration says {expected}; set it back")]
+    #[error(
+        "data directory {folder} was created by the {found} store, but the configuration has {expected}; set it back"
+    )]
     OtherBackend { folder: String, found: String, expected: String },
     #[error(
-        "the {object} has format version {found}, this program knows version {expected}; start the version that made it"
+        "the {object} has format version {found}, this program knows version {expected}; start the version that created it"
     )]
     Format { object: &'static str, found: u16, expected: u16 },
-    #[error("data folder {folder} already has a store in it")]
+    #[error("data directory {folder} already has a store in it")]
     Exists { folder: String },
-    #[error("data folder {folder} is not quarantined, so there is nothing to retire")]
+    #[error("data directory {folder} is not quarantined, so there is nothing to retire")]
     NotQuarantined { folder: String },
 }
 

@@ -55,7 +55,7 @@ pub struct Survey {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unread {
-    #[error("nothing was read")]
+    #[error("no member's store was read")]
     Nothing,
     #[error("{0} was read twice")]
     Twice(MemberId),

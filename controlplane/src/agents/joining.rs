@@ -31,7 +31,7 @@ pub async fn enter(active: &ActiveMember, asked: wire::Entering) -> Result<wire:
         clock_of_new_member(WallTime(asked.clock_ms), clock::wall()).map_err(|apart| {
             let text = format!("the clock of this machine is {apart} that of the cluster's leader");
             Problem::new(Code::FailedPrecondition, "wrong-clock", text).hint(
-                "set the wrong one, for example with `timedatectl set-ntp true`, or join nevertheless with --force",
+                "correct the wrong clock, for example with `timedatectl set-ntp true`, or join anyway with --force",
             )
         })?;
     }

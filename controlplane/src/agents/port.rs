@@ -62,7 +62,7 @@ impl Agents for AgentApi {
             let problem =
                 Problem::new(Code::PermissionDenied, "token-required", "this cluster admits machines by token only");
             return Err(status(
-                problem.hint("`quoratectl cluster join-token --nodes 1` makes one for `quoratectl join`"),
+                problem.hint("`quoratectl cluster join-token --nodes 1` creates one for `quoratectl join`"),
             ));
         }
         let view = active.handle.view();

@@ -71,7 +71,7 @@ impl AccessService for AccessApi {
                 let problem = Problem::new(
                     Code::FailedPrecondition,
                     "no-own-token",
-                    "a session of the web page cannot be replaced by a token",
+                    "a session of the web UI cannot be replaced by a token",
                 );
                 return Err(problem.hint("make this call with the token that opened the session").into());
             }
@@ -271,7 +271,7 @@ impl AccessService for AccessApi {
 fn no_own_token() -> Problem {
     let text = "this call came without a token of an account, so there is none to replace";
     Problem::new(Code::FailedPrecondition, "no-own-token", text)
-        .hint("`quoratectl account create` makes an account with a token")
+        .hint("`quoratectl account create` creates an account with a token")
 }
 
 async fn propose(active: &ActiveMember, id: cluster::RequestId, command: Command) -> Result<u64, Failure> {
@@ -334,7 +334,7 @@ async fn secure(
     let mut revision = state.revision().0;
     let mut authorities = Authorities::clone(&now);
     let not_kept = |error: EncryptionError| {
-        Failure::Final(Problem::new(Code::Internal, "internal", format!("cannot keep the new key: {}", chain(&error))))
+        Failure::Final(Problem::new(Code::Internal, "internal", format!("cannot save the new key: {}", chain(&error))))
     };
     let begins = !asked.dry_run && !asked.finish;
     // Nobody could ever move to an authority whose key is lost, so another takes its place.
@@ -360,10 +360,11 @@ async fn secure(
         if !state.accounts().any(admin) {
             let text = "no administrator has a token, so nobody could use the cluster afterwards";
             let problem = Problem::new(Code::FailedPrecondition, "no-administrator", text);
-            return Err(Failure::Final(problem.hint("make one with `quoratectl account create NAME --role admin`")));
+            return Err(Failure::Final(problem.hint("create one with `quoratectl account create NAME --role admin`")));
         }
         if waits {
-            let text = format!("these have not moved yet: {}", [&members[..], &nodes[..]].concat().join(", "));
+            let text =
+                format!("these have not moved yet to the new CA: {}", [&members[..], &nodes[..]].concat().join(", "));
             return Err(Failure::Final(
                 Problem::new(Code::FailedPrecondition, "not-moved", text)
                     .hint("wait a moment, or upgrade them; remove members that are off for good; then finish again"),

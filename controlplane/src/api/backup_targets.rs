@@ -157,7 +157,7 @@ const METRICS: [Metric; 6] = [
     ("backup_size_bytes", "size of the files in the last good backup", |it, _| {
         it.good.as_ref().map_or(0, |good| good.bytes)
     }),
-    ("backup_smeared", "1 if the last good backup is not of one moment", |it, _| {
+    ("backup_smeared", "1 if the last good backup is not crash-consistent", |it, _| {
         it.good.as_ref().is_some_and(|good| good.is_smeared).into()
     }),
     ("backup_verify_failed", "1 if the last verification has failed", |it, _| (!it.verify_fault.is_empty()).into()),
@@ -182,5 +182,5 @@ pub(crate) fn register(registry: &mut Registry, state: &State) {
     for (family, (name, help, _)) in families.into_iter().zip(METRICS) {
         registry.register(name, help, family);
     }
-    registry.register("backup_upkeep_failed", "1 if a target could not be tidied or checked", faults);
+    registry.register("backup_upkeep_failed", "1 if the maintenance of a target (prune, check) has failed", faults);
 }

@@ -292,7 +292,7 @@ async fn orphans(active: Arc<ActiveMember>, asked: v1::FindOrphansRequest) -> Re
         let definition =
             (!text.is_empty()).then(|| proto::rest::from_json("quorate.v1.SavedDefinition", &text)).transpose();
         let unreadable =
-            |why| format!("{}: containers/{id}.definition cannot be read: {why}; mend or remove it", node.name);
+            |why| format!("{}: containers/{id}.definition cannot be read: {why}; repair or remove it", node.name);
         let definition =
             definition.map_err(|why| Problem::new(Code::FailedPrecondition, "storage-failed", unreadable(why)))?;
         Ok(v1::Orphan { container: ContainerId(id).to_string(), definition })

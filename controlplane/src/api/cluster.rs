@@ -390,7 +390,7 @@ async fn take_out(
             }
             if Instant::now() + RETRY * 2 >= deadline {
                 return Err(
-                    ProposeError::NotNow("it is just being added; try again when that is done".to_owned()).into()
+                    ProposeError::NotNow("it is still being added; try again when that is done".to_owned()).into()
                 );
             }
             tokio::time::sleep(RETRY).await;

@@ -299,7 +299,7 @@ fn waits_for_node(status: &replica::Status, state: &cluster::State, container: &
     let (seen, name) = (status.nodes.get(&node)?, state.node_name(node));
     match &seen.held_back {
         Some(why) => Some(format!("{name} is silent and is not fenced yet: {why}")),
-        None => seen.is_awaited.then(|| format!("all nodes were away, so it waits a few seconds for {name}")),
+        None => seen.is_awaited.then(|| format!("all nodes were unreachable, so it waits a few seconds for {name}")),
     }
 }
 

@@ -91,7 +91,7 @@ const METRICS: [Metric; 4] = [
     ("disk_held", "1 while a shared disk is in use", |it| (it.state() == v1::DiskState::Held).into()),
     (
         "disk_needs_operator",
-        "1 while every member has failed with a shared disk, or its holder does not let go",
+        "1 while every member has failed with a shared disk, or its holder does not release it",
         |it| matches!(it.state(), v1::DiskState::Failed | v1::DiskState::Blocked).into(),
     ),
     ("disk_standbys", "members that could take a shared disk over", |it| {

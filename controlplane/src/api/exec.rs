@@ -149,7 +149,7 @@ fn running(state: &State, container: &Container) -> Result<(Arc<Node>, Epoch), P
         _ => {
             let name = &container.spec.name;
             let problem = Problem::new(Code::FailedPrecondition, "not-running", format!("{name} is not running"));
-            return Err(problem.at("container").hint(format!("`quoratectl container why {name}` says why")));
+            return Err(problem.at("container").hint(format!("`quoratectl container why {name}` shows why")));
         }
     };
     let node = state.node(assignment.node).ok_or_else(error::no_state)?;

@@ -164,12 +164,12 @@ fn is_gone(state: &State, container: ContainerId) -> bool {
 fn named(state: &State, containers: &[String]) -> Result<Vec<u64>, Problem> {
     let refused = |text: String| Problem::new(Code::FailedPrecondition, "in-use", text);
     if containers.is_empty() || containers.len() > MAX {
-        return Err(Problem::invalid("containers", format!("has {} ids; 1 to {MAX} are taken", containers.len())));
+        return Err(Problem::invalid("containers", format!("has {} ids; give 1 to {MAX}", containers.len())));
     }
     if let Some(node) = state.awaited_from_before() {
         let text =
             format!("{} may still run containers of an earlier generation that this cluster does not know", node.name);
-        return Err(refused(text).hint("`quoratectl node show` says how to resolve that"));
+        return Err(refused(text).hint("`quoratectl node show` explains how to resolve that"));
     }
     let gone = containers.iter().enumerate().map(|(place, text)| {
         let field = format!("containers[{place}]");

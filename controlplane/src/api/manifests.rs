@@ -46,7 +46,7 @@ impl ManifestService for Manifests {
             read(&text)
         })
         .await
-        .map_err(|_| Status::internal("reading has failed"))?;
+        .map_err(|_| Status::internal("the manifest could not be read"))?;
         Ok(Response::new(v1::ReadManifestReply { manifest: Some(manifest.map_err(status)?) }))
     }
 

@@ -114,7 +114,7 @@ impl Peers for PeerApi {
         if !is_proven {
             return Err(status(handshake_failed(HandshakeError::WrongSecret)));
         }
-        info!(peer = %known.id, "gave the keys of the certificate authorities to a member");
+        info!(peer = %known.id, "sent the CA keys to a member");
         Ok(Response::new(wire::AuthorityKeys { private_keys: active.credentials.encryption.private_keys() }))
     }
 

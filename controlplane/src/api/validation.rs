@@ -235,10 +235,12 @@ impl Examination {
         let subject = format!("{} on {}", storage.name, node.name);
         let known = self.state.node_report(node.id).and_then(|kept| kept.report.storages.get(&storage.name));
         match storages::fault_on(&self.active, node, storage).await {
-            None => validation::unmeasured("storage", &subject, "no answer in time", "see whether it hangs there"),
+            None => {
+                validation::unmeasured("storage", &subject, "no answer in time", "check whether it hangs on that node")
+            }
             // Nodes differ in the storages of their own.
             Some(fault) if !fault.is_empty() && storage.kind.is_local() => {
-                validation::unmeasured("storage", &subject, &fault, "mend it if containers of this node need it")
+                validation::unmeasured("storage", &subject, &fault, "repair it if containers of this node need it")
             }
             Some(fault) if !fault.is_empty() => validation::storage(&subject, Err(&fault)),
             Some(_) => validation::storage(&subject, Ok(known.map_or(Span::ZERO, |known| known.latency))),
@@ -250,7 +252,7 @@ impl Examination {
         let too_old = || ("its agent does not know this check".to_owned(), "upgrade the agent");
         let refused = |problem: Problem| match &*problem.reason {
             "agent-too-old" => too_old(),
-            _ => (problem.message.to_string(), "restart its agent, and look at its log"),
+            _ => (problem.message.to_string(), "restart its agent, and read its log"),
         };
         let mut awaited = tasks::ask_one(&self.active, node, what).await.map_err(refused)?;
         match awaited.next().await {
@@ -312,7 +314,7 @@ fn sample(asked: Moment, read: &wire::ClocksRead) -> ClockSample {
 fn judged(name: &str, addresses: &[(&str, &str)], found: wire::MachineChecked) -> Vec<Check> {
     let mut checks = vec![match &*found.sync_fault {
         "" => validation::sync(name, Span(found.sync_ns), found.syncs as usize),
-        fault => validation::unmeasured("disk-sync", name, fault, "mend the disk with the agent's files"),
+        fault => validation::unmeasured("disk-sync", name, fault, "repair the disk that holds the agent's files"),
     }];
     for ((member, address), found) in addresses.iter().zip(&found.connections) {
         let link = match found.fault() {

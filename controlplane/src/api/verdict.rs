@@ -66,7 +66,7 @@ fn headline(overview: &v1::OverviewReply, alarms: &[Alarm], worst: Option<&Findi
         |start: &str| alarms.iter().any(|alarm| alarm.kind == AlarmKind::SHUT_DOWN && alarm.text.starts_with(start));
     match (&overview.troubled[..], worst.filter(|it| it.tone <= Tone::Warn)) {
         _ if overview.no_majority.is_some() => (Tone::Bad, "The members have no majority".into()),
-        _ if has_alarm("the cluster shuts down") => (Tone::Busy, "The cluster shuts down".into()),
+        _ if has_alarm("the cluster shuts down") => (Tone::Busy, "The cluster is shutting down".into()),
         _ if has_alarm("the cluster is shut down") => (Tone::Idle, "The cluster is shut down".into()),
         _ if alarms.iter().any(|alarm| alarm.kind.severity == Severity::Critical) => {
             (Tone::Bad, "The cluster needs you".into())
@@ -201,7 +201,7 @@ fn of_containers(overview: &v1::OverviewReply) -> Vec<Finding> {
     {
         let plain = state.as_str_name().trim_start_matches("CONTAINER_STATE_").to_lowercase();
         let (state, tone) = match state {
-            ContainerState::Running => ("probes fail", Tone::Warn),
+            ContainerState::Running => ("health checks fail", Tone::Warn),
             ContainerState::Unplaced => ("waits for a node", Tone::Bad),
             ContainerState::Recovering => ("failing over", Tone::Warn),
             ContainerState::Unmonitored => ("node silent", Tone::Warn),

@@ -111,7 +111,9 @@ fn is_reached(container: &v1::Container, wanted: v1::DesiredState) -> Result<boo
     let name = container.spec.as_ref().map_or("", |spec| &spec.name);
     let cannot_start = container.upkeep.as_ref().map_or("", |upkeep| &upkeep.cannot_start);
     let obstacle = match (wanted, container.state()) {
-        _ if container.desired() != wanted => format!("is wanted {}", word(container.desired().as_str_name())),
+        _ if container.desired() != wanted => {
+            format!("has the desired state {}", word(container.desired().as_str_name()))
+        }
         (v1::DesiredState::Running, v1::ContainerState::Running) => return Ok(container.is_ready),
         (v1::DesiredState::Running, v1::ContainerState::Held) => format!("is held: {}", container.text),
         (v1::DesiredState::Running, _) if !cannot_start.is_empty() => format!("cannot start: {cannot_start}"),

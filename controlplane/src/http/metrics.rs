@@ -123,10 +123,10 @@ fn usage_of_nodes(registry: &mut Registry, nodes: &[v1::NodeUsage]) {
         total.get_or_create(&machine).set(it.memory_total_bytes as i64);
         sums.iter().for_each(|sum| sum.count(&machine, it));
     }
-    registry.register_with_unit("node_cpu", "leader only: processor time of all cores of a node", Unit::Seconds, cpu);
+    registry.register_with_unit("node_cpu", "leader only: CPU time of all cores of a node", Unit::Seconds, cpu);
     registry.register_with_unit(
         "node_memory",
-        "leader only: memory of a node that new programs cannot have",
+        "leader only: memory of a node that is not available to new programs",
         Unit::Bytes,
         memory,
     );
@@ -142,7 +142,7 @@ fn room_of_storages(registry: &mut Registry, state: &cluster::State) {
         free.get_or_create(&labels).set(i64::try_from(found.bytes_free).unwrap_or(i64::MAX));
         total.get_or_create(&labels).set(i64::try_from(found.bytes_total).unwrap_or(i64::MAX));
     }
-    registry.register_with_unit("storage_free", "room left on a storage, as a node sees it", Unit::Bytes, free);
+    registry.register_with_unit("storage_free", "free space on a storage, as a node sees it", Unit::Bytes, free);
     registry.register_with_unit("storage_size", "size of a storage, as a node sees it", Unit::Bytes, total);
 }
 
@@ -174,14 +174,14 @@ type Measure = fn(&v1::ContainerUsage) -> Option<u64>;
 const CONTAINER_GAUGES: [(&str, &str, Measure); 10] = [
     ("memory_bytes", "memory of a container, with file caches", |it| Some(it.memory_bytes)),
     ("memory_held_bytes", "memory of a container without file caches", |it| Some(it.held_bytes())),
-    ("memory_limit_bytes", "limit of memory that is in force", |it| Some(it.memory_limit_bytes)),
+    ("memory_limit_bytes", "memory limit in effect", |it| Some(it.memory_limit_bytes)),
     ("processes", "processes a container has", |it| Some(it.process_count.into())),
-    ("area_bytes", "what a container's private area takes on its storage, as of the last look", |it| {
+    ("area_bytes", "space that a container's volume takes on its storage, as last measured", |it| {
         Some(it.area_bytes).filter(|bytes| *bytes > 0)
     }),
     ("volume_size_bytes", "size of its root file system", |it| Some(it.volume?.bytes)),
-    ("volume_used_bytes", "room in use on its root file system", |it| Some(it.volume?.used_bytes)),
-    ("volume_free_bytes", "room left on its root file system", |it| Some(it.volume?.free_bytes)),
+    ("volume_used_bytes", "used space on its root file system", |it| Some(it.volume?.used_bytes)),
+    ("volume_free_bytes", "free space on its root file system", |it| Some(it.volume?.free_bytes)),
     ("volume_inodes", "inodes of its root file system", |it| Some(it.volume?.inodes)),
     ("volume_inodes_used", "inodes in use on its root file system", |it| Some(it.volume?.used_inodes)),
 ];
@@ -201,16 +201,16 @@ fn usage_of_containers(registry: &mut Registry, containers: &[v1::ContainerUsage
         }
     }
     let sums: [Sum<v1::ContainerUsage, ContainerLabels>; 4] = [
-        Sum::new("container_disk_read", "leader only: read from disks by a container's present epoch", |it| {
+        Sum::new("container_disk_read", "leader only: read from disks by a container's current epoch", |it| {
             it.read_bytes
         }),
-        Sum::new("container_disk_written", "leader only: written to disks by a container's present epoch", |it| {
+        Sum::new("container_disk_written", "leader only: written to disks by a container's current epoch", |it| {
             it.written_bytes
         }),
-        Sum::new("container_network_received", "leader only: received by a container's present epoch", |it| {
+        Sum::new("container_network_received", "leader only: received by a container's current epoch", |it| {
             it.received_bytes
         }),
-        Sum::new("container_network_sent", "leader only: sent by a container's present epoch", |it| it.sent_bytes),
+        Sum::new("container_network_sent", "leader only: sent by a container's current epoch", |it| it.sent_bytes),
     ];
     for it in containers {
         let place = place_of(it);
@@ -220,12 +220,16 @@ fn usage_of_containers(registry: &mut Registry, containers: &[v1::ContainerUsage
         forks.get_or_create(&place).inc_by(it.forks_refused);
         sums.iter().for_each(|sum| sum.count(&place, it));
     }
-    let epoch = "leader only: processor time of a container's present epoch";
+    let epoch = "leader only: CPU time of a container's current epoch";
     registry.register_with_unit("container_cpu", epoch, Unit::Seconds, cpu);
-    let held_back = "leader only: time for which its limit of CPU has held a container's present epoch back";
+    let held_back = "leader only: time for which a container's current epoch was throttled by its CPU limit";
     registry.register_with_unit("container_cpu_throttled", held_back, Unit::Seconds, throttled);
-    registry.register("container_oom_kills", "leader only: processes of its present epoch killed for memory", kills);
-    registry.register("container_forks_refused", "leader only: forks of its present epoch refused by pidsMax", forks);
+    registry.register(
+        "container_oom_kills",
+        "leader only: processes of its current epoch killed by the OOM killer",
+        kills,
+    );
+    registry.register("container_forks_refused", "leader only: forks of its current epoch refused by pidsMax", forks);
     sums.into_iter().for_each(|sum| sum.register(registry));
 }
 
@@ -251,10 +255,10 @@ fn member(registry: &mut Registry, active: &ActiveMember) {
     counter(registry, "store_groups", "groups made durable, one sync each", stats.groups_appended);
     counter(registry, "store_entries", "entries made durable", stats.entries_appended);
     registry.register_with_unit("store_kept", "records kept", Unit::Bytes, ConstGauge::new(stats.bytes_kept));
-    gauge(registry, "store_snapshot_index", "entry the newest snapshot stands at", stats.snapshot_index);
+    gauge(registry, "store_snapshot_index", "last entry in the newest snapshot", stats.snapshot_index);
 
     let tally = active.handle.events.tally();
-    counter(registry, "leases_ended", "incarnations of nodes fenced, leases that ended among them", tally.fenced);
+    counter(registry, "leases_ended", "incarnations of nodes fenced, including those whose lease ended", tally.fenced);
     counter(registry, "fencings_begun", "decisions to fence an incarnation of a node", tally.fencing_begun);
     counter(registry, "failovers", "containers assigned elsewhere because their node was fenced", tally.failovers);
     let decisions: Family<Outcome, Counter> = Family::default();
@@ -264,7 +268,12 @@ fn member(registry: &mut Registry, active: &ActiveMember) {
     registry.register("decisions", "placement decisions", decisions);
 
     let gap = u64::from(active.handle.gap().is_some());
-    gauge(registry, "uncovered_loss", "1 while there is no room for a loss of nodes that is to be covered", gap);
+    gauge(
+        registry,
+        "uncovered_loss",
+        "1 while failover capacity is too low for the node failures to be tolerated",
+        gap,
+    );
     let Some(state) = &view.state else { return };
     room_of_storages(registry, state);
     let sight = crate::rpc::gateway::sight(&active.handle);
@@ -282,7 +291,7 @@ fn member(registry: &mut Registry, active: &ActiveMember) {
     }
     registry.register("nodes", "nodes by health; up means that a lease is renewed", nodes);
     gauge(registry, "containers", "containers known", state.container_count() as u64);
-    gauge(registry, "containers_unplaced", "containers that wait for a place", state.unplaced().count() as u64);
+    gauge(registry, "containers_unplaced", "containers that wait for a node", state.unplaced().count() as u64);
     let brake = u64::from(!matches!(state.brake(), cluster::Brake::Off));
     gauge(registry, "brake_engaged", "1 while the brake holds back time-based fencing", brake);
 }

@@ -27,24 +27,24 @@ type Metric<T> = (&'static str, &'static str, fn(&T) -> u64);
 const OF_SERVICES: [Metric<cluster::Service>; 3] = [
     ("service_table_version", "version of the table of a service", |it| it.table.version),
     ("service_settled", "1 while every director has the newest table", |it| it.is_settled().into()),
-    ("service_addresses_down", "addresses of a service that no node receives", |it| {
+    ("service_addresses_down", "VIPs of a service that no node serves", |it| {
         let is_down = |place: &usize| it.director_finding(*place).is_none_or(|found| found.fault.is_some());
         (0..it.addresses.len()).filter(is_down).count() as u64
     }),
 ];
 const GAUGES: [Metric<v1::ServiceMemberStats>; 3] = [
-    ("service_member_ready", "1 while a member may get new connections", |it| {
+    ("service_member_ready", "1 while a backend may get new connections", |it| {
         it.member.as_ref().is_some_and(|member| member.state() == v1::ServiceMemberState::Ready).into()
     }),
-    ("service_member_buckets", "buckets of 1024 whose new connections a member gets", |it| {
+    ("service_member_buckets", "buckets of 1024 whose new connections a backend gets", |it| {
         it.member.as_ref().map_or(0, |member| member.buckets.into())
     }),
-    ("service_member_open_connections", "TCP connections that a member has", |it| it.open_connections),
+    ("service_member_open_connections", "TCP connections that a backend has", |it| it.open_connections),
 ];
 const COUNTERS: [Metric<v1::ServiceMemberStats>; 3] = [
-    ("service_member_connections", "attempts to connect that were passed to a member", |it| it.connections),
-    ("service_member_received_packets", "packets that were passed to a member", |it| it.received_packets),
-    ("service_member_received_bytes", "bytes that were passed to a member", |it| it.received_bytes),
+    ("service_member_connections", "attempts to connect that were passed to a backend", |it| it.connections),
+    ("service_member_received_packets", "packets that were passed to a backend", |it| it.received_packets),
+    ("service_member_received_bytes", "bytes that were passed to a backend", |it| it.received_bytes),
 ];
 
 pub(crate) fn register(registry: &mut Registry, state: &State, traffic: &Traffic) {

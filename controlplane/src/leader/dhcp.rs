@@ -50,7 +50,7 @@ pub async fn lease(active: &ActiveMember, state: &State, request: &LeaseRequest)
     let address = Address(answer.address.parse().map_err(|_| "the node has reported no address")?);
     // An agent of an earlier version takes any address, and reports no grant.
     if request.purpose == LeasePurpose::Keep && address != request.link.address {
-        return Err(format!("a server refuses it, and offers {address}"));
+        return Err(format!("a DHCP server refuses it, and offers {address}"));
     }
     let grant = answer.grant.map(DhcpGrant::try_from).transpose().map_err(|error| error.to_string())?;
     Ok(Reply::Lease(grant.unwrap_or_else(|| DhcpGrant::new(address, None, Span::seconds(answer.lease_seconds.into())))))
@@ -81,7 +81,7 @@ pub async fn discover(
     if asked.bridge.is_empty() || bridge.len() > 15 {
         return Err(Problem::invalid(
             "bridge",
-            format!("{bridge:?} cannot name an interface; at most 15 letters and digits do"),
+            format!("{bridge:?} cannot name an interface; use at most 15 letters and digits"),
         ));
     }
     let order = wire::AskDhcp { bridge, vlan: asked.vlan, ..Default::default() };
@@ -91,7 +91,7 @@ pub async fn discover(
     let offer = answers
         .into_iter()
         .next()
-        .ok_or_else(|| Problem::invalid("bridge", "no node is up that could look at it"))??;
+        .ok_or_else(|| Problem::invalid("bridge", "no node is up that could query its DHCP server"))??;
     let address = offer.address.parse().map_err(|_| Problem::invalid("bridge", "its DHCP server offers no address"))?;
     Ok(v1::Network {
         subnet: Subnet::around(Address(address), offer.prefix.min(32) as u8).to_string(),

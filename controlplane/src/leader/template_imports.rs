@@ -206,7 +206,8 @@ impl Running {
         let name = self.import.name.as_str();
         if let Some(there) = state.template(&self.import.name).filter(|_| self.existing == Existing::IsKept) {
             if self.import.order.empty && *there.digest != *imported.digest {
-                let text = format!("template {name} has files, and imported containers need that name for one without");
+                let text =
+                    format!("template {name} has files, and imported containers need that name for an empty template");
                 return Err(Problem::new(Code::AlreadyExists, "name-taken", text)
                     .hint("import it under another name, and remove it")
                     .into());

@@ -76,9 +76,8 @@ impl Driver {
                 Order::Start(ticket, task) => {
                     let work =
                         AssertUnwindSafe(tasks::carry_out(Arc::clone(active), state.clone(), task)).catch_unwind();
-                    let (own, panicked) = (ticket.clone(), |_| {
-                        Err(Failure::Unanswered("the leader failed; its log says why".to_owned()))
-                    });
+                    let (own, panicked) =
+                        (ticket.clone(), |_| Err(Failure::Unanswered("the leader failed; see its log".to_owned())));
                     self.running
                         .insert(ticket, self.tasks.spawn(async move { (own, work.await.unwrap_or_else(panicked)) }));
                 }

@@ -77,9 +77,7 @@ async fn propose(active: &ActiveMember, state: &State, command: Command) -> Task
 
 fn failure(error: ProposeError) -> Failure {
     match error {
-        ProposeError::Uncovered(gap) => {
-            Failure::Refused(format!("it would take the room that is kept for failovers: {gap}"))
-        }
+        ProposeError::Uncovered(gap) => Failure::Refused(format!("it would use reserved failover capacity: {gap}")),
         ProposeError::Refused(_) | ProposeError::Rejected(_) => Failure::Refused(error.to_string()),
         _ => Failure::Unanswered(error.to_string()),
     }
@@ -96,7 +94,7 @@ async fn change_membership(active: &ActiveMember, change: Change) -> TaskResult 
 
 async fn copy_template(active: Arc<ActiveMember>, template: &Name, storage: &Name, node: String) -> TaskResult {
     let claim = format!("supply/{}/{node}/{}", active.handle.id, clock::lease_clock().0);
-    let late = |_| Err(format!("not done within {} min", COPIES_WITHIN.as_secs() / 60));
+    let late = |_| Err(format!("not done within {}", Span::seconds(COPIES_WITHIN.as_secs())));
     let copied = timeout(COPIES_WITHIN, template_sync::replicate(active, claim, template, storage, node.clone())).await;
     let copied = copied
         .unwrap_or_else(late)

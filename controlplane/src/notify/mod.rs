@@ -52,7 +52,7 @@ pub async fn deliver(
             tracing::warn!(
                 destination = channel.destination(),
                 number,
-                "notification skipped, so that the next can go"
+                "notification skipped, so that the next one can be sent"
             );
             Ok(())
         }
@@ -107,6 +107,6 @@ pub async fn with_reserve(state: &State, command: NotificationCommand) -> Notifi
     if !is_loss || !tokio::task::spawn_blocking(lacks_room).await.unwrap_or(false) {
         return command;
     }
-    let text = format!("{}\nthere is no room for another loss", message.text).into();
+    let text = format!("{}\nthere is no failover capacity for another loss", message.text).into();
     NotificationCommand::Announce(Arc::new(Notification { text, ..Notification::clone(message) }))
 }

@@ -256,8 +256,8 @@ pub(crate) fn has_role(actor: &Actor, needed: AccountRole) -> Result<(), Problem
 /// Returns the account that has a valid token or session with this secret.
 fn account_with(state: &State, secret: SecretHash) -> Result<Actor, Problem> {
     let ended = || {
-        Problem::new(Code::Unauthenticated, "unknown-token", "this token was removed, has expired, or is of another cluster")
-            .hint("ask an administrator for another one; root on a member's machine makes one with `quoratectl account token NAME`")
+        Problem::new(Code::Unauthenticated, "unknown-token", "this token was removed, has expired, or belongs to another cluster")
+            .hint("ask an administrator for another one; root on a member's machine creates one with `quoratectl account token NAME`")
     };
     let account = state
         .account_with(secret)
@@ -319,7 +319,7 @@ pub fn tls_required() -> Problem {
 }
 
 fn no_token() -> Problem {
-    Problem::new(Code::Unauthenticated, "no-token", "this cluster wants to know who calls")
+    Problem::new(Code::Unauthenticated, "no-token", "this cluster requires authentication")
         .hint("log in with `quoratectl login`, or send `Authorization: Bearer qt1_…`; root on a member's machine needs neither")
 }
 
@@ -440,7 +440,7 @@ impl Watched {
 
     fn ended(&mut self) -> Option<Result<Frame<Bytes>, Status>> {
         self.over = true;
-        let text = "the right to this call has ended: its token was removed or has expired";
+        let text = "this call is no longer authorized: its token was removed or has expired";
         let ended = Status::from(Problem::new(Code::Unauthenticated, "unknown-token", text));
         Some(match self.side {
             Side::Question => Err(ended),

@@ -68,7 +68,7 @@ pub fn failed(error: &ProposeError, leader: Option<&Member>) -> Problem {
         ProposeError::Refused(_) => problem(Code::FailedPrecondition, "refused", error),
         ProposeError::NotNow(_) => problem(Code::FailedPrecondition, "not-now", error).hint("try again in a moment"),
         ProposeError::Uncovered(_) => problem(Code::FailedPrecondition, "uncovered-loss", error)
-            .hint("add a node, ask for less, or reserve room for fewer failures with `quoratectl cluster settings --tolerate 0`"),
+            .hint("add a node, ask for less, or reserve capacity for fewer failures with `quoratectl cluster settings --tolerate 0`"),
     }
 }
 
@@ -88,15 +88,15 @@ pub fn not_leader(leader: Option<&Member>) -> Problem {
 pub fn no_quorum() -> Problem {
     let text = "this member reaches no majority of the members; nothing can be changed until it does";
     Problem::new(Code::Unavailable, NO_QUORUM, text)
-        .hint("`quoratectl cluster quorum` says which members are missing")
+        .hint("`quoratectl cluster quorum` shows which members are missing")
         .retry_after(SOON * 5)
 }
 
 /// Error for a change that was under way when the majority was lost.
 pub fn lost_with_majority() -> Problem {
-    let text = "the majority of the members was lost while the change was being made: nobody knows yet whether it was";
+    let text = "the majority of the members was lost during the change, so its outcome is unknown";
     Problem::new(Code::Unavailable, LOST, text)
-        .hint("send it again with the same request id once there is a majority: `quoratectl cluster quorum` says so")
+        .hint("send it again with the same request id once `quoratectl cluster quorum` shows a majority")
         .retry_after(SOON * 5)
 }
 

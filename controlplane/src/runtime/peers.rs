@@ -271,7 +271,7 @@ enum LinkError {
     Stranger(#[from] HandshakeError),
     #[error("member {0} answered at the address of member {1}")]
     OtherMember(MemberId, MemberId),
-    #[error("the stream moves to the newest certificate authority")]
+    #[error("the stream is reopened with the newest CA")]
     Moves,
     #[error("the peer has an outdated hello of this member, so the stream is opened again")]
     HelloOutdated,

@@ -199,7 +199,8 @@ pub fn meta_into_wire(meta: &SnapshotMeta) -> wire::SnapshotMeta {
 
 pub fn meta_from_wire(meta: wire::SnapshotMeta) -> Result<SnapshotMeta> {
     let wire::SnapshotMeta { term, index, membership, bytes, hash } = meta;
-    decode_membership(&membership).ok_or_else(|| ConvertError::invalid("snapshot.membership", "is none"))?;
+    decode_membership(&membership)
+        .ok_or_else(|| ConvertError::invalid("snapshot.membership", "is not a valid membership"))?;
     let hash = hash.as_ref().try_into().map_err(|_| ConvertError::invalid("snapshot.hash", "is not a SHA-256"))?;
     Ok(SnapshotMeta { index, term, membership: membership.to_vec(), hash, len: bytes })
 }

@@ -19,7 +19,10 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
 pub async fn announce(role: &watch::Receiver<MemberRole>) -> Option<Handle> {
     let MemberRole::Member(active) = role.borrow().clone() else { return None };
     let action = ask_systemd().await?;
-    tracing::info!(?action, "this machine goes off; the member stays while containers need it to shut down");
+    tracing::info!(
+        ?action,
+        "this machine is powering off; the member keeps running while containers need it to shut down"
+    );
     active.handle.tell(Input::Leave { action });
     Some(active.handle.clone())
 }
@@ -40,7 +43,10 @@ async fn ask_systemd() -> Option<PowerAction> {
     match tokio::time::timeout(ANSWERS_WITHIN, command.output()).await {
         Ok(Ok(output)) if output.status.success() => action_in(&String::from_utf8_lossy(&output.stdout)),
         error => {
-            tracing::warn!(?error, "`systemctl list-jobs` has failed, so it is unknown whether this machine goes off");
+            tracing::warn!(
+                ?error,
+                "`systemctl list-jobs` has failed, so it is unknown whether this machine is powering off"
+            );
             None
         }
     }

@@ -59,7 +59,7 @@ pub enum ServerError {
     #[error(transparent)]
     Admission(#[from] AdmissionError),
     #[error(
-        "the data folder has a store without an identity file, because its creation was interrupted; start with an empty folder"
+        "the data directory has a store without an identity file, because its creation was interrupted; start with an empty directory"
     )]
     Unfinished,
     #[error("member.toml belongs to {admission}, but the store beside it to {store}; restore the matching file")]
@@ -68,17 +68,17 @@ pub enum ServerError {
         "member.toml belongs to generation {admission}, but the store beside it to {store}; restore the matching file"
     )]
     OtherGeneration { admission: Generation, store: Generation },
-    #[error("the snapshot in the data folder cannot be read: {0}")]
+    #[error("the snapshot in the data directory cannot be read: {0}")]
     Snapshot(String),
     #[error("cannot start from the stored data")]
     Replica(#[from] replica::CannotStart),
-    #[error("cannot take the admission in {path}: {problem}")]
+    #[error("cannot use the admission in {path}: {problem}")]
     Join { path: String, problem: String },
     #[error("this member stops: {0}")]
     Halted(Halt),
     #[error("this member stops because of a disk error")]
     Disk(#[source] StoreError),
-    #[error("this member stops because of a bug; the log says where")]
+    #[error("this member stops because of a bug; see the log")]
     Panicked,
 }
 
@@ -290,7 +290,8 @@ impl Server {
             }
             (_, Err(error)) => Err(error.into()),
             (OpenOutcome::Fresh, Ok(Some(admission))) if admission.made => {
-                self.enter_quarantine("the store is missing, but member.toml says that there was one".to_owned()).await
+                self.enter_quarantine("the store is missing, but member.toml records that there was one".to_owned())
+                    .await
             }
             (OpenOutcome::Fresh, Ok(Some(admission))) => self.join(admission).await,
             (OpenOutcome::Fresh, Ok(None)) => self.begin().await,

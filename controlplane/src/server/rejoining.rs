@@ -92,7 +92,7 @@ impl Server {
 fn no_secret() -> Problem {
     let text = "this member has lost its identity file, and with it the secret that the others know";
     Problem::new(Code::FailedPrecondition, "no-identity", text)
-        .hint("remove it from the cluster, empty its data folder, and let it join with a new token")
+        .hint("remove it from the cluster, empty its data directory, and let it join with a new token")
 }
 
 /// As [`readmit`], in a cluster with encryption. The secret of the old member ends with its removal, so it gets a join

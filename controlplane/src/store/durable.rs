@@ -59,7 +59,7 @@ pub(super) fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), StoreError>
     let mut file = create_file(&temporary)?;
     file.write_all(bytes).and_then(|()| file.sync_all()).map_err(io("write", &temporary))?;
     fs::rename(&temporary, path).map_err(io("rename", &temporary))?;
-    sync_folder(path.parent().expect("a file stands in a folder"))
+    sync_folder(path.parent().expect("a file stands in a directory"))
 }
 
 /// Creates an empty file in place of an existing one.
@@ -80,7 +80,7 @@ pub(super) fn remove_file(path: &Path) -> Result<(), StoreError> {
 
 /// Makes everything below `path` read-only.
 pub(super) fn make_read_only(path: &Path) -> Result<(), StoreError> {
-    let metadata = fs::symlink_metadata(path).map_err(io("look at", path))?;
+    let metadata = fs::symlink_metadata(path).map_err(io("read the metadata of", path))?;
     if metadata.is_dir() {
         for entry in fs::read_dir(path).map_err(io("list", path))? {
             make_read_only(&entry.map_err(io("list", path))?.path())?;

@@ -140,7 +140,9 @@ impl Folder {
         }
         if !exists(&self.member())? {
             if exists(&self.owner())? {
-                return Ok(OpenOutcome::Quarantined(self.set_quarantine(&Damage::Missing { part: "member folder" })?));
+                return Ok(OpenOutcome::Quarantined(
+                    self.set_quarantine(&Damage::Missing { part: "member directory" })?,
+                ));
             }
             return Ok(OpenOutcome::Fresh);
         }

@@ -14,7 +14,7 @@ const STICKY: u32 = 0o1000;
 
 /// Makes each store in `data_dir` private, and the folder itself unless others need it too, as they need /tmp or /srv.
 pub(super) fn make_stores_private(data_dir: &Path) -> Result<(), StoreError> {
-    let mode = fs::metadata(data_dir).map_err(io("look at", data_dir))?.mode();
+    let mode = fs::metadata(data_dir).map_err(io("read the metadata of", data_dir))?.mode();
     let mut is_shared = mode & STICKY != 0;
     for entry in fs::read_dir(data_dir).map_err(io("list", data_dir))? {
         let path = entry.map_err(io("list", data_dir))?.path();
@@ -30,7 +30,7 @@ pub(super) fn make_stores_private(data_dir: &Path) -> Result<(), StoreError> {
     } else if mode & GROUP_AND_OTHERS != 0 {
         tracing::warn!(
             path = %data_dir.display(),
-            "the data folder has other uses, so it stays open to other users; run `chmod go=` on any copy of the store"
+            "the data directory has other uses, so it stays open to other users; run `chmod go=` on any copy of the store"
         );
     }
     Ok(())
@@ -44,6 +44,6 @@ pub(super) fn make_private(path: &Path) {
         _ => fs::set_permissions(path, fs::Permissions::from_mode(metadata.mode() & !GROUP_AND_OTHERS)),
     });
     if let Err(error) = changed {
-        tracing::warn!(%error, path = %path.display(), "other users can enter this folder; run `chmod go=` on it");
+        tracing::warn!(%error, path = %path.display(), "other users can enter this directory; run `chmod go=` on it");
     }
 }

@@ -51,7 +51,7 @@ impl SledLog {
     /// Opens an existing log. Checks that the file exists, because sled would create an empty one.
     pub fn open(folder: &Path) -> Result<Self, StoreError> {
         let db = db_path(folder);
-        if !exists(&db)? || fs::metadata(&db).map_err(io("look at", &db))?.len() == 0 {
+        if !exists(&db)? || fs::metadata(&db).map_err(io("read the metadata of", &db))?.len() == 0 {
             return Err(Damage::Missing { part: "log" }.into());
         }
         Self::open_any(folder)

@@ -73,7 +73,7 @@ impl Snapshots {
     /// Returns the file with the highest index, if there is any. Errs with `Damaged` if the folder is missing.
     fn newest_path(&self) -> Result<Option<PathBuf>, StoreError> {
         if !exists(&self.folder)? {
-            return Err(Damage::Missing { part: "snapshot folder" }.into());
+            return Err(Damage::Missing { part: "snapshot directory" }.into());
         }
         let mut newest = None;
         for entry in fs::read_dir(&self.folder).map_err(io("list", &self.folder))? {

@@ -77,7 +77,7 @@ impl Folder {
             return Ok(());
         }
         if part == "member" && exists(&place)? {
-            fs::rename(&place, aside).map_err(io("put aside", &place))?;
+            fs::rename(&place, aside).map_err(io("move aside", &place))?;
             sync_folder(&self.path)?;
         }
         fs::rename(&new, &place).map_err(io("put in place", &new))?;

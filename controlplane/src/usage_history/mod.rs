@@ -92,7 +92,7 @@ impl UsageHistory {
     /// Returns the history in `file`, or an empty one.
     pub fn open(file: PathBuf) -> UsageHistory {
         let all = All::decode(&*fs::read(&file).unwrap_or_default());
-        let all = all.inspect_err(|error| warn!(file = %file.display(), %error, "the history of usage is damaged"));
+        let all = all.inspect_err(|error| warn!(file = %file.display(), %error, "the usage history is damaged"));
         UsageHistory { all: Mutex::new(all.unwrap_or_default()), file: Mutex::new(file), ..UsageHistory::default() }
     }
 
@@ -101,7 +101,7 @@ impl UsageHistory {
         let content = self.all().encode_to_vec();
         let made = file.parent().map_or(Ok(()), |it| fs::DirBuilder::new().recursive(true).mode(0o700).create(it));
         if let Err(error) = made.and_then(|()| private_file::replace_if_room(&file, &content)) {
-            warn!(file = %file.display(), %error, "the history of usage is not saved");
+            warn!(file = %file.display(), %error, "the usage history is not saved");
         }
     }
 

@@ -172,7 +172,7 @@ fn another_length_is_damage_and_another_version_is_said() {
     let said = Ring::read(SHAPE, &old).expect_err("another version").to_string();
     assert_eq!(
         said,
-        "the write-ahead ring has format version 1, this program knows version 2; start the version that made it"
+        "the write-ahead ring has format version 1, this program knows version 2; start the version that created it"
     );
     assert!(matches!(Ring::read(SHAPE, &vec![0; 2 * HALF]), Err(StoreError::Damaged(Damage::RingUnreadable))));
 }

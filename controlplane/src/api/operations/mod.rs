@@ -102,7 +102,7 @@ fn find(active: &ActiveMember, state: &State, id: &str) -> Result<Known, Problem
         Problem::new(
             Code::NotFound,
             "not-found",
-            format!("there is no operation {}, or it is forgotten", proto::excerpt(id.to_owned())),
+            format!("there is no operation {}, or it ended too long ago", proto::excerpt(id.to_owned())),
         )
         .at("operation")
         .hint("`quoratectl operation list --all` shows the operations")
@@ -151,7 +151,7 @@ async fn cancel(active: Arc<ActiveMember>, id: RequestId, name: String) -> Resul
             Ok(v1::Change { revision: state.revision().0, changed: Some(true) })
         }
         _ => {
-            let why = if is_over(&operation) { "has ended already" } else { "can only go forward from here" };
+            let why = if is_over(&operation) { "has ended already" } else { "cannot be cancelled at this stage" };
             let problem = Problem::new(Code::FailedPrecondition, "wrong-state", format!("{name} {why}"));
             Err(problem.hint(format!("`quoratectl operation show {name}` shows its state")).into())
         }

@@ -49,7 +49,7 @@ impl Ended<'_> {
         let v1::Event { text, time_unix_ms: ended_unix_ms, .. } = self.last.shown(state);
         let text = match self.last.kind() {
             "job-done" => String::new(),
-            "node-intent-changed" => format!("it was called off: {text}"),
+            "node-intent-changed" => format!("it was cancelled: {text}"),
             _ => text,
         };
         v1::Operation { state: self.state.into(), text, ended_unix_ms, ..begun(state, &self.key, Some(self.first)) }

@@ -90,7 +90,7 @@ impl Source<'_> {
         let operation = v1::Operation { state, text: shown.text, container, ..self.begun("move", it.id, work) };
         let abort = Command::AbortHandover { container: it.id, epoch: it.epoch, reason: super::ABORTED.into() };
         Some(match it.assignment().map(|held| &held.order) {
-            Some(Order::Prepare { .. }) => cancelled_by(operation, abort, "the container runs on where it is"),
+            Some(Order::Prepare { .. }) => cancelled_by(operation, abort, "the container keeps running where it is"),
             _ => (operation, Cancel::Impossible),
         })
     }

@@ -18,7 +18,7 @@ pub enum CommandError {
     Empty,
     #[error("cannot run {program}: {source}")]
     Start { program: String, source: std::io::Error },
-    #[error("{program} took longer than {limit_ms} ms")]
+    #[error("{program} took longer than {}", cluster::Span::millis(*.limit_ms))]
     Timeout { program: String, limit_ms: u64 },
     #[error("{program} did not confirm that the machine is off ({status}): {said}")]
     Unconfirmed { program: String, status: std::process::ExitStatus, said: String },
@@ -73,7 +73,7 @@ pub fn denied(status: &str, mounts: &str) -> Vec<&'static str> {
     let no_home = mount("/root").is_some_and(|fields| fields[0].contains("systemd/inaccessible"));
     let found = [
         (no_new_privileges, "sudo and other privileged programs (NoNewPrivileges)"),
-        (read_only, "writing outside the data folder, for example to /run (ProtectSystem=strict)"),
+        (read_only, "writing outside the data directory, for example to /run (ProtectSystem=strict)"),
         (no_home, "keys and settings in /root (ProtectHome)"),
     ];
     found.into_iter().filter(|(is_denied, _)| *is_denied).map(|(_, what)| what).collect()

@@ -297,7 +297,8 @@ fn the_oracle_of_the_catalogue_notices_what_is_shorter_or_other() {
 #[test]
 fn a_missing_folder_is_found() {
     for backend in BACKENDS {
-        for (missing, says) in [("member", "member folder"), ("member/log", "log"), ("member/snapshots", "snapshot")] {
+        for (missing, says) in [("member", "member directory"), ("member/log", "log"), ("member/snapshots", "snapshot")]
+        {
             for with_snapshot in [true, false] {
                 let folder = scratch();
                 let mut disk = create(folder.path(), backend);

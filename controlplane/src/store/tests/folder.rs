@@ -57,7 +57,7 @@ fn a_folder_is_held_until_the_disk_is_gone() {
         let disk = create(folder.path(), backend);
         let Err(locked) = Folder::lock(folder.path()) else { panic!("it was given away twice") };
         assert!(matches!(locked, StoreError::Locked { .. }));
-        assert!(locked.to_string().ends_with("stop that one or give this member its own folder"), "{locked}");
+        assert!(locked.to_string().ends_with("stop that one or give this member its own directory"), "{locked}");
         drop(disk);
         ready(folder.path(), backend);
     }
@@ -82,7 +82,10 @@ fn another_cluster_or_another_backend_is_an_error_and_no_damage() {
         assert!(foreign.contains("belongs to cluster 636c7573"), "{foreign}");
         assert!(foreign.contains("was told abababab"), "{foreign}");
         let engine = locked.open(other, None).err().expect("another engine").to_string();
-        assert!(engine.contains(&format!("made by the {backend} store, the configuration says {other}")), "{engine}");
+        assert!(
+            engine.contains(&format!("created by the {backend} store, but the configuration has {other}")),
+            "{engine}"
+        );
         drop(locked);
         ready(folder.path(), backend);
     }
