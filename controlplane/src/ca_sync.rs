@@ -20,7 +20,7 @@ const RENEW: Duration = Duration::from_secs(86_400);
 /// Pause before other members are asked for a key again, and the time for each of them.
 const ASK: Duration = Duration::from_secs(1);
 
-/// Follows the authorities in the state, gets missing keys from other members, and renews certificates in time.
+/// Follows the CAs in the state, gets missing keys from other members, and renews certificates in time.
 pub async fn run(active: Arc<ActiveMember>) {
     let encryption = active.credentials.encryption.clone();
     let mut views = active.handle.views();
@@ -65,7 +65,7 @@ pub async fn run(active: Arc<ActiveMember>) {
     }
 }
 
-/// Whether nobody who can be reached has the private key of the newest authority in `state`. Its only holder may have
+/// Whether nobody who can be reached has the private key of the newest CA in `state`. Its only holder may have
 /// died before the others asked for it.
 pub async fn has_lost_newest(active: &ActiveMember, state: &State) -> Result<bool, EncryptionError> {
     let encryption = &active.credentials.encryption;

@@ -1,4 +1,4 @@
-//! Keys and certificates of this member. The private keys of the cluster's authorities are in the file `ca.key`, never
+//! Keys and certificates of this member. The private keys of the cluster's CAs are in the file `ca.key`, never
 //! in the log, the state or a snapshot, because deleted values stay readable in Raft's files. Each member signs its own
 //! certificates. One that lacks a key asks another member.
 
@@ -66,7 +66,7 @@ struct Inner {
 
 #[derive(Debug, Default)]
 pub(crate) struct Held {
-    /// The authorities of the cluster in DER, newest first.
+    /// The CAs of the cluster in DER, newest first.
     authorities: Vec<Arc<[u8]>>,
     accepts_plain: bool,
     /// Revision of the state that said so. After a restart the state is older at first, until the log has been read.
@@ -81,11 +81,11 @@ pub(crate) struct Held {
 
 impl Held {
     pub(crate) fn trusted(&self) -> Vec<PublicKey> {
-        // `apply` accepts any bytes, so that members of two versions agree. What is no authority is not trusted.
+        // `apply` accepts any bytes, so that members of two versions agree. What is not a CA is not trusted.
         self.authorities.iter().filter_map(|it| PublicKey::of_certificate(it).ok()).collect()
     }
 
-    /// Returns the first authority whose private key is missing.
+    /// Returns the first CA whose private key is missing.
     pub(crate) fn lacks(&self) -> Option<PublicKey> {
         self.trusted().into_iter().find(|key| !self.keys.contains_key(key))
     }
@@ -153,12 +153,12 @@ impl Encryption {
         self.show()
     }
 
-    /// Whether the cluster of this member has an authority.
+    /// Whether the cluster of this member has a CA.
     pub fn is_on(&self) -> bool {
         !self.held().authorities.is_empty()
     }
 
-    /// Makes a new authority and returns its certificate. Nobody trusts it before the state names it.
+    /// Makes a new CA and returns its certificate. Nobody trusts it before the state names it.
     pub fn create(&self) -> Result<Arc<[u8]>, EncryptionError> {
         let authority = Authority::create();
         let certificate = Arc::from(&authority.certificate()[..]);
@@ -167,7 +167,7 @@ impl Encryption {
         Ok(certificate)
     }
 
-    /// Takes over the authorities of the cluster.
+    /// Takes over the CAs of the cluster.
     pub fn follow(&self, revision: Revision, authorities: &Authorities) -> Result<(), EncryptionError> {
         let Authorities { certificates, accepts_plain } = authorities;
         let _writing = self.0.writing.lock().unwrap_or_else(PoisonError::into_inner);
@@ -188,7 +188,7 @@ impl Encryption {
         self.show()
     }
 
-    /// Returns the private keys of the authorities that the cluster has now, for another member.
+    /// Returns the private keys of the CAs that the cluster has now, for another member.
     pub fn private_keys(&self) -> Vec<String> {
         let held = self.held();
         let keys = held.trusted();

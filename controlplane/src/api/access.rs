@@ -1,4 +1,4 @@
-//! Accounts, tokens and certificate authorities. Tokens are shown once; the cluster keeps their hashes.
+//! Accounts, tokens and CAs. Tokens are shown once; the cluster keeps their hashes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -322,7 +322,7 @@ fn shown(account: &Account) -> v1::Account {
     }
 }
 
-/// Begins or ends the move to a new authority, and reports who has not moved.
+/// Begins or ends the move to a new CA, and reports who has not moved.
 async fn secure(
     active: &ActiveMember,
     id: cluster::RequestId,
@@ -337,7 +337,7 @@ async fn secure(
         Failure::Final(Problem::new(Code::Internal, "internal", format!("cannot save the new key: {}", chain(&error))))
     };
     let begins = !asked.dry_run && !asked.finish;
-    // Nobody could ever move to an authority whose key is lost, so another takes its place.
+    // Nobody could ever move to a CA whose key is lost, so another takes its place.
     let is_lost = begins && is_moving && crate::ca_sync::has_lost_newest(active, &state).await.map_err(not_kept)?;
     if begins && (!is_moving || is_lost) {
         active.handle.levels().ensure(&state, proto::level::ACCESS)?;

@@ -158,7 +158,7 @@ impl NodeService for Nodes {
                 begin = confirm_down_begins(&asked, &later).map_err(Problem::from)?;
             }
             if let Some(begin) = begin {
-                // This is refused if a fencing began meanwhile or has ended; the receipt then says which.
+                // This is refused if a fencing began meanwhile or has ended; the proof then says which.
                 active.handle.propose(None, begin).await?;
             }
             let applied = crate::rpc::gateway::change(&active.handle, id, asked).await?;

@@ -42,7 +42,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(400);
 
-/// Interval at which a stream is checked for whether it should move to a newer authority.
+/// Interval at which a stream is checked for whether it should move to a newer CA.
 const LOOK: Duration = Duration::from_secs(2);
 
 /// Credentials of this member.

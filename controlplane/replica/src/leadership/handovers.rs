@@ -45,7 +45,7 @@ enum Phase {
     Handoff,
 }
 
-/// The node that runs it is being fenced because it could not stop a container. The receipt will settle this handover
+/// The node that runs it is being fenced because it could not stop a container. The proof will settle this handover
 /// too.
 fn is_ending(state: &State, assignment: &Assignment) -> bool {
     let node = state.node(assignment.node);
@@ -142,7 +142,7 @@ impl Overdue {
                 // The budget begins when the node is told to stop it.
                 Order::Handoff { .. } if cluster::services::is_draining(draft.state, container) => continue,
                 Order::Handoff { since, .. } => {
-                    // A live move that fails may go on by restart.
+                    // A live migration that fails may go on by restart.
                     let live = |_| pre_copy_max(draft.state, container) + pause_max(draft.state, container);
                     let pause = assignment.live.as_ref().map_or(Span::ZERO, live);
                     (Phase::Handoff, since, pause + stop_budget(draft.state, container))

@@ -86,7 +86,7 @@ pub struct Leadership {
     settled: bool,
     silence: Silence,
     duties: BTreeMap<NodeId, Duty>,
-    /// Successful fence methods, kept until the receipt is applied: a dropped proposal is made again.
+    /// Successful fence methods, kept until the proof is applied: a dropped proposal is made again.
     confirmed: BTreeMap<(NodeId, Incarnation), Proof>,
     brake: BrakeWatch,
     overdue: Overdue,

@@ -22,7 +22,7 @@ pub struct Returns {
     awaited: BTreeMap<NodeId, Moment>,
     /// Nodes that have registered and not reported since, and the end of the wait for each.
     unreported: BTreeMap<NodeId, Moment>,
-    /// The same for the report on live moves, which comes later.
+    /// The same for the report on live migrations, which comes later.
     unproven: BTreeMap<NodeId, Moment>,
 }
 

@@ -218,7 +218,7 @@ impl Session {
     ) -> Option<Revision> {
         let (incarnation, node) = (self.incarnation?, draft.state.node(self.node)?);
         // Once applied, an incarnation is over for good, and the sooner the node ends it, the sooner there is a
-        // receipt. An older incarnation is over as well: a later registration, perhaps by a clone, has ended it, and
+        // proof. An older incarnation is over as well: a later registration, perhaps by a clone, has ended it, and
         // its agent might wait for a lease for ever.
         let over = match &node.health {
             Health::Fencing { incarnation: over, .. } => incarnation <= *over,
@@ -489,7 +489,7 @@ fn is_up(health: &Health, incarnation: Incarnation) -> bool {
     matches!(health, Health::Up { incarnation: current, .. } if *current == incarnation)
 }
 
-/// Whether the node's report that `incarnation` is over is the missing receipt, or frees what the receipt left.
+/// Whether the node's report that `incarnation` is over is the missing proof, or frees what the proof left.
 fn is_awaited(state: &State, node: NodeId, health: &Health, incarnation: Incarnation, proof: &Proof) -> bool {
     match health {
         Health::Fenced { .. } => proof.scope() == ReceiptScope::Node && awaits_receipt(state, node, incarnation),
@@ -497,7 +497,7 @@ fn is_awaited(state: &State, node: NodeId, health: &Health, incarnation: Incarna
     }
 }
 
-/// The incarnation has its receipt, or a later one exists.
+/// The incarnation has its proof, or a later one exists.
 fn is_past(health: &Health, incarnation: Incarnation) -> bool {
     match health {
         Health::Fenced { receipt } => incarnation <= receipt.incarnation,

@@ -18,7 +18,7 @@ fn beat_for(harness: &mut Harness, node: NodeId, incarnation: Incarnation, beats
 }
 
 /// A voter that received a `Fencing` only as part of a snapshot could lose both in a power cut, acknowledge the node
-/// again, and make the receipt that it had helped to give wrong.
+/// again, and make the proof that it had helped to give wrong.
 #[test]
 fn a_snapshot_that_is_not_durable_yet_promises_nothing() {
     let mut harness = Harness::new(&[1, 2, 3]);

@@ -23,7 +23,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Method {
-    /// Name shown in receipts.
+    /// Name shown in fencing proofs.
     pub name: String,
     /// Names of the nodes that it can fence; empty for all.
     #[serde(default)]
