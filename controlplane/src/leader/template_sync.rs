@@ -332,7 +332,10 @@ impl OfTemplate<'_> {
     /// Whether the template is at its target. Errs if it cannot be copied there.
     fn at_target(&self, node: &Node, found: &[wire::TemplateFound]) -> Result<bool, Problem> {
         let target = self.places.iter().zip(found).find(|((storage, _), _)| *storage == self.syncing.storage);
-        let Some((_, found)) = target else { return Ok(false) };
+        target.map_or(Ok(false), |(_, found)| self.judge(node, found))
+    }
+
+    fn judge(&self, node: &Node, found: &wire::TemplateFound) -> Result<bool, Problem> {
         let storage = &self.syncing.storage;
         let problem = |reason: &str, what: &str| {
             let text = format!("{}: on {storage} it {what}: {}", node.name, found.problem);
@@ -404,7 +407,9 @@ impl OfTemplate<'_> {
         let outcome = loop {
             match awaited.next().await {
                 Some(Report::Progress(progress)) => self.say(node, &progress),
-                Some(Report::Templates(answer)) => break self.at_target(node, &answer.found).map(drop),
+                Some(Report::Templates(answer)) => {
+                    break answer.found.first().map_or(Ok(()), |found| self.judge(node, found).map(drop));
+                }
                 Some(Report::Failed(failed)) => break Err(tasks::failed_there(&node.name, failed)),
                 Some(_) => break Err(tasks::off_topic(&node.name)),
                 None => break Err(tasks::session_over(&node.name)),
