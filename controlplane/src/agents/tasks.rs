@@ -10,6 +10,7 @@ use std::time::Duration;
 use cluster::{Name, Node, NodeId, State};
 use prost::Message;
 use proto::Problem;
+use proto::wire::task_report::Report;
 use proto::wire::{self, agent_task};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
@@ -137,12 +138,23 @@ pub async fn answer(
     state: &State,
     node: Option<&Arc<Node>>,
     what: impl Fn() -> agent_task::What,
-) -> Result<(Name, wire::task_report::Report), Problem> {
-    let (node, mut awaited) = ask(active, state, node, what).await?;
-    match awaited.next().await {
-        Some(wire::task_report::Report::Failed(failed)) => Err(failed_there(&node.name, failed)),
-        Some(report) => Ok((node.name.clone(), report)),
-        None => Err(session_over(&node.name)),
+) -> Result<(Name, Report), Problem> {
+    let (node, awaited) = ask(active, state, node, what).await?;
+    Ok((node.name.clone(), last_report(&node.name, awaited, drop).await?))
+}
+
+/// Waits for the result of a task, and passes its progress on. Dropping the future cancels the task.
+pub async fn last_report(
+    node: &Name,
+    mut awaited: Awaited,
+    on_progress: impl Fn(wire::TaskProgress),
+) -> Result<Report, Problem> {
+    loop {
+        match awaited.next().await.ok_or_else(|| session_over(node))? {
+            Report::Progress(progress) => on_progress(progress),
+            Report::Failed(failed) => return Err(failed_there(node, failed)),
+            report => return Ok(report),
+        }
     }
 }
 

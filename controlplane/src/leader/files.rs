@@ -14,15 +14,10 @@ const INCOMING: &str = ".quorate/incoming";
 
 async fn ask(active: &ActiveMember, node: &Node, what: What) -> Result<wire::BackupTaskDone, Problem> {
     let task = wire::BackupTask { what: Some(what), ..wire::BackupTask::default() };
-    let mut awaited = tasks::ask_one(active, node, agent_task::What::Backup(task)).await?;
-    loop {
-        match awaited.next().await {
-            Some(Report::Progress(_)) => {}
-            Some(Report::Backup(done)) => return Ok(done),
-            Some(Report::Failed(failed)) => return Err(tasks::failed_there(&node.name, failed)),
-            Some(_) => return Err(tasks::off_topic(&node.name)),
-            None => return Err(tasks::session_over(&node.name)),
-        }
+    let awaited = tasks::ask_one(active, node, agent_task::What::Backup(task)).await?;
+    match tasks::last_report(&node.name, awaited, drop).await? {
+        Report::Backup(done) => Ok(done),
+        _ => Err(tasks::off_topic(&node.name)),
     }
 }
 

@@ -20,15 +20,10 @@ pub async fn ask_node(
     what: backup_task::What,
 ) -> Result<wire::BackupTaskDone, Problem> {
     let task = wire::BackupTask { repository: Some(repository.into()), what: Some(what), ..Default::default() };
-    let mut awaited = tasks::ask_one(active, node, agent_task::What::Backup(task)).await?;
-    loop {
-        return match awaited.next().await {
-            Some(Report::Progress(_)) => continue,
-            Some(Report::Backup(done)) => Ok(done),
-            Some(Report::Failed(failed)) => Err(tasks::failed_there(&node.name, failed)),
-            Some(_) => Err(tasks::off_topic(&node.name)),
-            None => Err(tasks::session_over(&node.name)),
-        };
+    let awaited = tasks::ask_one(active, node, agent_task::What::Backup(task)).await?;
+    match tasks::last_report(&node.name, awaited, drop).await? {
+        Report::Backup(done) => Ok(done),
+        _ => Err(tasks::off_topic(&node.name)),
     }
 }
 
