@@ -228,7 +228,7 @@ impl Reader {
         let said = StateHash(wide("end.state_hash", &end.state_hash)?);
         let differs = state.hash() != said && !planted!("snapshot-without-its-hash");
         if self.feature_level >= level::HASHES && differs {
-            return Err(damage("end.state_hash", format!("is {said}, but what was read makes {}", state.hash())).into());
+            return Err(damage("end.state_hash", format!("is {said}, but the content gives {}", state.hash())).into());
         }
         Ok(state)
     }

@@ -28,7 +28,7 @@ pub fn checked(line: &str) -> Result<String, String> {
         .map_err(|_| "is cut off, damaged or of another type than it says; copy the whole line of the .pub file")?;
     let modulus = key.key_data().rsa().map(|rsa| rsa.n.as_positive_bytes().unwrap_or_default());
     if modulus.is_some_and(|bytes| bytes.len() * 8 < RSA_BITS_MIN) {
-        return Err(format!("is an RSA key of fewer than {RSA_BITS_MIN} bits; `ssh-keygen` makes a new one"));
+        return Err(format!("is an RSA key of fewer than {RSA_BITS_MIN} bits; `ssh-keygen` creates a new one"));
     }
     if !line.contains('\t') {
         return Ok(line.trim().to_owned());

@@ -185,7 +185,7 @@ impl TryFrom<wire::FromAgent> for ToLeader {
                 return Err(ConvertError::invalid("shutting_down", "is for the connection, not for the leader's core"));
             }
             from_agent::Message::Task(_) => {
-                return Err(ConvertError::invalid("task", "is for whoever waits for it, not for the leader's mind"));
+                return Err(ConvertError::invalid("task", "is for the caller of the task, not for the leader's core"));
             }
             from_agent::Message::Register(registration) => {
                 let registration: Registration = part("register", Some(registration))?;

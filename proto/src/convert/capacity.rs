@@ -24,7 +24,7 @@ fn loss(loss: &Loss) -> v1::NodeLoss {
         (None, Some(why)) if *bound > 1 => format!("{bound} containers would wait for it: {why}"),
         (None, Some(why)) => why.clone(),
         (None, None) if *containers == 0 => "nothing would have to be started elsewhere".to_owned(),
-        (None, None) => format!("the others have room, and {} MiB left", left.memory_bytes >> 20),
+        (None, None) => format!("the other nodes have enough capacity, with {} MiB left", left.memory_bytes >> 20),
     };
     v1::NodeLoss {
         node: node.to_string(),

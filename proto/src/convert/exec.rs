@@ -37,7 +37,7 @@ pub fn window_size(field: &str, size: v1::TerminalSize) -> Result<wire::WindowSi
     let v1::TerminalSize { rows, columns } = size;
     match (1..=SIZE_MAX).contains(&rows) && (1..=SIZE_MAX).contains(&columns) {
         true => Ok(wire::WindowSize { rows, columns }),
-        false => Err(ConvertError::invalid(field, format!("{rows} by {columns} is no size of a terminal"))),
+        false => Err(ConvertError::invalid(field, format!("{rows} by {columns} is not a valid terminal size"))),
     }
 }
 
@@ -55,8 +55,8 @@ fn user_and_group(text: &str) -> Result<wire::UserAndGroup> {
     };
     match is_name(user) && is_name(group) {
         true => Ok(wire::UserAndGroup { user: NOBODY, group: NOBODY, by_name: text.to_owned() }),
-        false => Err(ConvertError::invalid("start.user", format!("{text:?} names no user"))
-            .hint("say a user, or a user and a group, by name or number: www-data, 33 or www-data:adm")),
+        false => Err(ConvertError::invalid("start.user", format!("{text:?} is not a valid user"))
+            .hint("give a user, or a user and a group, by name or number: www-data, 33 or www-data:adm")),
     }
 }
 

@@ -182,7 +182,10 @@ pub(super) fn waits(state: &State, container: &Container) -> Option<String> {
         return None;
     }
     if let Some(other) = members.elsewhere().next() {
-        return Some(format!("waits until {} has ended on the node that group {} leaves", other.spec.name, group.name));
+        return Some(format!(
+            "waits until {} has stopped on the node that group {} leaves",
+            other.spec.name, group.name
+        ));
     }
     let awaited = members.awaited_by(container)?;
     let is_stranger = |name: &&Name| members.all.iter().all(|it| it.spec.name != **name);

@@ -27,7 +27,7 @@ fn wire_probe(what: &ProbeKind, every: Option<Span>, timeout: Option<Span>) -> w
 }
 
 fn port(field: &str, port: u32) -> Result<u16> {
-    port.try_into().map_err(|_| ConvertError::invalid(field, format!("{port} is no port")))
+    port.try_into().map_err(|_| ConvertError::invalid(field, format!("{port} is not a port number")))
 }
 
 fn words(command: Vec<String>) -> Arc<[Box<str>]> {
@@ -186,7 +186,8 @@ impl TryFrom<v1::Probe> for Probe {
 
     fn try_from(asked: v1::Probe) -> Result<Probe> {
         let v1::Probe { what, every_ms, timeout_ms } = asked;
-        let none = || ConvertError::missing("exec").hint("say what is asked: exec, tcp, http, ping or boot");
+        let none =
+            || ConvertError::missing("exec").hint("give the kind of health check: exec, tcp, http, ping or boot");
         let what = match what.ok_or_else(none)? {
             v1::probe::What::Exec(exec) => ProbeKind::Exec { command: words(exec.command) },
             v1::probe::What::Tcp(tcp) => ProbeKind::Tcp { port: port("tcp.port", tcp.port)? },
@@ -214,7 +215,7 @@ pub(super) fn change(
     let probes = probes.map(|list| each::<_, Probe, _>("probes.probes", list.probes)).transpose()?;
     let change = HealthChange { probes, grace: span("grace_ms", grace_ms)?, failures };
     if change == HealthChange::default() {
-        return Err(ConvertError::invalid("", "nothing is to be changed").hint("give probes, grace_ms or failures"));
+        return Err(ConvertError::invalid("", "there is nothing to change").hint("give probes, grace_ms or failures"));
     }
     Ok(change)
 }

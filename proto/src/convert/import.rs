@@ -15,7 +15,7 @@ use crate::wire::{self, TemplateTreatment};
 /// The template without files, of containers that have brought their whole root file system.
 pub const EMPTY: &str = "empty";
 
-pub const NO_CATALOGUE: &str = "for systems by name, an admin names a catalogue once: `quoratectl template catalogue https://images.linuxcontainers.org`";
+pub const NO_CATALOGUE: &str = "to import systems by name, an admin sets a catalogue once: `quoratectl template catalogue https://images.linuxcontainers.org`";
 
 /// Returns the name of the template for an alias of the catalogue: `ubuntu-24-04` for `ubuntu/24.04`.
 pub fn name_of_alias(alias: &str) -> String {
@@ -105,7 +105,7 @@ impl Import {
     pub fn fetch(request: &v1::FetchTemplateRequest, id: RequestId, state: &State) -> Result<Import> {
         let v1::FetchTemplateRequest { request_id: _, alias, storage, node } = request.clone();
         if !is_alias(&alias) && alias != EMPTY {
-            return Err(ConvertError::invalid("alias", format!("{alias:?} is no alias; one looks like debian/13")));
+            return Err(ConvertError::invalid("alias", format!("{alias:?} is not an alias such as debian/13")));
         }
         let storage = if storage.is_empty() { super::spec::only_shared_storage(state)?.to_string() } else { storage };
         let name = name("alias", &name_of_alias(&alias))?.to_string();
@@ -176,12 +176,15 @@ fn treatments(request: &v1::ImportTemplateRequest) -> Result<BTreeMap<v1::Templa
             let field = format!("{field}[{place}]");
             let it = match v1::TemplateTrait::try_from(*said) {
                 Ok(v1::TemplateTrait::Unspecified) | Err(_) => {
-                    return Err(ConvertError::invalid(&field, format!("{said} names nothing a template may hold")));
+                    return Err(ConvertError::invalid(
+                        &field,
+                        format!("{said} is not a known kind of template content"),
+                    ));
                 }
                 Ok(it) => it,
             };
             if treatments.insert(it, treatment).is_some_and(|before| before != treatment) {
-                return Err(ConvertError::invalid(&field, "is to be left out and refused"));
+                return Err(ConvertError::invalid(&field, "cannot be both left out and refused"));
             }
         }
     }

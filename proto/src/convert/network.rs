@@ -22,7 +22,7 @@ same_variants! {
 /// Reads an address. Only its canonical form is accepted.
 pub(super) fn address(field: &str, text: &str) -> Result<Address> {
     let read = text.parse().map(Address);
-    read.map_err(|_| ConvertError::invalid(field, format!("{text:?} is no IP address")))
+    read.map_err(|_| ConvertError::invalid(field, format!("{text:?} is not an IP address")))
 }
 
 /// Reads an address that may be left out.
@@ -31,7 +31,7 @@ pub(super) fn maybe_address(field: &str, text: &str) -> Result<Option<Address>> 
 }
 
 pub(super) fn hardware(field: &str, bytes: &[u8]) -> Result<HardwareAddress> {
-    bytes.try_into().map(HardwareAddress).map_err(|_| ConvertError::invalid(field, "has not six bytes"))
+    bytes.try_into().map(HardwareAddress).map_err(|_| ConvertError::invalid(field, "must have 6 bytes"))
 }
 
 pub(super) fn subnet(field: &str, text: &str) -> Result<Subnet> {

@@ -109,7 +109,7 @@ pub(super) fn target_path(field: &str) -> String {
 /// Returns the JSON of `body` with the placeholders in its strings replaced. A value stays text, whatever it contains.
 pub fn fill(body: &str, value_of: impl Fn(&str) -> String) -> Result<String> {
     let not_json = |error: serde_json::Error| {
-        ConvertError::invalid("", format!("is not JSON: {error}")).hint("placeholders stand inside strings")
+        ConvertError::invalid("", format!("is not JSON: {error}")).hint("put placeholders inside strings")
     };
     let mut body: Value = serde_json::from_str(body).map_err(not_json)?;
     let mut open = vec![&mut body];
@@ -130,7 +130,7 @@ fn fill_text(text: &str, value_of: &impl Fn(&str) -> String) -> Result<String> {
     for piece in pieces {
         let known = piece.split_once("}}").filter(|(name, _)| PLACEHOLDERS.contains(&name.trim()));
         let unknown =
-            || ConvertError::invalid("", format!("has a placeholder that is none of {}", PLACEHOLDERS.join(", ")));
+            || ConvertError::invalid("", format!("has an unknown placeholder; use one of {}", PLACEHOLDERS.join(", ")));
         let (name, rest) = known.ok_or_else(unknown)?;
         filled.extend([&value_of(name.trim()), rest]);
     }

@@ -138,7 +138,7 @@ fn summary(forecast: &Forecast) -> String {
     let moves = |is: fn(&Move) -> bool| forecast.moves.iter().filter(|it| is(it)).count();
     let blocked = |runs: bool| forecast.blockers.iter().filter(|it| it.stays_on.is_some() == runs).count();
     let counts = [
-        (moves(|it| it.method == Method::Live), "moves live", "move live"),
+        (moves(|it| it.method == Method::Live), "migrates live", "migrate live"),
         (moves(|it| it.method == Method::Restart && it.from != it.to), "moves by restart", "move by restart"),
         (moves(|it| it.method == Method::Restart && it.from == it.to), "restarts in place", "restart in place"),
         (moves(|it| it.method == Method::Failover), "fails over", "fail over"),

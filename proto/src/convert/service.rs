@@ -33,7 +33,7 @@ pub(super) fn byte(field: &str, number: u32) -> Result<u8> {
 }
 
 fn hardware(field: &str, bytes: &Bytes) -> Result<HardwareAddress> {
-    bytes.as_ref().try_into().map(HardwareAddress).map_err(|_| ConvertError::invalid(field, "has not six bytes"))
+    bytes.as_ref().try_into().map(HardwareAddress).map_err(|_| ConvertError::invalid(field, "must have 6 bytes"))
 }
 
 fn bucket_bytes(buckets: &[Bucket]) -> Bytes {
@@ -45,7 +45,7 @@ fn buckets(bytes: &[u8], backends: usize) -> Result<Arc<[Bucket]>> {
     if bytes.len() != 2 * (BUCKETS + 1)
         || bytes.iter().any(|backend| *backend != NOBODY && usize::from(*backend) >= backends)
     {
-        return Err(ConvertError::invalid("buckets", "do not fit the seats"));
+        return Err(ConvertError::invalid("buckets", "do not match the backends"));
     }
     let backend = |byte: u8| (byte != NOBODY).then_some(byte);
     Ok(bytes.chunks(2).map(|two| Bucket { owner: backend(two[0]), earlier: backend(two[1]) }).collect())

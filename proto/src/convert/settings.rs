@@ -283,7 +283,7 @@ macro_rules! conversions {
                 $($name: $api.map(|asked| Plain::asked(stringify!($api), asked)).transpose()?,)+
             };
             if change == SettingsChange::default() {
-                return Err(ConvertError::invalid("", "nothing is to be changed").hint("give at least one setting"));
+                return Err(ConvertError::invalid("", "there is nothing to change").hint("give at least one setting"));
             }
             Ok(Command::UpdateSettings { settings: Box::new(change) })
         }

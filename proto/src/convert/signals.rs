@@ -19,7 +19,7 @@ pub fn number(text: &str) -> Result<u32> {
     };
     number
         .filter(|it| *it <= RTMAX)
-        .ok_or_else(|| ConvertError::invalid("stop_signal", format!("{text:?} is no signal; an example is SIGINT")))
+        .ok_or_else(|| ConvertError::invalid("stop_signal", format!("{text:?} is not a signal such as SIGINT")))
 }
 
 pub fn name(number: u32) -> String {

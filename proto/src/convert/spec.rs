@@ -156,8 +156,8 @@ pub(super) fn asked(
     };
     // `apply` refuses this as well, but does not know the field of the request.
     if registered(state, "template", &template)?.kind == TemplateKind::Application {
-        let problem = format!("{template} is an application template; they are laid over one of an OS");
-        let hint = "name one of an OS here, and this one under application_templates (`--app`)";
+        let problem = format!("{template} is an application template; it needs an OS template below it");
+        let hint = "name an OS template here, and this one under application_templates (`--app`)";
         return Err(ConvertError::invalid("template", problem).hint(hint));
     }
     let application_templates = application_templates
@@ -272,11 +272,11 @@ pub(super) fn only_shared_storage(state: &State) -> Result<Name> {
     match (shared.next(), shared.next(), of_kind(true).next()) {
         (Some(only), None, _) => Ok(only.name.clone()),
         (Some(_), Some(_), _) => {
-            let problem = format!("is required, for there are several shared storages: {}", names(false));
+            let problem = format!("is required, because there are several shared storages: {}", names(false));
             Err(ConvertError::invalid("storage", problem).hint("name one of them"))
         }
         (None, _, Some(_)) => {
-            let problem = format!("is required, for there is no shared storage, only local ones: {}", names(true));
+            let problem = format!("is required, because there is no shared storage, only local ones: {}", names(true));
             Err(ConvertError::invalid("storage", problem)
                 .hint("name one of them; the container then runs on one node alone and is never failed over"))
         }

@@ -173,7 +173,7 @@ impl Reader {
                 self.stand(node, anchor)
             }
             Event::Alias(anchor) => {
-                let (_, bytes) = self.anchors.get(&anchor).ok_or("an alias is part of what it repeats")?;
+                let (_, bytes) = self.anchors.get(&anchor).ok_or("an alias refers to a value that contains it")?;
                 self.spend(*bytes)?;
                 self.stand(self.anchors[&anchor].0.clone(), 0)
             }
@@ -185,7 +185,7 @@ impl Reader {
 
     fn begin(&mut self, what: What, line: usize, anchor: usize) -> Result<(), String> {
         if self.open.len() == DEPTH_MAX {
-            return Err(format!("this is nested more than {DEPTH_MAX} deep, and no manifest is"));
+            return Err(format!("this is nested more than {DEPTH_MAX} levels deep"));
         }
         self.open.push(Open { node: Node { line, what }, anchor, key: None });
         Ok(())
@@ -194,7 +194,7 @@ impl Reader {
     /// Takes the memory for a copy from the budget, before the copy is made.
     fn spend(&mut self, bytes: usize) -> Result<(), String> {
         let too_much =
-            || format!("its aliases stand for more than {} MiB; split it into several files", self.copies_max >> 20);
+            || format!("its aliases expand to more than {} MiB; split it into several files", self.copies_max >> 20);
         self.budget = self.budget.checked_sub(bytes).ok_or_else(too_much)?;
         Ok(())
     }
@@ -308,7 +308,7 @@ mod tests {
         assert!(documents(&"[".repeat(100_000)).is_err());
         let doubled = (1..40).map(|at| format!("a{at}: &a{at} [*a{0}, *a{0}]\n", at - 1)).collect::<String>();
         let error = documents(&format!("a0: &a0 [x]\n{doubled}")).expect_err("a few lines for everything there is");
-        assert!(error.problem.contains("aliases stand for more"), "{error:?}");
+        assert!(error.problem.contains("aliases expand to more"), "{error:?}");
     }
 
     #[test]
@@ -358,7 +358,7 @@ mod tests {
         let repeated = |value: &str, times: usize| documents(&format!("a: &a {value}\nb: [{}]", "*a,".repeat(times)));
         let long = "x".repeat(1_000);
         for value in [format!("[{long}]"), format!("{{{long}: 1}}")] {
-            assert!(repeated(&value, 80_000).is_err_and(|error| error.problem.contains("aliases stand for more")));
+            assert!(repeated(&value, 80_000).is_err_and(|error| error.problem.contains("aliases expand to more")));
         }
         let defaults: String = (0..30).map(|key| format!("some-key-{key}: some-value,")).collect();
         assert!(repeated(&format!("{{{defaults}}}"), 10_000).is_ok());

@@ -98,5 +98,5 @@ fn templates_of_a_copied_system_cannot_change() {
     assert_eq!(with(AreaMethod::Copy, &there.spec.template), Ok(()));
     assert_eq!(with(AreaMethod::Overlay, &other), Ok(()));
     let refused = with(AreaMethod::Copy, &other).expect_err("it would change nothing");
-    assert!(refused.contains("carries no overlay"), "{refused}");
+    assert!(refused.contains("does not support overlays"), "{refused}");
 }

@@ -112,11 +112,11 @@ fn common_name(id: &AuthorityId) -> String {
 
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
-    #[error("this is not the private key of a cluster's certificate authority")]
+    #[error("this is not the private key of a cluster's CA")]
     NotAKey,
-    #[error("this is not the certificate of a cluster's certificate authority")]
+    #[error("this is not the certificate of a cluster's CA")]
     NotAnAuthority,
-    #[error("{0:?} cannot stand in a certificate: it is neither a host name nor an address")]
+    #[error("{0:?} cannot be used in a certificate: it is neither a host name nor an address")]
     BadName(String),
 }
 

@@ -544,11 +544,11 @@ fn confirm_down(request: &v1::ConfirmDownRequest, state: &State) -> Result<Comma
     let node = node(state, "node", &request.node)?;
     let (current, incarnation) = (node.health.incarnation(), cluster::Incarnation(request.incarnation));
     if incarnation != current && !state.awaited(node.id).any(|awaited| awaited == incarnation) {
-        let problem = format!("{} is meant, but {} is at {current}", request.incarnation, node.name);
-        return Err(ConvertError::invalid("incarnation", problem).hint("look again: the machine may have come back"));
+        let problem = format!("the request names {}, but {} is at {current}", request.incarnation, node.name);
+        return Err(ConvertError::invalid("incarnation", problem).hint("check again: the machine may have come back"));
     }
     if request.reason.trim().is_empty() {
-        return Err(ConvertError::missing("reason").hint("say who looked at the machine, and how"));
+        return Err(ConvertError::missing("reason").hint("state who checked the machine, and how"));
     }
     let proof = Proof::Operator { reason: request.reason.as_str().into() };
     Ok(Command::RecordFenced { node: node.id, incarnation, proof })
@@ -581,7 +581,7 @@ fn apply_container(request: v1::ApplyContainerRequest, state: &State) -> Result<
 /// Reads whether a new container should run.
 fn desired_at_first(desired: i32) -> Result<Desired> {
     match unset_or::<v1::DesiredState, _>("desired", desired, Desired::Running)? {
-        Desired::Deleted => Err(ConvertError::invalid("desired", "a container is not created to be deleted")),
+        Desired::Deleted => Err(ConvertError::invalid("desired", "must be running or stopped for a new container")),
         desired => Ok(desired),
     }
 }

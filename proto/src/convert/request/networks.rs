@@ -29,7 +29,10 @@ pub(super) fn register(network: v1::Network) -> Result<Command> {
                 .or(network.dhcp.then_some("dhcp"))
                 .or((network.vlan > 0).then_some("vlan"))
             {
-                return Err(ConvertError::invalid(field, "is for containers, and they keep out of a private network"));
+                return Err(ConvertError::invalid(
+                    field,
+                    "cannot be given for a private network, which has no containers",
+                ));
             }
             NetworkRole::Private
         }
@@ -57,7 +60,7 @@ fn access(network: &v1::Network) -> Result<Access> {
         Some((first, last)) => Pool { first: address("pool", first)?, last: address("pool", last)? },
         None => {
             let hint = "give the first and the last address that containers may get, as 10.78.1.1-10.78.1.250";
-            return Err(ConvertError::invalid("pool", format!("{pool:?} is no range of addresses")).hint(hint));
+            return Err(ConvertError::invalid("pool", format!("{pool:?} is not a range of addresses")).hint(hint));
         }
     };
     let names = NameService { servers: addresses("name_servers", servers)?, search: search_domain.as_str().into() };

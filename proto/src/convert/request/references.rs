@@ -22,13 +22,13 @@ pub fn request_id(text: &str) -> Result<RequestId> {
         Some((session, sequence)) => {
             let digits = !sequence.is_empty() && sequence.bytes().all(|byte| byte.is_ascii_digit());
             let sequence = digits.then(|| sequence.parse().ok()).flatten();
-            (session, sequence.ok_or_else(|| bad("what follows the `/` is no number"))?)
+            (session, sequence.ok_or_else(|| bad("must have a number after the `/`"))?)
         }
         None => (text, 0),
     };
     let session = uuid(session).ok_or_else(|| bad("is not a UUID"))?;
     if session >> 76 & 0xf != 7 {
-        return Err(bad("is a UUID of another version than 7"));
+        return Err(bad("is not a version 7 UUID"));
     }
     Ok(RequestId { session: SessionId(session), sequence, fingerprint: 0 })
 }

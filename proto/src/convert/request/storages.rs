@@ -49,7 +49,7 @@ pub(super) fn register(storage: v1::Storage, state: &State) -> Result<Command> {
     if let Some(other) = state.storages().find(same) {
         let field = format!("{}.path", kind.word());
         let problem = format!("{} is storage {} already", kind.folder(), other.name);
-        return Err(ConvertError::invalid(field, problem).hint("use that one, or another folder"));
+        return Err(ConvertError::invalid(field, problem).hint("use that one, or another directory"));
     }
     let pool = |kind: &StorageKind| match kind {
         StorageKind::Rbd { pool, config, .. } => Some((Arc::clone(pool), Arc::clone(config))),
@@ -131,10 +131,10 @@ fn own_path(field: &str, path: &str) -> Result<Arc<str>> {
     }
     let path = path.trim_end_matches('/');
     if path.is_empty() {
-        return wrong("the root of a node's file system is no storage".to_owned());
+        return wrong("the root of a node's file system cannot be a storage".to_owned());
     }
     if path.split('/').skip(1).any(|part| matches!(part, "" | ".")) {
-        return wrong(format!("{path:?} has a part that says nothing; write it the short way"));
+        return wrong(format!("{path:?} has an empty or `.` component; give the path without it"));
     }
     Ok(path.into())
 }

@@ -62,9 +62,9 @@ pub(super) fn may_change(state: &State, there: &Container, spec: &ContainerSpec)
     }
     let (name, template) = (&there.spec.name, &there.spec.template);
     let problem = format!(
-        "cannot change: {name} may have a copy of {template} in its private area by now, for storage {storage} carries no overlay"
+        "cannot change: {name} may have a copy of {template} in its volume, because storage {storage} does not support overlays"
     );
-    Err(ConvertError::invalid("template", problem).hint("create a new container of the other template"))
+    Err(ConvertError::invalid("template", problem).hint("create a new container from the other template"))
 }
 
 /// Returns the template that a spec names, perhaps by its alias in the catalogue.
@@ -75,7 +75,7 @@ pub(in crate::convert) fn named(state: &State, text: &str) -> Result<Name> {
     let called = name("template", &name_of_alias(text))?;
     let hint = match state.externals().catalogue.is_empty() {
         true => NO_CATALOGUE.to_owned(),
-        false => format!("`quoratectl template import {called} --from {text}` brings it from the catalogue"),
+        false => format!("`quoratectl template import {called} --from {text}` imports it from the catalogue"),
     };
     let unknown = || ConvertError::not_found("template", format!("there is no template {text}")).hint(hint);
     state.template(&called).map(|_| called).ok_or_else(unknown)
@@ -89,9 +89,10 @@ pub(in crate::convert) fn only(state: &State) -> Result<Name> {
         [] => {
             Err(ConvertError::invalid("template", "is required, and there is no OS template").hint(where_from(state)))
         }
-        all => {
-            Err(ConvertError::invalid("template", format!("is required, for there are several: {}", all.join(", "))))
-        }
+        all => Err(ConvertError::invalid(
+            "template",
+            format!("is required, because there are several: {}", all.join(", ")),
+        )),
     }
 }
 

@@ -297,8 +297,8 @@ fn state_of(
             Some((Observed::Running, since)) => {
                 let text = match unready(container, status) {
                     "" if cluster::readiness::is_ready(state, container) => String::new(),
-                    "" => "its probes have not passed yet".to_owned(),
-                    fault => format!("probes fail: {fault}"),
+                    "" => "its health checks have not passed yet".to_owned(),
+                    fault => format!("health checks fail: {fault}"),
                 };
                 (Shown::Running, since, text)
             }
@@ -386,7 +386,7 @@ pub fn why(state: &State, of: &Container, suspect: impl Fn(NodeId) -> bool) -> v
     let shown = container(state, of, suspect);
     let word = shown.state().as_str_name().trim_start_matches("CONTAINER_STATE_").to_ascii_lowercase();
     let mut lines = vec![match &shown.assignment {
-        Some(held) => format!("{} ({}) is {word} on {}, epoch {}", of.spec.name, of.id, held.node, held.epoch),
+        Some(held) => format!("{} ({}) is {word} on {}", of.spec.name, of.id, held.node),
         None => format!("{} ({}) is {word}", of.spec.name, of.id),
     }];
     lines.extend(Some(shown.text).filter(|text| !text.is_empty()));
@@ -412,7 +412,7 @@ pub fn why(state: &State, of: &Container, suspect: impl Fn(NodeId) -> bool) -> v
     lines.extend(storages::start_wait(state, of));
     lines.extend(storages::mirror_lines(state, of));
     if is_bound(state, of) {
-        let home = of.home.map_or_else(|| "the node it is first given to".to_owned(), |home| state.node_name(home));
+        let home = of.home.map_or_else(|| "its first node".to_owned(), |home| state.node_name(home));
         let storage = &of.spec.storage;
         lines.push(format!("its storage {storage} is local: it can run only on {home} and is never failed over"));
         if of.home.is_some_and(|home| state.was_removed(home)) {

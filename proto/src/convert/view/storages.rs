@@ -51,8 +51,9 @@ fn machine(node: &Node, found: &Machine) -> v1::Machine {
         CgroupMode::V2 => v1::CgroupMode::V2,
     };
     let by_time = node.class() == FencingClass::F1 && !hypervisor.is_empty();
-    let caution =
-        format!("class F1 holds while {hypervisor} never pauses this machine: what stands still ends nothing in time");
+    let caution = format!(
+        "class F1 holds while {hypervisor} never pauses this machine: a paused machine cannot stop its containers in time"
+    );
     v1::Machine {
         total: Some(v1::Resources { cpu_millis: total.cpu_millis, memory_bytes: total.memory_bytes }),
         disk_bytes: *disk_bytes,
@@ -126,10 +127,10 @@ pub(super) fn loss(state: &State, of: &Container) -> Option<String> {
     let lost_there = format!("{}: {fault}", lost.told(state));
     if of.assignment().is_some_and(|held| held.order == Order::Job) {
         let stop = format!("`quoratectl container stop {}`", of.spec.name);
-        return Some(format!("{lost_there}; the work on its private area waits for that, unless {stop} calls it off"));
+        return Some(format!("{lost_there}; the work on its volume waits for that, unless {stop} cancels it"));
     }
     if &*fault == StorageFinding::POOL_FULL {
-        return Some(format!("{fault}; it waits for room"));
+        return Some(format!("{fault}; it waits for free space"));
     }
     let on = of.assignment().map(|held| held.node);
     let moves =
