@@ -182,7 +182,12 @@ fn rejections_in_words(decision: &Decision) -> String {
 pub fn container(state: &State, container: &Container, suspect: impl Fn(NodeId) -> bool) -> v1::Container {
     let status = state.status(container.id).map(|status| &**status);
     let (state_of, since, text) = state_of(state, container, status, &suspect);
+    // A member that its group has stopped is stored as moving, even if it goes nowhere.
+    let is_moving = matches!(container.placement, Placement::Unplaced { reason: Unplaced::Moving { .. }, .. });
     let text = match super::groups::waits(state, container) {
+        Some(waits) if is_moving && state_of == v1::ContainerState::Unplaced && state.shutdown().is_none() => {
+            waits + &failures::no_place(state, container)
+        }
         Some(waits) if text.is_empty() && state_of == v1::ContainerState::Running => waits,
         Some(waits) if container.assignment().is_none() => format!("{text}; {waits}"),
         _ => text,
