@@ -7,7 +7,7 @@ use prost_reflect::{DynamicMessage, MessageDescriptor, ReflectMessage as _, Valu
 use super::hidden::HIDDEN;
 use crate::rest::POOL;
 
-/// Words that agents put before the output of a probe or of another program. A number and its unit follow, then `: `.
+/// Words that agents put before the output of a probe or of another program. A number or a time follows, then `: `.
 const BEFORE_OUTPUT: [&str; 2] = ["exit code ", "no end within "];
 
 /// The type of the answers of one method.
@@ -75,7 +75,8 @@ fn hide(value: &mut Value) {
 fn start_of_output(text: &str) -> Option<usize> {
     let ends = BEFORE_OUTPUT.iter().flat_map(|words| text.match_indices(words)).map(|(at, words)| at + words.len());
     let output = |end: usize| {
-        let rest = text[end..].trim_start_matches(|letter: char| letter.is_ascii_digit() || "-. ms".contains(letter));
+        let rest =
+            text[end..].trim_start_matches(|letter: char| letter.is_ascii_digit() || "-. dhmins".contains(letter));
         Some(text.len() - rest.strip_prefix(": ")?.len())
     };
     ends.filter_map(output).min()
@@ -99,6 +100,14 @@ mod tests {
         let why = v1::WhyReply { lines: lines.map(str::to_owned).into(), ..Default::default() };
         let hidden = ["db: exit code 1: (hidden)", "no end within 500 ms: (hidden)", lines[2]];
         assert_eq!(shown("ContainerService/Why", &why).lines, hidden);
+    }
+
+    #[test]
+    fn output_is_found_after_a_time_in_any_unit() {
+        for millis in [250, 3_200, 90_000, 3_600_000] {
+            let text = format!("no end within {}: secret", cluster::Span::millis(millis));
+            assert_eq!(start_of_output(&text).map(|start| &text[start..]), Some("secret"), "{text}");
+        }
     }
 
     #[test]
