@@ -46,7 +46,7 @@ pub struct StartOrder {
     pub spec: Arc<WantedSpec>,
 }
 
-/// The source's order in a live move.
+/// The source's order in a live migration.
 #[derive(Clone, Debug)]
 pub struct Departure {
     pub attempt: Revision,
@@ -125,7 +125,7 @@ impl From<WorkError> for NotStarted {
     }
 }
 
-/// Reason why this node's part in a live move failed.
+/// Reason why this node's part in a live migration failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotMoved {
     /// The container runs on, and another attempt would fail alike.
@@ -148,11 +148,11 @@ impl NotMoved {
 
 /// The work itself. Every call may block.
 pub trait Driver: Send + Sync + 'static {
-    /// Prepares and claims the private area, then starts the first process. After an error `stop` removes what is
+    /// Prepares and claims the volume, then starts the first process. After an error `stop` removes what is
     /// left.
     fn start(&self, order: &StartOrder) -> Result<(), NotStarted>;
 
-    /// Asks the container to end and kills it after `grace`. Returns when nothing of it is left and its private area
+    /// Asks the container to end and kills it after `grace`. Returns when nothing of it is left and its volume
     /// is free. A container that was never here is no error. A call with a shorter grace hastens one that is under
     /// way.
     fn stop(&self, key: Key, grace: Duration) -> Result<(), WorkError>;
@@ -161,12 +161,12 @@ pub trait Driver: Send + Sync + 'static {
     /// harm. Returns whether it did. May be called during any other call.
     fn abandon(&self, key: Key, lost: &BTreeSet<Name>) -> Result<bool, WorkError>;
 
-    /// Checks room, templates and storage for the epoch after `key.1`, without mounting the private area.
+    /// Checks room, templates and storage for the epoch after `key.1`, without mounting the volume.
     fn prepare(&self, key: Key, spec: &WantedSpec) -> Result<(), WorkError>;
 
     fn unprepare(&self, key: Key);
 
-    /// Waits for the memory of a live move, after `prepare`.
+    /// Waits for the memory of a live migration, after `prepare`.
     fn receive(&self, key: Key, attempt: Revision, spec: &WantedSpec) -> Result<Receiver, NotMoved>;
 
     /// Freezes the container and sends its memory. After a success it stays frozen until `stop` or `resume`.

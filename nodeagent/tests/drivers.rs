@@ -180,7 +180,7 @@ impl Node {
         }
     }
 
-    /// Sockets, bundles and control groups of an incarnation.
+    /// Sockets, bundles and cgroups of an incarnation.
     fn traces_of(&self, incarnation: u64) -> Vec<PathBuf> {
         let run = self.folder.join("run");
         let hierarchy = guard::cgroup::Hierarchy::find();
@@ -193,7 +193,7 @@ impl Node {
         groups.chain(sockets).filter(|path| path.exists()).chain(bundles).collect()
     }
 
-    /// Content of a file that the container wrote to its private area.
+    /// Content of a file that the container wrote to its volume.
     fn wrote(&self, container: u64, file: &str) -> String {
         let area = self.area(container);
         std::fs::read_to_string(area.join(file)).unwrap_or_default()

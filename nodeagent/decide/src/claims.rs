@@ -1,4 +1,4 @@
-//! Records in a private area which epoch of its container may use it. This is a second check beside the leader's assignment.
+//! Records in a volume which epoch of its container may use it. This is a second check beside the leader's assignment.
 //! The record is a ring of eight slots of 4 KiB, each with a checksum. The claim of epoch e is written to slot e mod 8 and,
 //! once that is confirmed, to the next slot too. The highest epoch in the ring counts, and an unreadable slot refuses every
 //! start.
@@ -21,7 +21,7 @@ const MAGIC: &[u8; 8] = b"QRTCLAIM";
 const VERSION: u32 = 1;
 const CHECKSUM_AT: usize = SLOT_BYTES - 4;
 
-/// Says which node may use an area, and for which epoch.
+/// Says which node may use a volume, and for which epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
     pub cluster: ClusterId,
@@ -67,7 +67,7 @@ pub trait Medium {
 #[repr(align(4096))]
 struct Page([u8; SLOT_BYTES]);
 
-/// The claims on one private area.
+/// The claims on one volume.
 pub struct Ring<M> {
     pub medium: M,
 }
@@ -123,7 +123,7 @@ impl<M: Medium> Ring<M> {
     }
 }
 
-/// Decides whether `wanted` may take the area from `found`.
+/// Decides whether `wanted` may take the volume from `found`.
 fn judge<E: Error>(wanted: &Claim, found: Claim) -> Result<(), ClaimFault<E>> {
     let found = Box::new(found);
     if (found.cluster, found.container) != (wanted.cluster, wanted.container) {
@@ -268,7 +268,7 @@ mod tests {
         }
     }
 
-    /// Two recoveries without a common majority can arrive at the same number. Neither may take areas of the other.
+    /// Two recoveries without a common majority can arrive at the same number. Neither may take volumes of the other.
     #[test]
     fn another_generation_of_the_same_number_is_refused_whatever_its_epoch() {
         let ring = ring();

@@ -1,4 +1,5 @@
-//! The source's side of a live move: has the container frozen and its memory sent, then kills it or lets it run on.
+//! The source's side of a live migration: has the container frozen and its memory sent, then kills it or lets it run
+//! on.
 //! The kill is the point of no return. It needs the target's confirmation, an order that still stands, and a lease.
 //! An attempt is begun once, even across restarts of the agent: a target must never hold memory that has run on.
 
@@ -54,7 +55,7 @@ impl Departures {
 }
 
 impl Agent {
-    /// Takes the next step of a live move, if `item` asks for one.
+    /// Takes the next step of a live migration, if `item` asks for one.
     pub(crate) fn move_live(&mut self, now: Moment, item: &DesiredItem) {
         let key @ (container, epoch) = (item.container, item.epoch);
         let order = self.desired.spec(item.spec).and_then(|spec| spec.live.as_deref());

@@ -1,4 +1,4 @@
-//! The target's side of a handover: gets resources, template and storage ready, and leaves the private area alone *(10)*.
+//! The target's side of a handover: gets resources, template and storage ready, and leaves the volume alone *(10)*.
 //! Reports the result once for each epoch. The source only stops the container, unless the move is live (`departure`).
 
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use crate::interface::{Effect, Happened};
 /// Preparations by container and the epoch that is handed over.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Preparations {
-    /// Each with its part in a live move. Another attempt needs another preparation.
+    /// Each with its part in a live migration. Another attempt needs another preparation.
     ordered: BTreeMap<Key, Option<Arc<LiveOrder>>>,
 }
 

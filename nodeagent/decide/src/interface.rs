@@ -110,7 +110,7 @@ pub enum Happened {
     StartFailed {
         reason: Arc<str>,
     },
-    /// The claim in its private area is newer, belongs to somebody else, or cannot be read.
+    /// The claim in its volume is newer, belongs to somebody else, or cannot be read.
     ClaimRefused {
         reason: Arc<str>,
     },
@@ -124,7 +124,7 @@ pub enum Happened {
     },
     /// Its processes were killed and its guard is gone. If the kernel kills it with the guard, the node is to blame for it.
     EndedWithGuard,
-    /// It has no processes left, its private area is unmounted, and its network is gone.
+    /// It has no processes left, its volume is unmounted, and its network is gone.
     Stopped,
     /// Its tasks are killed and its network is gone. They may still wait in the kernel, and what they write is refused once
     /// another epoch has taken their images.
@@ -136,7 +136,7 @@ pub enum Happened {
     StopFailed {
         reason: Arc<str>,
     },
-    /// Resources, template and storage are ready for it. Its private area is not mounted *(10)*.
+    /// Resources, template and storage are ready for it. Its volume is not mounted *(10)*.
     Prepared,
     CannotPrepare {
         reason: Arc<str>,
@@ -163,13 +163,13 @@ pub enum Happened {
     },
 }
 
-/// One epoch of a container, as control groups and the mount table show it.
+/// One epoch of a container, as cgroups and the mount table show it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Workload {
     pub container: ContainerId,
     pub epoch: Epoch,
     pub incarnation: Incarnation,
-    /// The policy of the control group that it is in.
+    /// The policy of the cgroup that it is in.
     pub policy: OnQuorumLoss,
     pub shape: Shape,
 }
@@ -263,7 +263,7 @@ pub enum Effect {
         incarnation: Incarnation,
         spared: Arc<[(ContainerId, Epoch)]>,
     },
-    /// Read control groups and mount table, then send `Input::Found`. Before the first look of an agent, empty the `starters`
+    /// Read cgroups and mount table, then send `Input::Found`. Before the first look of an agent, empty the `starters`
     /// group of every incarnation.
     ListWorkloads {
         ask: u64,
@@ -299,7 +299,7 @@ pub enum Effect {
         epoch: Epoch,
         resources: Resources,
     },
-    /// Get ready to take over the container from `epoch` in a handover. Never mounts its private area *(10)*.
+    /// Get ready to take over the container from `epoch` in a handover. Never mounts its volume *(10)*.
     Prepare {
         container: ContainerId,
         epoch: Epoch,

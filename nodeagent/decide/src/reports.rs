@@ -49,7 +49,7 @@ struct PendingReport {
 #[derive(Clone, Debug, Default)]
 pub struct Reports {
     words: BTreeMap<Key, PendingReport>,
-    /// Reports of failed live moves, which must not replace the report that the epoch runs.
+    /// Reports of failed live migrations, which must not replace the report that the epoch runs.
     asides: BTreeMap<Key, PendingReport>,
 }
 
@@ -85,7 +85,7 @@ impl Reports {
         });
     }
 
-    /// Drops the reports of the last incarnation, which its receipt covers. Epochs of policy `stop` end with it.
+    /// Drops the reports of the last incarnation, which its fencing proof covers. Epochs of policy `stop` end with it.
     pub fn begin_anew(&mut self, now: Moment) {
         self.words.retain(|_, word| word.policy != OnQuorumLoss::Stop);
         self.asides.clear();

@@ -1,4 +1,4 @@
-//! Control groups of version 2: one tree per incarnation, which dies by one write to `cgroup.kill`.
+//! Cgroups of version 2: one tree per incarnation, which dies by one write to `cgroup.kill`.
 //! Shape: `<root>/i<incarnation>/{starters,stop,keep}`. Inits live in the group `init` of their policy, workloads in
 //! a group each, short helpers in `starters`. Policy `pause` has `<root>/pause/{init,cleanup,work}`, of which only
 //! `work` is frozen. Absent: controllers and limits, which the container runtime sets.
@@ -12,7 +12,7 @@ use rustix::fs::{AtFlags, Mode, OFlags};
 
 use crate::Policy;
 
-/// The control groups of this machine.
+/// The cgroups of this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hierarchy {
     /// Mount point of cgroup2.
@@ -143,7 +143,7 @@ impl Freezer {
         })
     }
 
-    /// Freezes or thaws all workloads. A workload that a backup or a live move has frozen stays so.
+    /// Freezes or thaws all workloads. A workload that a backup or a live migration has frozen stays so.
     pub fn set_frozen(&self, is_frozen: bool) -> io::Result<()> {
         Ok(rustix::io::pwrite(&self.freeze, if is_frozen { b"1" } else { b"0" }, 0).map(drop)?)
     }

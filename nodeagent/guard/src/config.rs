@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use crate::slot::SlotError;
 
-/// Place for the control groups of incarnations.
+/// Place for the cgroups of incarnations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CgroupChoice {
     /// In a group of its own in the cgroup2 hierarchy, if this machine has one.

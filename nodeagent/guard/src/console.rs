@@ -1,5 +1,5 @@
 //! The console of a container that runs an init: a terminal for its first program and for logins.
-//! The process `quorate-console` holds the terminal, in the control group that ends with the container *(c19)*, so
+//! The process `quorate-console` holds the terminal, in the cgroup that ends with the container *(c19)*, so
 //! that it outlives the agent. It writes the output to the container's log and passes it on to attached viewers, who
 //! get the terminal itself to type into.
 //! In: the terminal, from the runtime; viewers, by a socket. Absent: where the output is shown.

@@ -43,7 +43,7 @@ fn folder(run_dir: &Path) -> PathBuf {
 }
 
 impl Note {
-    /// Reads the note of the workload whose control group is `leaf`.
+    /// Reads the note of the workload whose cgroup is `leaf`.
     pub fn read(run_dir: &Path, leaf: &str) -> Option<Note> {
         let text = fs::read_to_string(folder(run_dir).join(leaf)).ok()?;
         let mut words = text.split_whitespace();
@@ -70,7 +70,7 @@ impl Note {
         let _ = fs::remove_file(folder(run_dir).join(leaf));
     }
 
-    /// Returns every note, with its control group.
+    /// Returns every note, with its cgroup.
     pub fn all(run_dir: &Path) -> Vec<(String, Note)> {
         names_in(&folder(run_dir)).filter_map(|leaf| Note::read(run_dir, &leaf).map(|note| (leaf, note))).collect()
     }
@@ -98,8 +98,8 @@ pub(crate) fn judge_apart(run_dir: &Path, incarnation: u64, tree: &Path, watchdo
     }
 }
 
-/// Whether all that is left of an incarnation's killed workloads writes to fenced images. `branch` has their control
-/// groups. A group without a note belongs to an older agent, and counts as unfenced.
+/// Whether all that is left of an incarnation's killed workloads writes to fenced images. `branch` has their
+/// cgroups. A group without a note belongs to an older agent, and counts as unfenced.
 fn is_contained(run_dir: &Path, incarnation: u64, branch: &Path) -> bool {
     let mut notes = Note::all(run_dir);
     // The helpers of paused workloads are killed with the incarnation, too.

@@ -74,7 +74,7 @@ pub fn namespaces(by_user_namespace: bool) -> io::Result<bool> {
     die_by_kill(fork, set_up, |pidfd| Ok(rustix::process::pidfd_send_signal(pidfd, Signal::KILL)?))
 }
 
-/// Starts a child in a control group, kills it by that group, and waits until it is dead.
+/// Starts a child in a cgroup, kills it by that group, and waits until it is dead.
 pub fn cgroup_kill(root: &Path) -> io::Result<()> {
     let folder = root.join("probe");
     cgroup::remove_empty(&folder);

@@ -142,7 +142,7 @@ impl Client {
         }
     }
 
-    /// Sends `signal` to the first process of a task. With `tree`, everything in its control group is killed as well.
+    /// Sends `signal` to the first process of a task. With `tree`, everything in its cgroup is killed as well.
     /// An exited task is no error.
     pub fn signal(&mut self, id: u64, signal: i32, tree: bool) -> Result<(), StarterError> {
         self.done("signal", &Request::Signal { id, signal, tree }, Duration::from_secs(5))

@@ -1,4 +1,4 @@
-//! System calls that rustix does not offer: `clone3` with namespaces and a control group, real-time priority, signal
+//! System calls that rustix does not offer: `clone3` with namespaces and a cgroup, real-time priority, signal
 //! dispositions. Declared against the C library, which std links anyway.
 
 use std::ffi::{c_int, c_long};
@@ -66,7 +66,7 @@ pub enum Fork {
     Parent { pid: i32, pidfd: OwnedFd },
 }
 
-/// Forks into new namespaces (`flags`) and, if given, into a control group of version 2.
+/// Forks into new namespaces (`flags`) and, if given, into a cgroup of version 2.
 ///
 /// # Safety
 /// The calling process must have one thread: the child may allocate and take locks.

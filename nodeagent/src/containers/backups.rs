@@ -35,7 +35,7 @@ const BEGINS_WITHIN: Duration = Duration::from_secs(30);
 const ENDS_WITHIN: Duration = Duration::from_secs(15);
 /// Time limit of the container's programs `before` and `after`.
 const HOOK_MAX: Duration = Duration::from_secs(10 * 60);
-/// Time for which a stop or a live move waits until the container's backups have ended.
+/// Time for which a stop or a live migration waits until the container's backups have ended.
 const YIELDS_WITHIN: Duration = Duration::from_secs(2);
 /// Maximum number of repeated tries to thaw the containers that an earlier agent may have left paused.
 const THAWS_MAX: u64 = 20;
@@ -200,7 +200,7 @@ impl Containers {
             let beside = Beside { key, hooks, pause_max: Duration::ZERO };
             let debts = Debts { containers: self, beside: &beside, pause: None, is_after_due: false };
             let is_thawed = debts.pause_plan().is_some_and(|plan| pause::thaw(&plan.group, &plan.bundle).is_ok());
-            // A guard without control groups never names one, so this is not tried for ever.
+            // A guard without cgroups never names one, so this is not tried for ever.
             if !is_thawed && self.backups.failed_thaws.fetch_add(1, Ordering::Relaxed) < THAWS_MAX {
                 self.backups.is_swept.store(false, Ordering::Relaxed);
                 continue;
@@ -430,12 +430,12 @@ impl Debts<'_> {
         Err(failed("it was killed, after 10 minutes or because the backup was cancelled"))
     }
 
-    /// Returns `None` if the guard has no control groups.
+    /// Returns `None` if the guard has no cgroups.
     fn pause_plan(&self) -> Option<pause::PausePlan> {
         let (containers, Beside { key, pause_max, .. }) = (self.containers, self.beside);
         let (branch, leaf) = (containers.greeting(&containers.known(*key).ok()?.1)?.cgroup?, leaf(key.0, key.1));
         let group = guard::cgroup::Hierarchy::find()?.mount.join(branch.trim_start_matches('/')).join(&leaf);
-        // A container without a bundle never moves live, so any file will do as its lock.
+        // A container without a bundle never migrates live, so any file will do as its lock.
         let bundle: PathBuf = containers.run_dir().join("bundles").join(leaf);
         let bundle = if bundle.exists() { bundle } else { containers.room_of_job(*key) };
         fs::create_dir_all(&bundle).ok()?;

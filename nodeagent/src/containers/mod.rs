@@ -78,7 +78,7 @@ pub struct Containers {
     starters: Arc<Starters>,
     /// All kinds of runtimes, because an earlier agent may have used any of them.
     runtimes: Vec<Arc<dyn Runtime>>,
-    /// Runs our own program for work on private areas, in a namespace of the guard.
+    /// Runs our own program for work on volumes, in a namespace of the guard.
     programs: Arc<dyn Runtime>,
     /// Path of this agent's program when it was started. An upgrade may have replaced the file.
     program: PathBuf,

@@ -1,5 +1,5 @@
-//! Live moves with the drivers of this node: sends a container's memory, waits for it, and finds out beforehand which
-//! containers cannot move.
+//! Live migrations with the drivers of this node: sends a container's memory, waits for it, and finds out beforehand
+//! which containers cannot move.
 //! Absent: whether a container whose memory has arrived is killed or runs on, which `decide` says.
 
 use std::collections::BTreeMap;
@@ -66,7 +66,7 @@ struct LiveCheck {
 
 /// A running container, as the agent's own namespaces show it.
 struct Sighted {
-    /// Folder of its control group in cgroup2.
+    /// Folder of its cgroup in cgroup2.
     group: PathBuf,
     /// Name of that group.
     name: PathBuf,
@@ -322,7 +322,7 @@ impl Containers {
         }
     }
 
-    /// Returns why this node's way of running containers rules out live moves.
+    /// Returns why this node's way of running containers rules out live migrations.
     pub fn live_fault(&self) -> Option<String> {
         let runtime = match self.chosen() {
             Ok(runtime) => runtime,

@@ -71,13 +71,13 @@ impl Containers {
         Ok(noted.map(|()| true).step("record that it is abandoned")?)
     }
 
-    /// Returns the control groups of the abandoned workloads.
+    /// Returns the cgroups of the abandoned workloads.
     pub(super) fn abandoned(&self) -> BTreeSet<String> {
         Note::all(self.run_dir()).into_iter().filter(|(_, note)| note.is_abandoned).map(|(leaf, _)| leaf).collect()
     }
 
     /// Abandons the contained workloads that ended without an agent, unless the kernel is done with them soon. `known`
-    /// has the control groups of all others.
+    /// has the cgroups of all others.
     pub(super) fn abandon_remains(&self, known: &BTreeSet<String>) -> io::Result<()> {
         let until = Instant::now() + WRITTEN_WITHIN;
         for (leaf, note) in Note::all(self.run_dir()).into_iter().filter(|(leaf, _)| !known.contains(leaf)) {

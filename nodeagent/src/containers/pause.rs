@@ -19,7 +19,7 @@ const FREEZE_LOOK: Duration = Duration::from_micros(500);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PausePlan {
-    /// Folder of the container's control group in cgroup2.
+    /// Folder of the container's cgroup in cgroup2.
     pub group: PathBuf,
     pub bundle: PathBuf,
     pub pause_max: Duration,
@@ -59,7 +59,7 @@ impl Pause {
 /// The program itself. It prints one [`Reply`] when the container is paused, and one when that is over.
 pub fn run(PausePlan { group, bundle, pause_max }: &PausePlan) -> io::Result<()> {
     let say = |reply: Reply| drop(writeln!(io::stdout(), "{}", serde_json::to_string(&reply).unwrap_or_default()));
-    // A live move holds this lock while it has the container frozen, and a thaw would let it run on two nodes.
+    // A live migration holds this lock while it has the container frozen, and a thaw would let it run on two nodes.
     let lock = lock_file(bundle)?;
     if lock.try_lock().is_err() || lock.metadata()?.len() > 0 {
         return Ok(());
@@ -79,7 +79,8 @@ pub fn run(PausePlan { group, bundle, pause_max }: &PausePlan) -> io::Result<()>
     Ok(())
 }
 
-/// Lets a container go on whose pause program was killed. Waits while such a program or a live move has the container.
+/// Lets a container go on whose pause program was killed. Waits while such a program or a live migration has the
+/// container.
 pub fn thaw(group: &Path, bundle: &Path) -> io::Result<()> {
     let lock = lock_file(bundle)?;
     lock.lock()?;

@@ -41,7 +41,7 @@ impl Containers {
         self.sweep_backup_caches();
     }
 
-    /// Starts the thread that keeps the copies of mirrors. Without `address` they use the one of live moves.
+    /// Starts the thread that keeps the copies of mirrors. Without `address` they use the one of live migrations.
     pub fn keep_mirrors(
         self: &Arc<Self>,
         address: Option<IpAddr>,

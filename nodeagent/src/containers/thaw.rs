@@ -37,7 +37,7 @@ impl Containers {
         self.link.slot().can_pause()
     }
 
-    /// Whether the guard has frozen the workload in the control group `leaf`.
+    /// Whether the guard has frozen the workload in the cgroup `leaf`.
     pub fn is_frozen(&self, leaf: &str) -> bool {
         self.link.is_frozen() && Note::read(self.run_dir(), leaf).is_some_and(|note| note.policy == Policy::Pause)
     }
@@ -112,7 +112,7 @@ impl Containers {
         Ok(())
     }
 
-    /// Returns the folder with the control groups of the workloads; `None` if the guard has killed them all.
+    /// Returns the folder with the cgroups of the workloads; `None` if the guard has killed them all.
     fn pause_groups(&self) -> Result<Option<PathBuf>, WorkError> {
         let greeting =
             match Client::connect(self.run_dir(), Policy::Pause, PAUSE_NUMBER).and_then(|mut it| it.greeting()) {

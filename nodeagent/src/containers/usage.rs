@@ -1,4 +1,4 @@
-//! Reads the control groups of containers: what they use, and whether they ran out of memory.
+//! Reads the cgroups of containers: what they use, and whether they ran out of memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -58,7 +58,7 @@ impl Containers {
         }
     }
 
-    /// Whether the kernel has killed a process of the workload for want of memory, as far as its control group still
+    /// Whether the kernel has killed a process of the workload for want of memory, as far as its cgroup still
     /// tells.
     fn ran_out_of_memory(&self, workload: &workload::Workload) -> bool {
         let group = self.greeting(workload).and_then(|greeting| oci::cgroups_path(&greeting, &leaf_of(workload)));
@@ -76,7 +76,7 @@ impl Containers {
             let place = (workload.policy, workload.incarnation);
             let greeting = greetings.entry(place).or_insert_with(|| self.greeting(&workload)).as_ref()?;
             let leaf = leaf_of(&workload);
-            // Even if the guard has no control groups of its own, the runtime has made some.
+            // Even if the guard has no cgroups of its own, the runtime has made some.
             let own = greeting.cgroup.as_ref().map(|branch| Path::new(branch).join(&leaf));
             let (usage, first) =
                 hierarchies.usage(&own.or_else(|| oci::cgroups_path(greeting, &leaf))?, asked.processes)?;

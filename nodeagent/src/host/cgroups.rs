@@ -1,4 +1,4 @@
-//! Reads from control groups what containers use of this node.
+//! Reads from cgroups what containers use of this node.
 //! In: workloads and their groups. Out: sums since each workload began; a caller that wants rates asks twice. What
 //! the groups of a host do not count is added up over the processes, or is 0.
 //! Absent: limits.
@@ -11,7 +11,7 @@ use proto::wire;
 
 use super::mountinfo::{self, Mount};
 
-/// Mount points of control groups: one for each controller of version 1, and one of version 2.
+/// Mount points of cgroups: one for each controller of version 1, and one of version 2.
 pub struct Hierarchies {
     controllers: BTreeMap<String, PathBuf>,
     unified: Option<PathBuf>,

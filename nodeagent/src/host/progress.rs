@@ -35,7 +35,7 @@ fn folder(run_dir: &Path) -> PathBuf {
 }
 
 impl Progress {
-    /// For the workload whose control group is `leaf`.
+    /// For the workload whose cgroup is `leaf`.
     pub fn of_area(run_dir: &Path, leaf: &str) -> Progress {
         Progress { subject: "its file system".to_owned(), notes: folder(run_dir).join(leaf) }
     }

@@ -1,5 +1,5 @@
 //! Finds out whether this node can move containers live, and which of them cannot.
-//! Out: the part of the report about live moves, and the two lines of `Machine` about CRIU.
+//! Out: the part of the report about live migrations, and the two lines of `Machine` about CRIU.
 
 use std::fs;
 use std::io::Read;

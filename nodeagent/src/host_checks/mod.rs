@@ -95,7 +95,7 @@ impl HostChecks {
         HostChecks { watch, findings }
     }
 
-    /// Also reports which of these containers can move live, and what happens to their mounts.
+    /// Also reports which of these containers can migrate live, and what happens to their mounts.
     pub fn watch_containers(&self, containers: Arc<Containers>, workers: &Arc<Workers>) -> std::io::Result<()> {
         let (findings, watched, throttle) = (self.findings.clone(), containers.clone(), workers.throttle());
         std::thread::Builder::new()

@@ -17,7 +17,7 @@ use super::{Check, Findings, MissingSince};
 use crate::host::clock::next_round;
 use crate::storage::Health;
 
-/// Checks one storage. Gets the known method for private areas there. May block for ever.
+/// Checks one storage. Gets the known method for volumes there. May block for ever.
 pub type CheckFn = Arc<dyn Fn(&Storage, AreaMethod) -> Health + Send + Sync>;
 
 #[derive(Clone, Copy)]

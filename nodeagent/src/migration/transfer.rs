@@ -1,4 +1,4 @@
-//! Carries the memory of a container from the source of a live move to its target, by gRPC over TLS.
+//! Carries the memory of a container from the source of a live migration to its target, by gRPC over TLS.
 //! The target makes a key of its own and a ticket for each attempt. Both reach the source through the leader, so neither
 //! side talks to a stranger. A ticket is good for one transfer.
 

@@ -1,5 +1,5 @@
 //! Finds out whether another machine uses an address, and announces our use of it. Sources: RFC 5227 and RFC 4862.
-//! In: an interface of this process's network namespace, an address, our hardware address. Out: rivals for the
+//! In: an interface of this process's network namespace, an address, our MAC address. Out: rivals for the
 //! address.
 //! Absent: the form of the frames (`arp`, `ndp`), and what follows from a rival.
 
@@ -27,7 +27,7 @@ pub struct AddressProber {
     address: IpAddr,
 }
 
-/// Hardware address of another machine that uses the address or is about to.
+/// MAC address of another machine that uses the address or is about to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Conflict(pub [u8; 6]);
 
@@ -51,7 +51,7 @@ impl AddressProber {
         Ok(AddressProber { socket, hardware, asker: None, address })
     }
 
-    /// Sends probes from this hardware address.
+    /// Sends probes from this MAC address.
     pub fn asking_as(self, asker: [u8; 6]) -> AddressProber {
         AddressProber { asker: Some(asker), ..self }
     }

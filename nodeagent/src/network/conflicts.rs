@@ -1,5 +1,5 @@
 //! Finds out whether another machine uses an address of this one, as RFC 5227 does before an address is taken.
-//! In: an address. Out: the hardware address of the other machine, if there is one.
+//! In: an address. Out: the MAC address of the other machine, if there is one.
 
 use std::io;
 use std::net::IpAddr;

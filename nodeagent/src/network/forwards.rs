@@ -65,7 +65,7 @@ pub enum PortError {
     Step(#[from] StepError),
 }
 
-/// Leads `ports` of this node to the workload in the control group `leaf`, which has `interfaces`.
+/// Leads `ports` of this node to the workload in the cgroup `leaf`, which has `interfaces`.
 pub fn open(run_dir: &Path, leaf: &str, ports: &[PortForward], interfaces: &[Interface]) -> Result<(), PortError> {
     if ports.is_empty() {
         return Ok(());

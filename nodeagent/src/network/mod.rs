@@ -7,7 +7,7 @@
 //! Modules: `plug` makes the namespace, in a process that is born in the starter, and leaves `announce` behind;
 //! `settings` has its sysctls; `uplinks` checks that a bridge leads anywhere;
 //! `address_prober` finds out who uses an address, with frames from `arp` and `ndp`; `conflicts` asks that about the node's own;
-//! `pause` takes a container out of its bridges for a live move;
+//! `pause` takes a container out of its bridges for a live migration;
 //! `forwards` leads ports of the node to a container; `firewall` reads the host's own rules;
 //! `balance` is the packet path of services; `filter` drops what a system forges;
 //! `vlans` makes the bridges of VLANs; `dhcp` asks for addresses; `layout` works out interfaces and routes;
@@ -81,7 +81,7 @@ pub(super) struct Order<'a> {
     /// File for the output of the program that does it.
     pub log: &'a Path,
     pub label: &'a Label,
-    /// It arrives by a live move, so its interfaces stay out of their bridges for now.
+    /// It arrives by a live migration, so its interfaces stay out of their bridges for now.
     pub is_paused: bool,
 }
 
@@ -127,7 +127,7 @@ pub(super) fn open_ports(order: &Order<'_>) -> Result<(), DriverError> {
     forwards::open(run_dir, &leaf_of(workload), ports, interfaces).map_err(failed)
 }
 
-/// Disconnects the workload in the control group `leaf`. On return nothing here answers for its addresses, and no
+/// Disconnects the workload in the cgroup `leaf`. On return nothing here answers for its addresses, and no
 /// port leads to it. A workload without interfaces is no error.
 pub fn unplug(run_dir: &Path, leaf: &str) -> Result<(), DriverError> {
     // Only root can have connected anything.
@@ -150,7 +150,7 @@ pub fn unplug(run_dir: &Path, leaf: &str) -> Result<(), DriverError> {
 }
 
 /// Removes interfaces and port rules that an agent left when it ended between connecting and starting a container.
-/// `known` has the control groups of all workloads. Must not be called while anything is being started.
+/// `known` has the cgroups of all workloads. Must not be called while anything is being started.
 pub fn sweep(run_dir: &Path, known: &BTreeSet<String>) -> io::Result<()> {
     forwards::sweep(run_dir, known);
     let mut netlink = Netlink::open()?;
@@ -186,7 +186,7 @@ pub fn reconcile(run_dir: &Path, is_frozen: impl Fn(&str) -> bool) -> io::Result
     Ok(())
 }
 
-/// Makes an interface of a container a port of `bridge`, which keeps its hardware address.
+/// Makes an interface of a container a port of `bridge`, which keeps its MAC address.
 fn plug_into(netlink: &mut Netlink, index: u32, bridge: Bridge) -> io::Result<()> {
     let is_foreign = |link: &Link| link.controller == bridge.index && !link.alias.starts_with(ALIAS);
     if !netlink.links()?.iter().any(is_foreign) {
@@ -322,7 +322,7 @@ fn alias(run_dir: &Path, leaf: &str, bridge: &str) -> String {
     alias
 }
 
-/// Reads control group and bridge from the alias. `None` for interfaces of other agents on this machine, whose run
+/// Reads cgroup and bridge from the alias. `None` for interfaces of other agents on this machine, whose run
 /// directory differs.
 fn noted<'a>(run_dir: &Path, found: &'a str) -> Option<(&'a str, &'a str)> {
     let mut words = found.strip_prefix(ALIAS)?.trim_start().split(' ');

@@ -25,7 +25,7 @@ pub(super) fn probe(hardware: [u8; 6], address: Ipv6Addr) -> Vec<u8> {
 }
 
 pub(super) fn announcement(hardware: [u8; 6], address: Ipv6Addr) -> Vec<u8> {
-    // Option with our hardware address; its length counts in units of eight bytes.
+    // Option with our MAC address; its length counts in units of eight bytes.
     let message = [&[ADVERTISEMENT, 0, 0, 0][..], &OVERRIDE, &address.octets(), &[2, 1], &hardware].concat();
     frame(hardware, address, EVERYBODY, message)
 }
@@ -40,7 +40,7 @@ pub(super) fn conflict(frame: &[u8], address: Ipv6Addr) -> Option<Conflict> {
     (frame[54] == ADVERTISEMENT || probes).then(|| Conflict(frame[6..12].try_into().expect("six bytes")))
 }
 
-/// Builds a frame. `to` is a multicast group, whose last four bytes are part of the hardware address.
+/// Builds a frame. `to` is a multicast group, whose last four bytes are part of the MAC address.
 fn frame(hardware: [u8; 6], from: Ipv6Addr, to: Ipv6Addr, mut message: Vec<u8>) -> Vec<u8> {
     let length = message.len() as u16;
     let sum = checksum(&[&from.octets(), &to.octets(), &u32::from(length).to_be_bytes(), &[0, 0, 0, ICMP], &message]);

@@ -60,7 +60,7 @@ pub struct End {
     pub address: IpAddr,
     pub prefix: u8,
     pub gateway: Option<IpAddr>,
-    /// Hardware address of the container's end.
+    /// MAC address of the container's end.
     pub hardware: [u8; 6],
     /// A system may use only assigned addresses in its network.
     #[serde(default)]
@@ -111,7 +111,7 @@ pub fn run(plan: &PlugPlan) -> anyhow::Result<()> {
     if !plan.ends.iter().any(|end| end.gateway == Some(end.address)) {
         settings::switch_forwarding_off().context("switch forwarding off")?;
     }
-    // A failure costs only live moves.
+    // A failure costs only live migrations.
     let _ = settings::switch_mptcp_off();
     let loopback = own.index("lo").context("find lo")?;
     own.switch_on(loopback).context("bring lo up")?;
@@ -176,7 +176,7 @@ fn connect(
     let (near, hardware, mtu, group) = (end.host.as_str(), end.hardware, bridge.mtu, end.group);
     node.make_pair(&Pair { near, far: name, netns: netns.as_fd(), hardware, mtu, group })
         .context("create interfaces")?;
-    // The link-local address follows from the hardware address. If an old copy of the container still has it, the
+    // The link-local address follows from the MAC address. If an old copy of the container still has it, the
     // kernel's check for duplicates would disable the address for good. Without IPv6 there is no such file.
     let _ = fs::write(format!("/proc/sys/net/ipv6/conf/{name}/accept_dad"), "0");
     let set = if card.takes_router_routes { settings::take_only_routes(name) } else { settings::ignore_routers(name) };
@@ -192,7 +192,7 @@ fn connect(
     Ok((index, bridge))
 }
 
-/// Hardware address from which to ask who has the container's IP address. It must not be that of the container, which
+/// MAC address from which to ask who has the container's IP address. It must not be that of the container, which
 /// another copy of the container has as well: the copy's answer would not arrive here, and packets for the copy
 /// would.
 /// It follows from the container and the node's bridge. So switches, some of which allow only a few addresses at a

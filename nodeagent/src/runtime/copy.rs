@@ -108,7 +108,7 @@ fn owners(plan: &CopyPlan) -> Owners {
     if plan.keeps_owners { Owners::OfStream } else { Owners::OfTarget(user.map(|user| (user.uid, user.gid))) }
 }
 
-/// Joins the control groups and namespaces of `pid` as its root, with no rights beyond those over files.
+/// Joins the cgroups and namespaces of `pid` as its root, with no rights beyond those over files.
 fn enter(pid: i32) -> io::Result<()> {
     let other = |kind: &str| -> io::Result<Option<File>> {
         let theirs = File::open(format!("/proc/{pid}/ns/{kind}"))?;

@@ -40,7 +40,7 @@ pub struct StartSpec {
     pub env: Vec<(String, String)>,
     /// It is claimed. `process` uses its folder as working directory, OCI runtimes mount it at /data.
     pub volume: Volume,
-    /// Working directory in the root file system; `None` is the private area. `process` always uses the private area.
+    /// Working directory in the root file system; `None` is the volume. `process` always uses the volume.
     pub working_dir: Option<String>,
     /// Layers of the root file system, the lowest first: OS template, then application templates in their order.
     /// Empty means the node's own root.
@@ -85,7 +85,7 @@ pub struct StartSpec {
 }
 
 impl StartSpec {
-    /// Returns the spec of a workload without a program, a private area and limits.
+    /// Returns the spec of a workload without a program, a volume and limits.
     pub fn new(workload: Workload, name: String) -> StartSpec {
         StartSpec {
             workload,
@@ -142,7 +142,7 @@ pub trait Runtime: Send + Sync {
     /// with a shorter grace counts.
     fn stop(&self, workload: &Workload, grace: Duration) -> Result<(), DriverError>;
 
-    /// Runs a program in the namespaces and control groups of the workload, so that it ends with the workload.
+    /// Runs a program in the namespaces and cgroups of the workload, so that it ends with the workload.
     /// Returns when it has begun. Fails if the workload does not run or the program cannot be started in it.
     fn run_inside(&self, workload: &Workload, program: &Program) -> Result<Inside, DriverError>;
 

@@ -1,4 +1,4 @@
-//! Reads and writes the claims of private areas, as files: `.quorate/claim` in each. `decide::claims` knows their
+//! Reads and writes the claims of volumes, as files: `.quorate/claim` in each. `decide::claims` knows their
 //! content and which one counts.
 //! In: the claim of a start. Out: success once it was written and read back, or the reason why it was refused.
 
@@ -86,7 +86,7 @@ fn ring(private_area: &Path, path: &Path) -> Opened<Ring<Slots>> {
 fn existing(path: &Path) -> Opened<Option<Ring<Slots>>> {
     let failed = |source| ClaimFault::Storage { operation: "open", source };
     // Direct I/O, so that the data read back come from the storage and not from this machine's memory. NOFOLLOW,
-    // because the container may write in the area.
+    // because the container may write in the volume.
     let flags = OFlags::RDWR | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::DSYNC;
     let file = match rustix::fs::open(path, flags | OFlags::DIRECT, Mode::empty()) {
         // Some file systems have no direct I/O.

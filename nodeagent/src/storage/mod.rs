@@ -26,7 +26,7 @@ pub use driver::{Health, StorageDriver, Storages, VolumeSpec, template_folder};
 pub use error::{DeviceError, StorageError};
 pub use folder::jobs;
 
-/// The agent's folder in a private area.
+/// The agent's folder in a volume.
 pub const OWN: &str = ".quorate";
 /// The file in it that takes the output of the container's first program.
 pub const LOG: &str = "output.log";

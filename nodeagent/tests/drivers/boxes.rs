@@ -46,7 +46,7 @@ fn an_oci_container_is_boxed_in(name: &str) {
     assert!(!seen.contains("sysctl written") && !seen.contains("mounted"), "{seen}");
     assert!(!root.join("bin/mark").exists(), "the template is not written to");
 
-    // Its changes are kept in its private area.
+    // Its changes are kept in its volume.
     runtime.stop(&workload(1, 1), NO_GRACE).expect("stop");
     std::fs::remove_file(spec.volume.folder().join("seen")).expect("remove");
     runtime.start(&StartSpec { workload: workload(1, 2), ..spec }).expect("start");

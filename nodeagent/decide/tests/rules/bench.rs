@@ -1,4 +1,4 @@
-//! A test bench for one node: the real agent logic and the model of the guard, with a journal, a slot and control groups that
+//! A test bench for one node: the real agent logic and the model of the guard, with a journal, a slot and cgroups that
 //! the test controls, and a clock that only the test moves. It records all orders of the agent, and answers those to disk, guard
 //! and driver at once unless the test holds them back.
 #![allow(dead_code, reason = "each test file uses its part of the bench")]
@@ -119,7 +119,7 @@ pub struct Bench {
     /// The journal on disk, and records that are not on disk yet.
     pub disk: Journal,
     pub unwritten: VecDeque<(u64, Record)>,
-    /// The containers that run, as control groups and mount table show them.
+    /// The containers that run, as cgroups and mount table show them.
     pub tree: BTreeMap<(ContainerId, Epoch), Workload>,
     pub looks: Vec<u64>,
     pub answers: Answers,

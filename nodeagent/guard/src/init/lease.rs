@@ -61,7 +61,7 @@ impl Init<'_> {
         }
     }
 
-    /// Ends the namespace if the guard has not frozen it in time. A freeze needs the lock of all control groups, which
+    /// Ends the namespace if the guard has not frozen it in time. A freeze needs the lock of all cgroups, which
     /// containers can keep busy; the end of an init needs none.
     pub(super) fn end_unless_frozen(&mut self) {
         let now = boottime_ns();

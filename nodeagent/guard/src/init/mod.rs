@@ -62,7 +62,7 @@ pub(crate) struct Birth {
     pub group_id: u32,
 }
 
-/// The control groups in which an init starts processes.
+/// The cgroups in which an init starts processes.
 #[derive(Default)]
 pub(crate) struct Groups {
     /// Group of the workloads.
@@ -352,7 +352,7 @@ impl Init<'_> {
     }
 
     /// Processes left by a runtime that was killed while it started a container. Needed only where there are no
-    /// control groups.
+    /// cgroups.
     fn strays(&self, of: &Entry) -> Vec<i32> {
         let at_work = of.condemned.get() && of.task.state == TaskState::Starting;
         if self.groups.branch.is_some()

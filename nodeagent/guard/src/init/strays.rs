@@ -1,5 +1,5 @@
 //! Finds processes that a killed runtime had forked and that no task follows yet: their parent is now the starter.
-//! For hosts without control groups, which would tell. Needs a pid namespace, because elsewhere other orphans come to
+//! For hosts without cgroups, which would tell. Needs a pid namespace, because elsewhere other orphans come to
 //! the starter as well.
 
 use std::fs;

@@ -1,6 +1,6 @@
 //! The guard's loop: waits for deadlines and kills the workloads whose deadline has passed.
 //! In: deadlines, latches and requests in the slot; exits of the inits. Out: kills, and what happened, in the slot
-//! and to the scribe. Order of an end: latch, namespace, freeze, control groups, interfaces, again until nothing
+//! and to the scribe. Order of an end: latch, namespace, freeze, cgroups, interfaces, again until nothing
 //! lives, then the record.
 //! Absent while nothing is to be ended: allocation, disk, locks, and everything else that could make it wait, except
 //! its own timer. Making the namespaces of a new incarnation is the exception: a fork and a few files take
@@ -127,7 +127,7 @@ struct GuardedIncarnation {
     unplugged: bool,
     /// Value of `awake_ns` at which FUSE connections are aborted next.
     abort_at_ns: u64,
-    /// Earliest time for the next kill of its control groups.
+    /// Earliest time for the next kill of its cgroups.
     kill_at: u64,
     /// The newest process that judges whether its killed workloads are contained.
     judge: Option<i32>,
@@ -243,7 +243,7 @@ impl Switch {
         Ok(switch)
     }
 
-    /// Takes over from an earlier guard: adopts inits that still live and ends control groups that belong to no known
+    /// Takes over from an earlier guard: adopts inits that still live and ends cgroups that belong to no known
     /// incarnation.
     fn inherit(&mut self) {
         for (index, at) in entries().enumerate() {
@@ -264,7 +264,7 @@ impl Switch {
         self.end_strangers();
     }
 
-    /// Ends the control groups of incarnations that the slot does not know. Their `keep` branch is left to the agent.
+    /// Ends the cgroups of incarnations that the slot does not know. Their `keep` branch is left to the agent.
     fn end_strangers(&self) {
         let Some(found) = self.cgroup_root.as_ref().and_then(|root| fs::read_dir(root).ok()) else { return };
         for folder in found.flatten() {
@@ -439,7 +439,7 @@ impl Switch {
         guarded.awake_ns += (now - guarded.looked_at).min(TICK_NS);
         guarded.looked_at = now;
         // The init comes first: its whole namespace dies with it, without any lock that containers can keep busy,
-        // such as that of the control groups.
+        // such as that of the cgroups.
         if let Some(init) = &guarded.inits[Policy::Stop as usize] {
             let _ = rustix::process::pidfd_send_signal(&init.pidfd, Signal::KILL);
         }
@@ -473,7 +473,7 @@ impl Switch {
         let Some(state) = self.slot.entry_state(at) else { return u64::MAX };
         let dead = guarded.inits[Policy::Stop as usize].is_none()
             && guarded.tree.as_ref().is_none_or(Tree::stop_is_empty)
-            // Without a namespace and a control group nothing proves that nothing is left.
+            // Without a namespace and a cgroup nothing proves that nothing is left.
             && (self.facts & facts::PID_NAMESPACE != 0 || guarded.tree.is_some());
         let kill_ns = u64::from(self.slot.terms_in_force().kill_ms) * MILLISECOND;
         let due = if state.deadline_ns == 0 { guarded.latched_at } else { guarded.latched_at.min(state.deadline_ns) };
@@ -497,7 +497,7 @@ impl Switch {
         if guarded.awake_ns >= guarded.abort_at_ns {
             guarded.abort_at_ns = guarded.awake_ns.saturating_mul(2);
             let run_dir = &self.config.run_dir;
-            // Only control groups send the signal to every task: the init may hang before it ends its namespace.
+            // Only cgroups send the signal to every task: the init may hang before it ends its namespace.
             if let Some(tree) = guarded.tree.as_ref().filter(|_| guarded.judge.is_none() && !guarded.is_contained) {
                 guarded.judge = containment::judge_apart(run_dir, incarnation, &tree.path, watchdog);
             }

@@ -17,7 +17,7 @@ use crate::slot::{entries, facts};
 use crate::sys::{self, Fork, boottime_ns};
 use crate::{Policy, selftest};
 
-/// Number of the rehearsal's control group, above every registration. One that is found at a start is left over and
+/// Number of the rehearsal's cgroup, above every registration. One that is found at a start is left over and
 /// is ended.
 const NUMBER: u64 = u64::MAX;
 const STOP: usize = Policy::Stop as usize;

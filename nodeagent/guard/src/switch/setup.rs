@@ -1,4 +1,4 @@
-//! Finds out at the start of the guard what this machine offers: a lock, control groups that can be killed, namespaces.
+//! Finds out at the start of the guard what this machine offers: a lock, cgroups that can be killed, namespaces.
 
 use std::fs;
 use std::io;
@@ -30,7 +30,7 @@ pub(super) fn take_lock(path: &Path) -> Result<OwnedFd, GuardError> {
     }
 }
 
-/// Finds a root for control groups in which a child can be started and killed.
+/// Finds a root for cgroups in which a child can be started and killed.
 pub(super) fn usable_cgroup_root(config: &Config, hierarchy: Option<&Hierarchy>) -> Option<PathBuf> {
     let root = match &config.cgroup_root {
         CgroupChoice::None => return None,

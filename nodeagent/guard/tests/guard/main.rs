@@ -1,5 +1,5 @@
 //! Tests of the guard as a process: what it kills, what it spares and what it records. Namespaces and kills are real.
-//! Every test has its own folder, slot and control groups, and finds its workloads by a marker in their arguments.
+//! Every test has its own folder, slot and cgroups, and finds its workloads by a marker in their arguments.
 
 mod overdue;
 mod remains;

@@ -1,4 +1,4 @@
-//! Processes in an incarnation's control groups that are no live workloads, and their effect on its end.
+//! Processes in an incarnation's cgroups that are no live workloads, and their effect on its end.
 
 use guard::Policy;
 use guard::starter::{Action, Label, Mode, Start};

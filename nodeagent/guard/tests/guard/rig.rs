@@ -1,4 +1,4 @@
-//! A guard for one test: its folder, slot and control groups, and workloads that are known by a marker in their
+//! A guard for one test: its folder, slot and cgroups, and workloads that are known by a marker in their
 //! arguments. Everything ends with the test, even with a failed one.
 
 #[path = "../../../../tests/src/processes/not_run.rs"]
@@ -124,7 +124,7 @@ impl Rig {
         client.start(start, PATIENCE).expect("start")
     }
 
-    /// The control group `branch` of an incarnation; `None` where there is no cgroup2.
+    /// The cgroup `branch` of an incarnation; `None` where there is no cgroup2.
     pub fn group(&self, incarnation: u64, branch: &str) -> Option<PathBuf> {
         let group = self.groups()?.join(format!("i{incarnation}")).join(branch);
         group.exists().then_some(group)

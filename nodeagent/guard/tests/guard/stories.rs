@@ -35,7 +35,7 @@ enum Step {
     /// A workload does not die when it is killed, like a task that waits in the kernel.
     Hang,
     LetGo,
-    /// A new process appears in the control group of the incarnation.
+    /// A new process appears in the cgroup of the incarnation.
     Intrude(u64),
     StopGuard,
     ContinueGuard,

@@ -51,7 +51,7 @@ impl Starters {
     }
 
     /// Sends SIGKILL to every task and helper of an epoch, and lets no other be born. Returns false if the guard has no
-    /// control groups: then the signal reaches only the first process, which may hang before it ends the others.
+    /// cgroups: then the signal reaches only the first process, which may hang before it ends the others.
     pub fn kill(&self, key: Key) -> Result<bool, StarterError> {
         let mut starts = self.starts();
         starts.killed.insert(key);

@@ -459,7 +459,7 @@ pub fn label_of(workload: &Workload, runtime: &str, name: &str) -> Label {
     }
 }
 
-/// Name of its control group, unique among workloads that may live at the same time.
+/// Name of its cgroup, unique among workloads that may live at the same time.
 pub fn leaf_of(workload: &Workload) -> String {
     leaf(workload.container, workload.epoch)
 }

@@ -1,4 +1,4 @@
-//! Finds and removes what ended incarnations and workloads have left: control groups, sockets and bundles.
+//! Finds and removes what ended incarnations and workloads have left: cgroups, sockets and bundles.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,7 +13,7 @@ use super::{StarterKey, Starters, key_of, leaf_of, workload_of};
 use crate::host::workload::guard_policy;
 
 impl Starters {
-    /// Removes the empty control groups and the sockets of incarnations that have ended. Runtimes remove their groups
+    /// Removes the empty cgroups and the sockets of incarnations that have ended. Runtimes remove their groups
     /// only when they are asked to, and the guard does not ask. Never fails; what stays is met again.
     pub fn sweep(&self, slot: &Slot) {
         let dead = |incarnation: u64| slot.incarnation(incarnation).is_none_or(|state| state.ended);
@@ -65,7 +65,7 @@ impl Starters {
         bundles.filter(is_orphaned).map(|bundle| bundle.path()).collect()
     }
 
-    /// This node's folder in every hierarchy of control groups.
+    /// This node's folder in every hierarchy of cgroups.
     fn group_roots(&self) -> Vec<PathBuf> {
         let greeting = Client::connect(&self.run_dir, guard::Policy::Stop, 0).and_then(|mut client| client.greeting());
         let Some(branch) = greeting.ok().and_then(|greeting| greeting.cgroup) else { return Vec::new() };

@@ -1,4 +1,4 @@
-//! Mends the mounts of control groups in an image. CRIU 4.1 saves each as if it showed the container's whole tree. But systemd
+//! Mends the mounts of cgroups in an image. CRIU 4.1 saves each as if it showed the container's whole tree. But systemd
 //! mounts single files and folders of that tree onto themselves, such as `memory.pressure` of a service with
 //! `ProtectControlGroups=`.
 

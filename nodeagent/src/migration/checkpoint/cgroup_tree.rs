@@ -1,4 +1,4 @@
-//! Takes along the control groups that a container has made for its services, in cgroup2. CRIU 4.1 would switch their
+//! Takes along the cgroups that a container has made for its services, in cgroup2. CRIU 4.1 would switch their
 //! controllers on only after processes have opened their files, and saves neither their limits nor the owners of their
 //! files. It leaves groups alone that exist already.
 

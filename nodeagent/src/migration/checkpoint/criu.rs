@@ -30,7 +30,7 @@ const DUMP: i32 = 1;
 const RESTORE: i32 = 2;
 const NOTIFY: i32 = 6;
 const SINGLE_PRE_DUMP: i32 = 13;
-/// Values of `criu_cg_mode`. `SOFT` makes missing control groups and leaves the limits of existing ones alone.
+/// Values of `criu_cg_mode`. `SOFT` makes missing cgroups and leaves the limits of existing ones alone.
 pub const CGROUPS_IGNORED: i32 = 0;
 pub const CGROUPS_SOFT: i32 = 3;
 /// CRIU needs no firewall rules, because the container is not connected to its bridge meanwhile.

@@ -39,7 +39,7 @@ pub const MARK: &str = "frozen";
 pub struct DumpPlan {
     pub criu: PathBuf,
     pub image: Image,
-    /// Folder of the container's control group in cgroup2.
+    /// Folder of the container's cgroup in cgroup2.
     pub group: PathBuf,
     /// Its first process.
     pub pid: i32,

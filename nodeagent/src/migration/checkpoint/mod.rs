@@ -1,4 +1,4 @@
-//! Saves the processes of a container with CRIU, and resumes them, for live moves.
+//! Saves the processes of a container with CRIU, and resumes them, for live migrations.
 //! CRIU is called directly and not through the runtime, so that any version of crun and runc will do, and so that the
 //! container stays frozen after its dump until the agent has decided. Each call runs in a process of its own, a hidden
 //! command of this program.
@@ -41,7 +41,7 @@ use crate::storage::{LOG, OWN};
 /// Devices of the node that a runtime mounts into a container with users of its own, where it cannot make them.
 const DEVICES: [&str; 5] = ["/dev/full", "/dev/random", "/dev/tty", "/dev/urandom", "/dev/zero"];
 
-/// Returns the processes of a control group and of all groups below it.
+/// Returns the processes of a cgroup and of all groups below it.
 pub fn members(group: &Path) -> Vec<i32> {
     let own = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
     let below = fs::read_dir(group).into_iter().flatten().flatten();
@@ -76,7 +76,7 @@ fn in_mounts_of(pid: i32, work: impl FnOnce() -> io::Result<()> + Send) -> io::R
     std::thread::scope(|scope| scope.spawn(enter).join()).unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
 }
 
-/// Finds the first process of a container in its control group. `in_starter` is its pid as the starter sees it.
+/// Finds the first process of a container in its cgroup. `in_starter` is its pid as the starter sees it.
 pub fn first_process(group: &Path, in_starter: i32) -> Option<i32> {
     let ends = format!("\t{in_starter}\t1");
     members(group).into_iter().find(|pid| status(*pid, "NSpid:").is_some_and(|pids| pids.ends_with(&ends)))

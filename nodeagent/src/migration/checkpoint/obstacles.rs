@@ -37,7 +37,7 @@ const OF_LXCFS: [&str; 8] = [
     "/sys/devices/system/cpu/online",
 ];
 
-/// Returns the first obstacle in the container with this control group and first process.
+/// Returns the first obstacle in the container with this cgroup and first process.
 pub fn find(group: &Path, first: i32) -> Option<String> {
     let processes = processes(group, first);
     let in_networks = || networks(&processes, first).iter().find_map(network::obstacle);

@@ -1,5 +1,5 @@
 //! `quorate-agent resume`: starts a container from saved memory. Runs in the starter, in place of the runtime.
-//! The runtime first creates the container as for any start, which gives it its control groups, limits and network
+//! The runtime first creates the container as for any start, which gives it its cgroups, limits and network
 //! namespace. CRIU then restores the processes there, and the runtime is told that they are its container.
 //! A system is created as for any start too, by `two_step_start`, which then executes this program in place of the runtime's `start`.
 //! The point of no return is CRIU's step `post-restore`: every process exists, and none has run.
@@ -55,7 +55,7 @@ pub struct RestorePlan {
     /// Run folder of the agent and name of the workload, which together name its interfaces.
     pub run_dir: PathBuf,
     pub leaf: String,
-    /// Folder of its control group in cgroup2.
+    /// Folder of its cgroup in cgroup2.
     #[serde(default)]
     pub group: PathBuf,
     /// Its interfaces, and the mount point of its network namespace.

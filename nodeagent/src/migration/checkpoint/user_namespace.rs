@@ -1,6 +1,6 @@
-//! The part of a live move that only containers with users of their own need. CRIU makes their user namespace anew and
-//! cannot enter an existing network namespace from there, so it saves the network too: interfaces, addresses, routes and
-//! firewall. This module adds what CRIU leaves out or gets wrong.
+//! The part of a live migration that only containers with users of their own need. CRIU makes their user namespace anew
+//! and cannot enter an existing network namespace from there, so it saves the network too: interfaces, addresses,
+//! routes and firewall. This module adds what CRIU leaves out or gets wrong.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

@@ -25,7 +25,7 @@ const FOLDER: &str = "directors";
 const NETNS: &str = "/proc/thread-self/ns/net";
 /// Longest wait for the port to forward: a bridge with spanning tree listens and learns for 30 s.
 const FORWARDS_WITHIN: Duration = Duration::from_secs(33);
-/// Pauses between announcements, in milliseconds. The last one repeats: switches forget a hardware address sooner than
+/// Pauses between announcements, in milliseconds. The last one repeats: switches forget a MAC address sooner than
 /// routers forget which one has the address.
 const PAUSES_MS: [u64; 5] = [200, 800, 4_000, 10_000, 60_000];
 /// Number of questions whether another machine has the address, and the time for the answers to each.
@@ -258,7 +258,7 @@ impl Director {
     }
 }
 
-/// Errs if another machine uses the address. An earlier director of it has the same hardware address and is no rival.
+/// Errs if another machine uses the address. An earlier director of it has the same MAC address and is no rival.
 fn claim(prober: &AddressProber, wanted: &WantedAddress) -> Result<()> {
     for _ in 0..PROBES {
         prober.probe().context("probe")?;

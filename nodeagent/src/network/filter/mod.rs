@@ -1,7 +1,7 @@
 //! Filters what a container with the privileges of a system sends: its root can forge any frame.
 //! In: its interfaces, and the addresses of members, nodes and its services. Out: a program (classic BPF) at the node's end
 //! of each interface. It goes with the interface, and no firewall that is loaded removes it.
-//! Dropped: frames from another hardware address, with a VLAN tag or for a switch itself; claims to an address of the
+//! Dropped: frames from another MAC address, with a VLAN tag or for a switch itself; claims to an address of the
 //! gateway, a node or a member, and in a strict network to any that is not assigned; announcements of IPv6 routers.
 //! Module: `refresh` replaces the programs when those addresses change.
 

@@ -89,7 +89,7 @@ pub struct Pair<'a> {
     pub far: &'a str,
     /// Namespace of the far end.
     pub netns: BorrowedFd<'a>,
-    /// Hardware address of the far end.
+    /// MAC address of the far end.
     pub hardware: [u8; 6],
     pub mtu: u32,
     /// Group of the near end: the guard removes a group as a whole.
@@ -171,7 +171,7 @@ impl Netlink {
         Ok(states.flatten().any(|part| *part == forwarding))
     }
 
-    /// Lists the hardware addresses of all Ethernet interfaces, each with the interface's index.
+    /// Lists the MAC addresses of all Ethernet interfaces, each with the interface's index.
     pub fn cards(&mut self) -> io::Result<Vec<(u32, [u8; 6])>> {
         let replies = self.ask(RouteNetlinkMessage::GetLink(LinkMessage::default()), NLM_F_DUMP)?;
         let card = |reply| {
@@ -203,7 +203,7 @@ impl Netlink {
         Ok(replies.into_iter().filter_map(address).collect())
     }
 
-    /// Makes a virtual cable. A bridge that was given no hardware address takes the lowest of its ports, and
+    /// Makes a virtual cable. A bridge that was given no MAC address takes the lowest of its ports, and
     /// neighbours lose the node when it changes. So the near end gets one that is higher than those of real cards, as
     /// with libvirt and LXC.
     pub fn make_pair(&mut self, pair: &Pair<'_>) -> io::Result<()> {
@@ -234,7 +234,7 @@ impl Netlink {
         self.set(index, vec![LinkAttribute::IfAlias(alias.to_owned())], false)
     }
 
-    /// Fixes the present hardware address of a bridge. Needed if containers are its only ports: it would change with
+    /// Fixes the present MAC address of a bridge. Needed if containers are its only ports: it would change with
     /// the first and the last of them.
     pub fn keep_hardware(&mut self, bridge: Bridge) -> io::Result<()> {
         self.set(bridge.index, vec![LinkAttribute::Address(bridge.hardware.to_vec())], false)

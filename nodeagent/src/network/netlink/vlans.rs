@@ -46,7 +46,7 @@ impl Netlink {
         self.make(name, infos, vec![LinkAttribute::Link(parent)])
     }
 
-    /// Makes a veth pair in this namespace. `near` gets a high hardware address, for the reason of [`Netlink::make_pair`].
+    /// Makes a veth pair in this namespace. `near` gets a high MAC address, for the reason of [`Netlink::make_pair`].
     pub fn make_cable(&mut self, near: &str, far: &str, mtu: u32) -> io::Result<()> {
         let mut peer = LinkMessage::default();
         peer.attributes = vec![LinkAttribute::IfName(far.to_owned()), LinkAttribute::Mtu(mtu)];

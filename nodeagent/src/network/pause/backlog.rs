@@ -37,7 +37,7 @@ pub struct Backlog {
 
 /// One interface of the container.
 struct End {
-    /// The last five bytes of its hardware address, which it shares with the node's end.
+    /// The last five bytes of its MAC address, which it shares with the node's end.
     hardware: [u8; 5],
     bridge: u32,
     ports: Vec<u32>,

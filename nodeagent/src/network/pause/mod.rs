@@ -1,5 +1,5 @@
-//! Takes a container out of its bridges for the pause of a live move, and puts it in again. Its interfaces stay up:
-//! they would lose their routes otherwise, and CRIU cannot restore a connection without a route.
+//! Takes a container out of its bridges for the pause of a live migration, and puts it in again. Its interfaces stay
+//! up: they would lose their routes otherwise, and CRIU cannot restore a connection without a route.
 //! The alias of an interface says that it is out on purpose, so that `reconcile` leaves it alone.
 //! Module: `backlog` (segments that arrive meanwhile).
 
@@ -44,7 +44,7 @@ pub fn plug_in(run_dir: &Path, leaf: &str) -> io::Result<()> {
 /// TCP off: CRIU makes the namespace of a system anew, and does not carry that setting over.
 pub fn announce(netns: &File) -> io::Result<()> {
     let voices = within(netns, || {
-        // A failure costs only the next live move.
+        // A failure costs only the next live migration.
         let _ = settings::switch_mptcp_off();
         let mut netlink = Netlink::open()?;
         let (cards, mut voices) = (netlink.cards()?, Vec::new());

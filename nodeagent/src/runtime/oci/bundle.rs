@@ -18,7 +18,7 @@ use crate::host::starters::PATH;
 use crate::runtime::StartSpec;
 use crate::storage::OWN;
 
-/// Mount point of the private area in the container.
+/// Mount point of the volume in the container.
 pub(super) const DATA: &str = "/data";
 
 /// Capabilities of the container's root: what ordinary services need, and nothing that reaches the node.
@@ -180,7 +180,7 @@ impl Bundle<'_> {
     }
 }
 
-/// The given environment, with the private area at its path in the container.
+/// The given environment, with the volume at its path in the container.
 pub(super) fn environment(spec: &StartSpec) -> Vec<String> {
     let seen = |name: &str, value: &str| match name {
         "QUORATE_PRIVATE_AREA" => DATA.to_owned(),
@@ -230,7 +230,7 @@ fn namespaces(with_cgroup: bool, prepared: &Prepared) -> Result<Vec<LinuxNamespa
         .collect()
 }
 
-/// `groups`: mount the container's control groups, for an init that makes more of them.
+/// `groups`: mount the container's cgroups, for an init that makes more of them.
 fn mounts(data: &Path, memory_bytes: u64, groups: bool, prepared: &Prepared) -> Result<Vec<Mount>, OciSpecError> {
     let part = |percent: u64| format!("size={}", tmpfs::size(percent, memory_bytes));
     let mount = |target: &str, kind: &str, source: &Path, options: &[&str]| {

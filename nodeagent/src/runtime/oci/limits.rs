@@ -1,5 +1,5 @@
 //! Limits of a container: those that the runtime sets, and those that it would set wrongly or not at all.
-//! In: numbers of its specification and what the starter knows of this machine's control groups.
+//! In: numbers of its specification and what the starter knows of this machine's cgroups.
 
 use std::fs;
 use std::io::{self, Write};
@@ -119,7 +119,7 @@ pub(super) fn weighs_disks(blocks: &Path, hierarchies: &Hierarchies) -> bool {
     has_bfq || costs.is_some_and(|costs| costs.contains("enable=1"))
 }
 
-/// Name of the container's control group. It is below that of its policy, so that one write ends both. Without
+/// Name of the container's cgroup. It is below that of its policy, so that one write ends both. Without
 /// cgroup2 it is below a folder of our own.
 pub fn cgroups_path(greeting: &Greeting, id: &str) -> Option<PathBuf> {
     if greeting.user_namespace {
@@ -139,7 +139,7 @@ const QUEUE_BYTES: (u64, u64) = (819_200, 819_200);
 const SIGNALS: (u64, u64) = (65_536, 65_536);
 const UNLIMITED: (u64, u64) = (u64::MAX, u64::MAX);
 
-/// Limits of each process. Control groups limit how many there are and how much memory they use.
+/// Limits of each process. Cgroups limit how many there are and how much memory they use.
 pub(super) fn of_processes(is_system: bool) -> Result<Vec<PosixRlimit>, OciSpecError> {
     let limits = [
         (PosixRlimitType::RlimitNofile, Resource::Nofile, FILES),
@@ -169,7 +169,7 @@ fn raised(resource: Resource, wanted: u64) -> u64 {
     own.maximum.unwrap_or(u64::MAX)
 }
 
-/// Limits for the bundle. `None` where control groups are not ours to set.
+/// Limits for the bundle. `None` where cgroups are not ours to set.
 pub(super) fn resources(
     greeting: &Greeting,
     cpu_millis: u64,
@@ -199,7 +199,7 @@ pub(super) fn resources(
 mod tests {
     use super::*;
 
-    /// A host with control groups of one version, at `mount`.
+    /// A host with cgroups of one version, at `mount`.
     fn host(kind: &str, mount: &Path) -> Hierarchies {
         Hierarchies::among(crate::host::mountinfo::parse(format!(
             "1 2 0:3 / {} rw - {kind} x rw,cpu,memory,blkio\n",

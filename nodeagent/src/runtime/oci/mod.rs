@@ -1,12 +1,12 @@
 //! Runs containers with an OCI runtime, crun or runc. The runtime is started through the starter, so that everything
 //! is born in the namespace that ends with the lease.
 //! The root file system and /data are mounts that the container's volume provides.
-//! Older runtimes refuse hosts with both versions of control groups. The starter hides version 2 from them and starts
+//! Older runtimes refuse hosts with both versions of cgroups. The starter hides version 2 from them and starts
 //! them in the workload's group there, by which they are killed.
 //! Modules: `state` (files in the run directory), `limits`, `tmpfs`, `bundle` (config.json) with `seccomp`, `names`,
 //! `disks` and `folders`, `system` (needs of an init) with `console`, `getty`, `identity`, `rename` and `tmp`,
 //! `user_namespace`, `exec` with `users`, `privileges` (those of a system) with `addresses`, and `resume` for live
-//! moves.
+//! migrations.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -165,7 +165,7 @@ impl OciRuntime {
         let mut argv: Vec<std::ffi::OsString> = vec![self.program.clone().into(), "--root".into()];
         argv.extend([place.state.clone().into_os_string(), "--log".into(), place.runtime_log.clone().into()]);
         if self.name == "crun" && greeting.user_namespace {
-            // Control groups belong to somebody else there.
+            // Cgroups belong to somebody else there.
             argv.push("--cgroup-manager=disabled".into());
         }
         argv

@@ -1,7 +1,7 @@
-//! Host name and name resolution of a container: the files hosts, hostname and resolv.conf in its private area. Its
+//! Host name and name resolution of a container: the files hosts, hostname and resolv.conf in its volume. Its
 //! own changes to the first two stay, except that a copy gets its own name. A system has these two
 //! in its own file system, see `identity`.
-//! In: its name, the name servers of its networks, or else those of this node. Out: mounts for the bundle.
+//! In: its name, the DNS servers of its networks, or else those of this node. Out: mounts for the bundle.
 
 use std::fs;
 use std::io;
@@ -17,7 +17,7 @@ use crate::host::error::DriverError;
 use crate::host::files::{make_folder, write_readable};
 use crate::storage::volume::{Volume, last_start};
 
-/// Files with this node's name servers. If the node asks itself, the first one has the servers behind that, because
+/// Files with this node's DNS servers. If the node asks itself, the first one has the servers behind that, because
 /// containers cannot reach the node's loopback.
 const SERVERS: [&str; 2] = ["/run/systemd/resolve/resolv.conf", "/etc/resolv.conf"];
 /// The address of the container's own name in /etc/hosts, as in Debian.
@@ -96,7 +96,7 @@ fn own_line(line: &[u8]) -> Option<&str> {
     std::str::from_utf8(line).ok().filter(|line| line.split_whitespace().next() == Some(OWN_ADDRESS))
 }
 
-/// The name servers of its networks, in their order, or those of this node if no network has any.
+/// The DNS servers of its networks, in their order, or those of this node if no network has any.
 pub(super) fn resolver(interfaces: &[Interface]) -> Vec<u8> {
     let mut servers: Vec<String> = Vec::new();
     for server in interfaces.iter().flat_map(|it| it.names.servers.iter()).map(|it| format!("nameserver {it}\n")) {
@@ -116,7 +116,7 @@ pub(super) fn resolver(interfaces: &[Interface]) -> Vec<u8> {
     text
 }
 
-/// The first of these files with a name server that containers can reach, without the other servers.
+/// The first of these files with a DNS server that containers can reach, without the other servers.
 fn of_node(files: impl Iterator<Item = Vec<u8>>) -> String {
     let mut lines = String::new();
     for file in files {

@@ -3,7 +3,7 @@
 //! In: the layers of the root file system, and the command of the runtime. Out: parts of the bundle, and a command
 //! that prepares everything first.
 //! Tried with systemd 252 (which reports `running`) and busybox, under crun and runc, on a host with both versions of
-//! control groups.
+//! cgroups.
 
 use std::convert::Infallible;
 use std::ffi::OsString;

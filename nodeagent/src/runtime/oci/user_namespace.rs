@@ -51,7 +51,7 @@ pub struct NamespacePlan {
     users: PathBuf,
     /// Only if it gets interfaces. Otherwise the runtime makes a network namespace.
     netns: Option<PathBuf>,
-    /// Its control group, from the top of each hierarchy.
+    /// Its cgroup, from the top of each hierarchy.
     group: Option<PathBuf>,
     /// Only for a system, or a container that runs an init.
     identity: Option<Identity>,

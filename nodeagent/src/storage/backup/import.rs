@@ -1,4 +1,4 @@
-//! Makes a private area from the archive of a container that another product has run. Its whole root file system becomes
+//! Makes a volume from the archive of a container that another product has run. Its whole root file system becomes
 //! the changes to a template without files, so that snapshots, backups and moves treat it like any other container.
 
 use std::fs;
@@ -27,12 +27,12 @@ pub struct ImportPlan {
     pub upload: String,
     /// Name of the container.
     pub name: String,
-    /// `None` if the area is a folder.
+    /// `None` if the volume is a folder.
     pub image: Option<Image>,
     pub is_system: bool,
 }
 
-/// Makes the area `to` from an upload on `storage`. `scratch` is a folder beside it.
+/// Makes the volume `to` from an upload on `storage`. `scratch` is a folder beside it.
 pub fn area(plan: &ImportPlan, [storage, scratch, to]: [&Path; 3], tell: &mut dyn FnMut(u64, u64)) -> Result<()> {
     let (own, archive) = (to.join(OWN), template::upload::path(storage, &plan.upload));
     let init = match &plan.image {

@@ -69,12 +69,12 @@ pub struct AreaPlan {
     pub is_original: bool,
     #[serde(default)]
     pub is_copy: bool,
-    /// `None` if the area is a folder.
+    /// `None` if the volume is a folder.
     pub image: Option<Image>,
     pub templates: Vec<Template>,
 }
 
-/// Makes the private area `to`, and adds the templates that `storage` lacks. `scratch` is a folder on that storage.
+/// Makes the volume `to`, and adds the templates that `storage` lacks. `scratch` is a folder on that storage.
 pub fn area(
     plan: &AreaPlan,
     repository: Repository,

@@ -126,7 +126,7 @@ fn copy_files(link: &mut Link, from: &View, to: &Path, rules: &[String], cloning
     copied.map(|()| pause)
 }
 
-/// Clones an area, without opening its claim: that would bring a delegation of NFS. Whatever cp misses, rsync mends.
+/// Clones a volume, without opening its claim: that would bring a delegation of NFS. Whatever cp misses, rsync mends.
 fn clone_files(stage: &Stage, link: &mut Link, area: &Path, to: &Path) -> Result<()> {
     let data = stage.bind(area)?;
     stage::show(&stage.folder()?, &data.join(OWN))?;

@@ -58,7 +58,7 @@ pub enum Live {
 /// A source that is mounted in the stage.
 pub struct View {
     pub top: PathBuf,
-    /// It is a file system of its own, and not a private area with the agent's folder in it.
+    /// It is a file system of its own, and not a volume with the agent's folder in it.
     pub is_block: bool,
 }
 

@@ -50,7 +50,7 @@ pub struct SendPlan {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ReceivePlan {
-    /// The folder that gets the files. For a container it is laid out as a private area.
+    /// The folder that gets the files. For a container it is laid out as a volume.
     pub folder: PathBuf,
     /// Its image, if it needs one.
     pub image: Option<Image>,
@@ -73,7 +73,7 @@ fn name_of(file: &Path, tree: &Path) -> u64 {
     cluster::digest::of(&file.strip_prefix(tree).unwrap_or(file).as_os_str().as_bytes().to_vec()) as u64
 }
 
-/// Returns the path of a part in a private area, or at the top of an image.
+/// Returns the path of a part in a volume, or at the top of an image.
 fn place(top: &Path, is_block: bool, name: &str) -> PathBuf {
     match name {
         _ if is_block => top.join(name),
@@ -181,7 +181,7 @@ pub fn receive(stage: &Stage, link: &mut Link, plan: &ReceivePlan) -> Result<()>
     }
     rustix::fs::syncfs(File::open(&plan.folder)?).step("write the files")?;
     let Some(area) = &plan.becomes else { return Ok(()) };
-    // This replaces only an empty folder, which no private area is.
+    // This replaces only an empty folder, which no volume is.
     fs::rename(&plan.folder, area).step(format_args!("create {}", area.display()))?;
     Ok(File::open(area.with_file_name(""))?.sync_all()?)
 }

@@ -464,7 +464,7 @@ impl Mounts {
         entries(&self.folder).next().is_none()
     }
 
-    /// Returns the control groups of the workloads that use one volume.
+    /// Returns the cgroups of the workloads that use one volume.
     pub fn workloads_of(&self, key: &Key) -> Vec<String> {
         users(&self.folder_of(key))
             .map(|user| owner_of(&user).to_owned())

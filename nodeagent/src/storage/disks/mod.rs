@@ -24,7 +24,7 @@ use crate::host::files::missing_is_fine;
 /// Extension of the files with a [`Mounted`].
 const MOUNTED: &str = "mounted";
 
-/// Returns the folder with the notes and logs of the disks of the workload whose control group is `leaf`.
+/// Returns the folder with the notes and logs of the disks of the workload whose cgroup is `leaf`.
 pub fn notes(run_dir: &Path, leaf: &str) -> PathBuf {
     run_dir.join("disks").join(leaf)
 }

@@ -1,5 +1,5 @@
 //! Keeps the definition of each container beside its files, as `containers/7.definition`, and lets a new cluster take both
-//! over. The claim in an area says whose it is.
+//! over. The claim in a volume says whose it is.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -20,12 +20,13 @@ use crate::storage::{OWN, claims};
 /// Maximum size of a definition, and of all in one answer.
 const DEFINITION_MAX: u64 = 1 << 20;
 const ANSWER_BYTES: usize = 2 << 20;
-/// Maximum number of areas in one answer, so that it comes within seconds.
+/// Maximum number of volumes in one answer, so that it comes within seconds.
 const ANSWER_AREAS: usize = 500;
-/// File in the agent's folder of an area that is being adopted, or was. It has the id that the area had.
+/// File in the agent's folder of a volume that is being adopted, or was. It has the id that the volume had.
 const ADOPTED: &str = "adopted";
 
-/// Writes the definition, or removes it if `text` is empty. Does nothing for an area that is missing or of another cluster.
+/// Writes the definition, or removes it if `text` is empty. Does nothing for a volume that is missing or of another
+/// cluster.
 pub(super) fn write(folder: &Folder, container: ContainerId, text: &str) -> Result<()> {
     let (area, path) = (folder.layout.area(container), folder.layout.definition(container));
     if claims::newest(&area)?.is_none_or(|claim| claim.cluster != folder.storages.cluster) {
@@ -66,7 +67,7 @@ pub(super) fn find(folder: &Folder, after: u64) -> Result<OrphansFound> {
         if found.more {
             break;
         }
-        // An area whose adoption was cut off has this cluster's claim already.
+        // A volume whose adoption was cut off has this cluster's claim already.
         let is_foreign = |claim: claims::Claim| claim.cluster != folder.storages.cluster || claim.container != id;
         if claims::newest(&folder.layout.area(id)).is_ok_and(|claim| claim.is_some_and(is_foreign)) {
             let text = read(&folder.layout.definition(id)).unwrap_or_default();
@@ -77,7 +78,8 @@ pub(super) fn find(folder: &Folder, after: u64) -> Result<OrphansFound> {
     Ok(found)
 }
 
-/// Puts the area `from` of another cluster in the place of the new area of `container`, which is claimed. Nothing is copied.
+/// Puts the volume `from` of another cluster in the place of the new volume of `container`, which is claimed. Nothing
+/// is copied.
 /// If this is killed, it can be repeated, and until the last rename the files keep their old place.
 pub(super) fn adopt(storage: &Layout, cluster: &str, from: ContainerId, container: ContainerId) -> Result<()> {
     let (old, new) = (storage.area(from), storage.area(container));

@@ -1,4 +1,4 @@
-//! Finds out by trying how a private area can be made on a file system: as an overlay over the template, as a copy
+//! Finds out by trying how a volume can be made on a file system: as an overlay over the template, as a copy
 //! that shares its blocks, or as a whole copy.
 //! In: a folder of our own there. Out: the best method that works. Kernels refuse overlays on some file systems, such
 //! as NFS, and the name of a file system does not tell.

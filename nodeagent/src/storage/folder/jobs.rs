@@ -1,8 +1,9 @@
-//! Copies private areas: takes and restores snapshots, clones containers, writes and reads archives. This is a program of its
+//! Copies volumes: takes and restores snapshots, clones containers, writes and reads archives. This is a program of its
 //! own, whose last line of output is the result. It runs as a workload, so that the guard ends it with the lease. It may be
-//! killed at any time, and leaves the area as it was or completely replaced. The area was claimed before the program started.
-//! Beside the area `containers/7` are `7.snapshots/<epoch>`, each of them complete; `7.new`, which is being written; and `7.old`,
-//! which is being removed.
+//! killed at any time, and leaves the volume as it was or completely replaced. The volume was claimed before the
+//! program started.
+//! Beside the volume `containers/7` are `7.snapshots/<epoch>`, each of them complete; `7.new`, which is being written;
+//! and `7.old`, which is being removed.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -31,8 +32,8 @@ use crate::storage::{LOG, OWN, StorageError, VolumeSpec};
 /// The parts of the agent's folder that belong to the container: its changes to the template and the files of its container engines, or the image with these and its
 /// data. A copy also keeps the notes about them, and leaves out everything else, which is made anew with every start.
 const CONTENT: [&str; 4] = ["upper", "rootfs", STORED, IMAGE];
-/// Files that stay with an area when its content is replaced. They must stay the same files, because a delayed write of a former
-/// owner goes to the file that it had open.
+/// Files that stay with a volume when its content is replaced. They must stay the same files, because a delayed write
+/// of a former owner goes to the file that it had open.
 const STAYS: [&str; 2] = ["claim", LOG];
 /// Maximum length of the error text taken from a program.
 const SAID_MAX: usize = 500;
@@ -42,7 +43,7 @@ const TELL_EVERY: Duration = Duration::from_millis(500);
 /// Variable with the repository of a restore, as JSON. Every user of the node can read the arguments of a program.
 pub const REPOSITORY: &str = "QUORATE_REPOSITORY";
 
-/// One job on the private area of a container.
+/// One job on the volume of a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobPlan {
     storage: PathBuf,
@@ -52,9 +53,9 @@ pub struct JobPlan {
     operation: Operation,
     /// The epochs whose snapshots are kept.
     keep: Vec<u64>,
-    /// Whether private areas on this storage are images.
+    /// Whether volumes on this storage are images.
     images: bool,
-    /// The container has the privileges of a system, so its area may be an image on any storage.
+    /// The container has the privileges of a system, so its volume may be an image on any storage.
     #[serde(default)]
     is_system: bool,
     /// The places of the templates and of the source of a clone, where `storage` is a volume that has nothing else.
@@ -206,7 +207,7 @@ impl JobPlan {
         if let Operation::Pack { archive } = &self.operation {
             let _ = remove(&storage.archive(archive).with_extension("new"));
         }
-        // Without the area, the incoming copy may be the only one.
+        // Without the volume, the incoming copy may be the only one.
         if a_folder(&storage.area(container)).is_ok() {
             let _ = remove(&storage.incoming(container));
         }
@@ -219,7 +220,7 @@ impl JobPlan {
     fn work(&self) -> Result<u64, AreaError> {
         let (storage, container) = (Layout::new(&self.storage), ContainerId(self.container));
         let area = storage.area(container);
-        // Check this before removing anything: without the area, the copies beside it may be all there is.
+        // Check this before removing anything: without the volume, the copies beside it may be all there is.
         a_folder(&area)?;
         self.tidy(&storage)?;
         let place = || (area.as_path(), storage.incoming(container), storage.outgoing(container));
@@ -257,7 +258,7 @@ impl JobPlan {
         }
     }
 
-    /// Errs if an archive is of the wrong kind for this storage. An area whose container never ran fits both.
+    /// Errs if an archive is of the wrong kind for this storage. A volume whose container never ran fits both.
     fn fits(&self, area: &Path, archive: &Path) -> Result<(), AreaError> {
         let (folder, image) = ("kind directory or local", "kind loop");
         let path = archive.to_owned();
@@ -326,8 +327,8 @@ fn replace(
     Ok(bytes)
 }
 
-/// Copies an area and returns the size of the copy when it is on disk. Keeps holes, owners, modes, times, attributes, hard links
-/// and devices, and shares blocks if the file system can.
+/// Copies a volume and returns the size of the copy when it is on disk. Keeps holes, owners, modes, times, attributes,
+/// hard links and devices, and shares blocks if the file system can.
 fn copy(from: &Path, to: &Path) -> Result<u64, AreaError> {
     from.parent().into_iter().chain([&*from.join(OWN)]).for_each(refresh);
     a_folder(from)?;
@@ -352,8 +353,8 @@ fn pack(area: &Path, archive: &Path) -> Result<u64, AreaError> {
     Ok(archive.metadata().map_err(failed("check", archive))?.len())
 }
 
-/// Calls `read` with the size of the area while nobody writes to it. The container has ended, but the kernel of its last node may
-/// still write, and a copy of an image must not be half old and half new.
+/// Calls `read` with the size of the volume while nobody writes to it. The container has ended, but the kernel of its
+/// last node may still write, and a copy of an image must not be half old and half new.
 fn at_rest(from: &Path, read: impl FnOnce(u64) -> Result<(), AreaError>) -> Result<(), AreaError> {
     let look = || {
         image::at_rest(&image_of(from))
@@ -611,7 +612,7 @@ mod tests {
     }
 
     impl Fixture {
-        /// The area holds one file of each kind that copies easily lose.
+        /// The volume holds one file of each kind that copies easily lose.
         fn new() -> Fixture {
             let share = tempfile::tempdir().expect("temporary folder");
             let storage = Layout::new(share.path());

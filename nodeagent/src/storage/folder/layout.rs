@@ -1,4 +1,4 @@
-//! The folders of a storage that is a directory, which all nodes see at the same path. Each container has a private area,
+//! The folders of a storage that is a directory, which all nodes see at the same path. Each container has a volume,
 //! `<path>/containers/<number>/`, for its files; `.quorate/` in it belongs to the agent (claim, log, overlay). All paths are made
 //! from numbers and checked names, so that they cannot lead out of the storage.
 
@@ -13,7 +13,7 @@ use crate::host::error::DriverError;
 use crate::host::files::make_folder;
 use crate::storage::OWN;
 
-/// Name of the image in the agent's folder of a private area.
+/// Name of the image in the agent's folder of a volume.
 pub const IMAGE: &str = "area.img";
 
 /// The paths in a folder on a file system that is already mounted.
@@ -30,7 +30,7 @@ impl Layout {
         &self.path
     }
 
-    /// Returns the path of a container's private area, whether it exists or not.
+    /// Returns the path of a container's volume, whether it exists or not.
     pub fn area(&self, container: ContainerId) -> PathBuf {
         self.path.join("containers").join(container.0.to_string())
     }
@@ -40,7 +40,7 @@ impl Layout {
         self.path.join("disks").join(disk.0.to_string()).join("disk.img")
     }
 
-    /// Returns the folder with the snapshots of a private area.
+    /// Returns the folder with the snapshots of a volume.
     pub fn snapshots(&self, container: ContainerId) -> PathBuf {
         self.area(container).with_extension("snapshots")
     }
@@ -49,7 +49,7 @@ impl Layout {
         self.snapshots(container).join(epoch.0.to_string())
     }
 
-    /// Returns the path of an archive: a whole private area, for another container or cluster.
+    /// Returns the path of an archive: a whole volume, for another container or cluster.
     pub fn archive(&self, name: &Name) -> PathBuf {
         self.path.join("archives").join(format!("{name}.tar.zst"))
     }
@@ -64,18 +64,18 @@ impl Layout {
         self.area(container).with_extension("restoring")
     }
 
-    /// Returns the path where the next content of the area is prepared.
+    /// Returns the path where the next content of the volume is prepared.
     pub fn incoming(&self, container: ContainerId) -> PathBuf {
         self.area(container).with_extension("new")
     }
 
-    /// Returns the path where the last content of the area waits for its removal.
+    /// Returns the path where the last content of the volume waits for its removal.
     pub fn outgoing(&self, container: ContainerId) -> PathBuf {
         self.area(container).with_extension("old")
     }
 
-    /// Completes a replacement of the area that was interrupted. The new content was on disk before the old one was moved, so a
-    /// missing area is replaced by the new content, or by the old one if there is none.
+    /// Completes a replacement of the volume that was interrupted. The new content was on disk before the old one was
+    /// moved, so a missing volume is replaced by the new content, or by the old one if there is none.
     fn finish_replacement(&self, container: ContainerId) -> io::Result<()> {
         let area = self.area(container);
         if is_there(&area)? || !is_there(&self.outgoing(container))? {
@@ -119,7 +119,7 @@ impl Layout {
         Ok(path)
     }
 
-    /// Returns the private area of `container`. Creates it if it is missing.
+    /// Returns the volume of `container`. Creates it if it is missing.
     pub fn prepare(&self, container: ContainerId) -> Result<PathBuf, DriverError> {
         self.check()?;
         let area = self.area(container);
@@ -144,7 +144,7 @@ impl Layout {
     }
 }
 
-/// Returns the path of an area's image, whether it exists or not.
+/// Returns the path of a volume's image, whether it exists or not.
 pub fn image_of(area: &Path) -> PathBuf {
     area.join(OWN).join(IMAGE)
 }

@@ -80,7 +80,7 @@ impl Folder {
         Ok(area)
     }
 
-    /// Returns the image that holds the files of `area`, if it has or needs one. An area keeps the image that it has.
+    /// Returns the image that holds the files of `area`, if it has or needs one. A volume keeps the image that it has.
     fn image_of(&self, area: &Path, spec: &VolumeSpec) -> Result<Option<Image>> {
         let sized = |usual| Image::plain(layout::image_of(area), if spec.bytes == 0 { usual } else { spec.bytes });
         if let Images::Always { bytes, protected } = self.images {

@@ -1,8 +1,8 @@
 //! Finds, measures and removes files that deleted containers left on a storage.
 //! Shape: `containers/7` and beside it `7.snapshots`, `7.new`, `7.old`. What is being removed is called `7.gone-…`.
 //! In: a storage and the containers. Out: what is there of each.
-//! Absent: whether a container still exists. The leader knows that and asks only for deleted ones. The claim in an
-//! area says whose it is: another cluster may share the folder and have containers with the same numbers.
+//! Absent: whether a container still exists. The leader knows that and asks only for deleted ones. The claim in a
+//! volume says whose it is: another cluster may share the folder and have containers with the same numbers.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,14 +21,14 @@ use crate::storage::error::{Result, StorageError};
 use crate::storage::volume::usage::size_of;
 use crate::storage::{OWN, Storages, claims};
 
-/// Longest time to add up the sizes of all areas in one call. It is below the time that a client waits at its first
+/// Longest time to add up the sizes of all volumes in one call. It is below the time that a client waits at its first
 /// try.
 const ADD_WITHIN: Duration = Duration::from_secs(1);
 /// Extension of the folder in which a move gathers files, before the number of the move.
 pub(super) const MOVING: &str = "moving-";
 
 /// Lists what each container of `containers` has on a storage. An empty list means all, without sizes. A fault says
-/// that an area is not ours. Fails if the storage cannot be read.
+/// that a volume is not ours. Fails if the storage cannot be read.
 pub(super) fn survey(folder: &Folder, containers: &[u64]) -> Result<Vec<AreaFound>> {
     let found = entries(folder)?;
     if containers.is_empty() {
@@ -73,7 +73,7 @@ pub(super) fn mark_of_move(area: &Path, run: u64) -> PathBuf {
     area.join(OWN).join(format!("{MOVING}{run}"))
 }
 
-/// Removes what moves have gathered for a container, except `kept`, and its area if the move `run` has written that.
+/// Removes what moves have gathered for a container, except `kept`, and its volume if the move `run` has written that.
 pub(super) fn undo_move(folder: &Folder, container: ContainerId, run: u64, kept: Option<&Path>) -> Result<()> {
     let is_gathered = |place: &Path| place.extension().is_some_and(|end| end.to_string_lossy().starts_with(MOVING));
     let is_ours = |place: &PathBuf| is_ours(std::slice::from_ref(place), container.0, folder);
@@ -100,7 +100,7 @@ pub(super) fn entries(folder: &Folder) -> Result<BTreeMap<u64, Vec<PathBuf>>> {
             found.entry(container).or_default().push(path);
         }
     }
-    // The area itself comes first, because its claim speaks for the rest.
+    // The volume itself comes first, because its claim speaks for the rest.
     found.values_mut().for_each(|places| places.sort());
     Ok(found)
 }
@@ -109,7 +109,7 @@ fn is_leaving(place: &Path) -> bool {
     place.extension().is_some_and(|end| end.to_string_lossy().starts_with("gone-"))
 }
 
-/// Fails with the owner of an area that is not ours, and if there is no claim that tells.
+/// Fails with the owner of a volume that is not ours, and if there is no claim that tells.
 fn is_ours(places: &[PathBuf], container: u64, folder: &Folder) -> Result<()> {
     let Some(area) = places.iter().find(|place| !is_leaving(place)) else { return Ok(()) };
     let claim = claims::newest(area)?.ok_or_else(|| StorageError::Unclaimed(area.clone()))?;
@@ -121,7 +121,7 @@ fn is_ours(places: &[PathBuf], container: u64, folder: &Folder) -> Result<()> {
     }
 }
 
-/// Renames files to names that no container has. The area itself comes last, because its claim speaks for the others
+/// Renames files to names that no container has. The volume itself comes last, because its claim speaks for the others
 /// until then.
 fn take_away(places: &[PathBuf], gone: &mut Vec<PathBuf>) -> Result<()> {
     for place in places.iter().rev() {

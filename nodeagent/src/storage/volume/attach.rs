@@ -54,7 +54,7 @@ mod tests {
     use crate::storage::block::{loop_device, watch};
     use crate::storage::contract::{storages_in, unmount_when_idle, with_own_mounts};
 
-    /// A private area, and the folder to mount its image at. The thread has its own mount namespace.
+    /// A volume, and the folder to mount its image at. The thread has its own mount namespace.
     struct Fixture {
         folder: tempfile::TempDir,
         protected: bool,

@@ -1,4 +1,4 @@
-//! Notes in a private area as which container it was last started. Snapshots, clones and archives take the notes along, so a
+//! Notes in a volume as which container it was last started. Snapshots, clones and archives take the notes along, so a
 //! start can tell a container that has come back from a copy under another name.
 
 use std::fs;

@@ -1,6 +1,6 @@
-//! Output of containers, in their private areas: read on request, and cut before it fills the storage.
+//! Output of containers, in their volumes: read on request, and cut before it fills the storage.
 //! Shape: `output.log`, which the container's first program, or the process that holds its console, keeps open, and
-//! `output.log.1`, the part that was last cut off its front. In: private areas. Out: bytes in their order, each once,
+//! `output.log.1`, the part that was last cut off its front. In: volumes. Out: bytes in their order, each once,
 //! even if the log is cut meanwhile. Only the node that runs a container cuts its log; other nodes that see the
 //! storage only read.
 
@@ -41,7 +41,7 @@ pub struct Reader {
 }
 
 impl Logs {
-    /// Opens the log of a private area at its last `tail` lines, or at the first byte that is kept. A missing log is
+    /// Opens the log of a volume at its last `tail` lines, or at the first byte that is kept. A missing log is
     /// empty.
     pub fn read(&self, volume: &Volume, tail: Option<u32>) -> io::Result<Reader> {
         let folder = volume.notes();

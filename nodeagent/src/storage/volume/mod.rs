@@ -1,4 +1,4 @@
-//! The volume of a container (its *private area*), and the mounts that the runtime gets from it. Everything is mounted in
+//! The volume of a container, and the mounts that the runtime gets from it. Everything is mounted in
 //! the mount namespace of a starter only.
 //!
 //! `attach` mounts a volume that is a block device. `overlay` lays the container's changes over its templates, and

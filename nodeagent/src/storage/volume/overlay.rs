@@ -1,5 +1,5 @@
 //! Builds the root file system of a container in the starter's mount namespace.
-//! In: the layers of its templates and the private area. Out: the path where it is mounted, or of its copy. Files of
+//! In: the layers of its templates and the volume. Out: the path where it is mounted, or of its copy. Files of
 //! a later layer replace those of earlier ones at the same path. A layer removes nothing, because importing refuses
 //! marks that would.
 
@@ -21,7 +21,8 @@ const OPTIONS_MAX: usize = 4095;
 /// Gives all files one device number, also where the layers lie on several file systems. CRIU finds the files that inotify
 /// watches by that number.
 const XINO: &str = "xino=on";
-/// Lets a container rename folders of its template. The overlay notes the old path, which holds in every copy of the area.
+/// Lets a container rename folders of its template. The overlay notes the old path, which holds in every copy of the
+/// volume.
 const RENAMES: &str = "redirect_dir=on";
 /// A mount needs three inodes at once.
 const SPARE_INODES: u32 = 8;

@@ -20,7 +20,7 @@ use crate::storage::error::{Result, StorageError};
 
 /// Folders below /var/lib in which container engines mount overlays, which cannot lie on the overlay of the root.
 pub const STORES: [&str; 3] = ["containerd", "containers", "docker"];
-/// Folders in the agent's part of the private area: for [`STORES`], and for copies of templates.
+/// Folders in the agent's part of the volume: for [`STORES`], and for copies of templates.
 pub const STORED: &str = "stores";
 const COPIES: &str = "layers";
 /// A user and group that no container with users of its own has. No capability lets it enter, rename or remove a folder of these.
@@ -65,7 +65,8 @@ impl Volume {
             set_owner(&own, is_system).map_err(DriverError::io("set the owner of", &own))?;
         }
         let (area, notes, is_copied) = (folder.join(AREA), folder.join(OURS), top.is_none() && own.join(COPY).exists());
-        // Our folder has no owner in the area, which closes it even to the node's root, so that folder is mounted by itself.
+        // Our folder has no owner in the volume, which closes it even to the node's root, so that folder is mounted by
+        // itself.
         let (changes, data) = if top.is_some() { (area.clone(), area.join(DATA)) } else { (notes.clone(), area) };
         let root = if is_copied && !is_system { changes.join(COPY) } else { folder.join(ROOT) };
         let layers = match layers {

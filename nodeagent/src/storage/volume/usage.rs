@@ -1,7 +1,7 @@
-//! Measures how much space the private areas of running containers take on their storages.
-//! In: the folders of those areas. Out: bytes, as of the last look. A look reads every folder, so the thread that
+//! Measures how much space the volumes of running containers take on their storages.
+//! In: the folders of those volumes. Out: bytes, as of the last look. A look reads every folder, so the thread that
 //! does it rests far longer than it looks. A storage that hangs blocks that thread and nothing else.
-//! Absent: limits. Areas on storages of kind `loop` have them, others share the storage.
+//! Absent: limits. Volumes on storages of kind `loop` have them, others share the storage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -19,19 +19,19 @@ use super::Volume;
 
 /// Rest after a look, as a multiple of its duration: the thread is busy one second in a hundred.
 const REST: u32 = 99;
-/// Shortest rest between two areas, and shortest time between the starts of two rounds.
+/// Shortest rest between two volumes, and shortest time between the starts of two rounds.
 const REST_MIN: Duration = Duration::from_millis(20);
 const ROUND: Duration = Duration::from_secs(60);
 /// Delay of the first round. By then containers that the agent finds have begun something.
 const FIRST: Duration = Duration::from_secs(2);
 
-/// Longest time for one area. A container may fill it with any number of files, and other areas wait.
+/// Longest time for one volume. A container may fill it with any number of files, and other volumes wait.
 const LOOK_MAX: Duration = Duration::from_secs(5);
 /// Maximum bytes of folder paths that are still to be read, and maximum number of files with several names.
 const PATHS_MAX: usize = 32 << 20;
 const LINKS_MAX: usize = 1 << 20;
 
-/// Sizes by private area. Clones share them, and the thread ends with the last one.
+/// Sizes by volume. Clones share them, and the thread ends with the last one.
 #[derive(Clone, Default)]
 pub struct AreaSizes(Arc<Mutex<BTreeMap<PathBuf, u64>>>);
 
@@ -72,7 +72,7 @@ impl AreaSizes {
         sizes
     }
 
-    /// Size of an area in bytes; 0 if it was not measured yet.
+    /// Size of a volume in bytes; 0 if it was not measured yet.
     pub fn of(&self, volume: &Volume) -> u64 {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&volume.folder).copied().unwrap_or_default()
     }

@@ -31,7 +31,7 @@ struct Editor<'a, 'b> {
     cards: &'a [Card],
     /// ifupdown2 accepts an address that exists, and runs hooks again at each reload.
     is_ifupdown2: bool,
-    /// These are the name servers for resolvconf, if it is in use.
+    /// These are the DNS servers for resolvconf, if it is in use.
     servers: &'b [&'b str],
     configured: Vec<(&'a str, Family)>,
     claimed: Vec<&'a str>,
@@ -266,7 +266,7 @@ impl Editor<'_, '_> {
         header(name, family, "static") + &block(&(lines + &self.commands(&rest, family)))
     }
 
-    /// Returns the lines that set addresses, routes and name servers.
+    /// Returns the lines that set addresses, routes and DNS servers.
     fn commands(&self, card: &Card, family: Family) -> String {
         let (name, ip, mut lines) = (&card.name, family.choose("ip", "ip -6"), String::new());
         for (address, prefix) in family.addresses(card) {

@@ -1,6 +1,6 @@
 //! Writes the network configuration of a system at each start. The kernel has its addresses before it boots, but its
 //! network manager would replace them by older ones or ask DHCP.
-//! Only addresses, gateways, DHCP clients and name servers change, and only for the interfaces and address families in
+//! Only addresses, gateways, DHCP clients and DNS servers change, and only for the interfaces and address families in
 //! which the container has an address. Each module serves one manager, and does nothing in a system without it.
 
 mod files;

@@ -1,5 +1,5 @@
 //! Adds a last file to those of netplan, which merges them all. It joins lists instead of replacing them, so old
-//! addresses, gateways and name servers are removed from imported files.
+//! addresses, gateways and DNS servers are removed from imported files.
 //! An interface that only the template describes is left to our file for networkd, which hides netplan's.
 
 use std::collections::BTreeMap;

@@ -66,7 +66,7 @@ impl<'a> Profiles<'a> {
             devices.push(format!("interface-name:{name}"));
         }
         files.remove_others(&format!("{FOLDER}/quorate-*.nmconnection"), &paths);
-        // NetworkManager knows no name servers, and would empty resolv.conf.
+        // NetworkManager knows no DNS servers, and would empty resolv.conf.
         let mut settings = "[main]\nrc-manager=unmanaged\n".to_owned();
         if !devices.is_empty() {
             // Otherwise it calls an interface with an address "connected (externally)", and uses no profile.

@@ -1,4 +1,4 @@
-//! Gives the name servers to /etc/resolv.conf and systemd-resolved.
+//! Gives the DNS servers to /etc/resolv.conf and systemd-resolved.
 
 use super::files::{Files, ORIGINALS, own_lines};
 

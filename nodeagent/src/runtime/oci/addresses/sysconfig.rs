@@ -35,7 +35,7 @@ pub(super) fn write<'a>(files: &Files<'_>, cards: &'a [Card]) -> Vec<&'a str> {
 }
 
 fn network_scripts(card: &Card, families: &[Family], text: &str) -> String {
-    // A clone has another MAC address, and ifup would write the old name servers into resolv.conf.
+    // A clone has another MAC address, and ifup would write the old DNS servers into resolv.conf.
     let mut replaced = vec!["DEVICE", "HWADDR", "MACADDR", "DNS[0-9]"];
     let mut ours = format!("DEVICE={}\n", card.name);
     if families.contains(&Family::V4) {

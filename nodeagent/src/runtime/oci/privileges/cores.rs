@@ -1,5 +1,5 @@
 //! Gives each system as many processors as it has cores, rounded up, so that `nproc` and thread pools count those.
-//! In: a note in the bundle of each system. Out: `cpuset.cpus` of their control groups. All are placed anew when one of
+//! In: a note in the bundle of each system. Out: `cpuset.cpus` of their cgroups. All are placed anew when one of
 //! them starts, stops or changes its size.
 
 use std::cmp::Reverse;
@@ -13,7 +13,7 @@ const NOTE: &str = "cores";
 
 #[derive(Serialize, Deserialize)]
 struct Note {
-    /// Folder of its control group in the hierarchy that has `cpuset`.
+    /// Folder of its cgroup in the hierarchy that has `cpuset`.
     group: PathBuf,
     cpu_millis: u64,
 }

@@ -1,5 +1,5 @@
 //! Makes `free`, `top` and `uptime` show the numbers of a system instead of those of its node, with lxcfs.
-//! Each system has an lxcfs of its own, in the control group that ends with the container. So it outlives agents, never
+//! Each system has an lxcfs of its own, in the cgroup that ends with the container. So it outlives agents, never
 //! outlives a kill, and harms no other container if it fails. The service of its package is not used.
 //! Its parent is `quorate-agent serve-numbers`, which starts it again if it dies and replaces its files in the container.
 

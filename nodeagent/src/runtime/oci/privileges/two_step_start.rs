@@ -1,5 +1,5 @@
 //! Starts a system in two steps. The runtime makes its namespaces, so that its network belongs to its users and a
-//! checkpoint counts it as part of the container. Before its first program runs, it gets its control group, its
+//! checkpoint counts it as part of the container. Before its first program runs, it gets its cgroup, its
 //! interfaces and their filters.
 //! Runs in `quorate-agent begin-system`, in the starter. Both steps are one task there, so no agent ever finds a
 //! container that was created and never started.
@@ -27,7 +27,7 @@ use crate::network::plug;
 use crate::runtime::oci::state::BundleDir;
 use crate::runtime::oci::user_namespace;
 
-/// Limits for the control groups that a system makes. The kernel is slow to remove many of them.
+/// Limits for the cgroups that a system makes. The kernel is slow to remove many of them.
 const GROUP_LIMITS: [(&str, &str); 2] = [("cgroup.max.descendants", "4096"), ("cgroup.max.depth", "32")];
 /// Files of its group that a system may write. All others, with its limits, stay the node's.
 const DELEGATED: [&str; 4] = ["cgroup.procs", "cgroup.threads", "cgroup.subtree_control", "memory.oom.group"];
@@ -43,7 +43,7 @@ pub struct TwoStepPlan {
     pid_file: PathBuf,
     runtime_log: PathBuf,
     netns: PathBuf,
-    /// Folder of its control group, on a node with version 2 alone.
+    /// Folder of its cgroup, on a node with version 2 alone.
     group: Option<PathBuf>,
     /// Mount point for lxcfs.
     numbers: PathBuf,
@@ -52,7 +52,7 @@ pub struct TwoStepPlan {
 }
 
 impl TwoStepPlan {
-    /// `runtime` is the program with its options before the verb, `group` the name of the container's control group.
+    /// `runtime` is the program with its options before the verb, `group` the name of the container's cgroup.
     pub(in crate::runtime::oci) fn new(
         system: &System,
         place: &BundleDir,

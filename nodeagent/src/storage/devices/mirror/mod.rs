@@ -60,7 +60,7 @@ pub trait Host: Send + Sync {
     /// Returns the address at which other nodes reach this one.
     fn address(&self) -> Option<IpAddr>;
 
-    /// Sends SIGKILL to the workload with that control group.
+    /// Sends SIGKILL to the workload with that cgroup.
     fn kill(&self, leaf: &str) -> std::io::Result<()>;
 }
 
