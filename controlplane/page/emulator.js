@@ -75,6 +75,7 @@ export class Emulator {
     xterm.onBinary((report) => this.#isReplaying || onInput(Uint8Array.from(report, (byte) => byte.charCodeAt(0))));
     openWithoutInlineStyles(xterm, parent);
     xterm.textarea?.setAttribute('aria-label', 'Terminal input. Shift+Tab leaves it.');
+    xterm.textarea?.addEventListener('beforeinput', (event) => this.#insertLines(event));
     xterm.element?.addEventListener('paste', (event) => this.#paste(event), { capture: true });
     xterm.element?.addEventListener('copy', () => xterm.clearSelection());
     this.fitAddon.fit();
@@ -101,6 +102,13 @@ export class Emulator {
     this.#isUserInput = true;
     this.xterm.input(keys);
     this.xterm.focus();
+  }
+
+  /** Sends several lines from an on-screen keyboard, whose line breaks xterm.js loses. @param {InputEvent} event */
+  #insertLines(event) {
+    if (event.inputType !== 'insertText' || !event.data?.includes('\n')) return;
+    event.preventDefault();
+    this.press(event.data.replace(/\r?\n/g, '\r'));
   }
 
   /** Pastes without ESC, which could end a bracketed paste and so run commands. @param {ClipboardEvent} event */

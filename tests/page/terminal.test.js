@@ -177,6 +177,12 @@ test('a paste arrives whole, and cannot end its own brackets', async () => {
   await assertInput('\x1b[200~a[201~\rb\x1b[201~');
 });
 
+test('text that comes without keys arrives with its line breaks', async () => {
+  await openConsole();
+  for (const text of ['日本', 'a\nb\n']) await page.keyboard.insertText(text);
+  await assertInput('日本a\rb\r');
+});
+
 test('Ctrl+C copies a selection once, and then interrupts again', async () => {
   await openConsole();
   print('precious');
