@@ -534,8 +534,8 @@ mod tests {
         let how = How { dry_run: false, restart: false };
         let changes = [change("web", v1::ChangeKind::Create), change("old", v1::ChangeKind::None), changed];
         let text = differences(&changes.iter().map(object).collect::<Vec<_>>(), &changes, how);
-        let expected = "+ container web\n~ container db\n    resources.memoryBytes: 1GiB -> 2GiB  (when it is next started)\n    \
-                    annotations.team: - -> ops";
+        let expected = "+ container web\n~ container db\n    memory: 1GiB -> 2GiB  (when it is next started)\n    \
+                    annotations.team: (none) -> ops";
         assert_eq!(text, expected);
         let many: Vec<_> = (0..25).map(|at| change(&format!("c{at}"), v1::ChangeKind::Create)).collect();
         let text = differences(&many.iter().map(object).collect::<Vec<_>>(), &many, how);
