@@ -254,7 +254,8 @@ impl Session {
             () = tokio::time::sleep(patience) => {
                 let is = if now.is_empty() { "no member has answered" } else { &now };
                 let waited = output::time(u64::try_from(patience.as_millis()).unwrap_or(u64::MAX));
-                Err(CliError::late(format!("{what}: not done after {waited}: {is}; the cluster keeps working on it"), next).into())
+                let text = format!("{what}: not done after {waited}: {is}; the cluster keeps working on it");
+                Err(CliError::late(text, next).into())
             }
         }
     }

@@ -90,7 +90,10 @@ pub struct Client {
 pub enum Failure {
     #[error(transparent)]
     Problem(#[from] Problem),
-    #[error("no member answered the request within {} (asked {servers}): {last}", output::time(within.as_millis() as u64))]
+    #[error(
+        "no member answered the request within {} (asked {servers}): {last}",
+        output::time(within.as_millis() as u64)
+    )]
     Unreachable {
         servers: String,
         within: Duration,

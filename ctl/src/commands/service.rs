@@ -115,7 +115,8 @@ pub struct Member {
 const RULE: &str = "PORT[-PORT][/udp][,OPTION…]";
 const RULE_HELP: &str = "Port or range to balance, for example 443, 53/udp or 8000-8099,affinity=client; up to 16 times. \
     Options: mode=spread (by weight; the default), mode=first (the ready backend of lowest rank), mode=drop; \
-    affinity=connection (the default), affinity=client (one backend for each client address), affinity=network (for each /24 or /64)";
+    affinity=connection (the default), affinity=client (one backend for each client address), \
+    affinity=network (for each /24 or /64)";
 
 /// Parses a rule: `443`, `53/udp`, `8000-8099/tcp,affinity=client`, `5432,mode=first`.
 fn rule(text: &str) -> Result<v1::PortRule, String> {

@@ -239,7 +239,8 @@ async fn add(session: &Session, target: v1::BackupTarget, secrets: Secrets) -> R
         let password = drawn.as_ref().map_or(String::new(), |it| format!(" Its password is\n\n    {it}\n"));
         format!(
             "backup target {name} is added.{password}\n\
-             The password is stored in the cluster's state, on the disks of its members. Keep a copy outside the cluster:\n\
+             The password is stored in the cluster's state, on the disks of its members. \
+             Keep a copy outside the cluster:\n\
              without it no backup can be read, and nobody can recover it.\n{next}"
         )
     });

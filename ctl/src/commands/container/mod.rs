@@ -512,7 +512,10 @@ async fn moved(session: &Session, container: &str, before: &v1::Container, from:
         }
         // The move begins with the order, so a container that runs on its old node was not moved.
         if node_of(&now) == Some(source) {
-            bail!("{container} stays on {source}: the cluster gave up the move; `quoratectl events --container {container}` shows why");
+            bail!(
+                "{container} stays on {source}: the cluster gave up the move; \
+                 `quoratectl events --container {container}` shows why"
+            );
         }
         Ok(WaitStatus::Reached(now))
     });

@@ -128,7 +128,8 @@ pub async fn rename(session: &Session, container: String, name: String) -> Resul
     super::ordered(session, &change, &format!("{container} is now called {name}"))?;
     if super::get(session, &name).await.is_ok_and(|renamed| renamed.runs_as.is_some()) {
         eprintln!(
-            "{name} keeps its old host name until its next start, so it cannot migrate live: a drain or an update restarts it. `quoratectl container restart {name}` does that now."
+            "{name} keeps its old host name until its next start, so it cannot migrate live: \
+             a drain or an update restarts it. `quoratectl container restart {name}` does that now."
         );
     }
     Ok(())

@@ -74,7 +74,8 @@ pub async fn drain(session: &Session, asked: Drain) -> Result<()> {
     let awaited = Awaited {
         what: format!("draining {node}"),
         next: format!(
-            "`quoratectl node show {node}` shows what keeps each container; `quoratectl node return {node}` ends the drain"
+            "`quoratectl node show {node}` shows what keeps each container; \
+             `quoratectl node return {node}` ends the drain"
         ),
         patience: LONG + Duration::from_millis(within.unwrap_or(0)),
         from: change.revision,

@@ -543,8 +543,8 @@ mod tests {
         );
         assert!(!text.contains("labels") && !text.contains("needs your action"), "{text}");
         let fencing = v1::NodeHealth::Fencing as i32;
-        let awaited = v1::Node { health: fencing, awaits_operator: "class F0: read it".into(), ..example() };
-        assert!(squeezed(&shown(&awaited)).contains("needs your action class F0: read it"), "{}", shown(&awaited));
+        let awaited = v1::Node { health: fencing, awaits_operator: "class F0: look at it".into(), ..example() };
+        assert!(squeezed(&shown(&awaited)).contains("needs your action class F0: look at it"), "{}", shown(&awaited));
     }
 
     fn squeezed(text: &str) -> String {

@@ -30,8 +30,8 @@ impl LiveMove {
     pub fn for_people(&self) -> String {
         match self {
             LiveMove::Moved { from, to, pause_ms, count_before, count_after } => format!(
-                "{NAME} migrated live from {from} to {to}: its connection paused for {pause_ms} ms and counted on, from \
-                 {count_before} to {count_after}"
+                "{NAME} migrated live from {from} to {to}: its connection paused for {pause_ms} ms and counted on, \
+                 from {count_before} to {count_after}"
             ),
             LiveMove::NotShown { reason } => format!("no live migration is shown: {reason}"),
         }

@@ -37,7 +37,7 @@ pub fn plan(cards: &[Card], card: &Card, bridge: &str) -> Result<BridgePlan> {
         plan.files.insert(0, File::new(format!("{CLOUD_INIT}/99-quorate-bridge.cfg"), text));
     }
     let obstacles = &mut plan.obstacles;
-    obstacles.extend(card.kind().map(|kind| format!("{name} is a {kind} interface, not a physical interface")));
+    obstacles.extend(card.kind().map(|kind| format!("{name} is a {kind} interface, not a physical one")));
     let above = cards.iter().filter(|other| other.link.as_ref() == Some(name));
     obstacles.extend(above.map(|other| format!("{} is built on {name}", other.name)));
     let elsewhere = plan.files.iter().filter(|file| !file.path.starts_with("/etc"));
