@@ -291,11 +291,11 @@ pub enum Wanted {
     Stop,
     /// Get room, template and storage ready for the next epoch, without mounting *(10)*.
     Prepare,
-    /// As `Run`, but starts the work on the private area that the spec names, not the container.
+    /// As `Run`, but starts the work on the volume that the spec names, not the container.
     Job,
 }
 
-/// Work on a private area, as the node needs to know it.
+/// Work on a volume, as the node needs to know it.
 #[derive(Clone, Debug, PartialEq, Eq, StableHash)]
 pub struct AreaJob {
     pub operation: AreaOperation,
@@ -393,9 +393,9 @@ pub struct WantedSpec {
     pub health: Option<Arc<Probing>>,
     /// One for each network of the spec, in the same order.
     pub interfaces: Arc<[Interface]>,
-    /// Work on its private area, to be done instead of running it.
+    /// Work on its volume, to be done instead of running it.
     pub job: Option<Arc<AreaJob>>,
-    /// The node's part in a live move.
+    /// The node's part in a live migration.
     pub live: Option<Arc<LiveOrder>>,
     /// One for each shared disk of the spec, in the same order.
     pub disks: Arc<[Arc<WantedDisk>]>,
@@ -498,7 +498,7 @@ impl WantedSpec {
     }
 }
 
-/// Returns the part that a node with that claim has in a live move of `container`.
+/// Returns the part that a node with that claim has in a live migration of `container`.
 fn live_order(state: &State, container: &Container, claim: Claim) -> Option<LiveOrder> {
     let assignment = container.assignment()?;
     match (assignment.stage(), claim, &assignment.order) {

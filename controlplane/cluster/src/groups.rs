@@ -34,7 +34,7 @@ impl State {
         self.derived.group_members.range(all).filter_map(|(_, id)| self.container(*id))
     }
 
-    /// Returns the group of `container`. Work on its private area is no concern of the group.
+    /// Returns the group of `container`. Work on its volume is no concern of the group.
     pub fn group_of(&self, container: &Container) -> Option<&Arc<Group>> {
         self.group(&container.spec.group.as_ref().filter(|_| container.job.is_none())?.group)
     }
@@ -152,7 +152,7 @@ pub fn is_optional(member: &Container) -> bool {
     member.spec.group.as_ref().is_some_and(|it| it.optional)
 }
 
-/// Returns the node that may run `member`. A node that only works on its private area does not.
+/// Returns the node that may run `member`. A node that only works on its volume does not.
 pub fn runs_on(member: &Container) -> Option<NodeId> {
     member.assignment().filter(|held| held.order != Order::Job).map(|held| held.node)
 }

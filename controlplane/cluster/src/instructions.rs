@@ -1,4 +1,4 @@
-//! Picks the instruction sets out of a processor's flags. A program that has found one goes on using it after a live move.
+//! Picks the instruction sets out of a processor's flags. A program that has found one goes on using it after a live migration.
 //! On x86, /proc/cpuinfo also lists features of the kernel, the microcode and the firmware, which differ between equal
 //! machines and which no program uses. Source: arch/x86/include/asm/cpufeatures.h.
 

@@ -60,7 +60,7 @@ impl fmt::Display for Method {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Method::Live { pause } => write!(f, "live, with a pause of about {pause}"),
-            Method::Restart { reason } => write!(f, "by restart: {reason}"),
+            Method::Restart { reason } => write!(f, "by restart: {}", crate::apply::plain_words(reason)),
         }
     }
 }
@@ -71,14 +71,14 @@ pub fn method(state: &State, container: &Container, target: Option<NodeId>) -> M
     Method::of(live_pause(state, container, target).and_then(|pause| {
         if !state.settings().prefer_live && container.spec.moves != Moves::LiveOnly {
             return Err(
-                "the cluster does not prefer live moves; see `quoratectl cluster settings --prefer-live`".into()
+                "the cluster does not prefer live migration; see `quoratectl cluster settings --prefer-live`".into()
             );
         }
         let failed_migration = container.assignment().and_then(|held| held.live.as_ref()?.failed_migration.as_ref());
         match failed_migration.filter(|failed_migration| {
             failed_migration.count >= FailedMigration::TRIES && failed_migration.counts(state.clock())
         }) {
-            Some(failed_migration) => Err(format!("its last live move failed: {}", failed_migration.reason)),
+            Some(failed_migration) => Err(format!("its last live migration failed: {}", failed_migration.reason)),
             None => Ok(pause),
         }
     }))
@@ -95,7 +95,7 @@ pub fn outlook(state: &State, container: &Container) -> Method {
     }
 }
 
-/// As [`method`], for an operator who asks for a live move: the cluster's preference and earlier failures do not count.
+/// As [`method`], for an operator who asks for a live migration: the cluster's preference and earlier failures do not count.
 pub fn method_on_request(state: &State, container: &Container, target: Option<NodeId>) -> Method {
     Method::of(live_pause(state, container, target))
 }
@@ -126,12 +126,12 @@ pub fn prefer_receiver(
     decision
 }
 
-/// Returns the longest pause that a live move of `container` may take.
+/// Returns the longest pause that a live migration of `container` may take.
 pub fn pause_max(state: &State, container: &Container) -> Span {
     Some(container.spec.pause_max).filter(|own| *own != Span::ZERO).unwrap_or(state.settings().pause_max)
 }
 
-/// Returns the time for which the live move of `container` may copy memory before its pause; 0 if it does not.
+/// Returns the time for which the live migration of `container` may copy memory before its pause; 0 if it does not.
 pub fn pre_copy_max(state: &State, container: &Container) -> Span {
     let report = |node| state.node_report(node).map(|kept| &*kept.report);
     let nodes = container.assignment().and_then(|held| report(held.node).zip(report(held.target()?)));
@@ -145,7 +145,7 @@ fn pre_copies(source: &NodeReport, target: Option<&NodeReport>) -> bool {
     source.live.pre_copies && target.is_none_or(|target| target.feature_level >= crate::level::PRE_COPY)
 }
 
-/// Returns the expected pause, or the reason why a live move is impossible.
+/// Returns the expected pause, or the reason why a live migration is impossible.
 fn live_pause(state: &State, container: &Container, target: Option<NodeId>) -> Result<Span, String> {
     let held = container.assignment().filter(|_| container.job.is_none()).ok_or("it does not run")?;
     let source = able(state, held.node)?;
@@ -185,6 +185,7 @@ fn live_pause(state: &State, container: &Container, target: Option<NodeId>) -> R
             Span::ZERO => "`quoratectl cluster settings --pause-max`",
             _ => "its own `--pause-max`",
         };
+        let (pause, allowed) = (pause.stored(), allowed.stored());
         return Err(format!("it would pause for about {pause}, and {limit} allows {allowed}"));
     }
     if let Some(target) = target {

@@ -11,12 +11,21 @@ pub trait Names {
     fn node_name(&self, id: NodeId) -> String;
     fn member_name(&self, id: MemberId) -> String;
     fn container_name(&self, id: ContainerId) -> String;
+
+    /// Whether texts have epochs and incarnations, which only developers need.
+    fn shows_epochs(&self) -> bool {
+        false
+    }
 }
 
 /// Uses the ids themselves.
 pub struct Ids;
 
 impl Names for Ids {
+    fn shows_epochs(&self) -> bool {
+        true
+    }
+
     fn node_name(&self, id: NodeId) -> String {
         id.to_string()
     }
@@ -86,7 +95,7 @@ mod tests {
         let trigger = Trigger::Failover { from: gone };
         let event = Event::ContainerAssigned { container, name: name("web"), node, epoch: Epoch(2), trigger };
         assert_eq!(event.to_string(), format!("web e2 assigned to {node}: failover from n77"));
-        assert_eq!(event.told(state).to_string(), "web e2 assigned to node-1: failover from @n77");
+        assert_eq!(event.told(state).to_string(), "web assigned to node-1: failover from @n77");
         let moved = Unplaced::Displaced { from: node };
         assert_eq!(moved.told(state).to_string(), "displaced from node-1");
         let refusal = Rejected::Infeasible { container, node, reason: "full".into() };

@@ -517,7 +517,7 @@ impl State {
         self.persistent.storages.values()
     }
 
-    /// Returns how many containers have their private area there.
+    /// Returns how many containers have their volume there.
     pub fn storage_uses(&self, name: &Name) -> u64 {
         self.derived.storage_uses.get(name).copied().unwrap_or(0)
     }

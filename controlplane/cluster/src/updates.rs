@@ -284,7 +284,7 @@ pub(crate) fn dependencies(state: &State, node: NodeId) -> impl Iterator<Item = 
 pub(crate) fn unproven(state: &State, container: &Container, now: WallTime) -> Option<String> {
     let name = &container.spec.name;
     if !is_ready(state, container) {
-        return Some(format!("the probes of {name}"));
+        return Some(format!("the health checks of {name}"));
     }
     let is_young = state.status(container.id)?.started.is_within(STEADY_FOR, now);
     let trigger = &state.decision(container.decision?)?.trigger;
@@ -316,7 +316,7 @@ pub(crate) fn container_fault(state: &State, container: &Container) -> Option<St
         return Some(format!("{name} to run"));
     };
     if status.unready.is_some() {
-        return Some(format!("the probes of {name}"));
+        return Some(format!("the health checks of {name}"));
     }
     let mut services = container.spec.services.iter().filter_map(|part| state.service(&part.service));
     let missed =

@@ -177,7 +177,7 @@ impl Step<'_> {
         match Unplaceable::of(&decision) {
             None => Ok(()),
             Some(nowhere) => {
-                let (name, why) = (&container.spec.name, nowhere.summary());
+                let (name, why) = (&container.spec.name, nowhere.stored_summary());
                 Err(wrong_state(format!("no node would take {name} as it is to be now: {why}; it runs on as it is")))
             }
         }

@@ -273,7 +273,7 @@ impl Step<'_> {
         match Unplaceable::of(&decision) {
             None => Ok(decision),
             Some(nowhere) => {
-                let problem = format!("no other node may take {}: {}", container.spec.name, nowhere.summary());
+                let problem = format!("no other node may take {}: {}", container.spec.name, nowhere.stored_summary());
                 Err(wrong_state(problem))
             }
         }
@@ -461,7 +461,7 @@ impl Step<'_> {
         }
         container = self.with_arrival(container, node, &trigger);
         container.epoch = epoch;
-        // Its ports lead nowhere while there is work on its private area, or while that is being cancelled.
+        // Its ports lead nowhere while there is work on its volume, or while that is being cancelled.
         let quiet = container.job.is_some() && !container.spec.ports.is_empty();
         container.begun_as =
             quiet.then(|| Arc::new(ContainerSpec { ports: Arc::default(), ..(*container.spec).clone() }));

@@ -146,7 +146,7 @@ impl Step<'_> {
         } else if state.move_of(deleted.container.id).is_some() {
             "its move to another storage is still being ended; try again in a moment".to_owned()
         } else if let Some((name, digest)) = spec.templates().zip(deleted.digests.iter()).find(is_lost) {
-            format!("its files lie over template {name} {digest}; import that again under this name")
+            format!("its volume is based on template {name} {digest}; import that again under this name")
         } else {
             return Ok(());
         };

@@ -99,7 +99,7 @@ impl Step<'_> {
         let recent: Vec<WallTime> = recent.chain([now]).collect();
         let (restart, of) = (recent.len() as u32, allowed.max.unwrap_or(u32::MAX));
         if restart > of {
-            let spent = format!("{what}; {of} restarts in {} are spent", allowed.period);
+            let spent = format!("{what}; {of} restarts in {} are spent", allowed.period.stored());
             return self.give_up(container, on, spent);
         }
         container.restarts = recent.into();
@@ -142,11 +142,11 @@ impl Step<'_> {
         // The cluster has sent it here, so the way back is free.
         let is_free = container.node_history().planned == Some(on);
         if used >= max && !is_free {
-            let why = format!("{spent}; so are {max} failovers in {}", allowed.period);
+            let why = format!("{spent}; so are {max} failovers in {}", allowed.period.stored());
             return self.hold(container, why.into(), Retry::Later);
         }
         if let Some(nowhere) = Unplaceable::of(&decision) {
-            let why = format!("{spent}; no other node may take it: {}", nowhere.summary());
+            let why = format!("{spent}; no other node may take it: {}", nowhere.stored_summary());
             return self.hold(container, why.into(), Retry::Later);
         }
         made.extend((!is_free).then_some(Failover { from: on, at: now }));

@@ -67,7 +67,7 @@ impl Step<'_> {
         if let Some(problem) = pairs.into_iter().find_map(|(one, other)| conflict(one, other)) {
             return Err(problem);
         }
-        // A private area on a local storage binds its container to one node.
+        // A volume on a local storage binds its container to one node.
         let is_local = |spec: &&&ContainerSpec| self.state.storage(&spec.storage).is_some_and(|it| it.kind.is_local());
         let homes = members
             .iter()

@@ -96,7 +96,7 @@ impl Step<'_> {
 
     fn set_group_desired(&mut self, name: &Name, desired: Desired) -> Outcome {
         self.group(name)?;
-        // A stop would cancel the work on a stopped member's private area.
+        // A stop would cancel the work on a stopped member's volume.
         let is_meant = |it: &&Arc<Container>| match desired {
             Desired::Running => it.desired != Desired::Deleted,
             _ => it.desired == Desired::Running,
@@ -126,7 +126,7 @@ impl Step<'_> {
         if let Some(nowhere) = Unplaceable::of(&decision) {
             let whom =
                 target.map_or("no other node can".to_owned(), |it| format!("{} cannot", self.state.node_name(it)));
-            return Err(wrong_state(format!("{whom} take all of group {name}: {}", nowhere.summary())));
+            return Err(wrong_state(format!("{whom} take all of group {name}: {}", nowhere.stored_summary())));
         }
         self.put_placed(&group, decision);
         Ok(Done::Nothing)

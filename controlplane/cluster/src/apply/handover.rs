@@ -1,6 +1,6 @@
 //! Moves a container to another node without a loss: prepare, hand off, close, run there.
 //! Rule: before `Handoff` everything can return to the source under the same epoch; after it there is no way back,
-//! except for a live move that fails (`live`).
+//! except for a live migration that fails (`live`).
 
 use std::sync::Arc;
 
@@ -131,7 +131,7 @@ impl Step<'_> {
         let Order::Handoff { target, .. } = assignment.order else {
             return Err(wrong_state(format!("{} is not past its handoff", container.spec.name)));
         };
-        self.memory_lost(&container, "its node has not finished the live move in time".into());
+        self.memory_lost(&container, "its node has not finished the live migration in time".into());
         assignment.order = Order::Blocked { target, since: self.index };
         let (on, name) = (assignment.node, container.spec.name.clone());
         container.placement = Placement::Assigned(assignment);
@@ -145,7 +145,7 @@ impl Step<'_> {
     pub(super) fn hand_over(&mut self, container: Container, from: NodeId, target: NodeId, prepared: Incarnation) {
         if let Some(why) = self.cannot_take(&container, target, prepared) {
             let (name, epoch) = (container.spec.name.clone(), container.epoch);
-            let reason = format!("{why}; it goes where there is a place").into();
+            let reason = format!("{why}; another node is chosen").into();
             self.events.push(Event::HandoverAborted { container: container.id, name, epoch, reason });
             return self.unplace(container, Unplaced::Moving { from });
         }

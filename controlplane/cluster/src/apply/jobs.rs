@@ -1,4 +1,4 @@
-//! Work on private areas.
+//! Work on volumes.
 //! Rule: a container whose area is written or read stays stopped until the epoch of the job is closed or covered by a
 //! receipt. A job that is lost with its node starts again on another; repeating it is always safe.
 

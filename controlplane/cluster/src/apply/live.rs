@@ -1,4 +1,4 @@
-//! Live moves: chooses the method of a handover, and applies what the nodes report about the container's memory.
+//! Live migrations: chooses the method of a handover, and applies what the nodes report about the container's memory.
 //! Rules: the source runs on after a failure as long as it has not killed the container. Saved memory is given only to
 //! the epoch that follows without anything having run in between.
 
@@ -26,7 +26,7 @@ pub(super) enum HandoverMethod {
         or_restart: bool,
     },
     Rehearsal,
-    /// With the reason, if a user may have expected a live move.
+    /// With the reason, if a user may have expected a live migration.
     Restart(Option<Arc<str>>),
 }
 
@@ -153,7 +153,7 @@ impl Step<'_> {
             self.events.push(Event::MovesByRestart { container: id, name, epoch, reason });
             return self.put(container);
         }
-        self.back_to_run(container, format!("the live move failed, and it runs on: {reason}").into());
+        self.back_to_run(container, format!("the live migration failed, and it runs on: {reason}").into());
     }
 
     /// The target has had the memory, and the container runs on its source. Earlier failures no longer count.
@@ -248,7 +248,7 @@ impl Step<'_> {
         self.put(container);
     }
 
-    /// Ends a live move whose container is reported to run. Failures are forgotten, unless it has only come back.
+    /// Ends a live migration whose container is reported to run. Failures are forgotten, unless it has only come back.
     pub(super) fn arrived(&mut self, id: ContainerId) {
         let Ok(mut container) = self.container(id) else { return };
         let Some(held) = container.assignment() else { return };
@@ -265,7 +265,7 @@ impl Step<'_> {
         self.put(container);
     }
 
-    /// Tells users that a live move, if one was under way, ends in a start without the memory.
+    /// Tells users that a live migration, if one was under way, ends in a start without the memory.
     pub(super) fn memory_lost(&mut self, container: &Container, reason: Arc<str>) {
         let Some(held) = container.assignment() else { return };
         if *held.stage() != LiveStage::Idle && !matches!(held.order, Order::Prepare { .. }) {
@@ -276,7 +276,7 @@ impl Step<'_> {
 }
 
 /// Ends a stage that no longer fits the order. Every container is stored through this, so whatever changes an order also
-/// ends the live move.
+/// ends the live migration.
 pub(super) fn settle_stage(container: &mut Container) {
     let is_over = container.assignment().is_some_and(|held| !held.stage_fits());
     if is_over {

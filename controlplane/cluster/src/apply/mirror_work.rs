@@ -247,7 +247,7 @@ impl Step<'_> {
                  copy, or add --accept-data-loss"
             ),
             _ if let Some(other) = too_full => format!(
-                "{} would lose its copy of {name}, and has no room for a new one; make room there first",
+                "{} would lose its copy of {name}, and has no space for a new one; free some there first",
                 self.state.node_name(other.node)
             ),
             Some(_) if writes => {
@@ -265,7 +265,7 @@ impl Step<'_> {
             mirror,
             MirrorNews::RepairBegun,
             keeps,
-            "is kept by an operator's word; the other is made anew",
+            "is kept on an operator's request; the other is rebuilt",
         );
         if accepts_loss && mirror.is_being_repaired() && !mirror.work.fault.is_empty() {
             note_renewal(&mut mirror.work.damage, keeps);

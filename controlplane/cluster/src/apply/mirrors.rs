@@ -155,7 +155,7 @@ impl Step<'_> {
                 self.tell_of_copy(mirror, MirrorNews::Whole, peer, "is up to date, so there are two");
             }
             Some(MirrorAsk::Renew) => {
-                self.tell_of_copy(mirror, MirrorNews::CopyAdded, node, "is being made anew: its files are lost");
+                self.tell_of_copy(mirror, MirrorNews::CopyAdded, node, "is being rebuilt: its files are lost");
                 self.add_copy(mirror, node, Some(node));
             }
             None => {}
@@ -290,7 +290,7 @@ impl Step<'_> {
             mirror.copies.push(MirrorCopy { node, born, ..MirrorCopy::default() });
         }
         (mirror.work.task, mirror.work.fault) = Default::default();
-        let text = "is the only current one by an operator's word; writes that it lacks are lost";
+        let text = "is the only current one on an operator's request; writes that it lacks are lost";
         self.tell_of_copy(mirror, MirrorNews::LossAccepted, node, text);
         mirror.copies.iter_mut().for_each(|copy| copy.is_current = copy.node == node);
         (mirror.swap, mirror.behind_since) = (None, self.state.clock());

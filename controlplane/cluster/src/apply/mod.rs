@@ -1,6 +1,6 @@
 //! Applies one command to the state, completely or not at all, and returns the outcome and the events. There is no I/O
 //! and no clock here. A refusal is plain data and part of the replicated result. Below [`RULES`] the state hash covers
-//! its text, so texts that those levels can produce must stay (see `refusal_texts`).
+//! its text, so texts that those levels can produce must stay (see `stored_texts`).
 
 mod valid;
 mod members;
@@ -40,7 +40,7 @@ mod group_members;
 mod rebalancing;
 mod updates;
 mod findings;
-mod refusal_texts;
+mod stored_texts;
 #[cfg(test)]
 mod tests;
 
@@ -50,9 +50,9 @@ pub(crate) use failures::has_failed_on;
 pub(crate) use mirrors::check_ask;
 
 pub use mirrors::check_mirror_finding;
-pub use refusal_texts::plain_words;
 pub use reservations::check_disk_finding;
 pub use services::check_finding;
+pub use stored_texts::plain_words;
 pub use valid::{backup_id as check_backup_id, program, repository as check_repository};
 
 use std::collections::BTreeSet;
@@ -173,7 +173,7 @@ pub enum Kind {
     Network,
     /// An address of a container in a network.
     Address,
-    /// A snapshot of a container's private area.
+    /// A snapshot of a container's volume.
     Snapshot,
     Group,
     Service,
@@ -226,7 +226,7 @@ Rejected::InUse { kind, what, by } => write!(f, "{kind} {what} is in use by {by}
             }
             Rejected::NotFenced { node, old } => {
                 let node = names.node_name(*node);
-                write!(f, "{node}: incarnation {old} must be fenced before a new one; wait for its receipt")
+                write!(f, "{node}: incarnation {old} must be fenced before a new one; wait for its fencing proof")
             }
             Rejected::NotProof { node, problem } => write!(f, "{}: {}", names.node_name(*node), plain_words(problem)),
             Rejected::Infeasible { container, node, reason } => {

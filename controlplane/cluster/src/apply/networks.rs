@@ -56,7 +56,7 @@ impl Step<'_> {
 
     fn set_name_service(&mut self, name: &Name, names: &NameService) -> Outcome {
         let network = self.state.network(name).ok_or_else(|| not_found(Kind::Network, name))?;
-        let private = || invalid("network", format!("{name} is private, so it has no name servers"));
+        let private = || invalid("network", format!("{name} is private, so it has no DNS servers"));
         let access = network.plan.access().ok_or_else(private)?;
         name_service(names)?;
         if access.names != *names {

@@ -28,7 +28,7 @@ fn check_settings(kind: &StorageKind, settings: &StorageSettings) -> Result<(), 
     let (field, problem) = match () {
         () if is_for_mirror && !kind.is_mirror() => ("settings", "only a mirror syncs, verifies and replaces copies"),
         () if allows_overcommit.is_some() && !kind.has_devices() => {
-            ("settings.allow_overcommit", "only the kinds mirror and rbd count their room")
+            ("settings.allow_overcommit", "only the kinds mirror and rbd account for their space")
         }
         () if sync_rate.is_some_and(|it| !(1 << 20..=4 << 30).contains(&it)) => {
             ("settings.sync_rate_bytes", "it is not between 1 MiB and 4 GiB a second")

@@ -34,7 +34,7 @@ impl Step<'_> {
                 Reported::Unready { fault, ready_for } if owns(&container, node, incarnation, *epoch) => {
                     self.unready(container, fault, *ready_for);
                 }
-                // A live move needs a receiver too.
+                // A live migration needs a receiver too.
                 Reported::Prepared if container.assignment().is_some_and(|held| held.leaving().is_some()) => {}
                 Reported::Ready | Reported::Rechecked { .. } if owns(&container, node, incarnation, *epoch) => {
                     self.probes_passed(container, what);

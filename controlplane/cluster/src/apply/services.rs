@@ -303,7 +303,7 @@ fn sound(ServiceSpec { addresses, rules, drain }: &ServiceSpec) -> Result<(), Re
         }
     }
     if *drain > DRAIN_MAX {
-        return Err(invalid("drain_ms", format!("{drain} is above one hour")));
+        return Err(invalid("drain_ms", format!("{} is above one hour", drain.stored())));
     }
     Ok(())
 }

@@ -96,7 +96,7 @@ fn differences(old: &Settings, new: &Settings) -> Vec<String> {
     note(old.health != new.health, {
         let health = &new.health;
         format!(
-            "probes every {}, programs and requests every {}, timeout {}, unhealthy after {} failures, none counted within {} of a start",
+            "health checks every {}, programs and requests every {}, timeout {}, unhealthy after {} failures, none counted within {} of a start",
             health.fast, health.thorough, health.timeout, health.failures, health.grace
         )
     });

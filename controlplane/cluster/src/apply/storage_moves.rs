@@ -23,7 +23,10 @@ impl Step<'_> {
         } else if state.has_files_on(container.id, &to.name, Some(order.node)) {
             return Err(wrong_state(format!("{name} is on storage {} already", to.name)));
         } else if state.storage(&container.spec.storage).is_some_and(is_twin) {
-            return Err(invalid("storage", format!("{} and {} are the same folder", to.name, container.spec.storage)));
+            return Err(invalid(
+                "storage",
+                format!("{} and {} are the same directory", to.name, container.spec.storage),
+            ));
         }
         let moved = order.applied_to(container);
         self.has_port_left(&to.name)?;

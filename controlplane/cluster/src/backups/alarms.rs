@@ -46,7 +46,7 @@ pub fn alarms(state: &State, now: WallTime) -> Vec<Alarm> {
             AlarmKind::BACKUP_INCONSISTENT,
             subjects(state).filter(is_smeared),
             |subject| (id(subject), smeared(state, target, subject)),
-            &format!("have a newest backup on {name} that is not of one moment"),
+            &format!("have a newest backup on {name} that is not crash-consistent"),
         ));
         let faults = subjects(state).filter_map(|it| Some((it, &state.coverage(name, it)?.verify_fault)));
         let failed = |(subject, fault): (Subject, _)| {
@@ -60,7 +60,7 @@ pub fn alarms(state: &State, now: WallTime) -> Vec<Alarm> {
             &format!("failed their verification on {name}"),
         ));
         if !target.maintenance.fault.is_empty() {
-            let text = format!("the upkeep of backup target {name} has failed: {}", target.maintenance.fault);
+            let text = format!("the maintenance of backup target {name} has failed: {}", target.maintenance.fault);
             alarms.push(AlarmKind::BACKUP_MAINTENANCE_FAILED.about(name, text));
         }
     }
@@ -89,7 +89,7 @@ fn smeared(state: &State, target: &BackupTarget, subject: Subject) -> String {
         _ => Some(subject),
     };
     format!(
-        "the newest backup of {} on {} is not of one moment: a database in it may be damaged; allow a longer pause or \
+        "the newest backup of {} on {} is not crash-consistent: a database in it may be damaged; allow a longer pause or \
          exclude the busy files with `quoratectl backup set {}`",
         state.subject_name(subject),
         target.name,

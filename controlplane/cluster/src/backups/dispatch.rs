@@ -60,7 +60,7 @@ pub fn steps(state: &State, now: WallTime) -> Steps {
                 match container.spec.check_path_at_rest(&files.to) {
                     Err(fault) => Some(run.ending(fault)),
                     Ok(()) if load.tidied.contains(&files.target) => {
-                        steps.queued.insert(number, "its target is being tidied".to_owned()).and(None)
+                        steps.queued.insert(number, "the maintenance of its target is under way".to_owned()).and(None)
                     }
                     Ok(()) => Some(Command::BeginJob { container: container.id, job: Job::Rescue }),
                 }
@@ -139,7 +139,7 @@ impl Load {
         };
         match work {
             _ if work.target().is_some_and(|target| self.tidied.contains(target)) => {
-                queued("its target is being tidied")
+                queued("the maintenance of its target is under way")
             }
             _ if read_by(state, work).is_some_and(|it| self.read.contains(&it)) => {
                 queued("another backup or snapshot reads the same files")

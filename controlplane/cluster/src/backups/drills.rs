@@ -69,7 +69,7 @@ pub(super) fn step(state: &State, run: &Run, now: WallTime) -> Option<Command> {
     let since = status.map_or(run.attempt?.begun, |status| status.started);
     if copy.job.is_some() {
         let is_late = copy.assignment().is_none() && now.since(since) > READY_WITHIN;
-        return is_late.then(|| run.ending("no node could restore it; it may need more room than any has"));
+        return is_late.then(|| run.ending("no node could restore it; it may need more capacity than any has"));
     }
     let has_run = status.is_some_and(|it| !matches!(it.observed, Observed::Closed { end: crate::End::Done { .. } }));
     if copy.desired == Desired::Stopped && !has_run {
@@ -86,8 +86,9 @@ pub(super) fn step(state: &State, run: &Run, now: WallTime) -> Option<Command> {
             (is_ready(state, copy) && now.since(since) >= steady).then(|| run.ending(""))
         }
         _ => (now.since(since) > READY_WITHIN).then(|| {
-            let why =
-                status.and_then(|it| it.unready.as_deref()).unwrap_or("it found no node, or its probes did not pass");
+            let why = status
+                .and_then(|it| it.unready.as_deref())
+                .unwrap_or("it found no node, or its health checks did not pass");
             failure(run, format!("the restored copy was not ready within 10 minutes: {why}"))
         }),
     }

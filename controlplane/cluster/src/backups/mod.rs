@@ -215,7 +215,7 @@ impl fmt::Display for Backup {
             write!(f, ", paused for {}", self.pause)?;
         }
         if self.is_smeared {
-            f.write_str("; not of one moment, because its files could not be read within the longest pause")?;
+            f.write_str("; not crash-consistent, because its files could not be read within the longest pause")?;
         }
         if !self.left_out.is_empty() {
             write!(f, "; {}", self.left_out)?;

@@ -370,7 +370,7 @@ pub enum Command {
     Rebalance(crate::RebalanceCommand),
     Update(crate::UpdateCommand),
 
-    // Private areas.
+    // Volumes.
     /// Starts work on the area of a stopped container, which cannot be started before that is over.
     BeginJob {
         container: ContainerId,
@@ -484,18 +484,18 @@ pub enum Reported {
     Rechecked {
         after: Revision,
     },
-    /// From the target of a handover: room, template and storage are there; the private area is not mounted *(10)*.
+    /// From the target of a handover: room, template and storage are there; the volume is not mounted *(10)*.
     Prepared,
     /// From the target of a handover: it cannot take the container.
     CannotPrepare {
         reason: Arc<str>,
     },
-    /// From the target of a live move: as `Prepared`, and it waits for the memory.
+    /// From the target of a live migration: as `Prepared`, and it waits for the memory.
     Receiving {
         attempt: Revision,
         receiver: Receiver,
     },
-    /// From either node of a live move: the attempt has failed, and the container runs on. With `refused`, another
+    /// From either node of a live migration: the attempt has failed, and the container runs on. With `refused`, another
     /// attempt would fail alike.
     NotLive {
         attempt: Revision,

@@ -57,7 +57,7 @@ impl fmt::Display for ExternalsEvent {
             DefaultNetworkSet { name: Some(name) } => write!(f, "the default network is {name}"),
             DefaultNetworkSet { name: None } => f.write_str("no network is the default any more"),
             NameServiceSet { network } => {
-                write!(f, "network {network} has other name servers or another search domain")
+                write!(f, "network {network} has other DNS servers or another search domain")
             }
             Renamed { name, former, .. } => write!(f, "{former} renamed to {name}"),
             Leased { name, network, address, former: None, .. } => {

@@ -1,4 +1,4 @@
-//! Events of drains, reboots, rehearsals of live moves, resource groups, rebalancing and updates.
+//! Events of drains, reboots, rehearsals of live migrations, resource groups, rebalancing and updates.
 
 use std::fmt;
 use std::sync::Arc;
@@ -146,7 +146,7 @@ impl Tell for PlannedEvent {
             DrainOverdue { left, then, .. } => {
                 let then = match then {
                     AtDeadline::Pause => "the drain is paused",
-                    AtDeadline::Restart => "what cannot move live moves by restart",
+                    AtDeadline::Restart => "what cannot migrate live moves by restart",
                     AtDeadline::Stop => "the rest is stopped",
                 };
                 write!(f, "drain of {on} reached its deadline with {left} left: {then}")
@@ -167,7 +167,7 @@ impl Tell for PlannedEvent {
             UpdateChanged { text } => write!(f, "the update {text}"),
             UpdateStep { text, .. } => write!(f, "update: {on} {text}"),
             UpdateFailed { fault, .. } => write!(f, "the update has failed at {on}: {fault}"),
-            RehearsalBegun { name, .. } => write!(f, "{name} rehearses a live move to {on}"),
+            RehearsalBegun { name, .. } => write!(f, "{name} rehearses a live migration to {on}"),
             Rehearsed { name, took, .. } => {
                 write!(f, "{name} has passed its rehearsal: {on} had its memory after {took}; it runs on where it was")
             }

@@ -438,7 +438,7 @@ pub enum Event {
         node: NodeId,
         epoch: Epoch,
     },
-    /// A live move has failed too late for the container to run on.
+    /// A live migration has failed too late for the container to run on.
     MemoryLost {
         container: ContainerId,
         name: Name,

@@ -4,6 +4,30 @@ use super::Event;
 use crate::model::ids::{ContainerId, NodeId};
 
 impl Event {
+    /// Returns the epoch of the container that the event is about.
+    pub fn epoch(&self) -> Option<crate::Epoch> {
+        use Event::*;
+        match self {
+            ContainerAssigned { epoch, .. }
+            | ContainerDisplaced { epoch, .. }
+            | ContainerAwaitsReceipt { epoch, .. }
+            | ContainerStarting { epoch, .. }
+            | ContainerRunning { epoch, .. }
+            | ContainerStopping { epoch, .. }
+            | ContainerClosed { epoch, .. }
+            | HandoverBegun { epoch, .. }
+            | HandoverReady { epoch, .. }
+            | HandoffBegun { epoch, .. }
+            | HandoverAborted { epoch, .. }
+            | LiveMoveBegun { epoch, .. }
+            | MovesByRestart { epoch, .. }
+            | MemoryResumed { epoch, .. }
+            | MemoryLost { epoch, .. }
+            | HandoverBlocked { epoch, .. } => Some(*epoch),
+            _ => None,
+        }
+    }
+
     /// Returns the stable word for programs, in kebab case.
     pub fn kind(&self) -> &'static str {
         use Event::*;

@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::Event;
 use crate::model::container::OnQuorumLoss;
-use crate::model::ids::{MemberId, Name};
+use crate::model::ids::{Incarnation, MemberId, Name};
 use crate::names::{Ids, Names, Tell};
 
 /// Returns what an operator must do to end the wait.
@@ -19,6 +19,11 @@ fn list(ids: &[MemberId], names: &impl Names) -> String {
 impl Tell for Event {
     fn tell(&self, names: &impl Names, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         use Event::*;
+        let epoch = self.epoch().filter(|_| names.shows_epochs()).map(|epoch| format!(" {epoch}")).unwrap_or_default();
+        let with_incarnation = |name: &Name, incarnation: &Incarnation| match names.shows_epochs() {
+            true => format!("{name} (incarnation {})", incarnation.0),
+            false => name.to_string(),
+        };
         match self {
             MemberAdded { member, name } => write!(f, "member {name} (@{member}) added"),
             MemberRemoved { member, name } => write!(f, "member {name} (@{member}) removed"),
@@ -59,12 +64,13 @@ impl Tell for Event {
             Externals(event) => write!(f, "{event}"),
             Shutdown(event) => write!(f, "{event}"),
             NodeJoined { node, name, role } => write!(f, "{name} (@{node}) joined as {role}"),
+            NodeRegistered { name, .. } if !names.shows_epochs() => write!(f, "{name} is up"),
             NodeRegistered { name, incarnation, .. } => write!(f, "{name} is up, as incarnation {}", incarnation.0),
             NodeRoleChanged { name, role, .. } => write!(f, "{name} is now {role}"),
             NodeIntentChanged { name, intent, .. } => write!(f, "{name} is now {intent}"),
             NodeDrained { name, .. } => write!(f, "{name} is drained"),
             FencingBegun { name, incarnation, cause, .. } => {
-                write!(f, "{name} (incarnation {}) is being fenced: {cause}", incarnation.0)
+                write!(f, "{} is being fenced: {cause}", with_incarnation(name, incarnation))
             }
             NodeClassChanged { name, class, reason, .. } if class.lease_proves_end() => {
                 write!(f, "{name} is fencing class {class}: {reason}")
@@ -76,7 +82,7 @@ impl Tell for Event {
                 write!(f, "fencing of {name} needs an operator ({reason}): {}", confirm_down(name))
             }
             NodeFenced { name, incarnation, proof, .. } => {
-                write!(f, "{name} (incarnation {}) is fenced: {proof}", incarnation.0)
+                write!(f, "{} is fenced: {proof}", with_incarnation(name, incarnation))
             }
             NodeRemoved { name, .. } => write!(f, "{name} removed"),
             StorageLost { name, storage, fault, .. } => {
@@ -106,53 +112,53 @@ impl Tell for Event {
                 };
                 write!(f, "{name} {does} when its node loses contact with the majority, from its next start on")
             }
-            ContainerAssigned { name, node, epoch, trigger, .. } => {
-                write!(f, "{name} {epoch} assigned to {}: {}", names.node_name(*node), trigger.told(names))
+            ContainerAssigned { name, node, trigger, .. } => {
+                write!(f, "{name}{epoch} assigned to {}: {}", names.node_name(*node), trigger.told(names))
             }
             ContainerUnplaceable { name, reason, .. } => write!(f, "no node can take {name}: {reason}"),
-            ContainerDisplaced { name, from, epoch, .. } => {
-                write!(f, "{name} {epoch} displaced from {}", names.node_name(*from))
+            ContainerDisplaced { name, from, .. } => {
+                write!(f, "{name}{epoch} displaced from {}", names.node_name(*from))
             }
-            ContainerAwaitsReceipt { name, on, epoch, .. } => {
+            ContainerAwaitsReceipt { name, on, .. } => {
                 let on = names.node_name(*on);
-                write!(f, "{name} {epoch} may still run on {on}; waiting for proof that the machine is off")
+                write!(f, "{name}{epoch} may still run on {on}; waiting for proof that the machine is off")
             }
-            ContainerStarting { name, node, epoch, .. } => {
-                write!(f, "{name} {epoch} starting on {}", names.node_name(*node))
+            ContainerStarting { name, node, .. } => {
+                write!(f, "{name}{epoch} starting on {}", names.node_name(*node))
             }
-            ContainerRunning { name, node, epoch, .. } => {
-                write!(f, "{name} {epoch} running on {}", names.node_name(*node))
+            ContainerRunning { name, node, .. } => {
+                write!(f, "{name}{epoch} running on {}", names.node_name(*node))
             }
-            ContainerStopping { name, node, epoch, .. } => {
-                write!(f, "{name} {epoch} stopping on {}", names.node_name(*node))
+            ContainerStopping { name, node, .. } => {
+                write!(f, "{name}{epoch} stopping on {}", names.node_name(*node))
             }
-            ContainerClosed { name, node, epoch, end, .. } => {
-                write!(f, "{name} {epoch} closed on {}: {end}", names.node_name(*node))
+            ContainerClosed { name, node, end, .. } => {
+                write!(f, "{name}{epoch} closed on {}: {end}", names.node_name(*node))
             }
             ContainerHeld { name, reason, .. } => write!(f, "{name} held: {reason}"),
             ContainerDeleted { name, container, .. } => write!(f, "{name} ({container}) deleted"),
-            HandoverBegun { name, from, to, epoch, .. } => {
-                write!(f, "{name} {epoch} begins to move from {} to {}", names.node_name(*from), names.node_name(*to))
+            HandoverBegun { name, from, to, .. } => {
+                write!(f, "{name}{epoch} begins to move from {} to {}", names.node_name(*from), names.node_name(*to))
             }
-            HandoverReady { name, to, epoch, .. } => {
-                write!(f, "{name} {epoch} can move: {} is ready for it", names.node_name(*to))
+            HandoverReady { name, to, .. } => {
+                write!(f, "{name}{epoch} can move: {} is ready for it", names.node_name(*to))
             }
-            HandoffBegun { name, from, epoch, .. } => {
-                write!(f, "{name} {epoch} is leaving {} now", names.node_name(*from))
+            HandoffBegun { name, from, .. } => {
+                write!(f, "{name}{epoch} is leaving {} now", names.node_name(*from))
             }
-            HandoverAborted { name, epoch, reason, .. } => write!(f, "the move of {name} {epoch} is aborted: {reason}"),
-            LiveMoveBegun { name, epoch, to, pause, .. } => {
-                write!(f, "{name} {epoch} moves live to {}, with a pause of about {pause}", names.node_name(*to))
+            HandoverAborted { name, reason, .. } => write!(f, "the move of {name}{epoch} is aborted: {reason}"),
+            LiveMoveBegun { name, to, pause, .. } => {
+                write!(f, "{name}{epoch} migrates live to {}, with a pause of about {pause}", names.node_name(*to))
             }
-            MovesByRestart { name, epoch, reason, .. } => write!(f, "{name} {epoch} moves by restart: {reason}"),
-            MemoryResumed { name, node, epoch, .. } => {
-                write!(f, "{name} {epoch} goes on with its memory on {}", names.node_name(*node))
+            MovesByRestart { name, reason, .. } => write!(f, "{name}{epoch} moves by restart: {reason}"),
+            MemoryResumed { name, node, .. } => {
+                write!(f, "{name}{epoch} goes on with its memory on {}", names.node_name(*node))
             }
-            MemoryLost { name, epoch, reason, .. } => {
-                write!(f, "{name} {epoch} has lost its memory in a live move and starts anew: {reason}")
+            MemoryLost { name, reason, .. } => {
+                write!(f, "{name}{epoch} has lost its memory in a live migration and restarts: {reason}")
             }
-            HandoverBlocked { name, on, epoch, .. } => {
-                write!(f, "the move of {name} {epoch} is stuck: {} does not stop it", names.node_name(*on))
+            HandoverBlocked { name, on, .. } => {
+                write!(f, "the move of {name}{epoch} is stuck: {} does not stop it", names.node_name(*on))
             }
             TemplateRegistered { name, version } if version.is_empty() => write!(f, "template {name} registered"),
             TemplateRegistered { name, version } => write!(f, "template {name} {version} registered"),
@@ -191,15 +197,19 @@ impl Tell for Event {
                 )
             }
             ContainerUnready { name, node, fault, .. } => {
-                write!(f, "probes of {name} on {} fail: {fault}", names.node_name(*node))
+                write!(f, "health checks of {name} on {} fail: {fault}", names.node_name(*node))
             }
-            ContainerReady { name, node, .. } => write!(f, "probes of {name} on {} pass", names.node_name(*node)),
+            ContainerReady { name, node, .. } => {
+                write!(f, "health checks of {name} on {} pass", names.node_name(*node))
+            }
             ContainerOnHold { name, reason, .. } => {
                 write!(f, "{name} is on hold and is not started again after a failure: {reason}")
             }
             ContainerUnheld { name, .. } => write!(f, "{name} is no longer held"),
-            ContainerHealthChanged { name, probes, .. } if probes.is_empty() => write!(f, "{name} has no probes"),
-            ContainerHealthChanged { name, probes, .. } => write!(f, "{name} has new probes: {probes}"),
+            ContainerHealthChanged { name, probes, .. } if probes.is_empty() => {
+                write!(f, "{name} has no health checks")
+            }
+            ContainerHealthChanged { name, probes, .. } => write!(f, "{name} has new health checks: {probes}"),
             JobBegun { name, job, .. } => write!(f, "{name}: {} has been ordered", job.told(names)),
             JobDone { name, job, bytes: 0, .. } => write!(f, "{name}: {} is done", job.told(names)),
             JobDone { name, job, bytes, .. } => {

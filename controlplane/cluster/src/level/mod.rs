@@ -33,7 +33,7 @@ pub const RECOVERY: u32 = 3;
 /// System containers on nodes: nodes report what they find; application templates are laid over that of an OS.
 pub const SYSTEM: u32 = 4;
 /// Containers have published ports, users of their own, disk weights, and file systems with a size. Networks
-/// name name servers, members have several addresses. Agents report their level.
+/// name DNS servers, members have several addresses. Agents report their level.
 pub const PORTS_AND_USERS: u32 = 5;
 /// A network that is lost on one node moves what needs it, as a storage does. Agents report networks that have been away for long.
 pub const NETWORK_LOSS: u32 = 6;
@@ -68,11 +68,11 @@ pub const BALANCE: u32 = 11;
 pub const DISKS: u32 = 12;
 /// Networks may be strict. Nodes report their addresses, which systems may not claim.
 pub const FILTERS: u32 = 12;
-/// Containers with users of their own move live. Live moves can be rehearsed, and a container can limit its pause.
+/// Containers with users of their own move live. Live migrations can be rehearsed, and a container can limit its pause.
 pub const REHEARSALS: u32 = 12;
 
 /// Nodes report whether storages refuse late writes, what starts wait for, and which file systems they have repaired. A
-/// container that is being resumed after a live move can leave a node that has lost its storage. Agents report their version.
+/// container that is being resumed after a live migration can leave a node that has lost its storage. Agents report their version.
 pub const LATE_WRITES: u32 = 13;
 /// The state names the level whose rules `apply` follows: see [`State::has_level`]. Containers return to a node that comes
 /// back, requests have fingerprints, and refusals are hashed by their code.
@@ -89,7 +89,7 @@ pub const NOTIFICATIONS: u32 = 14;
 pub const PAUSES: u32 = 15;
 /// The cluster repairs placement and evens out load.
 pub const REBALANCE: u32 = 15;
-/// Live moves copy memory while the container runs.
+/// Live migrations copy memory while the container runs.
 pub const PRE_COPY: u32 = 15;
 /// The cluster updates its nodes, one after another.
 pub const UPDATES: u32 = 15;
@@ -118,7 +118,7 @@ pub const DISK_FAULTS: u32 = 16;
 /// Containers are rescued, protected and undeleted, and have a user and a stop signal. OOM kills and calls are recorded.
 pub const REPAIRS: u32 = 16;
 /// Leases of DHCP are stored. Interfaces have names, several addresses and gateways of their own. Networks may be a /32,
-/// have a gateway outside, and change their name servers. Nodes report interfaces that are down.
+/// have a gateway outside, and change their DNS servers. Nodes report interfaces that are down.
 pub const MOVING_IN: u32 = 16;
 /// The highest level that this build reads.
 pub const NEWEST: u32 = 16;

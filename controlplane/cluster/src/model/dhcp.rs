@@ -85,7 +85,7 @@ impl DhcpGrant {
         DhcpGrant { address, server, next_hop: None, renew_after, rebind_after, length, names, routing }
     }
 
-    /// Returns the network's name servers, or those of the lease if it has none, and the search domains of both.
+    /// Returns the network's DNS servers, or those of the lease if it has none, and the search domains of both.
     pub fn names_with(&self, network: &NameService) -> NameService {
         let more = self.names.search.split_whitespace().filter(|domain| **domain != *network.search);
         let search: Vec<&str> = network.search.split_whitespace().chain(more).collect();

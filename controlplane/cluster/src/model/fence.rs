@@ -130,7 +130,7 @@ impl fmt::Display for Proof {
                 write!(f, "lease over at {} voters, waited {waited}", voters.len())
             }
             Proof::Confirmed { method, evidence } => write!(f, "{method} confirmed: {evidence}"),
-            Proof::Operator { reason } => write!(f, "operator's word: {reason}"),
+            Proof::Operator { reason } => write!(f, "confirmed by an operator: {reason}"),
             Proof::Left => f.write_str("left gracefully"),
             Proof::Guard => f.write_str("ended by its guard"),
             Proof::Empty => f.write_str("same boot, shown empty"),

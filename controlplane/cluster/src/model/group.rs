@@ -1,5 +1,5 @@
 //! Resource groups: containers that run on one node, start in order and move as one. Containers name their group, so a
-//! group has no list of members. See docs/guides/placement.md.
+//! group has no list of members. See docs/guides/groups.md.
 
 use std::sync::Arc;
 

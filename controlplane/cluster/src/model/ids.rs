@@ -32,7 +32,7 @@ numbers! {
     MemberId "m"
     /// A container. Allocated by the state, unique for ever.
     ContainerId "c"
-    /// A balanced service. Drawn from the numbers of containers, so that hardware addresses stay unique.
+    /// A balanced service. Drawn from the numbers of containers, so that MAC addresses stay unique.
     ServiceId "s"
     /// A shared disk. Drawn from the numbers of containers, and never used again.
     DiskId "d"

@@ -1,4 +1,4 @@
-//! Work on the private area of a stopped container: taking, restoring and removing snapshots, copies and archives. A
+//! Work on the volume of a stopped container: taking, restoring and removing snapshots, copies and archives. A
 //! container with a job cannot be started. The node that gets the order copies the files.
 
 use std::fmt;
@@ -15,7 +15,7 @@ use crate::names::{Ids, Names, Tell};
 /// Maximum number of snapshots of a container. Each is part of the replicated state and takes room on the storage.
 pub const SNAPSHOTS_MAX: usize = 64;
 
-/// A copy of a private area, beside it on the same storage. It never changes.
+/// A copy of a volume, beside it on the same storage. It never changes.
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct Snapshot {
     /// Unique among those of its container.

@@ -1,4 +1,4 @@
-//! Live moves: a container changes its node with its memory and its open connections. The phases are those of every
+//! Live migrations: a container changes its node with its memory and its open connections. The phases are those of every
 //! handover (`Order`); this module holds what a live one needs beside them.
 
 use std::collections::BTreeMap;
@@ -31,15 +31,15 @@ pub enum Moves {
 pub enum MoveMethod {
     Live,
     Restart,
-    /// A live move up to the kill. The container then runs on at its source.
+    /// A live migration up to the kill. The container then runs on at its source.
     Rehearsal,
 }
 
-/// The part of an assignment that concerns live moves.
+/// The part of an assignment that concerns live migrations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct Live {
     pub stage: LiveStage,
-    /// The last live move that failed since the container was started or last arrived.
+    /// The last live migration that failed since the container was started or last arrived.
     pub failed_migration: Option<FailedMigration>,
     /// The stage is `Leaving`, and the container is to run on once the target has its memory.
     #[added(220)]
@@ -131,7 +131,7 @@ impl fmt::Debug for Receiver {
     }
 }
 
-/// A live move that failed while the container ran on.
+/// A live migration that failed while the container ran on.
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct FailedMigration {
     pub at: WallTime,
@@ -151,7 +151,7 @@ impl FailedMigration {
     }
 }
 
-/// A node's part in a live move, as its agent is told.
+/// A node's part in a live migration, as its agent is told.
 #[derive(Clone, Debug, PartialEq, Eq, StableHash)]
 pub enum LiveOrder {
     /// Get ready to take the memory.

@@ -36,7 +36,7 @@ impl Machine {
     }
 }
 
-/// Which hierarchies of control groups there are.
+/// Which hierarchies of cgroups there are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, StableHash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CgroupMode {

@@ -16,7 +16,7 @@ use crate::level::Level;
 
 /// Resolvers read no more than three.
 pub const NAME_SERVERS_MAX: usize = 3;
-/// Maximum number of networks of a container: as many as its hardware addresses can distinguish.
+/// Maximum number of networks of a container: as many as its MAC addresses can distinguish.
 pub const ATTACHMENTS_MAX: usize = 16;
 
 /// A subnet that is the same on all nodes.
@@ -93,7 +93,7 @@ pub fn vlan_bridge(trunk: &Arc<str>, vlan: u16) -> Arc<str> {
     if vlan == 0 { Arc::clone(trunk) } else { format!("{trunk}v{vlan}").into() }
 }
 
-/// The name servers of the containers.
+/// The DNS servers of the containers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct NameService {
     /// In the order in which they are asked, at most [`NAME_SERVERS_MAX`]; empty for those of the node.
@@ -155,7 +155,7 @@ pub struct Subnet {
     prefix: u8,
 }
 
-/// Hardware address of one interface of a container. Unique, and the same on every node.
+/// MAC address of one interface of a container. Unique, and the same on every node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, StableHash, Serialize, Deserialize)]
 pub struct HardwareAddress(pub [u8; 6]);
 
@@ -297,7 +297,7 @@ impl Pool {
 }
 
 impl HardwareAddress {
-    /// Returns the hardware address of a container's interface at `place` among its networks. Locally administered. The
+    /// Returns the MAC address of a container's interface at `place` among its networks. Locally administered. The
     /// second byte comes from the cluster, so that two clusters on one wire rarely collide. Containers whose ids differ
     /// by 2²⁸ would.
     pub fn of(cluster: ClusterId, container: ContainerId, place: usize) -> HardwareAddress {
@@ -306,7 +306,7 @@ impl HardwareAddress {
         HardwareAddress([0x02, (cluster.0 >> 120) as u8, a, b, c, d])
     }
 
-    /// Returns the hardware address of a service's address at `place`. No container has the number of a service.
+    /// Returns the MAC address of a service's address at `place`. No container has the number of a service.
     pub fn of_service(cluster: ClusterId, service: ServiceId, place: usize) -> HardwareAddress {
         HardwareAddress::of(cluster, ContainerId(service.0), place)
     }

@@ -231,7 +231,7 @@ pub struct NfsMount {
     pub is_soft: bool,
 }
 
-/// How private areas are made from templates there: the best way that the file system allows.
+/// How volumes are made from templates there: the best way that the file system allows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, StableHash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AreaMethod {

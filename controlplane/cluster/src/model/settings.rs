@@ -57,7 +57,7 @@ macro_rules! plain_settings {
             /// Number of nodes whose loss there must be room for; changes that would use up the room are refused (see `cluster capacity`)
             tolerated_losses: u32 = 0; since CAPACITY; hashes (38_u8, tolerated_losses);
                 stored tolerated_losses, tolerated_losses; api tolerated_losses;
-                flag "tolerate", "room is kept for the loss of", Unit::Count { name: "NODES", of: "node", from: 0, to: 2 };
+                flag "tolerate", "capacity is kept for the loss of", Unit::Count { name: "NODES", of: "node", from: 0, to: 2 };
             /// Memory of a new container that does not set it
             container_memory_bytes: u64 = 512 << 20; since DEFAULTS; hashes (39_u8, container_memory_bytes);
                 stored container_memory_bytes, container_memory_bytes; api container_memory_bytes;
@@ -73,12 +73,12 @@ macro_rules! plain_settings {
             /// Longest time to save and send a container's memory; after it the container runs on where it was
             pause_max: Span = Span::seconds(10); since MIGRATION; hashes (141_u8, pause_max);
                 stored pause_max_ns, pause_max_ns; api pause_max_ms;
-                flag "pause-max", "longest pause of a live move", Unit::Time;
+                flag "pause-max", "longest pause of a live migration", Unit::Time;
             /// Time after which a node without a majority kills its paused containers
             kill_paused_after: Span = Span::seconds(15 * 60); since PAUSES; hashes (242_u8, kill_paused_after);
                 stored kill_paused_after_ns, kill_paused_after_ns; api kill_paused_after_ms;
                 flag "kill-paused-after", "paused containers are killed after", Unit::Time;
-            /// Number of live moves an hour with which the cluster rebalances itself; 0 turns that off
+            /// Number of live migrations an hour with which the cluster rebalances itself; 0 turns that off
             rebalance_moves: u32 = 0; since REBALANCE; hashes (243_u8, rebalance_moves);
                 stored rebalance_moves, rebalance_moves; api rebalance_moves;
                 flag "rebalance-moves", "automatic rebalancing, each hour at most", Unit::Count { name: "COUNT", of: "move", from: 0, to: 60 };

@@ -1,4 +1,4 @@
-//! Storages for private areas.
+//! Storages for volumes.
 
 use std::sync::Arc;
 
@@ -97,7 +97,7 @@ pub enum StorageKind {
     Directory { path: Arc<str> },
     /// A folder on each node's own disk, at the same absolute path. Its data is on one node only.
     Local { path: Arc<str> },
-    /// A shared file system at the same absolute path on every node. Each private area is a file system of its own, in
+    /// A shared file system at the same absolute path on every node. Each volume is a file system of its own, in
     /// one file.
     Loop {
         path: Arc<str>,

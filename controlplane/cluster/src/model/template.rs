@@ -79,7 +79,7 @@ pub struct TemplateDefaults {
     /// Argument vector; empty for the template's init.
     pub command: Arc<[Box<str>]>,
     pub environment: Arc<BTreeMap<String, String>>,
-    /// Working directory of the first program; empty for the private area.
+    /// Working directory of the first program; empty for the volume.
     pub working_dir: Arc<str>,
     /// The user and the stop signal that new containers get.
     #[added(4)]

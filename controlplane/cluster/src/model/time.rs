@@ -84,12 +84,35 @@ impl Mul<u64> for Span {
     }
 }
 
+/// Writes `250 ms`, `3.25 s`, `15.2 s`, `20 min` or `1 h 30 min`.
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.as_millis() {
-            millis if millis >= 10_000 => write!(f, "{}.{} s", millis / 1_000, millis % 1_000 / 100),
-            millis if millis >= 1_000 => write!(f, "{}.{:02} s", millis / 1_000, millis % 1_000 / 10),
-            millis => write!(f, "{millis} ms"),
+            millis @ ..1_000 => write!(f, "{millis} ms"),
+            millis @ ..10_000 => write!(f, "{} s", (millis / 10) as f64 / 100.0),
+            millis @ ..60_000 => write!(f, "{} s", (millis / 100) as f64 / 10.0),
+            millis => {
+                let seconds = millis / 1_000;
+                let parts = [
+                    (seconds / 86_400, "d"),
+                    (seconds / 3_600 % 24, "h"),
+                    (seconds / 60 % 60, "min"),
+                    (seconds % 60, "s"),
+                ];
+                let parts = parts.iter().filter(|(count, _)| *count > 0).map(|(count, unit)| format!("{count} {unit}"));
+                f.write_str(&parts.collect::<Vec<_>>().join(" "))
+            }
+        }
+    }
+}
+
+impl Span {
+    /// Returns the form for texts that `apply` stores. They are part of the state hash, so it never changes.
+    pub(crate) fn stored(self) -> String {
+        match self.as_millis() {
+            millis if millis >= 10_000 => format!("{}.{} s", millis / 1_000, millis % 1_000 / 100),
+            millis if millis >= 1_000 => format!("{}.{:02} s", millis / 1_000, millis % 1_000 / 10),
+            millis => format!("{millis} ms"),
         }
     }
 }
@@ -105,5 +128,26 @@ impl Add<Span> for WallTime {
     type Output = WallTime;
     fn add(self, span: Span) -> WallTime {
         WallTime(self.0.saturating_add(span.as_millis()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_shown_in_fitting_units_and_stored_in_seconds() {
+        for (millis, shown, stored) in [
+            (250, "250 ms", "250 ms"),
+            (3_000, "3 s", "3.00 s"),
+            (3_259, "3.25 s", "3.25 s"),
+            (59_999, "59.9 s", "59.9 s"),
+            (90_000, "1 min 30 s", "90.0 s"),
+            (1_200_000, "20 min", "1200.0 s"),
+            (90_000_000, "1 d 1 h", "90000.0 s"),
+        ] {
+            assert_eq!(Span::millis(millis).to_string(), shown);
+            assert_eq!(Span::millis(millis).stored(), stored);
+        }
     }
 }

@@ -45,7 +45,7 @@ impl RejectionCount {
 }
 
 fn words(reason: &Rejection) -> String {
-    plain_words(&reason.to_string()).into_owned()
+    plain_words(&reason.to_string())
 }
 
 /// Whether two nodes that this rule refuses can get different texts.

@@ -150,7 +150,7 @@ pub enum Rejection {
         storage: Name,
         fault: Arc<str>,
     },
-    /// The storage is local, and its private area is on another node.
+    /// The storage is local, and its volume is on another node.
     AreaElsewhere {
         storage: Name,
         home: NodeId,
@@ -291,7 +291,7 @@ impl fmt::Display for Rejection {
                 write!(
                     f,
                     "could not start there: {reason}; tried again every {} if no other node may",
-                    StartFailure::ALONE_FOR
+                    StartFailure::ALONE_FOR.stored()
                 )
             }
             Rejection::NetworkMissing { network, fault } => {

@@ -170,10 +170,19 @@ impl Unplaceable {
 
     /// Returns one line: each reason with its count.
     pub fn summary(&self) -> String {
+        self.summarize(|reason| crate::apply::plain_words(&reason.to_string()))
+    }
+
+    /// The same in the words that `apply` stores.
+    pub(crate) fn stored_summary(&self) -> String {
+        self.summarize(Rejection::to_string)
+    }
+
+    fn summarize(&self, text: impl Fn(&Rejection) -> String) -> String {
         if self.rejections.is_empty() {
             return "there is no other node".to_owned();
         }
-        let each = |count: &RejectionCount| format!("{}: {}", nodes(count.nodes), count.reason);
+        let each = |count: &RejectionCount| format!("{}: {}", nodes(count.nodes), text(&count.reason));
         self.rejections.iter().map(each).collect::<Vec<_>>().join("; ")
     }
 }

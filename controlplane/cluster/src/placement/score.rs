@@ -98,8 +98,8 @@ impl Score {
     fn shared_with(&self) -> String {
         match (self.same_node, self.same_domain) {
             (0, 0) => String::new(),
-            (0, near) => format!("{near} it is kept apart from in the same failure domain, "),
-            (here, _) => format!("{here} it is kept apart from there, "),
+            (0, near) => format!("{near} of its anti-affinity groups in the same failure domain, "),
+            (here, _) => format!("{here} of its anti-affinity groups there, "),
         }
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use planted::planted;
 
 use super::{Draft, Observed, failed_nodes, groups, siblings};
+use crate::apply::plain_words;
 use crate::command::{Command, WorkCommand};
 use crate::event::confirm_down;
 use crate::model::container::{Class, Container, Desired, Order, StartFailure};
@@ -177,14 +178,15 @@ fn permit(container: &Container, method: &Method, from: &Node) -> Result<(), Obs
         Method::Live { .. } => Ok(()),
         Method::Restart { .. } if drain.is_some_and(|it| it.has_come_to(AtDeadline::Restart)) => Ok(()),
         Method::Restart { reason } if container.failure_history().hold.is_some() && !is_shutdown(from) => Err((
-            format!("it is on hold, and would be restarted: {reason}"),
+            format!("it is on hold, and would be restarted: {}", plain_words(&reason)),
             format!("`quoratectl container unhold {}`, or {}", container.spec.name, by_hand("")),
         )),
-        Method::Restart { reason } if moves == Moves::LiveOnly => {
-            Err((format!("it is defined to move only live, and cannot: {reason}"), by_hand(" --restart")))
-        }
+        Method::Restart { reason } if moves == Moves::LiveOnly => Err((
+            format!("it is defined to move only live, and cannot: {}", plain_words(&reason)),
+            by_hand(" --restart"),
+        )),
         Method::Restart { reason } if drain.is_some_and(|it| it.options.live_only) => Err((
-            format!("the drain moves only live, and it would be restarted: {reason}"),
+            format!("the drain moves only live, and it would be restarted: {}", plain_words(&reason)),
             format!("`quoratectl node drain {}` without `--live-only`", from.name),
         )),
         Method::Restart { .. } => Ok(()),
@@ -265,7 +267,7 @@ fn stuck(state: &State, container: &Container) -> Option<Obstacle> {
         Order::Job if container.is_in_rescue() => {
             ("a rescue has its files open", format!("`quoratectl container stop {}` ends that", container.spec.name))
         }
-        Order::Job => ("there is work on its private area, which will end by itself", String::new()),
+        Order::Job => ("a job works on its volume, and will end by itself", String::new()),
         Order::Run | Order::Prepare { .. } => return move_obstacle(state, container),
         _ => return None,
     };

@@ -422,7 +422,7 @@ mod tests {
         story.run(ContainerSpec { possible_owners: [N2].into(), ..sized("far", 1) });
         for (spec, says) in [
             (member("db", 3, "web"), "db after web after db"),
-            (ContainerSpec { apart, ..member("two", 1, "") }, "strictly apart"),
+            (ContainerSpec { apart, ..member("two", 1, "") }, "in the strict anti-affinity group x"),
             (ContainerSpec { possible_owners: [N3].into(), ..member("two", 1, "") }, "no node is allowed"),
             (ContainerSpec { on_quorum_loss: OnQuorumLoss::Keep, ..member("two", 1, "") }, "on_quorum_loss"),
             (member("far", 1, ""), "far runs on node-2"),
@@ -700,7 +700,7 @@ mod tests {
         for number in 1..GROUPS_MAX {
             story.state.put_group(Group::new(name(&format!("g-{number}")), Arc::default()));
         }
-        assert!(story.refused(add(0)).to_string().contains("the most there can be"));
+        assert!(story.refused(add(0)).to_string().contains("which is the limit"));
     }
 
     #[test]

@@ -173,7 +173,7 @@ fn loss(draft: &Draft, mirror: &Mirror, copy: &MirrorCopy) -> Option<String> {
         Some(_)
             if mirror.work.sync == SyncStage::Queued && !volumes::space::has_room_for_sync(state, mirror, node.id) =>
         {
-            "had no room for it"
+            "had no space for it"
         }
         Some(_) => return None,
     };

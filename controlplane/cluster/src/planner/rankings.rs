@@ -47,7 +47,7 @@ struct Shape {
     ports: Vec<PortForward>,
     /// For each address, whether it is IPv4. A node may forward ports of one family only.
     families: Vec<bool>,
-    /// The only node with its private area, if the storage is local.
+    /// The only node with its volume, if the storage is local.
     bound_to: Option<NodeId>,
     cpu_millis: u64,
     memory_bytes: u64,

@@ -207,7 +207,7 @@ fn those_of_a_group_go_to_different_nodes_and_share_one_where_there_are_no_more(
     assert_eq!(places, [N1, N2, N1], "a standby node is for when no active one fits");
     let decision = story.state.decision(story.container(all[2]).decision.unwrap()).unwrap();
     assert!(
-        decision.candidates[0].1.to_string().contains("1 it is kept apart from there"),
+        decision.candidates[0].1.to_string().contains("1 of its anti-affinity groups there"),
         "{}",
         decision.candidates[0].1
     );

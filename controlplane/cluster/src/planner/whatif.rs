@@ -351,9 +351,11 @@ impl Comparison<'_> {
         let alone = self.before.container(container.id).filter(|it| self.before.shared_group_of(it).is_none());
         let changes_node = alone.filter(|_| method == Method::Restart && from != to);
         let way = changes_node.map(|it| moves::method(self.before, it, to));
-        if let Some(moves::Method::Restart { reason }) = &way {
-            notes.push(&**reason);
-        }
+        let why_not_live = match &way {
+            Some(moves::Method::Restart { reason }) => Some(crate::apply::plain_words(reason)),
+            _ => None,
+        };
+        notes.extend(why_not_live.as_deref());
         let one_copy =
             to.filter(|_| from.is_some() && from != to).and_then(|to| time_on_one_copy(self.before, container, to));
         notes.extend(one_copy.as_deref());
@@ -453,7 +455,9 @@ Some(Command::Unhold { container }) => {
                 notes.extend(waits.map(|it| format!("{} does not move at once: {}", it.container, it.text)));
                 let then = match options.at_deadline {
                     AtDeadline::Pause => "the drain is paused",
-                    AtDeadline::Restart => "those that cannot move live, or are on hold, are restarted on other nodes",
+                    AtDeadline::Restart => {
+                        "those that cannot migrate live, or are on hold, are restarted on other nodes"
+                    }
                     AtDeadline::Stop => "those that are left are stopped, and start on other nodes if one takes them",
                 };
                 let deadline = options.within.filter(|_| self.after.state.claim_count(*node) > 0);
@@ -487,7 +491,10 @@ fn stays_down(state: &State, container: &Container) -> Option<Blocker> {
     let name = &container.spec.name;
     let members = state.group_of(container).map(|group| Members::of(state, group, state.clock()));
     let (text, remedy) = match reason {
-        Unplaced::Held { .. } => (reason.told(state).to_string(), format!("`quoratectl container unhold {name}`")),
+        Unplaced::Held { .. } => (
+            crate::apply::plain_words(&reason.told(state).to_string()),
+            format!("`quoratectl container unhold {name}`"),
+        ),
         _ if !container.wants_place() => (
             "its class or priority lets no failure start it elsewhere".to_owned(),
             format!("`quoratectl container start {name}`"),

@@ -80,7 +80,7 @@ pub fn explain(state: &State, service: &Service, container: &Container) -> Strin
     let backend_status = backend_status(state, service, container);
     let Some((place, backend)) = service.table.backend(container.id, container.epoch) else {
         return match backend_status {
-            BackendStatus::Ready => "ready, but other members get the connections".to_owned(),
+            BackendStatus::Ready => "ready, but other backends get the connections".to_owned(),
             backend_status => backend_status.to_string(),
         };
     };

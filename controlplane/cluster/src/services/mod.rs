@@ -130,9 +130,9 @@ impl Tell for ServiceEvent {
             }
             ServiceEvent::MemberChanged { name, part: Some(MemberOf { weight, rank, out, .. }), .. } => {
                 let out = if *out { ", drained" } else { "" };
-                write!(f, "has member {name} with weight {weight}, rank {rank}{out}")
+                write!(f, "has backend {name} with weight {weight}, rank {rank}{out}")
             }
-            ServiceEvent::MemberChanged { name, part: None, .. } => write!(f, "no longer has member {name}"),
+            ServiceEvent::MemberChanged { name, part: None, .. } => write!(f, "no longer has backend {name}"),
             ServiceEvent::MemberIn { name, .. } => write!(f, "sends new connections to {name}"),
             ServiceEvent::MemberOut { name, reason, .. } => write!(f, "sends no new connections to {name}: {reason}"),
         }

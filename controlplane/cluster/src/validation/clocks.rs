@@ -170,7 +170,7 @@ mod tests {
     fn clocks_that_agree_are_good() {
         let [offset, rate, trip] = judged(Span::millis(1), 20, 0);
         assert_eq!(offset, (Verdict::Ok, "the same as m1, within 1 ms".to_owned()));
-        assert_eq!(rate, (Verdict::Ok, "0.0020 % faster than m1 over 8.00 s, ± 0.0125 %".to_owned()));
+        assert_eq!(rate, (Verdict::Ok, "0.0020 % faster than m1 over 8 s, ± 0.0125 %".to_owned()));
         assert_eq!(trip, (Verdict::Ok, "1.00 ms, the longest of 11".to_owned()));
     }
 
@@ -189,7 +189,7 @@ mod tests {
     #[test]
     fn wall_clocks_only_warn() {
         let [offset, ..] = judged(Span::millis(1), 0, -3_600_000);
-        assert_eq!(offset, (Verdict::Warn, "3600.0 s behind m1".to_owned()));
+        assert_eq!(offset, (Verdict::Warn, "1 h behind m1".to_owned()));
     }
 
     #[test]

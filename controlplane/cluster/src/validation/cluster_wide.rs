@@ -92,7 +92,7 @@ pub fn spare_room(capacity: &Capacity) -> Check {
                 "let another node run it, or give it `--class none`; `quoratectl cluster capacity` shows each node";
             check.bad(Verdict::Warn, format!("if {node} is lost, {why}"), remedy)
         }
-        (None, _) => check.good("there is room whichever node is lost"),
+        (None, _) => check.good("there is capacity whichever node is lost"),
     }
 }
 

@@ -10,7 +10,7 @@ const ROUND_TRIP: Limits = Limits { warn: Span::millis(50), fail: Span::millis(2
 const SYNC: Limits = Limits { warn: Span::millis(10), fail: Span::millis(150) };
 /// Containers notice a storage that needs longer for one block.
 const STORAGE_SLOW: Span = Span::millis(100);
-/// The first kernel that ends a control group as a whole.
+/// The first kernel that ends a cgroup as a whole.
 const KERNEL_MIN: (u32, u32) = (5, 14);
 
 /// Returns a check that was not made, and why. `remedy` may be empty.
@@ -52,7 +52,7 @@ pub fn absent_node(subject: &str, is: &str) -> Check {
 pub fn storage(subject: &str, found: Result<Span, &str>) -> Check {
     let check = Check::new("storage", subject, format!("works; warns above {STORAGE_SLOW}"));
     match found {
-        Err(fault) => check.bad(Verdict::Fail, fault, "mend the storage on this node, or remove it from the cluster"),
+        Err(fault) => check.bad(Verdict::Fail, fault, "repair the storage on this node, or remove it from the cluster"),
         Ok(took) if took > STORAGE_SLOW => {
             check.bad(Verdict::Warn, format!("written in {took}"), "look for load on the file server, or its network")
         }
@@ -69,7 +69,7 @@ pub fn node_class(subject: &str, facts: &NodeFacts) -> Check {
         false => check.bad(
             Verdict::Warn,
             format!("{}: {}", facts.class, facts.class_reason),
-            "if this node is lost, a person has to confirm that it is off; mend what is named, or set up a power switch",
+            "if this node is lost, a person has to confirm that it is off; repair what is named, or set up a power switch",
         ),
     }
 }
@@ -99,7 +99,7 @@ pub fn lxcfs(subject: &str, is_installed: bool) -> Check {
 
 /// Judges the kernel of a machine that will be a node. `release` is that of `uname`.
 pub fn kernel(subject: &str, release: &str, has_cgroup2: bool) -> Check {
-    let check = Check::new("kernel", subject, "Linux 5.14 with control groups version 2");
+    let check = Check::new("kernel", subject, "Linux 5.14 with cgroup v2");
     let mut numbers = release.split(['.', '-']).map_while(|part| part.parse::<u32>().ok());
     let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
     let consequence = "containers of this node may not end for certain: if it is lost, a person has to confirm it";
@@ -108,7 +108,7 @@ pub fn kernel(subject: &str, release: &str, has_cgroup2: bool) -> Check {
         (false, _) => check.bad(Verdict::Warn, format!("{release} is too old"), format!("upgrade it; {consequence}")),
         (true, false) => check.bad(
             Verdict::Warn,
-            format!("{release} without control groups version 2"),
+            format!("{release} without cgroup v2"),
             format!("boot with `systemd.unified_cgroup_hierarchy=1`; {consequence}"),
         ),
     }
@@ -158,7 +158,7 @@ pub fn port(subject: &str, port: u16, fault: Option<&str>) -> Check {
     }
 }
 
-/// Judges the own addresses of a node: each conflict is an address and the hardware address of the other machine.
+/// Judges the own addresses of a node: each conflict is an address and the MAC address of the other machine.
 pub fn address_conflict(subject: &str, conflicts: &[(String, String)]) -> Check {
     let check = Check::new("address", subject, "used by one machine");
     if conflicts.is_empty() {

@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn short_times_keep_their_digits() {
         let shown = [310, 9_999, 12_345, 1_200_000].map(|micros| precise(Span(micros * 1_000)));
-        assert_eq!(shown, ["0.31 ms", "9.99 ms", "12 ms", "1.20 s"]);
+        assert_eq!(shown, ["0.31 ms", "9.99 ms", "12 ms", "1.2 s"]);
     }
 
     #[test]

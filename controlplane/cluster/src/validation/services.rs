@@ -15,7 +15,7 @@ pub fn services(state: &State) -> Vec<Check> {
 
 fn judge(state: &State, service: &Service) -> Check {
     let name = &service.name;
-    let check = Check::new("service", name.as_str(), "ready members on 2 nodes");
+    let check = Check::new("service", name.as_str(), "ready backends on 2 nodes");
     let show = format!("`quoratectl service show {name}` says why");
     for (place, address) in service.addresses.iter().enumerate() {
         if service.director_finding(place).is_none_or(|found| found.fault.is_some()) {
@@ -27,10 +27,10 @@ fn judge(state: &State, service: &Service) -> Check {
     let apart = nodes.iter().collect::<BTreeSet<_>>().len();
     let able = |place| state.nodes().filter(|node| may_direct(state, service, place, node)).count();
     match (apart, (0..service.addresses.len()).find(|place| able(*place) < 2)) {
-        (0, _) => check.bad(Verdict::Warn, "no member is ready", show),
+        (0, _) => check.bad(Verdict::Warn, "no backend is ready", show),
         (1, _) => {
-            let remedy = format!("run a member on another node; `--apart {name}` keeps members on different nodes");
-            check.bad(Verdict::Warn, "all ready members are on one node", remedy)
+            let remedy = format!("run a backend on another node; `--apart {name}` keeps backends on different nodes");
+            check.bad(Verdict::Warn, "all ready backends are on one node", remedy)
         }
         (_, Some(place)) => {
             let remedy = format!("give another node network {}", service.spec.addresses[place].network);

@@ -36,11 +36,11 @@ fn disks(state: &State, storage: &Storage) -> Vec<Check> {
         let (measured, remedy) = text.split_once("; ").unwrap_or((text, ""));
         check.bad(Verdict::Warn, measured, remedy)
     };
-    let room = Check::new("disk-room", name, "room for every volume at its full size");
+    let room = Check::new("disk-room", name, "space for every volume at its full size");
     let room = match (full.first(), volumes::space::overcommit(state, storage)) {
         (Some(alarm), _) => warn(room, &alarm.text),
         (None, Some(found)) => {
-            room.bad(Verdict::Warn, format!("it is overcommitted: {found}"), "watch its free room, or add some")
+            room.bad(Verdict::Warn, format!("it is overcommitted: {found}"), "watch its free space, or add some")
         }
         (None, None) => room.good("it is neither nearly full nor known to be overcommitted"),
     };
@@ -117,7 +117,7 @@ fn late_writes(storage: &str, result: LateWrites, nodes: &[&str], is_mixed: bool
             return check.good("no late writes: it is no network file system, so its nodes share one kernel");
         }
         LateWrites::Unknown => {
-            let measured = format!("not probed for late writes{from}");
+            let measured = format!("not tested for late writes{from}");
             return check.bad(Verdict::Skipped, measured, "upgrade all members and agents");
         }
         LateWrites::OwnDisk => ("it is a disk of that machine", "mount it by NFS there too"),

@@ -62,19 +62,19 @@ pub fn of_storage(state: &State, storage: &Storage) -> Vec<Alarm> {
     };
     if findings().any(|(_, found)| found.is_pool_full()) {
         let text = format!(
-            "the Ceph pool of storage {name} is full, and its containers wait; add room or raise its quota, or free \
+            "the Ceph pool of storage {name} is full, and its containers wait; add space or raise its quota, or free \
              some with `quoratectl storage discard {name} --all`"
         );
         return vec![AlarmKind::STORAGE_FULL.about(name, text)];
     } else if !storage.kind.is_mirror() {
         let is_low = findings().any(|(_, it)| it.is_usable() && it.bytes_free < it.bytes_total / POOL_LOW_PART);
-        let text = format!("the Ceph pool of storage {name} is over 90 % full; add room before all writes wait");
+        let text = format!("the Ceph pool of storage {name} is over 90 % full; add space before all writes wait");
         return is_low.then(|| AlarmKind::STORAGE_NEARLY_FULL.about(name, text)).into_iter().collect();
     }
     let full = findings().filter(|(node, _)| space::is_nearly_full(state, node.id, name)).map(|(node, found)| {
         let (node, free, floor) = (&node.name, size_text(found.bytes_free), size_text(space::floor(found.bytes_total)));
         let text = format!(
-            "the disk of {node} for storage {name} is nearly full, with about {free} free; make room, because its \
+            "the disk of {node} for storage {name} is nearly full, with about {free} free; free some space, because its \
              containers cannot use the last {floor}"
         );
         AlarmKind::MIRROR_DISK_FULL.about(format_args!("{name}/{node}"), text)
@@ -124,7 +124,7 @@ pub fn copy_text(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> String {
             format!("catching up, {percent} % done, about {} left", time_text(copy.usage.seconds_left.into()))
         }
         (CopyState::Syncing(percent), _) => format!("catching up, {percent} % done"),
-        (_, true) if mirror.is_being_repaired() => "is about to be made anew".to_owned(),
+        (_, true) if mirror.is_being_repaired() => "is about to be rebuilt".to_owned(),
         (_, true) => "waits to be compared with the other copy".to_owned(),
         (_, false) if !mirror.work.fault.is_empty() => {
             format!("stale, and its sync cannot begin: {}", mirror.work.fault)
@@ -160,7 +160,7 @@ pub fn trouble_seen(state: &State, mirror: &Mirror, is_silent: IsSilent) -> Opti
             format!("{name} has no copy that is known to be up to date ({others}); {}", last_resort(state, mirror))
         }
         ([only], []) => format!(
-            "{name} has only one copy, on {}: it needs another node that can use storage {}, and has room",
+            "{name} has only one copy, on {}: it needs another node that can use storage {}, and has space",
             state.node_name(only.node),
             mirror.storage
         ),

@@ -80,7 +80,7 @@ pub fn alarms(state: &State, low: &BTreeMap<ContainerId, Fill>) -> Vec<Alarm> {
             |free| format!("about {} are free", size_text(free)),
         );
         let text =
-            format!("storage {name}{on} is {full}: {left}; add room, or see `quoratectl storage leftovers {name}`");
+            format!("storage {name}{on} is {full}: {left}; add space, or see `quoratectl storage leftovers {name}`");
         alarms.push(kind.about(subject, text));
     }
     alarms

@@ -21,7 +21,7 @@ const QUEUED_WITHIN: Span = Span::seconds(30);
 /// Things that a sync can wait for.
 const VERIFICATION: &str = "a verification";
 const REPAIR: &str = "`quoratectl storage repair`";
-const ROOM: &str = "room on its disk";
+const ROOM: &str = "space on its disk";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Queue {
@@ -94,10 +94,10 @@ pub fn move_obstacle(state: &State, container: &Container) -> Option<(String, St
                 format!("the copies of {name} are damaged"),
                 format!("`quoratectl storage repair {} --keep NODE`", option_for(state, mirror)),
             ),
-            ROOM => (format!("{node} lacks room for a copy of {name}"), "make room there".to_owned()),
+            ROOM => (format!("{node} lacks space for a copy of {name}"), "free some space there".to_owned()),
             VERIFICATION if !mirror.work.fault.is_empty() => (
                 format!("the copies of {name} cannot be verified: {}", mirror.work.fault),
-                format!("mend that, or `quoratectl storage set {} --verify-every never`", mirror.storage),
+                format!("repair that, or `quoratectl storage set {} --verify-every never`", mirror.storage),
             ),
             _ => return None,
         })

@@ -74,7 +74,7 @@ pub fn lack_of_room(state: &State, node: NodeId, storage: &Storage, volume: Volu
     let coming = || state.mirrors_on(node, name).filter(|it| it.volume != volume).map(|it| lacking(it, node)).sum();
     if content > 0 && content > spare(state, node, name)?.saturating_sub(coming()) {
         return Some(format!(
-            "its disk for storage {name} lacks room for the content of {}",
+            "its disk for storage {name} lacks space for the content of {}",
             state.volume_name(volume)
         ));
     }
@@ -96,7 +96,7 @@ impl Promised {
 
     fn told(self, more: u64, place: &str) -> String {
         let (bytes, capacity) = (size_text(self.bytes.saturating_add(more)), size_text(self.capacity));
-        format!("its volumes may grow to {bytes} {place}, where there is room for {capacity}")
+        format!("its volumes may grow to {bytes} {place}, where there is space for {capacity}")
     }
 }
 
@@ -144,7 +144,7 @@ pub fn refusal_of_size(state: &State, storage: &Storage, volume: Option<VolumeId
         copies.map(|it| (promised_on(state, it.node, storage, volume), format!("on {}", state.node_name(it.node))));
     let mut all = on_nodes.chain([(promised_in(state, storage, volume), "in all".to_owned())]);
     let told = all.find_map(|(promised, place)| Some(promised.filter(|it| it.exceeds(size))?.told(size, &place)))?;
-    Some(format!("storage {} refuses overcommit, and {told}; choose a smaller size, or make room", storage.name))
+    Some(format!("storage {} refuses overcommit, and {told}; choose a smaller size, or free some space", storage.name))
 }
 
 /// Returns the size of the file system of a container on a mirror or on Ceph.

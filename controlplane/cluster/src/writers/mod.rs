@@ -509,7 +509,7 @@ struct IndexEntries {
     displaced: Option<NodeId>,
     /// The container whose area is read for it.
     copies: Option<ContainerId>,
-    /// False while there is work on its private area.
+    /// False while there is work on its volume.
     runs: bool,
 }
 

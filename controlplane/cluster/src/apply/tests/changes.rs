@@ -139,7 +139,7 @@ fn resources_change_while_it_runs_if_its_node_has_room() {
     assert_eq!((container.epoch, container.awaits_start()), (Epoch(1), false));
     assert_eq!(story.state.used(N1), Resources { cpu_millis: 2_000, memory_bytes: 2 * GIB });
     assert_ne!(told(&story, web), before, "its node hears of it");
-    assert!(story.refused(set(1 << 45)).to_string().contains("has room for"));
+    assert!(story.refused(set(1 << 45)).to_string().contains("has capacity for"));
 
     // Other changes still wait for the next start; changed resources count now.
     let waiting = ContainerSpec { pids_max: 100, ..with_memory(3) };

@@ -103,7 +103,7 @@ fn target_that_came_back_as_another_incarnation_is_not_the_target() {
     story.register(NodeId(2), 9, false, facts(8)).unwrap();
     story.close(web, End::Stopped);
     assert_eq!(story.reason(web), Unplaced::Moving { from: NodeId(1) });
-    assert!(aborted(&story).ends_with("it goes where there is a place"), "{}", aborted(&story));
+    assert!(aborted(&story).ends_with("another node is chosen"), "{}", aborted(&story));
 
     let (mut story, web) = prepared(true);
     story.record_fenced(NodeId(2), Proof::Left).unwrap();

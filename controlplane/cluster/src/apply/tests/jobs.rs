@@ -1,4 +1,4 @@
-//! Work on private areas: which containers may have some, which may not run meanwhile, and what happens when nodes are
+//! Work on volumes: which containers may have some, which may not run meanwhile, and what happens when nodes are
 //! lost.
 
 use std::sync::Arc;

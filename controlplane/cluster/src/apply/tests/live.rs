@@ -1,4 +1,4 @@
-//! Live moves: the choice of the method, and what each failure leaves.
+//! Live migrations: the choice of the method, and what each failure leaves.
 
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ fn receiving(attempt: Revision) -> Reported {
     Reported::Receiving { attempt, receiver: Receiver { address: "n2:7442".into(), key: [1; 64].into(), ticket: 5 } }
 }
 
-/// Takes a live move that has begun to its handoff, and returns its attempt.
+/// Takes a live migration that has begun to its handoff, and returns its attempt.
 fn hand_off(story: &mut TestCluster, web: ContainerId) -> Revision {
     let attempt = story.container(web).assignment().and_then(Assignment::leaving).expect("a live move");
     story.target_says(web, receiving(attempt));
@@ -173,7 +173,7 @@ fn a_rehearsal_ends_at_the_source_and_clears_earlier_failures() {
     let first = rehearse(&mut story);
     assert!(matches!(order_to(&story, web, Claim::Owner), Some(LiveOrder::Send { rehearses: true, .. })));
     source_fails(&mut story, web, first, true);
-    assert!(story.order(web) == Order::Run && reason(&story, web, N2).contains("its last live move failed"));
+    assert!(story.order(web) == Order::Run && reason(&story, web, N2).contains("its last live migration failed"));
     let second = rehearse(&mut story);
     for (attempt, is_over) in [(first, false), (second, true)] {
         let passed = Reported::Rehearsed { attempt, took: Span::millis(300) };
@@ -211,7 +211,7 @@ fn what_must_move_live_is_restarted_only_on_request() {
     let (mut story, web) = running(Moves::LiveOnly);
     reports(&mut story, N2, LiveReport::default());
     let refused = story.refused(Command::MoveContainer { container: web, target: Some(N2) }).to_string();
-    assert!(refused.contains("cannot move live: node-2") && refused.contains("--restart"), "{refused}");
+    assert!(refused.contains("cannot migrate live: node-2") && refused.contains("--restart"), "{refused}");
     story.done(Command::MoveBy { container: web, target: Some(N2), method: MoveMethod::Restart });
     assert_eq!(stage(&story, web), LiveStage::Idle);
 }
@@ -232,7 +232,7 @@ fn a_refusal_goes_on_by_restart_if_that_is_allowed() {
         source_fails(&mut story, web, attempt, true);
         assert_eq!(matches!(story.order(web), Order::Handoff { .. }), goes_on);
         assert_eq!(stage(&story, web), LiveStage::Idle);
-        assert_eq!(reason(&story, web, N2), "its last live move failed: noluck");
+        assert_eq!(reason(&story, web, N2), "its last live migration failed: noluck");
     }
 }
 
@@ -260,7 +260,7 @@ fn planned_moves_try_three_times_and_again_after_an_hour() {
         let attempt = frozen(&mut story, web);
         source_fails(&mut story, web, attempt, false);
     }
-    assert!(reason(&story, web, N2).starts_with("its last live move failed"));
+    assert!(reason(&story, web, N2).starts_with("its last live migration failed"));
     story.pass(FailedMigration::COUNTS_FOR);
     story.done(Command::Settle);
     assert_eq!(reason(&story, web, N2), "live");
@@ -325,5 +325,5 @@ fn expected_pause_counts_on_a_pre_copy_only_where_the_node_makes_one() {
         reports(&mut story, N1, LiveReport { findings: [(web, finding)].into(), pre_copies: true, ..able("avx sse2") });
         crate::moves::method_on_request(&story.state, story.container(web), None).to_string()
     });
-    assert_eq!([with, without], ["live, with a pause of about 1.80 s", "live, with a pause of about 4.50 s"]);
+    assert_eq!([with, without], ["live, with a pause of about 1.8 s", "live, with a pause of about 4.5 s"]);
 }

@@ -172,7 +172,7 @@ fn containers_are_told_whom_to_ask_for_names() {
         (
             &["10.1.0.2", "10.1.0.3", "10.1.0.4", "fd00::5"][..],
             "",
-            "name_servers: 4 name servers; at most 3 are allowed",
+            "name_servers: 4 DNS servers; at most 3 are allowed",
         ),
         (&["127.0.0.53"], "", "name_servers: containers cannot reach 127.0.0.53"),
         (&["10.1.0.2", "10.1.0.2"], "", "name_servers: 10.1.0.2 is named twice"),

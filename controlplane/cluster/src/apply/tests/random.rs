@@ -136,7 +136,7 @@ fn command(story: &TestCluster, (kind, who, how, wrong): Throw) -> Option<Comman
     })
 }
 
-/// Returns work on a private area. All containers use the same two snapshot names.
+/// Returns work on a volume. All containers use the same two snapshot names.
 fn chore(container: ContainerId, how: u8) -> Command {
     let snapshot = || name(if how.is_multiple_of(5) { "a" } else { "b" });
     let job = match how % 6 {

@@ -44,7 +44,10 @@ pub(in crate::apply) fn spec(state: &State, spec: &ContainerSpec) -> Result<(), 
         return Err(invalid("priority", format!("{} is above {PRIORITY_MAX}", spec.priority)));
     }
     if spec.stop_grace > STOP_GRACE_MAX {
-        return Err(invalid("stop_grace", format!("{} is above {STOP_GRACE_MAX}", spec.stop_grace)));
+        return Err(invalid(
+            "stop_grace",
+            format!("{} is above {}", spec.stop_grace.stored(), STOP_GRACE_MAX.stored()),
+        ));
     }
     if spec.io_weight > IO_WEIGHT_MAX {
         return Err(invalid("io_weight", format!("{} is above {IO_WEIGHT_MAX}", spec.io_weight)));
@@ -115,7 +118,7 @@ pub fn health(policy: &HealthPolicy) -> Result<(), Rejected> {
         pace("health.probes", probe.timeout)?;
     }
     let grace = policy.grace.filter(|grace| *grace > GRACE_MAX);
-    grace.map_or(Ok(()), |grace| Err(invalid("health.grace", format!("{grace} is above 1 hour"))))?;
+    grace.map_or(Ok(()), |grace| Err(invalid("health.grace", format!("{} is above 1 hour", grace.stored()))))?;
     failures("health.failures", policy.failures)
 }
 
@@ -172,7 +175,7 @@ fn restart(budget: Budget) -> Result<(), Rejected> {
         return Err(invalid("restart.max", format!("{max} is above {RESTARTS_MAX}")));
     }
     if let Some(period) = budget.period.filter(|period| *period > BUDGET_PERIOD_MAX) {
-        return Err(invalid("restart.period", format!("{period} is above 30 days")));
+        return Err(invalid("restart.period", format!("{} is above 30 days", period.stored())));
     }
     if budget.max != Some(0) && budget.period == Some(Span::ZERO) {
         return Err(invalid("restart.period", "restarts are counted in a period; it cannot be zero"));
@@ -307,6 +310,7 @@ fn disk(state: &State, spec: &ContainerSpec) -> Result<(), Rejected> {
 /// Checks the limit of a container, which has the same bounds as that of the cluster.
 fn pause_max(pause: Span) -> Result<(), Rejected> {
     if pause != Span::ZERO && !(Span::millis(100)..=Span::seconds(10 * 60)).contains(&pause) {
+        let pause = pause.stored();
         let problem = format!("{pause} is not between 0.1 s and ten minutes; 0 takes the limit of the cluster");
         return Err(invalid("pause_max", problem));
     }

@@ -47,7 +47,7 @@ const LABEL_VALUE_MAX: usize = 255;
 /// Maximum length of a line of text.
 const LINE_MAX: usize = 4 * KIB;
 
-/// Checks the size of a private area that is a file system of its own.
+/// Checks the size of a volume that is a file system of its own.
 pub(super) fn area(field: &'static str, bytes: u64) -> Result<(), Rejected> {
     match bytes {
         0..AREA_MIN => Err(invalid(field, format!("{bytes} is below {AREA_MIN} (64 MiB)"))),
@@ -146,7 +146,7 @@ fn absolute(working_dir: &str) -> Result<(), Rejected> {
 fn pace(field: &'static str, span: Option<Span>) -> Result<(), Rejected> {
     match span.filter(|span| *span < PACE_MIN || *span > GRACE_MAX) {
         None => Ok(()),
-        Some(span) => Err(invalid(field, format!("{span} is not between {PACE_MIN} and 1 hour"))),
+        Some(span) => Err(invalid(field, format!("{} is not between {} and 1 hour", span.stored(), PACE_MIN.stored()))),
     }
 }
 

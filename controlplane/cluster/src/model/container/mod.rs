@@ -70,10 +70,10 @@ pub struct Container {
     /// Cost of its failures beside restarts, and holds by operators; `None` for most containers.
     #[level(inside)]
     pub failure_history: Option<Arc<FailureHistory>>,
-    /// Snapshots of its private area, oldest first, at most [`SNAPSHOTS_MAX`](super::job::SNAPSHOTS_MAX).
+    /// Snapshots of its volume, oldest first, at most [`SNAPSHOTS_MAX`](super::job::SNAPSHOTS_MAX).
     #[level(SYSTEM, inside)]
     pub snapshots: Arc<[Snapshot]>,
-    /// Work on its private area that must be done before it can be started.
+    /// Work on its volume that must be done before it can be started.
     #[level(SYSTEM, inside)]
     pub job: Option<Arc<Job>>,
     /// Its MAC address in each network of its spec, once its networks have changed. Until then they follow from its id.
@@ -130,7 +130,7 @@ pub struct Assignment {
     #[level(inside)]
     pub order: Order,
     pub since: Revision,
-    /// `None` unless a live move is under way or has failed.
+    /// `None` unless a live migration is under way or has failed.
     #[added(140)]
     #[level(MIGRATION, inside)]
     pub live: Option<Arc<Live>>,
@@ -165,7 +165,7 @@ pub enum Order {
         ready: bool,
         since: Revision,
     },
-    /// The source ends it. Only a live move can still fail and leave it running there.
+    /// The source ends it. Only a live migration can still fail and leave it running there.
     Handoff {
         target: NodeId,
         target_incarnation: Incarnation,
@@ -180,7 +180,7 @@ pub enum Order {
     AwaitingReceipt {
         since: Revision,
     },
-    /// Do not run it. Do the work on its private area, and then close the epoch.
+    /// Do not run it. Do the work on its volume, and then close the epoch.
     Job,
 }
 
@@ -283,11 +283,11 @@ pub enum End {
     Refused { reason: Arc<str> },
     /// Its node stopped it because its probes failed.
     Unhealthy { reason: Arc<str> },
-    /// The work on its private area is done. `bytes` is the size of a copy that was made.
+    /// The work on its volume is done. `bytes` is the size of a copy that was made.
     Done { bytes: u64 },
-    /// The work failed; the private area is as it was.
+    /// The work failed; the volume is as it was.
     Failed { reason: Arc<str> },
-    /// It was killed while frozen, after the target of this live move had confirmed its memory.
+    /// It was killed while frozen, after the target of this live migration had confirmed its memory.
     HandedOver { attempt: Revision },
     /// Its memory could not be resumed, and none of its processes has run.
     NotResumed { reason: Arc<str> },
@@ -327,7 +327,7 @@ impl Container {
             })
     }
 
-    /// Returns the ports that its node publishes under `spec`: none while there is work on its private area.
+    /// Returns the ports that its node publishes under `spec`: none while there is work on its volume.
     pub fn published<'s>(&self, spec: &'s ContainerSpec) -> &'s [PortForward] {
         if self.job.is_some() { &[] } else { &spec.ports }
     }

@@ -41,7 +41,7 @@ pub struct ContainerSpec {
     /// Unique among existing containers.
     pub name: Name,
     pub template: Name,
-    /// The storage of its private area.
+    /// The storage of its volume.
     pub storage: Name,
     /// Argument vector; empty for the template's init.
     pub command: Arc<[Box<str>]>,
@@ -96,7 +96,7 @@ pub struct ContainerSpec {
     #[added(131)]
     #[level(PRIVILEGES, agent = PRIVILEGES)]
     pub fuse: bool,
-    /// Size of its private area, on a storage that limits areas; 0 for the storage's default. Grows with the next epoch
+    /// Size of its volume, on a storage that limits areas; 0 for the storage's default. Grows with the next epoch
     /// and never shrinks.
     #[added(43)]
     #[level(PORTS_AND_USERS, agent = PORTS_AND_USERS)]
@@ -122,7 +122,7 @@ pub struct ContainerSpec {
     #[added(140)]
     #[level(MIGRATION, agent = FIRST)]
     pub moves: Moves,
-    /// Longest pause of a live move; zero takes that of the cluster. Used by the control plane only.
+    /// Longest pause of a live migration; zero takes that of the cluster. Used by the control plane only.
     #[added(220)]
     #[level(REHEARSALS, agent = FIRST)]
     pub pause_max: Span,
@@ -171,7 +171,7 @@ pub struct AntiAffinity {
 /// Maximum number of anti-affinity groups of a container. Each costs a lookup per node, and more groups help no one.
 pub const APART_MAX: usize = 16;
 
-/// Highest weight that control groups of version 2 accept.
+/// Highest weight that cgroups of version 2 accept.
 pub const IO_WEIGHT_MAX: u16 = 10_000;
 
 /// With fewer processes the runtime cannot start a container.

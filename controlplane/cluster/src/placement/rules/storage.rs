@@ -1,4 +1,4 @@
-//! The storage of its private area must be registered, and not lost on the node. A storage that the node has not
+//! The storage of its volume must be registered, and not lost on the node. A storage that the node has not
 //! checked yet counts as there. A local storage has the area on one node only: the container's home.
 
 use super::Case;

@@ -43,10 +43,10 @@ impl fmt::Display for Gap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Gap { lost, container, nowhere } = self;
         match &lost[..] {
-            [] => write!(f, "there is no room for {container} ({nowhere})"),
+            [] => write!(f, "there is no capacity for {container} ({nowhere})"),
             lost => {
                 let lost: Vec<&str> = lost.iter().map(Name::as_str).collect();
-                write!(f, "without {} there would be no room for {container} ({nowhere})", lost.join(" and "))
+                write!(f, "without {} there would be no capacity for {container} ({nowhere})", lost.join(" and "))
             }
         }
     }

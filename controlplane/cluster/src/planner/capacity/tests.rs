@@ -14,6 +14,7 @@ use crate::model::ids::ContainerId;
 use crate::model::node::Role;
 use crate::model::settings::Settings;
 use crate::model::storage::StorageKind;
+use crate::planner::Observed;
 use crate::test_cluster::*;
 
 const N1: NodeId = NodeId(1);
@@ -61,13 +62,13 @@ fn what_the_loss_of_a_node_would_need_is_not_given_away() {
     half_full(&mut story);
     assert_eq!(gap(&story.state), None, "two nodes hold all of it");
     let refused = weighed(&story, &create(sized("late", 4))).expect("no node could be lost any more");
-    assert!(refused.starts_with("without node-3 there would be no room for c"), "{refused}");
+    assert!(refused.starts_with("without node-3 there would be no capacity for c"), "{refused}");
     assert!(refused.ends_with("MiB memory short)"), "{refused}");
     let modest = ContainerSpec { class: Class::BestEffort, ..sized("modest", 4) };
     assert!(weighed(&story, &create(modest)).is_some(), "what it takes is taken, whatever becomes of it");
     // If there is no room at all, the text says so.
     let refused = weighed(&story, &create(sized("huge", 9))).expect("no node is so large");
-    assert!(refused.starts_with("there is no room for huge ("), "{refused}");
+    assert!(refused.starts_with("there is no capacity for huge ("), "{refused}");
     tolerate(&mut story, 0);
     assert_eq!((gap(&story.state), is_weighed(&story.state, &create(sized("late", 4)))), (None, false));
 }
@@ -133,7 +134,7 @@ fn a_loss_that_there_is_is_not_to_be_covered_again() {
     story.plan();
     let told = capacity(&story.state);
     assert_eq!((told.covered, told.away.len(), told.gap), (0, 1, None));
-    assert!(weighed(&story, &create(sized("late", 4))).is_some_and(|refused| refused.starts_with("there is no room")));
+    assert!(weighed(&story, &create(sized("late", 4))).is_some_and(|refused| refused.starts_with("there is no capacity")));
     let mut lone = guarded(1);
     lone.run(sized("only", 8));
     assert_eq!((gap(&lone.state), capacity(&lone.state).covered), (None, 0), "nobody could take it over");
@@ -154,7 +155,7 @@ fn room_for_a_loss_is_kept_until_its_containers_run_elsewhere() {
         assert_eq!(gap(&story.state), None);
         let refused = weighed(&story, &create(sized("late", 4))).expect("the room is spoken for");
         assert!(
-            refused.starts_with("without node-1 there would be no room") || refused.starts_with("there is no room"),
+            refused.starts_with("without node-1 there would be no capacity") || refused.starts_with("there is no capacity"),
             "{refused}"
         );
         if !silent {

@@ -263,7 +263,7 @@ impl<'a> Search<'a> {
             mover.decide(self.draft, target, Trigger::Rebalance { why: why.into() }, self.rules.live_only)?;
         self.rehearsals += 1;
         if self.rehearsals > REHEARSALS_MAX {
-            return Err("several moves before it would use up the room for the loss of a node".to_owned());
+            return Err("several moves before it would use up the failover capacity".to_owned());
         }
         match capacity::opened_gap(self.state, &mover.command(target, decision.clone())) {
             Some(gap) => Err(gap.to_string()),

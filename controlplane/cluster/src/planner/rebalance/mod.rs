@@ -56,7 +56,7 @@ fn step_of_pass(draft: &mut Draft, pass: Pass, last: Option<RebalanceMove>) -> O
             return Some(format!("{name} has not arrived on {to}; see `quoratectl container why {name}`"));
         }
         if let Readiness::Failed(_) = readiness(state, moved) {
-            return Some(format!("the probes of {name} fail on {to}; see `quoratectl container why {name}`"));
+            return Some(format!("the health checks of {name} fail on {to}; see `quoratectl container why {name}`"));
         }
     }
     if pass.moves >= Pass::MOVES_MAX {
@@ -120,7 +120,8 @@ pub fn misplaced(state: &State) -> Vec<Alarm> {
         };
         let with_room = |mover: Mover| Some((active().find(|node| fits(&mover, node))?, mover));
         let (node, mover) = Mover::all_on(state, standby.id).find_map(with_room)?;
-        let text = format!("{} runs on standby {} while {} has room; {remedy}", mover.name(), standby.name, node.name);
+        let text =
+            format!("{} runs on standby {} while {} has capacity; {remedy}", mover.name(), standby.name, node.name);
         Some(AlarmKind::MISPLACED.about(&standby.name, text))
     });
     shared.chain(used).take(ALARMS_MAX).collect()

@@ -96,7 +96,7 @@ fn pass(story: &mut TestCluster, observed: &planner::Observed) -> Vec<(String, N
 #[test]
 fn containers_leave_a_standby_node_and_each_other_with_the_fewest_moves() {
     let (mut story, _) = crowded(NODES[3], [spec("one")]);
-    assert!(misplaced(&story.state)[0].text.starts_with("one runs on standby node-4 while node-1 has room"));
+    assert!(misplaced(&story.state)[0].text.starts_with("one runs on standby node-4 while node-1 has capacity"));
     assert_eq!(pass(&mut story, &Default::default()), [("one".to_owned(), NODES[0])]);
     assert_eq!(misplaced(&story.state), []);
 
@@ -325,7 +325,7 @@ fn update_needs_new_probes_also_when_it_is_resumed() {
     tell(&mut story, ids[0], unready());
     story.done(Command::Update(UpdateCommand::Resume));
     assert_eq!(update(&mut story, None), ["run n3"]);
-    assert!(status(&story).1.ends_with("the probes of web"), "{:?}", status(&story));
+    assert!(status(&story).1.ends_with("the health checks of web"), "{:?}", status(&story));
 }
 
 #[test]

@@ -210,7 +210,7 @@ fn with_backends(draft: &Draft, all: &[Candidate], buckets: Vec<Bucket>) -> (Vec
 fn why_out(draft: &Draft, candidate: &Candidate) -> String {
     match &candidate.backend_status {
         BackendStatus::Ready if draft.observed.unheard.contains(&candidate.node) => "its node was not heard".to_owned(),
-        BackendStatus::Ready => "other members come first by rank or weight".to_owned(),
+        BackendStatus::Ready => "other backends come first by rank or weight".to_owned(),
         backend_status => backend_status.to_string(),
     }
 }

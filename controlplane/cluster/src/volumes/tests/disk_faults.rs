@@ -179,7 +179,7 @@ fn overcommit_is_named_and_can_be_refused() {
     assert_eq!(space::overcommit(&story.state, &storage(&story)), None);
     run_synced(&mut story, large("db"));
     let found = space::overcommit(&story.state, &storage(&story)).expect("60 GiB are more than 48");
-    assert!(found.contains("on node-1, where there is room for 48"), "{found}");
+    assert!(found.contains("on node-1, where there is space for 48"), "{found}");
     assert_eq!(space::refusal_of_size(&story.state, &storage(&story), None, GIB), None);
     configure(&mut story, StorageSettings { allows_overcommit: Some(false), ..StorageSettings::default() });
     assert!(space::refusal_of_size(&story.state, &storage(&story), None, GIB).is_some());

@@ -1,9 +1,10 @@
-//! Plain words for stored refusals.
+//! Plain words for the texts that `apply` stores.
 //!
-//! Below feature level 13 the text of a remembered refusal is part of the state hash. While those levels can be upgraded from,
-//! `apply` keeps their words. This table has what people read instead. A new refusal needs no row: write it plainly at once.
+//! Such a text is part of the state hash, so all versions must write it alike: why a container is held, the name of a run,
+//! and below feature level 13 a remembered refusal. These tables have what people read instead. A new text needs no row:
+//! write it plainly at once.
 
-use std::borrow::Cow;
+use crate::model::time::Span;
 
 /// The stored text and the text that is shown. Each `{}` stands for the same part in both, in order.
 const TABLE: &[(&str, &str)] = &[
@@ -52,7 +53,7 @@ const TABLE: &[(&str, &str)] = &[
     ),
     (
         "storage {} is of kind {}, which gives areas no size; loop does",
-        "storage {} is of kind {}, which cannot limit private areas; use a storage of kind loop",
+        "storage {} is of kind {}, which cannot limit the size of volumes; use a storage of kind loop",
     ),
     ("a container begins running or stopped", "a new container can be running or stopped"),
     ("stopping takes time", "must be longer than 0, because stopping a container takes time"),
@@ -60,19 +61,16 @@ const TABLE: &[(&str, &str)] = &[
     // Networks.
     ("{} is private: containers keep out", "{} is a private network, which takes no containers; name a public one"),
     ("{} is no address of {}", "{} is not an address of {}"),
-    ("{} has no room for two machines", "{} is too small: it must have room for two machines"),
+    ("{} has no room for two machines", "{} is too small: it must have addresses for two machines"),
     ("{} ends before it begins", "the last address of {} comes before the first"),
     (
         "{} cannot name an interface; at most 15 letters and digits do",
         "{} is not an interface name; use at most 15 letters and digits",
     ),
-    (
-        "{} servers; resolvers ask the first {}",
-        "{} name servers; at most {} are allowed, because resolvers ask no more",
-    ),
+    ("{} servers; resolvers ask the first {}", "{} DNS servers; at most {} are allowed, because resolvers ask no more"),
     (
         "nobody answers containers at {}; give an address they can reach",
-        "containers cannot reach {}; give the address of a name server that they can reach",
+        "containers cannot reach {}; give the address of a DNS server that they can reach",
     ),
     ("{} is no domain; one looks like example.org", "{} is not a domain; write it as example.org"),
     // Containers.
@@ -92,7 +90,7 @@ const TABLE: &[(&str, &str)] = &[
     ),
     (
         "its private area lies on {} and stays there; create another container",
-        "the private area is on storage {} and cannot move; create another container",
+        "the volume is on storage {} and cannot move; create another container",
     ),
     (
         "{} has other templates by now than when snapshot {} was taken: give it {} again first",
@@ -118,7 +116,6 @@ const TABLE: &[(&str, &str)] = &[
         "its agent is too old for this container, or has not reported its version yet; upgrade it if it is older",
     ),
     ("no runtime works there", "the node has no working container runtime"),
-    ("network {} is not to be had there: {}", "network {} is not available there: {}"),
     ("its ports lead to no container: {}", "the node cannot forward ports to containers: {}"),
     (
         "another of group {} is there, and one of the two insists on being apart",
@@ -128,12 +125,60 @@ const TABLE: &[(&str, &str)] = &[
         "the programs of template {} are for {}, which it does not run",
         "template {} is for {}, which the node cannot run",
     ),
+    ("its private area lies on {} alone, storage {} is local", "its volume is only on {}, because storage {} is local"),
+    ("upkeep of {}", "maintenance of {}"),
+    ("{} has room for {}; `quoratectl container move`{}", "{} has capacity for {}; `quoratectl container move`{}"),
+    ("{} is no member of {}; `quoratectl service show {}", "{} is not a backend of {}; `quoratectl service show {}"),
+];
+
+/// The same for phrases that occur within longer texts. Each is long enough not to match a name or a user's words.
+const PHRASES: &[(&str, &str)] = &[
+    ("for there is work on its private area", "because a job works on its volume"),
+    ("it has no private area yet", "it has no volume yet"),
+    ("which gives areas no size; loop, mirror and rbd do", "which cannot limit volumes; use loop, mirror or rbd"),
+    (", or call it off: ", ", or cancel it: "),
+    (" cannot move live: ", " cannot migrate live: "),
+    ("cannot move containers live", "cannot do live migrations"),
+    ("can move containers live", "can do live migrations"),
+    ("it has users of its own, which cannot be saved", "its node cannot checkpoint unprivileged containers"),
+    ("containers with users of their own", "unprivileged containers"),
+    ("program without own users", "program without --user-namespace"),
+    ("another version of control groups", "another version of cgroups"),
+    ("it is a member of service ", "it is a backend of service "),
+    ("the addresses of a service never change", "the VIPs of a service never change"),
+    (" are kept strictly apart by ", " are in the strict anti-affinity group "),
+    ("its private area lies on ", "its volume is on "),
+    (" is not to be had there: ", " is not available there: "),
+    ("its files lie on ", "its volume is on "),
+    (" lie within each other", " overlap"),
+    (", the most there can be", ", which is the limit"),
 ];
 
 /// Returns what people read instead of the stored text `text`.
-pub fn plain_words(text: &str) -> Cow<'_, str> {
-    let found = TABLE.iter().find_map(|(stored, shown)| Some((parts(stored, text)?, shown)));
-    found.map_or(Cow::Borrowed(text), |(parts, shown)| Cow::Owned(filled(shown, &parts)))
+pub fn plain_words(text: &str) -> String {
+    let row = TABLE.iter().find_map(|(stored, shown)| Some(filled(shown, &parts(stored, text)?)));
+    let mut text = plain_times(row.as_deref().unwrap_or(text));
+    for (stored, shown) in PHRASES {
+        if text.contains(stored) {
+            text = text.replace(stored, shown);
+        }
+    }
+    text
+}
+
+/// Rewrites whole seconds in the form of [`Span::stored`]: `1200.0 s` becomes `20 min`.
+fn plain_times(text: &str) -> String {
+    let (mut plain, mut rest) = (String::new(), text);
+    while let Some((before, after)) = rest.split_once(" s") {
+        let number = before.rsplit(' ').next().unwrap_or_default();
+        let seconds = number.strip_suffix(".0").or(number.strip_suffix(".00")).and_then(|it| it.parse::<u32>().ok());
+        plain += &match seconds.filter(|_| !after.starts_with(char::is_alphanumeric)) {
+            Some(seconds) => format!("{}{}", &before[..before.len() - number.len()], Span::seconds(seconds.into())),
+            None => format!("{before} s"),
+        };
+        rest = after;
+    }
+    plain + rest
 }
 
 /// Returns what stands in `text` in the places of `{}`; `None` if `text` is not made of `pattern`.
@@ -175,6 +220,9 @@ mod tests {
                 "port 80/tcp is that of member m-1; publish another one",
                 "port 80/tcp is used by member m-1; publish another port",
             ),
+            ("3 restarts in 1200.0 s are spent; so are 2 in 5.00 s", "3 restarts in 20 min are spent; so are 2 in 5 s"),
+            ("version 2.0 starts within 1.25 s", "version 2.0 starts within 1.25 s"),
+            ("web cannot move live: it does not run", "web cannot migrate live: it does not run"),
             ("4096 is below 1048576 (1 MiB)", "4096 is below 1048576 (1 MiB)"),
         ] {
             assert_eq!(plain_words(stored), shown);
