@@ -40,19 +40,19 @@ export function containerActions(it, rescue) {
   const protect = (/** @type {string} */ requestId) =>
     call('PUT /v1/containers/{spec.name}', { requestId, spec: { ...it.spec, protected: !it.spec?.protected }, ifRevision: it.revision });
   const storage = it.spec?.storage ?? '';
-  const undo = `This can be undone under Leftovers of storage ${storage}, for as long as it has files there.`;
+  const undo = `This can be undone under Leftovers of storage ${storage}, as long as the container's files are still there.`;
   const showLeftovers = () => (location.hash = `${address('storages', storage)}?node=${it.assignment?.node ?? it.home}`);
   return buttons([
     ['Start', !isWanted, () => act(`Start ${container}`, () => ({ start: { container } }))],
     ['Stop', isWanted, () => act(`Stop ${container}`, () => ({ stop: { container } }))],
-    ['Force stop', it.state === 'CONTAINER_STATE_STOPPING', () => order(`Force ${container} to stop`, 'Its processes are killed at once. Data that they have not written is lost.',
+    ['Force stop', it.state === 'CONTAINER_STATE_STOPPING', () => order(`Force ${container} to stop`, 'Its processes are killed immediately. Unsaved data is lost.',
       (requestId) => call('POST /v1/containers/{container}:stop', { requestId, container, force: true }))],
     ['Rescue shell', rescue && (it.state === 'CONTAINER_STATE_STOPPED' || it.isInRescue), () => rescue?.()],
     ['Restart', runs, () => act(`Restart ${container}`, () => ({ restart: { container } }))],
     ['Move', runs, () => act(`Move ${container}`, (node) => ({ move: { container, node } }), '', target(it.assignment?.node))],
     ['Hold', isWanted && !isHeld, () => act(`Hold ${container}`, (text) => ({ hold: { container, reason: text || 'no reason given' } }),
-      'It keeps running, but is not started again after a failure until it is released.', reason)],
-    ['Release', isHeld, () => act(`Release ${container}`, () => ({ unhold: { container } }), 'Its hold ends, and its failures are forgiven.')],
+      'It keeps running, but is not restarted after a failure until it is released.', reason)],
+    ['Release', isHeld, () => act(`Release ${container}`, () => ({ unhold: { container } }), 'The hold is removed, and the failure count is reset.')],
     ['Failover drill', runs, () => drill(container, it.assignment?.node ?? '', it.spec?.possibleOwners ?? [])],
     ['Protect', !it.spec?.protected, () => order(`Protect ${container}`, 'It cannot be deleted while it is protected.', protect)],
     ['Unprotect', it.spec?.protected, () => order(`Unprotect ${container}`, 'It can be deleted again.', protect)],
@@ -74,10 +74,10 @@ export function groupActions({ spec, state, node: own }) {
 export function nodeActions({ name: node, intent }) {
   const isAway = intent === 'NODE_INTENT_DRAINING' || intent === 'NODE_INTENT_MAINTENANCE';
   return buttons([
-    ['Drain', !isAway, () => act(`Drain ${node}`, () => ({ drain: { node } }), 'Its containers move away, and it takes no new ones until it is returned.')],
-    ['Return', isAway, () => act(`Return ${node}`, () => ({ returnNode: { node } }), 'It takes containers again.')],
-    ['Cordon', intent === 'NODE_INTENT_SCHEDULABLE', () => act(`Cordon ${node}`, () => ({ cordon: { node } }), 'It keeps its containers and takes no new ones.')],
-    ['Uncordon', intent === 'NODE_INTENT_CORDONED', () => act(`Uncordon ${node}`, () => ({ uncordon: { node } }), 'It takes containers again.')],
+    ['Drain', !isAway, () => act(`Drain ${node}`, () => ({ drain: { node } }), 'Its containers move away, and it accepts no new ones until it is returned.')],
+    ['Return', isAway, () => act(`Return ${node}`, () => ({ returnNode: { node } }), 'It accepts containers again.')],
+    ['Cordon', intent === 'NODE_INTENT_SCHEDULABLE', () => act(`Cordon ${node}`, () => ({ cordon: { node } }), 'It keeps its containers and accepts no new ones.')],
+    ['Uncordon', intent === 'NODE_INTENT_CORDONED', () => act(`Uncordon ${node}`, () => ({ uncordon: { node } }), 'It accepts containers again.')],
     ['What if it fails?', true, () => whatIf(node)],
   ]);
 }
@@ -89,7 +89,7 @@ export function backupActions(target, hasBackup, container) {
     ['Back up now', true, () => order(`Back up ${container ?? 'everything'} to ${target}`,
       'A running container is paused briefly for its backup.', (requestId) => call('POST /v1/backups:start', { requestId, ...request }))],
     ['Verify', hasBackup, () => order(`Verify ${container ?? 'all running containers'} on ${target}`,
-      'The newest backup is restored as a copy without networks, which must start and pass its probes. The copy is then deleted.',
+      'The newest backup is restored as a copy without networks, which must start and pass its health checks. The copy is then deleted.',
       (requestId) => call('POST /v1/backups:verify', { requestId, ...request }))],
     ['Restore', hasBackup && container, () => restoreBackup(target, container ?? '', live.cluster?.status.clusterId)],
   ]);
@@ -97,7 +97,7 @@ export function backupActions(target, hasBackup, container) {
 
 /** @param {Api.Run} it */
 export const runActions = ({ number: run, work }) => buttons([
-  ['Cancel', true, () => order(`Cancel run ${run}`, `The ${work} ends, and counts as failed.`, (requestId) => call('POST /v1/runs:cancel', { requestId, run }))],
+  ['Cancel', true, () => order('Cancel the operation', `The ${work} stops, and counts as failed.`, (requestId) => call('POST /v1/runs:cancel', { requestId, run }))],
 ]);
 
 /** Confirms and sends a request that has no plan. The page shows its progress.
@@ -177,7 +177,7 @@ async function whatIf(node) {
   const dialog = new Dialog(`If ${node} fails`);
   dialog.show(quiet('Planning…'), false, 'Close');
   const content = await call('POST /v1/plans:foresee', { lose: [node] }, 60_000).then(planned, trouble);
-  dialog.show([quiet('This is only a rehearsal. Nothing is changed.'), content], false, 'Close');
+  dialog.show([quiet('This is only a simulation. Nothing is changed.'), content], false, 'Close');
 }
 
 /** Moves a container to each node that may run it, and back. @param {string} container @param {string} home @param {string[]} owners */
@@ -188,13 +188,13 @@ async function drill(container, home, owners) {
   const stops = await Promise.all(nodes.slice(0, DRILL_MAX).map((node) =>
     call('POST /v1/plans:foresee', { action: { failOver: { container, node } } }, 60_000).then(
       ({ moves: [move] }) => ({ node, move: /** @type {Api.PlannedMove | undefined} */ (move), result: /** @type {Child} */ ('') }),
-      (problem) => ({ node, move: undefined, result: [badge(['left out', 'warn']), ' ', prose(problem.message)] }))));
+      (problem) => ({ node, move: undefined, result: [badge(['skipped', 'warn']), ' ', prose(problem.message)] }))));
   const first = stops.find((stop) => stop.move)?.move;
   if (first) stops.push({ node: home, move: { ...first, to: home }, result: '' });
   const route = () => table(['Node', 'Pause', 'Result'], stops.map(({ node, move, result }) =>
     [[link('nodes', node), node === home && ' (back)'], move && `up to ${span(move.pauseMs)}`, result]), 'No other node may run it.');
   const meaning = `${container} is stopped and started on ${nodes.length > DRILL_MAX ? `${DRILL_MAX} of the nodes that may` : 'each node that may'} run it, `
-    + `and ends on ${home}. Keep this open: closing it ends the drill wherever the container is then.`;
+    + `and then returns to ${home}. Keep this dialog open: closing it leaves the container where it is.`;
   dialog.show([quiet(meaning), route()], Boolean(first) && run);
 
   async function run() {
@@ -210,7 +210,7 @@ async function drill(container, home, owners) {
         const [end] = await followMoves([{ ...stop.move, from }], revision, dialog.signal, () => {});
         from = end.node || from;
         if (end.fault || from !== stop.node) throw new Error(end.fault || `it runs on ${from} instead`);
-        stop.result = badge([`ran after ${span(performance.now() - began)}`, 'good']);
+        stop.result = badge([`running after ${span(performance.now() - began)}`, 'good']);
       } catch (problem) {
         stop.result = [badge(['failed', 'bad']), ' ', prose(capital(Object(problem).message))];
         failed++;

@@ -17,18 +17,18 @@ import { bytes, capital, clock, count, span } from './words.js';
 const RUNS_SHOWN = 12;
 const HEADINGS = ['State', 'Last good', 'Size', 'Pause', 'Verified'];
 
-export const smearedBadge = () => badge(['not of one moment', 'warn']);
+export const smearedBadge = () => badge(['not crash-consistent', 'warn']);
 
 /** @param {Api.BackupCoverage} it @returns {[string, Tone]} */
 function coverageState({ overdue, fault, verifyFault, targetFault, outdated, off, good }) {
   if (overdue) return ['overdue', 'bad'];
   if (verifyFault) return ['verification failed', 'bad'];
-  if (fault) return ['last try failed', 'warn'];
+  if (fault) return ['last attempt failed', 'warn'];
   if (good && targetFault) return ['not confirmed', 'warn'];
   if (good?.smeared) return ['may be damaged', 'warn'];
-  if (outdated) return ['changes wait', 'busy'];
+  if (outdated) return ['changes pending', 'busy'];
   if (good?.leftOut) return ['incomplete', 'warn'];
-  return off ? ['left out', 'idle'] : good ? ['good', 'good'] : ['no backup', 'idle'];
+  return off ? ['excluded', 'idle'] : good ? ['good', 'good'] : ['no backup', 'idle'];
 }
 
 /** Returns the cells for `HEADINGS`. @param {Api.BackupCoverage} it @returns {Children} */
@@ -60,14 +60,14 @@ function runsCard(fits) {
     [capital(it.work), it.text && h('small.fault', {}, prose(it.text))],
     badge(it.node ? ['running', 'busy'] : ['waiting', 'idle']),
     link('nodes', it.node),
-    it.bytesTotal !== '0' ? [h('progress', { max: it.bytesTotal, value: it.bytes, 'aria-label': `Progress of run ${it.number}` }),
+    it.bytesTotal !== '0' ? [h('progress', { max: it.bytesTotal, value: it.bytes, 'aria-label': `Progress of the ${it.work}` }),
       h('small', {}, `${bytes(it.bytes)} of ${bytes(it.bytesTotal)}`)] : it.bytes !== '0' && bytes(it.bytes),
     runActions(it),
   ];
   return () => {
     const runs = (latest() ?? []).toSorted((one, other) => Number(!one.node) - Number(!other.node));
-    return runs.length > 0 && card('Runs', table(['Work', 'State', 'Node', 'Progress', 'Actions'], runs.slice(0, RUNS_SHOWN).map(row)),
-      runs.length > RUNS_SHOWN && quiet(`And ${count(runs.length - RUNS_SHOWN, 'more run')}.`));
+    return runs.length > 0 && card('Operations', table(['Operation', 'State', 'Node', 'Progress', 'Actions'], runs.slice(0, RUNS_SHOWN).map(row)),
+      runs.length > RUNS_SHOWN && quiet(`And ${count(runs.length - RUNS_SHOWN, 'more operation')}.`));
   };
 }
 

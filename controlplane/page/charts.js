@@ -24,8 +24,8 @@ export function figures(route, history, limits) {
   const spanMs = spanMsOf(route);
   const choice = h('select', { 'aria-label': 'Time span', onchange: ({ target }) => route.set({ span: target.value }) },
     [...SPANS_MS].map(([value, ms]) => h('option', { value, selected: ms === spanMs }, `last ${value}`)));
-  return h('section.card', { key: 'Use' }, h('header.toolbar', {}, h('h2', {}, 'Use'), choice),
-    history?.series[0]?.points.length ? charts(history, spanMs, limits) : quiet(history ? 'No figures yet. They begin half a minute after a start.' : 'Loading…'));
+  return h('section.card', { key: 'Usage' }, h('header.toolbar', {}, h('h2', {}, 'Usage'), choice),
+    history?.series[0]?.points.length ? charts(history, spanMs, limits) : quiet(history ? 'No measurements yet. The first one is taken 30 s after a start.' : 'Loading…'));
 }
 
 /** @param {Api.HistoryReply} history @param {number} spanMs @param {Api.Resources | undefined} limits @returns {Child} */

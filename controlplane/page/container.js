@@ -22,13 +22,16 @@ import { bytes, containerState, cores, count, sentence, sorted, word } from './w
 const LOST_BY = {
   'copies-lacking': 'It would need a copy of the files first.',
   standby: 'It is a standby node.',
-  flapping: 'It fell silent several times lately.',
+  flapping: 'It missed heartbeats several times recently.',
   'preferred-tier': 'The container prefers other nodes.',
-  'kept-apart-there': 'It runs a container that this one is kept apart from.',
-  'kept-apart-nearby': 'Its failure domain has a container that this one is kept apart from.',
+  'kept-apart-there': 'It runs a container that has anti-affinity with this one.',
+  'kept-apart-nearby': 'Its failure domain has a container that has anti-affinity with this one.',
   'memory-headroom-permille': 'It would have less memory left.',
   'cpu-headroom-permille': 'It would have less CPU left.',
 };
+
+/** Matches the epoch or revision in a line of the explanation. */
+const COUNTERS = /, epoch \d+$|(?<=the last (?:change|request):.*) \(r\d+\)$| at r\d+(?= \()|(?<=^the decision) of r\d+/;
 
 /** Carries a click on "Rescue shell" to the console. It is not part of the address, so that no link starts a rescue. */
 let isRescueAsked = false;
@@ -67,7 +70,7 @@ export function containerPage(route) {
     return objectPage(route, head, h('div.columns', {},
       h('div', {}, it.mirror && card('Copies', copies(it.mirror)), reason(why), figures(route, usage(), (it.runsAs ?? it.spec).resources),
         backups.map((draw) => draw()), snapshotsCard(it, name), card('History', timeline(history.events))),
-      h('div', {}, card('Facts', details(it, it.spec, usage()?.series[0]?.volume)),
+      h('div', {}, card('Details', details(it, it.spec, usage()?.series[0]?.volume)),
         Object.keys(it.spec.annotations).length > 0 && card('Annotations', facts(sorted(it.spec.annotations))))));
   };
 }
@@ -75,9 +78,9 @@ export function containerPage(route) {
 /** @param {Api.WhyReply} why */
 function reason({ lines, decision }) {
   // The table says what these lines say.
-  const told = lines.filter((line) => !decision || !/^\S+ (was chosen at|would also have been possible)|^\d+ nodes? refused/.test(line));
-  return card('Why', told.map((line, at) => h(at ? 'p' : 'p.lead', {}, prose(sentence(line)))),
-    decision && [quiet(`The last choice of a node (${decision.trigger}):`), choices(decision)]);
+  const told = lines.filter((line) => !decision || !/^\S+ (was chosen|would also have been possible)|^\d+ nodes? refused/.test(line));
+  return card('Why', told.map((line, at) => h(at ? 'p' : 'p.lead', {}, prose(sentence(line.replace(COUNTERS, ''))))),
+    decision && [quiet(`The last placement decision (${decision.trigger}):`), choices(decision)]);
 }
 
 /** @param {Api.Decision} decision */
@@ -87,7 +90,7 @@ function choices({ candidates, chosen, examples, rejections, feasible }) {
     const left = Number(score.find((field) => field.name === 'memory-headroom-permille')?.value ?? 0) / 10;
     if (node === chosen) return [link('nodes', node), badge(['chosen', 'good']), `${Math.round(left)} % of its memory stays free.`];
     const differs = score.find(({ name, value }) => value !== candidates[0].score.find((best) => best.name === name)?.value);
-    return [link('nodes', node), badge(['possible', 'idle']), differs ? LOST_BY[differs.name] ?? `It ranks lower by ${differs.name}.` : 'It is as good; the tie went to the other.'];
+    return [link('nodes', node), badge(['possible', 'idle']), differs ? LOST_BY[differs.name] ?? `It ranks lower by ${differs.name}.` : 'It has the same score, and lost the tie.'];
   });
   for (const { rule, nodes } of rejections) {
     const named = examples.filter((example) => example.rule === rule);
@@ -95,7 +98,7 @@ function choices({ candidates, chosen, examples, rejections, feasible }) {
     rows.push([[links('nodes', named.map((it) => it.node)), more], badge(['ruled out', 'bad']), prose(sentence(named[0]?.text ?? rule))]);
   }
   const others = feasible - candidates.length;
-  return [table(['Node', 'Result', 'Reason'], rows, 'There were no nodes.'), others > 0 && quiet(`${count(others, 'more node')} could have taken it.`)];
+  return [table(['Node', 'Result', 'Reason'], rows, 'There were no nodes.'), others > 0 && quiet(`${count(others, 'more node')} could have run it.`)];
 }
 
 /** @param {Api.Container} it @param {Api.ContainerSpec} spec @param {Api.VolumeUsage | undefined} volume */
@@ -112,12 +115,12 @@ function details(it, spec, volume) {
     ['Group', link('groups', spec.group)],
     ['Services', links('services', spec.services.map((service) => service.name))],
     ['Shared disks', links('disks', spec.disks.map((disk) => disk.name))],
-    ['Home', link('nodes', it.home)],
+    ['Home node', link('nodes', it.home)],
     ['Class', `${word(spec.class)}, priority ${spec.priority}`],
     ['Restarts', it.restarts || ''],
-    ['Last end', it.lastEnd],
+    ['Last exit', it.lastEnd],
     ['On hold', it.upkeep?.hold],
-    ['Changes', it.runsAs && 'wait for the next start'],
+    ['Changes', it.runsAs && 'take effect at the next start'],
     ['Folders', spec.folders.map((it) => h('div', {}, `${it.name} at ${it.path}`))],
     ['Command', spec.command.length > 0 && h('code', {}, spec.command.join(' '))],
   ]);

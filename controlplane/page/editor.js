@@ -14,7 +14,7 @@ import { Dialog } from './plan.js';
 export async function readContainer(text) {
   const { manifest } = await call('POST /v1/manifest:read', { text });
   if (!manifest?.containers.length || Object.values(manifest).flat().length > 1) {
-    throw new Error('The text must describe one container and nothing else. `quoratectl apply` takes more.');
+    throw new Error('The text must describe one container and nothing else. `quoratectl apply` accepts several objects.');
   }
   return manifest.containers[0];
 }
@@ -33,9 +33,9 @@ export function editor(route) {
       if (area.value !== shown) area.value = shown;
       area.rows = Math.min(40, shown.split('\n').length + 2);
     }
-    return card('Manifest', quiet('Change the text, then look at the plan. Nothing happens before you confirm it.'), area,
-      Number(revision) < Number(it.revision) && h('p.note.warn', { role: 'alert' }, 'The container has changed since you began. Discard your text to see how.'),
-      h('div.buttons', {}, buttons([['Show the plan', true, () => plan(spec.name, area.value, revision, rebase, forget)], ['Discard my text', true, forget]]),
+    return card('Manifest', quiet('Edit the text, then review the plan. Nothing happens before you confirm it.'), area,
+      Number(revision) < Number(it.revision) && h('p.note.warn', { role: 'alert' }, 'The container has changed since you began to edit. Discard your edits to see the new version.'),
+      h('div.buttons', {}, buttons([['Show the plan', true, () => plan(spec.name, area.value, revision, rebase, forget)], ['Discard edits', true, forget]]),
         saveButton(spec.name, () => area.value)));
   };
 }
@@ -47,7 +47,7 @@ async function plan(name, text, ifRevision, rebase, done) {
   dialog.show(quiet('Planning…'), false);
   try {
     const spec = await readContainer(text);
-    if (spec.name !== name) throw new Error('The name cannot change here. `quoratectl container rename` does that.');
+    if (spec.name !== name) throw new Error('The name cannot be changed here. Use `quoratectl container rename`.');
     const { changes: [{ fields, problem, kind }] } = await call('POST /v1/manifest:plan', { manifest: { containers: [spec] } });
     if (problem) throw new Error([problem.field.replace(/^containers\[0\]\.?/, ''), problem.message, problem.hint].filter(Boolean).join(': '));
     if (kind === 'CHANGE_KIND_NONE' && !fields.length) return dialog.show(quiet('This changes nothing.'), false, 'Close');
@@ -55,10 +55,10 @@ async function plan(name, text, ifRevision, rebase, done) {
     const limits = fields.filter((it) => it.field.startsWith('resources.'));
     const waits = (/** @type {Api.FieldChange} */ it) => it.awaitsStart && !limits.includes(it);
     const choice = fields.some(waits) && h('label', {}, 'Restart', h('select', { onchange: ({ target }) => ([restart, id] = [Boolean(target.value), requestId()]) },
-      h('option', { value: '' }, 'later, by hand'), h('option', { value: 'now' }, 'now')));
+      h('option', { value: '' }, 'later, manually'), h('option', { value: 'now' }, 'now')));
     const rows = fields.map((it) => {
       const [setting, ...values] = difference(it);
-      return [setting, ...values.map((value) => h('span.value', {}, value)), waits(it) ? 'with its next start' : 'at once'];
+      return [setting, ...values.map((value) => h('span.value', {}, value)), waits(it) ? 'at the next start' : 'immediately'];
     });
     const apply = async () => {
       // Limits in a definition wait for a start, so without a restart they have a call of their own.
@@ -69,7 +69,7 @@ async function plan(name, text, ifRevision, rebase, done) {
       if (restart || !limits.length) return;
       const resources = Object.fromEntries(Object.entries(spec.resources ?? {}).filter(([, amount]) => amount !== '0'));
       await call('POST /v1/containers/{container}:setResources', { requestId: requestId(), container: name, ...resources }, 20_000).catch((problem) => {
-        problem.message = `${limits.length < fields.length ? 'the rest is changed, but ' : ''}setting memory and CPU has failed: ${problem.message}`;
+        problem.message = `${limits.length < fields.length ? 'the other changes were applied, but ' : ''}setting memory and CPU failed: ${problem.message}`;
         throw problem;
       });
     };

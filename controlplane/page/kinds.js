@@ -45,7 +45,7 @@ export async function pages(ask, items) {
 /** @param {number} nodes @param {string} fault @param {string} well @returns {[string, Tone]} */
 const unlessOn = (nodes, fault, well) => (nodes ? [`${fault} on ${count(nodes, 'node')}`, 'warn'] : [well, 'good']);
 
-/** @type {Record<string, Tone>} Tones of the states of groups and of members of services; the others are busy. */
+/** @type {Record<string, Tone>} Tones of the states of groups and of backends; the others are busy. */
 const TONES = {
   running: 'good', ready: 'good', 'partly-running': 'warn', unready: 'warn', held: 'bad', unplaced: 'bad', down: 'bad', empty: 'idle', stopped: 'idle', drained: 'idle',
 };
@@ -57,8 +57,8 @@ const named = (group) => group && { ...group, name: group.spec?.name ?? '' };
 /** @param {Api.Service} it @returns {[string, Tone]} */
 function serviceState({ directors, members }) {
   const ready = members.filter((member) => member.state === 'SERVICE_MEMBER_STATE_READY').length;
-  if (!members.length) return ['no members', 'idle'];
-  if (directors.some((address) => !address.node)) return ['no node receives', 'bad'];
+  if (!members.length) return ['no backends', 'idle'];
+  if (directors.some((address) => !address.node)) return ['VIP has no node', 'bad'];
   return [`${ready} of ${members.length} ready`, ready === members.length ? 'good' : ready ? 'warn' : 'bad'];
 }
 
@@ -76,7 +76,7 @@ function storageState({ name, nodesLost }) {
 
 /** @param {Api.BackupTarget} it @returns {[string, Tone]} */
 function targetState({ overdue, fault, failing, schedule }) {
-  if (overdue || fault) return [overdue ? 'overdue' : 'upkeep failed', 'bad'];
+  if (overdue || fault) return [overdue ? 'overdue' : 'maintenance failed', 'bad'];
   if (failing) return ['failing', 'warn'];
   return Number(schedule?.everyMs) ? ['scheduled', 'good'] : ['on request', 'idle'];
 }
@@ -105,7 +105,7 @@ export const KINDS = {
     all: () => pages((page) => call('GET /v1/groups', page), (reply) => reply.groups.flatMap((group) => named(group) ?? [])),
     get: async (group) => named((await call('GET /v1/groups/{group}', { group })).group),
     state: (/** @type {Api.Group} */ it) => toned(it.state),
-    columns: { Node: (it) => link('nodes', it.node), Home: (it) => link('nodes', it.home), Containers: (it) => it.members.length },
+    columns: { Node: (it) => link('nodes', it.node), 'Home node': (it) => link('nodes', it.home), Containers: (it) => it.members.length },
     facts: (it) => [['Failback', it.spec?.failback]],
     cards: ({ why, members }) => [
       ['Why', why.map((line) => h('p', {}, prose(sentence(line))))],
@@ -121,13 +121,13 @@ export const KINDS = {
     get: async (service) => (await call('GET /v1/services/{service}', { service })).service,
     state: serviceState,
     columns: {
-      Addresses: (it) => it.directors.map(({ address }) => address).join(', '),
+      VIPs: (it) => it.directors.map(({ address }) => address).join(', '),
       Ports: (it) => it.rules.map((rule) => `${rule.port}${rule.lastPort ? `-${rule.lastPort}` : ''}/${word(rule.protocol) || 'tcp'}`).join(', '),
     },
     cards: ({ directors, members }) => [
-      ['Containers', table(['Name', 'State', 'Node', 'Weight', 'Note'],
+      ['Backends', table(['Name', 'State', 'Node', 'Weight', 'Note'],
         members.map((it) => [link('containers', it.container), badge(toned(it.state)), link('nodes', it.node), it.weight, it.text && prose(it.text)]))],
-      ['Addresses', table(['Address', 'Network', 'Received by', 'Fault'],
+      ['VIPs', table(['Address', 'Network', 'Node', 'Fault'],
         directors.map((it) => [it.address, link('networks', it.network), link('nodes', it.node), it.fault]))],
     ],
     spec: ({ directors, members, tableVersion, settled, ...given }) => given,
@@ -137,8 +137,8 @@ export const KINDS = {
     all: () => pages((page) => call('GET /v1/disks', page), (reply) => reply.disks),
     get: async (disk) => (await call('GET /v1/disks/{disk}', { disk })).disk,
     state: (/** @type {Api.Disk} */ it) => withCopies([word(it.state), DISK_TONES[word(it.state)] ?? 'busy'], it.mirror),
-    columns: { Holder: (it) => link('containers', it.holder), Place: (it) => it.device || link('storages', it.storage), Mode: (it) => word(it.mode) },
-    facts: (it) => [['Now', prose(it.text)], ['Snapshots', it.snapshots.map(({ name }) => name).join(', ')]],
+    columns: { Holder: (it) => link('containers', it.holder), Location: (it) => it.device || link('storages', it.storage), Mode: (it) => word(it.mode) },
+    facts: (it) => [['Status', prose(it.text)], ['Snapshots', it.snapshots.map(({ name }) => name).join(', ')]],
     cards: ({ members, mirror }) => [
       ['Copies', mirror && copies(mirror)],
       ['Containers', table(['Name', 'Node', 'Rank', 'Note'],
@@ -153,7 +153,6 @@ export const KINDS = {
     columns: { 'API address': (it) => it.address?.api, 'Peer address': (it) => it.address?.peer },
     facts: (it, { quorum }) => [
       ['If it is lost', quorum.losses.find((loss) => loss.member === it.id)?.text],
-      ['Log index', it.matchedIndex !== '0' && it.matchedIndex],
     ],
     events: ['member-added', 'member-removed', 'membership-changed', 'path-lost', 'path-back'],
   }),
@@ -177,7 +176,7 @@ export const KINDS = {
     ],
     cards: ({ findings, mirror, mirrors }) => [
       ['Copies', mirror && mirrorTable(mirrors, 50)],
-      ['As the nodes find it', table(['Node', 'Free', 'Size', 'Sync within', 'Fault'],
+      ['Status on each node', table(['Node', 'Free', 'Size', 'Sync latency', 'Fault'],
         [...findings].sort((one, other) => Number(one.usable) - Number(other.usable)).slice(0, 50)
           .map((it) => [link('nodes', it.node), bytes(it.bytesFree), bytes(it.bytesTotal), span(it.latencyMs), it.fault]))],
     ],
@@ -222,9 +221,9 @@ export const KINDS = {
       Fault: (it) => it.fault && prose(it.fault),
     },
     facts: ({ schedule: it }) => [
-      ['Keeps', retention(it) || 'all backups'],
+      ['Retention', retention(it) || 'all backups'],
       ['Verifies every', period(it?.verifyEveryMs)],
-      ['Longest pause', period(it?.pauseMaxMs)],
+      ['Maximum pause', period(it?.pauseMaxMs)],
       ['Alarm after', period(it?.alarmAfterMs)],
     ],
     actions: (it) => backupActions(it.name, it.covered + it.overdue > 0),

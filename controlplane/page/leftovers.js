@@ -30,13 +30,13 @@ export function leftoversCard(route) {
     const all = reply.leftovers.toSorted((one, other) => Number(other.deletedUnixMs) - Number(one.deletedUnixMs));
     const rows = all.slice(offsetOf(route), offsetOf(route) + PAGE_SIZE).map(row);
     return card('Leftovers', choice, table(['Name', 'Deleted', 'Account', 'Size', 'Actions'], rows, 'No deleted container has files here.'), pager(route, all.length),
-      all.length > 0 && quiet(reply.more && 'There are more. ', prose('`quoratectl storage discard` removes leftovers for good.')));
+      all.length > 0 && quiet(reply.more && 'There are more. ', prose('`quoratectl storage discard` removes leftovers permanently.')));
   };
 }
 
 /** @param {Api.Leftover} it */
 function row(it) {
-  const undelete = () => order(`Undelete ${it.name}`, 'It comes back stopped, with its files and snapshots.', async (requestId, name) => {
+  const undelete = () => order(`Undelete ${it.name}`, 'The container is restored with its files and snapshots, and stays stopped.', async (requestId, name) => {
     await call('POST /v1/containers/{container}:undelete', { requestId, container: `@${it.container}`, name }, 20_000);
     location.hash = address('containers', name || it.name);
   }, (value, onchange) => h('label', {}, 'Name', h('input', { value, onchange, maxlength: 63 })), it.name);

@@ -72,7 +72,7 @@ export const containerList = (route) => async () => {
   const text = route.query.get('filter') ?? '';
   const { containers, total } = await call('GET /v1/containers:search', { text, ...searchOf(route) });
   const rows = containerTable(route, containers, text ? 'No name, node, template, state, address or annotation matches.' : 'No containers yet.');
-  return listPage(route, `${count(total, 'container')}${searchOf(route).sort ? '' : ', those in trouble first'}`, rows, total, !text && degradedCard(),
+  return listPage(route, `${count(total, 'container')}${searchOf(route).sort ? '' : ', those with problems first'}`, rows, total, !text && degradedCard(),
     buttons([['New container', true, create]]));
 };
 
@@ -94,5 +94,5 @@ export const eventList = (route) => async () => {
   const { events } = await call('GET /v1/events', { last: 1000 });
   const found = events.filter((event) => `${event.kind} ${event.text} ${event.actor}`.toLowerCase().includes(text));
   const end = Math.max(0, found.length - offsetOf(route));
-  return listPage(route, `The latest ${count(events.length, 'event')}`, timeline(found.slice(Math.max(0, end - PAGE_SIZE), end)), found.length);
+  return listPage(route, `The latest ${count(events.length, 'event')}`, timeline(found.slice(Math.max(0, end - PAGE_SIZE), end), { withEpochs: true }), found.length);
 };

@@ -17,7 +17,7 @@ export function logIn(refusal) {
           h('input', { id: 'token', type: 'password', placeholder: 'qt1_…', autocomplete: 'current-password', required: true }),
           Boolean(problem) && trouble(problem),
           h('button.primary', {}, 'Log in'),
-          quiet(prose('An administrator, or root on a member, makes one with `quoratectl account token NAME`. The session lasts 12 hours.')),
+          quiet(prose('An administrator, or root on a member, creates one with `quoratectl account token NAME`. The session lasts 12 h.')),
         ]));
 
     /** @param {SubmitEvent} event */

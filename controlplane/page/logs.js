@@ -7,7 +7,7 @@ import { trouble } from './parts.js';
 const LINES = 1000;
 /** Maximum number of characters that are kept. */
 const KEPT = 500_000;
-/** Colours and other orders to a terminal. */
+/** Colours and other control sequences. */
 const ESCAPES = /\x1b(\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b\n]*(\x07|\x1b\\)|[()]?.)|[\0-\x08\x0b-\x1f]/g;
 
 /** @param {string} container @param {AbortSignal} signal */
@@ -31,7 +31,7 @@ export function logs(container, signal) {
       draw();
     };
     patch(root, [
-      h('header.toolbar', {}, h('span.quiet', {}, isRead ? 'Paused. Scroll to the end to go on.' : `The last ${LINES} lines, as they come`),
+      h('header.toolbar', {}, h('span.quiet', {}, isRead ? 'Paused. Scroll to the end to resume.' : `The last ${LINES} lines, updated live`),
         h('input', { type: 'search', id: 'filter', placeholder: 'Filter', 'aria-label': 'Filter lines', oninput })),
       Boolean(problem) && trouble(problem),
       h('pre.screen.log', { tabindex: 0, 'aria-label': `Log of ${container}`, onscroll: drawSoon }, isRead ? box.textContent : lines.join('\n') || 'No lines.'),

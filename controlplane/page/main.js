@@ -128,7 +128,7 @@ function drawFrame() {
   patch(byId('account'), caller?.account && [h('span', { title: word(caller.role) }, caller.account), h('button', { onclick }, 'Log out')]);
   const others = cluster?.status.members.map((it) => [' ', h('a', { href: `${location.protocol}//${it.address?.api}/${location.hash}` }, it.name)]);
   patch(byId('banner'), problem && cluster && h('p.note.bad', {},
-    h('b', {}, `${capital(problem.message)}.`), ` What you see is from ${clock(live.readAt)}. Every member has this page:`, others));
+    h('b', {}, `${capital(problem.message)}.`), ` What you see is from ${clock(live.readAt)}. Every member serves the web UI:`, others));
 }
 
 const needsLogin = () => live.problem?.status === 401 || live.problem?.reason === 'role-too-low';

@@ -1,4 +1,4 @@
-// Writes an object as the manifest that would make it.
+// Writes an object as the manifest that would create it.
 
 import { h } from './dom.js';
 import { mayOperate } from './live.js';
@@ -31,8 +31,8 @@ export function saveButton(name, text) {
 /** @param {Route} route @param {object} spec */
 export function manifest({ kind, name }, spec) {
   const text = yaml(kind, spec);
-  const hidden = kind === 'containers' && !mayOperate() ? ' Values of the environment are hidden from viewers.' : '';
-  return card('Manifest', quiet(prose(`\`quoratectl apply -f ${name}.yaml\` makes the same.${hidden}`)),
+  const hidden = kind === 'containers' && !mayOperate() ? ' The values of environment variables are hidden from viewers.' : '';
+  return card('Manifest', quiet(prose(`\`quoratectl apply -f ${name}.yaml\` creates the same object.${hidden}`)),
     h('pre.code', { tabindex: 0 }, text), saveButton(name, () => text));
 }
 
@@ -46,7 +46,8 @@ export function difference({ field, before, after }) {
     if (typeof value === 'boolean') return value ? 'yes' : 'no';
     return (Array.isArray(value) ? value.flatMap(item).join('\n') : scalar(key, value)) || 'not set';
   };
-  const name = field.replace(/^resources\.|_(bytes|ms)$/g, '').replace('cpu_millis', 'CPU cores').replace(/[._]/g, ' ');
+  const name = field.replace(/^resources\.|_(bytes|ms)$/g, '').replace('cpu_millis', 'CPU cores')
+    .replace(/[._]/g, ' ').replace('health probes', 'health checks').replace(/^apart/, 'anti-affinity');
   return [capital(name), ...values.map(text)];
 }
 
@@ -57,7 +58,7 @@ function lines(message) {
   return Object.entries(message).flatMap(([key, value]) => {
     if (Array.isArray(value)) return indented(key, value.flatMap(item));
     if (MAPS.includes(key)) return indented(key, sorted(value).map(([name, text]) => `${plain(name)}: ${plain(String(text))}`));
-    // These probes have no fields, so their presence says everything.
+    // These health checks have no fields, so their presence says everything.
     if (value && (key === 'ping' || key === 'boot')) return [`${key}: {}`];
     if (key === 'resources') return lines(value);
     if (typeof value === 'object') return indented(key, lines(value));

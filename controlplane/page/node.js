@@ -30,7 +30,7 @@ export function nodePage(route) {
       h('div', {}, why.length > 0 && card('Why', why.map((line) => h('p', {}, line))),
         card('Containers', containerTable(route, containers, 'None.', ['Name', 'State', 'CPU', 'Memory', 'Network', 'Volume']), pager(route, total)),
         figures(route, usage(), it.report?.machine?.total), card('History', timeline(events))),
-      h('div', {}, card('Facts', details(it)))));
+      h('div', {}, card('Details', details(it)))));
   };
 }
 
@@ -40,9 +40,9 @@ function reasons(it, faults) {
     it.health === 'NODE_HEALTH_SUSPECT' && `no heartbeat for ${span(it.silentMs)}`,
     it.fencingCause && `it is being fenced: ${it.fencingCause}`,
     it.awaitsOperator,
-    it.receipt && `proof that nothing runs there: ${it.receipt.text}`,
+    it.receipt && `Fencing proof: ${it.receipt.text}`,
     it.drain && (it.drain.left ? `${count(it.drain.left, 'container has', 'containers have')} yet to leave` : 'it is empty'),
-    it.flapping && 'it fell silent three times within an hour, so other nodes are preferred',
+    it.flapping && 'it missed heartbeats three times within an hour, so other nodes are preferred',
     it.versionSkew,
     ...faults.map((fault) => `it ${fault}`),
   ];
@@ -59,7 +59,7 @@ function details(it) {
     ['Fencing', `${word(it.fencingClass).toUpperCase()}${it.fencingClassReason && `: ${it.fencingClassReason}`}`],
     ['Failure domain', it.failureDomain],
     ['Labels', sorted(it.labels).map(([key, value]) => h('div', {}, `${key}=${value}`))],
-    ['Lacks templates', links('templates', it.report?.templatesMissing ?? [])],
+    ['Missing templates', links('templates', it.report?.templatesMissing ?? [])],
     ['Runtimes', it.runtimes.join(', ')],
     ['Kernel', it.report?.machine?.kernel],
     ['Agent', it.agentVersion],

@@ -48,5 +48,5 @@ async function drawPage(kind, route, cluster, cards) {
   return objectPage(route, head, h('div.columns', {},
     h('div', {}, cards.map((draw) => draw(it)), kind.cards?.(it).map(([title, content]) => content && card(title, content)),
       card('History', timeline(events.filter((event) => event.text.split(/[^\w-]+/).includes(name)).slice(-30)))),
-    h('div', {}, card('Facts', facts([...columns, ...kind.facts?.(it, cluster) ?? []])))));
+    h('div', {}, card('Details', facts([...columns, ...kind.facts?.(it, cluster) ?? []])))));
 }

@@ -11,7 +11,7 @@ import { capital, clock, word } from './words.js';
 
 /** @type {Record<string, Tone>} */
 const TONES = { running: 'busy', done: 'good', failed: 'bad' };
-const HEADINGS = ['Work', 'State', 'Container', 'Node', 'Account', 'Begun', 'Ended', 'Actions'];
+const HEADINGS = ['Operation', 'State', 'Container', 'Node', 'Account', 'Started', 'Finished', 'Actions'];
 
 /** @type {View} */
 export const operationList = (route) => async () => {
@@ -19,7 +19,7 @@ export const operationList = (route) => async () => {
   const { operations, underWay } = await call('GET /v1/operations', { all: true });
   const matches = operations.filter((it) => [it.id, it.work, word(it.state), it.container, it.node, it.actor].join(' ').toLowerCase().includes(text));
   const rows = matches.slice(offsetOf(route), offsetOf(route) + PAGE_SIZE).map(row);
-  return listPage(route, `${underWay} under way, then the latest that have ended`, table(HEADINGS, rows), matches.length);
+  return listPage(route, `${underWay} in progress, followed by the latest finished ones`, table(HEADINGS, rows), matches.length);
 };
 
 /** @param {Api.Operation} it */

@@ -53,7 +53,7 @@ function nodes({ nodes: all, troubled }) {
   notable.sort((one, other) => Number(nodeState(other)[1] === 'bad') - Number(nodeState(one)[1] === 'bad'));
   const legend = [['good', 'up, filled by assigned memory'], ['standby', 'standby'], ['warn', 'silent'], ['bad', 'cut off or down']];
   return [
-    (waiting || notable.length > 0) && h('section.nodes', { 'aria-label': 'Nodes that stand out' }, notable.slice(0, 6).map(nodeCard), waiting),
+    (waiting || notable.length > 0) && h('section.nodes', { 'aria-label': 'Nodes that need attention' }, notable.slice(0, 6).map(nodeCard), waiting),
     card(count(all.length, 'node'), h('div.tiles', { 'aria-hidden': 'true' }, all.map(tile)),
       h('p.legend', { 'aria-hidden': 'true' }, legend.map(([look, text]) => h('span', {}, h(`i.${look}`, { '--share': look === 'good' ? 0.5 : 0 }), text))),
       h('a.more', { href: '#/nodes' }, 'List of all nodes')),
@@ -95,16 +95,16 @@ const answer = (tone, text) => h('p.answer', {}, mark(tone), h('b', {}, text));
 /** @param {Cluster} cluster @param {Api.CapacityReply | undefined} capacity */
 function nextNodeLoss({ noMajority, quorum, status }, capacity) {
   const title = 'If a node fails next';
-  if (noMajority) return card(title, answer('bad', 'Nothing would start elsewhere'));
+  if (noMajority) return card(title, answer('bad', 'No container would fail over'));
   if (status.nodes?.suspect || status.nodes?.fencing) return card(title, answer('idle', 'Not known while a node is silent'));
-  if (!capacity) return card(title, quiet('Rehearsing the loss of each node…'));
+  if (!capacity) return card(title, quiet('Simulating the loss of each node…'));
   const { losses } = capacity;
   const short = losses.filter((loss) => !loss.covered);
   const tightest = [...losses].sort((one, other) => Number(one.memoryLeftBytes) - Number(other.memoryLeftBytes) || other.containers - one.containers)[0];
   const bound = losses.filter((loss) => loss.bound).map((loss) => loss.name);
   const weak = quorum.advice.filter((line) => line.includes('has to confirm'));
   return card(title,
-    short.length ? answer('warn', 'Not everything would find room') : answer(tightest ? 'good' : 'idle', tightest ? 'There is room for its containers' : 'No node takes containers'),
+    short.length ? answer('warn', 'Not enough failover capacity') : answer(tightest ? 'good' : 'idle', tightest ? 'Enough failover capacity' : 'No node accepts containers'),
     short.slice(0, 3).map((loss) => quiet('Without ', link('nodes', loss.name), `: ${loss.text}`)),
     !short.length && tightest && quiet('The worst case is ', link('nodes', tightest.name), `: ${bytes(tightest.memoryLeftBytes)} of memory would be left.`),
     bound.length > 0 && quiet(`Some containers can only run on ${some(bound)}, and would wait.`),
@@ -117,7 +117,7 @@ function nextMemberLoss({ status, quorum, noMajority }) {
   const member = (/** @type {Api.Member} */ it) => h('li', { key: it.id }, link('members', it.name), badge(memberState(it, status)));
   return card('If a member fails next',
     survives && !noMajority ? answer('good', `The cluster survives ${count(survives, 'loss', 'losses')}`)
-      : answer(noMajority ? 'bad' : 'warn', noMajority ? 'The majority is lost already' : 'The majority would be lost'),
+      : answer(noMajority ? 'bad' : 'warn', noMajority ? 'The majority is already lost' : 'The majority would be lost'),
     quiet(`${reachable} of ${count(voters, 'voter')} reachable, ${needed} needed.`),
     h('ul.rows', {}, status.members.map(member)),
     quorum.advice.filter((line) => /voter/.test(line)).map((line) => quiet(prose(capital(line)))));

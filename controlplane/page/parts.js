@@ -2,7 +2,7 @@
 
 import { Problem } from './api.js';
 import { h } from './dom.js';
-import { bytes, capital, clock, eventTone } from './words.js';
+import { bytes, capital, clock, eventTone, withoutEpoch } from './words.js';
 /** @import { Child, Children } from './dom.js' */
 /** @import { Tone } from './words.js' */
 
@@ -84,14 +84,14 @@ function heading(label, sorting) {
 }
 
 /** Shows events, newest first. @param {Api.Event[]} events Oldest first. */
-export function timeline(events) {
+export function timeline(events, { withEpochs = false } = {}) {
   const item = (/** @type {Api.Event} */ event) => {
-    const parts = event.text.split(/([\w-]+|`[^`]*`)/).map((part) => {
+    const parts = (withEpochs ? event.text : withoutEpoch(event)).split(/([\w-]+|`[^`]*`)/).map((part) => {
       if (part && part === event.container) return link('containers', part);
       return part && part === event.node ? link('nodes', part) : prose(part);
     });
     return h(`li.${eventTone(event.kind)}`, { key: `${event.revision}-${event.ordinal}` },
       h('time', {}, clock(event.timeUnixMs)), h('span', {}, parts, event.actor && h('i', {}, ` by ${event.actor}`)));
   };
-  return events.length ? h('ol.timeline', {}, events.map(item).reverse()) : quiet('The members remember no such events.');
+  return events.length ? h('ol.timeline', {}, events.map(item).reverse()) : quiet('No recent events.');
 }

@@ -39,10 +39,13 @@ export class Dialog {
 /** @param {Api.PlannedMove} move */
 const way = ({ from, to }) => (from && to && from !== to ? `${from} → ${to}` : to || from);
 
+/** @param {Api.PlannedMove} move */
+const method = (move) => (move.method === 'PLANNED_METHOD_LIVE' ? 'live migration' : word(move.method));
+
 /** @param {Api.ForeseeReply} plan @returns {Child} */
 export function planned({ summary, moves, blockers, notes, left, gap }) {
   const row = (/** @type {Api.PlannedMove} */ move) =>
-    [move.container, way(move), [word(move.method), move.note && h('small', {}, prose(move.note))], move.pauseMs !== '0' && `up to ${span(move.pauseMs)}`];
+    [move.container, way(move), [method(move), move.note && h('small', {}, prose(move.note))], move.pauseMs !== '0' && `up to ${span(move.pauseMs)}`];
   return [
     h('p.lead', {}, capital(summary)),
     blockers.slice(0, SHOWN).map(({ container, staysOn, text, remedy }) => h('p.note.warn', {},
@@ -50,8 +53,8 @@ export function planned({ summary, moves, blockers, notes, left, gap }) {
     moves.length > 0 && table(['Container', 'Where', 'How', 'Pause'], moves.slice(0, SHOWN).map(row)),
     moves.length > SHOWN && quiet(`And ${moves.length - SHOWN} more.`),
     notes.map((note) => h('p', {}, prose(sentence(note)))),
-    quiet(`Room afterwards: ${bytes(left?.memoryBytes)} and ${cores(left?.cpuMillis)}.`),
-    gap && h('p.note.warn', {}, 'The next loss of a node would not be covered: ', prose(gap)),
+    quiet(`Free capacity afterwards: ${bytes(left?.memoryBytes)} and ${cores(left?.cpuMillis)}.`),
+    gap && h('p.note.warn', {}, 'Not enough failover capacity would be left: ', prose(gap)),
   ];
 }
 
@@ -83,7 +86,7 @@ export async function followMoves(moves, revision, signal, show) {
 
   for (;;) {
     const faults = all.filter((one) => one.fault).length;
-    const summary = queue.length ? `${all.length - queue.length} of ${all.length} done. You may close this; the cluster goes on.`
+    const summary = queue.length ? `${all.length - queue.length} of ${all.length} done. The rest continues if you close this dialog.`
       : faults ? `${faults} of ${all.length} failed.` : `Done${all.length ? ` after ${span(performance.now() - began)}` : ''}.`;
     show([
       h(`p.note.${queue.length ? 'busy' : faults ? 'bad' : 'good'}`, {}, summary),

@@ -1,4 +1,4 @@
-// The dialog that restores a backup of a container: in place, as a copy, or one file or folder of it.
+// The dialog that restores a backup of a container: in place, as a copy, or one file or directory of it.
 
 import { call, requestId } from './api.js';
 import { h } from './dom.js';
@@ -13,8 +13,8 @@ const PATIENCE_MS = 120_000;
 
 /** @type {Record<string, string>} */
 const MEANINGS = {
-  all: 'Its present files are replaced, and lost. It must be stopped. Its shared disks stay as they are.',
-  copy: 'A new, stopped container gets the files. It has addresses of its own, and no ports, group, services, shared disks or writable folders.',
+  all: 'The container must be stopped. Its current files are replaced and cannot be recovered. Its shared disks stay as they are.',
+  copy: 'A new, stopped container gets the files. It has its own addresses, and no ports, group, services, shared disks or writable folders.',
   file: 'The container may be running or stopped. The list of operations shows the result.',
 };
 
@@ -28,7 +28,7 @@ export async function restoreBackup(target, container, clusterId) {
   // Another container may have had its name before. Agents of 0.4.0 do not tell.
   const backups = listed.backups.filter((it) => it.kind === 'BACKUP_KIND_CONTAINER' && (it.currentName === container || !it.subjectId));
   if (!backups.length) return dialog.show(quiet(`${container} has no backup.`), false, 'Close');
-  const labels = backups.map((it) => `${clock(it.takenUnixMs)}, ${bytes(it.bytes)}${it.smeared ? ', not of one moment' : ''}`);
+  const labels = backups.map((it) => `${clock(it.takenUnixMs)}, ${bytes(it.bytes)}${it.smeared ? ', not crash-consistent' : ''}`);
   const values = { index: '0', scope: 'all', name: `${container}-copy`, path: '', to: '', replace: '' };
   let [id, isBusy] = [requestId(), false];
 
@@ -45,7 +45,7 @@ export async function restoreBackup(target, container, clusterId) {
   /** @param {Child} [remark] */
   function draw(remark) {
     dialog.show([h('div.form', {},
-      select('Backup', 'index', labels), select('What', 'scope', { all: 'all files, in place', copy: 'all files, as a copy', file: 'one file or folder' }),
+      select('Backup', 'index', labels), select('What', 'scope', { all: 'all files, in place', copy: 'all files, as a copy', file: 'one file or directory' }),
       values.scope === 'copy' && input('New name', 'name'),
       values.scope === 'file' && [input('Path', 'path', 'such as /etc/nginx'), input('Destination', 'to', 'the same path'),
         select('If it exists', 'replace', { '': 'keep it, and fail', yes: 'replace it' })]),
@@ -85,7 +85,7 @@ export async function restoreBackup(target, container, clusterId) {
 async function specOfCopy(target, backup, name) {
   const { definition } = await call('GET /v1/backups:find', { target, backup }, PATIENCE_MS);
   const spec = definition?.manifest?.containers[0];
-  if (!spec) throw new Error('The backup holds no definition of a container.');
+  if (!spec) throw new Error('The backup contains no container definition.');
   return {
     ...spec, name, networks: spec.networks.map((it) => ({ ...it, address: '', mac: '', clientId: '' })), folders: spec.folders.filter((it) => it.readOnly),
     ports: [], services: [], disks: [], group: '', after: '', isOptional: false,

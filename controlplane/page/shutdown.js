@@ -31,7 +31,7 @@ async function shutDown() {
     const more = Number(remaining) - rows.length;
     order(dialog, 'All containers stop, so that the machines can be switched off. They start again when a node boots, or when you resume.',
       (requestId) => call('POST /v1/cluster:shutDown', { requestId }),
-      () => [table(['Container', 'Node', 'Stops after', 'Ends within'], rows, 'No container runs.'), more > 0 && quiet(`And ${more} more.`)]);
+      () => [table(['Container', 'Node', 'Stops after', 'Stops within'], rows, 'No container is running.'), more > 0 && quiet(`And ${more} more.`)]);
   } catch (problem) {
     dialog.show(trouble(problem), false, 'Close');
   }

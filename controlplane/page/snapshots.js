@@ -11,16 +11,16 @@ import { bytes, clock } from './words.js';
 /** @param {Api.Container} it @param {string} called Its name. */
 export function snapshotsCard(it, called) {
   const [container, isStopped] = [`@${it.id}`, it.state === 'CONTAINER_STATE_STOPPED'];
-  const take = () => order(`Take a snapshot of ${called}`, 'A running container is paused briefly. The snapshot lies on the same storage.',
+  const take = () => order(`Take a snapshot of ${called}`, 'A running container is paused briefly. The snapshot is stored on the same storage.',
     (requestId, name) => call('POST /v1/containers/{container}:takeSnapshot', { requestId, container, name, live: true }),
     (value, onchange) => h('label', {}, 'Name', h('input', { value, onchange, maxlength: 63 })),
     `at-${new Date().toISOString().slice(0, 19).replace(/\D/g, '-')}`);
   const row = (/** @type {Api.Snapshot} */ { name, smeared, takenUnixMs, bytes: size }) => [
     [name, smeared && [' ', smearedBadge()]], clock(takenUnixMs), bytes(size),
     buttons([
-      ['Restore', isStopped, () => order(`Restore ${called} to ${name}`, 'Its present files are replaced, and lost.',
+      ['Restore', isStopped, () => order(`Restore ${called} to ${name}`, 'Its current files are replaced and cannot be recovered.',
         (requestId) => call('POST /v1/containers/{container}:restoreSnapshot', { requestId, container, name }))],
-      ['Remove', true, () => order(`Remove snapshot ${name}`, 'It cannot be brought back.',
+      ['Remove', true, () => order(`Remove snapshot ${name}`, 'This cannot be undone.',
         (requestId) => call('POST /v1/containers/{container}:removeSnapshot', { requestId, container, name, live: true }))],
     ]),
   ];

@@ -23,7 +23,7 @@ cd "$HOME" 2>/dev/null || cd /
 exec "$SHELL" -l`];
 const COMMANDS = { Console: [], Shell: LOGIN_SHELL, 'Rescue shell': ['sh'] };
 const PASSWORD_HINT = 'If the console asks for a password, set one first: open a shell, which needs none, and run `passwd`.';
-const RESCUE_HINT = 'A rescue shell runs the busybox of the node on the files of this container, without networks, shared disks and folders. The container stays stopped.';
+const RESCUE_HINT = 'A rescue shell runs the node\'s busybox on the files of this container, without networks, shared disks or folders. The container stays stopped.';
 
 /** Returns a function that draws the terminal.
  * @param {string} container @param {AbortSignal} left Aborted when the view is left. @param {boolean} beginsWithRescue */

@@ -29,13 +29,19 @@ export const rate = (amount) => `${bytes(amount)}/s`;
 /** @param {string | number | undefined} millis */
 export const cores = (millis = 0) => `${rounded(Number(millis) / 1000)} ${Number(millis) === 1000 ? 'core' : 'cores'}`;
 
-/** @param {string | number} ms */
+/** Returns a duration in at most two units, as `3.2 s`, `20 min` or `1 h 30 min`. @param {string | number} ms */
 export function span(ms) {
-  const seconds = Number(ms) / 1000;
-  if (seconds < 1) return `${Math.round(Number(ms))} ms`;
-  if (seconds < 120) return `${rounded(seconds)} s`;
-  if (seconds >= 2 * 86_400) return `${rounded(seconds / 86_400)} d`;
-  return seconds < 7200 ? `${Math.round(seconds / 60)} min` : `${Math.round(seconds / 3600)} h`;
+  const millis = Math.round(Number(ms));
+  if (millis < 1000) return `${millis} ms`;
+  const [seconds, minutes, hours] = [1000, 60_000, 3_600_000].map((unit) => Math.round(millis / unit));
+  if (seconds < 60) return `${rounded(millis / 1000)} s`;
+  if (seconds < 3600) return twoUnits(seconds, 60, 'min', 's');
+  return minutes < 24 * 60 ? twoUnits(minutes, 60, 'h', 'min') : twoUnits(hours, 24, 'd', 'h');
+}
+
+/** @param {number} amount In the small unit. @param {number} ratio @param {string} large @param {string} small */
+function twoUnits(amount, ratio, large, small) {
+  return `${Math.floor(amount / ratio)} ${large}${amount % ratio ? ` ${amount % ratio} ${small}` : ''}`;
 }
 
 const TIME = new Intl.DateTimeFormat(undefined, { timeStyle: 'medium', hourCycle: 'h23' });
@@ -69,7 +75,7 @@ const CONTAINER_STATES = {
 
 /** @param {Api.ContainerState} state @param {boolean} troubled @returns {[string, Tone]} */
 export function containerState(state, troubled) {
-  if (state === 'CONTAINER_STATE_RUNNING' && troubled) return ['probes fail', 'warn'];
+  if (state === 'CONTAINER_STATE_RUNNING' && troubled) return ['health checks fail', 'warn'];
   return CONTAINER_STATES[word(state)] ?? [word(state), 'busy'];
 }
 
@@ -96,4 +102,10 @@ export function eventTone(kind) {
   if (/fenc|lost|unplaceable|given-up|-held|blocked|failed|tripped|awaits|loss-accepted|damaged/.test(kind)) return 'bad';
   if (/displaced|unready|backs-off|aborted|interrupted|degraded/.test(kind)) return 'warn';
   return /running|-back$|-ready|registered|drained|done|verified|whole/.test(kind) ? 'good' : 'idle';
+}
+
+/** Returns the text of an event without the epoch after the container's name, as in `web e3 running on node-1`.
+ * @param {Pick<Api.Event, 'text' | 'container'>} event */
+export function withoutEpoch({ text, container }) {
+  return text.replace(/(?<=(\S+)) e\d+(?![\w-])/g, (epoch, name) => (name === container ? '' : epoch));
 }

@@ -1,19 +1,19 @@
-// Makes, watches, cancels and verifies backups on the page, with a folder as the target. The tests follow one another.
+// Makes, watches, cancels and verifies backups on the page, with a directory as the target. The tests follow one another.
 
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, afterEach, before, describe, test } from 'node:test';
-import { Playground, launch, notRun, runsSystems, visit } from './support.js';
+import { PracticeCluster, launch, notRun, runsSystems, visit } from './support.js';
 /** @import { Browser, Page } from 'playwright-core' */
 
 const MARKUP = '<b/id=injected>';
 const hasRestic = /^restic (?!0\.1[0-6]\.)/.test(spawnSync('restic', ['version'], { encoding: 'utf8' }).stdout ?? '');
-const skip = !(runsSystems && hasRestic) && notRun('backups on the web page', 'it needs root, crun, busybox and restic 0.17');
+const skip = !(runsSystems && hasRestic) && notRun('backups in the web UI', 'it needs root, crun, busybox and restic 0.17');
 
 describe('backups', { skip }, () => {
-  /** @type {Playground} */ let cluster;
+  /** @type {PracticeCluster} */ let cluster;
   /** @type {Browser} */ let browser;
   /** @type {Page} */ let page;
   /** @type {string[]} */ let faults;
@@ -33,7 +33,7 @@ describe('backups', { skip }, () => {
   }
 
   before(async () => {
-    cluster = new Playground();
+    cluster = new PracticeCluster();
     [browser] = await Promise.all([launch(), cluster.up()]);
     await cluster.importSystem();
     await Promise.all([cluster.runSystem('db'), cluster.runSystem('web')]);
@@ -56,11 +56,11 @@ describe('backups', { skip }, () => {
   test('a run is shown on the pages of its target and its container, and is cancelled', async () => {
     await cluster.ctl('backup', 'set', 'db', '--before', '/bin/sleep 300');
     await cluster.ctl('backup', 'now', 'db', '--no-wait');
-    await row('Runs', /^Backup of db to vault.* running node-/).waitFor();
+    await row('Operations', /^Backup of db to vault.* running node-/).waitFor();
     await row('Backups', /^db/).getByRole('link').click();
     await row('Backups', /^vault good/).waitFor();
-    await act('Cancel', /^Cancel run \d+$/);
-    await card('Runs').waitFor({ state: 'hidden' });
+    await act('Cancel', 'Cancel the operation');
+    await card('Operations').waitFor({ state: 'hidden' });
     await card('History').locator('li.bad', { hasText: 'backup of db to vault has failed' }).waitFor();
   });
 
@@ -81,19 +81,19 @@ describe('backups', { skip }, () => {
     await go('containers/web');
     await page.getByRole('heading', { name: 'web', level: 1 }).waitFor();
     await act('Back up now', 'Back up web to vault');
-    await row('Backups', /^vault last try failed/).getByText(MARKUP).waitFor();
+    await row('Backups', /^vault last attempt failed/).getByText(MARKUP).waitFor();
     assert.equal(await page.locator('#injected').count(), 0);
     await cluster.ctl('backup', 'set', 'db', '--before', '');
     await cluster.ctl('backup', 'now', 'db');
     await go('backups/vault');
-    await card('Backups').locator('tbody tr:first-child', { hasText: /^weblast try failed/ }).waitFor();
+    await card('Backups').locator('tbody tr:first-child', { hasText: /^weblast attempt failed/ }).waitFor();
   });
 
   test('the backup of a container is verified', async () => {
     await row('Backups', /^db/).getByRole('link').click();
     await row('Backups', /^vault good/).waitFor();
     await act('Verify', 'Verify db on vault');
-    await row('Runs', /^Verification of db on vault/).waitFor();
+    await row('Operations', /^Verification of db on vault/).waitFor();
     await card('Backups').getByRole('columnheader', { name: 'Verified' }).waitFor({ timeout: 90_000 });
     await card('History').locator('li.good', { hasText: 'verification of db on vault is done' }).waitFor();
   });
@@ -134,7 +134,7 @@ describe('backups', { skip }, () => {
     await cluster.ctl('backup', 'set', 'web', '--off');
     await cluster.ctl('backup', 'schedule', '--every', '1d', '--at', '02:00', '--keep-daily', '7', '--keep-weekly', '4', '--verify-every', '7d');
     await go('backups/vault');
-    for (const text of ['every 24 h, from 02:00 UTC', '7 daily, 4 weekly', '7 d']) await card('Facts').getByText(text, { exact: true }).waitFor();
+    for (const text of ['every 1 d, from 02:00 UTC', '7 daily, 4 weekly', '7 d']) await card('Details').getByText(text, { exact: true }).waitFor();
     await page.setViewportSize({ width: 340, height: 700 });
     await row('Backups', /^db/).waitFor();
     assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), 'the page is wider than a phone');

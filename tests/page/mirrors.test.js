@@ -1,17 +1,17 @@
-// Shows mirrored volumes and their repair. A playground has no DRBD, so the copies are added to the answers of its API. The
+// Shows mirrored volumes and their repair. A practice cluster has no DRBD, so the copies are added to the answers of its API. The
 // tests follow one another.
 
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, afterEach, before, test } from 'node:test';
-import { Playground, launch, visit } from './support.js';
+import { PracticeCluster, launch, visit } from './support.js';
 /** @import { Browser, Page } from 'playwright-core' */
 
 const MARKUP = '<b/id=injected>';
 const CURRENT = { current: true, usable: true, text: 'current' };
 
-/** @type {Playground} */ let cluster;
+/** @type {PracticeCluster} */ let cluster;
 /** @type {Browser} */ let browser;
 /** @type {Page} */ let page;
 /** @type {string[]} */ let faults;
@@ -60,12 +60,12 @@ const card = (name) => page.locator('.card', { has: page.getByRole('heading', { 
 const row = (name) => page.getByRole('row', { name });
 
 before(async () => {
-  cluster = new Playground();
+  cluster = new PracticeCluster();
   [browser] = await Promise.all([launch(), cluster.up()]);
   await Promise.all([cluster.run('db', '--memory', '64MiB'), cluster.run('web', '--memory', '64MiB')]);
   await cluster.ctl('disk', 'add', 'data', '--storage', 'shared', '--size', '1GiB');
   await cluster.ctl('storage', 'register', 'mirrored', '--mirror', join(cluster.folder, 'mirror'));
-  // Only a manifest can keep the folder of the templates inside the playground.
+  // Only a manifest can keep the directory of the templates inside the practice cluster.
   const [file, config, path] = ['ceph.json', 'ceph.conf', 'rbd'].map((name) => join(cluster.folder, name));
   writeFileSync(file, JSON.stringify({ storages: [{ name: 'ceph', rbd: { pool: 'tank', config, path } }] }));
   await cluster.ctl('apply', '-f', file);

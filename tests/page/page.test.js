@@ -1,14 +1,14 @@
-// Uses the page as an operator does, in Chromium against an encrypted playground. The tests follow one another.
+// Uses the page as an operator does, in Chromium against an encrypted practice cluster. The tests follow one another.
 
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, afterEach, before, test } from 'node:test';
-import { Playground, launch, notRun, runsSystems, visit } from './support.js';
+import { PracticeCluster, launch, notRun, runsSystems, visit } from './support.js';
 /** @import { Browser, Page } from 'playwright-core' */
 
 const MARKUP = '<img src=x onerror=alert(1)><b id=injected>';
-const cluster = new Playground();
+const cluster = new PracticeCluster();
 /** @type {Browser} */ let browser;
 /** @type {Page} */ let page;
 /** @type {string[]} */ let faults;
@@ -67,7 +67,7 @@ test('an operator logs in with a token, and stays logged in', async () => {
   await page.reload();
   await page.getByText('2 of 2 containers running').waitFor();
   await page.getByText('The cluster survives 1 loss').waitFor();
-  await page.getByText('There is room for its containers').waitFor();
+  await page.getByText(/^Enough failover capacity/).waitFor();
   await page.getByRole('article', { name: 'node-3' }).getByText('standby').waitFor();
   const notFromThePage = await page.request.get(`${cluster.url()}v1/nodes`, { headers: { cookie: `${cookie.name}=${cookie.value}` } });
   assert.equal(notFromThePage.status(), 401);
@@ -79,7 +79,7 @@ test('a viewer sees no actions and no secrets, and logging out ends the session'
   await viewer.page.getByText(MARKUP).waitFor();
   assert.equal(await viewer.page.locator('main button, main img, #injected').count(), 0);
   assert.equal(await viewer.page.getByRole('link', { name: /Logs|Console/ }).count(), 0);
-  for (const [path, shows] of [['containers/db/manifest', '(hidden)'], ['', 'If a node fails'], ['containers', 'in trouble first'], ['nodes', '3 nodes'], ['nodes/node-1', 'Fencing'], ['operations', 'under way'], ['events', 'The latest'], ['members/member-1', 'If it is lost'], ['storages/shared', 'As the nodes find it'], ['networks', '0 networks'], ['groups', '0 groups'], ['services', '0 services'], ['disks', '1 disk'], ['disks/data', 'no members'], ['templates', '1 template'], ['backups', '0 backup targets'], ['containers/none', 'no container none']]) {
+  for (const [path, shows] of [['containers/db/manifest', '(hidden)'], ['', 'If a node fails'], ['containers', 'with problems first'], ['nodes', '3 nodes'], ['nodes/node-1', 'Fencing'], ['operations', 'in progress'], ['events', 'The latest'], ['members/member-1', 'If it is lost'], ['storages/shared', 'Status on each node'], ['networks', '0 networks'], ['groups', '0 groups'], ['services', '0 services'], ['disks', '1 disk'], ['disks/data', 'no members'], ['templates', '1 template'], ['backups', '0 backup targets'], ['containers/none', 'no container none']]) {
     await go(path, viewer.page);
     await viewer.page.locator('main').getByText(shows).first().waitFor();
     assert.ok(await viewer.page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `#/${path} is wider than a phone`);
@@ -138,15 +138,15 @@ test('a container is created by the form, changed in the editor, and put back to
   await inDialog(/memroy/);
   await button('Close').click();
   await edit('memroy', 'memory');
-  await row('Memory 64MiB 96MiB at once').waitFor();
+  await row('Memory 64MiB 96MiB immediately').waitFor();
   await cluster.ctl('container', 'annotate', 'new', 'by=another');
   await button('Change new').click();
   await inDialog(/changed/);
   await button('Cancel').click();
-  await button('Discard my text').click();
+  await button('Discard edits').click();
   await page.waitForFunction(() => document.querySelector('textarea')?.value.includes('another'));
   await edit('priority: 500', 'priority: 7');
-  await inDialog('at once');
+  await inDialog('immediately');
   await button('Change new').click();
   await page.getByRole('dialog').waitFor({ state: 'hidden' });
   assert.deepEqual([(await spec()).priority, (await spec()).resources.memoryBytes, (await spec()).annotations], [7, String(64 << 20), { by: 'another' }]);
@@ -174,7 +174,7 @@ test('maps are sorted, and a refresh leaves a text with the focus alone', async 
   await page.keyboard.type('256');
   assert.equal(await text.inputValue(), before.replace('128MiB', '256MiB'));
   assert.deepEqual(before.match(/\w(?=: tag-)/g), keys);
-  await button('Discard my text').click();
+  await button('Discard edits').click();
   await go('containers/web');
   await page.getByText('tag-changed', { exact: true }).waitFor();
   assert.deepEqual(await page.locator('dl', { hasText: 'tag-changed' }).locator('dt').allTextContents(), keys);
@@ -182,14 +182,14 @@ test('maps are sorted, and a refresh leaves a text with the focus alone', async 
 
 test('edits are not lost without a question, and limits change without a restart', async (t) => {
   // Edits that a failure leaves behind would keep the next tests in this view.
-  t.after(() => page.keyboard.press('Escape').then(() => button('Discard my text').click()));
+  t.after(() => page.keyboard.press('Escape').then(() => button('Discard edits').click()));
   await go('containers/web/manifest');
   const [text, { epoch }] = [page.getByLabel('Manifest'), await show('web')];
   await text.fill((await text.inputValue()).replace('128MiB', '160MiB').replace('cpu: 0.1', 'cpu: 0.25').replace('tag-b', `"${MARKUP}"`));
   await Promise.all([page.waitForEvent('dialog').then((question) => question.dismiss()), page.getByRole('link', { name: 'Summary' }).click()]);
   await page.waitForURL(/manifest$/);
   await button('Show the plan').click();
-  for (const change of ['CPU cores 0.1 0.25 at once', `Annotation b tag-b ${MARKUP}`, 'Variable KEY old-secret new-secret with its next start']) await row(change).waitFor();
+  for (const change of ['CPU cores 0.1 0.25 immediately', `Annotation b tag-b ${MARKUP}`, 'Variable KEY old-secret new-secret at the next start']) await row(change).waitFor();
   await button('Change web').click();
   await page.getByRole('dialog').waitFor({ state: 'hidden' });
   const changed = await show('web');
@@ -236,7 +236,7 @@ test('the keyboard finds a container', async () => {
 
 test('a container is stopped, started, held, released, moved and drilled, each after its plan', async () => {
   await go('containers/web');
-  await act('Stop', 'Stop web', 'Room afterwards');
+  await act('Stop', 'Stop web', 'Free capacity afterwards');
   assert.equal(await nodeOf('web'), undefined);
   await act('Start', 'Start web', /node-\d/);
   await button('Hold').click();
@@ -245,7 +245,7 @@ test('a container is stopped, started, held, released, moved and drilled, each a
   await inDialog(/^Done/);
   await button('Close').click();
   await page.getByText('disk swap', { exact: true }).waitFor();
-  await act('Release', 'Release web', 'Room afterwards');
+  await act('Release', 'Release web', 'Free capacity afterwards');
   const home = await nodeOf('web');
   await act('Failover drill', 'Drill web', `${home} (back)`);
   assert.equal(await nodeOf('web'), home);
@@ -263,7 +263,7 @@ test('a node is drained and returned', async () => {
   await go('nodes/node-3');
   await act('Drain', 'Drain node-3', /node-3 → node-[12]/);
   assert.notEqual(await nodeOf('web'), 'node-3');
-  await act('Return', 'Return node-3', 'Room afterwards');
+  await act('Return', 'Return node-3', 'Free capacity afterwards');
   await page.locator('.named').getByText('standby').waitFor();
 });
 
@@ -282,7 +282,7 @@ test('an admin shuts the cluster down by its plan, and resumes it', async () => 
   await admin.page.close();
 });
 
-test('console, shell and log show what is typed', { skip: !runsSystems && notRun('console of the web page', 'it needs root, crun and busybox') }, async () => {
+test('console, shell and log show what is typed', { skip: !runsSystems && notRun('console of the web UI', 'it needs root, crun and busybox') }, async () => {
   await cluster.importSystem();
   await cluster.runSystem('system');
   assert.equal(await page.locator('link[href*=xterm]').count(), 0, 'xterm.js was loaded before it was needed');
@@ -337,7 +337,7 @@ test('a container shows its volume, and the peaks of a month', async () => {
   await page.getByText('peak 200 MiB').waitFor();
 });
 
-test('a hanging stop is forced, and a rescue shell reaches the files', { skip: !runsSystems && notRun('rescue on the web page', 'it needs root, crun and busybox') }, async () => {
+test('a hanging stop is forced, and a rescue shell reaches the files', { skip: !runsSystems && notRun('rescue in the web UI', 'it needs root, crun and busybox') }, async () => {
   await cluster.ctl('container', 'run', 'stuck', '--template', 'busybox', '--memory', '64MiB', '--cpu', '100m', '--stop-grace', '10m',
     '--', '/bin/sh', '-c', 'trap "" TERM; echo precious >/root/file; sleep 9999');
   await go('containers/stuck');
@@ -393,6 +393,7 @@ test('a power cut is seen as it happens, and the container says why it moved', a
   await page.getByRole('row', { name: new RegExp(`${now} chosen`) }).waitFor();
   await page.getByRole('row', { name: new RegExp(`${lost} ruled out`) }).waitFor();
   await page.getByRole('figure').filter({ hasText: /Memory.*of 256 MiB/ }).waitFor();
+  assert.doesNotMatch(await page.locator('.columns > div').first().innerText(), /epoch|revision|\b[er]\d+\b/);
   await cluster.ctl('dev', 'power-on', lost);
   await page.locator('#verdict').getByText('Everything is well').waitFor();
 });

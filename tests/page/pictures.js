@@ -1,10 +1,10 @@
-// Takes the pictures in docs/pictures/ of a playground with the containers of the demonstration. Needs root, crun and busybox.
+// Takes the pictures in docs/pictures/ of a practice cluster with the containers of the demonstration. Needs root, crun and busybox.
 
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { Playground, ROOT, launch, visit } from './support.js';
+import { PracticeCluster, ROOT, launch, visit } from './support.js';
 
-const cluster = new Playground();
+const cluster = new PracticeCluster();
 const browser = await launch();
 try {
   await cluster.up('--profile', 'default');
@@ -14,13 +14,13 @@ try {
   const { page } = await visit(browser, cluster.url(), { viewport: { width: 1280, height: 720 }, reducedMotion: 'reduce' });
   const take = (/** @type {string} */ name) => page.screenshot({ path: join(ROOT, 'docs/pictures', `${name}.png`) });
   const go = (/** @type {string} */ path) => page.evaluate((hash) => (location.hash = hash), `#/${path}`);
-  await page.getByText('There is room').waitFor();
+  await page.getByText(/^Enough failover capacity/).waitFor();
   await take('overview');
 
   const node = (await cluster.json('container', 'show', 'db-1')).container.assignment.node;
   await go(`nodes/${node}`);
   await page.getByRole('button', { name: 'Drain' }).click();
-  await page.getByText('Room afterwards').waitFor();
+  await page.getByText('Free capacity afterwards').waitFor();
   await take('drain');
 
   await go('');

@@ -4,10 +4,10 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { createServer } from 'node:http';
 import { test } from 'node:test';
-import { Playground, launch, visit } from './support.js';
+import { PracticeCluster, launch, visit } from './support.js';
 
 test('only the page of a plain cluster drives it', async (t) => {
-  const cluster = new Playground();
+  const cluster = new PracticeCluster();
   const site = createServer((_, answer) => answer.end('another site')).listen(0, '127.0.0.1');
   // Browsers send other headers to these names than to localhost.
   const [browser] = await Promise.all([launch(['--host-resolver-rules=MAP *.test 127.0.0.1']), cluster.up('--witness'), once(site, 'listening')]);
@@ -28,5 +28,5 @@ test('only the page of a plain cluster drives it', async (t) => {
 
   // A site that points its own name at the member gets the page, but no data.
   const { page } = await visit(browser, `http://other.test:${memberPort}/`);
-  await page.getByText('does not know itself as "other.test"').waitFor();
+  await page.getByText('"other.test" is not a host name of this member').waitFor();
 });

@@ -1,4 +1,4 @@
-// Starts a playground and Chromium, for the tests, the measurement and the screenshots.
+// Starts a practice cluster and Chromium, for the tests, the measurement and the screenshots.
 
 import { execFile } from 'node:child_process';
 import { appendFileSync, copyFileSync, existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
@@ -41,10 +41,11 @@ export async function visit(browser, url, options = {}) {
   const context = await browser.newContext({ ignoreHTTPSErrors: true, viewport: { width: 1280, height: 800 }, locale: 'en-GB', ...options });
   context.setDefaultTimeout(30_000);
   const { origin, hostname } = new URL(url);
-  if (process.env.QUORATE_PAGE_FROM_DISK) {
+  // Under another host name, Chromium does not let an intercepted document call a loopback address.
+  if (process.env.QUORATE_PAGE_FROM_DISK && hostname === '127.0.0.1') {
     await context.route((asked) => asked.origin === origin && !asked.pathname.startsWith('/v1/'), async (route) => {
       const path = join(ROOT, 'controlplane/page', new URL(route.request().url()).pathname.split('/page/')[1] ?? 'index.html');
-      const policy = (await route.fetch({ url: origin.replace(hostname, '127.0.0.1') })).headers()['content-security-policy'];
+      const policy = (await route.fetch({ url: origin })).headers()['content-security-policy'];
       await route.fulfill({ path, headers: { 'content-security-policy': policy } });
     });
   }
@@ -58,7 +59,7 @@ export async function visit(browser, url, options = {}) {
   return { page, faults };
 }
 
-export class Playground {
+export class PracticeCluster {
   folder = mkdtempSync(join(tmpdir(), 'quorate-page-'));
   dir = join(this.folder, 'cluster');
   /** @type {string[]} Addresses of the members. The third one is on a machine without a node. */
@@ -99,7 +100,7 @@ export class Playground {
   async run(name, ...flags) {
     const { templates } = await this.json('template', 'list');
     const template = templates.find((/** @type {Api.Template} */ it) => it.name !== 'busybox').name;
-    await this.ctl('container', 'run', name, '--template', template, '--cpu', '100m', '--stop-grace', '100ms', ...flags, '--', CTL, 'dev', 'witness', '--every-ms', '1000');
+    await this.ctl('container', 'run', name, '--template', template, '--cpu', '100m', '--stop-grace', '100ms', ...flags, '--', CTL, 'dev', 'recorder', '--every-ms', '1000');
   }
 
   /** Imports the template `busybox`: an init, with a shell on its console. */

@@ -60,7 +60,7 @@ pub fn admit<B>(request: &Request<B>, names: &[String]) -> Result<(), Problem> {
     let is_plain = request.extensions().get::<Caller>().is_none_or(|caller| caller.way == Way::Plain);
     let name = without_port(host);
     if is_plain && name.parse::<IpAddr>().is_err() && !names.iter().any(|known| known.eq_ignore_ascii_case(name)) {
-        let text = format!("this member does not know itself as {name:?}, so another site may be using that name");
+        let text = format!("{name:?} is not a host name of this member, so another site may be using that name");
         return Err(Problem::new(Code::PermissionDenied, "unknown-host", text)
             .hint("open it by its IP address, or start quorated with `--tls-name NAME`"));
     }
@@ -79,8 +79,8 @@ fn without_port(host: &str) -> &str {
 }
 
 fn foreign_site() -> Problem {
-    Problem::new(Code::PermissionDenied, "foreign-site", "a page of another site may not call this API")
-        .hint("use the page of this member; a proxy in front of it must keep the header Host")
+    Problem::new(Code::PermissionDenied, "foreign-site", "another web site may not call this API")
+        .hint("use the web UI of this member; a proxy in front of it must keep the Host header")
 }
 
 #[cfg(test)]
