@@ -6,9 +6,10 @@ use proto::{methods, v1};
 use tonic::{Request, Response, Status};
 
 use super::change;
-use crate::leader::template_imports::{self, Replies};
-use crate::leader::{template_copies, template_sync};
-use crate::rpc::gateway::Gateway;
+use crate::agents::tasks::{self, Replies};
+use crate::leader::templates;
+use crate::rpc::forwarding::CallContext;
+use crate::rpc::gateway::{Gateway, Identity, Repeat};
 use crate::rpc::pagination::Page;
 
 #[derive(Clone)]
@@ -20,16 +21,16 @@ impl TemplateService for Templates {
         self.0.mutate(call, methods::template::REGISTER, change).await
     }
 
-    type ImportStream = Replies;
+    type ImportStream = Replies<v1::ImportTemplateReply>;
 
-    async fn import(&self, call: Request<v1::ImportTemplateRequest>) -> Result<Response<Replies>, Status> {
-        template_imports::import(&self.0, call).await
+    async fn import(&self, call: Request<v1::ImportTemplateRequest>) -> Result<Response<Self::ImportStream>, Status> {
+        templates::import(&self.0, call).await
     }
 
-    type FetchStream = Replies;
+    type FetchStream = Replies<v1::ImportTemplateReply>;
 
-    async fn fetch(&self, call: Request<v1::FetchTemplateRequest>) -> Result<Response<Replies>, Status> {
-        template_imports::fetch(&self.0, call).await
+    async fn fetch(&self, call: Request<v1::FetchTemplateRequest>) -> Result<Response<Self::FetchStream>, Status> {
+        templates::fetch(&self.0, call).await
     }
 
     async fn set_catalogue(&self, call: Request<v1::SetCatalogueRequest>) -> Result<Response<v1::Change>, Status> {
@@ -40,36 +41,39 @@ impl TemplateService for Templates {
         &self,
         call: Request<v1::SearchTemplatesRequest>,
     ) -> Result<Response<v1::SearchTemplatesReply>, Status> {
-        template_imports::search(&self.0, call).await
+        let (context, request) = (CallContext::of(&call), call.into_inner());
+        self.0.on_leader(context, methods::template::SEARCH, Repeat::Reads, request, templates::search).await
     }
 
-    type VerifyStream = template_copies::Replies;
+    type VerifyStream = Replies<v1::VerifyTemplateReply>;
 
-    async fn verify(
-        &self,
-        call: Request<v1::VerifyTemplateRequest>,
-    ) -> Result<Response<template_copies::Replies>, Status> {
-        template_copies::verify(&self.0, call).await
+    async fn verify(&self, call: Request<v1::VerifyTemplateRequest>) -> Result<Response<Self::VerifyStream>, Status> {
+        let (context, request) = (CallContext::of(&call), call.into_inner());
+        tasks::lasting(&self.0, context, methods::template::VERIFY, request, templates::verify).await
     }
 
-    type SyncStream = template_sync::Replies;
+    type SyncStream = Replies<v1::SyncTemplatesReply>;
 
-    async fn sync(&self, call: Request<v1::SyncTemplatesRequest>) -> Result<Response<template_sync::Replies>, Status> {
-        template_sync::sync(&self.0, call).await
+    async fn sync(&self, call: Request<v1::SyncTemplatesRequest>) -> Result<Response<Self::SyncStream>, Status> {
+        templates::sync(&self.0, call).await
     }
 
     async fn inventory(
         &self,
         call: Request<v1::TemplateInventoryRequest>,
     ) -> Result<Response<v1::TemplateInventoryReply>, Status> {
-        template_copies::inventory(&self.0, call).await
+        let (context, request) = (CallContext::of(&call), call.into_inner());
+        self.0.on_leader(context, methods::template::INVENTORY, Repeat::Reads, request, templates::inventory).await
     }
 
     async fn discard(
         &self,
         call: Request<v1::DiscardTemplateRequest>,
     ) -> Result<Response<v1::DiscardTemplateReply>, Status> {
-        template_copies::discard(&self.0, call).await
+        let (context, mut request) = (CallContext::of(&call), call.into_inner());
+        let identity = Identity::of(&mut request, &context, &self.0)?;
+        let path = methods::template::DISCARD;
+        identity.said(self.0.on_leader(context, path, Repeat::Harmless, request, templates::discard).await)
     }
 
     async fn remove(&self, call: Request<v1::RemoveTemplateRequest>) -> Result<Response<v1::Change>, Status> {

@@ -16,7 +16,7 @@ use tracing::{info, warn};
 
 use crate::agents::usage;
 use crate::leader::backups::{attempts, text_of};
-use crate::leader::{dhcp, template_sync};
+use crate::leader::{dhcp, templates};
 use crate::member::ActiveMember;
 use crate::{clock, notify};
 
@@ -95,7 +95,7 @@ async fn change_membership(active: &ActiveMember, change: Change) -> TaskResult 
 async fn copy_template(active: Arc<ActiveMember>, template: &Name, storage: &Name, node: String) -> TaskResult {
     let claim = format!("supply/{}/{node}/{}", active.handle.id, clock::lease_clock().0);
     let late = |_| Err(format!("not done within {}", Span::seconds(COPIES_WITHIN.as_secs())));
-    let copied = timeout(COPIES_WITHIN, template_sync::replicate(active, claim, template, storage, node.clone())).await;
+    let copied = timeout(COPIES_WITHIN, templates::replicate(active, claim, template, storage, node.clone())).await;
     let copied = copied
         .unwrap_or_else(late)
         .inspect_err(|error| warn!(%template, %storage, node, error, "could not copy a missing template"));
