@@ -80,7 +80,7 @@ fn another_cluster_or_another_backend_is_an_error_and_no_damage() {
         let locked = patiently(|| Folder::lock(folder.path()));
         let foreign = locked.open(backend, Some([0xab; 16])).err().expect("another cluster").to_string();
         assert!(foreign.contains("belongs to cluster 636c7573"), "{foreign}");
-        assert!(foreign.contains("was told abababab"), "{foreign}");
+        assert!(foreign.contains("but this member to abababab"), "{foreign}");
         let engine = locked.open(other, None).err().expect("another engine").to_string();
         assert!(
             engine.contains(&format!("created by the {backend} store, but the configuration has {other}")),
