@@ -319,7 +319,7 @@ fn recovered(order: Recover) -> anyhow::Result<()> {
                 aside.display()
             );
             println!(
-                "accounts and tokens are those of the old log, including any that were removed later: `quoratectl account \
+                "accounts and tokens are those of the old log, including any removed later: `quoratectl account \
                  list` shows them once the member runs"
             );
             println!("on every node: quorate-agent cross-over --generation {}, then restart its agent", plan.next);

@@ -171,7 +171,8 @@ impl ActiveMember {
         lacks_all(&own.peer_address, &present).then(|| {
             format!(
                 "the machine of member {0} lacks its registered address {1}: give that address back; or run `quoratectl \
-                 cluster remove-member {0}` on another member, restart `quorated` with an empty data directory, and join again",
+                 cluster remove-member {0}` on another member, restart `quorated` with an empty data directory, \
+                 and join again",
                 own.name, own.peer_address
             )
         })

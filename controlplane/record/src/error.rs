@@ -30,7 +30,8 @@ pub enum StoreError {
     )]
     Locked { folder: String },
     #[error(
-        "data directory {folder} belongs to cluster {found}, but this member to {expected}; check the path, or use an empty directory"
+        "data directory {folder} belongs to cluster {found}, but this member to {expected}; check the path, \
+         or use an empty directory"
     )]
     OtherCluster { folder: String, found: String, expected: String },
     #[error(
@@ -38,7 +39,8 @@ pub enum StoreError {
     )]
     OtherBackend { folder: String, found: String, expected: String },
     #[error(
-        "the {object} has format version {found}, this program knows version {expected}; start the version that created it"
+        "the {object} has format version {found}, this program knows version {expected}; \
+         start the version that created it"
     )]
     Format { object: &'static str, found: u16, expected: u16 },
     #[error("data directory {folder} already has a store in it")]

@@ -256,8 +256,15 @@ pub(crate) fn has_role(actor: &Actor, needed: AccountRole) -> Result<(), Problem
 /// Returns the account that has a valid token or session with this secret.
 fn account_with(state: &State, secret: SecretHash) -> Result<Actor, Problem> {
     let ended = || {
-        Problem::new(Code::Unauthenticated, "unknown-token", "this token was removed, has expired, or belongs to another cluster")
-            .hint("ask an administrator for another one; root on a member's machine creates one with `quoratectl account token NAME`")
+        Problem::new(
+            Code::Unauthenticated,
+            "unknown-token",
+            "this token was removed, has expired, or belongs to another cluster",
+        )
+        .hint(
+            "ask an administrator for another one; root on a member's machine creates one with \
+             `quoratectl account token NAME`",
+        )
     };
     let account = state
         .account_with(secret)

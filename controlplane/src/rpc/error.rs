@@ -67,8 +67,10 @@ pub fn failed(error: &ProposeError, leader: Option<&Member>) -> Problem {
         ProposeError::NoQuorum => no_quorum(),
         ProposeError::Refused(_) => problem(Code::FailedPrecondition, "refused", error),
         ProposeError::NotNow(_) => problem(Code::FailedPrecondition, "not-now", error).hint("try again in a moment"),
-        ProposeError::Uncovered(_) => problem(Code::FailedPrecondition, "uncovered-loss", error)
-            .hint("add a node, ask for less, or reserve capacity for fewer failures with `quoratectl cluster settings --tolerate 0`"),
+        ProposeError::Uncovered(_) => problem(Code::FailedPrecondition, "uncovered-loss", error).hint(
+            "add a node, ask for less, or reserve capacity for fewer failures with \
+             `quoratectl cluster settings --tolerate 0`",
+        ),
     }
 }
 

@@ -59,7 +59,8 @@ pub enum ServerError {
     #[error(transparent)]
     Admission(#[from] AdmissionError),
     #[error(
-        "the data directory has a store without an identity file, because its creation was interrupted; start with an empty directory"
+        "the data directory has a store without an identity file, because its creation was interrupted; \
+         start with an empty directory"
     )]
     Unfinished,
     #[error("member.toml belongs to {admission}, but the store beside it to {store}; restore the matching file")]

@@ -30,7 +30,8 @@ pub(super) fn make_stores_private(data_dir: &Path) -> Result<(), StoreError> {
     } else if mode & GROUP_AND_OTHERS != 0 {
         tracing::warn!(
             path = %data_dir.display(),
-            "the data directory has other uses, so it stays open to other users; run `chmod go=` on any copy of the store"
+            "the data directory has other uses, so it stays open to other users; \
+             run `chmod go=` on any copy of the store"
         );
     }
     Ok(())

@@ -18,7 +18,7 @@ pub fn adjust(data_dir: &Path) -> io::Result<()> {
     let (room, file) = (statvfs(data_dir)?, data_dir.join("reserve"));
     match (room.f_bavail.saturating_mul(room.f_frsize), file.try_exists()?) {
         (..LOW_BYTES, true) => {
-            tracing::warn!(folder = %data_dir.display(), "the disk is full, so the member uses its reserve; free some space");
+            tracing::warn!(folder = %data_dir.display(), "the disk is full, so the reserve is in use; free up space");
             fs::remove_file(file)
         }
         (AMPLE_BYTES.., false) => Ok(fallocate(File::create(file)?, FallocateFlags::KEEP_SIZE, 0, RESERVE_BYTES)?),
