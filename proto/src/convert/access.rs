@@ -2,22 +2,16 @@
 
 use std::sync::Arc;
 
-use cluster::{
-    Account, AccountRole, AccountToken, Authorities, JoinRequest, JoinToken, NewMember, NewNode, SecretHash,
-};
+use cluster::{Account, AccountRole, AccountToken, Authorities, JoinRequest, JoinToken, NewMember, NewNode};
 use prost::bytes::Bytes;
 
 use super::fields::{empty_is_none, same_fields};
-use super::{Result, same_variants, wide};
+use super::same_variants;
 use crate::{v1, wire};
 
 same_variants! {
     AccountRole = wire::AccountRole { Metrics, Viewer, Operator, Admin }
     AccountRole = v1::AccountRole { Metrics, Viewer, Operator, Admin }
-}
-
-pub(super) fn hash(field: &str, bytes: &[u8]) -> Result<SecretHash> {
-    wide(field, bytes).map(SecretHash)
 }
 
 same_fields! {

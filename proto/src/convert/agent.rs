@@ -6,13 +6,13 @@ use cluster::agent::{
     Answer, DesiredItem, DesiredSet, Heartbeat, HeartbeatReply, Interface, MembershipIdentity, Refusal, SpecDigest,
     ToAgent, ToLeader, Wanted, WantedSpec, Watch, WatchedTemplate,
 };
-use cluster::command::Registration;
 use cluster::{BootId, ContainerId, Generation, Incarnation, MemberId, Moment, NodeId, Revision, Template};
 
 use prost::bytes::Bytes;
 
 use super::fields::{field_types, same_fields, unindexed};
 use super::node::ascending;
+use super::oneof::same_oneof;
 use super::{ConvertError, Result, choice, each, maybe, name, part, required, same_variants, text, wide, wide_bytes};
 use crate::wire::{self, from_agent, heartbeat_reply, to_agent};
 
@@ -126,109 +126,38 @@ impl TryFrom<wire::HeartbeatReply> for HeartbeatReply {
     }
 }
 
-impl From<&ToLeader> for wire::FromAgent {
-    fn from(said: &ToLeader) -> wire::FromAgent {
-        let message = match said {
-            ToLeader::Register(registration) => from_agent::Message::Register((&**registration).into()),
-            ToLeader::Report { incarnation, reports } => from_agent::Message::Report(wire::StatusReport {
-                incarnation: incarnation.0,
-                reports: reports.iter().map(Into::into).collect(),
-            }),
-            ToLeader::Ended { incarnation, proof } => {
-                from_agent::Message::Ended(wire::Ended { incarnation: incarnation.0, proof: Some(proof.into()) })
-            }
-            ToLeader::TermsInForce { incarnation, terms } => from_agent::Message::TermsInForce(wire::TermsInForce {
-                incarnation: incarnation.0,
-                terms: Some(terms.into()),
-            }),
-            ToLeader::ClassChanged { incarnation, class, reason } => {
-                from_agent::Message::ClassChanged(wire::ClassChanged {
-                    incarnation: incarnation.0,
-                    class: wire::FencingClass::from(*class).into(),
-                    reason: text(reason),
-                })
-            }
-            ToLeader::Holding { incarnation, revision, missing } => from_agent::Message::Holding(wire::Holding {
-                incarnation: incarnation.0,
-                revision: revision.0,
-                missing: missing.iter().map(|id| id.0).collect(),
-            }),
-            ToLeader::Serves { incarnation, findings } => {
-                from_agent::Message::Serves(super::service::serves(*incarnation, findings))
-            }
-            ToLeader::Mirrors { incarnation, findings } => {
-                let findings = findings.iter().map(Into::into).collect();
-                from_agent::Message::Mirrors(wire::NodeMirrors { incarnation: incarnation.0, findings })
-            }
-            ToLeader::Disks { incarnation, findings } => {
-                from_agent::Message::Disks(super::disk::report(*incarnation, findings))
-            }
-            ToLeader::Finds { incarnation, report } => from_agent::Message::Finds(wire::NodeFinds {
-                incarnation: incarnation.0,
-                report: Some((&**report).into()),
-            }),
-        };
-        wire::FromAgent { message: Some(message) }
+same_oneof! {
+    ToLeader = from_agent::Message in wire::FromAgent.message {
+        Register(registration) as "register",
+        Report { incarnation, reports } in wire::StatusReport as "report",
+        Ended { incarnation, proof } in wire::Ended as "ended",
+        TermsInForce { incarnation, terms } in wire::TermsInForce as "terms_in_force",
+        ClassChanged { incarnation, class, reason } in wire::ClassChanged as "class_changed",
+        Holding { incarnation, revision, missing } in wire::Holding,
+        Mirrors { incarnation, findings } in wire::NodeMirrors,
+        Finds { incarnation, report } in wire::NodeFinds as "finds",
     }
-}
-
-impl TryFrom<wire::FromAgent> for ToLeader {
-    type Error = ConvertError;
-
-    /// Errs on the opening message, which belongs to the connection and not to the core.
-    fn try_from(said: wire::FromAgent) -> Result<ToLeader> {
-        Ok(match required("message", said.message)? {
-            from_agent::Message::Hello(_) => {
-                return Err(ConvertError::invalid("hello", "comes first on a stream, and only once"));
-            }
-            from_agent::Message::ShuttingDown(_) => {
-                return Err(ConvertError::invalid("shutting_down", "is for the connection, not for the leader's core"));
-            }
-            from_agent::Message::Task(_) => {
-                return Err(ConvertError::invalid("task", "is for the caller of the task, not for the leader's core"));
-            }
-            from_agent::Message::Register(registration) => {
-                let registration: Registration = part("register", Some(registration))?;
-                ToLeader::Register(Box::new(registration))
-            }
-            from_agent::Message::Report(report) => ToLeader::Report {
-                incarnation: Incarnation(report.incarnation),
-                reports: each("report.reports", report.reports)?,
-            },
-            from_agent::Message::Ended(ended) => ToLeader::Ended {
-                incarnation: Incarnation(ended.incarnation),
-                proof: part("ended.proof", ended.proof)?,
-            },
-            from_agent::Message::TermsInForce(terms) => ToLeader::TermsInForce {
-                incarnation: Incarnation(terms.incarnation),
-                terms: part("terms_in_force.terms", terms.terms)?,
-            },
-            from_agent::Message::ClassChanged(changed) => ToLeader::ClassChanged {
-                incarnation: Incarnation(changed.incarnation),
-                class: choice::<wire::FencingClass, _>("class_changed.class", changed.class)?,
-                reason: changed.reason.into(),
-            },
-            from_agent::Message::Holding(holding) => ToLeader::Holding {
-                incarnation: Incarnation(holding.incarnation),
-                revision: Revision(holding.revision),
-                missing: holding.missing.into_iter().map(ContainerId).collect(),
-            },
-            from_agent::Message::Serves(said) => ToLeader::Serves {
-                incarnation: Incarnation(said.incarnation),
-                findings: super::service::findings(said)?,
-            },
-            from_agent::Message::Mirrors(said) => ToLeader::Mirrors {
-                incarnation: Incarnation(said.incarnation),
-                findings: each("findings", said.findings)?,
-            },
-            from_agent::Message::Disks(said) => {
-                ToLeader::Disks { incarnation: Incarnation(said.incarnation), findings: super::disk::findings(said)? }
-            }
-            from_agent::Message::Finds(finds) => ToLeader::Finds {
-                incarnation: Incarnation(finds.incarnation),
-                report: Arc::new(part("finds.report", finds.report)?),
-            },
-        })
+    write {
+        ToLeader::Serves { incarnation, findings } => Self::Serves(super::service::serves(*incarnation, findings)),
+        ToLeader::Disks { incarnation, findings } => Self::Disks(super::disk::report(*incarnation, findings)),
+    }
+    read {
+        from_agent::Message::Serves(sent) => ToLeader::Serves {
+            incarnation: Incarnation(sent.incarnation),
+            findings: super::service::findings(sent)?,
+        },
+        from_agent::Message::Disks(sent) => {
+            ToLeader::Disks { incarnation: Incarnation(sent.incarnation), findings: super::disk::findings(sent)? }
+        }
+        from_agent::Message::Hello(_) => {
+            return Err(ConvertError::invalid("hello", "comes first on a stream, and only once"));
+        }
+        from_agent::Message::ShuttingDown(_) => {
+            return Err(ConvertError::invalid("shutting_down", "is for the connection, not for the leader's core"));
+        }
+        from_agent::Message::Task(_) => {
+            return Err(ConvertError::invalid("task", "is for the caller of the task, not for the leader's core"));
+        }
     }
 }
 

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use cluster::{Command, Externals, ExternalsCommand, Folder, FolderFaults, FolderUse, State};
 
 use super::fields::{empty_is_none, same_fields, under};
-use super::{ConvertError, Result, name, part, required};
+use super::oneof::same_oneof;
+use super::{ConvertError, Result, name};
 use crate::v1;
 use crate::wire::{self, externals_command};
 
@@ -17,34 +18,12 @@ same_fields! {
     FolderUse = wire::FolderUse { folder, path, read_only }
 }
 
-impl From<&ExternalsCommand> for wire::ExternalsCommand {
-    fn from(command: &ExternalsCommand) -> wire::ExternalsCommand {
-        let command = match command {
-            ExternalsCommand::SetCatalogue { url } => externals_command::Command::SetCatalogue(url.to_string()),
-            ExternalsCommand::RegisterFolder(folder) => externals_command::Command::RegisterFolder(folder.into()),
-            ExternalsCommand::RemoveFolder { name } => externals_command::Command::RemoveFolder(name.to_string()),
-            ExternalsCommand::SetDefaultNetwork { name } => {
-                externals_command::Command::SetDefaultNetwork(empty_is_none::write(name))
-            }
-        };
-        wire::ExternalsCommand { command: Some(command) }
-    }
-}
-
-impl TryFrom<wire::ExternalsCommand> for ExternalsCommand {
-    type Error = ConvertError;
-
-    fn try_from(said: wire::ExternalsCommand) -> Result<ExternalsCommand> {
-        Ok(match required("command", said.command)? {
-            externals_command::Command::SetCatalogue(url) => ExternalsCommand::SetCatalogue { url: url.into() },
-            externals_command::Command::RegisterFolder(it) => {
-                ExternalsCommand::RegisterFolder(part("register_folder", Some(it))?)
-            }
-            externals_command::Command::SetDefaultNetwork(it) => set_default_network(it)?,
-            externals_command::Command::RemoveFolder(it) => {
-                ExternalsCommand::RemoveFolder { name: name("remove_folder", &it)? }
-            }
-        })
+same_oneof! {
+    ExternalsCommand = externals_command::Command in wire::ExternalsCommand.command {
+        SetCatalogue { url },
+        RegisterFolder(folder) as "register_folder",
+        RemoveFolder { name } as "remove_folder",
+        SetDefaultNetwork { name with empty_is_none } as "network",
     }
 }
 

@@ -3,8 +3,11 @@
 use cluster::command::{Report, Reported};
 use cluster::{ContainerId, Epoch, Revision, Span};
 
+use super::fields::nested;
 use super::{ConvertError, NOTHING, Result, part, required, text};
 use crate::wire::{self, report};
+
+nested! { Report = wire::Report }
 
 impl From<&Report> for wire::Report {
     fn from(report: &Report) -> wire::Report {

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use cluster::disks::{DiskCommand, JobOrder, MountOrder, Source, WantedDisk, WatchedDevice};
 use cluster::{
     Backing, Command, ContainerId, Disk, DiskAsk, DiskClaim, DiskFinding, DiskId, DiskJob, DiskMemberState, DiskMode,
-    DiskOperation, DiskSnapshot, DiskSpec, DiskUse, Epoch, Incarnation, MountState, Name, NodeId, Release, Reservation,
+    DiskOperation, DiskSnapshot, DiskSpec, DiskUse, Epoch, Incarnation, MountState, Name, Release, Reservation,
     ReservationStage, Urgency,
 };
 
-use super::fields::{field_types, same_fields};
-use super::{ConvertError, NOTHING, Result, choice, each, maybe, name, part, required, same_variants, text};
+use super::fields::{field_types, nested, same_fields};
+use super::oneof::same_oneof;
+use super::{ConvertError, Result, choice, each, maybe, name, part, required, same_variants, text};
 use crate::wire::{self, disk_command, disk_finding, node_disks, wanted_disk};
 
 same_variants! {
@@ -166,63 +167,29 @@ impl TryFrom<wire::DiskFinding> for DiskFinding {
     }
 }
 
+nested! { DiskSpec = wire::DiskSpec, DiskFinding = wire::DiskFinding }
+
+same_oneof! {
+    DiskCommand = disk_command::Command {
+        Create { spec, format } in disk_command::Create as "create",
+        Apply(spec) as "apply",
+        Remove,
+        Move { to, now } = MoveTo in disk_command::Move,
+        Free { now },
+        BeginJob { operation as "deed", snapshot } in disk_command::BeginJob as "begin_job",
+        Grant { after, container, epoch, reason } in disk_command::Grant,
+        HandOver { number, to, reason } in disk_command::HandOver,
+        Block { number },
+        Report { node, incarnation, finding } in disk_command::Report as "report",
+    }
+}
+
 pub(super) fn command_message(disk: &Name, command: &DiskCommand) -> wire::DiskCommand {
-    use disk_command::Command as Wire;
-    let command = match command {
-        DiskCommand::Create { spec, format } => {
-            Wire::Create(disk_command::Create { spec: Some((&**spec).into()), format: *format })
-        }
-        DiskCommand::Apply(spec) => Wire::Apply((&**spec).into()),
-        DiskCommand::Remove => Wire::Remove(NOTHING),
-        DiskCommand::Move { to, now } => Wire::MoveTo(disk_command::Move { to: to.map(|to| to.0), now: *now }),
-        DiskCommand::Free { now } => Wire::Free(*now),
-        DiskCommand::BeginJob { operation, snapshot } => {
-            let (operation, snapshot) = (wire::DiskOperation::from(*operation).into(), snapshot.to_string());
-            Wire::BeginJob(disk_command::BeginJob { operation, snapshot })
-        }
-        DiskCommand::Grant { after, container, epoch, reason } => Wire::Grant(disk_command::Grant {
-            after: *after,
-            container: container.0,
-            epoch: epoch.0,
-            reason: text(reason),
-        }),
-        DiskCommand::HandOver { number, to, reason } => {
-            Wire::HandOver(disk_command::HandOver { number: *number, to: to.0, reason: text(reason) })
-        }
-        DiskCommand::Block { number } => Wire::Block(*number),
-        DiskCommand::Report { node, incarnation, finding } => {
-            let finding = Some((&**finding).into());
-            Wire::Report(disk_command::Report { node: node.0, incarnation: incarnation.0, finding })
-        }
-    };
-    wire::DiskCommand { disk: disk.to_string(), command: Some(command) }
+    wire::DiskCommand { disk: disk.to_string(), command: Some(command.into()) }
 }
 
 pub(super) fn command(said: wire::DiskCommand) -> Result<Command> {
-    use disk_command::Command as Wire;
-    let command = match required("command", said.command)? {
-        Wire::Create(it) => DiskCommand::Create { spec: Arc::new(part("create.spec", it.spec)?), format: it.format },
-        Wire::Apply(spec) => DiskCommand::Apply(Arc::new(part("apply", Some(spec))?)),
-        Wire::Remove(_) => DiskCommand::Remove,
-        Wire::MoveTo(it) => DiskCommand::Move { to: it.to.map(ContainerId), now: it.now },
-        Wire::Free(now) => DiskCommand::Free { now },
-        Wire::BeginJob(it) => DiskCommand::BeginJob {
-            operation: choice::<wire::DiskOperation, _>("begin_job.deed", it.operation)?,
-            snapshot: name("begin_job.snapshot", &it.snapshot)?,
-        },
-        Wire::Grant(disk_command::Grant { after, container, epoch, reason }) => {
-            DiskCommand::Grant { after, container: ContainerId(container), epoch: Epoch(epoch), reason: reason.into() }
-        }
-        Wire::HandOver(it) => {
-            DiskCommand::HandOver { number: it.number, to: ContainerId(it.to), reason: it.reason.into() }
-        }
-        Wire::Block(number) => DiskCommand::Block { number },
-        Wire::Report(it) => DiskCommand::Report {
-            node: NodeId(it.node),
-            incarnation: Incarnation(it.incarnation),
-            finding: Box::new(part("report.finding", it.finding)?),
-        },
-    };
+    let command = required("command", said.command)?.try_into()?;
     Ok(Command::Disk { disk: name("disk", &said.disk)?, command })
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cluster::command::{GroupCommand, WorkCommand};
 use cluster::{
     After, AtDeadline, ContainerId, Drain, DrainOptions, Epoch, Failback, FailedFailback, Group, GroupMember,
-    GroupSpec, Incarnation, Intent, NodeId, Revision, Span, WallTime,
+    GroupSpec, Incarnation, NodeId, Revision, Span, WallTime,
 };
 
 use super::fields::{Field, field_types, nested, same_fields};
@@ -40,7 +40,7 @@ field_types! {
     Arc<[NodeId]> as wire::OwnerTier: |nodes| wire::OwnerTier { nodes: nodes.write() }, |tier| Field::read(tier.nodes);
 }
 
-nested! { Intent = wire::Intent }
+nested! { WorkCommand = wire::WorkCommand, GroupCommand = wire::GroupCommand }
 
 impl From<&Group> for wire::Group {
     fn from(group: &Group) -> wire::Group {

@@ -1,10 +1,11 @@
 //! Causes and proofs of fencing, and the terms of leases.
 
-use cluster::{BootId, FenceCause, FencingClass, LeaseTerms, LogsRead, MemberId, Proof, Receipt, Span};
+use cluster::{FenceCause, FencingClass, LeaseTerms, LogsRead, Proof, Receipt, Span};
 
 use super::fields::{nested, same_fields};
-use super::{ConvertError, NOTHING, Result, choice, required, same_variants, text, wide, wide_bytes};
-use crate::wire::{self, fence_cause::Cause, proof::Proof as Shown};
+use super::oneof::same_oneof;
+use super::{ConvertError, Result, same_variants};
+use crate::wire::{self, fence_cause, proof};
 
 same_variants! {
     FencingClass = wire::FencingClass { F0, F1, F2, F3 }
@@ -50,69 +51,25 @@ impl TryFrom<wire::LeaseTerms> for LeaseTerms {
     }
 }
 
-impl From<&FenceCause> for wire::FenceCause {
-    fn from(cause: &FenceCause) -> wire::FenceCause {
-        let cause = match cause {
-            FenceCause::Silence => Cause::Silence(NOTHING),
-            FenceCause::Operator { reason } => Cause::Operator(text(reason)),
-            FenceCause::RebootSeen { boot } => Cause::RebootSeen(wide_bytes(boot.0)),
-            FenceCause::StopOverdue => Cause::StopOverdue(NOTHING),
-            FenceCause::OutsideFact { evidence } => Cause::OutsideFact(text(evidence)),
-            FenceCause::Recovered { logs } => Cause::Recovered(wire::LogsRead::from(*logs).into()),
-        };
-        wire::FenceCause { cause: Some(cause) }
+same_oneof! {
+    FenceCause = fence_cause::Cause in wire::FenceCause.cause {
+        Silence,
+        Operator { reason },
+        RebootSeen { boot } as "reboot_seen",
+        StopOverdue,
+        OutsideFact { evidence },
+        Recovered { logs } as "recovered",
     }
 }
 
-impl TryFrom<wire::FenceCause> for FenceCause {
-    type Error = ConvertError;
-
-    fn try_from(cause: wire::FenceCause) -> Result<FenceCause> {
-        Ok(match required("cause", cause.cause)? {
-            Cause::Silence(_) => FenceCause::Silence,
-            Cause::Operator(reason) => FenceCause::Operator { reason: reason.into() },
-            Cause::RebootSeen(boot) => FenceCause::RebootSeen { boot: BootId(wide("reboot_seen", &boot)?) },
-            Cause::StopOverdue(_) => FenceCause::StopOverdue,
-            Cause::OutsideFact(evidence) => FenceCause::OutsideFact { evidence: evidence.into() },
-            Cause::Recovered(logs) => FenceCause::Recovered { logs: choice::<wire::LogsRead, _>("recovered", logs)? },
-        })
-    }
-}
-
-impl From<&Proof> for wire::Proof {
-    fn from(proof: &Proof) -> wire::Proof {
-        let proof = match proof {
-            Proof::LeaseOver { voters, waited } => Shown::LeaseOver(wire::proof::LeaseOver {
-                voters: voters.iter().map(|id| id.0).collect(),
-                waited_ns: waited.0,
-            }),
-            Proof::Confirmed { method, evidence } => {
-                Shown::Confirmed(wire::proof::Confirmed { method: text(method), evidence: text(evidence) })
-            }
-            Proof::Operator { reason } => Shown::Operator(text(reason)),
-            Proof::Left => Shown::Left(NOTHING),
-            Proof::Guard => Shown::Guard(NOTHING),
-            Proof::Empty => Shown::Empty(NOTHING),
-        };
-        wire::Proof { proof: Some(proof) }
-    }
-}
-
-impl TryFrom<wire::Proof> for Proof {
-    type Error = ConvertError;
-
-    fn try_from(proof: wire::Proof) -> Result<Proof> {
-        Ok(match required("proof", proof.proof)? {
-            Shown::LeaseOver(over) => Proof::LeaseOver {
-                voters: over.voters.into_iter().map(MemberId).collect(),
-                waited: Span(over.waited_ns),
-            },
-            Shown::Confirmed(fact) => Proof::Confirmed { method: fact.method.into(), evidence: fact.evidence.into() },
-            Shown::Operator(reason) => Proof::Operator { reason: reason.into() },
-            Shown::Left(_) => Proof::Left,
-            Shown::Guard(_) => Proof::Guard,
-            Shown::Empty(_) => Proof::Empty,
-        })
+same_oneof! {
+    Proof = proof::Proof in wire::Proof.proof {
+        LeaseOver { voters, waited: waited_ns } in proof::LeaseOver,
+        Confirmed { method, evidence } in proof::Confirmed,
+        Operator { reason },
+        Left,
+        Guard,
+        Empty,
     }
 }
 
@@ -120,4 +77,4 @@ same_fields! {
     Receipt = wire::Receipt { node, incarnation, boot, proof, recorded }
 }
 
-nested! { LeaseTerms = wire::LeaseTerms, Proof = wire::Proof }
+nested! { LeaseTerms = wire::LeaseTerms }

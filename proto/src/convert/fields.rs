@@ -1,6 +1,5 @@
 //! Converts structs whose fields are copied one by one: `same_fields!` takes the list of fields, and [`Field`] says how
-//! each type is written and read. Enums with data, and structs with old formats or rules across fields, are converted
-//! by hand.
+//! each type is written and read. Structs with old formats or rules across fields are converted by hand.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -144,6 +143,16 @@ impl<W, T: Field<W>> Field<W> for Arc<T> {
 
     fn read(sent: W) -> Result<Self> {
         T::read(sent).map(Arc::new)
+    }
+}
+
+impl<W, T: Field<W>> Field<W> for Box<T> {
+    fn write(&self) -> W {
+        T::write(self)
+    }
+
+    fn read(sent: W) -> Result<Self> {
+        T::read(sent).map(Box::new)
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cluster::command::{HealthChange, HealthSettingsChange};
 use cluster::{HealthPolicy, HealthSettings, PacedProbe, Probe, ProbeKind, Probing, Span};
 
-use super::fields::nested;
+use super::fields::{nested, same_fields};
 use super::request::millis;
 use super::{ConvertError, NOTHING, Result, each, required, text};
 use crate::v1;
@@ -73,7 +73,7 @@ impl TryFrom<wire::HealthPolicy> for HealthPolicy {
     }
 }
 
-nested! { HealthPolicy = wire::HealthPolicy }
+nested! { HealthPolicy = wire::HealthPolicy, HealthChange = wire::HealthChange }
 
 /// A complete set of probes.
 impl From<&Probing> for wire::HealthPolicy {
@@ -132,29 +132,9 @@ impl TryFrom<wire::HealthSettings> for HealthSettings {
     }
 }
 
-impl From<&HealthSettingsChange> for wire::HealthSettings {
-    fn from(change: &HealthSettingsChange) -> wire::HealthSettings {
-        let HealthSettingsChange { fast, thorough, timeout, grace, failures } = *change;
-        let ns = |span: Option<Span>| span.map(|it| it.0);
-        wire::HealthSettings {
-            fast_ns: ns(fast),
-            thorough_ns: ns(thorough),
-            timeout_ns: ns(timeout),
-            grace_ns: ns(grace),
-            failures,
-        }
-    }
-}
-
-impl From<wire::HealthSettings> for HealthSettingsChange {
-    fn from(change: wire::HealthSettings) -> HealthSettingsChange {
-        HealthSettingsChange {
-            fast: change.fast_ns.map(Span),
-            thorough: change.thorough_ns.map(Span),
-            timeout: change.timeout_ns.map(Span),
-            grace: change.grace_ns.map(Span),
-            failures: change.failures,
-        }
+same_fields! {
+    HealthSettingsChange = wire::HealthSettings {
+        fast: fast_ns, thorough: thorough_ns, timeout: timeout_ns, grace: grace_ns, failures,
     }
 }
 

@@ -2,11 +2,12 @@
 //!
 //! To a message nothing can fail: `From<&cluster::T> for wire::T`. From a message everything is checked once:
 //! `TryFrom<wire::T> for cluster::T` errs with the path of the wrong field, and behind it nothing required is optional.
-//! Plain structs are a list of fields in `same_fields!`, and other types are taken apart by hand. Either way, a new
-//! field does not compile until it is converted.
+//! Plain structs are a list of fields in `same_fields!`, enums with data a list of variants in `same_oneof!`, and other
+//! types are taken apart by hand. In every case, a new field does not compile until it is converted.
 //! `request` and `view` do the same for the public API: what people ask, and what they are shown.
 
 mod fields;
+mod oneof;
 mod access;
 mod agent;
 mod command;

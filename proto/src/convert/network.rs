@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use cluster::agent::{Interface, WatchedNetwork};
 use cluster::{
-    Access, Address, Attachment, ClientId, ContainerId, DhcpGrant, DhcpLease, Gateway, HardwareAddress, LeasedRoute,
-    LeasedRouting, LinkOptions, NameService, Network, NetworkCommand, NetworkPlan, NetworkRole, NodePort, Pool,
-    PortForward, Protocol, Subnet,
+    Access, Address, Attachment, ClientId, DhcpGrant, DhcpLease, Gateway, HardwareAddress, LeasedRoute, LeasedRouting,
+    LinkOptions, NameService, Network, NetworkCommand, NetworkPlan, NetworkRole, NodePort, Pool, PortForward, Protocol,
+    Subnet,
 };
 
 use super::fields::{empty_is_none, field_types, nested, number, omit_default, same_fields};
-use super::{ConvertError, Result, maybe, name, part, required, same_variants, text};
-use crate::wire;
-use crate::wire::network_command::{Command, ForgetLease, SetNameService, StoreLease};
+use super::oneof::same_oneof;
+use super::{ConvertError, Result, maybe, required, same_variants, text};
 use crate::wire::network_plan::Role;
+use crate::wire::{self, network_command};
 
 same_variants! {
     Protocol = wire::Protocol { Tcp, Udp }
@@ -156,40 +156,10 @@ pub(super) fn addresses(field: &str, said: &[String]) -> Result<Arc<[Address]>> 
     said.iter().enumerate().map(|(place, text)| address(&format!("{field}[{place}]"), text)).collect()
 }
 
-impl From<&NetworkCommand> for wire::NetworkCommand {
-    fn from(command: &NetworkCommand) -> wire::NetworkCommand {
-        let command = match command {
-            NetworkCommand::SetNameService { network, names } => {
-                Command::SetNameService(SetNameService { network: network.to_string(), names: Some(names.into()) })
-            }
-            NetworkCommand::StoreLease { lease, former } => {
-                Command::StoreLease(StoreLease { lease: Some((&**lease).into()), former: former.to_string() })
-            }
-            NetworkCommand::ForgetLease { container, address } => {
-                Command::ForgetLease(ForgetLease { container: container.0, address: address.to_string() })
-            }
-        };
-        wire::NetworkCommand { command: Some(command) }
-    }
-}
-
-impl TryFrom<wire::NetworkCommand> for NetworkCommand {
-    type Error = ConvertError;
-
-    fn try_from(message: wire::NetworkCommand) -> Result<NetworkCommand> {
-        Ok(match required("command", message.command)? {
-            Command::SetNameService(it) => NetworkCommand::SetNameService {
-                network: name("network", &it.network)?,
-                names: part("names", it.names)?,
-            },
-            Command::StoreLease(it) => NetworkCommand::StoreLease {
-                lease: Arc::new(part("lease", it.lease)?),
-                former: address("former", &it.former)?,
-            },
-            Command::ForgetLease(it) => NetworkCommand::ForgetLease {
-                container: ContainerId(it.container),
-                address: address("address", &it.address)?,
-            },
-        })
+same_oneof! {
+    NetworkCommand = network_command::Command in wire::NetworkCommand.command {
+        SetNameService { network, names } in network_command::SetNameService,
+        StoreLease { lease, former } in network_command::StoreLease,
+        ForgetLease { container, address } in network_command::ForgetLease,
     }
 }

@@ -3,15 +3,14 @@
 use std::sync::Arc;
 
 use cluster::{
-    AgentRun, BootId, Health, Incarnation, Intent, Member, MemberId, Membership, Node, NodeFacts, NodeId, PlannedWork,
+    AgentRun, Health, Incarnation, Intent, Member, MemberId, Membership, Node, NodeFacts, NodeId, PlannedWork,
     RegisteredBy, Resources, Revision, Role, SecretHash, WallTime,
 };
 
 use super::fields::same_fields;
-use super::{
-    ConvertError, NOTHING, Result, choice, maybe, name, part, required, same_variants, text, wide, wide_bytes,
-};
-use crate::wire::{self, health::Health as Shown, intent::Intent as Wanted};
+use super::oneof::same_oneof;
+use super::{ConvertError, Result, choice, maybe, name, part, same_variants, text, wide, wide_bytes};
+use crate::wire::{self, health, intent};
 
 same_variants! {
     Role = wire::NodeRole { Active, Standby }
@@ -27,67 +26,21 @@ same_fields! {
     }
 }
 
-impl From<&Intent> for wire::Intent {
-    fn from(intent: &Intent) -> wire::Intent {
-        let intent = match intent {
-            Intent::Schedulable => Wanted::Schedulable(NOTHING),
-            Intent::Cordoned => Wanted::Cordoned(NOTHING),
-            Intent::Draining { since } => Wanted::DrainingSince(since.0),
-            Intent::Maintenance { since } => Wanted::MaintenanceSince(since.0),
-        };
-        wire::Intent { intent: Some(intent) }
+same_oneof! {
+    Intent = intent::Intent in wire::Intent.intent {
+        Schedulable,
+        Cordoned,
+        Draining { since } = DrainingSince,
+        Maintenance { since } = MaintenanceSince,
     }
 }
 
-impl TryFrom<wire::Intent> for Intent {
-    type Error = ConvertError;
-
-    fn try_from(intent: wire::Intent) -> Result<Intent> {
-        Ok(match required("intent", intent.intent)? {
-            Wanted::Schedulable(_) => Intent::Schedulable,
-            Wanted::Cordoned(_) => Intent::Cordoned,
-            Wanted::DrainingSince(since) => Intent::Draining { since: Revision(since) },
-            Wanted::MaintenanceSince(since) => Intent::Maintenance { since: Revision(since) },
-        })
-    }
-}
-
-impl From<&Health> for wire::Health {
-    fn from(health: &Health) -> wire::Health {
-        let health = match health {
-            Health::Joined => Shown::Joined(NOTHING),
-            Health::Up { incarnation, boot } => {
-                Shown::Up(wire::health::Up { incarnation: incarnation.0, boot: wide_bytes(boot.0) })
-            }
-            Health::Fencing { incarnation, boot, begun, cause } => Shown::Fencing(wire::health::Fencing {
-                incarnation: incarnation.0,
-                boot: wide_bytes(boot.0),
-                begun: begun.0,
-                cause: Some(cause.into()),
-            }),
-            Health::Fenced { receipt } => Shown::Fenced((&**receipt).into()),
-        };
-        wire::Health { health: Some(health) }
-    }
-}
-
-impl TryFrom<wire::Health> for Health {
-    type Error = ConvertError;
-
-    fn try_from(health: wire::Health) -> Result<Health> {
-        Ok(match required("health", health.health)? {
-            Shown::Joined(_) => Health::Joined,
-            Shown::Up(up) => {
-                Health::Up { incarnation: Incarnation(up.incarnation), boot: BootId(wide("up.boot", &up.boot)?) }
-            }
-            Shown::Fencing(fencing) => Health::Fencing {
-                incarnation: Incarnation(fencing.incarnation),
-                boot: BootId(wide("fencing.boot", &fencing.boot)?),
-                begun: Revision(fencing.begun),
-                cause: part("fencing.cause", fencing.cause)?,
-            },
-            Shown::Fenced(receipt) => Health::Fenced { receipt: Arc::new(part("fenced", Some(receipt))?) },
-        })
+same_oneof! {
+    Health = health::Health in wire::Health.health {
+        Joined,
+        Up { incarnation, boot } in health::Up as "up",
+        Fencing { incarnation, boot, begun, cause } in health::Fencing as "fencing",
+        Fenced { receipt } as "fenced",
     }
 }
 

@@ -8,7 +8,7 @@ use cluster::{
     NodeReport, PathFinding, Revision, Span, StartFinding, StorageFinding, StorageTemplates,
 };
 
-use super::fields::same_fields;
+use super::fields::{nested, same_fields};
 use super::{ConvertError, Result, choice, maybe, name, same_variants, text};
 use crate::wire;
 
@@ -17,6 +17,8 @@ same_variants! {
     LateWrites = wire::LateWrites { Unknown, Refused, OwnDisk, NotNfs, RootSquashed, OwnersFixed, Unchecked }
     CgroupMode = wire::CgroupMode { Unknown, V1, Hybrid, V2 }
 }
+
+nested! { NodeReport = wire::NodeReport }
 
 impl From<&NodeReport> for wire::NodeReport {
     fn from(report: &NodeReport) -> wire::NodeReport {

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use cluster::notifications::{NotificationCommand, undelivered};
-use cluster::{Alarm, Channel, Command, Incident, Notification, NotificationTarget, Severity, Span, State, WallTime};
+use cluster::{Alarm, Channel, Command, Incident, Notification, NotificationTarget, Severity, State, WallTime};
 use serde_json::Value;
 
-use super::fields::{Field, same_fields, under};
+use super::fields::same_fields;
+use super::oneof::same_oneof;
 use super::request::millis;
-use super::{ConvertError, Result, choice, name, part, required, same_variants};
-use crate::wire::notification_command::{Command as Wire, NoteDelivery, Resolve, SetTarget};
+use super::{ConvertError, Result, choice, name, required, same_variants};
+use crate::wire::notification_command;
 use crate::{v1, wire};
 
 /// The names that a webhook's body may have between `{{` and `}}`.
@@ -27,52 +28,14 @@ same_fields! {
     Notification = wire::Notification { number, at: at_unix_ms, incident, severity, title, text, alarms }
 }
 
-impl From<&NotificationCommand> for wire::NotificationCommand {
-    fn from(it: &NotificationCommand) -> wire::NotificationCommand {
-        let command = match it {
-            NotificationCommand::SetTarget { name, channel, severity, ping_every } => Wire::SetTarget(SetTarget {
-                name: name.to_string(),
-                channel: Some((&**channel).into()),
-                severity: severity.write(),
-                ping_every_ns: ping_every.0,
-            }),
-            NotificationCommand::RemoveTarget { name } => Wire::RemoveTarget(name.to_string()),
-            NotificationCommand::Announce(message) => Wire::Announce((&**message).into()),
-            NotificationCommand::Resolve { incident, alarms } => {
-                Wire::Resolve(Resolve { incident: *incident, alarms: texts(alarms) })
-            }
-            NotificationCommand::NoteDelivery { target, number, fault } => Wire::NoteDelivery(NoteDelivery {
-                target: target.to_string(),
-                number: *number,
-                fault: fault.to_string(),
-            }),
-        };
-        wire::NotificationCommand { command: Some(command) }
-    }
-}
-
-impl TryFrom<wire::NotificationCommand> for NotificationCommand {
-    type Error = ConvertError;
-
-    fn try_from(it: wire::NotificationCommand) -> Result<NotificationCommand> {
-        Ok(match required("command", it.command)? {
-            Wire::SetTarget(it) => NotificationCommand::SetTarget {
-                name: name("set_target.name", &it.name)?,
-                channel: Arc::new(part("set_target.channel", it.channel)?),
-                severity: under("set_target.severity", Field::read(it.severity))?,
-                ping_every: Span(it.ping_every_ns),
-            },
-            Wire::RemoveTarget(called) => NotificationCommand::RemoveTarget { name: name("remove_target", &called)? },
-            Wire::Announce(it) => NotificationCommand::Announce(Arc::new(part("announce", Some(it))?)),
-            Wire::Resolve(Resolve { incident, alarms }) => {
-                NotificationCommand::Resolve { incident, alarms: alarms.into_iter().map(Arc::from).collect() }
-            }
-            Wire::NoteDelivery(NoteDelivery { target, number, fault }) => NotificationCommand::NoteDelivery {
-                target: name("note_delivery.target", &target)?,
-                number,
-                fault: fault.into(),
-            },
-        })
+same_oneof! {
+    NotificationCommand = notification_command::Command in wire::NotificationCommand.command {
+        SetTarget { name, channel, severity, ping_every: ping_every_ns }
+            in notification_command::SetTarget as "set_target",
+        RemoveTarget { name } as "remove_target",
+        Announce(message) as "announce",
+        Resolve { incident, alarms } in notification_command::Resolve,
+        NoteDelivery { target, number, fault } in notification_command::NoteDelivery as "note_delivery",
     }
 }
 

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use cluster::{Revision, Storage, StorageKind, StorageSettings, Template, TemplateDefaults, TemplateKind};
 
-use super::fields::{nested, omit_default, same_fields};
-use super::{ConvertError, Result, choice, name, required, same_variants, text};
+use super::fields::{omit_default, same_fields};
+use super::oneof::same_oneof;
+use super::{ConvertError, Result, choice, name, same_variants, text};
 use crate::wire;
 
 same_variants! {
@@ -75,62 +76,13 @@ pub(super) fn template_defaults(
     })
 }
 
-impl From<&StorageKind> for wire::StorageKind {
-    fn from(kind: &StorageKind) -> wire::StorageKind {
-        let kind = match kind {
-            StorageKind::Directory { path } => wire::storage_kind::Kind::Directory(text(path)),
-            StorageKind::Local { path } => wire::storage_kind::Kind::Local(text(path)),
-            StorageKind::Loop { path, bytes, protected } => wire::storage_kind::Kind::Loop(wire::LoopStorage {
-                path: text(path),
-                bytes: *bytes,
-                protected: *protected,
-            }),
-            StorageKind::Mirror { path, bytes, first_port, replace_after } => {
-                wire::storage_kind::Kind::Mirror(wire::MirrorStorage {
-                    path: text(path),
-                    bytes: *bytes,
-                    first_port: *first_port,
-                    replace_after_ns: replace_after.0,
-                })
-            }
-            StorageKind::Rbd { path, bytes, pool, user, config } => wire::storage_kind::Kind::Rbd(wire::RbdStorage {
-                path: text(path),
-                bytes: *bytes,
-                pool: text(pool),
-                user: text(user),
-                config: text(config),
-            }),
-        };
-        wire::StorageKind { kind: Some(kind) }
-    }
-}
-
-impl TryFrom<wire::StorageKind> for StorageKind {
-    type Error = ConvertError;
-
-    fn try_from(kind: wire::StorageKind) -> Result<StorageKind> {
-        Ok(match required("kind", kind.kind)? {
-            wire::storage_kind::Kind::Directory(path) => StorageKind::Directory { path: path.into() },
-            wire::storage_kind::Kind::Local(path) => StorageKind::Local { path: path.into() },
-            wire::storage_kind::Kind::Loop(wire::LoopStorage { path, bytes, protected }) => {
-                StorageKind::Loop { path: path.into(), bytes, protected }
-            }
-            wire::storage_kind::Kind::Mirror(wire::MirrorStorage { path, bytes, first_port, replace_after_ns }) => {
-                StorageKind::Mirror {
-                    path: path.into(),
-                    bytes,
-                    first_port,
-                    replace_after: cluster::Span(replace_after_ns),
-                }
-            }
-            wire::storage_kind::Kind::Rbd(wire::RbdStorage { path, bytes, pool, user, config }) => StorageKind::Rbd {
-                path: path.into(),
-                bytes,
-                pool: pool.into(),
-                user: user.into(),
-                config: config.into(),
-            },
-        })
+same_oneof! {
+    StorageKind = wire::storage_kind::Kind in wire::StorageKind.kind {
+        Directory { path },
+        Local { path },
+        Loop { path, bytes, protected } in wire::LoopStorage,
+        Mirror { path, bytes, first_port, replace_after: replace_after_ns } in wire::MirrorStorage,
+        Rbd { path, bytes, pool, user, config } in wire::RbdStorage,
     }
 }
 
@@ -140,5 +92,3 @@ same_fields! {
         sync_rate, verify_every: verify_every_ns, replace_after: replace_after_ns, allows_overcommit, refuses_hazards,
     }
 }
-
-nested! { StorageKind = wire::StorageKind }

@@ -5,8 +5,9 @@ use cluster::{
     UpdateOptions, UpdateStatus, UpdateStep,
 };
 
-use super::fields::{Field, same_fields, under};
-use super::{ConvertError, NOTHING, Result, request, required, same_variants, text};
+use super::fields::same_fields;
+use super::oneof::same_oneof;
+use super::{ConvertError, Result, request, same_variants, text};
 use crate::v1;
 use crate::wire::{self, rebalance_command, rebalancing, update_command};
 
@@ -26,82 +27,22 @@ same_fields! {
     NodeUpdate = wire::NodeUpdate { node, step, entered, output, boot, intent, had, usable }
 }
 
-impl From<&RebalanceCommand> for wire::RebalanceCommand {
-    fn from(command: &RebalanceCommand) -> wire::RebalanceCommand {
-        use rebalance_command::{NoteMove, What};
-        let what = match command {
-            RebalanceCommand::Begin { live_only } => What::Begin(*live_only),
-            RebalanceCommand::NoteMove { container, to } => {
-                What::NoteMove(NoteMove { container: container.0, to: to.0 })
-            }
-            RebalanceCommand::End { outcome } => What::End(text(outcome)),
-        };
-        wire::RebalanceCommand { what: Some(what) }
+same_oneof! {
+    RebalanceCommand = rebalance_command::What in wire::RebalanceCommand.what {
+        Begin { live_only },
+        NoteMove { container, to } in rebalance_command::NoteMove,
+        End { outcome },
     }
 }
 
-impl TryFrom<wire::RebalanceCommand> for RebalanceCommand {
-    type Error = ConvertError;
-
-    fn try_from(command: wire::RebalanceCommand) -> Result<RebalanceCommand> {
-        use rebalance_command::What;
-        Ok(match required("what", command.what)? {
-            What::Begin(live_only) => RebalanceCommand::Begin { live_only },
-            What::NoteMove(it) => {
-                RebalanceCommand::NoteMove { container: Field::read(it.container)?, to: Field::read(it.to)? }
-            }
-            What::End(outcome) => RebalanceCommand::End { outcome: outcome.into() },
-        })
-    }
-}
-
-impl From<&UpdateCommand> for wire::UpdateCommand {
-    fn from(command: &UpdateCommand) -> wire::UpdateCommand {
-        use update_command::{Advance, Begin, Fail, What};
-        let what = match command {
-            UpdateCommand::Begin { nodes, options } => {
-                What::Begin(Begin { nodes: nodes.write(), options: options.write() })
-            }
-            UpdateCommand::Advance { node, entered, to, output } => {
-                What::Advance(Advance { node: node.0, entered: entered.0, to: to.write(), output: output.write() })
-            }
-            UpdateCommand::Fail { node, entered, fault, output } => {
-                What::Fail(Fail { node: node.0, entered: entered.0, fault: text(fault), output: output.write() })
-            }
-            UpdateCommand::Pause => What::Pause(NOTHING),
-            UpdateCommand::Resume => What::Resume(NOTHING),
-            UpdateCommand::Abort => What::Abort(NOTHING),
-        };
-        wire::UpdateCommand { what: Some(what) }
-    }
-}
-
-impl TryFrom<wire::UpdateCommand> for UpdateCommand {
-    type Error = ConvertError;
-
-    fn try_from(command: wire::UpdateCommand) -> Result<UpdateCommand> {
-        use update_command::What;
-        Ok(match required("what", command.what)? {
-            What::Begin(it) => UpdateCommand::Begin {
-                nodes: Field::read(it.nodes)?,
-                options: under("begin.options", Field::read(it.options))?,
-            },
-            What::Advance(it) => UpdateCommand::Advance {
-                node: Field::read(it.node)?,
-                entered: Field::read(it.entered)?,
-                to: under("advance.to", Field::read(it.to))?,
-                output: it.output.map(Into::into),
-            },
-            What::Fail(it) => UpdateCommand::Fail {
-                node: Field::read(it.node)?,
-                entered: Field::read(it.entered)?,
-                fault: it.fault.into(),
-                output: it.output.map(Into::into),
-            },
-            What::Pause(_) => UpdateCommand::Pause,
-            What::Resume(_) => UpdateCommand::Resume,
-            What::Abort(_) => UpdateCommand::Abort,
-        })
+same_oneof! {
+    UpdateCommand = update_command::What in wire::UpdateCommand.what {
+        Begin { nodes, options } in update_command::Begin as "begin",
+        Advance { node, entered, to, output } in update_command::Advance as "advance",
+        Fail { node, entered, fault, output } in update_command::Fail,
+        Pause,
+        Resume,
+        Abort,
     }
 }
 

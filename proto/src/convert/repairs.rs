@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use cluster::{Command, ContainerId, DeletedContainer, Epoch, NodeId, OomKills, RepairCommand, State};
+use cluster::{Command, ContainerId, DeletedContainer, OomKills, RepairCommand, State};
 
-use super::fields::{Field, same_fields};
-use super::{ConvertError, Result, name, required};
+use super::fields::same_fields;
+use super::oneof::same_oneof;
+use super::{ConvertError, Result, name};
 use crate::v1;
-use crate::wire;
-use crate::wire::repair_command::{self, What};
+use crate::wire::{self, repair_command};
 
 same_fields! {
     OomKills = wire::OomKills { epoch, count, at: at_unix_ms, limit_bytes, is_acknowledged }
@@ -17,54 +17,14 @@ same_fields! {
     }
 }
 
-impl From<&RepairCommand> for wire::RepairCommand {
-    fn from(command: &RepairCommand) -> wire::RepairCommand {
-        let what = match command {
-            RepairCommand::Undelete { container, name } => {
-                What::Undelete(repair_command::Undelete { container: container.0, name: name.write() })
-            }
-            RepairCommand::Discard { storage, node, containers } => What::Discard(repair_command::Discard {
-                storage: storage.write(),
-                node: node.write(),
-                containers: containers.write(),
-            }),
-            RepairCommand::Kill { container } => What::Kill(container.0),
-            RepairCommand::CancelJob { container } => What::CancelJob(container.0),
-            &RepairCommand::NoteOomKills { container, epoch, count } => {
-                What::NoteOomKills(repair_command::NoteOomKills { container: container.0, epoch: epoch.0, count })
-            }
-            RepairCommand::NoteCall { container, text } => {
-                What::NoteCall(repair_command::NoteCall { container: container.write(), text: text.write() })
-            }
-        };
-        wire::RepairCommand { what: Some(what) }
-    }
-}
-
-impl TryFrom<wire::RepairCommand> for RepairCommand {
-    type Error = ConvertError;
-
-    fn try_from(message: wire::RepairCommand) -> Result<RepairCommand> {
-        Ok(match required("what", message.what)? {
-            What::Undelete(it) => {
-                RepairCommand::Undelete { container: ContainerId(it.container), name: name("name", &it.name)? }
-            }
-            What::Discard(it) => RepairCommand::Discard {
-                storage: name("storage", &it.storage)?,
-                node: it.node.map(NodeId),
-                containers: Field::read(it.containers)?,
-            },
-            What::Kill(container) => RepairCommand::Kill { container: ContainerId(container) },
-            What::CancelJob(container) => RepairCommand::CancelJob { container: ContainerId(container) },
-            What::NoteOomKills(it) => RepairCommand::NoteOomKills {
-                container: ContainerId(it.container),
-                epoch: Epoch(it.epoch),
-                count: it.count,
-            },
-            What::NoteCall(it) => {
-                RepairCommand::NoteCall { container: it.container.map(ContainerId), text: it.text.into() }
-            }
-        })
+same_oneof! {
+    RepairCommand = repair_command::What in wire::RepairCommand.what {
+        Undelete { container, name } in repair_command::Undelete,
+        Discard { storage, node, containers } in repair_command::Discard,
+        Kill { container },
+        CancelJob { container },
+        NoteOomKills { container, epoch, count } in repair_command::NoteOomKills,
+        NoteCall { container, text } in repair_command::NoteCall,
     }
 }
 

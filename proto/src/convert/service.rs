@@ -11,8 +11,9 @@ use cluster::{
 use prost::bytes::Bytes;
 
 use super::fields::{empty_is_none, field_types, nested, same_fields, unindexed};
-use super::network::address;
-use super::{ConvertError, NOTHING, Result, each, maybe, name, part, required, same_variants, text};
+use super::network::{address, hardware};
+use super::oneof::same_oneof;
+use super::{ConvertError, Result, each, maybe, name, part, required, same_variants};
 use crate::wire::{self, service_command};
 
 /// Stands for no backend in a bucket.
@@ -25,15 +26,6 @@ same_variants! {
 
 fn all<'a, T: 'a, U: From<&'a T>>(items: &'a [T]) -> Vec<U> {
     items.iter().map(U::from).collect()
-}
-
-/// Reads a small number. `apply` checks its limits.
-pub(super) fn byte(field: &str, number: u32) -> Result<u8> {
-    u8::try_from(number).map_err(|_| ConvertError::invalid(field, format!("{number} is too high")))
-}
-
-fn hardware(field: &str, bytes: &Bytes) -> Result<HardwareAddress> {
-    bytes.as_ref().try_into().map(HardwareAddress).map_err(|_| ConvertError::invalid(field, "must have 6 bytes"))
 }
 
 fn bucket_bytes(buckets: &[Bucket]) -> Bytes {
@@ -137,65 +129,40 @@ impl TryFrom<wire::Service> for Service {
     }
 }
 
-pub(super) fn command_message(service: &Name, command: &ServiceCommand) -> wire::ServiceCommand {
-    use service_command::Command as Wire;
-    let command = match command {
-        ServiceCommand::Create(spec) => Wire::Create((&**spec).into()),
-        ServiceCommand::Apply(spec) => Wire::Apply((&**spec).into()),
-        ServiceCommand::Remove => Wire::Remove(NOTHING),
-        ServiceCommand::SetMember { container, weight, rank, out, may_join } => {
-            let (container, weight, rank) = (container.0, weight.map(u32::from), rank.map(u32::from));
-            Wire::SetMember(service_command::SetMember { container, weight, rank, out: *out, may_join: *may_join })
-        }
-        ServiceCommand::RemoveMember { container } => Wire::RemoveMember(container.0),
-        ServiceCommand::EndDrain { container } => Wire::EndDrain(container.0),
-        ServiceCommand::Direct { place, after, node, reason } => Wire::Direct(service_command::Direct {
-            place: (*place).into(),
-            after: *after,
-            node: node.map(|node| node.0),
-            reason: text(reason),
-        }),
+same_oneof! {
+    ServiceCommand = service_command::Command {
+        Create(spec) as "create",
+        Apply(spec) as "apply",
+        Remove,
+        SetMember { container, weight, rank, out, may_join } in service_command::SetMember,
+        RemoveMember { container },
+        EndDrain { container },
+        Direct { place, after, node, reason } in service_command::Direct,
+        ReleaseTable { version },
+        Report { node, finding } in wire::NodeServiceFinding,
+        Forget { node },
+    }
+    write {
         ServiceCommand::StageTable { after, backends, buckets } => {
             let (backends, buckets) = (all(backends), bucket_bytes(buckets));
-            Wire::StageTable(service_command::StageTable { after: *after, backends, buckets })
+            Self::StageTable(service_command::StageTable { after: *after, backends, buckets })
         }
-        ServiceCommand::ReleaseTable { version } => Wire::ReleaseTable(*version),
-        ServiceCommand::Report { node, finding } => Wire::Report(of_node(*node, finding)),
-        ServiceCommand::Forget { node } => Wire::Forget(node.0),
-    };
-    wire::ServiceCommand { service: service.to_string(), command: Some(command) }
+    }
+    read {
+        service_command::Command::StageTable(sent) => ServiceCommand::StageTable {
+            after: sent.after,
+            buckets: buckets(&sent.buckets, sent.backends.len())?,
+            backends: each("backends", sent.backends)?,
+        },
+    }
+}
+
+pub(super) fn command_message(service: &Name, command: &ServiceCommand) -> wire::ServiceCommand {
+    wire::ServiceCommand { service: service.to_string(), command: Some(command.into()) }
 }
 
 pub(super) fn command(said: wire::ServiceCommand) -> Result<Command> {
-    use service_command::Command as Wire;
-    let command = match required("command", said.command)? {
-        Wire::Create(spec) => ServiceCommand::Create(Arc::new(part("create", Some(spec))?)),
-        Wire::Apply(spec) => ServiceCommand::Apply(Arc::new(part("apply", Some(spec))?)),
-        Wire::Remove(_) => ServiceCommand::Remove,
-        Wire::SetMember(it) => ServiceCommand::SetMember {
-            container: ContainerId(it.container),
-            weight: it.weight.map(|weight| byte("weight", weight)).transpose()?,
-            rank: it.rank.map(|rank| byte("rank", rank)).transpose()?,
-            out: it.out,
-            may_join: it.may_join,
-        },
-        Wire::RemoveMember(container) => ServiceCommand::RemoveMember { container: ContainerId(container) },
-        Wire::EndDrain(container) => ServiceCommand::EndDrain { container: ContainerId(container) },
-        Wire::Direct(it) => ServiceCommand::Direct {
-            place: byte("place", it.place)?,
-            after: it.after,
-            node: it.node.map(NodeId),
-            reason: it.reason.into(),
-        },
-        Wire::StageTable(it) => ServiceCommand::StageTable {
-            after: it.after,
-            buckets: buckets(&it.buckets, it.backends.len())?,
-            backends: each("backends", it.backends)?,
-        },
-        Wire::ReleaseTable(version) => ServiceCommand::ReleaseTable { version },
-        Wire::Report(it) => node_finding(it).map(|(node, finding)| ServiceCommand::Report { node, finding })?,
-        Wire::Forget(node) => ServiceCommand::Forget { node: NodeId(node) },
-    };
+    let command = required("command", said.command)?.try_into()?;
     Ok(Command::Service { service: name("service", &said.service)?, command })
 }
 

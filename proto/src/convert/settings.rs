@@ -8,7 +8,7 @@ use cluster::{
     State, StorageKind,
 };
 
-use super::fields::same_fields;
+use super::fields::{nested, same_fields};
 use super::request::{millis, profile};
 use super::{ConvertError, Result, each, failures, health, maybe, part};
 use crate::{v1, wire};
@@ -170,7 +170,7 @@ macro_rules! conversions {
                 Ok(SettingsChange {
                     terms: maybe("terms", change.terms)?,
                     brake: maybe("brake", change.brake)?,
-                    health: change.health.map(Into::into).unwrap_or_default(),
+                    health: maybe("health", change.health)?.unwrap_or_default(),
                     budgets: budgets.map_err(|error| error.under("budgets"))?,
                     $($name: change.$change.map(Plain::restored),)+
                 })
@@ -302,6 +302,8 @@ pub fn lease_terms(terms: LeaseTerms) -> v1::LeaseTerms {
         wait_ms: terms.wait().as_millis(),
     }
 }
+
+nested! { SettingsChange = wire::SettingsChange }
 
 same_fields! {
     BrakeSettings = wire::BrakeSettings { enabled, nodes_min, percent, quiet: quiet_ns, longest: longest_ns }

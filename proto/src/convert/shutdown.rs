@@ -1,14 +1,14 @@
 //! The shutdown of the cluster: its state and commands, and what users are shown.
 
 use cluster::{
-    ContainerId, Epoch, Incarnation, LeavingMember, LeavingNode, MemberId, Names as _, NodeId, Power, PowerAction,
-    PowerCommand, Shutdown, ShutdownCause, Span, State, WallTime, shutdown,
+    ContainerId, LeavingMember, LeavingNode, Names as _, Power, PowerAction, PowerCommand, Shutdown, ShutdownCause,
+    Span, State, WallTime, shutdown,
 };
 
-use super::fields::{Field, empty_is_none, same_fields, under};
-use super::{ConvertError, NOTHING, Result, required, same_variants};
+use super::fields::{empty_is_none, same_fields, under};
+use super::oneof::same_oneof;
+use super::{Result, same_variants};
 use crate::v1;
-use crate::wire::power_command::What;
 use crate::wire::{self, power_command};
 
 /// Maximum number of containers that a reply names.
@@ -36,56 +36,15 @@ pub fn read_action(number: i32) -> Result<Option<PowerAction>> {
     under("action", empty_is_none::read(number))
 }
 
-impl From<&PowerCommand> for wire::PowerCommand {
-    fn from(command: &PowerCommand) -> wire::PowerCommand {
-        let what = match *command {
-            PowerCommand::ShutDown { within } => What::ShutDown(power_command::ShutDown { within_ns: within.write() }),
-            PowerCommand::Resume => What::Resume(NOTHING),
-            PowerCommand::NotePowerCut { node } => What::NotePowerCut(node.0),
-            PowerCommand::NoteMember { member, action, ref absent, is_certain } => {
-                What::NoteMember(power_command::NoteMember {
-                    member: member.0,
-                    action: write_action(action),
-                    absent: absent.write(),
-                    is_certain,
-                })
-            }
-            PowerCommand::NoteNode { node, incarnation, waits } => {
-                What::NoteNode(power_command::NoteNode { node: node.0, incarnation: incarnation.0, waits })
-            }
-            PowerCommand::StopContainer { container, epoch } => {
-                What::StopContainer(power_command::StopContainer { container: container.0, epoch: epoch.0 })
-            }
-            PowerCommand::Advance { ref silent } => What::Advance(power_command::Advance { silent: silent.write() }),
-        };
-        wire::PowerCommand { what: Some(what) }
-    }
-}
-
-impl TryFrom<wire::PowerCommand> for PowerCommand {
-    type Error = ConvertError;
-
-    fn try_from(message: wire::PowerCommand) -> Result<PowerCommand> {
-        Ok(match required("what", message.what)? {
-            What::ShutDown(it) => PowerCommand::ShutDown { within: it.within_ns.map(Span) },
-            What::Resume(_) => PowerCommand::Resume,
-            What::NotePowerCut(node) => PowerCommand::NotePowerCut { node: NodeId(node) },
-            What::NoteMember(it) => PowerCommand::NoteMember {
-                member: MemberId(it.member),
-                action: read_action(it.action)?,
-                absent: it.absent.into_iter().map(MemberId).collect(),
-                is_certain: it.is_certain,
-            },
-            What::NoteNode(it) => PowerCommand::NoteNode {
-                node: NodeId(it.node),
-                incarnation: Incarnation(it.incarnation),
-                waits: it.waits,
-            },
-            What::StopContainer(it) => {
-                PowerCommand::StopContainer { container: ContainerId(it.container), epoch: Epoch(it.epoch) }
-            }
-            What::Advance(it) => PowerCommand::Advance { silent: it.silent.into_iter().map(NodeId).collect() },
-        })
+same_oneof! {
+    PowerCommand = power_command::What in wire::PowerCommand.what {
+        ShutDown { within: within_ns } in power_command::ShutDown,
+        Resume,
+        NotePowerCut { node },
+        NoteMember { member, action with empty_is_none, absent, is_certain } in power_command::NoteMember,
+        NoteNode { node, incarnation, waits } in power_command::NoteNode,
+        StopContainer { container, epoch } in power_command::StopContainer,
+        Advance { silent } in power_command::Advance,
     }
 }
 

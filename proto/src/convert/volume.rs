@@ -3,12 +3,13 @@
 use cluster::volumes::{Loan, MirrorCommand, MirrorOrder, WatchedVolume};
 use cluster::{
     BlockVersion, Command, CopyState, CopyStep, CopyTask, CopyTaskResult, CopyUsage, Damage, DroppedCopy, Extent,
-    Incarnation, Mirror, MirrorAsk, MirrorCopy, MirrorFinding, MirrorVerification, MirrorWork, Name, NodeId, Seed,
-    Swap, SyncStage, VolumeId,
+    Mirror, MirrorAsk, MirrorCopy, MirrorFinding, MirrorVerification, MirrorWork, Name, Seed, Swap, SyncStage,
+    VolumeId,
 };
 
-use super::fields::{empty_is_none, nested, number, omit_default, same_fields};
-use super::{ConvertError, NOTHING, Result, name, part, required, same_variants, text};
+use super::fields::{empty_is_none, omit_default, same_fields};
+use super::oneof::same_oneof;
+use super::{Result, name, required, same_variants};
 use crate::wire::{self, copy_state, mirror_command};
 
 same_variants! {
@@ -49,89 +50,36 @@ same_fields! {
     Loan = wire::Loan { volume, storage, after, bytes }
 }
 
-nested! { CopyState = wire::CopyState }
-
-impl From<&CopyState> for wire::CopyState {
-    fn from(it: &CopyState) -> wire::CopyState {
-        let state = match it {
-            CopyState::Unknown => copy_state::State::Unknown(NOTHING),
-            CopyState::Unproven => copy_state::State::Unproven(NOTHING),
-            CopyState::Syncing(percent) => copy_state::State::Syncing((*percent).into()),
-            CopyState::Leaving => copy_state::State::Leaving(NOTHING),
-            CopyState::Ready => copy_state::State::Ready(NOTHING),
-            CopyState::Failed(fault) => copy_state::State::Failed(text(fault)),
-        };
-        wire::CopyState { state: Some(state) }
+same_oneof! {
+    CopyState = copy_state::State in wire::CopyState.state {
+        Unknown,
+        Unproven,
+        Syncing(percent),
+        Leaving,
+        Ready,
+        Failed(fault),
     }
 }
 
-impl TryFrom<wire::CopyState> for CopyState {
-    type Error = ConvertError;
-
-    fn try_from(it: wire::CopyState) -> Result<CopyState> {
-        Ok(match required("state", it.state)? {
-            copy_state::State::Unknown(_) => CopyState::Unknown,
-            copy_state::State::Unproven(_) => CopyState::Unproven,
-            copy_state::State::Syncing(percent) => CopyState::Syncing(number::read(percent)?),
-            copy_state::State::Leaving(_) => CopyState::Leaving,
-            copy_state::State::Ready(_) => CopyState::Ready,
-            copy_state::State::Failed(fault) => CopyState::Failed(fault.into()),
-        })
+same_oneof! {
+    MirrorCommand = mirror_command::Command {
+        Report { node, incarnation, finding } in mirror_command::Report as "report",
+        Bring { version, comes, leaves, reason } in mirror_command::Bring,
+        Grow { bytes },
+        AcceptLoss { node },
+        StartSync,
+        CancelSwap,
+        Verify,
+        VerifyNextPart,
+        Repair { keeps, accepts_loss } in mirror_command::Repair,
     }
 }
 
 pub(super) fn command(volume: VolumeId, storage: &Name, command: &MirrorCommand) -> wire::MirrorCommand {
-    let command = match command {
-        MirrorCommand::Report { node, incarnation, finding } => {
-            mirror_command::Command::Report(mirror_command::Report {
-                node: node.0,
-                incarnation: incarnation.0,
-                finding: Some((&**finding).into()),
-            })
-        }
-        MirrorCommand::Bring { version, comes, leaves, reason } => {
-            mirror_command::Command::Bring(mirror_command::Bring {
-                version: *version,
-                comes: comes.0,
-                leaves: leaves.map(|node| node.0),
-                reason: text(reason),
-            })
-        }
-        MirrorCommand::Grow { bytes } => mirror_command::Command::Grow(*bytes),
-        MirrorCommand::AcceptLoss { node } => mirror_command::Command::AcceptLoss(node.0),
-        MirrorCommand::StartSync => mirror_command::Command::StartSync(NOTHING),
-        MirrorCommand::CancelSwap => mirror_command::Command::CancelSwap(NOTHING),
-        MirrorCommand::Verify => mirror_command::Command::Verify(NOTHING),
-        MirrorCommand::VerifyNextPart => mirror_command::Command::VerifyNextPart(NOTHING),
-        MirrorCommand::Repair { keeps, accepts_loss } => {
-            mirror_command::Command::Repair(mirror_command::Repair { keeps: keeps.0, accepts_loss: *accepts_loss })
-        }
-    };
-    wire::MirrorCommand { volume: volume.0, storage: storage.to_string(), command: Some(command) }
+    wire::MirrorCommand { volume: volume.0, storage: storage.to_string(), command: Some(command.into()) }
 }
 
 pub(super) fn read_command(said: wire::MirrorCommand) -> Result<Command> {
-    let command = match required("command", said.command)? {
-        mirror_command::Command::Report(it) => MirrorCommand::Report {
-            node: NodeId(it.node),
-            incarnation: Incarnation(it.incarnation),
-            finding: Box::new(part("report.finding", it.finding)?),
-        },
-        mirror_command::Command::Bring(it) => MirrorCommand::Bring {
-            version: it.version,
-            comes: NodeId(it.comes),
-            leaves: it.leaves.map(NodeId),
-            reason: it.reason.into(),
-        },
-        mirror_command::Command::Grow(bytes) => MirrorCommand::Grow { bytes },
-        mirror_command::Command::AcceptLoss(node) => MirrorCommand::AcceptLoss { node: NodeId(node) },
-        mirror_command::Command::StartSync(_) => MirrorCommand::StartSync,
-        mirror_command::Command::CancelSwap(_) => MirrorCommand::CancelSwap,
-        mirror_command::Command::Verify(_) => MirrorCommand::Verify,
-        mirror_command::Command::VerifyNextPart(_) => MirrorCommand::VerifyNextPart,
-        mirror_command::Command::Repair(it) => {
-            MirrorCommand::Repair { keeps: NodeId(it.keeps), accepts_loss: it.accepts_loss }
-        }
-    };
+    let command = required("command", said.command)?.try_into()?;
     Ok(Command::Mirror { volume: VolumeId(said.volume), storage: name("storage", &said.storage)?, command })
 }
