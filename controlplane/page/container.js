@@ -30,9 +30,6 @@ const LOST_BY = {
   'cpu-headroom-permille': 'It would have less CPU left.',
 };
 
-/** Matches the epoch or revision in a line of the explanation. */
-const COUNTERS = /, epoch \d+$|(?<=the last (?:change|request):.*) \(r\d+\)$| at r\d+(?= \()|(?<=^the decision) of r\d+/;
-
 /** Carries a click on "Rescue shell" to the console. It is not part of the address, so that no link starts a rescue. */
 let isRescueAsked = false;
 
@@ -79,7 +76,7 @@ export function containerPage(route) {
 function reason({ lines, decision }) {
   // The table says what these lines say.
   const told = lines.filter((line) => !decision || !/^\S+ (was chosen|would also have been possible)|^\d+ nodes? refused/.test(line));
-  return card('Why', told.map((line, at) => h(at ? 'p' : 'p.lead', {}, prose(sentence(line.replace(COUNTERS, ''))))),
+  return card('Why', told.map((line, at) => h(at ? 'p' : 'p.lead', {}, prose(sentence(line)))),
     decision && [quiet(`The last placement decision (${decision.trigger}):`), choices(decision)]);
 }
 

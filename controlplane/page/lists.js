@@ -94,5 +94,5 @@ export const eventList = (route) => async () => {
   const { events } = await call('GET /v1/events', { last: 1000 });
   const found = events.filter((event) => `${event.kind} ${event.text} ${event.actor}`.toLowerCase().includes(text));
   const end = Math.max(0, found.length - offsetOf(route));
-  return listPage(route, `The latest ${count(events.length, 'event')}`, timeline(found.slice(Math.max(0, end - PAGE_SIZE), end), { withEpochs: true }), found.length);
+  return listPage(route, `The latest ${count(events.length, 'event')}`, timeline(found.slice(Math.max(0, end - PAGE_SIZE), end)), found.length);
 };

@@ -2,7 +2,7 @@
 
 import { Problem } from './api.js';
 import { h } from './dom.js';
-import { bytes, capital, clock, eventTone, withoutEpoch } from './words.js';
+import { bytes, capital, clock, eventTone } from './words.js';
 /** @import { Child, Children } from './dom.js' */
 /** @import { Tone } from './words.js' */
 
@@ -84,9 +84,9 @@ function heading(label, sorting) {
 }
 
 /** Shows events, newest first. @param {Api.Event[]} events Oldest first. */
-export function timeline(events, { withEpochs = false } = {}) {
+export function timeline(events) {
   const item = (/** @type {Api.Event} */ event) => {
-    const parts = (withEpochs ? event.text : withoutEpoch(event)).split(/([\w-]+|`[^`]*`)/).map((part) => {
+    const parts = event.text.split(/([\w-]+|`[^`]*`)/).map((part) => {
       if (part && part === event.container) return link('containers', part);
       return part && part === event.node ? link('nodes', part) : prose(part);
     });

@@ -103,9 +103,3 @@ export function eventTone(kind) {
   if (/displaced|unready|backs-off|aborted|interrupted|degraded/.test(kind)) return 'warn';
   return /running|-back$|-ready|registered|drained|done|verified|whole/.test(kind) ? 'good' : 'idle';
 }
-
-/** Returns the text of an event without the epoch after the container's name, as in `web e3 running on node-1`.
- * @param {Pick<Api.Event, 'text' | 'container'>} event */
-export function withoutEpoch({ text, container }) {
-  return text.replace(/(?<=(\S+)) e\d+(?![\w-])/g, (epoch, name) => (name === container ? '' : epoch));
-}

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { span, withoutEpoch } from '../../controlplane/page/words.js';
+import { span } from '../../controlplane/page/words.js';
 
 test('durations have at most two units', () => {
   const expected = {
@@ -10,9 +10,4 @@ test('durations have at most two units', () => {
     1_200_000: '20 min', 3_599_900: '1 h', 5_400_000: '1 h 30 min', 86_400_000: '1 d', 216_000_000: '2 d 12 h',
   };
   for (const [ms, text] of Object.entries(expected)) assert.equal(span(ms), text);
-});
-
-test('an event loses its epoch, but no name that looks like one', () => {
-  assert.equal(withoutEpoch({ container: 'web', text: 'web e12 running on e1' }), 'web running on e1');
-  assert.equal(withoutEpoch({ container: 'e2', text: 'the move of e2 e3 is stuck' }), 'the move of e2 is stuck');
 });

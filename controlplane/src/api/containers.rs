@@ -122,7 +122,7 @@ impl ContainerService for Containers {
                 why.lines.extend(active.handle.events.last_asked(state, container.id).map(|event| {
                     let what =
                         if event.kind == "requested" { "made the last request" } else { "asked for the last change" };
-                    format!("{} {what}: {} ({})", event.actor, event.text, cluster::Revision(event.revision))
+                    format!("{} {what}: {}", event.actor, event.text)
                 }));
                 Ok(why)
             })

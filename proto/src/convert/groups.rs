@@ -135,12 +135,10 @@ fn state_of(state: &State, members: &Members) -> v1::GroupState {
 /// Explains the node of `group` and its failback, one fact a line.
 pub fn why(state: &State, group: &Group, now: WallTime) -> Vec<String> {
     let (name, mut lines) = (&group.name, Vec::new());
-    if let Some((at, node, made)) =
-        group.decision.zip(group.node).and_then(|(at, node)| Some((at, node, state.decision(at)?)))
-    {
+    if let Some((node, made)) = group.node.zip(group.decision.and_then(|at| state.decision(at))) {
         let score = made.candidates.first().map_or_else(String::new, |(_, score)| format!(": {score}"));
         lines.push(format!(
-            "{} was chosen for group {name} at {at} ({}){score}",
+            "{} was chosen for group {name} ({}){score}",
             state.node_name(node),
             made.trigger.told(state)
         ));

@@ -163,7 +163,7 @@ pub fn run(state: &State, run: &Run) -> v1::Run {
     let bytes = run.made.as_ref().map_or(0, |made| made.bytes);
     v1::Run {
         number: run.number,
-        work: run.text.to_string(),
+        work: cluster::apply::plain_words(&run.text),
         state: shown.into(),
         text,
         node: run.attempt.map_or_else(String::new, |attempt| state.node_name(attempt.node)),

@@ -18,14 +18,19 @@ pub fn event(state: &State, revision: Revision, ordinal: u32, at: WallTime, even
             }),
         ),
     };
+    let text = match event {
+        // The record of a request is shown as it was typed.
+        Event::Repair(_) => event.told(state).to_string(),
+        _ => cluster::apply::plain_words(&event.told(state).to_string()),
+    };
     v1::Event {
         revision: revision.0,
         ordinal,
         kind: event.kind().to_owned(),
-        text: format!("{}{}", event.told(state), next_step(event)),
+        text: format!("{text}{}", next_step(event)),
         node,
         container,
-        epoch: epoch(event),
+        epoch: event.epoch().map_or(0, |epoch| epoch.0),
         time_unix_ms: i64::try_from(at.0).unwrap_or(i64::MAX),
         actor: if let Event::ContainerDeleted { by, .. } = event { by.to_string() } else { String::new() },
         node_id: event.node().map(|id| id.to_string()).unwrap_or_default(),
@@ -41,29 +46,5 @@ fn next_step(event: &Event) -> String {
             format!("; `quoratectl container start {name}` starts it again")
         }
         _ => String::new(),
-    }
-}
-
-/// Returns the epoch of an event; 0 if it has none.
-fn epoch(event: &Event) -> u64 {
-    use Event::*;
-    match event {
-        ContainerAssigned { epoch, .. }
-        | ContainerDisplaced { epoch, .. }
-        | ContainerAwaitsReceipt { epoch, .. }
-        | ContainerStarting { epoch, .. }
-        | ContainerRunning { epoch, .. }
-        | ContainerStopping { epoch, .. }
-        | ContainerClosed { epoch, .. }
-        | HandoverBegun { epoch, .. }
-        | HandoverReady { epoch, .. }
-        | HandoffBegun { epoch, .. }
-        | HandoverAborted { epoch, .. }
-        | LiveMoveBegun { epoch, .. }
-        | MovesByRestart { epoch, .. }
-        | MemoryResumed { epoch, .. }
-        | MemoryLost { epoch, .. }
-        | HandoverBlocked { epoch, .. } => epoch.0,
-        _ => 0,
     }
 }

@@ -270,7 +270,7 @@ fn state_of(
                         + &failures::no_place(state, container)
                 }
             };
-            return (shown, *since, text);
+            return (shown, *since, cluster::apply::plain_words(&text));
         }
         Placement::Assigned(held) => held,
     };
@@ -426,14 +426,14 @@ pub fn why(state: &State, of: &Container, suspect: impl Fn(NodeId) -> bool) -> v
         }
     }
     let recorded = of.decision.map(|at| (at, state.decision(at)));
-    if let Some((at, Some(made))) = &recorded {
+    if let Some((_, Some(made))) = &recorded {
         match made.chosen {
             Some(node) => {
-                let choice = format!("{} was chosen at {at} ({})", state.node_name(node), made.trigger.told(state));
+                let choice = format!("{} was chosen ({})", state.node_name(node), made.trigger.told(state));
                 let score = made.candidates.first().map_or_else(String::new, |(_, score)| format!(": {score}"));
                 lines.push(format!("{choice}{score}"));
             }
-            None => lines.push(format!("{} at {at} ({})", rejections_in_words(made), made.trigger.told(state))),
+            None => lines.push(format!("{} ({})", rejections_in_words(made), made.trigger.told(state))),
         }
         for (node, score) in made.candidates.iter().skip(1) {
             lines.push(format!("{} would also have been possible: {score}", state.node_name(*node)));
@@ -443,8 +443,8 @@ pub fn why(state: &State, of: &Container, suspect: impl Fn(NodeId) -> bool) -> v
             let refused = if count.nodes == 1 { "1 node".to_owned() } else { format!("{} nodes", count.nodes) };
             lines.push(format!("{refused} refused: {}", reasons.collect::<Vec<_>>().join("; ")));
         }
-    } else if let Some((at, None)) = recorded {
-        lines.push(format!("the decision of {at} is no longer kept"));
+    } else if let Some((_, None)) = recorded {
+        lines.push("its last decision is no longer kept".to_owned());
     }
     lines.extend(state.group_of(of).into_iter().flat_map(|group| super::groups::why(state, group, state.clock())));
     lines.extend(failures::why(state, of));
