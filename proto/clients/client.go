@@ -1,6 +1,6 @@
 // Creates a container, waits until it runs, and prints its events until it is deleted.
 //
-// Usage: client NAME [COMMAND...], with QUORATE_SERVERS, QUORATE_TOKEN and QUORATE_CA set. See docs/reference/clients.md.
+// Usage: client NAME [COMMAND...], with QUORATE_SERVERS, QUORATE_TOKEN and QUORATE_CA set. See docs/reference/api.md.
 package main
 
 import (

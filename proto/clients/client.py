@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Creates a container, waits until it runs, and prints its events until it is deleted.
 
-Usage: client.py NAME [COMMAND...], with QUORATE_SERVERS, QUORATE_TOKEN and QUORATE_CA set. See docs/reference/clients.md.
+Usage: client.py NAME [COMMAND...], with QUORATE_SERVERS, QUORATE_TOKEN and QUORATE_CA set. See docs/reference/api.md.
 """
 import itertools
 import os

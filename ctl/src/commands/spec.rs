@@ -114,7 +114,7 @@ pub struct Options {
     #[arg(long, requires = "group")]
     optional: bool,
     /// When to restart it on its node after it ended: always, on-failure or never, optionally with a limit such as
-    /// on-failure:5/10m [default: always, 3/15m unless its class or the cluster has another limit]
+    /// on-failure:5/10m [default: always, with the limit of its class or the cluster; 3/20m in a new cluster]
     #[arg(long, value_name = "POLICY", value_parser = args::restart)]
     restart: Option<v1::RestartPolicy>,
     /// Limit of moves to another node because its node cannot keep it running: MAX or MAX/PERIOD [default: once

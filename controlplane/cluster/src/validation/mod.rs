@@ -105,7 +105,7 @@ pub fn p99(times: &[Span]) -> Option<Span> {
     sorted.get((sorted.len() * 99).div_ceil(100).checked_sub(1)?).copied()
 }
 
-/// Formats a time with two digits at least: `0.31 ms`, `12 ms`, `1.20 s`.
+/// Formats a time with two digits at least: `0.31 ms`, `12 ms`, `1.2 s`.
 fn precise(time: Span) -> String {
     match time.0 / 1_000 {
         micros if micros < 10_000 => format!("{}.{:02} ms", micros / 1_000, micros % 1_000 / 10),

@@ -42,7 +42,7 @@ const ASK_EVERY: Span = Span::millis(60);
 /// Number of changes of the leader's view that are kept for display.
 const TRANSITIONS: usize = 256;
 
-/// A node that is suspect this often within an hour is not used while others are healthy. Source: docs/reference/guarantees.md,
+/// A node that is suspect this often within an hour is not used while others are healthy. Source: docs/guides/placement.md,
 /// and Windows failover clustering.
 const FLAPS: usize = 3;
 const FLAPS_WITHIN: Span = Span::seconds(60 * 60);

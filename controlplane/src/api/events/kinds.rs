@@ -35,7 +35,7 @@ pub(super) fn checked(asked: &[String]) -> Result<Vec<&'static str>, Problem> {
         KINDS.split(' ').find(|known| *known == kind).ok_or_else(|| {
             let hint = match proto::nearest(kind, KINDS.split(' ')) {
                 Some(nearest) => format!("did you mean {nearest}?"),
-                None => "docs/reference/api.md lists the kinds".to_owned(),
+                None => "docs/reference/events.md lists the kinds".to_owned(),
             };
             Problem::invalid("filter.kinds", format!("{kind:?} is not a kind of event")).hint(hint)
         })

@@ -79,7 +79,7 @@ fn budgets(of: &v1::Budgets) -> String {
         if of.class() == v1::ContainerClass::Unspecified { "the built-in limit" } else { "the cluster's limit" };
     let told = |what: &str, budget: &Option<v1::Budget>| {
         let v1::Budget { max, period_ms } = (*budget)?;
-        let max = max.map_or(left_out.to_owned(), |max| format!("at most {max}"));
+        let max = max.map_or(format!("up to {left_out}"), |max| format!("at most {max}"));
         Some(format!("{what} {max}, in {}", period_ms.map_or(left_out.to_owned(), time)))
     };
     let whose = match of.class() {

@@ -196,7 +196,7 @@ fn succeeded((code, errors): (i32, String)) -> Result<()> {
             format!("the copy was ended in the container, with code {code}"),
             "repeat the command"
         )),
-        text if text.starts_with("there is no folder") => bail!(CliError::missing(text, "")),
+        text if text.starts_with("there is no directory") => bail!(CliError::missing(text, "")),
         text => bail!(CliError::refused(text, "")),
     }
     Ok(())

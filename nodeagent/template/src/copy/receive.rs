@@ -134,7 +134,7 @@ impl Receiver<'_> {
             true => Ok(target),
             false => Err(io::Error::new(
                 io::ErrorKind::NotFound,
-                format!("there is no folder {}; create it first", folder.display()),
+                format!("there is no directory {}; create it first", folder.display()),
             )),
         }
     }

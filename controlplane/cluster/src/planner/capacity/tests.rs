@@ -134,7 +134,9 @@ fn a_loss_that_there_is_is_not_to_be_covered_again() {
     story.plan();
     let told = capacity(&story.state);
     assert_eq!((told.covered, told.away.len(), told.gap), (0, 1, None));
-    assert!(weighed(&story, &create(sized("late", 4))).is_some_and(|refused| refused.starts_with("there is no capacity")));
+    assert!(
+        weighed(&story, &create(sized("late", 4))).is_some_and(|refused| refused.starts_with("there is no capacity"))
+    );
     let mut lone = guarded(1);
     lone.run(sized("only", 8));
     assert_eq!((gap(&lone.state), capacity(&lone.state).covered), (None, 0), "nobody could take it over");
@@ -155,7 +157,8 @@ fn room_for_a_loss_is_kept_until_its_containers_run_elsewhere() {
         assert_eq!(gap(&story.state), None);
         let refused = weighed(&story, &create(sized("late", 4))).expect("the room is spoken for");
         assert!(
-            refused.starts_with("without node-1 there would be no capacity") || refused.starts_with("there is no capacity"),
+            refused.starts_with("without node-1 there would be no capacity")
+                || refused.starts_with("there is no capacity"),
             "{refused}"
         );
         if !silent {
