@@ -314,11 +314,7 @@ impl Step<'_> {
                 }
             }
             Work::Snapshot { container, name, .. } if run.fault.is_empty() => {
-                run.fault = self
-                    .keep_snapshot(&run, container, name)
-                    .err()
-                    .map(|why| why.to_string().into())
-                    .unwrap_or_default();
+                run.fault = self.keep_snapshot(&run, container, name).err().map(|why| why.stored()).unwrap_or_default();
             }
             Work::FillDisk(fill) if run.fault.is_empty() => self.filled(&run, &fill),
             Work::Move(order) if run.fault.is_empty() && !order.is_final => {

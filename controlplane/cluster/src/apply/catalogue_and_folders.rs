@@ -73,7 +73,7 @@ fn check_folder(externals: &Externals, Folder { name, path, mount_point, read_on
     check_path("path", path)?;
     valid::path("mount_point", mount_point)?;
     if !mount_point.starts_with('/') || !Path::new(&**path).starts_with(&**mount_point) {
-        return Err(invalid("mount_point", format!("{mount_point:?} is neither {path} nor a directory above it")));
+        return Err(invalid("mount_point", format!("{mount_point:?} is neither {path} nor a folder above it")));
     }
     if let Some(there) = externals.folder(name) {
         return Err(Rejected::NameTaken { kind: Kind::Folder, name: name.as_str().into(), holder: there.path.clone() });
@@ -85,7 +85,7 @@ fn check_folder(externals: &Externals, Folder { name, path, mount_point, read_on
     if let Some(other) = externals.folders.iter().find(clashes) {
         return Err(invalid(
             "path",
-            format!("it overlaps folder {}; a folder may be only within one that is read-only", other.name),
+            format!("it overlaps folder {}; a folder may lie only within one that is read-only", other.name),
         ));
     }
     if externals.folders.len() >= FOLDERS_MAX {

@@ -217,7 +217,7 @@ impl Tell for Rejected {
             Rejected::Invalid { field, problem } => write!(f, "{field}: {}", plain_words(problem)),
             Rejected::WrongState { problem } => f.write_str(&plain_words(problem)),
             Rejected::Conflict { problem } => f.write_str(problem),
-Rejected::InUse { kind, what, by } => write!(f, "{kind} {what} is in use by {by}"),
+            Rejected::InUse { kind, what, by } => write!(f, "{kind} {what} is in use by {by}"),
             Rejected::StaleIncarnation { node, given, current } => {
                 write!(f, "{}: incarnation {given} is not current; {current} is", names.node_name(*node))
             }
@@ -248,6 +248,17 @@ impl fmt::Display for Rejected {
 }
 
 impl std::error::Error for Rejected {}
+
+impl Rejected {
+    /// Returns the text for the fault of a run. That is hashed, so it is not put into plain words.
+    fn stored(&self) -> std::sync::Arc<str> {
+        match self {
+            Rejected::Invalid { field, problem } => format!("{field}: {problem}").into(),
+            Rejected::WrongState { problem } => (**problem).into(),
+            _ => self.to_string().into(),
+        }
+    }
+}
 
 impl Rejected {
     /// Returns the stable word for programs, in kebab case.

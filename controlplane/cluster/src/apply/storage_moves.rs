@@ -23,10 +23,7 @@ impl Step<'_> {
         } else if state.has_files_on(container.id, &to.name, Some(order.node)) {
             return Err(wrong_state(format!("{name} is on storage {} already", to.name)));
         } else if state.storage(&container.spec.storage).is_some_and(is_twin) {
-            return Err(invalid(
-                "storage",
-                format!("{} and {} are the same directory", to.name, container.spec.storage),
-            ));
+            return Err(invalid("storage", format!("{} and {} are the same folder", to.name, container.spec.storage)));
         }
         let moved = order.applied_to(container);
         self.has_port_left(&to.name)?;
@@ -74,7 +71,7 @@ impl Step<'_> {
         let switched =
             container.as_ref().filter(|_| run.fault.is_empty()).map(|it| self.switch_storage(it, run, order));
         if let Some(Err(why)) = &switched {
-            run.fault = why.to_string().into();
+            run.fault = why.stored();
         }
         let (storage, node, failed_move) = match (&container, switched) {
             (Some(before), Some(Ok(()))) => (&before.spec.storage, before.home, 0),

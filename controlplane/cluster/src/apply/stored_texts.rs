@@ -150,6 +150,9 @@ const PHRASES: &[(&str, &str)] = &[
     ("its private area lies on ", "its volume is on "),
     (" is not to be had there: ", " is not available there: "),
     ("its files lie on ", "its volume is on "),
+    (" are the same folder", " are the same directory"),
+    (" nor a folder above it", " nor a directory above it"),
+    ("a program without its folder", "a program without its directory"),
     (" lie within each other", " overlap"),
     (", the most there can be", ", which is the limit"),
 ];

@@ -418,3 +418,13 @@ fn move_that_fails_or_is_overtaken_by_a_start_leaves_the_container_where_it_was(
         assert_eq!((discards(&story), story.state.mirrors().count()), (vec![("own".to_owned(), 1)], 0));
     }
 }
+
+#[test]
+fn fault_of_a_move_is_stored_in_the_words_of_the_releases() {
+    let mut story = cluster(&["", ""]);
+    let web = stopped_for_its_move(&mut story);
+    story.done(Command::CloneContainer { source: web, snapshot: None, name: name("copy") });
+    end_run(&mut story, "");
+    let stored = format!("{:?}", story.state.backups());
+    assert!(stored.contains("web is being copied for copy; wait until that is done, or call it off: "), "{stored}");
+}

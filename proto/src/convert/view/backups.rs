@@ -154,7 +154,7 @@ pub fn run(state: &State, run: &Run) -> v1::Run {
             run.copy.map_or_else(String::new, |it| format!("with the copy {}", state.container_name(it))),
         ),
         _ if run.fault.is_empty() => (v1::RunState::Done, result(run)),
-        _ => (v1::RunState::Failed, run.fault.to_string()),
+        _ => (v1::RunState::Failed, cluster::apply::plain_words(&run.fault)),
     };
     let subject = match run.work {
         Work::Save { subject, .. } => Some(subject),

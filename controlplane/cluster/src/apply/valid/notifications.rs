@@ -33,7 +33,7 @@ pub(in crate::apply) fn channel(channel: &Channel) -> Result<(), Rejected> {
     ensure(is_line(address) && !address.contains(' '), "address", "has spaces, or more than 2,048 bytes")?;
     if let Transport::Program(name) = transport {
         let is_name = is_word(name, "._-") && !name.starts_with('.');
-        ensure(is_name, "address", "names a program without its directory, as in program:page.sh")?;
+        ensure(is_name, "address", "names a program without its folder, as in program:page.sh")?;
         ensure(login.is_empty(), "login", "is not for programs")?;
     } else {
         ensure(!channel.server().contains('@'), "address", "has a user name; give that as the login")?;
