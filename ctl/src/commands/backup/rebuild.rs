@@ -244,7 +244,7 @@ impl<'s> Rebuild<'s> {
     ) -> Result<v1::ContainerSpec> {
         spec.storage = self.storage(saved, &spec.storage).await?;
         let kind = self.here.storages.iter().find(|it| it.name == spec.storage).and_then(|it| it.kind.as_ref());
-        if spec.disk_bytes > 0 && matches!(kind, Some(v1::storage::Kind::Directory(_) | v1::storage::Kind::Local(_))) {
+        if spec.disk_bytes > 0 && !takes_size(kind, spec.privileges()) {
             spec.disk_bytes = 0;
             self.note(format!("{} has no size limit any more, because storage {} sets none", spec.name, spec.storage));
         }
@@ -314,6 +314,12 @@ pub async fn start(session: &Session, items: &mut [Item]) {
     stream::iter(due).for_each_concurrent(AT_ONCE, start).await;
 }
 
+/// Whether a volume can have a size there. On NFS a system gets an image, which its files must fit into.
+fn takes_size(kind: Option<&v1::storage::Kind>, privileges: v1::Privileges) -> bool {
+    privileges == v1::Privileges::System
+        || !matches!(kind, Some(v1::storage::Kind::Directory(_) | v1::storage::Kind::Local(_)))
+}
+
 /// Prints the results. Errs if anything has failed or is missing.
 pub fn finish(session: &Session, items: &[Item], rebuild: &Rebuild<'_>) -> Result<()> {
     report(session, items, &rebuild.notes);
@@ -343,4 +349,17 @@ pub fn unconfirmed() -> CliError {
         "nothing was changed: if a machine of the old cluster still runs, or comes back, containers run twice",
         "switch off all its machines permanently, then repeat the command with --old-cluster-is-off",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restored_system_keeps_its_size_on_a_directory() {
+        let directory = v1::storage::Kind::Directory(Default::default());
+        assert!(takes_size(Some(&directory), v1::Privileges::System));
+        assert!(!takes_size(Some(&directory), v1::Privileges::Program));
+        assert!(takes_size(Some(&v1::storage::Kind::Loop(Default::default())), v1::Privileges::Program));
+    }
 }
