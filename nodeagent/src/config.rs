@@ -413,7 +413,7 @@ mod tests {
             ("stat-dir = '/x'", "no key `stat-dir`; did you mean `state-dir`?"),
             ("memory_bytes = 1", "did you mean `memory-bytes`?"),
             ("runtme = 'auto'", "did you mean `runtime`?"),
-            ("zebra = 1", "known are state-dir, run-dir"),
+            ("zebra = 1", "valid keys are state-dir, run-dir"),
             ("runtime = 'docker'", "docker"),
             ("workers = 'many'", "workers"),
         ] {

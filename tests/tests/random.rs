@@ -202,10 +202,10 @@ fn a_log() -> String {
 /// A field whose drawn values are all refused would compile, and never be simulated.
 #[test]
 fn every_field_of_a_definition_is_drawn_with_values_that_are_accepted() {
-    use tests::sim::site::SiteAsk;
+    use tests::sim::externals::ExternalsAsk;
     let mut world = World::new(&RunPlan { schedule: Vec::new(), ..RunPlan::random(7, SECOND) }, Transcript::default());
     let others = [Ask::AddNetwork, Ask::AddService, Ask::Disk(tests::sim::disks::AboutDisk::Add)];
-    for ask in SiteAsk::FURNITURE.map(Ask::Site).into_iter().chain(others) {
+    for ask in ExternalsAsk::FURNITURE.map(Ask::Externals).into_iter().chain(others) {
         world.act_now(&Action::Ask { client: 0, ask });
         world.run(world.now + SECOND);
     }

@@ -75,7 +75,7 @@ fn damage_is_named_by_the_member_and_its_data_is_not_used() {
         ("write-ahead ring", |data| fs::write(data.join("member/guard"), b"").expect("written")),
         ("group ", |data| flip(&largest(&data.join("member/log")), 200)),
         ("snapshot", |data| flip(&largest(&data.join("member/snapshots")), 150)),
-        ("member folder", |data| fs::remove_dir_all(data.join("member")).expect("removed")),
+        ("member directory", |data| fs::remove_dir_all(data.join("member")).expect("removed")),
         // A new disk, on which only the identity file was restored.
         ("the store is missing", |data| {
             fs::remove_dir_all(data.join("member")).expect("removed");

@@ -36,7 +36,7 @@ fn values_stay_text_in_a_body() {
 
 #[test]
 fn bodies_that_could_never_be_sent_are_refused() {
-    for (body, problem) in [(r#"{"text": {{text}}}"#, "is not JSON"), (r#""{{txet}}""#, "none of title, text")] {
+    for (body, problem) in [(r#"{"text": {{text}}}"#, "is not JSON"), (r#""{{txet}}""#, "use one of title, text")] {
         assert!(fill(body, |_| String::new()).expect_err("refused").to_string().contains(problem));
     }
 }

@@ -411,7 +411,7 @@ fn entries_and_snapshots_ask_for_no_higher_level_than_they_need() {
             cluster::Command::Mirror { .. } => cluster::level::VOLUMES,
             cluster::Command::Notification(_) => cluster::level::NOTIFICATIONS,
             cluster::Command::Rebalance(_) | cluster::Command::Update(_) => cluster::level::REBALANCE,
-            _ if ["site", "rename", "lease", "move_in"].iter().any(|it| name.starts_with(it)) => {
+            _ if ["externals", "rename", "lease", "move_in"].iter().any(|it| name.starts_with(it)) => {
                 cluster::level::EXTERNALS
             }
             _ if ["backup.10", "backup.11", "backup.12"].contains(&&*name) => cluster::level::BACKUP_RECORDS,

@@ -1,4 +1,4 @@
-//! Models the steps that a live move adds to a handover: freeze, send, kill or thaw, restore, and the way back. Desired
+//! Models the steps that a live migration adds to a handover: freeze, send, kill or thaw, restore, and the way back. Desired
 //! sets may be late, one report may arrive late and repeatedly, and CRIU may fail at every step.
 //!
 //! Follows `cluster/src/apply/live.rs`, `decide/src/departure.rs` and `nodeagent/src/containers/moves.rs`. The model of the
@@ -92,7 +92,7 @@ enum Phase {
         attempt: u8,
         confirmed: bool,
     },
-    /// Its private area is still mounted.
+    /// Its volume is still mounted.
     Killed(End),
 }
 
@@ -190,7 +190,7 @@ impl State {
         (self.assignment, self.epoch) = (Some((to, order)), self.epoch + 1);
     }
 
-    /// Its processes run, and write to the private area.
+    /// Its processes run, and write to the volume.
     fn runs(&mut self, at: usize, epoch: u8) {
         self.nodes[at].work = Some((epoch, Phase::Runs));
         self.nodes[at].image = None;

@@ -273,7 +273,7 @@ fn each_rule_of_the_handover_is_needed() {
     ]);
 }
 
-// ---- The live move ----
+// ---- The live migration ----
 
 const LIVE: Live = Live { rules: RuleSet::all(), attempts: 2, faults: 2, epochs: 4 };
 

@@ -36,7 +36,7 @@ pub const TABLE: &[Bug] = &[
     bug("guard-sweeps-once", "(5)", "the guard sweeps once and waits for ever"),
     bug("empty-without-a-look", "(b10)", "the same boot calls itself empty while kept containers run"),
     bug("removed-with-its-containers", "a node is forgotten with what may run there", "only its incarnation is asked for, not its containers"),
-    // Live moves:
+    // Live migrations:
     bug("memory-of-a-failed-attempt-used", "memory used after the source ran on", "a move that goes on by restart resumes what its live attempt had sent"),
     bug("memory-used-twice", "memory used twice", "the source resumes its memory when the container ends on the target"),
     bug("failure-of-an-old-attempt-believed", "reports name their attempt", "the end of an earlier attempt ends the current one"),

@@ -59,7 +59,7 @@ enum What {
         #[arg(long, default_value = "crun", value_parser = ["crun", "runc"])]
         runtime: String,
     },
-    /// Measures the pause of a live move, beside runc and criu used by hand (needs root and criu)
+    /// Measures the pause of a live migration, beside runc and criu used by hand (needs root and criu)
     Moves {
         /// Memory that the container uses, in MiB
         #[arg(long, default_value = "10,100,1000", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..=3_000))]
@@ -145,7 +145,7 @@ enum What {
         #[arg(long)]
         encrypted: bool,
     },
-    /// Measures the web page of a large cluster in Chromium; run `tests/page/run` once before
+    /// Measures the web UI of a large cluster in Chromium; run `tests/page/run` once before
     Page {
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=5))]
         members: u8,

@@ -142,7 +142,7 @@ impl Bare {
             // SAFETY: no other thread shares what this one leaves.
             unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNS) }.context("make a mount namespace")?;
             rustix::mount::mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
-            // Nodes do the same for runtimes that refuse a host with both kinds of control groups.
+            // Nodes do the same for runtimes that refuse a host with both kinds of cgroups.
             if let Some(hierarchy) = Hierarchy::find().filter(|found| found.hybrid) {
                 rustix::mount::unmount(&hierarchy.mount, UnmountFlags::DETACH)?;
             }

@@ -1,4 +1,4 @@
-//! Measures the pause that a client sees in a live move, beside runc and criu used by hand on the same bundle: pause,
+//! Measures the pause that a client sees in a live migration, beside runc and criu used by hand on the same bundle: pause,
 //! checkpoint, copy over TCP, restore. Needs root, runc, and a criu on the PATH that works here.
 
 use std::path::Path;
@@ -40,6 +40,6 @@ pub fn measure(dir: &Path, sizes_mib: &[u64], times: usize) -> Result<Figure> {
         lines.push(format!("{size} MiB {ours:.0} ms, by hand {by_hand:.0} ms ({:.2} times)", ours / by_hand));
         rows.push(json!({ "memory_mib": size, "pause_ms": ours, "by_hand_ms": by_hand }));
     }
-    let text = format!("pause of a live move, median of {times}, runtime {runtime}: {}", lines.join("; "));
+    let text = format!("pause of a live migration, median of {times}, runtime {runtime}: {}", lines.join("; "));
     Ok(Figure::new(text, json!({ "figure": "moves", "times": times, "runtime": runtime, "sizes": rows })))
 }

@@ -1,4 +1,4 @@
-//! Measures the web page in Chromium, against real members with many simulated nodes. The nodes send heartbeats and
+//! Measures the web UI in Chromium, against real members with many simulated nodes. The nodes send heartbeats and
 //! report that their containers run. `tests/page/scale.js` drives the browser.
 
 use std::path::Path;

@@ -1,5 +1,5 @@
 //! Checks what a container wrote about itself: whether that can have been one life after another. It reads the lines of
-//! one private area, `epoch node incarnation sequence boottime_ns`, and returns the lives by time and every fault. It
+//! one volume, `epoch node incarnation sequence boottime_ns`, and returns the lives by time and every fault. It
 //! shares no code with the product and is itself checked with forged histories.
 
 use std::collections::BTreeMap;

@@ -51,7 +51,7 @@ pub struct Lab {
 #[derive(Clone, Debug)]
 pub struct Container {
     pub name: String,
-    /// Digits alone, as private areas are named.
+    /// Digits alone, as volumes are named.
     pub id: String,
     /// Empty if no node runs it.
     pub node: String,
@@ -507,7 +507,7 @@ impl Lab {
         let _ = kill_process(Pid::from_raw(pid).expect("a process"), signal);
     }
 
-    /// Returns the control groups of that incarnation of `node` that still exist, in any hierarchy.
+    /// Returns the cgroups of that incarnation of `node` that still exist, in any hierarchy.
     pub fn cgroups_of(&self, node: &str, incarnation: u64) -> Vec<PathBuf> {
         let homes = namespaces::cgroups(&self.dir.join(self.machine_of(node)));
         homes.into_iter().map(|home| home.join(format!("i{incarnation}"))).filter(|tree| tree.exists()).collect()

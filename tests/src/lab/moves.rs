@@ -1,4 +1,4 @@
-//! Live moves in the lab: nodes whose CRIU can be made to fail, and a client that holds one connection to a container and
+//! Live migrations in the lab: nodes whose CRIU can be made to fail, and a client that holds one connection to a container and
 //! checks every byte that comes back.
 
 use std::fs::{self, File};

@@ -1,6 +1,6 @@
 //! Runs one test in namespaces of its own: the test program is started once more, as the first process of a pid
 //! namespace with its own mounts. When it ends, the kernel ends everything in it. Afterwards the test fails if
-//! processes, control groups, mounts, interfaces or folders are left. A test that needs something this machine lacks
+//! processes, cgroups, mounts, interfaces or folders are left. A test that needs something this machine lacks
 //! (root, a runtime, a tool) reports that it was not run.
 
 use std::collections::BTreeSet;
@@ -141,7 +141,7 @@ pub fn tell_of(test: &str, end: End, environment: &[(&str, String)], story: impl
         }
         End::Killed => {
             assert!(!ended.success(), "the story was to be killed");
-            // Control groups outlive their processes. They can all be removed, because nothing is in them.
+            // Cgroups outlive their processes. They can all be removed, because nothing is in them.
             let other: Vec<&String> = remains.iter().filter(|it| !it.starts_with("control group")).collect();
             assert!(other.is_empty() && homes.is_empty(), "left behind: {other:?} {homes:?}");
         }
@@ -283,7 +283,7 @@ pub fn remains(dir: &Path, interfaces_before: &BTreeSet<String>) -> Vec<String> 
     found
 }
 
-/// Removes what is left of a lab whose processes are gone. Returns the control groups that could not be removed.
+/// Removes what is left of a lab whose processes are gone. Returns the cgroups that could not be removed.
 pub fn clean(dir: &Path) -> Vec<PathBuf> {
     let mut homes: Vec<PathBuf> = machines(dir).iter().flat_map(|machine| cgroups(machine)).collect();
     homes.extend(homes.clone().iter().filter_map(|home| home.parent().map(Path::to_owned)));
@@ -313,7 +313,7 @@ fn machines(dir: &Path) -> Vec<PathBuf> {
     entries.map(|entry| entry.path()).filter(|path| path.join("machine.json").exists()).collect()
 }
 
-/// Returns the folder of that machine's agent in every hierarchy of control groups, whether it exists or not.
+/// Returns the folder of that machine's agent in every hierarchy of cgroups, whether it exists or not.
 pub fn cgroups(machine: &Path) -> Vec<PathBuf> {
     let spec = fs::read(machine.join("machine.json")).unwrap_or_default();
     let spec: serde_json::Value = serde_json::from_slice(&spec).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! A small machine: a control group with a limit of memory, and a disk whose syncs are slow.
+//! A small machine: a cgroup with a limit of memory, and a disk whose syncs are slow.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,15 +8,15 @@ use super::Lab;
 
 const SHIM: &str = include_str!("slow_disk.c");
 
-/// The control group that a machine was started in.
+/// The cgroup that a machine was started in.
 pub struct Memory {
     group: PathBuf,
     is_first: bool,
 }
 
 impl Lab {
-    /// Switches a machine on in a control group of `bytes`, with syncs that take `sync_ms` more. `None` if this machine
-    /// has no control group of that kind.
+    /// Switches a machine on in a cgroup of `bytes`, with syncs that take `sync_ms` more. `None` if this machine
+    /// has no cgroup of that kind.
     pub fn power_on_small(&self, name: &str, bytes: u64, sync_ms: u64) -> Option<Memory> {
         let shim = self.dir.join("slow_disk.so");
         if !shim.exists() {

@@ -26,13 +26,13 @@ const HOUR: i64 = 3_600;
 
 pub struct Hosts {
     pub lab: Lab,
-    /// The control group for machines without processor time; `None` where no hierarchy controls processors.
+    /// The cgroup for machines without processor time; `None` where no hierarchy controls processors.
     starving: Option<Starving>,
     /// The third member's data is on a disk of its own.
     has_disk: bool,
 }
 
-/// A control group that gets one hundredth of a processor.
+/// A cgroup that gets one hundredth of a processor.
 struct Starving {
     mount: PathBuf,
     group: PathBuf,

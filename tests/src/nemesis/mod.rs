@@ -68,7 +68,7 @@ struct Nemesis {
     observer: Observer,
     clients: Clients,
     containers: Vec<String>,
-    /// Containers whose private area has the observer's socket.
+    /// Containers whose volume has the observer's socket.
     plugged: BTreeSet<String>,
     exposures: Vec<Exposure>,
     /// Incarnations of nodes that were below class F1.

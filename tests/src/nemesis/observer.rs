@@ -1,5 +1,5 @@
 //! Watches containers from outside. It receives the recorders' datagrams through a unix socket that every container
-//! sees in its private area and that no network fault can reach. It knows at once which container ran when, and writes
+//! sees in its volume and that no network fault can reach. It knows at once which container ran when, and writes
 //! everything to a file in the order of arrival.
 
 use std::fs::{self, File};
@@ -19,7 +19,7 @@ pub struct Observer {
 
 impl Observer {
     /// Listens in `dir`, which must be on the file system of the folder `shared`, because the socket is linked into
-    /// private areas.
+    /// volumes.
     pub fn start(dir: &Path, shared: &Path) -> io::Result<Observer> {
         // A burst of lines must fit. The kernel's default of 10 datagrams is too little on a busy machine.
         fs::write("/proc/sys/net/unix/max_dgram_qlen", "4096")?;
@@ -40,7 +40,7 @@ impl Observer {
         Ok(Observer { socket, shared: shared.to_owned(), judge })
     }
 
-    /// Links the socket into the private area of container `id` (digits alone). Returns false while it has none.
+    /// Links the socket into the volume of container `id` (digits alone). Returns false while it has none.
     pub fn plug(&self, id: &str) -> bool {
         let place = self.shared.join("containers").join(id).join(OBSERVER);
         match fs::hard_link(&self.socket, &place) {

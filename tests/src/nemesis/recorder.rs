@@ -1,5 +1,5 @@
 //! Runs in the containers of the nemesis. Every few milliseconds it writes a line of JSON, made from the environment
-//! that the agent sets, to the private area on the shared folder, and sends it to the observer's socket, which needs no
+//! that the agent sets, to the volume on the shared folder, and sends it to the observer's socket, which needs no
 //! network. It uses nothing of the cluster, so it reports just the same where it must not run.
 
 use std::fs::File;
@@ -13,7 +13,7 @@ use serde_json::json;
 
 /// Pause between two lines: a fraction of every overlap that is claimed to be impossible.
 const EVERY: Duration = Duration::from_millis(15);
-/// Names in the private area: the record, and the socket of the observer.
+/// Names in the volume: the record, and the socket of the observer.
 pub const RECORD: &str = "nemesis.jsonl";
 pub const OBSERVER: &str = "observer.sock";
 

@@ -114,7 +114,7 @@ pub fn left_of(pid: u32) -> Vec<String> {
     found
 }
 
-/// Returns the control groups of the run itself, in any hierarchy.
+/// Returns the cgroups of the run itself, in any hierarchy.
 fn groups(dir: &Path) -> Vec<PathBuf> {
     let name = dir.file_name().unwrap_or_default();
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();

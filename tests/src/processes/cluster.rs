@@ -13,7 +13,7 @@ use super::http::{self, Answer};
 use super::machine::{kill_all, processes};
 use super::{Folder, Machine, Programs, Relay, counted, request_id, until, until_so};
 
-/// The command of containers: it writes its epoch and node into its private area, then waits. `$0` tells it from all
+/// The command of containers: it writes its epoch and node into its volume, then waits. `$0` tells it from all
 /// other processes on the machine.
 const SCRIPT: &str = "echo $$ >> run.$QUORATE_EPOCH.$QUORATE_NODE; : > $0; exec tail -f $0";
 

@@ -50,7 +50,10 @@ fn row(arg: &Arg) -> String {
     let mut parts = vec![arg.get_help().map(text).unwrap_or_default().trim_end_matches('.').to_owned()];
     let code = |words: Vec<String>| words.iter().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(", ");
     if arg.get_action().takes_values() {
-        let values = arg.get_possible_values().into_iter().filter(|value| !value.is_hide_set());
+        let values = arg
+            .get_possible_values()
+            .into_iter()
+            .filter(|value| !value.is_hide_set() && !arg.is_hide_possible_values_set());
         let values = code(values.map(|value| value.get_name().to_owned()).collect());
         let defaults = code(
             arg.get_default_values()

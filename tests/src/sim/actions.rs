@@ -292,7 +292,7 @@ pub enum Ask {
         memory_mib: u64,
         restart: bool,
     },
-    /// Work on its private area.
+    /// Work on its volume.
     Job {
         name: Arc<str>,
         chore: Chore,

@@ -1,4 +1,4 @@
-//! Simulates the claims in private areas on shared storage: the real ring on simulated slots. A storage may also lose
+//! Simulates the claims in volumes on shared storage: the real ring on simulated slots. A storage may also lose
 //! what nodes write. `decide::claims` defines what a claim means.
 
 use std::cell::{Cell, RefCell};
@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use cluster::Epoch;
 use decide::claims::{Medium, RING_BYTES, Ring};
 
-/// The slots of one private area.
+/// The slots of one volume.
 pub struct Slots {
     bytes: RefCell<Vec<u8>>,
     /// The storage accepts writes, reports them as durable, and keeps nothing.

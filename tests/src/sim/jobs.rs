@@ -1,4 +1,4 @@
-//! Simulates work on private areas: which jobs operators ask for in a run, and how a node does them. There are no
+//! Simulates work on volumes: which jobs operators ask for in a run, and how a node does them. There are no
 //! files. What matters is who uses an area and when, so a job counts as a runner of its container.
 
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Simulates live moves: a CRIU that can fail at every step, and the transfer between two agents.
-//! The oracle MemoryOnce: each container counts in its private area how often it has gone on running, and its saved memory
+//! Simulates live migrations: a CRIU that can fail at every step, and the transfer between two agents.
+//! The oracle MemoryOnce: each container counts in its volume how often it has gone on running, and its saved memory
 //! holds the count of the moment at which it was frozen. Whenever memory is resumed, both must agree. Further oracles: MemoryKeepsSpec,
 //! AttemptEnds and DrainedIsEmpty.
 
@@ -322,9 +322,8 @@ impl World {
                     self.moves.handed_off.insert(*container);
                     None
                 }
-                Event::HandoverAborted { container, reason, .. } => {
-                    Some(container).filter(|_| reason.starts_with("the live move failed") && !reason.ends_with(NO_ROOM))
-                }
+                Event::HandoverAborted { container, reason, .. } => Some(container)
+                    .filter(|_| reason.starts_with("the live migration failed") && !reason.ends_with(NO_ROOM)),
                 Event::Planned(PlannedEvent::Rehearsed { container, .. }) => Some(container),
                 Event::NodeIntentChanged { node, .. } => {
                     self.judge_maintenance(member, *node);

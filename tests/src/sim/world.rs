@@ -46,7 +46,7 @@ pub struct World {
     pub(crate) next_stream: u64,
     pub clients: Vec<Client>,
     pub(crate) operator: Operator,
-    /// Claims in private areas on the shared storage.
+    /// Claims in volumes on the shared storage.
     pub(crate) claims: BTreeMap<ContainerId, Ring<Slots>>,
     pub(crate) moves: crate::sim::moves::Moves,
     pub(crate) images: crate::sim::images::Images,

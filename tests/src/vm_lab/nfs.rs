@@ -1,4 +1,4 @@
-//! The lab's NFS server: Linux nfsd on ext4, with the export and the mount options of `docs/guides/storage/choose.md`.
+//! The lab's NFS server: Linux nfsd on ext4, with the export and the mount options of `docs/guides/storage/nfs.md`.
 
 use super::network::Network;
 use super::vm::Vm;

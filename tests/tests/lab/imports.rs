@@ -84,7 +84,7 @@ fn a_system_moves_in_and_is_still_itself() {
         // Only the node finds this fault, so there are an upload and a container to remove.
         let failed =
             say(lab, "container import old --from data-is-a-file.tar --memory 64MiB").expect_err("it has no /data");
-        assert!(failed.contains("old was deleted") && failed.contains("/data is no folder"), "{failed}");
+        assert!(failed.contains("old was deleted") && failed.contains("/data is not a directory"), "{failed}");
         until_so("nothing is left", || {
             let is_empty = |folder| fs::read_dir(lab.dir.join(folder)).map_or(true, |mut it| it.next().is_none());
             lab.ctl(&["container", "list"])["containers"] == json!([]) && is_empty("shared/uploads")

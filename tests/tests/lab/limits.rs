@@ -147,7 +147,7 @@ fn too_little_memory_is_what_is_told_and_nothing_that_it_looks_like() {
     });
 }
 
-/// Reports the container as unwell every other time, and always while it is ill. Counts its calls in the private area.
+/// Reports the container as unwell every other time, and always while it is ill. Counts its calls in the volume.
 const PROBE: &str = r#"
 n=$(cat /data/asked 2>/dev/null || echo 0)
 echo $((n + 1)) >/data/asked

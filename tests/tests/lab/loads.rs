@@ -18,7 +18,7 @@ while :; do
 done
 "#;
 
-/// One container whose private area is a folder, and one where it is a file system in a file.
+/// One container whose volume is a folder, and one where it is a file system in a file.
 const DATABASES: [(&str, &str); 2] = [("numbers", "shared"), ("boxed", "images")];
 
 #[test]

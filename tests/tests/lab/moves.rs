@@ -1,4 +1,4 @@
-//! Live moves of real containers, judged by a client whose connection must count on without a reset or a wrong byte.
+//! Live migrations of real containers, judged by a client whose connection must count on without a reset or a wrong byte.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ fn back_and_forth(lab: &Lab, name: &str, connection: &Connection, times: usize) 
     let once = |_| {
         let (node, epoch) = place(lab, name);
         let said = lab.say(&["container", "move", name]).unwrap_or_else(|said| panic!("{said}"));
-        assert!(said.contains("moved live"), "{said}");
+        assert!(said.contains("migrated live"), "{said}");
         let (new_node, new_epoch) = place(lab, name);
         assert!(new_node != node && new_epoch == epoch + 1, "{said}");
         connection.counts_on().as_nanos() as u64
@@ -28,7 +28,7 @@ fn back_and_forth(lab: &Lab, name: &str, connection: &Connection, times: usize) 
     (0..times).map(once).collect()
 }
 
-/// Orders a live move and returns at once.
+/// Orders a live migration and returns at once.
 fn order_move(lab: &Lab, name: &str) {
     lab.ctl(&["container", "move", name, "--live", "--no-wait"]);
 }
@@ -46,8 +46,8 @@ fn events(lab: &Lab, kind: &str) -> String {
 fn a_connection_counts_on_through_moves_and_their_failures() {
     tell("moves::a_connection_counts_on_through_moves_and_their_failures", |lab| {
         let connection = Connection::open(lab, lab.run_counter("web", 4, "--cpu 500m"), LOAD);
-        assert!(lab.say(&["container", "show", "web"]).expect("shown").contains("can move live"));
-        println!("pause of a live move: {}", figures(back_and_forth(lab, "web", &connection, 2)));
+        assert!(lab.say(&["container", "show", "web"]).expect("shown").contains("can migrate live"));
+        println!("pause of a live migration: {}", figures(back_and_forth(lab, "web", &connection, 2)));
         let own = program("quoratectl").canonicalize().expect("a program").display().to_string();
         assert!(lab.inside("web", &[&own, "--version"]).expect("programs run inside").contains("quoratectl"));
         assert_eq!(lab.say(&["container", "logs", "web"]).expect("its log"), "counting\n");
@@ -73,7 +73,7 @@ fn a_connection_counts_on_through_moves_and_their_failures() {
         connection.close().expect("no reset and no wrong byte");
 
         let said = lab.say(&["container", "move", "web"]).expect("moved");
-        assert!(said.contains("moves by restart: its last live move failed"), "{said}");
+        assert!(said.contains("moves by restart: its last live migration failed"), "{said}");
     });
 }
 
@@ -83,7 +83,10 @@ fn a_hundred_moves_lose_no_byte() {
     tell("moves::a_hundred_moves_lose_no_byte", |lab| {
         let connection = Connection::open(lab, lab.run_counter("web", 10, ""), LOAD);
         let pauses = figures(back_and_forth(lab, "web", &connection, 100));
-        println!("pause of a live move: {pauses}; {} answers", connection.close().expect("no reset and no wrong byte"));
+        println!(
+            "pause of a live migration: {pauses}; {} answers",
+            connection.close().expect("no reset and no wrong byte")
+        );
     });
 }
 
@@ -169,7 +172,7 @@ fn a_debian_moves_live_with_its_services_and_its_network() {
         let before = script(look).expect("it is shown");
         let connection = Connection::open(lab, lab.addresses_of("mail")[0], LOAD);
 
-        println!("pause of a live move of a system: {}", figures(back_and_forth(lab, "mail", &connection, 3)));
+        println!("pause of a live migration of a system: {}", figures(back_and_forth(lab, "mail", &connection, 3)));
         connection.close().expect("no reset and no wrong byte");
         assert_eq!(script(look).expect("it is shown"), before);
         let place =
@@ -201,7 +204,7 @@ fn a_busybox_moves_live_with_its_getty() {
             until_so("its console asks for a login", has_prompt);
             for _ in 0..2 {
                 let answer = lab.say(&["container", "move", name, "--live"]).expect("it moves");
-                assert!(answer.contains("moved live"), "{answer}");
+                assert!(answer.contains("migrated live"), "{answer}");
             }
             lab.inside(name, &["/bin/busybox", "killall", "getty"]).expect("its getty has moved along");
             until_so("the next getty gets the console", has_prompt);

@@ -369,7 +369,7 @@ fn a_session_of_the_page_cannot_replace_itself_by_a_token() {
     let opened = post("/v1/access:login", &format!("authorization: Bearer {token}"), json!({}));
     let cookie = opened.lines().find_map(|line| line.strip_prefix("set-")?.split(';').next()).expect(&opened);
     let replaced = post("/v1/access:replaceToken", cookie, json!({ "secretHash": "7".repeat(32), "label": "mine" }));
-    assert!(replaced.contains("a session of the web page cannot be replaced"), "{replaced}");
+    assert!(replaced.contains("a session of the web UI cannot be replaced"), "{replaced}");
 }
 
 #[test]

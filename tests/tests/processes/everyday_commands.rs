@@ -165,10 +165,10 @@ fn containers_are_changed_by_commands_and_by_short_manifests() {
     fixture.says("container set db --disk 1GiB", 0, &["is changed"]);
     fixture.says("folder add nas /srv/quorate-nas", 0, &[]);
     fixture.says("folder add inner /srv/quorate-nas/inner", 5, &["overlaps folder nas"]);
-    fixture.says("container set web --priority 7", 0, &["was like that already"]);
+    fixture.says("container set web --priority 7", 0, &["already has these settings"]);
     fixture.says("container set web --unset nothing", 2, &["ports"]);
     fixture.says("container rename web shop", 0, &[]);
-    fixture.says("container wait shop", 0, &["runs on node-1, epoch 2"]);
+    fixture.says("container wait shop -o wide", 0, &["runs on node-1, epoch 2"]);
     fixture.says("container wait shop --for stopped", 5, &[]);
     let spec = fixture.spec("shop");
     assert_eq!(

@@ -212,7 +212,7 @@ fn what_cannot_be_run_is_refused(cluster: &Cluster) {
     let folder = ask(cluster, 0, &["container", "exec", "web", "--", "/etc"]);
     assert_eq!(folder.code, Some(126), "{folder:?}");
     let odd = ask(cluster, 0, &["container", "exec", "web", "--user", "a:b:c", "--", "id"]);
-    assert!(odd.code == Some(5) && odd.err.contains("names no user"), "{odd:?}");
+    assert!(odd.code == Some(5) && odd.err.contains("is not a valid user"), "{odd:?}");
     let nobody = ask(cluster, 0, &["container", "exec", "nobody", "--", "id"]);
     assert_eq!(nobody.code, Some(4), "{nobody:?}");
 }

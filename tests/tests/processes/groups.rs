@@ -61,6 +61,9 @@ fn group_waits_for_readiness_moves_as_one_and_fails_back() {
     until_on(&cluster, "web", "node-2");
     assert!(done(&cluster, "group move shop").contains("group shop is running on node-1"));
     assert_eq!((cluster.living("db").len(), cluster.living("web").len()), (1, 1));
+
+    done(&cluster, "container stop db");
+    assert_eq!(cluster.container("web")["text"], "waits until db is ready");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use tests::processes::{Cluster, not_run, run, until_so};
 const RULES: &str = include_str!("../../../deploy/prometheus/alerts.yml");
 const RULE_TESTS: &str = include_str!("../../../deploy/prometheus/alerts.test.yml");
 const DASHBOARD: &str = include_str!("../../../deploy/prometheus/grafana-dashboard.json");
-const MANUAL: &str = include_str!("../../../docs/reference/api.md");
+const MANUAL: &str = include_str!("../../../docs/operate/monitoring.md");
 
 #[test]
 fn rules_and_dashboard_name_only_metrics_that_are_served() {
@@ -64,7 +64,7 @@ fn every_alert_is_tested_and_documented() {
     assert!(!alerts.is_empty());
     for alert in alerts {
         assert!(RULE_TESTS.contains(&format!("alertname=\"{alert}\"")), "{alert} fires in no test");
-        assert!(MANUAL.contains(&format!("| `{alert}` |")), "docs/reference/api.md does not list {alert}");
+        assert!(MANUAL.contains(&format!("| `{alert}` |")), "docs/operate/monitoring.md does not list {alert}");
     }
 }
 

@@ -126,7 +126,7 @@ fn lost_node_gets_one_message_and_its_return_another_through_a_change_of_leader(
     assert_eq!((&begin["state"], &begin["severity"]), (&json!("firing"), &json!("critical")), "{begin}");
     let text = begin["text"].as_str().expect("a text");
     assert!(text.starts_with("node-2 is down; 2 containers run again after about "), "{begin}");
-    assert!(text.ends_with("\nthere is no room for another loss"), "{begin}");
+    assert!(text.ends_with("\nthere is no failover capacity for another loss"), "{begin}");
 
     cluster.members[leader].start(&[]);
     cluster.machines[1].start(&[], &[]);

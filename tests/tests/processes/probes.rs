@@ -75,7 +75,7 @@ fn what_fails_its_probes_is_started_again() {
     assert_eq!(asked.code, Some(0), "{asked:?}");
     let unready = || cluster.container("web")["unready"].as_str().unwrap_or_default().to_owned();
     until_so("it is not well", || unready().starts_with(&format!("tcp:{port}: ")));
-    assert!(ask(&["container", "list"]).out.contains("probes fail: tcp:"));
+    assert!(ask(&["container", "list"]).out.contains("health checks fail: tcp:"));
     let asked = ask(&none);
     assert_eq!(asked.code, Some(0), "{asked:?}");
     until_so("nobody finds anything wrong", || unready().is_empty());

@@ -38,7 +38,7 @@ fn what_the_loss_of_a_node_would_need_is_refused_until_nobody_asks_for_that() {
     ];
     let refused = ask(&third);
     assert_eq!(refused.code, Some(5), "{refused:?}");
-    for words in ["there would be no room for", "MiB memory short", "--tolerate 0"] {
+    for words in ["there would be no capacity for", "MiB memory short", "--tolerate 0"] {
         assert!(refused.err.contains(words), "{words:?} is missing: {refused:?}");
     }
     assert_eq!(cluster.members[0].get("/v1/containers/third").status, 404);
@@ -60,7 +60,7 @@ fn what_the_loss_of_a_node_would_need_is_refused_until_nobody_asks_for_that() {
     assert_eq!(ask(&["cluster", "settings", "--tolerate", "1"]).code, Some(0), "taken, and told to be missing");
     let alarms = || cluster.members[0].status().map(|status| status["alarms"].to_string()).unwrap_or_default();
     until_so("somebody is told", || {
-        alarms().contains("there is not enough room for the loss of a node: without node-")
+        alarms().contains("there is not enough failover capacity for the loss of a node: without node-")
     });
     let told = ask(&["cluster", "capacity"]);
     assert!(told.out.contains("for no loss") && told.out.contains("NO"), "{told:?}");
@@ -84,7 +84,7 @@ fn a_manifest_is_refused_whole(cluster: &Cluster, most_of_a_node: u64) {
     for more in [["--dry-run"].as_slice(), &[]] {
         let refused = apply(more);
         assert_eq!(refused.code, Some(5), "{refused:?}");
-        for words in ["1 of 3 objects would be refused", "third", "there would be no room for"] {
+        for words in ["1 of 3 objects would be refused", "third", "there would be no capacity for"] {
             assert!(refused.err.contains(words), "{words:?} is missing: {refused:?}");
         }
         assert_eq!(cluster.members[0].get("/v1/containers/fourth").status, 404, "nothing was changed");

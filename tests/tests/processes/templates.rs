@@ -409,6 +409,11 @@ fn templates_are_brought_to_another_storage_once_and_checked_there() {
     let same = good(&cluster, &[&from[..], &[&tree]].concat());
     assert_eq!(results(&same), [row(["packed", "node-1", "", "false"])]);
 
+    // Damage is also reported on a storage that is not the first by name.
+    std::fs::write(third.join(format!("templates/sha256-{digest}/rootfs/etc/stamp")), "forged\n").expect("written");
+    let damaged = ctl(&cluster, &["template", "sync", "packed", "--storage", "third", "--verify"]);
+    assert!(damaged.code == Some(5) && damaged.err.contains("etc/stamp is changed"), "{damaged:?}");
+
     let refused: [(&[&str], &str); 7] = [
         (&["none", "--storage", "second"], "there is no template none"),
         (&["packed", "--storage", "none"], "there is no storage none"),

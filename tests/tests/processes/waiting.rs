@@ -68,8 +68,8 @@ fn wait_ends_only_after_the_present_probes_have_passed() {
     let probes = json!([{ "exec": { "command": ["test", "-f", well] } }]);
     cluster.create("web", json!({ "command": ["/bin/sleep", "1000"], "health": { "probes": probes } }));
     tests::processes::until_so("it runs", || cluster.container("web")["state"] == "CONTAINER_STATE_RUNNING");
-    refused(&ask(&cluster, "--timeout 2s container wait web"), 6, "its probes have not passed yet");
-    assert!(ask(&cluster, "container why web").out.contains("its probes have not passed yet"));
+    refused(&ask(&cluster, "--timeout 2s container wait web"), 6, "its health checks have not passed yet");
+    assert!(ask(&cluster, "container why web").out.contains("its health checks have not passed yet"));
     std::fs::write(&well, "").expect("written");
     assert_eq!(good(&ask(&cluster, "container wait web -o json"))["container"]["isReady"], true);
     cluster.machines[0].kill_agent();
@@ -78,5 +78,5 @@ fn wait_ends_only_after_the_present_probes_have_passed() {
     });
     good(&ask(&cluster, "container set-health web --probe exec:false -o json"));
     assert_eq!(cluster.container("web")["isReady"], false);
-    assert!(ask(&cluster, "container rename web www").err.contains("it cannot move live"));
+    assert!(ask(&cluster, "container rename web www").err.contains("it cannot migrate live"));
 }

@@ -1,4 +1,4 @@
-//! The table of failures in docs/guides/live-migration.md: each failure in each phase of a live move, and what becomes of the container.
+//! The table of failures in docs/guides/live-migration.md: each failure in each phase of a live migration, and what becomes of the container.
 
 use std::sync::LazyLock;
 
@@ -16,7 +16,8 @@ at 4s move web to n5
 
 /// Lines of the undisturbed move after which each phase lasts for a moment: preparing, frozen, killed and not yet closed,
 /// closed and not yet running.
-const PHASES: [&str; 4] = ["web e1 moves live", "web e1 is frozen on n4", "web e1 ends on n4", "web e2 starting on n5"];
+const PHASES: [&str; 4] =
+    ["web e1 migrates live", "web e1 is frozen on n4", "web e1 ends on n4", "web e2 starting on n5"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {

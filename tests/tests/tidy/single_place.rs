@@ -90,7 +90,7 @@ fn codes(tree: &Tree) -> Vec<String> {
                 "controlplane/src/api/",
                 "controlplane/src/rpc/",
                 "controlplane/src/agents/",
-                "controlplane/src/leader/template_",
+                "controlplane/src/leader/templates/",
                 "controlplane/src/leader/backups/repository.rs",
                 "controlplane/src/http/",
                 "controlplane/src/server/",

@@ -17,7 +17,9 @@ fn unfinished(tree: &Tree) -> Vec<String> {
     let words = ["TODO", "FIXME", "XXX"];
     let macros = ["todo!", "unimplemented!", "dbg!"];
     let mut found = Vec::new();
-    for (file, text) in tree.files().filter(|(file, _)| !["Cargo.lock", file!()].contains(file)) {
+    let is_ours =
+        |file: &str| !["Cargo.lock", file!()].contains(&file) && !file.starts_with("controlplane/page/vendor/");
+    for (file, text) in tree.files().filter(|(file, _)| is_ours(file)) {
         for (at, line) in text.lines().enumerate() {
             let mut say = |what: &str| found.push(format!("{file}:{}: {what}", at + 1));
             words.iter().filter(|word| names(line, word)).for_each(|word| say(word));

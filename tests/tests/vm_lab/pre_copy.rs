@@ -1,4 +1,4 @@
-//! Live moves that copy memory while the container runs. That needs the soft-dirty marks of Debian's kernel.
+//! Live migrations that copy memory while the container runs. That needs the soft-dirty marks of Debian's kernel.
 
 use std::time::Duration;
 

@@ -108,7 +108,7 @@ fn writer() {
             (disk, *loaded)
         }
         "NotTheLog" => wrong::open(folder, backend, Syncs::NotTheLog),
-        "NotTheGuard" => wrong::open(folder, backend, Syncs::NotTheRing),
+        "NotTheRing" => wrong::open(folder, backend, Syncs::NotTheRing),
         _ => panic!("{task}"),
     };
     let mut model = Model::of(&loaded);

@@ -151,7 +151,7 @@ fn torn_backup_raises_an_alarm_and_no_retention_takes_the_consistent_one_or_a_di
         let consistent = saved();
         lab.line("backup set db --pause-max 10ms");
         let [_, torn] = [saved(), saved()];
-        assert!(alarms(lab).contains("the newest backup of db on vault is not of one moment"), "{}", alarms(lab));
+        assert!(alarms(lab).contains("the newest backup of db on vault is not crash-consistent"), "{}", alarms(lab));
         let kept = || json!(backups_of(lab, "db").iter().map(|it| &it["id"]).collect::<Vec<_>>());
         settle(lab);
 

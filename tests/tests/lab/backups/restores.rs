@@ -68,7 +68,7 @@ fn files_come_back_into_a_running_container() {
             lab.line(&restore("/data/own/"));
             refused(lab, &restore("/etc/kept"), "--replace");
             refused(lab, &restore("/etc/deleted"), "is not in that backup");
-            refused(lab, &restore("/etc/kept --to /etc/own --replace"), "is a folder");
+            refused(lab, &restore("/etc/kept --to /etc/own --replace"), "is a directory");
             lab.line(&restore("/etc/kept --to /data/"));
             assert_eq!(script(lab, name, "cat /etc/kept /data/kept"), "later\nof the template\n");
             lab.line(&restore("/etc/kept --replace"));

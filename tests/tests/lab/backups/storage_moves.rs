@@ -81,7 +81,7 @@ fn failed_move_leaves_the_container_whole() {
         refused(lab, "container move web --storage small", "No space left");
         assert_eq!(left_on(lab, &small), [""; 0]);
         // All nodes of this lab have the same folder for their local storage.
-        refused(lab, "container move web --storage local --to node-2", "both storages are the same folder");
+        refused(lab, "container move web --storage local --to node-2", "both storages are the same directory");
         assert_eq!(left_on(lab, &lab.dir.join("local")).len(), 1);
         assert_whole("local");
         assert_eq!(script(lab, "web", "echo $QUORATE_EPOCH"), "1\n", "it was never stopped");

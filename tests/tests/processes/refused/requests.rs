@@ -305,7 +305,7 @@ pub fn unknown_values(systems: &Systems) {
             "storage.directory.path",
         ),
         row(
-            // One folder under two names would give two containers the same private area.
+            // One folder under two names would give two containers the same volume.
             Ask::RegisterStorage("far".into(), json!({ "local": { "path": systems.cluster.share() } })),
             INVALID,
             "invalid-field",

@@ -72,7 +72,7 @@ fn member(data_dir: &Path) -> Option<Member> {
 fn node(state_dir: &Path) -> Option<Machine> {
     let identity: Value = serde_json::from_slice(&std::fs::read(state_dir.join("identity.json")).ok()?).expect("JSON");
     let name = identity["name"].as_str().expect("a name");
-    // Control groups are named by this folder, and are those of the whole machine.
+    // Cgroups are named by this folder, and are those of the whole machine.
     let home = PathBuf::from(format!("/srv/{name}-{}", uuid()));
     std::fs::create_dir(&home).expect("a folder");
     Some(Machine::of_folder(name, state_dir.to_owned(), home))
@@ -109,7 +109,7 @@ fn answers_are_the_same(release: &Release, cluster: &Cluster) {
     assert!(found.is_empty(), "today's programs show the data of {} otherwise:\n{}", release.name, found.join("\n"));
 }
 
-/// The nodes come back as after a power cut, and so does what ran on them, with its private area.
+/// The nodes come back as after a power cut, and so does what ran on them, with its volume.
 fn what_ran_runs_again(release: &Release, mut cluster: Cluster) {
     cluster.machines.iter_mut().for_each(|machine| machine.start(&["--runtime", "crun"], &[]));
     let nodes: Vec<String> = cluster.machines.iter().map(|machine| machine.name.clone()).collect();

@@ -1,4 +1,4 @@
-//! Replaces the programs of a running cluster machine by machine, as `docs/start/install.md` describes it.
+//! Replaces the programs of a running cluster machine by machine, as `docs/operate/maintenance.md` describes it.
 
 use std::time::Duration;
 

@@ -25,7 +25,7 @@ pub fn busy_files_are_saved_as_of_one_moment(lab: &VmLab) {
         node.run(&format!("head -c {mib}M /dev/zero >>{data}/table"));
         let said = lab.ctl("backup now busy");
         println!("{} MiB: {said}", 40 + mib);
-        assert!(!lab.ctl("cluster status").contains("one moment"), "{said}");
+        assert!(!lab.ctl("cluster status").contains("crash-consistent"), "{said}");
     }
     let password = lab.ctl("backup target password near");
     let numbers = node.run(&format!(

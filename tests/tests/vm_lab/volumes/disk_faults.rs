@@ -144,7 +144,7 @@ fn full_disk_harms_only_the_writer(lab: &VmLab) {
 fn folder_that_cannot_keep_a_sync_is_refused_or_raises_an_alarm(lab: &VmLab) {
     assert_says(
         &lab.try_ctl("storage add volatile --mirror /run/mirror").expect_err("refused"),
-        "tmpfs does not write",
+        "tmpfs does not pass a sync",
     );
     // A node that is slow to answer lets it be registered, as a storage that no node can use.
     let _ = lab.try_ctl("storage remove volatile");

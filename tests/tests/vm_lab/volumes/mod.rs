@@ -52,7 +52,7 @@ fn stall(lab: &VmLab, writer: &str, since: Instant) -> Duration {
     acks.windows(2).filter(|pair| pair[1].at > since).map(|pair| pair[1].at - pair[0].at).max().unwrap_or_default()
 }
 
-/// The short run: a power cut, a node that is cut off and returns, an outage of the network, a live move, and an import.
+/// The short run: a power cut, a node that is cut off and returns, an outage of the network, a live migration, and an import.
 fn loses_nothing(lab: &VmLab) {
     assert_says(&lab.ctl(&format!("storage show {OWN}")), "late writes to images are refused");
     lab.run_writer("web", OWN, "");
