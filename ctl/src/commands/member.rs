@@ -16,7 +16,8 @@ use crate::text;
 pub enum Member {
     /// Brings back a member that was quarantined because it lost data, under a new id
     Rejoin {
-        /// Public API of the quarantined member [default: the one that --server names]
+        /// Public API of the quarantined member [default: the one that --server names]. In an encrypted cluster, run the
+        /// command as root on its machine instead
         #[arg(long, value_name = "HOST:PORT", value_parser = args::address)]
         member: Option<String>,
         /// Public API of a healthy member [default: the members that it remembers]

@@ -116,7 +116,6 @@ impl NodeReport {
     pub const STARTS_MAX: usize = 128;
 }
 
-/// Later fields are hashed only if they are set, each with its number.
 /// Unlike `added`, this hashes the number of the field without its value.
 fn hash_runs_systems(runs_systems: &bool, stream: &mut Stream) {
     if *runs_systems {

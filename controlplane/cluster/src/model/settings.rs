@@ -54,7 +54,7 @@ macro_rules! plain_settings {
             cpu_overcommit: u32 = Settings::CPU_OVERCOMMIT; since SYSTEM; hashes (35_u8, cpu_overcommit);
                 stored cpu_overcommit, cpu_overcommit; api cpu_overcommit;
                 flag "cpu-overcommit", "each core may be reserved", Unit::Count { name: "TIMES", of: "time", from: 1, to: 100 };
-            /// Number of nodes whose loss there must be room for; changes that would use up the room are refused (see `cluster capacity`)
+            /// Number of nodes whose loss the others must have capacity for; changes that would use it up are refused (see `cluster capacity`)
             tolerated_losses: u32 = 0; since CAPACITY; hashes (38_u8, tolerated_losses);
                 stored tolerated_losses, tolerated_losses; api tolerated_losses;
                 flag "tolerate", "capacity is kept for the loss of", Unit::Count { name: "NODES", of: "node", from: 0, to: 2 };
