@@ -32,7 +32,8 @@ pub enum ImportError {
     )]
     TooLarge { file: String, bytes: u64, max: u64 },
     #[error(
-        "the storage has too little space: at least {needed} more bytes are needed, {free} are free, and {spare} must stay free"
+        "the storage has too little space: at least {} MiB more are needed, {} MiB are free, and {} MiB must stay free",
+        .needed.div_ceil(1 << 20), .free >> 20, .spare.div_ceil(1 << 20)
     )]
     NoRoom { needed: u64, free: u64, spare: u64 },
     #[error("at {at:?} the archive expands to more than {ratio} times its size, like a decompression bomb")]

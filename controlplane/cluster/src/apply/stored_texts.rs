@@ -153,6 +153,8 @@ const PHRASES: &[(&str, &str)] = &[
     (" are the same folder", " are the same directory"),
     (" nor a folder above it", " nor a directory above it"),
     ("a program without its folder", "a program without its directory"),
+    ("; import it anew under another name", "; `quoratectl template verify` says how to repair it"),
+    (" brings it, or says why nobody can", " copies it, or says why it cannot"),
     (" lie within each other", " overlap"),
     (", the most there can be", ", which is the limit"),
 ];

@@ -16,7 +16,8 @@ impl Rejection {
             Rejection::NotPossibleOwner => {
                 format!("add {node} to its possible owners with `quoratectl apply`, or {stop}")
             }
-            Rejection::TemplateUnknown { template } | Rejection::TemplateDamaged { template, .. } => {
+            Rejection::TemplateDamaged { template, .. } => format!("see `quoratectl template verify {template}`"),
+            Rejection::TemplateUnknown { template } => {
                 format!("import {template} again with `quoratectl template import`")
             }
             Rejection::TemplateMissing { template, storage } => {

@@ -72,7 +72,7 @@ pub fn templates(state: &State) -> Vec<Check> {
             (damaged, _) => check.bad(
                 Verdict::Warn,
                 format!("damaged on {}", named(damaged)),
-                format!("import {name} again; `quoratectl template verify {name}` names the changed files"),
+                format!("`quoratectl template verify {name}` names the changed files, and how to repair it"),
             ),
         }
     };

@@ -126,6 +126,8 @@ impl Copier<'_> {
         for source in self.sources(&found) {
             match self.import(node, source).await {
                 Ok(result) => return Ok(result),
+                // Another source would not fit either, and its error would hide the cause.
+                Err(problem) if &*problem.reason == "no-room" => return Err(problem),
                 Err(problem) => last_problem = problem,
             }
         }
@@ -190,7 +192,7 @@ impl Copier<'_> {
         match found.presence() {
             TemplatePresence::Present => Ok(true),
             TemplatePresence::Damaged => Err(problem("damaged", "is damaged")
-                .hint("import it again under another name, and create the containers from that")),
+                .hint("stop its containers, delete its directory there, and run `quoratectl template sync`")),
             TemplatePresence::Unreadable => Err(problem("storage-failed", "cannot be read")),
             _ => Ok(false),
         }

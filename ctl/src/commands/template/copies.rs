@@ -71,7 +71,10 @@ fn whole(copies: &[v1::TemplateCopy]) -> Result<()> {
     if let Some(copy) = copies.iter().find(wrong) {
         let presence = word(copy.presence().as_str_name(), "TEMPLATE_PRESENCE_");
         let text = format!("on {} it is {presence}: {}", copy.storage, copy.problem);
-        bail!(CliError::refused(text, "import it under another name, and use that for its containers"));
+        bail!(CliError::refused(
+            text,
+            "stop its containers, delete its directory there, and run `quoratectl template sync`"
+        ));
     }
     match copies.iter().any(|copy| copy.presence() == TemplatePresence::Present) {
         true => Ok(()),

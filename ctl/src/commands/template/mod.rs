@@ -330,7 +330,7 @@ fn is_only_here(source: &Path, outcome: &Result<v1::ImportTemplateReply, Failure
 /// Describes the progress of an import in one line.
 fn how_far(node: &str, phase: v1::ImportPhase, bytes: u64, bytes_total: u64, entries: u64) -> String {
     let doing = match phase {
-        v1::ImportPhase::Waiting => "waiting for other work".to_owned(),
+        v1::ImportPhase::Waiting => "queued".to_owned(),
         v1::ImportPhase::Keeping => "syncing to disk".to_owned(),
         phase => word(phase.as_str_name(), "IMPORT_PHASE_"),
     };

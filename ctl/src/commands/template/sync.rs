@@ -90,7 +90,7 @@ fn shown(nodes: &[v1::SyncedTemplate]) -> String {
         let became = match (&it.problem, it.was_there, it.from.as_str()) {
             (Some(_), ..) => "failed".to_owned(),
             (None, true, _) => "was there".to_owned(),
-            (None, false, "") => "brought".to_owned(),
+            (None, false, "") => "copied".to_owned(),
             (None, false, from) => format!("copied from {from}"),
         };
         let problem = it.problem.as_ref().map_or("", |problem| problem.message.as_str());
@@ -106,7 +106,7 @@ fn whole(nodes: &[v1::SyncedTemplate]) -> Result<()> {
         [] => Ok(()),
         [(it, problem), ref others @ ..] => {
             let more = if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
-            let text = format!("{} is not on {}{more}: {}", it.template, it.node, problem.message);
+            let text = format!("{} has failed on {}{more}: {}", it.template, it.node, problem.message);
             let hint = if problem.hint.is_empty() { "correct that, and repeat the command" } else { &problem.hint };
             bail!(CliError::refused(text, hint))
         }
@@ -181,7 +181,7 @@ mod tests {
         assert!(whole(&[]).is_ok() && whole(&[synced("a", None)]).is_ok());
         let some = [synced("a", None), synced("b", Some("no room")), synced("c", Some("silent"))];
         let error = whole(&some).expect_err("two lack it").to_string();
-        assert_eq!(error, "t is not on b, and 1 more: no room");
+        assert_eq!(error, "t has failed on b, and 1 more: no room");
     }
 
     #[test]
@@ -189,7 +189,7 @@ mod tests {
         let from = v1::SyncedTemplate { from: "nfs".into(), ..synced("a", None) };
         let there = v1::SyncedTemplate { was_there: true, ..synced("b", None) };
         let table = shown(&[from, there, synced("c", None), synced("d", Some("no room"))]);
-        for words in ["copied from nfs", "was there", "brought", "failed", "no room"] {
+        for words in ["copied from nfs", "was there", "copied", "failed", "no room"] {
             assert!(table.contains(words), "{words:?} is not in\n{table}");
         }
     }
