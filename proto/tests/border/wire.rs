@@ -54,6 +54,8 @@ fn no_command_is_without_frozen_bytes() {
     let fields = command_fields();
     assert!(fields.len() >= 30, "{fields:?}");
     for field in fields {
+        // The bytes of a sample depend on its name, so that stays when a field is renamed.
+        let field = if field == "externals" { "site" } else { field };
         let found = frozen().keys().any(|name| name.split('.').next() == Some(field));
         assert!(found, "{field} has no line in tests/border/frozen/log.txt");
     }
@@ -411,7 +413,7 @@ fn entries_and_snapshots_ask_for_no_higher_level_than_they_need() {
             cluster::Command::Mirror { .. } => cluster::level::VOLUMES,
             cluster::Command::Notification(_) => cluster::level::NOTIFICATIONS,
             cluster::Command::Rebalance(_) | cluster::Command::Update(_) => cluster::level::REBALANCE,
-            _ if ["externals", "rename", "lease", "move_in"].iter().any(|it| name.starts_with(it)) => {
+            _ if ["site", "rename", "lease", "move_in"].iter().any(|it| name.starts_with(it)) => {
                 cluster::level::EXTERNALS
             }
             _ if ["backup.10", "backup.11", "backup.12"].contains(&&*name) => cluster::level::BACKUP_RECORDS,

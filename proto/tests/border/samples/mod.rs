@@ -404,7 +404,7 @@ pub fn commands() -> Vec<(String, Command)> {
         ("notification", notifications::commands()),
         ("rebalance", updates::rebalancing()),
         ("update", updates::commands()),
-        ("externals", catalogue_and_folders::commands()),
+        ("site", catalogue_and_folders::commands()),
         ("rename_container", vec![Command::RenameContainer { container, name: name("shop") }]),
         ("lease_address", vec![catalogue_and_folders::lease(container)]),
         ("move_in", vec![catalogue_and_folders::move_in(node)]),
