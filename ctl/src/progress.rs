@@ -16,7 +16,7 @@ use crate::output::{Format, escaped};
 /// Delay after which a wait is shown.
 pub const SOON: Duration = Duration::from_secs(1);
 const TICK: Duration = Duration::from_millis(100);
-/// Minimum length, in bytes, of an explanation that is replaced by "as before"; a shorter one is read as fast.
+/// Minimum length, in bytes, of an explanation that is replaced by "the same reason"; a shorter one is read as fast.
 const EXPLANATION_MIN: usize = 30;
 
 /// Whether a spinner is shown; there is one at a time.
@@ -104,20 +104,29 @@ impl Progress {
 struct Told(BTreeSet<String>);
 
 impl Told {
-    /// Returns `line` with "as before" in place of an explanation, behind a colon, that was printed already.
+    /// Returns `line` with "the same reason" in place of an explanation, behind a colon, that was printed already.
     fn shortened(&mut self, line: &str) -> String {
-        let mut short = None;
+        let (line, mut short) = (without_attempt(line), None);
         for (at, _) in line.match_indices(": ") {
             let (before, explanation) = line.split_at(at + 2);
-            // The number of the attempt, as in `c1/e6`, is no part of the explanation.
+            // Epochs, as in `c1/e6`, are no part of the explanation.
             let same = explanation.split("/e").map(|part| part.trim_start_matches(|it: char| it.is_ascii_digit()));
             let is_new = explanation.len() < EXPLANATION_MIN || self.0.insert(same.collect());
             if !is_new && short.is_none() {
-                short = Some(format!("{before}as before"));
+                short = Some(format!("{before}the same reason"));
             }
         }
-        short.unwrap_or_else(|| line.to_owned())
+        short.unwrap_or(line)
     }
+}
+
+/// Removes the part `start c1/e6: `, with which an agent names the id and epoch of a failed start.
+fn without_attempt(line: &str) -> String {
+    let is_attempt = |part: &str| {
+        let numbers = part.strip_prefix("start c").and_then(|rest| rest.split_once("/e"));
+        numbers.is_some_and(|(id, epoch)| id.parse::<u64>().is_ok() && epoch.parse::<u64>().is_ok())
+    };
+    line.split(": ").filter(|part| !is_attempt(part)).collect::<Vec<_>>().join(": ")
 }
 
 impl Drop for Progress {
@@ -148,15 +157,15 @@ mod tests {
         let mut told = Told::default();
         let mut said = |line: &str| told.shortened(line);
         let first = "web e1 closed on node-1: start failed: start c1/e1: executable file `/x` not found in $PATH";
-        assert_eq!(said(first), first);
+        assert_eq!(said(first), first.replace("start c1/e1: ", ""));
         assert_eq!(
             said(
                 "starting web: unplaced: could not start on node-1: start c1/e1: executable file `/x` not found in $PATH"
             ),
-            "starting web: unplaced: could not start on node-1: as before"
+            "starting web: unplaced: could not start on node-1: the same reason"
         );
         let second = first.replace("e1", "e2").replace("node-1", "node-2");
-        assert_eq!(said(&second), "web e2 closed on node-2: as before");
+        assert_eq!(said(&second), "web e2 closed on node-2: the same reason");
         for line in [
             "applying: 10 of 10000 objects, 1 failed",
             "applying: 20 of 10000 objects, 1 failed",

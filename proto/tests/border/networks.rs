@@ -138,7 +138,7 @@ fn why_names_the_network_that_its_node_has_lost() {
     );
     assert!(said.contains(&lost), "{said}");
     persistent.node_reports.remove(&on);
-    assert!(!why(persistent).contains("has lost"));
+    assert!(!why(persistent).contains("has lost network"));
 }
 
 #[test]

@@ -12,7 +12,10 @@ use crate::output::{self, Format, shell_word};
 pub fn run(format: Format, playground: &Playground) -> Result<()> {
     if !playground.is_up() {
         let text = format!("the practice cluster in {} is not running", playground.dir.display());
-        bail!(CliError::missing(text, "`quoratectl dev up` starts a new one"));
+        bail!(CliError::missing(
+            text,
+            "`quoratectl dev power-on` starts a killed machine; `quoratectl dev up` replaces the cluster"
+        ));
     }
     let variables = variables(playground);
     let namespace = playground.net.map(|net| net.path());

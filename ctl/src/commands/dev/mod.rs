@@ -143,7 +143,7 @@ pub struct At {
 
 #[derive(Args)]
 pub struct Start {
-    /// Directory for the cluster; must be empty or missing
+    /// Directory for the cluster. A stopped practice cluster in it is deleted; otherwise it must be empty or missing
     #[arg(long, env = "QUORATE_DEV_DIR", value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Lease profile: how soon the loss of a node is acted upon

@@ -124,7 +124,7 @@ pub(super) fn why(state: &State, of: &Container) -> Vec<String> {
     }
     if spent.failovers > 0 {
         lines.push(format!(
-            "moved {} times because a node could not keep it running; allowed: {}",
+            "failovers because a node could not keep it running: {}; allowed: {}",
             spent.failovers,
             budgets.failovers(&of.spec).of_failovers()
         ));

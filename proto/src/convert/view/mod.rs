@@ -452,7 +452,7 @@ pub fn why(state: &State, of: &Container, suspect: impl Fn(NodeId) -> bool) -> v
     lines.extend(disks::why(state, of));
     if of.displacements > 0 {
         let times = if of.displacements == 1 { "once".to_owned() } else { format!("{} times", of.displacements) };
-        lines.push(format!("{times} so far its node was lost, or lost a storage or network that it needs"));
+        lines.push(format!("it has lost its node, storage or network {times}"));
     }
     let decision = recorded.and_then(|(at, made)| Some(decision(state, at, made?)));
     v1::WhyReply { lines, decision, revision: state.revision().0, no_majority: None }

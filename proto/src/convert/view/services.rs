@@ -45,7 +45,7 @@ fn address(state: &State, service: &Service, place: usize) -> v1::ServiceAddress
     let (address, network) = (&service.addresses[place], &service.spec.addresses[place].network);
     let found = service.director_finding(place);
     let fault = match (address.director, found.and_then(|found| found.fault.as_ref())) {
-        (None, _) => format!("no node is up, has network {network}, and has an agent that supports services"),
+        (None, _) => format!("it waits for a node that is up, has network {network}, and supports services"),
         (Some(_), fault) => fault.map_or_else(String::new, ToString::to_string),
     };
     v1::ServiceAddress {
