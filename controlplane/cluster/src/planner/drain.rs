@@ -178,15 +178,15 @@ fn permit(container: &Container, method: &Method, from: &Node) -> Result<(), Obs
         Method::Live { .. } => Ok(()),
         Method::Restart { .. } if drain.is_some_and(|it| it.has_come_to(AtDeadline::Restart)) => Ok(()),
         Method::Restart { reason } if container.failure_history().hold.is_some() && !is_shutdown(from) => Err((
-            format!("it is on hold, and would be restarted: {}", plain_words(&reason)),
+            format!("it is on hold, and would be restarted: {}", plain_words(reason)),
             format!("`quoratectl container unhold {}`, or {}", container.spec.name, by_hand("")),
         )),
         Method::Restart { reason } if moves == Moves::LiveOnly => Err((
-            format!("it is defined to move only live, and cannot: {}", plain_words(&reason)),
+            format!("it is defined to move only live, and cannot: {}", plain_words(reason)),
             by_hand(" --restart"),
         )),
         Method::Restart { reason } if drain.is_some_and(|it| it.options.live_only) => Err((
-            format!("the drain moves only live, and it would be restarted: {}", plain_words(&reason)),
+            format!("the drain moves only live, and it would be restarted: {}", plain_words(reason)),
             format!("`quoratectl node drain {}` without `--live-only`", from.name),
         )),
         Method::Restart { .. } => Ok(()),
