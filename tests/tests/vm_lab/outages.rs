@@ -78,8 +78,9 @@ pub fn node_that_loses_the_storage_alone_gives_up_its_containers(lab: &VmLab) {
     lab.node("node-1").cut(&[Network::Heartbeats]);
     within(PATIENCE, "node-1 is fenced", || lab.events("node-fenced").pop());
     lab.node("node-1").heal(&[Network::Heartbeats]);
-    let runs_again = |event: &String| event.starts_with("local e2");
-    within(PATIENCE, "it is back without its storage", || lab.events("container-running").into_iter().find(runs_again));
+    let runs_again = || lab.events("container-running").into_iter().filter(|event| event.starts_with("local ")).nth(1);
+    within(PATIENCE, "it is back without its storage", runs_again);
+    assert_eq!(tests::processes::number(&lab.container("local")["epoch"]), 2);
     assert_eq!(lab.events("node-class-changed"), NO_FAULTS);
 
     lab.node("node-1").heal(&[Network::Storage]);
