@@ -84,7 +84,7 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
         "network add n --bridge b --dhcp",
         &["NetworkService.Discover", "NetworkService.Register", "NetworkService.Get", "NodeService.List", WATCH],
     ),
-    ("folder add f /srv", &["FolderService.Register"]),
+    ("folder add f /srv", &["FolderService.Register", "FolderService.List", "NodeService.List"]),
     ("folder list", &["FolderService.List"]),
     ("folder remove f", &["FolderService.Remove"]),
     ("status", &["DashboardService.Overview"]),

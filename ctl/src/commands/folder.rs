@@ -1,11 +1,17 @@
 //! `folder`: manages the folders of the nodes that containers may mount.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result};
 use clap::Subcommand;
 use proto::v1;
 
 use crate::output::{dash, table};
 use crate::session::Session;
+
+/// Time for which `add` waits for the nodes. They report a folder that hangs after 5 s, and older agents report none.
+const CHECKED_WITHIN: Duration = Duration::from_secs(8);
+const POLL_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Subcommand)]
 pub enum Folder {
@@ -47,13 +53,16 @@ pub async fn run(session: &Session, command: Folder) -> Result<()> {
             let doing = format!("register folder {name}");
             let done = format!("folder {name} is registered; `quoratectl folder list` shows which nodes have it");
             let folder = v1::Folder {
-                name,
+                name: name.clone(),
                 path,
                 mount_point: mount_point.unwrap_or_default(),
                 read_only,
                 ..Default::default()
             };
-            session.change(v1::RegisterFolderRequest { request_id, folder: Some(folder) }, &doing, &done).await
+            session.change(v1::RegisterFolderRequest { request_id, folder: Some(folder) }, &doing, &done).await?;
+            // The folder is registered, whatever becomes of the wait.
+            let _ = tokio::time::timeout(CHECKED_WITHIN, await_checks(session, &name)).await;
+            Ok(())
         }
         Folder::List { stale } => {
             let reply = session
@@ -68,6 +77,21 @@ pub async fn run(session: &Session, command: Folder) -> Result<()> {
             let (doing, done) = (format!("remove folder {name}"), format!("folder {name} is removed"));
             session.change(v1::RemoveFolderRequest { request_id, folder: name }, &doing, &done).await
         }
+    }
+}
+
+/// Waits until every node that is up has checked the folder. A container that is created sooner goes to the first node that
+/// has, instead of the one that it prefers.
+async fn await_checks(session: &Session, name: &str) -> Result<()> {
+    loop {
+        let folders = session.client.ask(v1::ListFoldersRequest::default()).await?.folders;
+        let up = v1::ListNodesRequest { health: v1::NodeHealth::Up.into(), ..Default::default() };
+        let nodes = session.client.ask_all(up).await?.nodes;
+        let Some(folder) = folders.iter().find(|folder| folder.name == name) else { return Ok(()) };
+        if nodes.iter().all(|node| folder.findings.iter().any(|finding| finding.node == node.name)) {
+            return Ok(());
+        }
+        tokio::time::sleep(POLL_EVERY).await;
     }
 }
 

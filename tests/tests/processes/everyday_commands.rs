@@ -164,6 +164,7 @@ fn containers_are_changed_by_commands_and_by_short_manifests() {
     // It has no volume yet. The lab shows the refusal for one that has.
     fixture.says("container set db --disk 1GiB", 0, &["is changed"]);
     fixture.says("folder add nas /srv/quorate-nas", 0, &[]);
+    fixture.says("folder list", 0, &["node-1: "]);
     fixture.says("folder add inner /srv/quorate-nas/inner", 5, &["overlaps folder nas"]);
     fixture.says("container set web --priority 7", 0, &["already has these settings"]);
     fixture.says("container set web --unset nothing", 2, &["ports"]);
