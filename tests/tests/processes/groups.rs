@@ -62,7 +62,7 @@ fn group_waits_for_readiness_moves_as_one_and_fails_back() {
     assert!(done(&cluster, "group move shop").contains("group shop is running on node-1"));
     assert_eq!((cluster.living("db").len(), cluster.living("web").len()), (1, 1));
 
-    done(&cluster, "container stop db");
+    done(&cluster, "container stop db --wait");
     assert_eq!(cluster.container("web")["text"], "waits until db is ready");
 }
 
