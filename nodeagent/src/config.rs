@@ -38,7 +38,7 @@ pub struct Options {
     /// Container runtime; `auto` takes the best one that works on this machine
     #[arg(long, env = "QUORATE_AGENT_RUNTIME", value_enum)]
     pub runtime: Option<RuntimeChoice>,
-    /// What happens to the containers when the agent is stopped [default: keep]
+    /// Action for the containers when the agent is stopped [default: keep]
     #[arg(long, env = "QUORATE_AGENT_ON_SHUTDOWN", value_enum)]
     pub on_shutdown: Option<OnShutdown>,
     /// Longest time that leaving the cluster may take before the agent exits anyway [default: 90]
@@ -69,7 +69,7 @@ pub struct Options {
     /// Memory reserved for the host, in bytes; ignored with --memory-bytes [default: a sixteenth, at most 2 GiB]
     #[arg(long, env = "QUORATE_AGENT_RESERVE_MEMORY_BYTES", value_name = "N")]
     pub reserve_memory_bytes: Option<u64>,
-    /// Who starts the guard [default: agent]
+    /// Program that starts the guard [default: agent]
     #[arg(long, env = "QUORATE_AGENT_GUARD", value_enum)]
     pub guard: Option<GuardStart>,
     /// Path of the guard program [default: quorate-guard in the directory of this program]

@@ -173,7 +173,7 @@ enum Order {
         /// Longest time that moving the containers to other nodes may take [default: two thirds of --within]
         #[arg(long, env = "QUORATE_DRAIN_WITHIN_SECONDS", value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=604_800))]
         drain_within: Option<u64>,
-        /// What to do with the containers; the unit quorate-leave sets this to drain
+        /// Action for the containers; the unit quorate-leave sets this to drain
         #[arg(long, value_enum, env = "QUORATE_ON_OS_SHUTDOWN", default_value = "leave", value_name = "HOW")]
         containers: OnOsShutdown,
         /// How long containers wait for this node to return, with `stay`

@@ -80,8 +80,8 @@ pub async fn run(session: &Session, command: Folder) -> Result<()> {
     }
 }
 
-/// Waits until every node that is up has checked the folder. A container that is created sooner goes to the first node that
-/// has, instead of the one that it prefers.
+/// Waits until every node that is up has checked the folder. A container that is created sooner goes to the first node
+/// that has, instead of the one that it prefers.
 async fn await_checks(session: &Session, name: &str) -> Result<()> {
     loop {
         let folders = session.client.ask(v1::ListFoldersRequest::default()).await?.folders;

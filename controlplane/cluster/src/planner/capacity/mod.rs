@@ -35,7 +35,7 @@ pub struct Gap {
     pub lost: Vec<Name>,
     /// The first container without room.
     pub container: Name,
-    /// What the other nodes lack, and how many they are.
+    /// The reasons why other nodes cannot take it, each with the number of nodes.
     pub nowhere: String,
 }
 
@@ -52,7 +52,7 @@ impl fmt::Display for Gap {
     }
 }
 
-/// What the loss of nodes would mean.
+/// The failover capacity: the effects of losing nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Capacity {
     /// Number of nodes whose loss should be covered, as in the settings.
@@ -67,7 +67,7 @@ pub struct Capacity {
     pub losses: Vec<Loss>,
 }
 
-/// What the loss of one node would mean.
+/// The effects of losing one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loss {
     pub node: NodeId,
