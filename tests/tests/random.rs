@@ -14,7 +14,6 @@ use tests::sim::shrink::{Failure, shrink};
 use tests::sim::transcript::Transcript;
 use tests::sim::world::World;
 
-/// The log of one run: its first snapshot, its entries, and the hash of the last state.
 /// Feature levels of the releases. Each has written a log, and so has the newest level.
 const RELEASED_LEVELS: [u32; 5] = [9, 12, 13, 14, 15];
 
