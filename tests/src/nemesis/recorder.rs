@@ -13,6 +13,8 @@ use serde_json::json;
 
 /// Pause between two lines: a fraction of every overlap that is claimed to be impossible.
 const EVERY: Duration = Duration::from_millis(15);
+/// Lines are padded to this length, so that none crosses a page of the file: SIGKILL can end a write between two pages.
+const LINE_BYTES: usize = 256;
 /// Names in the volume: the record, and the socket of the observer.
 pub const RECORD: &str = "nemesis.jsonl";
 pub const OBSERVER: &str = "observer.sock";
@@ -38,7 +40,8 @@ pub fn run() -> io::Result<()> {
     for sequence in 0u64.. {
         let line = json!({"container": container, "epoch": epoch, "node": node, "incarnation": incarnation,
             "boot": boot, "sequence": sequence, "at_ns": now_ns()});
-        let line = format!("{line}\n");
+        let line = format!("{:width$}\n", line.to_string(), width = LINE_BYTES - 1);
+        assert_eq!(line.len(), LINE_BYTES, "{line}");
         // One write for each line: O_APPEND keeps lines whole, even if others write too.
         record.write_all(line.as_bytes())?;
         // The observer may miss a line, because it has not started or has no room. The folder has all of them.
