@@ -153,6 +153,10 @@ async fn streams_that_are_not_read_hold_up_no_other_call() {
     tokio::spawn(async move {
         while let Ok(Some(order)) = orders.message().await {
             let Some(to_agent::Message::Task(task)) = order.message else { continue };
+            // The leader samples usage on its own schedule.
+            if matches!(task.what, Some(agent_task::What::Measure(_))) {
+                continue;
+            }
             assert!(matches!(task.what, Some(agent_task::What::ReadLog(_))), "{task:?}");
             let (out, stream) = mpsc::channel(1);
             let mut client = AgentsClient::new(talks.clone());
