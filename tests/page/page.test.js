@@ -327,12 +327,12 @@ test('the list shows use, sorts by the keyboard, and finds annotations', async (
 });
 
 test('a container shows its volume, and the peaks of a month', async () => {
-  await go('containers/db');
-  await page.locator('dl > div', { hasText: /^Volume.*B of .*B/ }).waitFor();
   await page.route(/usageHistory.*sinceMs=2592000000/, async (route) => {
     const points = [{ timeUnixMs: Date.now(), cpuMillis: 1, memoryBytes: 1 << 20, memoryPeakBytes: 200 << 20, networkBytes: 0, diskBytes: 0, cpuPeakMillis: 2 }];
     await route.fulfill({ json: { series: [{ points }], intervalMs: 3_600_000 } });
   });
+  await go('containers/db');
+  await page.locator('dl > div', { hasText: /^Volume.*B of .*B/ }).waitFor();
   await page.getByLabel('Time span').selectOption('month');
   await page.getByText('peak 200 MiB').waitFor();
 });

@@ -22,11 +22,18 @@ const QUERIES = '\x1b[6n\x1b[c\x1b[>c\x1b[?25$p\x1bP$qm\x1b\\\x1b]11;?\x07\x1b[?
 /** @type {Page} */ let page;
 /** @type {string[]} */ let faults;
 /** @type {{stream: ServerResponse, input: Buffer, size: Api.TerminalSize}[]} */ let sessions;
+/** @type {string | undefined} The next request whose path ends with this fails. A new `page.route` can miss one. */
+let failingPath;
 const changes = new EventEmitter();
 const session = () => sessions[sessions.length - 1];
 
 const server = createServer(async (request, response) => {
   const [path] = (request.url ?? '').split('?');
+  if (failingPath && path.endsWith(failingPath)) {
+    failingPath = undefined;
+    // Chromium may repeat a request that gets no answer at all, so the answer breaks off.
+    return request.socket.end('HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n');
+  }
   if (request.method === 'GET') {
     const type = path.endsWith('.css') ? 'css' : path.endsWith('js') ? 'javascript' : 'html';
     response.writeHead(200, { 'content-type': `text/${type}; charset=utf-8`, 'content-security-policy': POLICY });
@@ -92,7 +99,7 @@ before(async () => void ([browser] = await Promise.all([launch(), once(server.li
 after(() => browser.close().finally(() => server.close()));
 
 beforeEach(async () => {
-  sessions = [];
+  [sessions, failingPath] = [[], undefined];
   const url = `http://127.0.0.1:${Object(server.address()).port}/v1/`;
   ({ page, faults } = await visit(browser, url, { permissions: ['clipboard-read', 'clipboard-write'] }));
 });
@@ -114,7 +121,7 @@ test('xterm.js is loaded only when a terminal is opened, and only once', async (
 
 for (const file of ['xterm.mjs', 'xterm.css']) {
   test(`a failure to load ${file} is reported, and the next attempt works`, async () => {
-    await page.route(new RegExp(file), (route) => route.abort(), { times: 1 });
+    failingPath = file;
     await mount();
     await page.getByRole('alert').getByText('The terminal could not be loaded').waitFor();
     assert.equal(sessions.length, 0);
@@ -255,11 +262,11 @@ test('a flood of output is shown to its end, and stays after the program has exi
 
 test('lost input closes the connection', async () => {
   await openConsole();
-  await page.route(/terminals:type/, (route) => route.abort(), { times: 1 });
+  failingPath = 'terminals:type';
   await page.keyboard.type('abc');
   await page.getByText('Not connected').waitFor();
   await until(() => session().stream.destroyed);
-  assert.equal(session().input.length, 0);
+  assert.equal(session().input.toString(), '');
 });
 
 test('Shift+Tab leaves the terminal, and a screen reader can read it', async () => {
