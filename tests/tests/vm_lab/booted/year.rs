@@ -71,6 +71,10 @@ struct Site<'a> {
 #[ignore = "tests/group year"]
 fn year_in_an_evening() {
     let (seed, events) = (setting("QUORATE_SEED", 1), setting("QUORATE_EVENTS", 40));
+    // The lab's network namespace reaches no package mirror, so the root is made first.
+    if vm_lab::lacks().is_none() {
+        roots::postgres();
+    }
     with_machines(3, Installed::Today, |lab| {
         let (mut site, mut random, mut left) = (Site::set_up(lab), Chance::new(seed, "year"), Vec::new());
         let mut faults = Vec::new();
