@@ -19,6 +19,10 @@ const DISK_AGAIN_MAX: Span = Span::seconds(600);
 const CONNECTS_WITHIN: Span = Span::seconds(15);
 /// Time for which a sealed copy that nobody needs waits for its peer's node. Machines take different times to boot.
 const BOOTS_WITHIN: Span = Span::seconds(300);
+/// Time without progress after which a sync is aborted. It doubles with each abort until the copies are equal, because the
+/// exchange of large bitmaps shows no progress either.
+const STALLS_AFTER: Span = Span::seconds(30);
+const STALLS_AFTER_MAX: Span = Span::seconds(3600);
 
 /// How far the node is with leaving.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -104,6 +108,8 @@ pub enum Action {
     },
     /// Without telling the peer, which would mark one of the copies as outdated.
     Disconnect,
+    /// Disconnects likewise. The next connection continues the sync.
+    AbortStalledSync,
     /// Marks the peer as outdated and disconnects, so that writes go on without a freeze.
     OutdatePeer,
     Promote {
@@ -166,6 +172,10 @@ pub struct Keeper {
     /// No step is repeated before this time.
     rests: Option<(Action, Moment)>,
     listens_since: Option<Moment>,
+    /// During a sync: [`Device::out_of_sync`] at the last look, and the time at which it last shrank.
+    sync_progress: Option<(u64, Moment)>,
+    /// Replaces [`STALLS_AFTER`] after an abort.
+    stalls_after: Option<Span>,
     /// The versions for which the peer's port has answered, and for which dropped files were removed.
     reached: Option<u64>,
     removed: Option<u64>,
@@ -289,6 +299,10 @@ impl Keeper {
             (Action::Flush, Ok(())) => self.is_flushed = true,
             (Action::Tune, Ok(())) => self.notes.sync_rate = order.sync_rate,
             (Action::Enlarge, Ok(())) => self.notes.bytes = order.bytes,
+            (Action::AbortStalledSync, Ok(())) => {
+                let waited = self.stalls_after.unwrap_or(STALLS_AFTER);
+                self.stalls_after = Some((waited + waited).min(STALLS_AFTER_MAX));
+            }
             (Action::OutdatePeer, _) => self.outdated = Some(order.version),
             (Action::ProbePeer, Ok(())) => self.reached = Some(order.version),
             (Action::RemoveDropped, Ok(())) => self.removed = Some(order.version),
@@ -330,6 +344,7 @@ impl Keeper {
     fn look_at_copy(&mut self, sight: Sight<'_>) -> Turn {
         let Sight { now, order, own, device, is_wanted } = sight;
         self.judge(sight);
+        self.follow_sync(sight);
         let is_synced = (device.link, device.disk) == (Link::Connected, Disk::UpToDate);
         self.is_flushed &= is_synced;
         if device.disk == Disk::Missing && !self.notes.is_deposed && self.fault.is_none() {
@@ -408,6 +423,18 @@ impl Keeper {
         if own.is_current && device.link == Link::Connected && device.disk == Disk::UpToDate {
             self.disk_pause = Span::ZERO;
         }
+    }
+
+    fn follow_sync(&mut self, Sight { now, device, .. }: Sight<'_>) {
+        let since = self.sync_progress.filter(|(left, _)| *left <= device.out_of_sync).map_or(now, |(_, since)| since);
+        self.sync_progress = (device.link == Link::Syncing).then_some((device.out_of_sync, since));
+        self.stalls_after.take_if(|_| device.is_equal());
+    }
+
+    /// DRBD has no time limit for a sync. Its source waits for ever if the notice of the end overtakes the last
+    /// acknowledgment (`receive_state` in Linux).
+    fn has_sync_stalled(&self, now: Moment) -> bool {
+        self.sync_progress.is_some_and(|(_, since)| now.since(since) >= self.stalls_after.unwrap_or(STALLS_AFTER))
     }
 
     /// Whether nobody uses the volume, and the copy is to be left so that it can start alone after a reboot.
@@ -502,12 +529,13 @@ impl Keeper {
         must_write || !can_listen(order, peer) && !may_boot || waited >= CONNECTS_WITHIN && !peer.is_current
     }
 
-    fn connect(&self, Sight { order, device, .. }: Sight<'_>, discards: bool) -> Option<Action> {
+    fn connect(&self, Sight { now, order, device, .. }: Sight<'_>, discards: bool) -> Option<Action> {
         let wanted = listening(order);
         match device.link {
             Link::StandAlone => {
                 wanted.1.iter().all(|address| !address.is_empty()).then_some(Action::Connect { discards })
             }
+            _ if self.has_sync_stalled(now) && !planted!("stalled-sync-waits") => Some(Action::AbortStalledSync),
             _ => (self.notes.listens_with != wanted).then_some(Action::Disconnect),
         }
     }

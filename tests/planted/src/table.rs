@@ -148,6 +148,7 @@ pub const TABLE: &[Bug] = &[
     bug("stale-copy-is-promoted", MIRROR, "a copy that is complete counts as current"),
     bug("mirror-ignores-versions", MIRROR, "a late request of a copy counts"),
     bug("unproven-copy-goes-on-alone", MIRROR, "a current copy of an open pair need not be compared first"),
+    bug("stalled-sync-waits", MIRROR, "a sync that makes no progress is never aborted"),
     bug("sealed-copy-connects", MIRROR, "a copy connects and takes writes while the log still has it as sealed"),
     bug("attached-copy-is-trusted", MIRROR, "a copy counts as proven as soon as it is attached"),
     bug("deposed-primary-resumes", MIRROR, "a frozen primary that has lost its epoch acknowledges its writes"),

@@ -7,6 +7,7 @@ mod guard_model;
 mod health;
 mod incarnation;
 mod leaving;
+mod mirror;
 mod random;
 mod terms;
 mod work;

@@ -16,8 +16,19 @@ pub struct Drbd {
     pub nodes: Vec<Side>,
     /// The two nodes that are connected.
     link: Option<[usize; 2]>,
+    stall: Option<Stall>,
     pub acknowledged: Writes,
     written: u64,
+}
+
+/// A sync that does not end while its connection lasts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stall {
+    HalfWay,
+    /// Only the target has seen the end.
+    AtEnd {
+        source: usize,
+    },
 }
 
 #[derive(Default)]
@@ -85,10 +96,20 @@ impl Drbd {
         [(one, other), (other, one)].into_iter().find(runs)
     }
 
+    fn has_missed_end(&self, node: usize) -> bool {
+        self.stall == Some(Stall::AtEnd { source: node })
+    }
+
     pub fn device(&self, node: usize) -> Option<Device> {
         let (kernel, peer) = (self.nodes[node].kernel.as_ref()?, self.peer_of(node));
+        let peer_disk = match peer.map_or(Disk::Unknown, |peer| self.disk(peer)) {
+            Disk::UpToDate if self.has_missed_end(node) => Disk::Inconsistent,
+            disk => disk,
+        };
         let link = match peer {
-            Some(_) if self.sync().is_some() => Link::Syncing,
+            Some(_) if self.sync().is_some() || (kernel.disk, peer_disk) == (Disk::UpToDate, Disk::Inconsistent) => {
+                Link::Syncing
+            }
             Some(_) => Link::Connected,
             None if kernel.listens.is_some() => Link::Listening,
             None => Link::StandAlone,
@@ -99,7 +120,7 @@ impl Drbd {
             is_peer_primary: peer.and_then(|peer| self.nodes[peer].kernel.as_ref()).is_some_and(|it| it.is_primary),
             is_frozen: kernel.is_frozen,
             disk: kernel.disk,
-            peer_disk: peer.map_or(Disk::Unknown, |peer| self.disk(peer)),
+            peer_disk,
             is_sync_paused: kernel.is_sync_paused,
             bytes: u64::MAX,
             ..Device::default()
@@ -154,6 +175,7 @@ impl Drbd {
         let had_both = [node, peer].map(|it| self.disk(it)) == [Disk::UpToDate; 2];
         self.link = None;
         for side in [node, peer] {
+            let had_both = had_both && !self.has_missed_end(side);
             let kernel = self.kernel(side);
             // The primary that was a sync's source does not freeze: it knows that its peer is inconsistent.
             kernel.is_frozen = kernel.is_primary && (had_both || kernel.disk != Disk::UpToDate);
@@ -170,8 +192,16 @@ impl Drbd {
         self.nodes[node].kernel.iter_mut().for_each(|kernel| kernel.disk = Disk::Missing);
     }
 
+    pub fn stall_sync(&mut self, is_at_end: bool) {
+        let Some((source, _)) = self.sync() else { return };
+        if is_at_end {
+            self.end_sync();
+        }
+        self.stall = Some(if self.sync().is_some() { Stall::HalfWay } else { Stall::AtEnd { source } });
+    }
+
     pub fn end_sync(&mut self) {
-        let Some((source, target)) = self.sync() else { return };
+        let Some((source, target)) = self.sync().filter(|_| self.stall.is_none()) else { return };
         if self.kernel(source).is_sync_paused || self.kernel(target).is_sync_paused {
             return;
         }
@@ -196,7 +226,7 @@ impl Drbd {
         let Some(target) = self.handshake(both).filter(|_| secrets[0] == secrets[1]) else {
             return both.into_iter().for_each(|side| self.kernel(side).listens = None);
         };
-        self.link = Some(both);
+        (self.link, self.stall) = (Some(both), None);
         let is_compared = both.iter().all(|side| self.disk(*side) != Disk::Missing);
         for side in both {
             let is_primary = self.kernel(side).is_primary;
@@ -271,7 +301,7 @@ impl Drbd {
             Action::Connect { discards } => {
                 (self.kernel(node).listens, self.kernel(node).discards) = (Some((order.secret, peer)), discards)
             }
-            Action::Disconnect => {
+            Action::Disconnect | Action::AbortStalledSync => {
                 self.break_link(node);
                 self.kernel(node).listens = None;
             }

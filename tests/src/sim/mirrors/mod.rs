@@ -89,7 +89,13 @@ pub fn run(seed: u64, is_traced: bool) -> Outcome {
     (0..NODES).for_each(|node| world.repair(node));
     // A stream of its own leaves the course of the other seeds as it is.
     let mut shutdowns = Some(Chance::new(seed, "shutdowns")).filter(|_| seed.is_multiple_of(3));
+    let mut stalls = Some(Chance::new(seed, "stalls")).filter(|_| seed.is_multiple_of(5));
     let broken = loop {
+        if let Some(chance) = stalls.as_mut().filter(|_| world.tick < FAULTS)
+            && chance.one_in(15)
+        {
+            world.drbd.stall_sync(chance.one_in(2));
+        }
         if let Some(chance) = &mut shutdowns {
             world.switch_off_at_times(chance);
         }

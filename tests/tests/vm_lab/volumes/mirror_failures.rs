@@ -148,3 +148,47 @@ fn copies_follow_a_move_and_are_made_anew_for_a_node_that_is_gone() {
         assert_eq!(lab.faults_of_volume("web"), NO_FAULTS);
     });
 }
+
+/// DRBD's pings use a second socket, so the link seems sound while the source gets no packet of one type.
+#[test]
+#[ignore = "tests/group mirror-failures"]
+fn stalled_sync_is_aborted_and_continued() {
+    // Source: drbd_protocol.h in Linux.
+    const MAGIC_AND_VOLUME: &str = "0x8620ec200000";
+    const P_RS_DATA_REQUEST: u16 = 0x09;
+    const P_STATE: u16 = 0x0e;
+    const P_COMPRESSED_BITMAP: u16 = 0x24;
+    with_own(Storages::Mirror, |lab| {
+        run_on_first(lab, "");
+        lab.ctl(&format!("storage set {OWN} --sync-rate 1MiB"));
+        let (source, target) = (lab.node("node-1"), lab.node("node-2"));
+        let await_kernel = |words| within(PATIENCE, words, || source.run("dmesg").contains(words).then_some(()));
+        for (packet, stalls_in) in
+            [(P_STATE, "SyncSource ->"), (P_RS_DATA_REQUEST, "SyncSource ->"), (P_COMPRESSED_BITMAP, "WFBitMapS ->")]
+        {
+            target.cut(&[Network::Storage]);
+            await_alarm(lab, "web has only one current copy");
+            write_mib(lab, "web", "new", 12);
+            let rule = format!("type filter hook input priority 0; @ih,0,64 {MAGIC_AND_VOLUME}{packet:04x} drop;");
+            let drop_packets = || source.run(&format!("nft 'table inet lab {{ chain in {{ {rule} }}; }}'"));
+            source.run("dmesg -c");
+            if packet == P_COMPRESSED_BITMAP {
+                drop_packets();
+                target.heal(&[Network::Storage]);
+            } else {
+                target.heal(&[Network::Storage]);
+                await_alarm(lab, "catching up, 10 %");
+                drop_packets();
+            }
+            await_kernel(stalls_in);
+            source.run("nft delete table inet lab");
+            lab.await_whole();
+            let log = source.run("dmesg");
+            assert!(log.matches("drbd_sync_handshake").count() > 1, "packet {packet} stalled nothing: {log}");
+            assert_eq!(log.contains("missed the resync finished event"), packet == P_STATE, "{log}");
+            assert!(!log.contains("full sync"), "{log}");
+        }
+        assert_eq!(lab.records.more("web", 5).epoch, 1);
+        assert_eq!(lab.faults_of_volume("web"), NO_FAULTS);
+    });
+}

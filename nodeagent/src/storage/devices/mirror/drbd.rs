@@ -275,7 +275,7 @@ impl Resource {
             Action::PauseSync(is_on) => self.setup(if is_on { "pause-sync" } else { "resume-sync" }, ""),
             Action::ProbePeer => Ok(TcpStream::connect_timeout(&self.ends()?[1], PROBE_WITHIN).map(drop)?),
             Action::Connect { discards } => self.connect(discards),
-            Action::Disconnect => self.on_link("disconnect", &["--force"]),
+            Action::Disconnect | Action::AbortStalledSync => self.on_link("disconnect", &["--force"]),
             // A primary with a fencing policy has its peer outdate itself first (`conn_try_disconnect` in drbd_nl.c).
             Action::OutdatePeer => self.on_link("disconnect", &[]),
             Action::Promote { is_alone } => self.setup("primary", if is_alone { "--force" } else { "" }),
