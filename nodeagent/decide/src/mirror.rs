@@ -497,8 +497,9 @@ impl Keeper {
             };
         }
         let has_flushed = order.peer.as_ref().is_some_and(|peer| peer.state == CopyState::Ready);
-        let ask = (device.is_equal() && has_flushed && !is_peer_current && !order.is_peer_leaving)
-            .then_some(MirrorAsk::Rejoined);
+        let has_caught_up = device.is_equal() && device.out_of_sync == 0;
+        let ask =
+            (has_caught_up && has_flushed && !is_peer_current && !order.is_peer_leaving).then_some(MirrorAsk::Rejoined);
         let action = match () {
             () if is_wanted && !device.is_primary && may_be_alone && device.disk == Disk::UpToDate => {
                 Some(Action::Promote { is_alone: false })
@@ -521,7 +522,13 @@ impl Keeper {
         if device.is_connected() {
             let is_behind = peer.is_current && device.peer_disk != Disk::UpToDate;
             let is_held_up = device.is_sync_paused && device.link == Link::Syncing;
-            return device.peer_disk == Disk::Missing || is_held_up || writes && (is_behind || device.is_peer_primary);
+            // DRBD skips the sync if its handshake after a missed end is interrupted (rules 34 and 40 of
+            // `drbd_uuid_compare`). A copy that is left alone gets a new generation, which brings the sync about.
+            let has_skipped_sync = !peer.is_current && device.is_equal() && device.out_of_sync > 0;
+            return device.peer_disk == Disk::Missing
+                || is_held_up
+                || has_skipped_sync
+                || writes && (is_behind || device.is_peer_primary);
         }
         let waited = self.listens_since.map_or(Span::ZERO, |since| now.since(since));
         let may_boot = own.is_sealed && !order.is_peer_up && waited < BOOTS_WITHIN;

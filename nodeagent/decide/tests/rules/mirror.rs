@@ -1,7 +1,7 @@
-//! The time limit of a mirror's sync. The simulator of a mirror checks the other rules.
+//! Rules of a mirror that depend on DRBD's bitmap, which the simulator lacks.
 
 use cluster::volumes::MirrorOrder;
-use cluster::{MirrorCopy, Moment, Span};
+use cluster::{CopyState, MirrorAsk, MirrorCopy, Moment, Span};
 use decide::mirror::{Action, Device, Disk, Keeper, Link};
 
 fn source(out_of_sync: u64) -> Device {
@@ -14,13 +14,18 @@ fn source(out_of_sync: u64) -> Device {
     }
 }
 
+/// Returns one side of a connected pair with one current copy.
+fn open_pair(is_current: bool) -> (Keeper, MirrorOrder) {
+    let ready = MirrorCopy { state: CopyState::Ready, address: "10.0.0.1".into(), ..MirrorCopy::default() };
+    let [own, peer] = [is_current, !is_current].map(|is_current| Some(MirrorCopy { is_current, ..ready.clone() }));
+    let mut keeper = Keeper::default();
+    keeper.notes.listens_with.1.fill(ready.address.to_string());
+    (keeper, MirrorOrder { own, peer, is_open: true, is_peer_up: true, ..MirrorOrder::default() })
+}
+
 /// Returns the seconds at which a sync is aborted, of the first 300. Each abort breaks the link for one second.
 fn aborts(is_current: bool, device_at: impl Fn(u64) -> Device) -> Vec<u64> {
-    let copy = |is_current| Some(MirrorCopy { is_current, address: "10.0.0.1".into(), ..MirrorCopy::default() });
-    let (own, peer) = (copy(is_current), copy(!is_current));
-    let order = MirrorOrder { own, peer, is_open: true, is_peer_up: true, ..MirrorOrder::default() };
-    let (mut keeper, mut aborts) = (Keeper::default(), Vec::new());
-    keeper.notes.listens_with.1.fill("10.0.0.1".to_owned());
+    let ((mut keeper, order), mut aborts) = (open_pair(is_current), Vec::new());
     for second in 0..300 {
         let (now, mut device) = (Moment(0) + Span::seconds(second), device_at(second));
         if aborts.last().is_some_and(|last| last + 1 == second) {
@@ -51,4 +56,19 @@ fn slow_sync_is_not_aborted() {
 fn equal_copies_reset_the_limit() {
     let equal = Device { link: Link::Connected, peer_disk: Disk::UpToDate, ..source(0) };
     assert_eq!(aborts(true, |second| if (40..250).contains(&second) { equal } else { source(0) }), [30, 280]);
+}
+
+#[test]
+fn stale_copy_does_not_rejoin_while_blocks_are_out_of_sync() {
+    for is_primary in [true, false] {
+        let (mut keeper, order) = open_pair(true);
+        let mut look = |link, peer_disk, out_of_sync| {
+            let device = Device { link, peer_disk, is_primary, ..source(out_of_sync) };
+            keeper.look(Moment(0), Some(&order), Some(&device), is_primary).expect("the order is the newest")
+        };
+        assert_eq!(look(Link::Connected, Disk::UpToDate, 0).ask, Some(MirrorAsk::Rejoined));
+        let turn = look(Link::Connected, Disk::UpToDate, 4096);
+        assert_eq!((turn.action, turn.ask), (Some(Action::Disconnect), None));
+        assert_eq!(look(Link::StandAlone, Disk::Unknown, 4096).ask, Some(MirrorAsk::Alone));
+    }
 }
