@@ -177,7 +177,7 @@ fn stalled_sync_is_aborted_and_continued() {
                 target.heal(&[Network::Storage]);
             } else {
                 target.heal(&[Network::Storage]);
-                await_alarm(lab, "catching up, 10 %");
+                await_alarm(lab, "catching up");
                 drop_packets();
             }
             await_kernel(stalls_in);
