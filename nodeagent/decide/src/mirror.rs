@@ -93,9 +93,9 @@ pub enum Action {
     Resize {
         is_connected: bool,
     },
-    /// Makes each write to the files durable before it ends, or stops that. The primary forgets a write before the
+    /// Makes each write to the files durable before it ends. The primary forgets a write before the
     /// secondary has flushed it (`receive_Barrier` in Linux), and nobody flushes the blocks of a sync.
-    WriteThrough(bool),
+    WriteThrough,
     /// Makes a sync durable also on a file system that does not write through.
     Flush,
     /// Sets the rate of syncs and the time limits of the link.
@@ -185,7 +185,7 @@ pub struct Keeper {
     lost: Option<u64>,
     /// It has been primary since the pair was closed. So it has a newer generation in DRBD's metadata than its peer.
     has_led: bool,
-    writes_through: Option<bool>,
+    writes_through: bool,
     /// Its files were flushed after its last sync.
     is_flushed: bool,
 }
@@ -295,7 +295,7 @@ impl Keeper {
                 self.lost = order.own.as_ref().map(|own| own.born).filter(|_| fault.has_lost_files);
                 self.fail(now, fault.text);
             }
-            (Action::WriteThrough(is_on), result) => self.writes_through = result.ok().map(|()| is_on),
+            (Action::WriteThrough, Ok(())) => self.writes_through = true,
             (Action::Flush, Ok(())) => self.is_flushed = true,
             (Action::Tune, Ok(())) => self.notes.sync_rate = order.sync_rate,
             (Action::Enlarge, Ok(())) => self.notes.bytes = order.bytes,
@@ -378,8 +378,7 @@ impl Keeper {
             Link::Syncing => false,
             Link::StandAlone | Link::Listening => device.is_primary && !device.is_frozen,
         };
-        let may_receive = !(device.is_primary && is_wanted);
-        let caching = (self.writes_through != Some(may_receive)).then_some(Action::WriteThrough(may_receive));
+        let caching = (!self.writes_through).then_some(Action::WriteThrough);
         let flush = (is_synced && !own.is_current && !self.is_flushed).then_some(Action::Flush);
         let resize = Action::Resize { is_connected: device.is_connected() };
         let growth = match self.notes.bytes < order.bytes {

@@ -103,7 +103,7 @@ impl Engine for Files {
         file.set_len(bytes.max(file.metadata()?.len()))?;
         let (open, device) = loop_device::device_of(&file)?;
         OPEN.lock().expect("no panic").insert(self.file(volume), open);
-        Ok(Opened { device, turn })
+        Ok(Opened { device, turn, writes_through: false })
     }
 
     fn renew(&self, _: VolumeId, opened: &mut Opened, turn: u64) -> Result<bool, StorageError> {
@@ -113,7 +113,7 @@ impl Engine for Files {
 
     fn open_read_only(&self, volume: VolumeId) -> Result<(Opened, Option<File>), StorageError> {
         let (open, device) = loop_device::device_of(&File::open(self.file(volume))?)?;
-        Ok((Opened { device, turn: 0 }, Some(open)))
+        Ok((Opened { device, ..Opened::default() }, Some(open)))
     }
 
     fn grow(&self, _: VolumeId, _: u64) -> Result<(), StorageError> {

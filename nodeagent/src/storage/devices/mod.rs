@@ -91,6 +91,9 @@ pub struct Opened {
     pub device: PathBuf,
     /// 0 for a reader.
     pub turn: u64,
+    /// Each write is durable when it ends, so the device needs no flushes.
+    #[serde(default)]
+    pub writes_through: bool,
 }
 
 pub(super) struct Devices {

@@ -501,9 +501,13 @@ fn mount_device(mount: &Path, note: &mut Note, is_read_only: bool, progress: &Pr
         let warn = |error: &std::io::Error| tracing::warn!(%error, "the device mapper fails, so backups of this volume pause longer");
         note.layer = layer::add(device).inspect_err(warn).ok();
     }
-    let tree = ext4::mount(note.mounted(), if is_read_only { READING } else { WRITING }, MountAttrFlags::empty())?;
+    let mut options = if is_read_only { READING } else { WRITING }.to_vec();
+    // DRBD 8.4 never ends a flush that is under way when it freezes: it resumes only the requests of its transfer log,
+    // and `drbd_send_and_submit` leaves flushes out of that.
+    options.extend(note.opened.writes_through.then_some("nobarrier"));
+    let tree = ext4::mount(note.mounted(), &options, MountAttrFlags::empty())?;
     if note.storage.kind.is_mirror() {
-        // A secondary writes data through, but not the ranges that it is told to zero.
+        // A copy writes data through, but not the ranges that it is told to zero.
         ext4::tune(note.mounted(), "extent_max_zeroout_kb", 0).step("set up its file system")?;
     }
     growth.map(|blocks| ext4::grow(&tree, blocks)).transpose().step("grow its file system")?;

@@ -280,7 +280,7 @@ impl Drbd {
             Action::Up { creates } => return self.attach(node, creates, order),
             Action::RemoveDropped => self.nodes[node].files = None,
             Action::Enlarge | Action::Resize { .. } | Action::Flush | Action::Tune => {}
-            Action::WriteThrough(is_on) => self.kernel(node).writes_through = is_on,
+            Action::WriteThrough => self.kernel(node).writes_through = true,
             Action::PauseSync(is_on) => self.kernel(node).is_sync_paused = is_on,
             Action::ProbePeer => {
                 let answers = |(at, side): (usize, &Side)| {

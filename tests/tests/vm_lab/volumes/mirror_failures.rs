@@ -192,3 +192,27 @@ fn stalled_sync_is_aborted_and_continued() {
         assert_eq!(lab.faults_of_volume("web"), NO_FAULTS);
     });
 }
+
+/// A link that is closed freezes the primary at once, with requests under way. One that falls silent does not.
+#[test]
+#[ignore = "tests/group mirror-failures"]
+fn syncs_of_files_outlast_a_link_that_is_closed() {
+    with_own(Storages::Mirror, |lab| {
+        run_on_first(lab, "");
+        let (primary, file) = (lab.node("node-1"), format!("{}/clean", lab.data_of("web")));
+        write_mib(lab, "web", "clean", 1);
+        for round in 1..=3 {
+            primary.run(&format!("yes {file} 2>&- | xargs -n 2000 -P 4 sync --data >/dev/null 2>&1 &"));
+            lab.records.more("web", 20);
+            lab.node("node-2").run("drbdsetup disconnect $(cat $(find /run -path '*/mirrors/*/ends')) --force");
+            within(PATIENCE, "it goes on alone", || (lab.events("mirror-degraded").len() >= round).then_some(()));
+            primary.run("pkill -x xargs; pkill -x sync || true");
+            within(PATIENCE, "every sync has ended", || {
+                primary.run("pgrep -x -r D,R,S sync || true").is_empty().then_some(())
+            });
+            lab.await_whole();
+        }
+        assert_eq!(lab.records.more("web", 5).epoch, 1);
+        assert_eq!(lab.faults_of_volume("web"), NO_FAULTS);
+    });
+}

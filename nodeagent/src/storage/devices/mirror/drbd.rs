@@ -260,15 +260,14 @@ impl Resource {
             // The new parts of both files are zeros. DRBD takes that on trust only while it is connected.
             Action::Resize { is_connected: true } => self.setup("resize", "--assume-clean"),
             Action::Resize { is_connected: false } => self.setup("resize", "--assume-peer-has-space"),
-            Action::WriteThrough(is_on) => {
+            Action::WriteThrough => {
                 let file = File::open(self.data())?;
-                let switch = |flags: IFlags| if is_on { flags | IFlags::SYNC } else { flags - IFlags::SYNC };
-                match ioctl_getflags(&file).and_then(|flags| ioctl_setflags(&file, switch(flags))) {
+                match ioctl_getflags(&file).and_then(|flags| ioctl_setflags(&file, flags | IFlags::SYNC)) {
                     // A file system without the flag raises an alarm of its own.
                     Err(Errno::NOTTY | Errno::OPNOTSUPP) => {}
-                    switched => switched.step("set the flags of its file")?,
+                    set => set.step("set the flags of its file")?,
                 }
-                Ok(if is_on { file.sync_all() } else { Ok(()) }?)
+                Ok(file.sync_all()?)
             }
             Action::Flush => Ok(File::open(self.data())?.sync_all()?),
             Action::Tune => self.tune(),

@@ -1,7 +1,10 @@
 //! Tells whether the kernel and the file system beneath a mirror keep what was synced through a power cut. DRBD counts
 //! on writes that a secondary has not flushed, so the file of a copy must obey the flag `S`.
 
+use std::fs::File;
 use std::path::Path;
+
+use rustix::fs::{IFlags, ioctl_getflags};
 
 use crate::host::mountinfo;
 
@@ -20,6 +23,12 @@ pub fn is_btrfs(path: &Path) -> bool {
 /// Whether the file system is one whose files show the room of their uncompressed content.
 pub fn is_known(path: &Path) -> bool {
     matches!(magic(path), Some(EXT4 | XFS | BTRFS))
+}
+
+/// Whether each write to the file is durable when it ends.
+pub fn writes_through(path: &Path) -> bool {
+    let has_flag = |file: File| ioctl_getflags(&file).is_ok_and(|flags| flags.contains(IFlags::SYNC));
+    is_known(path) && hazard(path).is_none() && File::open(path).is_ok_and(has_flag)
 }
 
 /// Returns the hazard of `folder`, which need not exist yet, with its remedy.

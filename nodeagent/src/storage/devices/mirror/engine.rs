@@ -139,7 +139,10 @@ impl Engine for Mirrored {
         if device.is_err() {
             mirrors.stir(|shared| shared.wanted.remove(&self.id(volume)));
         }
-        Ok(Opened { device: device?, turn })
+        let device = device?;
+        let born = self.find(&mirrors.lock(), volume).and_then(|(order, _)| Some(order.own.as_ref()?.born));
+        let data = born.map(|born| drbd::data_of(&self.copies(), volume, born));
+        Ok(Opened { device, turn, writes_through: data.is_some_and(|data| durability::writes_through(&data)) })
     }
 
     /// A copy that has lost its turn is detached, and its mount fails.
@@ -161,7 +164,7 @@ impl Engine for Mirrored {
         });
         let data = drbd::data_of(&self.copies(), volume, born.ok_or(StorageError::CopyStale)?);
         let (file, device) = loop_device::device_of(&fence::read(&data)?).step("create a loop device")?;
-        Ok((Opened { device, turn: 0 }, Some(file)))
+        Ok((Opened { device, ..Opened::default() }, Some(file)))
     }
 
     /// Both copies grow when the log says so.

@@ -314,7 +314,7 @@ impl Engine for Rbd {
         // An agent may have ended between a mapping and its note.
         self.devices_of(&holders.image).iter().filter(|device| is_writable(device)).for_each(|it| drop(unmap(it)));
         let device = holders::take(&holders, turn)?.ok_or(StorageError::TakenMeanwhile)?;
-        Ok(Opened { device, turn })
+        Ok(Opened { device, turn, writes_through: false })
     }
 
     fn renew(&self, volume: VolumeId, opened: &mut Opened, turn: u64) -> Result<bool> {
@@ -325,7 +325,7 @@ impl Engine for Rbd {
     }
 
     fn open_read_only(&self, volume: VolumeId) -> Result<(Opened, Option<File>)> {
-        Ok((Opened { device: self.map(&self.image(volume), &["--read-only"], WITHIN)?, turn: 0 }, None))
+        Ok((Opened { device: self.map(&self.image(volume), &["--read-only"], WITHIN)?, ..Opened::default() }, None))
     }
 
     /// The kernel follows by itself.
