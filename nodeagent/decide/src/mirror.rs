@@ -149,6 +149,9 @@ pub struct Notes {
     /// [`MirrorOrder::sync_rate`] as it was last set.
     #[serde(default)]
     pub sync_rate: u64,
+    /// Its volume may be mounted without flushes.
+    #[serde(default)]
+    pub skips_flushes: bool,
 }
 
 /// The result of one look.
@@ -345,6 +348,7 @@ impl Keeper {
         let Sight { now, order, own, device, is_wanted } = sight;
         self.judge(sight);
         self.follow_sync(sight);
+        self.notes.skips_flushes = is_wanted && (self.notes.skips_flushes || order.copies_write_through);
         let is_synced = (device.link, device.disk) == (Link::Connected, Disk::UpToDate);
         self.is_flushed &= is_synced;
         if device.disk == Disk::Missing && !self.notes.is_deposed && self.fault.is_none() {

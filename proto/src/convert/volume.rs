@@ -46,6 +46,7 @@ same_fields! {
     MirrorOrder = wire::MirrorOrder {
         port, bytes, version, is_open, secret, own, peer, is_peer_up, peer_leaves, is_held_elsewhere, removes, is_fresh,
         can_seal, seals, is_peer_leaving, reports_usage, task, awaits_seed, seed, sync_rate, peer_spare,
+        copies_write_through,
     }
     Loan = wire::Loan { volume, storage, after, bytes }
 }

@@ -58,6 +58,8 @@ pub struct MirrorOrder {
     pub sync_rate: u64,
     /// The room above the floor on the disk of a peer that takes its writes.
     pub peer_spare: Option<u64>,
+    /// The node of each copy makes every write durable, also one that asks for no flush.
+    pub copies_write_through: bool,
 }
 
 /// Leave to open a volume without an epoch: for a backup, a clone or a log.
@@ -120,6 +122,10 @@ fn order(state: &State, mirror: &Mirror, node: NodeId) -> MirrorOrder {
     let (work, is_fresh) = (&mirror.work, own.as_ref().is_some_and(|own| mirror.is_fresh(own)));
     let is_swapped = mirror.swap.is_some_and(|swap| swap.leaves != node) && work.sync != SyncStage::Queued;
     let has_saved_blocks = work.damage.blocks.iter().any(|block| block.node == node);
+    let has_hazard = |copy: &MirrorCopy| {
+        let finding = state.node_report(copy.node).and_then(|kept| kept.report.storages.get(&mirror.storage));
+        finding.is_some_and(|finding| !finding.hazard.is_empty())
+    };
     MirrorOrder {
         port: mirror.port,
         bytes: mirror.bytes,
@@ -145,6 +151,7 @@ fn order(state: &State, mirror: &Mirror, node: NodeId) -> MirrorOrder {
         seed: work.seed.clone().filter(|_| is_fresh),
         sync_rate: state.storage(&mirror.storage).map_or(0, |storage| storage.sync_rate()),
         peer_spare: peer.filter(|_| mirror.is_open).and_then(|peer| space::spare(state, peer.node, &mirror.storage)),
+        copies_write_through: takes_tasks(state, mirror) && !mirror.copies.iter().any(has_hazard),
     }
 }
 

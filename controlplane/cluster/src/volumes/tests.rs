@@ -102,6 +102,24 @@ fn assert_alarm(story: &TestCluster, words: &str) {
 }
 
 #[test]
+fn volume_needs_flushes_while_a_copy_has_an_older_agent_or_a_hazard() {
+    let mut story = cluster(&["a", "b"]);
+    run_whole(&mut story, "web");
+    for (node, feature_level, hazard, expected) in [
+        (N[1], level::DISK_FAULTS, "", false),
+        (N[2], level::DISK_FAULTS, "", true),
+        (N[2], level::DISK_FAULTS, "it is on ZFS", false),
+        (N[2], level::VOLUMES, "", false),
+    ] {
+        let storages = Arc::new([(name("own"), StorageFinding { hazard: hazard.into(), ..Default::default() })].into());
+        let report = Arc::new(NodeReport { storages, feature_level, ..NodeReport::default() });
+        story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
+        let order = watched(&story.state, N[1]).pop().and_then(|volume| volume.mirror).expect("it has a copy");
+        assert_eq!(order.copies_write_through, expected, "{node} at level {feature_level} with {hazard:?}");
+    }
+}
+
+#[test]
 fn copy_on_a_silent_node_is_not_called_current_and_no_port_is_blamed() {
     let mut story = cluster(&["a", "b"]);
     let web = run_whole(&mut story, "web");

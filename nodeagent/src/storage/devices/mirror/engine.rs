@@ -140,8 +140,9 @@ impl Engine for Mirrored {
             mirrors.stir(|shared| shared.wanted.remove(&self.id(volume)));
         }
         let device = device?;
-        let born = self.find(&mirrors.lock(), volume).and_then(|(order, _)| Some(order.own.as_ref()?.born));
-        let data = born.map(|born| drbd::data_of(&self.copies(), volume, born));
+        let notes =
+            mirrors.lock().copies.values().find(|kept| kept.id == self.id(volume)).and_then(|it| it.saved.clone());
+        let data = notes.filter(|it| it.skips_flushes).map(|it| drbd::data_of(&self.copies(), volume, it.born));
         Ok(Opened { device, turn, writes_through: data.is_some_and(|data| durability::writes_through(&data)) })
     }
 

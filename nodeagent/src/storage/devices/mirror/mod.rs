@@ -113,7 +113,17 @@ struct Kept {
 struct Saved {
     id: Id,
     generation: Generation,
+    #[serde(alias = "notes_without_flushes")]
     notes: Notes,
+}
+
+impl Saved {
+    /// The agent of 0.4.0 would turn off write-through beneath a mount without flushes. It refuses to touch a device whose
+    /// notes it cannot read, so such notes get another key.
+    fn text(&self) -> serde_json::Result<String> {
+        let text = serde_json::to_string(self)?;
+        Ok(if self.notes.skips_flushes { text.replacen(r#""notes":"#, r#""notes_without_flushes":"#, 1) } else { text })
+    }
 }
 
 fn key_of((volume, storage): &Id) -> Key {
@@ -167,7 +177,7 @@ impl Kept {
             let (directory, notes) = (copy_directory(storages, port), self.keeper.notes.clone());
             make_folder(&directory, 0o700)?;
             let saved = Saved { id: self.id.clone(), generation: storages.generation, notes };
-            fs::write(directory.join("notes.new"), serde_json::to_vec(&saved)?)?;
+            fs::write(directory.join("notes.new"), saved.text()?)?;
             fs::rename(directory.join("notes.new"), directory.join("notes"))?;
             self.saved = Some(saved.notes);
         }
@@ -504,4 +514,21 @@ fn step(
             (kept.is_busy, kept.trouble) = (false, trouble);
         });
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notes_of_a_mount_without_flushes_lack_the_key_that_older_agents_need() {
+        for skips_flushes in [false, true] {
+            let (id, notes) =
+                ((VolumeId(1), Name::new("notes").expect("a name")), Notes { skips_flushes, ..Notes::default() });
+            let text = Saved { id, generation: Generation::numbered(1), notes: notes.clone() }.text().expect("JSON");
+            assert_eq!(serde_json::from_str::<Saved>(&text).expect("its own format").notes, notes);
+            let keys: serde_json::Value = serde_json::from_str(&text).expect("JSON");
+            assert_eq!(keys.get("notes").is_none(), skips_flushes);
+        }
+    }
 }
