@@ -25,6 +25,8 @@ use crate::storage::StorageError;
 use crate::storage::claims::ClaimFault;
 use crate::workers::{self, Ticket, Workers};
 
+/// The lowest real-time priority: before all containers, and after the guard.
+pub(crate) const HEARTBEAT_PRIORITY: i32 = 1;
 /// Maximum number of stops at the same time. Most of them only wait for a container to end.
 const STOPS: usize = 256;
 /// Maximum number of starts at the same time, including those that wait for a storage. Together with the stops this
@@ -297,10 +299,14 @@ impl Work {
     /// before that.
     pub fn list_workloads(&self, ask: u64) {
         let work = self.clone();
-        self.runtime.spawn(async move {
+        std::thread::spawn(move || {
+            // The first heartbeat waits for the first list, while the lease of the last agent runs out.
+            if ask == 1 {
+                let _ = guard::become_realtime(HEARTBEAT_PRIORITY);
+            }
+            let _within = work.runtime.enter();
             loop {
-                let driver = work.driver.clone();
-                match blocking(move || driver.list_workloads()).await {
+                match work.driver.list_workloads() {
                     Ok(workloads) => {
                         let _ = work.inputs.send(Input::Found { ask, workloads });
                         return;
@@ -310,7 +316,7 @@ impl Work {
                         "cannot list running containers, trying again; nothing is started or stopped before that"
                     ),
                 }
-                tokio::time::sleep(LOOK_AGAIN).await;
+                std::thread::sleep(LOOK_AGAIN);
             }
         });
     }
@@ -586,6 +592,9 @@ mod tests {
         fn resume(&self, _: Key) {}
 
         fn list_workloads(&self) -> Result<Vec<Workload>, WorkError> {
+            // The 40th field is the real-time priority; the second one ends with the bracket.
+            let stat = std::fs::read_to_string("/proc/thread-self/stat").expect("/proc");
+            self.note(stat.rsplit(") ").next().and_then(|it| it.split(' ').nth(37)).expect("a priority").to_owned());
             Ok(Vec::new())
         }
     }
@@ -629,6 +638,18 @@ mod tests {
     fn desk(driver: &Arc<Slow>, workers: usize) -> (Work, mpsc::UnboundedReceiver<Input>) {
         let (sender, inputs) = mpsc::unbounded_channel();
         (Work::new(driver.clone(), sender, workers, Handle::current()), inputs)
+    }
+
+    #[tokio::test]
+    async fn first_list_has_the_priority_of_the_heartbeats_that_wait_for_it() {
+        let driver = Arc::new(Slow::default());
+        let (work, mut inputs) = desk(&driver, 1);
+        for ask in [1, 2] {
+            work.list_workloads(ask);
+            assert!(matches!(inputs.recv().await, Some(Input::Found { .. })));
+        }
+        let is_allowed = std::thread::spawn(|| guard::become_realtime(1).is_ok()).join().expect("no panic");
+        assert_eq!(driver.log(), [if is_allowed { "1" } else { "0" }, "0"]);
     }
 
     async fn happened(inputs: &mut mpsc::UnboundedReceiver<Input>) -> (ContainerId, Happened) {

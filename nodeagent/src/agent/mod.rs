@@ -43,11 +43,9 @@ use crate::tasks::backups::Backups;
 use crate::tasks::machine_check::MachineCheck;
 use crate::tasks::streams::Inside;
 use crate::tasks::updates::Updater;
-use crate::work::{Departure, StartOrder, Work};
+use crate::work::{Departure, HEARTBEAT_PRIORITY, StartOrder, Work};
 use crate::workers::{self, Throttle};
 
-/// The lowest real-time priority: before all containers, and after the guard.
-const HEARTBEAT_PRIORITY: i32 = 1;
 /// Interval of looks at the guard's slot, while nothing is expected from the guard and while something is.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LOOK_SOON: Duration = Duration::from_millis(4);

@@ -15,14 +15,14 @@ use guard::containment::{Note, Writes};
 use super::Containers;
 use crate::host::error::Step as _;
 use crate::host::starters::{key_of, leaf};
-use crate::host::workload;
+use crate::host::{clock, workload};
 use crate::network;
 use crate::storage::volume::mount_points;
 use crate::work::{Driver as _, Key, StartOrder, WorkError};
 
 /// Time for which a start waits until an abandoned epoch of its container is gone.
 const CLEARED_WITHIN: Duration = Duration::from_secs(60);
-/// Time for which a new agent waits for the images of containers that ended without an agent.
+/// Longest time for which a new agent waits for the images of containers that ended without an agent.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(2);
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
@@ -79,9 +79,13 @@ impl Containers {
     /// Abandons the contained workloads that ended without an agent, unless the kernel is done with them soon. `known`
     /// has the cgroups of all others.
     pub(super) fn abandon_remains(&self, known: &BTreeSet<String>) -> io::Result<()> {
-        let until = Instant::now() + WRITTEN_WITHIN;
+        // No heartbeat leaves meanwhile, so the wait must leave most of a lease that still holds.
+        let (says, now) = (self.link.says(), clock::now());
+        let lease_end = says.deadline.filter(|end| !says.latched && now < *end);
+        let spare = lease_end.map_or(WRITTEN_WITHIN, |end| clock::duration(end.since(now)) / 4);
+        let until = Instant::now() + spare.min(WRITTEN_WITHIN);
         for (leaf, note) in Note::all(self.run_dir()).into_iter().filter(|(leaf, _)| !known.contains(leaf)) {
-            if note.writes == Writes::Unfenced {
+            if note.writes == Writes::Unfenced || note.is_abandoned {
                 continue;
             }
             while self.storages.is_held(&leaf) && Instant::now() < until {
