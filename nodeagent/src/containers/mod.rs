@@ -52,6 +52,7 @@ use crate::runtime::Runtime;
 use crate::runtime::check::{self, RuntimeChoice};
 use crate::runtime::oci::OciRuntime;
 use crate::runtime::process::ProcessRuntime;
+use crate::storage::backup::{FilesPlan, Tools};
 use crate::storage::claims::Claim;
 use crate::storage::templates::inventory::TemplateInventory;
 use crate::storage::volume::{Volume, mount_points};
@@ -430,7 +431,7 @@ impl Driver for Containers {
             swept.step("look for interfaces of ended containers")?;
             progress::sweep(self.link.run_dir());
             found.iter().for_each(|(_, found)| self.end_if_rescue(&found.workload));
-            let _ = fs::remove_dir_all(crate::storage::backup::Tools::folder(&self.state_dir).join("files"));
+            FilesPlan::clear_all(Tools::folder(&self.state_dir));
             self.abandon_remains(&known).step("record what is left of ended containers")?;
             known.extend(self.abandoned());
             self.storages.sweep(&known)?;

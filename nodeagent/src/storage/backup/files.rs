@@ -9,6 +9,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::thread::JoinHandle;
 
 use proto::v1;
 use rustix::fs::{CWD, RenameFlags, lgetxattr, renameat, renameat_with};
@@ -33,6 +34,9 @@ use crate::storage::volume::{COPY, DATA, UPPER};
 
 /// Space that stays free on the node, whose agent and member need it.
 const SPARE_BYTES: u64 = 1 << 30;
+/// Folder for the files of running restores, and the beginning of its name once it is to be removed.
+const ROOMS: &str = "files";
+const DISCARDED: &str = "discarded-files-";
 const TAR: [&str; 5] = ["--numeric-owner", "--acls", "--xattrs", "--xattrs-include=*", "--xattrs-exclude=trusted.*"];
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -48,12 +52,26 @@ pub struct FilesPlan {
 
 impl FilesPlan {
     fn room(&self, tools: &Tools) -> PathBuf {
-        tools.folder.join("files").join(self.run.to_string())
+        tools.folder.join(ROOMS).join(self.run.to_string())
     }
 
     /// Removes the files from the node. The agent does that, because the program may be killed with the container.
     pub fn clear(&self, tools: &Tools) -> Result<()> {
         remove(&self.room(tools))
+    }
+
+    /// Removes the files of an earlier agent's restores from the folder of the [`Tools`]. A large tree takes longer than
+    /// a lease, so it is renamed and left to a thread.
+    pub fn clear_all(folder: PathBuf) -> JoinHandle<()> {
+        if fs::rename(folder.join(ROOMS), folder.join(format!("{DISCARDED}{}", uuid::Uuid::new_v4()))).is_err() {
+            let _ = fs::remove_dir_all(folder.join(ROOMS));
+        }
+        std::thread::spawn(move || {
+            let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+            for entry in entries.filter(|it| it.file_name().as_bytes().starts_with(DISCARDED.as_bytes())) {
+                let _ = fs::remove_dir_all(entry.path());
+            }
+        })
     }
 }
 
@@ -326,6 +344,19 @@ impl TargetDir {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn files_of_earlier_agents_go_and_those_of_a_new_restore_stay() {
+        let top = tempfile::tempdir().expect("temporary folder");
+        let make = |path: &str| fs::create_dir_all(top.path().join(path)).expect("a folder");
+        ["files/1/old", "discarded-files-1/2", "caches/1"].into_iter().for_each(make);
+        let removal = FilesPlan::clear_all(top.path().to_owned());
+        make("files/1/new");
+        removal.join().expect("no panic");
+        let are_there = ["files/1/old", "files/1/new", "caches/1"].map(|path| top.path().join(path).exists());
+        assert_eq!(are_there, [false, true, true]);
+        assert_eq!(fs::read_dir(top.path()).expect("it is there").count(), 2);
+    }
 
     #[test]
     fn patterns_select_a_path_with_its_parents_and_take_it_as_text() {
