@@ -97,6 +97,14 @@ fn mirror_recovers_in_the_seeds_that_once_failed() {
     }
 }
 
+/// The source of the sync stays disconnected while the target's node holds the volume.
+#[test]
+fn mirror_recovers_after_a_start_on_the_target_of_an_interrupted_sync() {
+    let outcome = tests::sim::mirrors::run(12_423, true);
+    assert_eq!(outcome.violation, None);
+    assert!(outcome.trace.iter().any(|line| line.contains("gives up")), "the seed takes another course");
+}
+
 /// A forged oracle: it fails when a guard was killed and, at whatever time, a container was displaced.
 fn planted(plan: &RunPlan) -> Option<Failure> {
     let outcome = play(plan);

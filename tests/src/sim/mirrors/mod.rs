@@ -12,7 +12,7 @@ use cluster::{
     Command, CopyState, CopyTaskResult, Desired, End, Epoch, Incarnation, MirrorFinding, Moment, Observed, Order,
     Reported, Span,
 };
-use decide::mirror::{Action, Fault, Keeper, Stage, Turn};
+use decide::mirror::{Action, Disk, Fault, Keeper, Stage, Turn};
 
 use self::drbd::{Drbd, address_of};
 use self::log::{Log, WEB, id_of};
@@ -27,6 +27,8 @@ const FAULTS: u64 = 1_500;
 const RECOVERY: u64 = 15_000;
 /// Ticks of silence after which a node is fenced.
 const LEASE: u64 = 30;
+/// Ticks for which a start waits for its copy, as `PROMOTED_WITHIN` of the agent.
+const PROMOTED_WITHIN: u64 = 900;
 
 pub struct Outcome {
     pub violation: Option<Violation>,
@@ -307,9 +309,7 @@ impl World {
             let (volume, storage, address) = (mirror.volume, mirror.storage.clone(), address_of(node).into());
             let Turn { state, ask, has_removed, .. } = turn;
             // These disks have no blocks, so a task finds nothing.
-            let task = order
-                .task
-                .filter(|_| device.is_some_and(|it| it.disk != decide::mirror::Disk::Missing && !it.is_frozen));
+            let task = order.task.filter(|_| device.is_some_and(|it| it.disk != Disk::Missing && !it.is_frozen));
             let result =
                 task.map(|it| CopyTaskResult { number: it.number, end: it.part.end, ..Default::default() }.into());
             let (version, usage) = (order.version, Default::default());
@@ -337,6 +337,16 @@ impl World {
         let is_current = order.and_then(|order| order.own.as_ref()).is_some_and(|own| own.is_current);
         // The real driver refuses a start on a stale copy. This one waits until the faults end, which asks more of the keeper.
         let is_refused = order.is_some() && !is_current && !agent.is_mounted && self.tick >= FAULTS;
+        // The real driver gives up every start that waits too long. This one does so once, and only on the target of a sync.
+        let is_incomplete = self.drbd.device(node).is_some_and(|device| device.disk == Disk::Inconsistent);
+        if let Some(epoch) =
+            agent.epoch.filter(|_| is_incomplete && !agent.is_mounted && self.tick == FAULTS + PROMOTED_WITHIN)
+        {
+            agent.epoch = None;
+            let end = End::StartFailed { reason: "its copy did not become the primary one".into() };
+            self.log.report(node, epoch, Reported::Observed(Observed::Closed { end }));
+            return self.note(node, |_| format!("gives up {epoch}"));
+        }
         let has_failed = is_refused || matches!(turn.state, CopyState::Failed(_));
         if agent.is_mounted && self.chance.one_in(2) {
             self.drbd.write(node);
