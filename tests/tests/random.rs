@@ -92,7 +92,7 @@ fn what_once_failed_holds() {
 /// In the first two the container is assigned to the stale copy. In the others that copy is lost while the pair opens.
 #[test]
 fn mirror_recovers_in_the_seeds_that_once_failed() {
-    for seed in [19_817, 26_609, 29_839, 44_604] {
+    for seed in [19_817, 26_609, 29_839, 44_604, 14_091] {
         assert_eq!(tests::sim::mirrors::run(seed, false).violation, None, "cargo sim --mirror --seed {seed}");
     }
 }

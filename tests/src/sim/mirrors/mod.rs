@@ -193,7 +193,9 @@ impl World {
     /// an operator has to promote it. NoLostWrite holds all the same.
     fn promote_last_copy(&mut self) {
         let (Some((emptied, version)), Some(mirror)) = (self.emptied, self.log.mirror()) else { return };
-        if let Some(last) = mirror.peer_of(id_of(emptied)).filter(|_| mirror.is_open && mirror.version == version + 1) {
+        let is_lost = mirror.copy_on(id_of(emptied)).is_some_and(|copy| copy.born <= version);
+        let has_stayed_open = mirror.is_open && mirror.term <= version;
+        if let Some(last) = mirror.peer_of(id_of(emptied)).filter(|_| is_lost && has_stayed_open) {
             let (volume, storage) = (mirror.volume, mirror.storage.clone());
             let command = MirrorCommand::AcceptLoss { node: last.node };
             let _ = self.log.commit(Command::Mirror { volume, storage, command });
