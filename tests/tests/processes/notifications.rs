@@ -5,6 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tests::processes::{Cluster, Ended, Folder, run, until, until_so};
@@ -102,9 +103,19 @@ fn ctl(cluster: &Cluster, words: &[&str]) -> String {
     ended.out
 }
 
+/// Returns a cluster whose two nodes have sent heartbeats well after the last voter joined. The fencing of a node that
+/// dies at once waits a second W, so its containers would run again only after the message about it.
+fn with_settled_nodes(name: &str) -> Option<Cluster> {
+    const TWO_HEARTBEATS: Duration = Duration::from_secs(4);
+    let cluster = with_nodes(name, &["node-1", "node-2"])?;
+    let up = Instant::now();
+    until_so("two heartbeats have passed", || up.elapsed() > TWO_HEARTBEATS);
+    Some(cluster)
+}
+
 #[test]
 fn lost_node_gets_one_message_and_its_return_another_through_a_change_of_leader() {
-    let Some(mut cluster) = with_nodes("notify-loss", &["node-1", "node-2"]) else { return };
+    let Some(mut cluster) = with_settled_nodes("notify-loss") else { return };
     let hook = Receiver::start(http);
     for name in ["web", "db"] {
         cluster.create(name, json!({ "preferredOwners": [{ "nodes": ["node-2"] }] }));
@@ -141,7 +152,7 @@ fn lost_node_gets_one_message_and_its_return_another_through_a_change_of_leader(
 
 #[test]
 fn refused_message_is_shortened_or_skipped_and_holds_up_no_other() {
-    let Some(mut cluster) = with_nodes("notify-refused", &["node-1", "node-2"]) else { return };
+    let Some(mut cluster) = with_settled_nodes("notify-refused") else { return };
     let hook = Receiver::start(http);
     hook.status.store(0, Ordering::Relaxed);
     cluster.create("web", json!({ "preferredOwners": [{ "nodes": ["node-2"] }] }));
