@@ -63,8 +63,12 @@ pub fn machine_whose_agent_was_stopped_goes_off_cleanly(lab: &Booted) {
 
 /// The cut comes before the kernel writes back the files that a system has got at its first start.
 pub fn machine_without_carrier_is_fenced_and_comes_back(lab: &Booted) {
+    let created = Instant::now();
     lab.run_writer("fresh", "--ssh-key .ssh/id_ed25519.pub");
+    // A new container cannot fail over until its second copy is synced.
+    lab.await_well();
     let (machine, epoch, revision) = (lab.machine_of("fresh"), lab.next_record("fresh").epoch, lab.revision());
+    assert!(between(created, Instant::now()) < Duration::from_secs(30), "the kernel may have written the files back");
     machine.vm.unplug(Network::Heartbeats);
     machine.await_success(&format!("ip link show {CARD} | grep NO-CARRIER"));
     lab.records.first("fresh", |ack| ack.epoch > epoch);
