@@ -16,23 +16,29 @@ pub struct Release {
 
 /// Calls `test` with each released version. Reports the test as not run where there is none.
 pub fn each(test: &str, check: impl Fn(&Release)) {
-    newest(usize::MAX, test, check);
+    newest(usize::MAX, u64::MAX, test, check);
 }
 
 /// Like [`each`] with only the last release, unless `QUORATE_ALL_RELEASES` is set. So CI does not grow with each release.
 pub fn last(test: &str, check: impl Fn(&Release)) {
-    newest(if std::env::var_os("QUORATE_ALL_RELEASES").is_some() { usize::MAX } else { 1 }, test, check);
+    let count = if std::env::var_os("QUORATE_ALL_RELEASES").is_some() { usize::MAX } else { 1 };
+    newest(count, u64::MAX, test, check);
 }
 
-fn newest(count: usize, test: &str, check: impl Fn(&Release)) {
+/// Like [`each`] with only the last release up to a feature level, for a baseline that later releases do not move.
+pub fn last_up_to(level: u64, test: &str, check: impl Fn(&Release)) {
+    newest(1, level, test, check);
+}
+
+fn newest(count: usize, max_level: u64, test: &str, check: impl Fn(&Release)) {
     let Some(all) = std::env::var_os("QUORATE_RELEASED") else {
         return not_run(test, "QUORATE_RELEASED names no folder with released versions");
     };
     let entries = std::fs::read_dir(&all).unwrap_or_else(|error| panic!("QUORATE_RELEASED, {all:?}: {error}"));
     let mut folders: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
-    folders.retain(|folder| folder.join("programs.tar.zst").is_file());
+    folders.retain(|folder| folder.join("programs.tar.zst").is_file() && feature_level(folder) <= max_level);
     folders.sort_by_cached_key(|folder| (feature_level(folder), folder.clone()));
-    assert!(!folders.is_empty(), "QUORATE_RELEASED: {all:?} holds no version");
+    assert!(!folders.is_empty(), "QUORATE_RELEASED: {all:?} holds no suitable version");
     for folder in folders.into_iter().rev().take(count) {
         let name = folder.file_name().expect("a version").to_string_lossy().into_owned();
         let unpacked = Folder::new(&format!("released-{name}"));

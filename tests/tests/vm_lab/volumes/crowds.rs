@@ -10,6 +10,9 @@ use super::*;
 
 const CROWD: usize = 20;
 
+/// The feature level of 0.4.0.
+const BASELINE: u64 = 15;
+
 /// Cuts the power of `node`, and returns the time until each writer has written on the other one.
 fn fail_over(lab: &VmLab, node: &str, writers: &[String]) -> Vec<Duration> {
     // The copies catch up two at a time, so each gets the full patience.
@@ -77,11 +80,11 @@ fn crowd_fails_over(storages: Storages, release: &Release) {
 #[test]
 #[ignore = "tests/group crowds"]
 fn crowd_on_a_mirror_fails_over_by_priority() {
-    releases::last("a crowd on a mirror", |release| crowd_fails_over(Storages::Mirror, release));
+    releases::last_up_to(BASELINE, "a crowd on a mirror", |release| crowd_fails_over(Storages::Mirror, release));
 }
 
 #[test]
 #[ignore = "tests/group crowds"]
 fn crowd_on_ceph_fails_over_by_priority() {
-    releases::last("a crowd on Ceph", |release| crowd_fails_over(Storages::Rbd, release));
+    releases::last_up_to(BASELINE, "a crowd on Ceph", |release| crowd_fails_over(Storages::Rbd, release));
 }
