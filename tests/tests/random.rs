@@ -1,6 +1,8 @@
 //! Runs a few seeds of the simulator; `cargo sim` runs thousands. Also tests the simulator itself: a run can be
 //! repeated, loses nothing, and finds planted faults. And an old log must lead to the same state for ever.
 
+use std::collections::BTreeSet;
+
 use cluster::{MemberId, Role};
 use record::{Entry, HardState};
 use replica::Start;
@@ -15,7 +17,7 @@ use tests::sim::transcript::Transcript;
 use tests::sim::world::World;
 
 /// Feature levels of the releases. Each has written a log, and so has the newest level.
-const RELEASED_LEVELS: [u32; 5] = [9, 12, 13, 14, 15];
+const RELEASED_LEVELS: [u32; 6] = [9, 12, 13, 14, 15, 16];
 
 const LENGTH: u64 = 20 * SECOND;
 
@@ -144,7 +146,7 @@ fn what_a_log_came_to_once_it_comes_to_for_ever() {
     if std::env::var_os("UPDATE_HISTORY").is_some() && !RELEASED_LEVELS.contains(&proto::FEATURE_LEVEL) {
         std::fs::write(file(proto::FEATURE_LEVEL), a_log()).expect("it can be written");
     }
-    for level in RELEASED_LEVELS.into_iter().chain([proto::FEATURE_LEVEL]) {
+    for level in BTreeSet::from_iter(RELEASED_LEVELS.into_iter().chain([proto::FEATURE_LEVEL])) {
         println!("the log of level {level}");
         replay(&std::fs::read_to_string(file(level)).expect("it is there"));
     }
