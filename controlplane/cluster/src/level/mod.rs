@@ -120,8 +120,16 @@ pub const REPAIRS: u32 = 16;
 /// Leases of DHCP are stored. Interfaces have names, several addresses and gateways of their own. Networks may be a /32,
 /// have a gateway outside, and change their DNS servers. Nodes report interfaces that are down.
 pub const MOVING_IN: u32 = 16;
+
+/// Nodes report stalled volumes and their platform. Containers remember how their last live migration ended, can
+/// always move by restart, and can have their health checks suspended.
+pub const SAFE_ACTIONS: u32 = 17;
+
+/// The cluster's own restrictions yield to a container that would otherwise stay down, and a shutdown knows of updates.
+pub const AVAILABILITY: u32 = 17;
+
 /// The highest level that this build reads.
-pub const NEWEST: u32 = 16;
+pub const NEWEST: u32 = 17;
 
 /// A value that is stored or sent.
 pub trait Level {
