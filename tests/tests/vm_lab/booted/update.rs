@@ -1,4 +1,4 @@
-//! `cluster update` with the manual's program, from the package of the last release to today's.
+//! `cluster update` with the manual's program, from the package of 0.4.0 to today's.
 
 use tests::processes::{number, releases};
 use tests::vm_lab::at_once;
@@ -6,10 +6,13 @@ use tests::vm_lab::booted::lan::VERSION;
 
 use super::*;
 
+/// The feature level of 0.4.0, the last release whose volumes an upgrade changes.
+const BASELINE: u64 = 15;
+
 #[test]
 #[ignore = "tests/group machines-update"]
 fn update_takes_a_released_cluster_through_packages_and_reboots() {
-    releases::last("", |release| {
+    releases::last_up_to(BASELINE, "an update from 0.4.0", |release| {
         // A lab keeps its thread in its network namespace.
         at_once(&[release], |release| with_machines(3, Installed::Released(release), update_all));
     });
