@@ -1,8 +1,8 @@
 //! Containers: desired state, placement and status.
 
 use cluster::{
-    AfterStop, Assignment, Class, Container, Desired, End, Exit, FrozenEpoch, LastPause, NodeFailure, NodeHistory,
-    Observed, OnQuorumLoss, Order, Placement, RestartCondition, StartFailure, Status, Unplaced,
+    AfterStop, Assignment, ChecksHold, Class, Container, Desired, End, Exit, FrozenEpoch, LastPause, NodeFailure,
+    NodeHistory, Observed, OnQuorumLoss, Order, Placement, RestartCondition, StartFailure, Status, Unplaced,
 };
 
 use super::fields::{empty_is_none, nested, same_fields, unindexed};
@@ -88,6 +88,7 @@ same_fields! {
     FrozenEpoch = wire::FrozenEpoch { assignment, name }
     NodeFailure = wire::NodeFailure { node, boot, at: at_unix_ms, has_run, reason }
     LastPause = wire::LastPause { ended: ended_unix_ms, took: took_ns }
+    ChecksHold = wire::ChecksHold { until: until_unix_ms, reason }
     StartFailure = wire::StartFailure { node, at: at_unix_ms, reason }
     Container = wire::Container {
         hardware,
@@ -95,6 +96,8 @@ same_fields! {
         node_history,
         oom_kills,
         deleted_by,
+        last_migration,
+        checks_hold,
         id,
         spec,
         begun_as,

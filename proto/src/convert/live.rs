@@ -4,18 +4,19 @@ use std::sync::Arc;
 
 use cluster::moves::Method;
 use cluster::{
-    ContainerId, Epoch, FailedMigration, Incarnation, Live, LiveFinding, LiveOrder, LiveReport, LiveStage, MoveMethod,
-    Moves, NodeId, Receiver, Revision, Span,
+    ContainerId, Epoch, FailedMigration, Incarnation, LastMigration, Live, LiveFinding, LiveOrder, LiveReport,
+    LiveStage, MoveMethod, Moves, NodeId, Receiver, Revision, Span,
 };
 
 use super::fields::{nested, same_fields};
+use super::oneof::same_oneof;
 use super::{ConvertError, NOTHING, Result, maybe, part, required, same_variants, text};
 use crate::v1;
-use crate::wire::{self, live, live_order, live_report};
+use crate::wire::{self, last_migration, live, live_order, live_report};
 
 same_variants! {
-    Moves = wire::Moves { Any, LiveOnly, Never }
-    Moves = v1::Moves { Any, LiveOnly, Never }
+    Moves = wire::Moves { Any, LiveOnly, Never, Restart }
+    Moves = v1::Moves { Any, LiveOnly, Never, Restart }
     MoveMethod = wire::MoveMethod { Live, Restart, Rehearsal }
     MoveMethod = v1::MoveMethod { Live, Restart, Rehearsal }
 }
@@ -33,6 +34,14 @@ impl From<&Method> for v1::MoveOutlook {
 same_fields! {
     Receiver = wire::Receiver { address, key, ticket }
     FailedMigration = live::FailedMigration { at: at_unix_ms, reason, count }
+}
+
+same_oneof! {
+    LastMigration = last_migration::End in wire::LastMigration.end {
+        Succeeded,
+        LostMemory { reason },
+        LostState { epoch, what } in last_migration::LostState,
+    }
 }
 
 nested! { Live = wire::Live }
@@ -118,9 +127,11 @@ impl TryFrom<wire::LiveOrder> for LiveOrder {
 }
 
 impl From<&LiveReport> for wire::LiveReport {
-    fn from(LiveReport { works, cpu_flags, findings, own_users, pre_copies }: &LiveReport) -> wire::LiveReport {
+    fn from(
+        LiveReport { works, cpu_flags, findings, own_users, pre_copies, is_broken }: &LiveReport,
+    ) -> wire::LiveReport {
         let finding = |(container, finding): (&ContainerId, &LiveFinding)| {
-            let LiveFinding { epoch, memory_bytes, obstacle, skips_pre_copy } = finding;
+            let LiveFinding { epoch, memory_bytes, obstacle, skips_pre_copy, lost, needs_new_target } = finding;
             let (container, epoch) = (container.0, epoch.0);
             live_report::Finding {
                 container,
@@ -128,6 +139,8 @@ impl From<&LiveReport> for wire::LiveReport {
                 memory_bytes: *memory_bytes,
                 obstacle: text(obstacle),
                 skips_pre_copy: *skips_pre_copy,
+                lost: text(lost),
+                needs_new_target: *needs_new_target,
             }
         };
         wire::LiveReport {
@@ -136,17 +149,18 @@ impl From<&LiveReport> for wire::LiveReport {
             findings: findings.iter().map(finding).collect(),
             own_users: *own_users,
             pre_copies: *pre_copies,
+            is_broken: *is_broken,
         }
     }
 }
 
 pub(super) fn live_report(report: Option<wire::LiveReport>) -> Arc<LiveReport> {
-    let wire::LiveReport { works, cpu_flags, findings, own_users, pre_copies } = report.unwrap_or_default();
-    let finding = |live_report::Finding { container, epoch, memory_bytes, obstacle, skips_pre_copy }| {
-        (
-            ContainerId(container),
-            LiveFinding { epoch: Epoch(epoch), memory_bytes, obstacle: obstacle.into(), skips_pre_copy },
-        )
+    let wire::LiveReport { works, cpu_flags, findings, own_users, pre_copies, is_broken } = report.unwrap_or_default();
+    let finding = |finding| {
+        let live_report::Finding { container, epoch, memory_bytes, obstacle, skips_pre_copy, lost, needs_new_target } =
+            finding;
+        let (epoch, obstacle, lost) = (Epoch(epoch), obstacle.into(), lost.into());
+        (ContainerId(container), LiveFinding { epoch, memory_bytes, obstacle, skips_pre_copy, lost, needs_new_target })
     };
     Arc::new(LiveReport {
         works,
@@ -154,5 +168,6 @@ pub(super) fn live_report(report: Option<wire::LiveReport>) -> Arc<LiveReport> {
         findings: findings.into_iter().map(finding).collect(),
         own_users,
         pre_copies,
+        is_broken,
     })
 }

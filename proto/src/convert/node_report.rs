@@ -42,6 +42,7 @@ impl From<&NodeReport> for wire::NodeReport {
             has_update_program,
             rechecked,
             interfaces_down,
+            stalls,
         } = report;
         let path = |(address, path): (&Arc<str>, &PathFinding)| {
             let PathFinding { member, works } = *path;
@@ -107,13 +108,14 @@ impl From<&NodeReport> for wire::NodeReport {
             has_update_program: *has_update_program,
             rechecked: rechecked.0,
             interfaces_down: interfaces_down.iter().map(|(id, name)| (id.0, text(name))).collect(),
+            stalls: stalls.iter().map(|(id, epoch)| (id.0, epoch.0)).collect(),
         }
     }
 }
 
 same_fields! {
     Machine = wire::Machine {
-        total, disk_bytes, kernel, cgroups, clock_source, hypervisor, checkpoint, checkpoint_fault,
+        total, disk_bytes, kernel, cgroups, clock_source, hypervisor, checkpoint, checkpoint_fault, os, runtime,
     }
 }
 
@@ -141,6 +143,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
             has_update_program,
             rechecked,
             interfaces_down,
+            stalls,
         } = report;
         let path =
             |it: wire::PathFinding| (it.address.into(), PathFinding { member: MemberId(it.member), works: it.works });
@@ -196,6 +199,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
             interfaces_down: Arc::new(
                 interfaces_down.into_iter().map(|(id, name)| (cluster::ContainerId(id), name.into())).collect(),
             ),
+            stalls: Arc::new(stalls.into_iter().map(|(id, epoch)| (ContainerId(id), Epoch(epoch))).collect()),
         })
     }
 }

@@ -25,6 +25,8 @@ same_oneof! {
         CancelJob { container },
         NoteOomKills { container, epoch, count } in repair_command::NoteOomKills,
         NoteCall { container, text } in repair_command::NoteCall,
+        HoldChecks { container, span: span_ns, reason } in repair_command::HoldChecks,
+        ResumeChecks { container },
     }
 }
 

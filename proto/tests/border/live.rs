@@ -103,14 +103,13 @@ fn older_members_learn_of_no_node_that_moves_live() {
         epoch: Epoch(2),
         memory_bytes: 1 << 30,
         obstacle: "it uses io_uring".into(),
-        skips_pre_copy: false,
+        ..LiveFinding::default()
     };
     let live = LiveReport {
         works: true,
         cpu_flags: "avx sse2".into(),
         findings: [(ContainerId(3), finding)].into(),
-        own_users: false,
-        pre_copies: Default::default(),
+        ..LiveReport::default()
     };
     let report = Arc::new(NodeReport { live: Arc::new(live), ..samples::report() });
     assert_eq!(NodeReport::try_from(wire::NodeReport::from(&*report)).expect("reads"), *report);
@@ -131,4 +130,34 @@ fn rehearsals_cross_the_border_at_their_level() {
     assert_eq!((Report::try_from(wire::Report::from(&report)).expect("reads"), report.level()), (report, REHEARSALS));
     let rehearse = Command::MoveBy { container: ContainerId(3), target: None, method: MoveMethod::Rehearsal };
     assert_eq!(rehearse.level(), REHEARSALS);
+}
+
+#[test]
+fn last_migration_and_suspended_checks_come_back_and_need_their_level() {
+    use cluster::level::{Level as _, SAFE_ACTIONS};
+    use cluster::{ChecksHold, Container, LastMigration};
+    let plain = Container::clone(samples::state().containers().next().expect("a container"));
+    let ends = [
+        LastMigration::Succeeded,
+        LastMigration::LostMemory { reason: "no file".into() },
+        LastMigration::LostState { epoch: Epoch(4), what: "a route".into() },
+    ];
+    let migrated = ends.map(|end| Container { last_migration: Some(end.into()), ..plain.clone() });
+    let hold = ChecksHold { until: WallTime(7), reason: "upgrade".into() };
+    for container in migrated.into_iter().chain([Container { checks_hold: Some(hold.into()), ..plain.clone() }]) {
+        assert_eq!(Container::try_from(wire::Container::from(&container)).expect("reads"), container);
+        assert_eq!(container.level(), SAFE_ACTIONS);
+    }
+}
+
+#[test]
+fn older_members_restart_a_container_whose_state_only_new_agents_restore() {
+    let finding = LiveFinding { needs_new_target: true, lost: "a route".into(), ..LiveFinding::default() };
+    let live = LiveReport { findings: [(ContainerId(3), finding)].into(), is_broken: true, ..LiveReport::default() };
+    let machine = cluster::Machine { os: "debian 13".into(), runtime: "crun 1.21".into(), ..Default::default() };
+    let stalls = Arc::new([(ContainerId(3), Epoch(2))].into());
+    let report = NodeReport { live: live.into(), machine: machine.into(), stalls, ..NodeReport::default() };
+    let kept = cluster::level::reduced(report.into(), 16);
+    assert!(cluster::level::of_report(&kept) <= 16);
+    assert!(!kept.live.findings[&ContainerId(3)].obstacle.is_empty());
 }

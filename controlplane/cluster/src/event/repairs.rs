@@ -20,6 +20,11 @@ pub enum RepairNews {
     Discarded,
     OutOfMemory,
     Requested,
+    ChecksHeld,
+    ChecksResumed,
+    StateLost,
+    VolumeStalled,
+    VolumeBack,
 }
 
 impl RepairEvent {
@@ -29,6 +34,11 @@ impl RepairEvent {
             RepairNews::Discarded => "leftover-discarded",
             RepairNews::OutOfMemory => "container-out-of-memory",
             RepairNews::Requested => "requested",
+            RepairNews::ChecksHeld => "container-checks-held",
+            RepairNews::ChecksResumed => "container-checks-resumed",
+            RepairNews::StateLost => "network-state-lost",
+            RepairNews::VolumeStalled => "volume-stalled",
+            RepairNews::VolumeBack => "volume-back",
         }
     }
 }

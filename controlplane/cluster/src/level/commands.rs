@@ -7,6 +7,7 @@ use super::{
 use crate::command::{Command, GroupCommand};
 use crate::model::catalogue_and_folders::ExternalsCommand;
 use crate::model::mirror::{CopyState, MirrorAsk};
+use crate::model::repairs::RepairCommand;
 use crate::model::template::TemplateDefaults;
 use crate::volumes::MirrorCommand;
 
@@ -125,6 +126,9 @@ impl Level for Command {
                 _ => super::GROUPS,
             },
             Command::Group(_) => super::GROUPS,
+            Command::Repair(RepairCommand::HoldChecks { .. } | RepairCommand::ResumeChecks { .. }) => {
+                super::SAFE_ACTIONS
+            }
             Command::Repair(_) => super::REPAIRS,
             Command::Rebalance(_) => super::REBALANCE,
             Command::Update(_) => super::UPDATES,

@@ -39,6 +39,20 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
         return report;
     }
     let mut kept = (*report).clone();
+    if level < super::SAFE_ACTIONS {
+        kept.stalls = Arc::default();
+        let machine = Arc::make_mut(&mut kept.machine);
+        (machine.os, machine.runtime) = Default::default();
+        let live = Arc::make_mut(&mut kept.live);
+        live.is_broken = false;
+        for finding in live.findings.values_mut() {
+            // These members would neither choose a target that restores the state, nor act on its loss.
+            if finding.needs_new_target && finding.obstacle.is_empty() {
+                finding.obstacle = "it has network state that migrates only once all members are upgraded".into();
+            }
+            (finding.lost, finding.needs_new_target) = Default::default();
+        }
+    }
     if level < super::DISK_FAULTS {
         for finding in Arc::make_mut(&mut kept.storages).values_mut() {
             (finding.hazard, finding.bytes_reserved) = Default::default();

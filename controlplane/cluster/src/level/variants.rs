@@ -2,14 +2,14 @@
 
 use super::{
     ACCESS, CAPACITY, DISKS, DRAINS, FIRST, GROUPS, Level, MIGRATION, NETWORK_LOSS, PAUSES, PORTS_AND_USERS, PRE_COPY,
-    PRIVILEGES, READINESS, REBALANCE, REHEARSALS, SYSTEM, TEMPLATE_REPLICATION, UPDATES, VOLUMES, newest,
+    PRIVILEGES, READINESS, REBALANCE, REHEARSALS, SAFE_ACTIONS, SYSTEM, TEMPLATE_REPLICATION, UPDATES, VOLUMES, newest,
 };
 use crate::command::Reported;
 use crate::model::container::{End, Exit, Observed, OnQuorumLoss, Order, Placement, Unplaced};
 use crate::model::decision::Trigger;
 use crate::model::health::ProbeKind;
 use crate::model::ids::NodeId;
-use crate::model::live::{Live, LiveReport, MoveMethod};
+use crate::model::live::{Live, LiveReport, MoveMethod, Moves};
 use crate::model::network::NetworkRole;
 use crate::model::storage::StorageKind;
 use crate::placement::{Rejection, Score};
@@ -211,9 +211,25 @@ impl Level for Live {
 
 impl Level for LiveReport {
     fn level(&self) -> u32 {
-        let LiveReport { works: _, cpu_flags: _, findings, own_users, pre_copies } = self;
+        let LiveReport { works: _, cpu_flags: _, findings, own_users, pre_copies, is_broken } = self;
         let skips = findings.values().any(|finding| finding.skips_pre_copy);
-        newest([(MIGRATION, true), (REHEARSALS, *own_users), (PRE_COPY, *pre_copies), (READINESS, skips)])
+        let compares = findings.values().any(|finding| !finding.lost.is_empty() || finding.needs_new_target);
+        newest([
+            (MIGRATION, true),
+            (REHEARSALS, *own_users),
+            (PRE_COPY, *pre_copies),
+            (READINESS, skips),
+            (SAFE_ACTIONS, compares || *is_broken),
+        ])
+    }
+}
+
+impl Level for Moves {
+    fn level(&self) -> u32 {
+        match self {
+            Moves::Any | Moves::LiveOnly | Moves::Never => MIGRATION,
+            Moves::Restart => SAFE_ACTIONS,
+        }
     }
 }
 

@@ -55,6 +55,7 @@ kinds! {
     STORAGE_DOWN: "storage-down", Critical, 10;
     MIRROR_UNUSABLE: "mirror-unusable", Critical, 30;
     MIRROR_DAMAGED: "mirror-damaged", Critical, 10;
+    VOLUME_STALLED: "volume-stalled", Critical, 10;
     STORAGE_FULL: "storage-full", Critical, 10;
     VOLUME_FULL: "volume-full", Critical, 10;
     CONTAINER_DOWN: "container-down", Critical, 30;
@@ -62,6 +63,8 @@ kinds! {
     STOP_OVERDUE: "stop-overdue", Critical, 10;
     PLANNER_FAILED: "planner-failed", Critical, 10;
     OUT_OF_MEMORY: "out-of-memory", Warning, 10;
+    MIGRATION_LOSS: "migration-loss", Warning, 10;
+    MIGRATION_BROKEN: "migration-broken", Warning, 900;
     VOLUME_NEARLY_FULL: "volume-nearly-full", Warning, 60;
     MEMBER_UNREACHABLE: "member-unreachable", Warning, 300;
     NODE_FAULT: "node-fault", Warning, 60;

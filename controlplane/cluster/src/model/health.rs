@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::container::Container;
 use super::ids::Revision;
-use super::time::Span;
+use super::time::{Span, WallTime};
 use crate::digest::StableHash;
 use crate::level::Level;
 
@@ -52,6 +53,25 @@ pub enum ProbeKind {
     /// Asks systemd whether it came up in rescue or emergency mode. Passes for good once the system has booted, and
     /// always for another init or none.
     Boot,
+}
+
+/// An operator's suspension of a container's probes. Restarts after an exit and failovers go on.
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+pub struct ChecksHold {
+    pub until: WallTime,
+    pub reason: Arc<str>,
+}
+
+impl ChecksHold {
+    /// Longest suspension, so that a slip of the unit does not switch the probes off for good.
+    pub const SPAN_MAX: Span = Span::seconds(24 * 60 * 60);
+}
+
+impl Container {
+    /// Whether an operator holds it or its probes. It is then not probed, and planned work does not restart it.
+    pub fn is_on_hold(&self) -> bool {
+        self.failure_history().hold.is_some() || self.checks_hold.is_some()
+    }
 }
 
 /// Probe settings of containers that do not set their own.

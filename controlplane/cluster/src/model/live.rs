@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::container::{Assignment, End, Order};
+use super::container::{Assignment, Container, End, Order};
 use super::ids::{ContainerId, Epoch, Incarnation, NodeId, Revision};
 use super::time::{Span, WallTime};
 use crate::digest::StableHash;
@@ -23,6 +23,8 @@ pub enum Moves {
     LiveOnly,
     /// Only an explicit `container move` moves it.
     Never,
+    /// Never live, unless an operator asks for that.
+    Restart,
 }
 
 /// The method that an operator insists on.
@@ -151,6 +153,38 @@ impl FailedMigration {
     }
 }
 
+/// The end of a container's last live migration. Unlike a [`FailedMigration`], it outlasts restarts.
+#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+pub enum LastMigration {
+    Succeeded,
+    /// It was started anew, as after a power cut.
+    LostMemory {
+        reason: Arc<str>,
+    },
+    /// It began `epoch` with its memory, but without `what`.
+    LostState {
+        epoch: Epoch,
+        what: Arc<str>,
+    },
+}
+
+impl Container {
+    /// Returns what a live migration has lost, until an operator clears that.
+    pub fn migration_loss(&self) -> Option<String> {
+        match self.last_migration.as_deref()? {
+            LastMigration::Succeeded => None,
+            LastMigration::LostMemory { reason } => Some(format!("a live migration has lost its memory ({reason})")),
+            LastMigration::LostState { what, .. } => {
+                Some(format!("a live migration has lost part of its network state ({what})"))
+            }
+        }
+    }
+
+    pub fn has_migrated_well(&self) -> bool {
+        self.last_migration.as_deref() == Some(&LastMigration::Succeeded)
+    }
+}
+
 /// A node's part in a live migration, as its agent is told.
 #[derive(Clone, Debug, PartialEq, Eq, StableHash)]
 pub enum LiveOrder {
@@ -179,6 +213,10 @@ pub struct LiveReport {
     #[serde(default)]
     #[added(242)]
     pub pre_copies: bool,
+    /// It has a recent CRIU, which does not work there.
+    #[serde(default)]
+    #[added(243)]
+    pub is_broken: bool,
 }
 
 impl LiveReport {
@@ -200,4 +238,12 @@ pub struct LiveFinding {
     #[serde(default)]
     #[added(5)]
     pub skips_pre_copy: bool,
+    /// The state that the live migration into this epoch has lost; empty if none.
+    #[serde(default)]
+    #[added(6)]
+    pub lost: Arc<str>,
+    /// It has state that only agents of level [`SAFE_ACTIONS`](crate::level::SAFE_ACTIONS) restore.
+    #[serde(default)]
+    #[added(7)]
+    pub needs_new_target: bool,
 }

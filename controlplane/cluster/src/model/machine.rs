@@ -1,14 +1,17 @@
 //! The machine beneath a node, as its kernel tells it. What containers may have of it is in the node's facts; this is what people
 //! need to know of it, and what tells two machines apart.
 
+use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::resources::Resources;
 use crate::digest::StableHash;
+use crate::level::Level;
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
+#[first_level(total, disk_bytes, kernel, cgroups, clock_source, hypervisor, checkpoint, checkpoint_fault)]
 pub struct Machine {
     /// All it has, what is kept for the host included.
     pub total: Resources,
@@ -25,6 +28,16 @@ pub struct Machine {
     pub checkpoint: Arc<str>,
     /// Why nothing does.
     pub checkpoint_fault: Arc<str>,
+    /// Distribution and release, as `debian 13`.
+    #[serde(default)]
+    #[added(9)]
+    #[level(SAFE_ACTIONS)]
+    pub os: Arc<str>,
+    /// The runtime that starts its containers, as `crun 1.21`; empty for plain processes.
+    #[serde(default)]
+    #[added(10)]
+    #[level(SAFE_ACTIONS)]
+    pub runtime: Arc<str>,
 }
 
 impl Machine {
@@ -33,6 +46,31 @@ impl Machine {
         let own = self.kernel.rsplit(' ').next().unwrap_or_default();
         // The older half of each pair is run by the newer one, as almost every kernel is built.
         own.is_empty() || own == architecture || (own, architecture) == ("x86_64", "i686")
+    }
+
+    pub fn kernel_series(&self) -> Option<Series> {
+        Series::of(&self.kernel)
+    }
+
+    pub fn criu_series(&self) -> Option<Series> {
+        Series::of(self.checkpoint.strip_prefix("criu ")?)
+    }
+}
+
+/// The major and minor number of a version. Releases of one series only mend bugs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Series(u32, u32);
+
+impl Series {
+    fn of(version: &str) -> Option<Series> {
+        let mut numbers = version.split(|letter: char| !letter.is_ascii_digit()).map(|digits| digits.parse().ok());
+        Some(Series(numbers.next()??, numbers.next()??))
+    }
+}
+
+impl fmt::Display for Series {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.0, self.1)
     }
 }
 

@@ -99,4 +99,8 @@ pub enum RepairCommand {
     NoteOomKills { container: ContainerId, epoch: Epoch, count: u64 },
     /// Gives an event to a call that has no command of its own.
     NoteCall { container: Option<ContainerId>, text: Arc<str> },
+    /// Suspends its probes for `span` from now on, in place of an earlier suspension.
+    HoldChecks { container: ContainerId, span: Span, reason: Arc<str> },
+    /// The suspension of its probes has run out.
+    ResumeChecks { container: ContainerId },
 }

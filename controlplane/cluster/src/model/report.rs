@@ -24,7 +24,7 @@ pub struct NodeReport {
     #[level(SYSTEM)]
     pub templates: Inventory,
     #[added(4)]
-    #[level(SYSTEM)]
+    #[level(SYSTEM, inside)]
     pub machine: Arc<Machine>,
     /// Why each network that the node watches cannot be used there; empty where it can.
     #[added(3)]
@@ -97,6 +97,11 @@ pub struct NodeReport {
     #[added(246)]
     #[level(MOVING_IN)]
     pub interfaces_down: Arc<BTreeMap<ContainerId, Arc<str>>>,
+    /// The epochs with a volume that has stalled for [`NodeReport::STALL`]; at most [`NodeReport::STALLS_MAX`].
+    #[serde(default)]
+    #[added(247)]
+    #[level(SAFE_ACTIONS)]
+    pub stalls: Arc<BTreeMap<ContainerId, Epoch>>,
 }
 
 /// News of one start, which includes the mounts of shared disks.
@@ -114,6 +119,10 @@ impl NodeReport {
     pub const ADDRESSES_MAX: usize = 16;
     /// Keeps a report below 100 KiB when all containers of a node wait for the same storage.
     pub const STARTS_MAX: usize = 128;
+    /// Linux resets a disk that has not answered for this long, so shorter stalls are ordinary.
+    pub const STALL: Span = Span::seconds(30);
+    /// Keeps a report small when all volumes of a node stall. Further ones follow when these have left.
+    pub const STALLS_MAX: usize = 1_024;
 }
 
 /// Unlike `added`, this hashes the number of the field without its value.

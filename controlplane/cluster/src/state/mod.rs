@@ -61,6 +61,8 @@ pub(crate) struct Derived {
     pub handovers: OrdSet<ContainerId>,
     /// Containers whose node was told to stop them.
     pub stopping: OrdSet<ContainerId>,
+    /// Containers whose probes are suspended.
+    pub checks_held: OrdSet<ContainerId>,
     /// Containers without a place, by the node that they were displaced from.
     pub displaced: OrdSet<(NodeId, ContainerId)>,
     /// Nodes whose fencing is open.
@@ -302,6 +304,7 @@ impl State {
     /// Whether the planner may find something to do as time passes, without any further entry.
     pub fn has_timers(&self) -> bool {
         !self.derived.timed.is_empty()
+            || !self.derived.checks_held.is_empty()
             || !self.derived.failing_back.is_empty()
             || self.mirrors().any(|it| !it.is_whole())
             || self.is_going_off()

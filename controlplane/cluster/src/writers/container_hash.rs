@@ -31,6 +31,8 @@ impl StableHash for ContainerHashFields<'_> {
             node_history,
             oom_kills,
             deleted_by,
+            last_migration,
+            checks_hold,
         } = self.0;
         (id, desired, placement, epoch, home, restarts, start_failures, displacements, decision, created).feed(stream);
         added(25, addresses, stream);
@@ -41,6 +43,8 @@ impl StableHash for ContainerHashFields<'_> {
         added(44, node_history, stream);
         added(45, oom_kills, stream);
         added(46, deleted_by, stream);
+        added(47, last_migration, stream);
+        added(48, checks_hold, stream);
         // Containers without it keep the hash of older snapshots.
         if let Some(failure_history) = failure_history {
             failure_history.feed(stream);

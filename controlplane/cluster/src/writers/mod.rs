@@ -438,7 +438,8 @@ impl Derived {
     }
 
     fn add_to_indexes(&mut self, container: &Container) {
-        let IndexEntries { claims, waits, handover, stops, displaced, copies, runs } = index_entries(container);
+        let IndexEntries { claims, waits, handover, stops, holds_checks, displaced, copies, runs } =
+            index_entries(container);
         for (node, claim) in claims.into_iter().flatten() {
             self.by_node.entry(node).or_default().insert(container.id, claim);
             let used = self.used.entry(node).or_default();
@@ -456,6 +457,7 @@ impl Derived {
             self.handovers.insert(container.id);
         }
         self.stopping.extend(stops.then_some(container.id));
+        self.checks_held.extend(holds_checks.then_some(container.id));
         self.displaced.extend(displaced.map(|node| (node, container.id)));
         if let Some(source) = copies {
             self.copied.insert((source, container.id));
@@ -490,6 +492,7 @@ impl Derived {
         self.unplaced.remove(&(Reverse(container.spec.priority), container.id));
         self.handovers.remove(&container.id);
         self.stopping.remove(&container.id);
+        self.checks_held.remove(&container.id);
         if let Some(node) = displaced {
             self.displaced.remove(&(node, container.id));
         }
@@ -506,6 +509,7 @@ struct IndexEntries {
     waits: bool,
     handover: bool,
     stops: bool,
+    holds_checks: bool,
     displaced: Option<NodeId>,
     /// The container whose area is read for it.
     copies: Option<ContainerId>,
@@ -523,6 +527,7 @@ fn index_entries(container: &Container) -> IndexEntries {
         waits: container.wants_place(),
         handover: assignment.is_some_and(|assignment| assignment.is_handover()),
         stops: assignment.is_some_and(|assignment| matches!(assignment.order, Order::Stop { .. })),
+        holds_checks: container.checks_hold.is_some(),
         displaced: container.displaced_from(),
         copies: container.copies().map(|(source, _)| source),
         runs: container.job.is_none(),

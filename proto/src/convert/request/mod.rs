@@ -346,6 +346,11 @@ mutations! {
         container: container(state, "container", &said.container)?.id,
         reason: said.reason.into(),
     });
+    HoldChecksRequest, said, state => Ok(Command::Repair(cluster::RepairCommand::HoldChecks {
+        container: container(state, "container", &said.container)?.id,
+        span: millis("for_ms", said.for_ms)?,
+        reason: said.reason.into(),
+    }));
     UnholdContainerRequest, said, state => {
         Ok(Command::Unhold { container: container(state, "container", &said.container)?.id })
     };

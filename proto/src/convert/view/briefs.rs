@@ -53,7 +53,7 @@ impl<'s> Glance<'s> {
                 .find(|it| **it != cluster::Address::PENDING)
                 .map(ToString::to_string)
                 .unwrap_or_default(),
-            on_hold: self.container.failure_history().hold.is_some(),
+            on_hold: self.container.is_on_hold(),
             usage: None,
             volume: None,
         }

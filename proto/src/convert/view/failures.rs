@@ -23,6 +23,9 @@ pub(super) fn failure_history(state: &State, container: &Container, status: Opti
         failed_on: failed_on(state, container).map(|node| state.node_name(node)).collect(),
         allowed: Some(shown(Some(container.spec.class), &allowed)),
         cannot_start: cannot_start(state, container).unwrap_or_default(),
+        checks_held_until_unix_ms: container.checks_hold.as_ref().map_or(0, |hold| super::drain::unix_ms(hold.until)),
+        checks_hold: container.checks_hold.as_ref().map_or_else(String::new, |hold| hold.reason.to_string()),
+        migration_loss: container.migration_loss().unwrap_or_default(),
     }
 }
 
@@ -118,6 +121,11 @@ pub(super) fn why(state: &State, of: &Container) -> Vec<String> {
             "on hold ({hold}): it is not started again after a failure; `quoratectl container unhold {name}` ends the hold"
         ));
     }
+    if of.checks_hold.is_some() {
+        let name = &of.spec.name;
+        lines.push(format!("its health checks are suspended; `quoratectl container unhold {name}` resumes them"));
+    }
+    lines.extend(cluster::moves::loss_text(of));
     if spent.restarts > 0 {
         let Limit { max, period } = budgets.restarts(&of.spec);
         lines.push(format!("{} of {} restarts in {period} are used", spent.restarts, max.unwrap_or_default()));

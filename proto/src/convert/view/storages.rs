@@ -43,7 +43,18 @@ pub fn node_report(state: &State, node: &Node) -> Option<v1::NodeReport> {
 }
 
 fn machine(node: &Node, found: &Machine) -> v1::Machine {
-    let Machine { total, disk_bytes, kernel, cgroups, clock_source, hypervisor, checkpoint, checkpoint_fault } = found;
+    let Machine {
+        total,
+        disk_bytes,
+        kernel,
+        cgroups,
+        clock_source,
+        hypervisor,
+        checkpoint,
+        checkpoint_fault,
+        os,
+        runtime,
+    } = found;
     let cgroups = match cgroups {
         CgroupMode::Unknown => v1::CgroupMode::Unknown,
         CgroupMode::V1 => v1::CgroupMode::V1,
@@ -64,6 +75,8 @@ fn machine(node: &Node, found: &Machine) -> v1::Machine {
         fencing_caution: if by_time { caution } else { String::new() },
         checkpoint: checkpoint.to_string(),
         checkpoint_fault: checkpoint_fault.to_string(),
+        os: os.to_string(),
+        runtime: runtime.to_string(),
     }
 }
 

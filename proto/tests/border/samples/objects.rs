@@ -84,6 +84,8 @@ fn containers() -> Vec<Container> {
         revised: Default::default(),
         node_history: None,
         oom_kills: None,
+        last_migration: None,
+        checks_hold: None,
         deleted_by: None,
     };
     placements().into_iter().enumerate().map(container).collect()

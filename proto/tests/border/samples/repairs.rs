@@ -1,4 +1,4 @@
-//! Samples of feature level 16: undelete, rescue, forced stops and kills for memory.
+//! Samples of feature levels 16 and 17: undelete, rescue, forced stops, kills for memory, stalls and holds of checks.
 
 use std::sync::Arc;
 
@@ -20,5 +20,22 @@ pub fn commands(node: NodeId, container: ContainerId) -> Vec<Command> {
         Command::BeginJob { container, job: Job::Rescue },
         Command::CreateContainer { spec, annotations: Default::default(), desired: Desired::Running },
     ];
-    repairs.map(Command::Repair).into_iter().chain(others).collect()
+    repairs.map(Command::Repair).into_iter().chain(others).chain(safe_actions(node, container)).collect()
+}
+
+fn safe_actions(node: NodeId, container: ContainerId) -> [Command; 4] {
+    let finding = LiveFinding { lost: "group 224.0.0.18".into(), needs_new_target: true, ..LiveFinding::default() };
+    let report = NodeReport {
+        stalls: Arc::new([(container, Epoch(6))].into()),
+        machine: Machine { os: "debian 13".into(), runtime: "crun 1.21".into(), ..Machine::default() }.into(),
+        live: LiveReport { findings: [(container, finding)].into(), is_broken: true, ..LiveReport::default() }.into(),
+        ..NodeReport::default()
+    };
+    let spec = Arc::new(ContainerSpec { moves: Moves::Restart, ..spec() });
+    [
+        Command::Repair(RepairCommand::HoldChecks { container, span: Span::seconds(1_800), reason: "upgrade".into() }),
+        Command::Repair(RepairCommand::ResumeChecks { container }),
+        Command::ReportNode { node, incarnation: Incarnation(9), report: report.into() },
+        Command::CreateContainer { spec, annotations: Default::default(), desired: Desired::Running },
+    ]
 }

@@ -60,7 +60,11 @@ pub(in crate::apply) fn report(report: &NodeReport) -> Result<(), Rejected> {
         rechecked: _,
         interfaces_down,
         folders,
+        stalls,
     } = report;
+    if stalls.len() > NodeReport::STALLS_MAX {
+        return Err(invalid("report.stalls", format!("at most {} are allowed", NodeReport::STALLS_MAX)));
+    }
     if interfaces_down.len() > NodeReport::STARTS_MAX {
         return Err(invalid("report.interfaces_down", format!("at most {} are allowed", NodeReport::STARTS_MAX)));
     }
@@ -101,12 +105,22 @@ pub(in crate::apply) fn report(report: &NodeReport) -> Result<(), Rejected> {
 
 fn machine(machine: &Machine) -> Result<(), Rejected> {
     const FIELD: &str = "report.machine";
-    let Machine { total, disk_bytes: _, kernel, cgroups: _, clock_source, hypervisor, checkpoint, checkpoint_fault } =
-        machine;
+    let Machine {
+        total,
+        disk_bytes: _,
+        kernel,
+        cgroups: _,
+        clock_source,
+        hypervisor,
+        checkpoint,
+        checkpoint_fault,
+        os,
+        runtime,
+    } = machine;
     if !total.within(Resources::LIMIT) {
         return Err(invalid(FIELD, format!("{total} is more than any machine has")));
     }
-    let texts = [kernel, clock_source, hypervisor, checkpoint, checkpoint_fault];
+    let texts = [kernel, clock_source, hypervisor, checkpoint, checkpoint_fault, os, runtime];
     texts.into_iter().try_for_each(|text| line(FIELD, text, FAULT_MAX))
 }
 
@@ -132,13 +146,14 @@ const KEY_BYTES: usize = 64;
 
 fn live_report(report: &LiveReport) -> Result<(), Rejected> {
     const FIELD: &str = "report.live";
-    let LiveReport { works: _, cpu_flags, findings, own_users: _, pre_copies: _ } = report;
+    let LiveReport { works: _, cpu_flags, findings, own_users: _, pre_copies: _, is_broken: _ } = report;
     line(FIELD, cpu_flags, LINE_MAX)?;
     if findings.len() > LiveReport::FINDINGS_MAX {
         let problem = format!("{} containers; at most {} are allowed", findings.len(), LiveReport::FINDINGS_MAX);
         return Err(invalid(FIELD, problem));
     }
-    findings.values().try_for_each(|finding| line(FIELD, &finding.obstacle, FAULT_MAX))
+    let mut texts = findings.values().flat_map(|finding| [&finding.obstacle, &finding.lost]);
+    texts.try_for_each(|text| line(FIELD, text, FAULT_MAX))
 }
 
 pub(in crate::apply) fn receiver(receiver: &Receiver) -> Result<(), Rejected> {

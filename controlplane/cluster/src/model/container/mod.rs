@@ -11,9 +11,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::failures::FailureHistory;
+use super::health::ChecksHold;
 use super::ids::{ContainerId, Epoch, Incarnation, NodeId, Revision};
 use super::job::{Job, Snapshot};
-use super::live::Live;
+use super::live::{LastMigration, Live};
 use super::network::{Address, HardwareAddress};
 use super::node_history::NodeHistory;
 use super::port::PortForward;
@@ -90,6 +91,11 @@ pub struct Container {
     /// The account that has deleted it; empty without accounts. `None` unless its files can be brought back.
     #[level(REPAIRS)]
     pub deleted_by: Option<Arc<str>>,
+    /// `None` before its first live migration, and after one that has failed without a loss.
+    #[level(SAFE_ACTIONS)]
+    pub last_migration: Option<Arc<LastMigration>>,
+    #[level(SAFE_ACTIONS)]
+    pub checks_hold: Option<Arc<ChecksHold>>,
 }
 
 /// Hashes a later field unless it has its default. `number` is the number of the field in the API.

@@ -120,7 +120,7 @@ pub struct ContainerSpec {
     pub ssh_keys: Arc<[Box<str>]>,
     /// The planned moves that it allows. Used by the control plane only.
     #[added(140)]
-    #[level(MIGRATION, agent = FIRST)]
+    #[level(MIGRATION, inside, agent = FIRST)]
     pub moves: Moves,
     /// Longest pause of a live migration; zero takes that of the cluster. Used by the control plane only.
     #[added(220)]
