@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use cluster::{NodeReport, StartFinding};
+use cluster::{ContainerId, Epoch, NodeReport, StartFinding};
 use decide::{Happened, Input};
 
 use super::Findings;
@@ -25,15 +25,19 @@ const ROUNDS_PER_CHECK: u64 = 3;
 /// rare rounds: each return costs a few writes.
 const SERVER_WAS_AWAY: Duration = Duration::from_secs(2);
 const ROUNDS_PER_RETURN: u64 = 20 * ROUNDS_PER_CHECK;
+/// A stall has lasted this long when the drivers first list it.
+const LISTED_AFTER: Duration = Duration::from_secs(5);
 
 /// Looks again and again until the agent ends. Needs a thread of its own.
 pub fn monitor(findings: &Findings, containers: &Arc<Containers>, mut throttle: Throttle) {
     // A check hangs with its storage, so each has a thread. Keyed by the note of the mount.
     let mut checks: BTreeMap<PathBuf, JoinHandle<()>> = BTreeMap::new();
     let mut carriers = Carriers::default();
+    let mut stalls = Stalls::default();
     for round in (0..).take_while(|_| !findings.inputs.is_closed()) {
         containers.clear_abandoned();
         let stalled = containers.storages().keep_up();
+        stalls.report(findings, &stalled);
         let mut starts = progress::findings(containers.run_dir());
         for (container, epoch) in stalled.into_iter().take(NodeReport::STARTS_MAX.saturating_sub(starts.len())) {
             let waits_for = "its volume, which does not answer; health checks do not count meanwhile".into();
@@ -64,8 +68,23 @@ pub fn monitor(findings: &Findings, containers: &Arc<Containers>, mut throttle: 
         std::thread::sleep(EVERY);
         // The limits and the stalls of volumes cannot wait.
         while throttle.skips_round() {
-            containers.storages().keep_up();
+            stalls.report(findings, &containers.storages().keep_up());
             std::thread::sleep(EVERY);
         }
+    }
+}
+
+/// The time at which each stall was first listed.
+#[derive(Default)]
+struct Stalls(BTreeMap<(ContainerId, Epoch), Instant>);
+
+impl Stalls {
+    /// Reports those of `stalled` that have lasted.
+    fn report(&mut self, findings: &Findings, stalled: &[(ContainerId, Epoch)]) {
+        self.0 = stalled.iter().map(|key| (*key, self.0.get(key).copied().unwrap_or_else(Instant::now))).collect();
+        let limit = Duration::from_millis(NodeReport::STALL.as_millis()).saturating_sub(LISTED_AFTER);
+        let lasting = self.0.iter().filter(|(_, since)| since.elapsed() >= limit).map(|(key, _)| *key);
+        let lasting = Arc::new(lasting.take(NodeReport::STALLS_MAX).collect());
+        findings.note(|report| report.stalls = lasting);
     }
 }

@@ -15,7 +15,9 @@ use crate::model::container::Container;
 use crate::model::decision::Trigger;
 use crate::model::ids::NodeId;
 use crate::model::report::NodeReport;
+use crate::placement;
 use crate::state::State;
+use crate::volumes::stalls;
 
 /// Returns the running nodes that have lost something.
 fn nodes_with_losses(state: &State) -> Vec<NodeId> {
@@ -55,7 +57,11 @@ pub(super) fn shelter_from_losses(draft: &mut Draft) {
             if is_arriving && !draft.observed.reads(LATE_WRITES) {
                 continue;
             }
-            let decision = Box::new(draft.decide(&container, |_, _| lost));
+            let mut decision = Box::new(draft.decide(&container, |_, _| lost.clone()));
+            // The stall of one volume does not rule out its node.
+            if decision.chosen == Some(from) {
+                *decision = placement::decide(&draft.scratch, &container, lost, Some(from), &draft.observed.suspects);
+            }
             let Some(target) = decision.chosen else { continue };
             let (id, epoch) = (container.id, container.epoch);
             draft.propose(Command::BeginHandover { container: id, epoch, target, decision }, Some(target));
@@ -105,6 +111,11 @@ fn losses_on<'s>(
         let found = report?.storages.get(storage).filter(|found| !found.is_usable())?;
         Some((Trigger::StorageLost { from, storage: storage.clone() }, Arc::clone(&found.fault)))
     });
+    let stall = stalls::failover_helps(state, container, from).then(|| {
+        let fault = format!("its volume has stalled for over {}", NodeReport::STALL);
+        (Trigger::StorageLost { from, storage: container.spec.storage.clone() }, fault.into())
+    });
+    let storages = storages.chain(stall);
     // A restore uses no network.
     let is_restore = matches!(container.job.as_deref(), Some(crate::Job::Retrieve { .. }));
     let uses_networks = !is_restore || !state.has_level(crate::level::BACKUP_RECORDS);
@@ -116,5 +127,7 @@ fn losses_on<'s>(
 }
 
 fn lacks_something(report: &NodeReport) -> bool {
-    report.storages.values().any(|found| !found.is_usable()) || !report.networks_lost.is_empty()
+    report.storages.values().any(|found| !found.is_usable())
+        || !report.networks_lost.is_empty()
+        || !report.stalls.is_empty()
 }

@@ -1,7 +1,7 @@
 //! Volumes on storages of the kinds mirror and rbd: who holds each, how large it is, and which node reads one that nobody
 //! holds. `reach` says which nodes can use the copies of a mirror, `orders` what a node must know, and `alarms` what is
 //! wrong. `room` counts disk room, `fill` warns of full file systems on every kind,
-//! `queue` orders syncs and verifications, and `damage` tells what those have found.
+//! `stalls` judges those that do not answer, `queue` orders syncs and verifications, and `damage` tells what those have found.
 //! See docs/internals/design/volumes.md.
 
 mod alarms;
@@ -11,6 +11,7 @@ mod orders;
 mod queue;
 mod reach;
 pub mod space;
+pub mod stalls;
 #[cfg(test)]
 mod tests;
 
