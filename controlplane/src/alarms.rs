@@ -73,6 +73,8 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     alarms.extend(waiting_for_you(state));
     alarms.extend(view::storage_outages(state));
     alarms.extend(cluster::volumes::alarms(state, &|node| status.nodes.get(&node).is_some_and(|it| it.suspect)));
+    alarms.extend(named(AlarmKind::VOLUME_STALLED, cluster::volumes::stalls::alarms(state)));
+    alarms.extend(of_migrations(state));
     alarms.extend(cluster::backups::alarms(state, clock::cluster_time(state)));
     alarms.extend(cluster::notifications::alarms(state));
     alarms.extend(inside_containers(active, state));
@@ -132,6 +134,20 @@ fn inside_containers(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     });
     alarms.extend(named(AlarmKind::OUT_OF_MEMORY, killed));
     alarms
+}
+
+/// Returns the alarms about what live migrations have lost, and about nodes on which CRIU does not work.
+fn of_migrations(state: &State) -> Vec<Alarm> {
+    let losses = state.containers().filter_map(|container| {
+        let (name, text) = (&container.spec.name, cluster::moves::loss_text(container)?);
+        Some((name.to_string(), format!("{name}: {text}")))
+    });
+    let broken = state.nodes().filter(|node| node.up().is_some()).filter_map(|node| {
+        let report = state.node_report(node.id).map(|kept| &kept.report).filter(|report| report.live.is_broken)?;
+        let (name, fault) = (&node.name, &report.machine.checkpoint_fault);
+        Some((name.to_string(), format!("containers move to and from {name} by restart only: {fault}")))
+    });
+    [named(AlarmKind::MIGRATION_LOSS, losses), named(AlarmKind::MIGRATION_BROKEN, broken)].concat()
 }
 
 /// Returns the fencings and containers that wait until a person confirms that their node is off.

@@ -16,7 +16,7 @@ use crate::model::health::Probing;
 use crate::model::ids::{BootId, ContainerId, Epoch, Generation, Incarnation, MemberId, Name, NodeId, Revision};
 use crate::model::job::Job;
 use crate::model::lease::LeaseTerms;
-use crate::model::live::{LiveOrder, LiveStage};
+use crate::model::live::{LiveOrder, LiveStage, Moves};
 use crate::model::network::{Address, Network, Subnet};
 use crate::model::report::NodeReport;
 use crate::model::service::ServiceFinding;
@@ -447,6 +447,10 @@ impl WantedSpec {
         if spec.on_quorum_loss == OnQuorumLoss::Pause {
             Arc::make_mut(&mut spec).on_quorum_loss = OnQuorumLoss::Stop;
         }
+        // Only members use it, and an older agent could not read this one.
+        if spec.moves == Moves::Restart {
+            Arc::make_mut(&mut spec).moves = Moves::Any;
+        }
         let template = state.template(&spec.template)?.clone();
         let applications = spec.application_templates.iter().map(|name| state.template(name).cloned());
         let applications: Arc<[Arc<Template>]> = applications.collect::<Option<_>>()?;
@@ -465,7 +469,7 @@ impl WantedSpec {
         };
         if container.is_in_rescue() {
             (wanted.interfaces, wanted.folders) = Default::default();
-        } else if container.failure_history().hold.is_none() {
+        } else if !container.is_on_hold() {
             let settings = &state.settings().health;
             let policy = &container.spec.health;
             let runs_init = wanted.command().is_none() && !wanted.template.path.is_empty();

@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use planted::planted;
 
-use crate::model::container::Container;
+use crate::level::SAFE_ACTIONS;
+use crate::model::container::{Container, Order};
 use crate::model::decision::Decision;
 use crate::model::ids::NodeId;
-use crate::model::live::{FailedMigration, LiveFinding, LiveReport, Moves};
+use crate::model::live::{FailedMigration, LastMigration, LiveFinding, LiveReport, Moves};
 use crate::model::report::NodeReport;
 use crate::model::time::Span;
 use crate::names::Names as _;
@@ -45,7 +46,7 @@ impl Method {
     /// Whether a drain or another move that nobody asked for by name may use this method.
     pub fn is_allowed_by(&self, moves: Moves) -> bool {
         match moves {
-            Moves::Any => true,
+            Moves::Any | Moves::Restart => true,
             Moves::LiveOnly => self.is_live(),
             Moves::Never => false,
         }
@@ -69,6 +70,12 @@ impl fmt::Display for Method {
 /// present node only. Whether the spec allows the method is for [`Method::is_allowed_by`] to say.
 pub fn method(state: &State, container: &Container, target: Option<NodeId>) -> Method {
     Method::of(live_pause(state, container, target).and_then(|pause| {
+        if container.spec.moves == Moves::Restart {
+            return Err("it is defined to move by restart".into());
+        }
+        if let Some(loss) = container.migration_loss() {
+            return Err(format!("{loss}; `quoratectl container reset-budget {}` clears that", container.spec.name));
+        }
         if !state.settings().prefer_live && container.spec.moves != Moves::LiveOnly {
             return Err(
                 "the cluster does not prefer live migration; see `quoratectl cluster settings --prefer-live`".into()
@@ -91,8 +98,34 @@ pub fn outlook(state: &State, container: &Container) -> Method {
         Some(storage) if storage.kind.is_local() => {
             Method::Restart { reason: format!("storage {} is local to its node", storage.name).into() }
         }
-        _ => method(state, container, None),
+        _ => match method(state, container, None) {
+            live @ Method::Live { .. } => to_any_node(state, container).unwrap_or(live),
+            restart => restart,
+        },
     }
+}
+
+/// Returns the restart to the first other node that is up, if none of them can take `container` live.
+fn to_any_node(state: &State, container: &Container) -> Option<Method> {
+    let source = container.assignment()?.node;
+    let others = state.nodes().filter(|node| node.id != source && node.up().is_some());
+    let mut methods = others.map(|node| method(state, container, Some(node.id)));
+    let first = methods.next().filter(|method| !method.is_live())?;
+    methods.all(|method| !method.is_live()).then_some(first)
+}
+
+/// Returns what a live migration of `container` has lost, what follows from that, and the remedy.
+pub fn loss_text(container: &Container) -> Option<String> {
+    let (name, loss) = (&container.spec.name, container.migration_loss()?);
+    let runs_on = |epoch| container.assignment().is_some_and(|held| held.epoch == epoch && held.order == Order::Run);
+    let remedy = match container.last_migration.as_deref() {
+        Some(LastMigration::LostState { epoch, .. }) if runs_on(*epoch) => {
+            format!("it runs on without that, so run `quoratectl container restart {name}`")
+        }
+        _ => "check its services".to_owned(),
+    };
+    let clear = format!("`quoratectl container reset-budget {name}`");
+    Some(format!("{loss}; {remedy}; no planned move migrates it live before {clear}"))
 }
 
 /// As [`method`], for an operator who asks for a live migration: the cluster's preference and earlier failures do not count.
@@ -189,7 +222,10 @@ fn live_pause(state: &State, container: &Container, target: Option<NodeId>) -> R
         return Err(format!("it would pause for about {pause}, and {limit} allows {allowed}"));
     }
     if let Some(target) = target {
-        fits(state, source, able(state, target)?, has_own_users)
+        let needs_new_agent = finding.is_some_and(|finding| finding.needs_new_target);
+        let receiver = able(state, target)?;
+        fits(state, source, receiver, has_own_users)
+            .and_then(|()| is_as_new(state, source, receiver, needs_new_agent))
             .map_err(|lack| format!("{} {lack}", state.node_name(target)))?;
     }
     Ok(pause)
@@ -229,4 +265,23 @@ fn fits(state: &State, source: &NodeReport, target: &NodeReport, has_own_users: 
         Some(flag) => Err(format!("has a processor without the feature {flag}")),
         None => Ok(()),
     }
+}
+
+/// Errs if `target` has older software than `source`. An image can hold settings that an older kernel lacks, and
+/// fields that an older CRIU passes over.
+fn is_as_new(state: &State, source: &NodeReport, target: &NodeReport, needs_new_agent: bool) -> Result<(), String> {
+    if !state.has_level(SAFE_ACTIONS) {
+        return Ok(());
+    }
+    if needs_new_agent && target.feature_level < SAFE_ACTIONS {
+        return Err("has an agent that is too old to restore its network state".into());
+    }
+    let (from, to) = (&source.machine, &target.machine);
+    let pairs = [("Linux", from.kernel_series(), to.kernel_series()), ("criu", from.criu_series(), to.criu_series())];
+    for (program, from, to) in pairs {
+        if let Some((from, to)) = from.zip(to).filter(|(from, to)| to < from) {
+            return Err(format!("has {program} {to}, which may not restore what {program} {from} has saved"));
+        }
+    }
+    Ok(())
 }

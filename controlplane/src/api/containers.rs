@@ -165,6 +165,10 @@ impl ContainerService for Containers {
         self.0.mutate(call, methods::container::HOLD, change).await
     }
 
+    async fn hold_checks(&self, call: Request<v1::HoldChecksRequest>) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, methods::container::HOLD_CHECKS, change).await
+    }
+
     async fn unhold(&self, call: Request<v1::UnholdContainerRequest>) -> Result<Response<v1::Change>, Status> {
         self.0.mutate(call, methods::container::UNHOLD, change).await
     }

@@ -114,6 +114,7 @@ impl Examination {
         versions
             .extend(state.nodes().filter_map(|node| Some((node.name.as_str(), state.agent_version(node)?.to_owned()))));
         found.push(validation::versions(versions.iter().map(|(name, version)| (*name, version.as_str()))));
+        found.extend(validation::platforms(state));
         found.extend(validation::templates(state));
         found.extend(validation::services(state));
         found.extend(validation::disks(state));

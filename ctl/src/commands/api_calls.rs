@@ -182,6 +182,7 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ),
     ("container create c --template debian/13", &["NetworkService.List", "TemplateService.Fetch"]),
     ("container hold c --reason r", &["ContainerService.Hold"]),
+    ("container hold c --checks-only", &["ContainerService.HoldChecks"]),
     ("container unhold c", &["ContainerService.Unhold"]),
     ("container failover c", &["ContainerService.Get", "ContainerService.FailOver", WATCH]),
     ("container snapshot c s --no-wait", &["ContainerService.TakeSnapshot"]),

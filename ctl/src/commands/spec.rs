@@ -210,6 +210,8 @@ enum Moves {
     Any,
     /// Only with its memory and connections
     LiveOnly,
+    /// Only by an orderly stop and a start
+    Restart,
     /// None; only `container move` and the loss of its node move it
     Never,
 }
@@ -219,6 +221,7 @@ impl Moves {
         match self {
             Moves::Any => v1::Moves::Any,
             Moves::LiveOnly => v1::Moves::LiveOnly,
+            Moves::Restart => v1::Moves::Restart,
             Moves::Never => v1::Moves::Never,
         }
     }

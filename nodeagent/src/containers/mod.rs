@@ -219,6 +219,10 @@ impl Containers {
         self.chosen.get().is_some()
     }
 
+    pub fn runtime_name(&self) -> Option<&'static str> {
+        self.chosen().ok().map(|runtime| runtime.name())
+    }
+
     fn chosen(&self) -> Result<&Arc<dyn Runtime>, WorkError> {
         match self.chosen.get() {
             Some(Some(runtime)) => Ok(runtime),

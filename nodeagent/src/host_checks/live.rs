@@ -45,6 +45,7 @@ pub fn monitor(findings: &Findings, containers: &Containers, mut throttle: Throt
                 findings: containers.live_findings(),
                 own_users: true,
                 pre_copies,
+                is_broken: false,
             },
             Err(_) => LiveReport::default(),
         };

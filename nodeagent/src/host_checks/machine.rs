@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,16 +12,22 @@ use rustix::fs::statvfs;
 use tokio::sync::oneshot;
 
 use super::Findings;
+use crate::containers::Containers;
 use crate::host::mountinfo::{self, Mount};
+use crate::host::{command, programs};
 
 /// Interval of looks. Memory and processors are rarely added to a running machine.
 const EVERY: Duration = Duration::from_secs(60);
+/// Interval while the runtimes are still being tried.
+const AT_FIRST: Duration = Duration::from_millis(500);
+/// Time for a runtime to print its version.
+const VERSION_WITHIN: Duration = Duration::from_secs(10);
 
 /// Looks again and again until the agent ends.
-pub async fn monitor(findings: Findings, own: PathBuf) {
+pub async fn monitor(findings: Findings, own: PathBuf, containers: Arc<Containers>) {
     while !findings.inputs.is_closed() {
-        let own = own.clone();
-        let look = move || machine(&own);
+        let (own, has_chosen, runtime) = (own.clone(), containers.has_chosen(), containers.runtime_name());
+        let look = move || Machine { runtime: runtime.and_then(version).unwrap_or_default().into(), ..machine(&own) };
         // Its own thread, because nothing waits for it when the agent ends.
         let (done, looked) = oneshot::channel();
         let spawned = std::thread::Builder::new().name("machine".to_owned()).spawn(move || done.send(look()).is_ok());
@@ -29,7 +36,7 @@ pub async fn monitor(findings: Findings, own: PathBuf) {
         }
         let Ok(machine) = looked.await else { return };
         findings.note(|report| report.machine = Arc::new(steady(&report.machine, machine)));
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(if has_chosen { EVERY } else { AT_FIRST }).await;
     }
 }
 
@@ -53,6 +60,7 @@ fn machine(own: &Path) -> Machine {
         disk_bytes: statvfs(own).map_or(0, |room| room.f_blocks.saturating_mul(room.f_frsize)),
         kernel: format!("{release} {architecture}").into(),
         cgroups: cgroups(&mountinfo::own()),
+        os: os(&fs::read_to_string("/etc/os-release").unwrap_or_else(|_| text("/usr/lib/os-release"))).into(),
         clock_source: text("/sys/devices/system/clocksource/clocksource0/current_clocksource").into(),
         hypervisor: hypervisor(
             &text("/sys/hypervisor/type"),
@@ -63,6 +71,25 @@ fn machine(own: &Path) -> Machine {
         .into(),
         ..Machine::default()
     }
+}
+
+/// Returns `ID` and `VERSION_ID` of an os-release file.
+fn os(release: &str) -> String {
+    let value = |key: &str| release.lines().find_map(|line| line.strip_prefix(key)).map(word);
+    ["ID=", "VERSION_ID="].into_iter().filter_map(value).collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the name of a runtime with the last word of `crun version 1.21`. Plain processes have no program.
+fn version(runtime: &str) -> Option<String> {
+    let mut program = Command::new(programs::find(runtime).filter(|_| runtime != "process")?);
+    let child = program.arg("--version").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
+    let output = String::from_utf8(command::output(child.ok()?, VERSION_WITHIN).ok()?.stdout).ok()?;
+    Some(format!("{runtime} {}", word(output.lines().next()?.split_whitespace().last()?)))
+}
+
+/// Returns `text` without quotes, and in a form that fits into a report.
+fn word(text: &str) -> String {
+    text.chars().filter(|letter| letter.is_ascii_alphanumeric() || "._-+~".contains(*letter)).take(64).collect()
 }
 
 /// Text of a file, empty if there is none.
@@ -119,6 +146,12 @@ mod tests {
         let found = machine(Path::new("/"));
         assert!(found.total.cpu_millis >= 1_000 && found.total.memory_bytes > 1 << 20 && found.disk_bytes > 1 << 20);
         assert!(found.kernel.contains('.') && found.kernel.contains(' '), "{}", found.kernel);
+    }
+
+    #[test]
+    fn os_is_named_with_its_release_if_it_has_one() {
+        assert_eq!(os("PRETTY_NAME=\"Debian 13\"\r\nVERSION_ID=\"13\"\r\nID=debian\r\nID_LIKE=x\r\n"), "debian 13");
+        assert_eq!([os("ID='arch'\n"), os("")], ["arch", ""]);
     }
 
     #[test]

@@ -63,12 +63,12 @@ impl HostChecks {
         let draft = Draft { report: nothing, held: FirstReport::hold(&containers), rechecked: Default::default() };
         let findings = Findings { report: Arc::new(Mutex::new(draft)), inputs };
         let drivers = containers.storages().clone();
+        threads.spawn(machine::monitor(findings.clone(), own, Arc::clone(&containers)));
         let look: storages::CheckFn = Arc::new(move |storage, areas| {
             let root = containers.newest_root();
             containers.storages().driver(storage).probe(areas, root.as_deref())
         });
         threads.spawn(storages::monitor(watched.clone(), findings.clone(), look, storages::Pace::USUAL));
-        threads.spawn(machine::monitor(findings.clone(), own));
         threads.spawn(devices::monitor(watched.clone(), findings.clone()));
         threads.spawn(folders::monitor(watched.clone(), findings.clone()));
         threads.spawn(paths::monitor(paths, findings.clone()));

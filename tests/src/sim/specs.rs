@@ -76,7 +76,7 @@ pub fn draw(state: &State, own: Name, seed: u64) -> ContainerSpec {
             Arc::default()
         },
         ssh_keys: rarely(chance, |_| ["ssh-ed25519 AAAA".into()].into()),
-        moves: rarely(chance, |chance| *chance.pick(&[Moves::LiveOnly, Moves::Never])),
+        moves: rarely(chance, |chance| *chance.pick(&[Moves::LiveOnly, Moves::Never, Moves::Restart])),
         pause_max: rarely(chance, |_| Span::seconds(5)),
         group: rarely(chance, |chance| {
             Some(Arc::new(GroupMember { group: name("drawn"), after: Default::default(), optional: chance.one_in(2) }))

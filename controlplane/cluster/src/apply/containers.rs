@@ -65,6 +65,8 @@ impl Step<'_> {
             node_history: None,
             oom_kills: None,
             deleted_by: None,
+            last_migration: None,
+            checks_hold: None,
         });
         self.events.push(Event::ContainerCreated { container: id, name: spec.name.clone() });
         Ok(Done::Container(id))

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::{Done, Outcome, Rejected, Step, valid};
-use crate::event::Event;
+use crate::event::{Event, RepairNews};
 use crate::model::ids::{Incarnation, NodeId};
 use crate::model::member::addresses;
 use crate::model::node::Node;
@@ -25,6 +25,8 @@ impl Step<'_> {
         self.note_networks(&node, &before, report);
         self.note_paths(&node, &before, report);
         self.note_repairs(&node, &before, report);
+        self.note_stalls(&node, &before, report);
+        self.note_lost_states(id, &before, report);
         self.mark_storages(&node, report);
         let kept = KeptReport { incarnation, since: self.index, report: Arc::clone(report) };
         self.state.put_node_report(id, kept);
@@ -38,6 +40,20 @@ impl Step<'_> {
             if let Some(container) = self.state.container(*id).filter(|_| !is_known) {
                 let (name, what) = (container.spec.name.clone(), Arc::clone(&start.repaired));
                 self.events.push(Event::FileSystemRepaired { container: *id, name, node: node.id, what });
+            }
+        }
+    }
+
+    fn note_stalls(&mut self, node: &Node, before: &NodeReport, now: &NodeReport) {
+        let changes = [
+            (now, before, RepairNews::VolumeStalled, format!("has stalled for {}", NodeReport::STALL)),
+            (before, now, RepairNews::VolumeBack, "no longer stalls".to_owned()),
+        ];
+        for (with, without, news, what) in changes {
+            for (id, _) in with.stalls.iter().filter(|(id, epoch)| without.stalls.get(id) != Some(epoch)) {
+                let Some(container) = self.state.container(*id) else { continue };
+                let text = format!("a volume of {} on {} {what}", container.spec.name, node.name);
+                self.tell_of_repair(news, Some(*id), &text);
             }
         }
     }

@@ -262,7 +262,7 @@ impl Step<'_> {
             live.stage = LiveStage::Idle;
             live.failed_migration = live.failed_migration.take().filter(|_| way_back.is_none());
         });
-        self.put(container);
+        self.put(if way_back.is_some() { self.with_success(container) } else { container });
     }
 
     /// Tells users that a live migration, if one was under way, ends in a start without the memory.

@@ -23,8 +23,10 @@ mod deleted;
 mod repairs;
 mod handover;
 mod live;
+mod last_migration;
 mod reports;
 mod failures;
+mod checks_hold;
 mod readiness;
 mod node_history;
 mod jobs;
@@ -367,6 +369,7 @@ impl<'a> Step<'a> {
         let (before, tells) = (self.state.hash(), self.state.has_level(REVISIONS));
         let outcome = self.dispatch(command);
         checked!(outcome.is_ok() || self.events.is_empty(), "a refusal left events: {outcome:?}");
+        self.note_lost_memories();
         self.note_drained();
         let is_changed = self.state.hash() != before;
         if is_changed && self.actor.is_some() && self.events.is_empty() {
@@ -481,12 +484,12 @@ impl<'a> Step<'a> {
             Backup(command) => self.change_backups(command),
             Mirror { volume, storage, command } => self.change_mirror(*volume, storage, command),
 
-            ResetBudget { container } => self.reset_budget(*container),
+            ResetBudget { container } => self.clear_failures(*container),
             TryAgain { container } => self.try_again(*container),
             RetryStart { container } => self.retry_start(*container),
             Excuse { container, node } => self.excuse(*container, *node),
             Hold { container, reason } => self.hold_on_request(*container, reason),
-            Unhold { container } => self.unhold(*container),
+            Unhold { container } => self.end_holds(*container),
             FailOver { container, target } => self.fail_over(*container, *target),
             SetHealth { container, change } => self.set_health(*container, change),
             SetResources { container, resources } => self.set_resources(*container, *resources),
@@ -517,6 +520,7 @@ impl<'a> Step<'a> {
     /// Writes a container and notes which nodes it may have left.
     fn put(&mut self, mut container: Container) {
         live::settle_stage(&mut container);
+        last_migration::forget_outdated_success(&mut container);
         let epoch = |it: &Container| it.assignment().map(|held| held.epoch);
         let leaves = |old: &&Arc<Container>| !old.spec_in_force().disks.is_empty() && epoch(old) != epoch(&container);
         if let Some(old) = self.state.container(container.id).filter(leaves).cloned() {

@@ -49,6 +49,6 @@ impl Step<'_> {
 
 /// Whether the same epoch gets other probes. A container on hold has none.
 pub(super) fn has_new_probes(old: &Container, new: &Container) -> bool {
-    let is_released = old.failure_history().hold.is_some() && new.failure_history().hold.is_none();
+    let is_released = old.is_on_hold() && !new.is_on_hold();
     old.epoch == new.epoch && (is_released || old.spec.health.probes != new.spec.health.probes)
 }

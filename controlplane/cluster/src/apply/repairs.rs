@@ -31,6 +31,8 @@ impl Step<'_> {
                 }
                 Ok(Done::Nothing)
             }
+            RepairCommand::HoldChecks { container, span, reason } => self.hold_checks(*container, *span, reason),
+            RepairCommand::ResumeChecks { container } => self.expire_checks_hold(*container),
             RepairCommand::NoteCall { container, text } => {
                 self.tell_of_repair(RepairNews::Requested, *container, &valid::fault(text));
                 Ok(Done::Nothing)

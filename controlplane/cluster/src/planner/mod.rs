@@ -130,6 +130,7 @@ pub fn plan(state: &State, observed: &Observed, now: WallTime) -> Plan {
         return Plan { based_on: state.revision(), commands: draft.commands };
     }
     drain::expire(&mut draft);
+    resume_checks(&mut draft);
     handover::carry_on(&mut draft);
     losses::excuse_failures(&mut draft);
     groups::keep_room_for_all(&mut draft);
@@ -146,6 +147,13 @@ pub fn plan(state: &State, observed: &Observed, now: WallTime) -> Plan {
     groups::stop_members(&mut draft);
     mirrors::keep_whole(&mut draft);
     Plan { based_on: state.revision(), commands: draft.commands }
+}
+
+/// Ends the suspensions of probes that have run out. `apply` refuses the others.
+fn resume_checks(draft: &mut Draft) {
+    for container in draft.scratch.derived.checks_held.clone() {
+        draft.propose(Command::Repair(crate::RepairCommand::ResumeChecks { container }), None);
+    }
 }
 
 /// A plan in the making, with a copy of the state that already shows its effects.

@@ -1,9 +1,10 @@
-//! Judges the cluster as a whole: voters, versions, templates, and room for the loss of a node.
+//! Judges the cluster as a whole: voters, versions, platforms, templates, and room for the loss of a node.
 
 use std::collections::BTreeMap;
 
 use super::{Check, Verdict};
 use crate::model::inventory::TemplateSight;
+use crate::model::machine::Machine;
 use crate::model::member::Membership;
 use crate::planner::Capacity;
 use crate::state::State;
@@ -36,7 +37,11 @@ pub fn voters(membership: &Membership) -> Check {
 
 /// Judges whether all programs have one version. `found` has the version of each member and node by name.
 pub fn versions<'a>(found: impl IntoIterator<Item = (&'a str, &'a str)>) -> Check {
-    let check = Check::new("versions", "cluster", "one");
+    same_everywhere("versions", found, "upgrade the older ones; until then some features are refused")
+}
+
+fn same_everywhere<'a>(id: &'static str, found: impl IntoIterator<Item = (&'a str, &'a str)>, remedy: &str) -> Check {
+    let check = Check::new(id, "cluster", "one");
     let mut by_version: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (name, version) in found {
         by_version.entry(version).or_default().push(name);
@@ -45,7 +50,33 @@ pub fn versions<'a>(found: impl IntoIterator<Item = (&'a str, &'a str)>) -> Chec
         return check.good(by_version.keys().copied().collect::<String>());
     }
     let said: Vec<String> = by_version.iter().map(|(version, names)| format!("{version}: {}", named(names))).collect();
-    check.bad(Verdict::Warn, said.join("; "), "upgrade the older ones; until then some features are refused")
+    check.bad(Verdict::Warn, said.join("; "), remedy)
+}
+
+/// Judges whether the nodes that are up have the same OS, kernel, runtime and CRIU. An agent that does not say is left out.
+pub fn platforms(state: &State) -> Vec<Check> {
+    const OLDER: &str = "use one series on all nodes; until then a move to an older one restarts the container";
+    let kernel = |machine: &Machine| machine.kernel_series().map(|series| series.to_string());
+    let criu = |machine: &Machine| {
+        let none = || (!machine.checkpoint_fault.is_empty()).then(|| "none".to_owned());
+        machine.criu_series().map(|series| series.to_string()).or_else(none)
+    };
+    let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    let unlike = "use one version on all nodes; until then try each container with `container failover --drill`";
+    let compare = |id, remedy, version_of: &dyn Fn(&Machine) -> Option<String>| {
+        let up = state.nodes().filter(|node| node.up().is_some());
+        let found = up.filter_map(|node| Some((&node.name, version_of(&state.node_report(node.id)?.report.machine)?)));
+        let found: Vec<_> = found.collect();
+        let found = found.iter().map(|(name, version)| (name.as_str(), version.as_str()));
+        Some(same_everywhere(id, found, remedy)).filter(|check| !check.measured.is_empty())
+    };
+    let checks = [
+        compare("same-os", unlike, &|machine| text(&machine.os)),
+        compare("same-kernel", OLDER, &kernel),
+        compare("same-runtime", unlike, &|machine| text(&machine.runtime)),
+        compare("same-criu", OLDER, &criu),
+    ];
+    checks.into_iter().flatten().collect()
 }
 
 /// Judges each template: every node that may get containers should have it.

@@ -10,7 +10,7 @@ mod storages;
 mod cluster_wide;
 
 pub use clocks::{ClockSample, clock_of_new_member, clocks, local_clock};
-pub use cluster_wide::{spare_room, templates, versions, voters};
+pub use cluster_wide::{platforms, spare_room, templates, versions, voters};
 pub use disks::disks;
 pub use machine::{
     Link, absent_node, address_conflict, connection, kernel, lxcfs, node_class, port, round_trip, runtimes, storage,

@@ -6,6 +6,7 @@ use anyhow::Result;
 use clap::Args;
 use proto::v1;
 
+use crate::commands::container::moves::warn_of_losses;
 use crate::commands::plan::Planning;
 use crate::session::{Awaited, Session, Wait, WaitStatus};
 
@@ -51,7 +52,9 @@ pub async fn run(session: &Session, Rebalance { live_only, abort, planning, wait
             moves => WaitStatus::NotYet(format!("move {moves}, of {} to {}", now.container, now.to)),
         })
     });
-    let ended = ended.await?;
+    let ended = ended.await;
+    warn_of_losses(session, change.revision).await;
+    let ended = ended?;
     session.print("GetRebalanceReply", &ended, || format!("rebalancing has ended: {}", ended.outcome));
     Ok(())
 }

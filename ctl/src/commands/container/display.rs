@@ -58,7 +58,11 @@ pub(super) fn listed(containers: &[v1::Container], wide: bool) -> String {
             ]);
         }
         let hold = container.upkeep.as_ref().filter(|it| !it.hold.is_empty() && !container.text.contains("on hold"));
-        let what = [container.text.clone(), hold.map_or(String::new(), |it| format!("on hold: {}", it.hold))];
+        let what = [
+            container.text.clone(),
+            hold.map_or(String::new(), |it| format!("on hold: {}", it.hold)),
+            super::hold::of_checks(container),
+        ];
         row.push(dash(&what.into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join("; ")));
         row
     });
@@ -155,6 +159,7 @@ pub(super) fn shown(container: &v1::Container, volume: Option<v1::VolumeUsage>) 
         ("planned moves", super::moves::outlook(container)),
         ("probes", spec.health.as_ref().map_or(String::new(), health::describe)),
         ("on hold", container.upkeep.as_ref().map_or(String::new(), |it| it.hold.clone())),
+        ("checks on hold", super::hold::of_checks(container)),
         ("failed recently on", container.upkeep.as_ref().map_or(String::new(), |it| it.failed_on.join(", "))),
         ("stop grace", time(spec.stop_grace_ms.unwrap_or_default())),
         ("stop signal", spec.stop_signal().to_owned()),

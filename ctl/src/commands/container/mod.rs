@@ -9,7 +9,8 @@ mod set;
 mod attachments;
 pub(super) mod wait;
 mod drill;
-mod moves;
+mod hold;
+pub(super) mod moves;
 mod exec;
 mod display;
 mod usage;
@@ -142,20 +143,14 @@ pub enum Container {
         #[arg(long, conflicts_with = "probes")]
         no_probes: bool,
     },
-    /// Suspends automatic restarts and failover of a container until `container unhold`; it keeps running
-    Hold {
-        /// Name of the container, or @ID
-        container: String,
-        /// Reason, shown with the container
-        #[arg(long)]
-        reason: String,
-    },
+    /// Suspends the restarts and failovers of a container, or only its health checks; it keeps running
+    Hold(hold::Hold),
     /// Ends a hold and resets the budgets of restarts and failovers
     Unhold {
         /// Name of the container, or @ID
         container: String,
     },
-    /// Resets the budgets of restarts and failovers; starts the container if it was held because they were spent
+    /// Resets the budgets of restarts and failovers, starts a container that has spent them, and clears a migration loss
     ResetBudget {
         /// Name of the container, or @ID
         container: String,
@@ -350,11 +345,7 @@ pub async fn run(session: &Session, command: Container) -> Result<()> {
                 )
                 .await
         }
-        Container::Hold { container, reason } => {
-            let request = v1::HoldContainerRequest { request_id: String::new(), container: container.clone(), reason };
-            let done = format!("{container} is on hold; `quoratectl container unhold {container}` ends the hold");
-            session.change(request, &format!("hold {container}"), &done).await
-        }
+        Container::Hold(asked) => hold::run(session, asked).await,
         Container::Unhold { container } => {
             let request = v1::UnholdContainerRequest { request_id: String::new(), container: container.clone() };
             session.change(request, &format!("unhold {container}"), &format!("{container} is no longer on hold")).await

@@ -9,6 +9,9 @@ use super::{Target, awaited, get, moved, ordered};
 use crate::output::time;
 use crate::session::{Session, WaitStatus};
 
+/// The kinds of events that tell of a live migration that has done harm.
+const LOSSES: [&str; 2] = ["memory-lost", "network-state-lost"];
+
 pub(super) async fn run(session: &Session, target: Target, to: String, method: v1::MoveMethod) -> Result<()> {
     let Target { container, wait, planning } = target;
     let before = Before::read(session, &container, wait.or(true)).await?;
@@ -25,13 +28,18 @@ pub(super) async fn run(session: &Session, target: Target, to: String, method: v
         return ordered(session, &change, &format!("{container} is being moved"));
     }
     let before = before.of(&change);
-    let moved = moved(session, &container, &before, change.revision).await?;
+    let moved = moved(session, &container, &before, change.revision).await;
     let events = events_since(session, &container, change.revision).await;
     let last = |kind: &str| events.iter().rfind(|event| event.kind == kind);
-    if let Some(lost) = last("memory-lost").filter(|_| method == v1::MoveMethod::Live) {
-        bail!("{}; {}", runs(&container, &moved, session.is_wide()), lost.text);
-    }
-    let how = match (last("memory-resumed"), last("memory-lost").or(last("moves-by-restart"))) {
+    let loss = events.iter().rfind(|event| LOSSES.contains(&&*event.kind));
+    let moved = match (moved, loss) {
+        (Err(error), Some(loss)) => return Err(error.context(loss.text.clone())),
+        (Ok(moved), Some(loss)) if method == v1::MoveMethod::Live => {
+            bail!("{}; {}", runs(&container, &moved, session.is_wide()), loss.text)
+        }
+        (moved, _) => moved?,
+    };
+    let how = match (last("memory-resumed").filter(|_| loss.is_none()), loss.or(last("moves-by-restart"))) {
         _ if node_of(&before).is_none() || events.is_empty() => String::new(),
         (Some(_), _) => "\nmigrated live, with its memory and connections".to_owned(),
         (None, Some(why)) => format!("\n{}", why.text),
@@ -64,6 +72,18 @@ async fn rehearsed(session: &Session, container: &str, from: u64) -> Result<()> 
     Ok(())
 }
 
+/// Warns of what live migrations have lost from that revision on, for commands that move many containers.
+pub async fn warn_of_losses(session: &Session, from_revision: u64) {
+    // One request for each, because an older member refuses a kind that it does not know.
+    for kind in LOSSES {
+        let filter = Some(v1::EventFilter { kinds: vec![kind.to_owned()], ..v1::EventFilter::default() });
+        let request = v1::ListEventsRequest { from_revision, filter, ..Default::default() };
+        for event in session.client.ask_all(request).await.map(|reply| reply.events).unwrap_or_default() {
+            eprintln!("warning: {}", event.text);
+        }
+    }
+}
+
 /// Returns the events of a container from that revision on; none if they cannot be read, for the move is done anyway.
 async fn events_since(session: &Session, container: &str, from_revision: u64) -> Vec<v1::Event> {
     let filter = Some(v1::EventFilter { container: container.to_owned(), ..v1::EventFilter::default() });
@@ -75,6 +95,7 @@ async fn events_since(session: &Session, container: &str, from_revision: u64) ->
 pub(super) fn outlook(container: &v1::Container) -> String {
     let allowed = match container.spec.as_ref().map(v1::ContainerSpec::moves) {
         Some(v1::Moves::LiveOnly) => Some("live only".to_owned()),
+        Some(v1::Moves::Restart) => Some("by restart only".to_owned()),
         Some(v1::Moves::Never) => Some("only by `container move`".to_owned()),
         _ => None,
     };

@@ -9,6 +9,7 @@ use proto::{Problem, v1};
 use super::{about, get, health, intent};
 use crate::args;
 use crate::client::Failure;
+use crate::commands::container::moves::warn_of_losses;
 use crate::commands::plan::Planning;
 use crate::output::{count, time, utc, word};
 use crate::session::{Awaited, Session, Wait, WaitStatus};
@@ -91,7 +92,9 @@ pub async fn drain(session: &Session, asked: Drain) -> Result<()> {
         }
         Ok(if now.containers == 0 { WaitStatus::Reached(now) } else { WaitStatus::NotYet(left(&now)) })
     });
-    let empty = empty.await?;
+    let empty = empty.await;
+    warn_of_losses(session, change.revision).await;
+    let empty = empty?;
     session.print("Node", &empty, || {
         format!("{node} is empty\nnext: `quoratectl node maintain {node}`, then it may be switched off")
     });

@@ -25,6 +25,7 @@ pub(super) fn machine(node: &v1::Node) -> Vec<String> {
     let lines = [
         format!("{kind}: {has}, {disk} disk, including what is reserved for the host"),
         format!("Linux {}, cgroups {cgroups}, clock source {}", found.kernel, found.clock_source),
+        [&*found.os, &*found.runtime].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(", "),
         found.fencing_caution.clone(),
         checkpoints,
     ];

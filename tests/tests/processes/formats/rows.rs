@@ -190,6 +190,7 @@ pub const ROWS: &[Row] = &[
     row("container failover r", Message("Container")),
     row("container set-health r --probe exec:/none --probe-every 1h", CHANGE),
     row("container set r --cpu 20m", CHANGE),
+    row("container hold r --checks-only --for 1h30m", CHANGE),
     row("container hold r --reason repair", CHANGE),
     row("container unhold r", CHANGE),
     row("container reset-budget r", CHANGE),

@@ -120,7 +120,7 @@ fn each_obstacle_is_named_beforehand() {
     let finds = |epoch, memory_bytes, obstacle: &str| LiveReport {
         findings: [(
             web,
-            LiveFinding { epoch: Epoch(epoch), memory_bytes, obstacle: obstacle.into(), skips_pre_copy: false },
+            LiveFinding { epoch: Epoch(epoch), memory_bytes, obstacle: obstacle.into(), ..LiveFinding::default() },
         )]
         .into(),
         ..able("avx sse2")
@@ -321,9 +321,127 @@ fn a_stop_ends_a_live_handoff_and_voids_the_memory() {
 fn expected_pause_counts_on_a_pre_copy_only_where_the_node_makes_one() {
     let (mut story, web) = running(Moves::Any);
     let [with, without] = [false, true].map(|skips_pre_copy| {
-        let finding = LiveFinding { epoch: Epoch(1), memory_bytes: 1 << 30, obstacle: "".into(), skips_pre_copy };
+        let finding = LiveFinding { epoch: Epoch(1), memory_bytes: 1 << 30, skips_pre_copy, ..LiveFinding::default() };
         reports(&mut story, N1, LiveReport { findings: [(web, finding)].into(), pre_copies: true, ..able("avx sse2") });
         crate::moves::method_on_request(&story.state, story.container(web), None).to_string()
     });
     assert_eq!([with, without], ["live, with a pause of about 1.8 s", "live, with a pause of about 4.5 s"]);
+}
+
+fn migrate(story: &mut TestCluster, web: ContainerId, target: NodeId) {
+    story.done(Command::MoveBy { container: web, target: Some(target), method: MoveMethod::Live });
+    let attempt = hand_off(story, web);
+    story.close(web, End::HandedOver { attempt });
+    story.observe(web, Observed::Running);
+}
+
+#[test]
+fn lost_memory_is_remembered_until_an_operator_clears_it() {
+    let losses: [fn(&mut TestCluster, ContainerId); 3] = [
+        |story, web| (0..2).for_each(|_| story.close(web, End::NotResumed { reason: "no file".into() })),
+        |story, web| story.close(web, End::StartFailed { reason: "late".into() }),
+        |story, _| story.lose(N2),
+    ];
+    for lose in losses {
+        let (mut story, web) = running(Moves::Any);
+        let attempt = frozen(&mut story, web);
+        story.close(web, End::HandedOver { attempt });
+        lose(&mut story, web);
+        story.plan();
+        story.observe(web, Observed::Running);
+        story.pass(Span::seconds(30 * 24 * 3_600));
+        let (source, target) = if story.on(web) == Some(N3) { (N3, N1) } else { (N1, N3) };
+        assert!(reason(&story, web, target).starts_with("a live migration has lost its memory"));
+        migrate(&mut story, web, target);
+        assert!(moves::loss_text(story.container(web)).is_some(), "one success does not clear it");
+        story.done(Command::ResetBudget { container: web });
+        assert_eq!((story.container(web).last_migration.clone(), reason(&story, web, source)), (None, "live".into()));
+    }
+}
+
+#[test]
+fn success_is_remembered_through_a_restart_but_not_through_a_failure() {
+    let (mut story, web) = running(Moves::Any);
+    migrate(&mut story, web, N3);
+    migrate(&mut story, web, N1);
+    story.done(Command::RestartContainer { container: web });
+    story.close(web, End::Stopped);
+    story.plan();
+    story.observe(web, Observed::Running);
+    assert!(story.container(web).has_migrated_well());
+    let attempt = frozen(&mut story, web);
+    story.close(web, End::HandedOver { attempt });
+    story.close(web, End::NotResumed { reason: "no file".into() });
+    story.observe(web, Observed::Running);
+    assert_eq!((story.on(web), story.container(web).last_migration.clone()), (Some(N1), None));
+}
+
+#[test]
+fn lost_network_state_restarts_in_order_unless_the_owner_forbids_that() {
+    for (moves, is_held, restarts) in
+        [(Moves::Any, false, true), (Moves::LiveOnly, false, false), (Moves::Any, true, false)]
+    {
+        let (mut story, web) = running(moves);
+        migrate(&mut story, web, N2);
+        if is_held {
+            story.done(Command::Hold { container: web, reason: "repair".into() });
+        }
+        let finds = |epoch, memory_bytes| {
+            let finding = LiveFinding { epoch, memory_bytes, lost: "a route".into(), ..LiveFinding::default() };
+            LiveReport { findings: [(web, finding)].into(), ..able("avx sse2") }
+        };
+        reports(&mut story, N1, finds(Epoch(2), 0));
+        reports(&mut story, N2, finds(Epoch(1), 0));
+        assert!(story.container(web).has_migrated_well(), "those are about another node or epoch");
+        reports(&mut story, N2, finds(Epoch(2), 0));
+        assert_eq!(story.order(web) == Order::Stop { then: AfterStop::Restart }, restarts);
+        let text = moves::loss_text(story.container(web)).expect("a loss");
+        assert_eq!(text.contains("container restart web"), !restarts, "{text}");
+        story.done(Command::ResetBudget { container: web });
+        reports(&mut story, N2, finds(Epoch(2), GIB));
+        assert_eq!(story.container(web).migration_loss(), None, "the same finding raises no second alarm");
+    }
+}
+
+#[test]
+fn container_that_moves_by_restart_migrates_only_on_request() {
+    let (mut story, web) = running(Moves::Restart);
+    assert_eq!(reason(&story, web, N2), "it is defined to move by restart");
+    let wanted = WantedSpec::of(&story.state, story.container(web), Claim::Owner).expect("a spec");
+    assert!(level::Level::level(&wanted.spec) < level::SAFE_ACTIONS, "an older agent reads it");
+    migrate(&mut story, web, N2);
+    story.done(Command::SetNodeIntent { node: N2, intent: IntentOrder::Drain });
+    story.plan();
+    assert!(matches!(story.order(web), Order::Prepare { .. }) && stage(&story, web) == LiveStage::Idle);
+}
+
+#[test]
+fn target_with_an_older_kernel_or_criu_gets_a_restart() {
+    let (mut story, web) = running(Moves::Any);
+    let has = |story: &mut TestCluster, node, kernel: &str, criu: &str| {
+        let machine = Arc::new(Machine { kernel: kernel.into(), checkpoint: criu.into(), ..Machine::default() });
+        let report = Arc::new(NodeReport { machine, live: Arc::new(able("")), ..NodeReport::default() });
+        story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
+    };
+    has(&mut story, N1, "6.12.117+deb13-amd64 x86_64", "criu 4.2.1");
+    has(&mut story, N3, "6.9.1 x86_64", "criu 4.2.1");
+    for (kernel, criu, expected) in [
+        ("6.12.9-amd64 x86_64", "criu 4.2", "live"),
+        ("7.3.8 x86_64", "criu 4.10", "live"),
+        ("6.9.0 x86_64", "criu 4.2.1", "node-2 has Linux 6.9, which may not restore what Linux 6.12 has saved"),
+        ("7.3.8 x86_64", "criu 4.1.1", "node-2 has criu 4.1, which may not restore what criu 4.2 has saved"),
+    ] {
+        has(&mut story, N2, kernel, criu);
+        assert_eq!(reason(&story, web, N2), expected);
+        assert_eq!(moves::outlook(&story.state, story.container(web)).is_live(), expected == "live");
+    }
+    let checks = validation::platforms(&story.state);
+    let found: Vec<_> = checks.iter().map(|check| (check.id, check.verdict, &*check.measured)).collect();
+    let warn = validation::Verdict::Warn;
+    let kernels = "6.12: node-1; 6.9: node-3; 7.3: node-2";
+    assert_eq!(found, [("same-kernel", warn, kernels), ("same-criu", warn, "4.1: node-2; 4.2: node-1, node-3")]);
+
+    let finding = LiveFinding { epoch: Epoch(1), needs_new_target: true, ..LiveFinding::default() };
+    reports(&mut story, N1, LiveReport { findings: [(web, finding)].into(), ..able("") });
+    assert_eq!(reason(&story, web, N2), "node-2 has an agent that is too old to restore its network state");
 }

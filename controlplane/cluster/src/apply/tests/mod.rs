@@ -5,6 +5,7 @@ mod containers;
 mod failures;
 mod access;
 mod changes;
+mod checks_hold;
 mod handover;
 mod requests;
 mod returns;

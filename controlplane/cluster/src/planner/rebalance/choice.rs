@@ -6,9 +6,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::model::container::Container;
 use crate::model::decision::{Decision, Trigger};
 use crate::model::failback::Failback;
 use crate::model::ids::{Name, NodeId, Revision};
+use crate::model::live::Moves;
 use crate::model::node::{Intent, Node, Role};
 use crate::model::rebalancing::Pass;
 use crate::names::Names as _;
@@ -253,6 +255,9 @@ impl<'a> Search<'a> {
             _ if self.rules.begun.is_none() && mover.is_where_requested(self.state) => {
                 return Err("an operator has moved it".to_owned());
             }
+            _ if self.rules.begun.is_none() && !mover.members.iter().all(|member| may_move_unasked(member)) => {
+                return Err("it is not known to survive a live migration".to_owned());
+            }
             _ if group.is_some_and(|group| group.spec.failback != Failback::Prevent) => {
                 return Err("its group returns to its home by itself".to_owned());
             }
@@ -297,6 +302,12 @@ impl<'a> Search<'a> {
     fn is_live(&self, mover: &Mover) -> bool {
         mover.group.is_none() && crate::moves::method(self.state, mover.first(), None).is_live()
     }
+}
+
+/// Whether the cluster may migrate `container` for the sake of balance alone. A first live migration can fail, and each
+/// ends the `exec` sessions of an operator who holds it.
+fn may_move_unasked(container: &Container) -> bool {
+    (container.has_migrated_well() || container.spec.moves == Moves::LiveOnly) && !container.is_on_hold()
 }
 
 /// Returns the larger of the parts of its CPU and of its memory that `node` has in use, in thousandths.

@@ -139,6 +139,7 @@ fn cluster_rebalances_itself_live_within_its_budget_and_comes_to_rest() {
                 let spec = if below(3) == 0 { apart(&format!("c{number}")) } else { spec(&format!("c{number}")) };
                 ContainerSpec {
                     resources: Resources { cpu_millis: 100, memory_bytes: (1 + below(8)) * GIB / 10 },
+                    moves: Moves::LiveOnly,
                     ..spec
                 }
             })
@@ -149,8 +150,6 @@ fn cluster_rebalances_itself_live_within_its_budget_and_comes_to_rest() {
         let set = |story: &mut TestCluster, change| story.done(Command::UpdateSettings { settings: Box::new(change) });
         assert_eq!(settle(&mut story, &calm), [], "it is off");
         set(&mut story, SettingsChange { rebalance_moves: Some(6), ..Default::default() });
-        assert_eq!(settle(&mut story, &calm), [], "nothing can move live");
-        set(&mut story, SettingsChange { prefer_live: Some(true), ..Default::default() });
         assert_eq!(settle(&mut story, &planner::Observed { is_calm: false, ..calm.clone() }), []);
         let mut in_ten_minutes = || {
             story.pass(Span::seconds(601));
@@ -162,6 +161,27 @@ fn cluster_rebalances_itself_live_within_its_budget_and_comes_to_rest() {
         moved += moves.iter().sum::<usize>();
     }
     assert!(moved > 80, "{moved}");
+}
+
+#[test]
+fn cluster_rebalances_only_what_has_survived_a_live_migration() {
+    let calm = planner::Observed { is_calm: true, ..Default::default() };
+    let (mut story, ids) = crowded(NODES[0], ["a", "b"].map(apart));
+    let set = |story: &mut TestCluster, change| story.done(Command::UpdateSettings { settings: Box::new(change) });
+    let has_ended = |story: &mut TestCluster, end: crate::LastMigration| {
+        story
+            .state
+            .put_container(crate::Container { last_migration: Some(end.into()), ..story.container(ids[1]).clone() });
+    };
+    set(&mut story, SettingsChange { rebalance_moves: Some(6), prefer_live: Some(true), ..Default::default() });
+    assert_eq!(settle(&mut story, &calm), [], "neither has migrated yet");
+    has_ended(&mut story, crate::LastMigration::LostMemory { reason: "no file".into() });
+    assert_eq!(settle(&mut story, &calm), []);
+    has_ended(&mut story, crate::LastMigration::Succeeded);
+    set(&mut story, SettingsChange { prefer_live: Some(false), ..Default::default() });
+    assert_eq!(settle(&mut story, &calm), [], "nothing can move live");
+    set(&mut story, SettingsChange { prefer_live: Some(true), ..Default::default() });
+    assert_eq!(settle(&mut story, &calm), [("b".to_owned(), NODES[1])]);
 }
 
 /// Plays the leader and the nodes of an update until it takes no more steps. Returns what the nodes were asked.
