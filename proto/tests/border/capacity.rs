@@ -16,7 +16,9 @@ fn groups_that_are_kept_apart_come_back_and_ask_for_their_level() {
     for (_, entry) in samples::entries() {
         let apart = AntiAffinity { group: group.clone(), strictly: true };
         let command = match entry.command {
-            Command::CreateContainer { spec, annotations, desired } if !spec.is_protected => {
+            Command::CreateContainer { spec, annotations, desired }
+                if !spec.is_protected && spec.moves != cluster::Moves::Restart =>
+            {
                 let spec = cluster::ContainerSpec { apart: [apart].into(), ..(*spec).clone() };
                 Command::CreateContainer { spec: spec.into(), annotations, desired }
             }

@@ -10,6 +10,11 @@ use crate::model::container::{AfterStop, Container, Order, Placement};
 use crate::model::ids::{ContainerId, NodeId};
 use crate::model::live::{LastMigration, LiveFinding, Moves};
 use crate::model::report::NodeReport;
+use crate::model::time::Span;
+
+/// Time after a migration in which a restart is still part of it. A loss that is reported later, as after an upgrade of
+/// the members, only raises the alarm: nobody expects a restart then, and it could hit all replicas at once.
+const RESTARTS_WITHIN: Span = Span::seconds(2 * 60);
 
 impl Step<'_> {
     /// Returns `container` after it has arrived on its target with its memory.
@@ -48,7 +53,9 @@ impl Step<'_> {
     fn state_lost(&mut self, node: NodeId, id: ContainerId, finding: &LiveFinding) {
         let Ok(mut container) = self.container(id) else { return };
         let loss = Arc::new(LastMigration::LostState { epoch: finding.epoch, what: Arc::clone(&finding.lost) });
-        let may_restart = container.spec.moves != Moves::LiveOnly && !container.is_on_hold();
+        let status = self.state.status(id).filter(|status| status.epoch == finding.epoch);
+        let is_recent = status.is_none_or(|status| status.started.is_within(RESTARTS_WITHIN, self.state.clock()));
+        let may_restart = is_recent && container.spec.moves != Moves::LiveOnly && !container.is_on_hold();
         let Placement::Assigned(held) = &mut container.placement else { return };
         if (held.node, held.epoch) != (node, finding.epoch) || container.last_migration.as_ref() == Some(&loss) {
             return;

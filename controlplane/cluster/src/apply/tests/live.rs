@@ -404,6 +404,16 @@ fn lost_network_state_restarts_in_order_unless_the_owner_forbids_that() {
 }
 
 #[test]
+fn loss_that_is_reported_long_after_its_migration_restarts_nothing() {
+    let (mut story, web) = running(Moves::Any);
+    migrate(&mut story, web, N2);
+    story.pass(Span::seconds(3_600));
+    let finding = LiveFinding { epoch: Epoch(2), lost: "a route".into(), ..LiveFinding::default() };
+    reports(&mut story, N2, LiveReport { findings: [(web, finding)].into(), ..able("avx sse2") });
+    assert!(story.order(web) == Order::Run && story.container(web).migration_loss().is_some());
+}
+
+#[test]
 fn container_that_moves_by_restart_migrates_only_on_request() {
     let (mut story, web) = running(Moves::Restart);
     assert_eq!(reason(&story, web, N2), "it is defined to move by restart");
