@@ -2,11 +2,13 @@
 //! only", which lets all its paths write. It removes the keys of earlier holders, so the array refuses their late writes.
 //! Source: the kernel's Documentation/block/pr.rst, and SCSI Primary Commands 4, section 5.13.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use rustix::fs::OFlags;
 use rustix::io::Errno;
@@ -33,6 +35,10 @@ const TRIES: usize = 4;
 /// Number of the oldest and of the newest earlier keys that are removed. More lie between only after a recovery, which
 /// skips numbers.
 const KEYS_MAX: u64 = 128;
+/// An answer that takes longer may be that to a repeat: the kernel sends a command again after a time-out or a reconnect.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
+/// Time for which an array is trusted to end the writes that it had accepted: twice Linux's time limit for a command.
+pub const WRITES_END_WITHIN: Duration = Duration::from_secs(60);
 
 /// One command, with its structure in words of 8 bytes. Pairs of 4 bytes have their first half in the lower bits, as on
 /// all processors that Quorate runs on.
@@ -131,10 +137,72 @@ pub fn can_reserve(path: &Path) -> Result<(), DeviceError> {
     }
 }
 
+/// What [`reserve`] has found out about the keys of earlier holders. Those that were not registered are left out.
+#[derive(Debug, Default)]
+pub(crate) struct EarlierKeys {
+    /// The key of the last holder that is known to have mounted the device.
+    first: u64,
+    removals: BTreeMap<u64, Removal>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Removal {
+    /// The device has confirmed that its writes are aborted, or it was this node's own.
+    Confirmed,
+    /// A command has failed. The key may be gone while the array still carries out a write under it.
+    Unconfirmed,
+}
+
+impl EarlierKeys {
+    /// Whether an earlier holder had not given its key back: it was lost, or had kept the key for this same reason.
+    pub fn were_there(&self) -> bool {
+        !self.removals.is_empty()
+    }
+
+    /// Whether a write of an earlier holder may still be inside the array. An absent key proves nothing if a mount in
+    /// between has kept its own key: that one may have failed just because its removal was not confirmed.
+    pub fn may_write_late(&self) -> bool {
+        self.removals.values().any(|removal| *removal == Removal::Unconfirmed)
+            || self.were_there() && !self.removals.contains_key(&self.first)
+    }
+
+    /// Removes the key `old`. `answers` sends the command on one further path each, and gives the time that this took.
+    fn remove(
+        &mut self,
+        old: u64,
+        answers: impl Iterator<Item = (io::Result<i32>, Duration)>,
+    ) -> Result<(), DeviceError> {
+        let mut failure = Err(io::Error::other("it has no path"));
+        for (answer, took) in answers {
+            if matches!(answer, Ok(GOOD)) {
+                self.removals.insert(old, Removal::Confirmed);
+                return Ok(());
+            }
+            // A key that is not registered is a conflict.
+            let is_absent = matches!(answer, Ok(CONFLICT));
+            if !is_absent || took > ANSWERS_WITHIN {
+                self.removals.entry(old).or_insert(Removal::Unconfirmed);
+            }
+            if is_absent {
+                return Ok(());
+            }
+            failure = answer;
+        }
+        Err(DeviceError::KeyKept { key: old, status: failure.step("remove the key of an earlier holder")? })
+    }
+}
+
 /// Reserves the device under `key`, and takes it from the holders of `earlier` keys. One path that works is enough.
-pub(crate) fn reserve(path: &Path, key: u64, earlier: Range<u64>) -> Result<(), DeviceError> {
+/// `found` is filled also if this errs.
+pub(crate) fn reserve(path: &Path, key: u64, earlier: Range<u64>, found: &mut EarlierKeys) -> Result<(), DeviceError> {
+    found.first = earlier.start;
+    let newest = earlier.end.saturating_sub(KEYS_MAX).max(earlier.start + KEYS_MAX)..earlier.end;
+    let earlier: Vec<u64> = earlier.take(KEYS_MAX as usize).chain(newest).collect();
     let (mut registered, mut failure) = (Vec::new(), DeviceError::NoPath);
     for path in usable_paths(path).step("find its paths")? {
+        // The registration replaces a key that this node has kept. A path that does not answer is asked only once.
+        let answers = earlier.iter().map_while(|old| Some((*old, has_key(&path, *old)?)));
+        found.removals.extend(answers.filter(|(_, is_own)| *is_own).map(|(old, _)| (old, Removal::Confirmed)));
         match register(&path, key) {
             Ok(()) => registered.push(path),
             Err(error) => failure = error,
@@ -143,15 +211,12 @@ pub(crate) fn reserve(path: &Path, key: u64, earlier: Range<u64>) -> Result<(), 
     if registered.is_empty() {
         return Err(failure);
     }
-    let newest = earlier.end.saturating_sub(KEYS_MAX).max(earlier.start + KEYS_MAX)..earlier.end;
-    for old in earlier.take(KEYS_MAX as usize).chain(newest) {
-        let answer =
-            send_on_any(&registered, PREEMPT_ABORT, [key, old, WRITE_EXCLUSIVE_REGISTRANTS_ONLY], &[GOOD, CONFLICT]);
-        let answer = answer.step("remove the key of an earlier holder")?;
-        // A key that is not registered is a conflict.
-        if !matches!(answer, GOOD | CONFLICT) {
-            return Err(DeviceError::KeyKept { key: old, status: answer });
-        }
+    for old in earlier {
+        let preempt = |path| {
+            let began = Instant::now();
+            (send(path, PREEMPT_ABORT, [key, old, WRITE_EXCLUSIVE_REGISTRANTS_ONLY]), began.elapsed())
+        };
+        found.remove(old, registered.iter().map(preempt))?;
     }
     // One path may have the reservation already, from an earlier mount on this node. The others get a conflict then.
     match send_on_any(&registered, RESERVE, [key, WRITE_EXCLUSIVE_REGISTRANTS_ONLY, 0], &[GOOD]).step("reserve it")? {
@@ -232,6 +297,42 @@ mod tests {
     fn the_remark_of_the_kernel_hides_no_conflict_and_makes_no_success() {
         assert_eq!([0x18, 0x118, 0x402, 0].map(status), [CONFLICT, CONFLICT, CHECK_CONDITION, GOOD]);
         assert_eq!([0x300, 0x1_0000, 0x1_0018].map(status), [0x300, 0x1_0000, 0x1_0018]);
+    }
+
+    /// Takes the answers of the paths to the removal of each key, with their milliseconds. Returns whether the new holder
+    /// keeps its key, and whether it waits.
+    fn take_over(keys: &[&[(i32, u64)]]) -> (bool, bool) {
+        let mut found = EarlierKeys::default();
+        for (old, answers) in (0..).zip(keys) {
+            let answers = answers.iter().map(|(status, took)| (Ok(*status), Duration::from_millis(*took)));
+            found.remove(old, answers).expect("a path answers");
+        }
+        (found.were_there(), found.may_write_late())
+    }
+
+    /// `DID_TRANSPORT_FAILFAST`, in the byte of the host.
+    const PATH_LOST: i32 = 0xf_0000;
+
+    #[test]
+    fn a_key_that_the_device_has_removed_or_never_had_costs_no_wait() {
+        assert_eq!(take_over(&[]), (false, false));
+        assert_eq!(take_over(&[&[(CONFLICT, 5)], &[(CONFLICT, 5)]]), (false, false));
+        assert_eq!(take_over(&[&[(GOOD, 9_000)], &[(CONFLICT, 5)]]), (true, false));
+        assert_eq!(take_over(&[&[(PATH_LOST, 10_000), (GOOD, 5)]]), (true, false));
+    }
+
+    #[test]
+    fn an_absent_key_proves_nothing_after_a_removal_that_has_failed() {
+        assert_eq!(take_over(&[&[(PATH_LOST, 10_000), (CONFLICT, 5)]]), (true, true), "on another path");
+        assert_eq!(take_over(&[&[(CONFLICT, 30_000)]]), (true, true), "in the kernel");
+        assert_eq!(take_over(&[&[(CONFLICT, 5)], &[(GOOD, 5)]]), (true, true), "in an earlier mount");
+    }
+
+    #[test]
+    fn a_mount_that_fails_to_remove_a_key_keeps_its_own() {
+        let mut found = EarlierKeys::default();
+        let failed = found.remove(7, [(Ok(PATH_LOST), Duration::ZERO)].into_iter());
+        assert!(matches!(failed, Err(DeviceError::KeyKept { key: 7, status: PATH_LOST })) && found.were_there());
     }
 
     #[test]

@@ -34,6 +34,9 @@ pub enum Holds {
         /// Number of writes that each disk of the node had before the mount, by its name.
         #[serde(default)]
         writes: BTreeMap<String, u64>,
+        /// The reservation outlasts the mount. It has shut out a node whose queued writes may arrive at any later time.
+        #[serde(default)]
+        keeps_key: bool,
     },
 }
 
@@ -64,8 +67,8 @@ impl Mounted {
         }
     }
 
-    /// Waits until the kernel is done, gives the reservation of a device back, and removes the note. Returns false if
-    /// the disk is still in use after `patience`.
+    /// Waits until the kernel is done, gives the reservation of a device back unless it is to be kept, and removes the
+    /// note. Returns false if the disk is still in use after `patience`.
     pub fn end(&self, note: &Path, patience: Duration) -> io::Result<bool> {
         let until = Instant::now() + patience;
         while !self.is_over()? {
@@ -76,7 +79,7 @@ impl Mounted {
         }
         // Removed first, so that the registrar adds no path any more.
         missing_is_fine(fs::remove_file(note.with_extension(WATCHED)))?;
-        if let Holds::Device { path, key: Some(key), .. } = &self.holds {
+        if let Holds::Device { path, key: Some(key), keeps_key: false, .. } = &self.holds {
             // If this fails, the next holder removes the key.
             let _ = device::unregister(path, *key);
         }

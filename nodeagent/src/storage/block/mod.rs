@@ -119,19 +119,27 @@ fn take_image<'a>(order: &Order<'_>, image: &'a Image) -> Result<Taken<'a>> {
 }
 
 fn take_device(order: &Order<'_>, path: &Path, keys: &Range<u64>, uuid: u128) -> Result<Taken<'static>> {
-    let note = |number, key, writes| {
-        let mounted = Mounted { number, holds: Holds::Device { path: path.to_owned(), key, writes } };
+    let note = |number, key, writes, keeps_key| {
+        let mounted = Mounted { number, holds: Holds::Device { path: path.to_owned(), key, writes, keeps_key } };
         order.hold.map_or(Ok(()), |note| mounted.write(note))
     };
     if order.access == Access::Read {
-        note(path.metadata()?.rdev(), None, BTreeMap::new())?;
+        note(path.metadata()?.rdev(), None, BTreeMap::new(), false)?;
     } else {
         let number = device::number_of(path)?;
         if !device::is_unused(path)? {
             return Err(DeviceError::UsedHere.into());
         }
-        note(number, Some(keys.end), paths::all_writes())?;
-        device::reserve(path, keys.end, keys.clone())?;
+        // This program may be killed right after it has removed a key.
+        let (writes, mut earlier) = (paths::all_writes(), device::EarlierKeys::default());
+        note(number, Some(keys.end), writes.clone(), true)?;
+        let reserved = device::reserve(path, keys.end, keys.clone(), &mut earlier);
+        note(number, Some(keys.end), writes, earlier.were_there())?;
+        reserved?;
+        if earlier.may_write_late() {
+            order.progress.waits_for("the writes of its last holder to end, because the device has not confirmed that");
+            std::thread::sleep(device::WRITES_END_WITHIN);
+        }
     }
     // An earlier holder may have made the file system and written to it before the cluster heard of that.
     if order.access == Access::Create && Superblock::find(&fence::read(path)?)?.is_none_or(|found| found.uuid != uuid) {

@@ -54,7 +54,7 @@ impl Registrar {
 fn held(note: &Path) -> Option<(PathBuf, u64, BTreeMap<String, u64>)> {
     note.with_extension(WATCHED).exists().then_some(())?;
     match Mounted::read(note).ok()??.holds {
-        Holds::Device { path, key, writes } => Some((path, key?, writes)),
+        Holds::Device { path, key, writes, .. } => Some((path, key?, writes)),
         Holds::Loop { .. } => None,
     }
 }
