@@ -66,14 +66,22 @@ pub struct Requests {
 impl Requests {
     /// Whether a request has hung for the time `span` since `before`. On Ceph others may complete meanwhile, but their
     /// times then do not add up to that in which the device was busy.
-    pub fn has_stalled(&self, before: &Requests, span: Span) -> bool {
-        let (completed, span) = (self.completed.saturating_sub(before.completed), span.as_millis());
-        let (waited, busy) =
-            (self.waited_ms.saturating_sub(before.waited_ms), self.busy_ms.saturating_sub(before.busy_ms));
-        let hangs = before.in_flight > 0
+    pub fn hangs(&self, before: &Requests, span: Span) -> bool {
+        let (waited, busy, span) =
+            (self.waited_since(before), self.busy_ms.saturating_sub(before.busy_ms), span.as_millis());
+        before.in_flight > 0
             && self.in_flight > 0
-            && (completed == 0 || busy >= span * 9 / 10 && waited < span / 2);
-        hangs || completed > 0 && waited / completed >= SLOW_MS
+            && (self.completed <= before.completed || busy >= span * 9 / 10 && waited < span / 2)
+    }
+
+    /// Whether a request has hung, or those that completed were slow.
+    pub fn has_stalled(&self, before: &Requests, span: Span) -> bool {
+        let completed = self.completed.saturating_sub(before.completed);
+        self.hangs(before, span) || completed > 0 && self.waited_since(before) / completed >= SLOW_MS
+    }
+
+    fn waited_since(&self, before: &Requests) -> u64 {
+        self.waited_ms.saturating_sub(before.waited_ms)
     }
 }
 
@@ -114,5 +122,13 @@ mod tests {
         };
         assert!(stalls(0, 0, 1, 0) && stalls(30, 90, 1, 1_000) && stalls(1, 20_000, 0, 400));
         assert!(!stalls(500, 4_000, 4, 1_000) && !stalls(30, 90, 1, 100) && !stalls(1, 5, 0, 5));
+    }
+
+    #[test]
+    fn slow_device_stalls_but_does_not_hang() {
+        let (before, second) = (Requests { in_flight: 64, ..Requests::default() }, Span::seconds(1));
+        let slow = Requests { completed: 20, waited_ms: 64_000, busy_ms: 1_000, ..before };
+        assert!(slow.has_stalled(&before, second) && !slow.hangs(&before, second));
+        assert!(before.hangs(&before, second));
     }
 }

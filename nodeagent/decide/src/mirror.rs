@@ -118,7 +118,8 @@ pub enum Action {
     Demote,
     /// Lets frozen writes go on.
     Resume,
-    /// Kills the writers and detaches the disk first, so that nobody sees a frozen write succeed.
+    /// Kills the writers and detaches the disk first, so that nobody sees a frozen write succeed. While the disk has
+    /// requests it fails, and leaves the device frozen.
     FailWrites,
 }
 
@@ -144,7 +145,7 @@ pub struct Notes {
     pub asked_alone: Option<u64>,
     /// The secret and the addresses with which it listens.
     pub listens_with: (u128, [String; 2]),
-    /// Its disk was detached on purpose.
+    /// Its disk was detached on purpose, or is about to be.
     pub is_deposed: bool,
     /// [`MirrorOrder::sync_rate`] as it was last set.
     #[serde(default)]
@@ -354,7 +355,9 @@ impl Keeper {
         if device.disk == Disk::Missing && !self.notes.is_deposed && self.fault.is_none() {
             self.fail(now, "its disk has failed or is full; see the kernel log of its node".into());
         }
-        if device.disk == Disk::Missing || device.is_primary && !own.is_current {
+        // A detach that has begun is finished whatever the order says now: nothing else would end its freeze.
+        self.notes.is_deposed &= device.is_primary || device.disk == Disk::Missing;
+        if device.disk == Disk::Missing || device.is_primary && (!own.is_current || self.notes.is_deposed) {
             return Turn { action: self.leave(device, is_wanted), state: self.failure(), ..Turn::default() };
         }
         // A copy that becomes stale may be discarded, so it must see that its peer has all that it has.

@@ -2,14 +2,14 @@
 //! to stop cannot end, because its tasks wait in the kernel; where the storage refuses late writes, it is killed and
 //! abandoned, so that it can start elsewhere *(d4)*.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster::agent::WantedSpec;
 use cluster::disks::{Source, WantedDisk};
 use cluster::{LateWrites, Moment, Name, Span};
 
-use crate::actual::Phase;
+use crate::actual::{Key, Phase};
 use crate::agent::Agent;
 use crate::interface::Effect;
 
@@ -24,6 +24,8 @@ pub(crate) struct Outages {
     lost: BTreeSet<Name>,
     /// The storages with a mirror whose writes wait for the log. Only a new incarnation may be able to ask it.
     pub frozen: BTreeSet<Name>,
+    /// The epochs whose mirror hangs for good while its storage answers, each with that storage.
+    pub hung: BTreeMap<Key, Name>,
     /// As in the newest `Watch`.
     pub takeovers_fence: bool,
     /// Time of the next orders, while anything is to be abandoned.
@@ -69,14 +71,17 @@ fn storage_of(disk: &WantedDisk) -> Option<&Name> {
 impl Agent {
     /// Offers every container that is being stopped to the driver, which knows what each has mounted.
     pub(crate) fn abandon(&mut self, now: Moment) {
-        if self.outages.lost.is_empty() && self.outages.frozen.is_empty() || !self.outages.takeovers_fence {
-            self.outages.due = None;
-        } else if self.outages.due.is_none_or(|due| due <= now) {
+        let Outages { lost, frozen, hung, takeovers_fence, due, .. } = &mut self.outages;
+        if lost.is_empty() && frozen.is_empty() && hung.is_empty() || !*takeovers_fence {
+            *due = None;
+        } else if due.is_none_or(|due| due <= now) {
             let stopping = self.actual.keys_where(|_, work| matches!(work.phase, Phase::Stopping { .. }));
-            self.outages.due = (!stopping.is_empty()).then_some(now + ABANDON_EVERY);
-            let lost = Arc::new(&self.outages.lost | &self.outages.frozen);
-            let order = |(container, epoch)| Effect::Abandon { container, epoch, lost: Arc::clone(&lost) };
-            self.out.extend(stopping.into_iter().map(order));
+            *due = (!stopping.is_empty()).then_some(now + ABANDON_EVERY);
+            let order = |key @ (container, epoch): Key| {
+                let lost: BTreeSet<Name> = lost.iter().chain(&*frozen).chain(hung.get(&key)).cloned().collect();
+                (!lost.is_empty()).then(|| Effect::Abandon { container, epoch, lost: Arc::new(lost) })
+            };
+            self.out.extend(stopping.into_iter().filter_map(order));
         }
     }
 }

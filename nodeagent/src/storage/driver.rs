@@ -25,6 +25,7 @@ use super::devices::{Devices, Engine, Rbd};
 use super::error::{Result, StorageError};
 use super::folder::late_writes::LateWriteProbes;
 use super::folder::{Folder, Images, jobs};
+use super::stalls::Stalls;
 use super::volume::{Volume, mount_points};
 use super::{backup, disks};
 use crate::host::error::Step as _;
@@ -150,6 +151,7 @@ pub struct Storages {
     pub(super) run_dir: PathBuf,
     pub(super) mounts: Arc<Mounts>,
     pub(super) mirrors: Arc<Mirrors>,
+    pub(super) stalls: Arc<Stalls>,
 }
 
 impl Storages {
@@ -163,6 +165,7 @@ impl Storages {
             run_dir: run_dir.to_owned(),
             mounts,
             mirrors: Arc::default(),
+            stalls: Arc::default(),
         }
     }
 
@@ -230,9 +233,11 @@ impl Storages {
     }
 
     /// Grows the mounted volumes, and ends those without a user. Needed every second or so, and does not block. Returns
-    /// the workloads with a volume that has not answered for long.
+    /// the workloads with a volume or a shared disk that has not answered for some seconds.
     pub fn keep_up(&self) -> Vec<(ContainerId, cluster::Epoch)> {
-        self.mounts.keep_up(self).iter().filter_map(|leaf| key_of(leaf)).collect()
+        let leaves = self.mounts.keep_up(self).into_iter().chain(self.stalls.on_folders(&self.run_dir));
+        let on_devices = self.stalls.on_devices(self.watched_images_and_disks());
+        leaves.filter_map(|leaf| key_of(&leaf)).chain(on_devices).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Whether a volume of the workload has stalled at any time since `since`; `None` if it has no device.
@@ -311,13 +316,17 @@ impl Storages {
 
     /// Returns the note of each mounted file system for [`watch::fault`](super::block::watch::fault), with its workload.
     pub fn watched(&self) -> Vec<((ContainerId, cluster::Epoch), PathBuf)> {
+        let devices = self.mounts.workloads().into_iter().filter_map(|(leaf, note)| Some((key_of(&leaf)?, note)));
+        self.watched_images_and_disks().chain(devices).collect()
+    }
+
+    fn watched_images_and_disks(&self) -> impl Iterator<Item = ((ContainerId, cluster::Epoch), PathBuf)> + use<> {
         let entries = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
         let volumes = entries(self.run_dir.join("bundles")).map(|bundle| bundle.join(WATCHED));
         let is_note = |file: &PathBuf| file.extension().is_some_and(|extension| extension == WATCHED);
         let disks = entries(disks::notes(&self.run_dir, "")).flat_map(entries).filter(is_note);
         let with_key = |note: PathBuf| Some((key_of(note.parent()?.file_name()?.to_str()?)?, note));
-        let devices = self.mounts.workloads().into_iter().filter_map(|(leaf, note)| Some((key_of(&leaf)?, note)));
-        volumes.filter(|note| note.exists()).chain(disks).filter_map(with_key).chain(devices).collect()
+        volumes.filter(|note| note.exists()).chain(disks).filter_map(with_key)
     }
 }
 

@@ -142,6 +142,8 @@ pub enum StorageError {
     Hazard(String),
     #[error("the copies are not connected")]
     CopiesApart,
+    #[error("its disk has not answered all requests yet")]
+    DiskBusy,
     #[error("DRBD has not written its bitmap")]
     BitmapLate,
     #[error("its repair must write blocks; stop the container, or free the disk")]

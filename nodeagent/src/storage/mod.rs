@@ -3,12 +3,13 @@
 //!
 //! `folder` is the driver of the kinds directory, local and loop, and `devices` that of mirror and rbd. A driver hands out a `volume` for a container, which
 //! is mounted for the runtime, and a `block` source for one of the shared `disks`. `claims` say who may write.
-//! `backup` reads and restores both.
+//! `backup` reads and restores both, and `stalls` notices those that do not answer.
 
 mod driver;
 mod error;
 mod folder;
 mod devices;
+mod stalls;
 pub mod volume;
 pub mod disks;
 pub mod block;

@@ -108,6 +108,14 @@ fn other(node: &str) -> &'static str {
     NODES[usize::from(node == NODES[0])]
 }
 
+/// Waits until the alarm for a stalled volume is raised, or has ended.
+#[track_caller]
+fn await_stall_alarm(lab: &VmLab, is_raised: bool) {
+    vm_lab::within(vm_lab::PATIENCE, &format!("the alarm volume-stalled is raised: {is_raised}"), || {
+        (lab.ctl("-o json alarms").contains("volume-stalled") == is_raised).then_some(())
+    });
+}
+
 #[track_caller]
 fn assert_says(text: &str, words: &str) {
     assert!(text.contains(words), "{words:?} is not in:\n{text}");

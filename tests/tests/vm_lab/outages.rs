@@ -32,7 +32,9 @@ pub fn stall_and_restart_of_the_server_restart_nothing(lab: &VmLab) {
     lab.server.stall();
     hold(120);
     assert_says(&lab.ctl("cluster status"), "no node can use storage");
+    await_stall_alarm(lab, true);
     lab.server.resume();
+    await_stall_alarm(lab, false);
     is_unharmed("a stall");
     lab.restart_server();
     is_unharmed("a restart");

@@ -1,8 +1,8 @@
-//! Rules of a mirror that depend on DRBD's bitmap, which the simulator lacks.
+//! Rules of a mirror that depend on what the simulator lacks: DRBD's bitmap, and disks that hang.
 
 use cluster::volumes::MirrorOrder;
 use cluster::{CopyState, MirrorAsk, MirrorCopy, Moment, Span};
-use decide::mirror::{Action, Device, Disk, Keeper, Link};
+use decide::mirror::{Action, Device, Disk, Fault, Keeper, Link};
 
 fn source(out_of_sync: u64) -> Device {
     Device {
@@ -70,5 +70,19 @@ fn stale_copy_does_not_rejoin_while_blocks_are_out_of_sync() {
         let turn = look(Link::Connected, Disk::UpToDate, 4096);
         assert_eq!((turn.action, turn.ask), (Some(Action::Disconnect), None));
         assert_eq!(look(Link::StandAlone, Disk::Unknown, 4096).ask, Some(MirrorAsk::Alone));
+    }
+}
+
+#[test]
+fn detach_that_waits_for_the_disk_is_finished_although_the_copy_is_current_again() {
+    let ((mut keeper, stale), (_, current)) = (open_pair(false), open_pair(true));
+    let frozen =
+        Device { link: Link::Connected, peer_disk: Disk::UpToDate, is_primary: true, is_frozen: true, ..source(0) };
+    for (second, order) in [(0, &stale), (1, &stale), (2, &current)] {
+        let now = Moment(0) + Span::seconds(second);
+        let turn = keeper.look(now, Some(order), Some(&frozen), true).expect("the order is the newest");
+        assert_eq!((turn.action, turn.ask, turn.is_writable), (Some(Action::FailWrites), None, false));
+        let busy = Fault { text: "its disk is busy".into(), has_lost_files: false, lacks_disk: false };
+        keeper.done(now, Action::FailWrites, order, Err(busy));
     }
 }

@@ -75,6 +75,11 @@ pub fn fault(note: &Path) -> Option<String> {
     watched.fault().or_else(|| fs::read_to_string(note.with_extension(FAULT)).ok()).filter(|_| is_mounted())
 }
 
+/// Returns the device of that note, unless it has got another use meanwhile. Does not block.
+pub fn device(note: &Path) -> Option<PathBuf> {
+    Watched::read(note).filter(|it| loop_device::sequence(&it.device) == it.sequence).map(|watched| watched.device)
+}
+
 /// Makes [`fault`] return `text` for a file system that is mounted.
 pub fn note_fault(note: &Path, text: &str) {
     let (file, fresh) = (note.with_extension(FAULT), note.with_extension("new"));

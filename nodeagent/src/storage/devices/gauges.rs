@@ -22,7 +22,7 @@ const SAMPLE_MIN: Span = Span::millis(900);
 const FIT_EVERY: Span = Span::seconds(4);
 const FIT_SECTORS: u64 = 2_048;
 
-/// Keyed by the folder of the mount.
+/// Keyed by the folder of the mount, or by anything else that stands for one use of a device.
 #[derive(Default)]
 pub struct Gauges(Mutex<BTreeMap<PathBuf, Gauge>>);
 
@@ -31,9 +31,11 @@ struct Gauge {
     device: Option<PathBuf>,
     allowance: Allowance,
     sample: Option<(Moment, Requests)>,
-    /// The first and the last look that found the newest stall.
-    stall: Option<(Instant, Instant)>,
+    /// The last look that found a stall.
+    stalled_at: Option<Instant>,
     is_stalled: bool,
+    /// The first of the looks that have all found a request hanging.
+    hangs_since: Option<Instant>,
     /// The sample at which its limit was last set.
     fitted: Option<(Moment, Requests)>,
 }
@@ -60,19 +62,34 @@ impl Gauges {
         self.all().remove(mount);
     }
 
-    /// Reads the counters of the mount's device, which `find` names. Never blocks. Returns for how long it has been stalling.
+    pub fn retain(&self, keeps: impl Fn(&Path) -> bool) {
+        self.all().retain(|mount, _| keeps(mount));
+    }
+
+    /// Reads the counters of the mount's device, which `find` names. Never blocks. Returns [`Gauges::hangs_for`].
     pub fn sample(&self, mount: &Path, find: impl FnOnce() -> Option<PathBuf>) -> Option<Duration> {
         let mut all = self.all();
         let device = all.get(mount).and_then(|gauge| gauge.device.clone()).or_else(find)?;
         let (now, requests, gauge) = (clock::now(), requests(&device)?, all.entry(mount.to_owned()).or_default());
         gauge.device = Some(device);
         let (then, before) = *gauge.sample.get_or_insert((now, requests));
-        if now.since(then) >= SAMPLE_MIN {
-            let began = gauge.stall.filter(|_| gauge.is_stalled).map_or_else(Instant::now, |(began, _)| began);
-            (gauge.sample, gauge.is_stalled) = (Some((now, requests)), requests.has_stalled(&before, now.since(then)));
-            gauge.stall = gauge.is_stalled.then(|| (began, Instant::now())).or(gauge.stall);
+        let span = now.since(then);
+        if span >= SAMPLE_MIN {
+            (gauge.sample, gauge.is_stalled) = (Some((now, requests)), requests.has_stalled(&before, span));
+            gauge.stalled_at = gauge.is_stalled.then(Instant::now).or(gauge.stalled_at);
+            gauge.hangs_since = requests.hangs(&before, span).then(|| gauge.hangs_since.unwrap_or_else(Instant::now));
         }
-        gauge.stall.filter(|_| gauge.is_stalled).map(|(began, _)| began.elapsed())
+        gauge.hangs_since.map(|since| since.elapsed())
+    }
+
+    /// Returns for how long the device has not answered. One that is merely slow answers.
+    pub fn hangs_for(&self, mount: &Path) -> Option<Duration> {
+        Some(self.all().get(mount)?.hangs_since?.elapsed())
+    }
+
+    /// Counts a hang only from the next sample on.
+    pub fn excuse(&self, mount: &Path) {
+        self.all().entry(mount.to_owned()).and_modify(|gauge| gauge.hangs_since = None);
     }
 
     /// Whether the mount's size and limit should be set now. It then counts as done.
@@ -87,7 +104,7 @@ impl Gauges {
     }
 
     pub fn has_stalled(&self, mount: &Path, since: Instant) -> bool {
-        self.all().get(mount).is_some_and(|it| it.is_stalled || it.stall.is_some_and(|(_, last)| last >= since))
+        self.all().get(mount).is_some_and(|it| it.is_stalled || it.stalled_at.is_some_and(|last| last >= since))
     }
 
     /// Returns the free bytes of the mounted file system that `disks` have no room for.

@@ -44,6 +44,12 @@ pub fn add(device: &Path) -> io::Result<PathBuf> {
     pass_through(device).and_then(|()| layer.metadata()).inspect_err(|_| remove(device)).map(|_| layer)
 }
 
+/// Makes the kernel drop all flushes to `layer`, until its next table. On DRBD's own device this would last only until the
+/// next connection or resize (`drbd_reconsider_queue_parameters`).
+pub fn drop_flushes(layer: &Path) -> io::Result<()> {
+    fs::write(loop_device::settings(layer).join("queue/write_cache"), "write through")
+}
+
 /// Removes what is above `device`, as soon as nobody uses it. After a failure, `device` stays in use.
 pub fn remove(device: &Path) {
     let _ = (mapper::remove(&snapshot_of(device)), mapper::remove(&name_of(device)));

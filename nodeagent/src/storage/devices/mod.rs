@@ -8,7 +8,7 @@ pub mod mirror;
 pub mod mounts;
 pub mod rbd;
 pub mod layer;
-mod gauges;
+pub(super) mod gauges;
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -30,6 +30,7 @@ use crate::storage::block::{device, fence};
 use crate::storage::driver::{Storages, template_folder};
 use crate::storage::error::{Result, StorageError};
 use crate::storage::folder::layout::Layout;
+use crate::storage::stalls::LONG_STALL;
 
 /// A new volume is all zeros, so its tables need not be cleared. Removed files give their room back to the storage.
 const WRITING: &[&str] = &["errors=remount-ro", "noinit_itable", "discard"];
@@ -38,8 +39,6 @@ const READING: &[&str] = &["ro", "noload"];
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Time for which a workload that has ended waits for loans, so that its successor finds the volume free.
 const LOANS_END_WITHIN: Duration = Duration::from_secs(1);
-/// Duration from which a stall is reported.
-const LONG_STALL: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(5);
 /// Beginning of the name of a user that is a loan, and extension of one that has left.
 const LOAN: &str = "loan-";
@@ -185,6 +184,16 @@ impl Mounts {
         own.map(|mount| self.gauges.has_stalled(&mount, since)).max()
     }
 
+    /// Returns for how long the device of the volume has not answered.
+    pub fn hangs_for(&self, key: &Key) -> Option<Duration> {
+        self.gauges.hangs_for(&self.folder_of(key))
+    }
+
+    /// Does not count the time so far as a hang of the volume's device.
+    pub fn excuse(&self, key: &Key) {
+        self.gauges.excuse(&self.folder_of(key));
+    }
+
     /// Whether the device of the volume is open.
     pub fn has(&self, key: &Key) -> bool {
         self.folder_of(key).join("note").exists()
@@ -279,6 +288,8 @@ impl Mounts {
             write_note(&mount, &note)?;
             mount_device(&mount, &mut note, key.is_read_only, progress)?;
             write_note(&mount, &note)?;
+            // From here on the layer is measured, which also counts the requests that a frozen device keeps out.
+            self.gauges.forget(&mount);
             Watched::note(&mount.join(WATCHED), note.mounted(), None, progress)
         })();
         if mounted.is_err() {
@@ -429,7 +440,7 @@ impl Mounts {
         self.fit(storages, mount).map(drop)
     }
 
-    /// Ends and fits what is due. Needed every second or so. Returns the users of the volumes that stall.
+    /// Ends and fits what is due. Needed every second or so. Returns the users of the volumes that hang.
     pub fn keep_up(&self, storages: &Storages) -> Vec<String> {
         let mut stalled = Vec::new();
         let own = format!("{LOAN}{}-", std::process::id());
@@ -441,8 +452,7 @@ impl Mounts {
                 let _ = fs::rename(&*old, old.with_extension(LEFT));
                 old.set_extension(LEFT);
             }
-            let device = || Some(is_mounted(&mount).then(|| read_note(&mount))??.mounted().to_owned());
-            if self.gauges.sample(&mount, device) > Some(LONG_STALL) {
+            if self.gauges.sample(&mount, || Some(read_note(&mount)?.mounted().to_owned())) > Some(LONG_STALL) {
                 stalled.extend(users.iter().map(|user| owner_of(user).to_owned()));
             }
             if self.gauges.is_fit_due(&mount) || users.is_empty() || users.iter().any(|user| has_left(user)) {
@@ -482,7 +492,16 @@ impl Mounts {
 
 /// Mounts the file system of the note's device at the mount point in `mount`, and completes the note. Makes it on a new device.
 fn mount_device(mount: &Path, note: &mut Note, is_read_only: bool, progress: &Progress) -> Result<()> {
-    let device = &note.opened.device;
+    if !is_read_only {
+        let warn = |error: &std::io::Error| tracing::warn!(%error, "the device mapper fails, so backups of this volume pause longer");
+        note.layer = layer::add(&note.opened.device).inspect_err(warn).ok();
+    }
+    // DRBD 8.4 never ends a flush that is under way when it freezes: it resumes only the requests of its transfer log,
+    // and `drbd_send_and_submit` leaves flushes out of that. So the layer drops those of mkfs and e2fsck.
+    if let Some(layer) = note.layer.as_ref().filter(|_| note.opened.writes_through) {
+        layer::drop_flushes(layer).step("set the write cache of its device")?;
+    }
+    let device = note.mounted();
     let (file, bytes) = (fence::read(device)?, size_of(device));
     if !is_read_only && Superblock::find(&file)?.is_none() {
         if ext4::has_spare_superblock(&file)? {
@@ -497,18 +516,13 @@ fn mount_device(mount: &Path, note: &mut Note, is_read_only: bool, progress: &Pr
         true => None,
         false => ext4::prepare(device, &superblock, Some(bytes), progress)?,
     };
-    if !is_read_only {
-        let warn = |error: &std::io::Error| tracing::warn!(%error, "the device mapper fails, so backups of this volume pause longer");
-        note.layer = layer::add(device).inspect_err(warn).ok();
-    }
     let mut options = if is_read_only { READING } else { WRITING }.to_vec();
-    // DRBD 8.4 never ends a flush that is under way when it freezes: it resumes only the requests of its transfer log,
-    // and `drbd_send_and_submit` leaves flushes out of that.
+    // The layer takes flushes again when it gets a new table, for growth or a snapshot.
     options.extend(note.opened.writes_through.then_some("nobarrier"));
-    let tree = ext4::mount(note.mounted(), &options, MountAttrFlags::empty())?;
+    let tree = ext4::mount(device, &options, MountAttrFlags::empty())?;
     if note.storage.kind.is_mirror() {
         // A copy writes data through, but not the ranges that it is told to zero.
-        ext4::tune(note.mounted(), "extent_max_zeroout_kb", 0).step("set up its file system")?;
+        ext4::tune(device, "extent_max_zeroout_kb", 0).step("set up its file system")?;
     }
     growth.map(|blocks| ext4::grow(&tree, blocks)).transpose().step("grow its file system")?;
     let point = mount.join("mount");

@@ -169,7 +169,7 @@ impl StorageDriver for Folder {
     }
 
     fn probe(&self, method: AreaMethod, root: Option<&Path>) -> Health {
-        check::probe(self, method, root)
+        self.storages.stalls.time_check(&self.name, || check::probe(self, method, root))
     }
 
     fn take(&self, claim: &Claim, spec: &VolumeSpec) -> Result<Volume> {

@@ -45,6 +45,80 @@ fn hung_disk_of_the_peer_stalls_briefly_and_costs_no_health_check(lab: &VmLab) {
     ends_without_a_restart(lab, "hung");
 }
 
+fn port_of(lab: &VmLab, container: &str) -> u64 {
+    number(&lab.container(container)["mirror"]["port"])
+}
+
+fn await_frozen(lab: &VmLab, node: &str, port: u64) {
+    lab.node(node).run(&format!("until grep -qE '^ *{port}: .* s[a-z-]{{5}}$' /proc/drbd; do sleep 0.2; done"));
+}
+
+/// DRBD panics the kernel if a request succeeds after its disk was detached.
+fn hung_disk_of_the_primary_costs_a_restart_and_its_recovery_nothing(lab: &VmLab) {
+    run_whole(lab, "stuck", "");
+    let (node, port, began) = (lab.node_of("stuck"), port_of(lab, "stuck"), Instant::now());
+    lab.disk(node, SMALL).hang(true);
+    // A flush, as of e2fsck, would be lost in the freeze. So it must not reach the device.
+    lab.node(node).run(&format!("dd if=/dev/null of=/dev/$(ls /sys/block/drbd{port}/holders) conv=fsync"));
+    println!("it wrote on the other node after {:.1?}", lab.records.first("stuck", |ack| ack.epoch == 2).at - began);
+    await_frozen(lab, node, port);
+    hold(15);
+    lab.disk(node, SMALL).hang(false);
+    within(PATIENCE, "both copies are usable", || {
+        assert!(lab.node(node).is_on(), "its kernel has panicked");
+        (lab.usable_copies("stuck") == NODES).then_some(())
+    });
+    print!("{}", lab.node(node).run("grep 'mirror: ' /var/log/agent"));
+    lab.await_node(node);
+    assert_eq!(lab.records.more("stuck", 5).epoch, 2);
+    lab.ctl(&format!("container move stuck --to {node} --restart"));
+    lab.records.first("stuck", |ack| ack.epoch == 3);
+    assert_eq!(lab.faults_of_volume("stuck"), NO_FAULTS);
+    lab.ctl("container delete stuck --wait");
+}
+
+fn hung_disk_of_the_only_copy_raises_an_alarm_and_is_waited_for(lab: &VmLab) {
+    run_whole(lab, "only", "");
+    lab.node("node-2").cut(&[Network::Storage]);
+    await_alarm(lab, "only one current copy");
+    lab.records.more("only", 5);
+    lab.disk("node-1", SMALL).hang(true);
+    await_stall_alarm(lab, true);
+    hold(10);
+    lab.disk("node-1", SMALL).hang(false);
+    await_stall_alarm(lab, false);
+    lab.node("node-2").heal(&[Network::Storage]);
+    ends_without_a_restart(lab, "only");
+}
+
+/// A resize waits for the writes in flight. If those freeze meanwhile, DRBD can no longer disconnect.
+fn device_that_hangs_for_good_is_given_up_and_spares_its_neighbour(lab: &VmLab) {
+    run_whole(lab, "wedged", "");
+    run_whole(lab, "beside", "");
+    let port = port_of(lab, "wedged");
+    lab.disk("node-1", SMALL).hang(true);
+    hold(1);
+    lab.node("node-2").run(&format!("drbdsetup resize {port} --assume-clean"));
+    lab.node("node-2").cut(&[Network::Storage]);
+    await_frozen(lab, "node-1", port);
+    lab.disk("node-1", SMALL).hang(false);
+    lab.node("node-2").heal(&[Network::Storage]);
+    lab.records.first("wedged", |ack| ack.epoch == 2);
+    assert_eq!((lab.node_of("wedged"), lab.records.more("wedged", 5).epoch), ("node-2", 2));
+    assert_says(&lab.node("node-1").run("cat /proc/drbd"), "cs:Disconnecting");
+    assert_eq!(lab.records.more("beside", 5).epoch, 1);
+    lab.ctl("container stop beside --wait");
+    hold(3);
+    let log = lab.node("node-1").run("cat /var/log/agent");
+    assert!(!log.contains("abandoned container is cleared away"), "its neighbour stops in order");
+    lab.node("node-1").power_off();
+    lab.boot("node-1");
+    for name in ["wedged", "beside"] {
+        assert_eq!(lab.faults_of_volume(name), NO_FAULTS);
+        lab.ctl(&format!("container delete {name} --wait"));
+    }
+}
+
 fn changed_block_is_named_and_either_version_can_be_kept(lab: &VmLab) {
     let verify = || lab.try_ctl("storage verify --container changed");
     run_whole(lab, "changed", "");
@@ -105,6 +179,17 @@ fn bad_sector_stops_the_sync_and_not_the_container(lab: &VmLab) {
     ends_without_a_restart(lab, "sector");
 }
 
+fn bad_sector_of_the_secondary_is_found_and_repaired(lab: &VmLab) {
+    run_whole(lab, "spare", "");
+    write_mark(lab, "spare", "spare-mark");
+    lab.disk("node-2", SMALL).fail_sector("spare-mark");
+    assert_says(&lab.try_ctl("storage verify --container spare").expect_err("it is damaged"), "--keep node-1`");
+    lab.ctl("storage repair --container spare --keep node-1");
+    lab.await_whole();
+    assert_says(&lab.ctl("storage verify --container spare"), "no damage is known");
+    ends_without_a_restart(lab, "spare");
+}
+
 fn full_disk_harms_only_the_writer(lab: &VmLab) {
     lab.ctl(&format!("storage set {SMALL} --overcommit off"));
     let too_large = lab.try_ctl(&format!("container run hog --storage {SMALL} --template records --disk 2GiB"));
@@ -149,9 +234,13 @@ fn folder_that_cannot_keep_a_sync_is_refused_or_raises_an_alarm(lab: &VmLab) {
     // A node that is slow to answer lets it be registered, as a storage that no node can use.
     let _ = lab.try_ctl("storage remove volatile");
     run_whole(lab, "unsafe", "");
-    lab.node("node-1").run(&format!("mount -o remount,nobarrier /srv/{SMALL}"));
-    await_alarm(lab, "a power cut of node-1 can lose synced data");
-    lab.node("node-1").run(&format!("mount -o remount,barrier /srv/{SMALL}"));
+    for node in NODES {
+        let alarm = format!("a power cut of {node} can lose synced data");
+        lab.node(node).run(&format!("mount -o remount,nobarrier /srv/{SMALL}"));
+        await_alarm(lab, &alarm);
+        lab.node(node).run(&format!("mount -o remount,barrier /srv/{SMALL}"));
+        within(PATIENCE, "the alarm ends", || (!lab.ctl("cluster status").contains(&alarm)).then_some(()));
+    }
     ends_without_a_restart(lab, "unsafe");
 }
 
@@ -160,8 +249,12 @@ fn folder_that_cannot_keep_a_sync_is_refused_or_raises_an_alarm(lab: &VmLab) {
 fn mirror_outlasts_disks_that_hang_fill_up_or_go_wrong() {
     let stories = stories![
         hung_disk_of_the_peer_stalls_briefly_and_costs_no_health_check,
+        hung_disk_of_the_primary_costs_a_restart_and_its_recovery_nothing,
+        hung_disk_of_the_only_copy_raises_an_alarm_and_is_waited_for,
+        device_that_hangs_for_good_is_given_up_and_spares_its_neighbour,
         changed_block_is_named_and_either_version_can_be_kept,
         bad_sector_stops_the_sync_and_not_the_container,
+        bad_sector_of_the_secondary_is_found_and_repaired,
         full_disk_harms_only_the_writer,
         folder_that_cannot_keep_a_sync_is_refused_or_raises_an_alarm,
         busy_backups::busy_files_are_saved_as_of_one_moment,

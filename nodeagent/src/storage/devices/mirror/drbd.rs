@@ -130,6 +130,13 @@ pub fn parse(text: &str) -> BTreeMap<u32, Device> {
     devices.into_iter().collect()
 }
 
+/// Whether the state shows that the disk of that device has no request.
+fn is_disk_idle(state: &str, minor: u32) -> bool {
+    let header = format!("{minor}: cs:");
+    let counters = state.lines().skip_while(|line| !line.trim_start().starts_with(&header)).nth(1);
+    counters.is_some_and(|line| line.split_ascii_whitespace().any(|word| word == "lo:0"))
+}
+
 fn of(disk: &str) -> Disk {
     match disk {
         "Diskless" | "Failed" => Disk::Missing,
@@ -292,9 +299,24 @@ impl Resource {
 
     fn fail_writes(&self) -> Result<()> {
         let disk = || Ok::<_, io::Error>(self.device()?.map_or(Disk::Missing, |device| device.disk));
-        let detached = if disk()? == Disk::Missing { Ok(()) } else { self.setup("detach", "--force") };
+        let detached = if disk()? == Disk::Missing { Ok(()) } else { self.detach() };
         // With its disk, the device would acknowledge the writes.
         if disk()? == Disk::Missing { self.setup("resume-io", "") } else { detached.and(Err(StorageError::Busy)) }
+    }
+
+    /// Detaches the disk of a primary, which DRBD does only by force. That aborts the requests that the disk still has, and
+    /// the kernel panics if one of them succeeds later (`drbd_request_endio`). So this errs until the disk has answered
+    /// them all. A suspended device sends it no new ones (`drbd_send_and_submit`).
+    fn detach(&self) -> Result<()> {
+        let check_idle = || if is_disk_idle(&state()?, self.minor) { Ok(()) } else { Err(StorageError::DiskBusy) };
+        // A change of state would hang with the disk.
+        if self.device()?.is_some_and(|device| device.is_frozen) {
+            check_idle()?;
+        }
+        // A freeze alone ends when the peer connects.
+        self.setup("suspend-io", "")?;
+        check_idle()?;
+        self.setup("detach", "--force")
     }
 
     fn down(&self) -> Result<()> {
@@ -441,6 +463,14 @@ mod tests {
     fn secondary_that_is_still_frozen_can_prepare_its_sync() {
         let state = |role| format!("1: cs:WFConnection ro:{role}/Unknown ds:UpToDate/DUnknown C s-----");
         assert_eq!(["Secondary", "Primary"].map(|role| parse(&state(role))[&1].allows_tasks()), [true, false]);
+    }
+
+    #[test]
+    fn disk_is_idle_only_if_its_own_counter_says_so() {
+        let state = "version: 8.4.11\n 7: cs:Unconfigured\n\
+             17: cs:StandAlone ro:Primary/Unknown ds:UpToDate/DUnknown   s-----\n    ns:0 bm:0 lo:0 pe:0 ap:3\n\
+             20000: cs:NetworkFailure ro:Primary/Unknown ds:UpToDate/DUnknown C s-----\n    ns:0 bm:0 lo:2 pe:0 ap:2\n";
+        assert_eq!([7, 17, 20_000, 20_001].map(|minor| is_disk_idle(state, minor)), [false, true, false, false]);
     }
 
     #[test]

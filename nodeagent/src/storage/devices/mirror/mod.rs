@@ -19,7 +19,10 @@ use std::time::{Duration, Instant};
 
 use cluster::agent::Watch;
 use cluster::volumes::MirrorOrder;
-use cluster::{CopyState, CopyStep, CopyTaskResult, CopyUsage, Generation, MirrorFinding, Name, Storage, VolumeId};
+use cluster::{
+    ContainerId, CopyState, CopyStep, CopyTaskResult, CopyUsage, Epoch, Generation, MirrorAsk, MirrorFinding, Name,
+    Storage, VolumeId,
+};
 use decide::Input;
 use decide::mirror::{Action, Device, Fault, Keeper, Link, Notes, Stage, Turn};
 use serde::{Deserialize, Serialize};
@@ -27,9 +30,9 @@ use serde::{Deserialize, Serialize};
 use self::drbd::Resource;
 pub use self::engine::Mirrored;
 use super::mounts::Key;
-use crate::host::clock;
 use crate::host::error::Step as _;
 use crate::host::files::make_folder;
+use crate::host::{clock, starters};
 use crate::storage::driver::{Storages, template_folder};
 use crate::storage::error::{Result, StorageError};
 
@@ -47,6 +50,8 @@ const UNUSED_EVERY: Duration = Duration::from_secs(30);
 const PROMOTED_WITHIN: Duration = Duration::from_secs(90);
 /// Writes that are frozen for longer wait for a log that this node does not reach.
 const LONG_FROZEN: Duration = Duration::from_secs(2);
+/// A device that has not answered for this long, without waiting for the log, is taken to hang for good.
+const HANGS_AFTER: Duration = Duration::from_secs(30);
 /// Pause before a task that has failed is repeated.
 const TASK_AGAIN: Duration = Duration::from_secs(15);
 /// Interval at which the time left of a sync is reported.
@@ -165,6 +170,11 @@ impl Kept {
         if left.is_none() || self.estimated.elapsed() >= every {
             (self.usage.seconds_left, self.estimated) = (left.unwrap_or(0), Instant::now());
         }
+    }
+
+    /// Whether its writes go on as soon as the log has it as the only current copy.
+    fn waits_for_log(&self) -> bool {
+        self.frozen_since.is_some() && self.turn.0.ask == Some(MirrorAsk::Alone)
     }
 
     /// Whether a device with its number is not ours.
@@ -291,18 +301,43 @@ impl Mirrors {
             let findings =
                 state.as_ref().map(|state| look((storages, host), &mut shared, state, own)).unwrap_or_default();
             (seen, looked) = (state.unwrap_or_default(), Instant::now());
-            let is_long = |kept: &&Kept| kept.frozen_since.is_some_and(|since| since.elapsed() > LONG_FROZEN);
-            let frozen = shared.copies.values().filter(is_long).map(|kept| kept.id.1.clone()).collect();
+            let (frozen, hung) = (frozen_storages(&shared), hung_workloads(storages, &shared));
             drop(shared);
             self.changed.notify_all();
             if is_due || findings != reported {
                 (reported, report_at) = (findings.clone(), Instant::now() + REPORT_EVERY);
-                if !report(Input::Mirrors { findings, frozen }) {
+                if !report(Input::Mirrors { findings, frozen, hung }) {
                     return;
                 }
             }
         }
     }
+}
+
+/// Returns the storages on which writes wait for the log. A device that stays frozen for another reason is left out, or its
+/// neighbours would have neither health checks nor a stop grace until the node reboots.
+fn frozen_storages(shared: &Shared) -> BTreeSet<Name> {
+    let waits = |kept: &&Kept| {
+        let frozen_for = kept.frozen_since.map_or(Duration::ZERO, |since| since.elapsed());
+        frozen_for > LONG_FROZEN && (frozen_for < HANGS_AFTER || kept.waits_for_log())
+    };
+    shared.copies.values().filter(waits).map(|kept| kept.id.1.clone()).collect()
+}
+
+/// Returns the workloads whose device hangs for good, each with that device's storage.
+fn hung_workloads(storages: &Storages, shared: &Shared) -> BTreeMap<(ContainerId, Epoch), Name> {
+    let mut hung = BTreeMap::new();
+    for kept in shared.copies.values() {
+        let key = key_of(&kept.id);
+        // Otherwise the end of a long loss of quorum would move the container just as its writes go on.
+        if kept.waits_for_log() {
+            storages.mounts.excuse(&key);
+        } else if storages.mounts.hangs_for(&key) >= Some(HANGS_AFTER) {
+            let workloads = storages.mounts.workloads_of(&key).into_iter().filter_map(|leaf| starters::key_of(&leaf));
+            hung.extend(workloads.map(|workload| (workload, key.storage.clone())));
+        }
+    }
+    hung
 }
 
 /// Returns the copies that earlier agents have kept.
