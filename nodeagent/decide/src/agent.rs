@@ -162,7 +162,9 @@ impl Agent {
             Input::Stalled(storages) => self.outages.stalled = storages,
             Input::Balanced { service, what } => self.services.found(service, what),
             Input::Disk { container, epoch, disk, what } => self.disk_happened(now, ((container, epoch), disk), what),
-            Input::Mirrors { findings, frozen } => (self.findings.mirrors, self.outages.frozen) = (findings, frozen),
+            Input::Mirrors { findings, frozen, hung } => {
+                (self.findings.mirrors, self.outages.frozen, self.outages.hung) = (findings, frozen, hung);
+            }
             Input::Leave => self.ask_to_leave(now),
         }
     }

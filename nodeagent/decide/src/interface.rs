@@ -2,7 +2,7 @@
 //! and time. Effects are plain values that can be printed. The driver carries them out in order; for one container it must
 //! keep that order strictly.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster::agent::{Heartbeat, HeartbeatReply, MembershipIdentity, ToAgent, ToLeader, WantedSpec, Watch};
@@ -84,6 +84,8 @@ pub enum Input {
     Mirrors {
         findings: Vec<cluster::MirrorFinding>,
         frozen: BTreeSet<Name>,
+        /// The epochs with a device that hangs for good, each with that device's storage.
+        hung: BTreeMap<(ContainerId, Epoch), Name>,
     },
     /// The state of a director or a member that `Effect::Balance` has ordered.
     Balanced {

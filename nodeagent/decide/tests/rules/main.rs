@@ -8,6 +8,7 @@ mod health;
 mod incarnation;
 mod leaving;
 mod mirror;
+mod outages;
 mod random;
 mod terms;
 mod work;
