@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use cluster::agent::WantedSpec;
@@ -17,14 +17,15 @@ use super::Containers;
 use crate::chain;
 use crate::config::Config;
 use crate::host::cgroups::Hierarchies;
-use crate::host::starters::leaf_of;
+use crate::host::starters::{leaf, leaf_of};
 use crate::host::workload::Workload;
 use crate::identity::{self, Identity};
 use crate::migration::checkpoint::dump::{self, Frozen, Outcome};
 use crate::migration::checkpoint::image::{self, Images};
+use crate::migration::checkpoint::obstacles::{self, Obstacle};
 use crate::migration::checkpoint::pre_copy::{self, Round};
 use crate::migration::checkpoint::restore::Memory;
-use crate::migration::checkpoint::{self, obstacles, proof};
+use crate::migration::checkpoint::{self, losses, proof};
 use crate::migration::transfer::{NotSent, Receivers, Sender};
 use crate::network::pause;
 use crate::runtime::oci;
@@ -40,6 +41,8 @@ const INTERRUPTED: &str = "it is being stopped";
 /// Interval of looks at all open files of a container. A young one is looked at more often, because it is still opening
 /// them.
 const OBSTACLES_EVERY: Duration = Duration::from_secs(300);
+/// Interval of looks at whether the process behind an obstacle has ended.
+const PROCESS_LOOK: Duration = Duration::from_millis(250);
 /// Refusals of CRIU that mean that a process, such as the journal, had just been written to by another or by the kernel.
 const OF_THE_MOMENT: [&str; 3] = ["Control messages in queue", "closed in-flight socket", "has data to read"];
 
@@ -54,6 +57,8 @@ pub(super) struct Moves {
     /// Containers whose memory has arrived at their target.
     frozen: Mutex<BTreeMap<Key, Frozen>>,
     looks: Mutex<BTreeMap<Key, LiveCheck>>,
+    /// Whether a restore has lost something since the last look, and the wait for that.
+    news: (Mutex<bool>, Condvar),
     /// Whether each pre-copy that is under way is still wanted.
     pre_copies: Mutex<BTreeMap<Key, Weak<AtomicBool>>>,
 }
@@ -62,6 +67,8 @@ struct LiveCheck {
     first: Instant,
     next: Instant,
     finding: LiveFinding,
+    /// The process that is the obstacle.
+    process: Option<i32>,
 }
 
 /// A running container, as the agent's own namespaces show it.
@@ -83,6 +90,7 @@ impl Moves {
             transfers: OnceLock::new(),
             frozen: Mutex::default(),
             looks: Mutex::default(),
+            news: Default::default(),
             pre_copies: Mutex::default(),
         }
     }
@@ -187,8 +195,16 @@ impl Containers {
                 outcome => outcome,
             },
         };
-        if outcome.is_err() {
-            image.keep_log();
+        let (container, epoch) = order.key;
+        if let Err(NotStarted::Claim(error) | NotStarted::Failed(error) | NotStarted::NotResumed(error)) = &outcome {
+            let log = image.keep_log(error);
+            tracing::warn!(%container, %epoch, %error, log = %log.display(), "its memory could not be restored");
+        }
+        let lost = losses::of(&self.starters.run_dir().join("bundles").join(leaf(container, epoch)));
+        if !lost.is_empty() {
+            tracing::warn!(%container, %epoch, lost, "the live migration has lost part of its state");
+            *self.moves.news.0.lock().unwrap_or_else(PoisonError::into_inner) = true;
+            self.moves.news.1.notify_all();
         }
         self.moves.transfers.get().and_then(|(_, receivers)| receivers.forget(order.key.0));
         image.unseal();
@@ -223,7 +239,9 @@ impl Containers {
             }
             Err(failure) => {
                 let runs_on = frozen.release();
-                image.keep_log();
+                if let NotMoved::Refused(reason) | NotMoved::Failed(reason) = &failure {
+                    image.keep_log(reason);
+                }
                 image.discard();
                 Err(if runs_on { failure } else { NotMoved::Killed })
             }
@@ -279,7 +297,7 @@ impl Containers {
         let pid = self.first_process(&workload, &sighted).ok_or_else(gone)?;
         let (run_dir, leaf) = (self.starters.run_dir().to_owned(), leaf_of(&workload));
         if let Some(obstacle) = obstacle(&sighted, pid, &leaf, &pause::bridges(&run_dir).unwrap_or_default()) {
-            return Err(NotMoved::Refused(obstacle));
+            return Err(NotMoved::Refused(obstacle.reason));
         }
         // The target finds the interfaces by their names.
         let netns = std::fs::File::open(format!("/proc/{pid}/ns/net")).map_err(|_| gone())?;
@@ -337,7 +355,25 @@ impl Containers {
         }
     }
 
-    /// Looks at the running containers for obstacles and for much memory, and clears away what moves have left.
+    /// Waits for `within`. Returns true before that if the findings are outdated: a restore has lost something, or the
+    /// process behind an obstacle has ended.
+    pub fn await_live_news(&self, within: Duration) -> bool {
+        let looks = || self.moves.looks.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_ended = |pid: &mut i32| !Path::new(&format!("/proc/{pid}")).exists();
+        let step = if looks().values().any(|look| look.process.is_some()) { PROCESS_LOOK } else { within };
+        let until = Instant::now() + within;
+        while Instant::now() < until {
+            let news = self.moves.news.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let waited = self.moves.news.1.wait_timeout_while(news, step, |has_news| !*has_news);
+            let has_news = std::mem::take(&mut *waited.unwrap_or_else(PoisonError::into_inner).0);
+            if has_news || looks().values_mut().any(|look| look.process.take_if(has_ended).is_some()) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Looks at the running containers for obstacles, losses and for much memory, and clears away what moves have left.
     pub fn live_findings(&self) -> BTreeMap<ContainerId, LiveFinding> {
         self.moves.make_room(0);
         let (now, hierarchies) = (Instant::now(), Hierarchies::find());
@@ -349,7 +385,7 @@ impl Containers {
             let Some(sighted) = self.sight(&workload) else { continue };
             dump::end_if_orphaned(&sighted.bundle, &sighted.group);
             let finding = LiveFinding { epoch: key.1, ..LiveFinding::default() };
-            let mut look = before.remove(&key).unwrap_or(LiveCheck { first: now, next: now, finding });
+            let mut look = before.remove(&key).unwrap_or(LiveCheck { first: now, next: now, finding, process: None });
             let bytes_before = look.finding.memory_bytes;
             let bytes = hierarchies.held_memory(&sighted.name).unwrap_or(0);
             look.finding.memory_bytes = rounded(look.finding.memory_bytes, bytes);
@@ -357,7 +393,8 @@ impl Containers {
             if look.next <= now || !look.finding.obstacle.is_empty() || look.finding.memory_bytes != bytes_before {
                 let pid = self.first_process(&workload, &sighted);
                 let found = pid.and_then(|pid| obstacle(&sighted, pid, &leaf_of(&workload), &bridges));
-                look.finding.obstacle = found.unwrap_or_default().into();
+                look.process = found.as_ref().and_then(|obstacle| obstacle.process);
+                look.finding.obstacle = found.map(|obstacle| obstacle.reason).unwrap_or_default().into();
                 look.finding.skips_pre_copy =
                     look.finding.memory_bytes > 0 && pid.is_some_and(|pid| !pre_copy::pays(&sighted.group, pid));
                 look.next = now + (now - look.first).min(OBSTACLES_EVERY);
@@ -427,9 +464,9 @@ fn stream(frozen: &Frozen, mut sender: Sender, pause_max: Duration) -> Result<u6
     Ok(bytes)
 }
 
-fn obstacle(sighted: &Sighted, pid: i32, leaf: &str, bridges: &[(String, String)]) -> Option<String> {
+fn obstacle(sighted: &Sighted, pid: i32, leaf: &str, bridges: &[(String, String)]) -> Option<Obstacle> {
     let own = bridges.iter().filter(|(owner, _)| owner == leaf).map(|(_, bridge)| bridge.as_str());
-    pause::obstacle(own).or_else(|| obstacles::find(&sighted.group, pid))
+    pause::obstacle(own).map(Obstacle::of_container).or_else(|| obstacles::find(&sighted.group, pid))
 }
 
 /// Returns the memory to report: a power of two, or 0 for little. It stays as `before` until it has really changed.

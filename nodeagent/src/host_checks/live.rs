@@ -57,10 +57,7 @@ pub fn monitor(findings: &Findings, containers: &Containers, mut throttle: Throt
             // A guard of another version may have taken over.
             report.can_pause = containers.can_pause();
         });
-        std::thread::sleep(EVERY);
-        while throttle.skips_round() {
-            std::thread::sleep(EVERY);
-        }
+        while !containers.await_live_news(EVERY) && throttle.skips_round() {}
     }
 }
 
@@ -100,9 +97,12 @@ impl Proven {
 
 fn prove(version: &mut Command) -> Result<String, String> {
     let said = ask(version)?;
-    let version = said.lines().find_map(|line| line.strip_prefix("Version:")).unwrap_or_default().trim();
+    let version = proof::version_in(&said);
     proof::admits(version).map_err(|fault| fault.to_string())?;
-    ask(&mut proof::command("outside")).map_err(|fault| format!("criu {version} does not work here: {fault}"))?;
+    ask(&mut proof::command("outside")).map_err(|fault| {
+        let remedy = if proof::is_older_than_kernel(version) { "; this kernel needs criu 4.2 or later" } else { "" };
+        format!("criu {version} does not work here: {fault}{remedy}")
+    })?;
     Ok(format!("criu {version}"))
 }
 

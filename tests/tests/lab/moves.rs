@@ -212,56 +212,95 @@ fn a_busybox_moves_live_with_its_getty() {
     });
 }
 
-/// CRIU saves some of these without complaint, and then neither node can resume the system.
-#[test]
-fn an_obstacle_is_named_and_the_system_runs_on() {
-    let test = "moves::an_obstacle_is_named_and_the_system_runs_on";
+/// Runs `story` on a lab with the template `tools`: bash, perl and the programs that change a network.
+#[track_caller]
+fn tell_with_tools(test: &str, story: impl FnOnce(&Lab)) {
     if !Path::new("/usr/bin/perl").is_file() || !namespaces::tool("nft") {
         return not_run(test, "this machine lacks perl or nft");
     }
     tell(test, |lab| {
         let tree = lab.dir.join("tree");
-        loads::plant(&tree, &["/bin/bash", "/bin/sleep", "/bin/rm", "/usr/bin/perl", "/usr/sbin/nft", "/usr/sbin/ip"]);
+        loads::plant(&tree, &["/bin/bash", "/bin/sleep", "/bin/rm", "/usr/bin/perl"]);
+        loads::plant(&tree, &["/usr/sbin/nft", "/usr/sbin/ip", "/usr/sbin/tc"]);
         std::fs::write(tree.join("library"), "of the template").expect("written");
         lab.ctl(&["template", "import", "tools", "--storage", "shared", "--from", &tree.display().to_string()]);
-        // Programs of `container exec` end at a move, so the first process starts those that hold something.
-        let serve =
-            "while sleep 0.1; do [ ! -e /run/do ] || { read -r job </run/do; rm /run/do; perl -e \"$job\" & }; done";
-        let run =
-            "container run box --template tools --network lan --memory 64MiB --privileges system --stop-grace 1s --";
-        lab.ctl(&run.split(' ').chain(["/bin/bash", "-c", serve]).collect::<Vec<_>>());
-        let script = |script: &str| lab.inside("box", &["/bin/bash", "-ec", script]);
-        let hold = |code: &str| {
-            let job = format!(r#"{code} or die; open P, ">/run/pid"; print P $$; close P; sleep"#);
-            format!(
-                "echo '{job}' >/run/next; perl -e 'rename q(/run/next), q(/run/do)'
-                for _ in {{1..100}}; do [ ! -s /run/pid ] || exit 0; sleep 0.1; done; exit 1"
-            )
-        };
-        let mptcp_on = "echo 1 >/proc/sys/net/mptcp/enabled";
-        let end = "kill $(</run/pid); rm /run/pid";
-        let keyword = r#"nft -j '{"nftables": [{"table": {"family": "ip", "name": "log"}}]}'"#;
-        for (make, reason, undo) in [
-            ("ip link add far type vxlan id 7 dstport 4789", "the interface far of kind vxlan", "ip link del far"),
-            ("ip link add twin link eth0 type macvlan", "the interface twin of kind macvlan", "ip link del twin"),
-            (keyword, "nft cannot load its firewall", "nft flush ruleset"),
-            (&format!("{mptcp_on}; {}", hold("socket S, 2, 1, 262")), "its process perl uses multipath TCP", end),
-            (
-                &hold(r#"open F, "/library" and unlink "/library""#),
-                "perl uses the deleted or replaced file /library",
-                end,
-            ),
-            (&hold(r#"open F, ">/data/a" and link "/data/a", "/data/b" and unlink "/data/a""#), "file /data/a", end),
-        ] {
-            if let Err(said) = script(make) {
-                not_run(test, &format!("this kernel refuses `{make}`: {said}"));
-                continue;
-            }
-            // The node may still report the last obstacle.
-            until_so(reason, || lab.say(&["container", "move", "box", "--live"]).expect_err(reason).contains(reason));
-            assert_eq!(place(lab, "box").1, 1, "{reason}");
-            script(undo).expect("it runs on");
+        story(lab);
+    });
+}
+
+/// Runs a container of that template. Programs of `container exec` end at a move, so its first process starts those that
+/// [`hold`] something.
+fn run_tools(lab: &Lab, name: &str, privileges: &str) {
+    let serve =
+        "while sleep 0.1; do [ ! -e /run/do ] || { read -r job </run/do; rm /run/do; perl -e \"$job\" & }; done";
+    let run = format!(
+        "container run {name} --template tools --network lan --memory 64MiB --privileges {privileges} --stop-grace 1s --"
+    );
+    lab.ctl(&run.split(' ').chain(["/bin/bash", "-c", serve]).collect::<Vec<_>>());
+}
+
+/// Returns a script that starts a process which runs this perl `code` and sleeps. [`END`] ends it.
+fn hold(code: &str) -> String {
+    let job = format!(r#"{code} or die; open P, ">/run/pid"; print P $$; close P; sleep while 1"#).replace('\n', " ");
+    format!(
+        "echo '{job}' >/run/next; perl -e 'rename q(/run/next), q(/run/do)'
+        for _ in {{1..100}}; do [ ! -s /run/pid ] || exit 0; sleep 0.1; done; exit 1"
+    )
+}
+
+const END: &str = "kill $(</run/pid); rm /run/pid";
+
+/// Makes each obstacle in the container `box`, sees it named, and undoes it.
+#[track_caller]
+fn assert_refused(test: &str, lab: &Lab, obstacles: &[(&str, &str, &str)]) {
+    let script = |script: &str| lab.inside("box", &["/bin/bash", "-ec", script]);
+    for (make, reason, undo) in obstacles {
+        if let Err(said) = script(make) {
+            not_run(test, &format!("this kernel refuses `{make}`: {said}"));
+            continue;
         }
+        // The node may still report the last obstacle.
+        until_so(reason, || lab.say(&["container", "move", "box", "--live"]).expect_err(reason).contains(reason));
+        assert_eq!(place(lab, "box").1, 1, "{reason}");
+        script(undo).expect("it runs on");
+    }
+}
+
+#[track_caller]
+fn move_live(lab: &Lab, name: &str) {
+    let said = lab.say(&["container", "move", name, "--live"]).unwrap_or_else(|said| panic!("{said}"));
+    assert!(said.contains("migrated live"), "{said}");
+}
+
+/// CRIU saves some of these without complaint, and then neither node can resume the system.
+#[test]
+fn an_obstacle_is_named_and_the_system_runs_on() {
+    let test = "moves::an_obstacle_is_named_and_the_system_runs_on";
+    tell_with_tools(test, |lab| {
+        run_tools(lab, "box", "system");
+        let script = |script: &str| lab.inside("box", &["/bin/bash", "-ec", script]);
+        let mptcp_on = "echo 1 >/proc/sys/net/mptcp/enabled";
+        let keyword = r#"nft -j '{"nftables": [{"table": {"family": "ip", "name": "log"}}]}'"#;
+        assert_refused(
+            test,
+            lab,
+            &[
+                ("ip link add far type vxlan id 7 dstport 4789", "the interface far of kind vxlan", "ip link del far"),
+                ("ip link add twin link eth0 type macvlan", "the interface twin of kind macvlan", "ip link del twin"),
+                (keyword, "nft cannot load its firewall", "nft flush ruleset"),
+                (&format!("{mptcp_on}; {}", hold("socket S, 2, 1, 262")), "its process perl uses multipath TCP", END),
+                (
+                    &hold(r#"open F, "/library" and unlink "/library""#),
+                    "perl uses the deleted or replaced file /library",
+                    END,
+                ),
+                (
+                    &hold(r#"open F, ">/data/a" and link "/data/a", "/data/b" and unlink "/data/a""#),
+                    "file /data/a",
+                    END,
+                ),
+            ],
+        );
         script("ip link add one type veth peer two").expect("a pair of interfaces");
         // `sem_open` leaves such a file.
         script(&hold(r#"open F, ">/dev/shm/a" and link "/dev/shm/a", "/dev/shm/b" and unlink "/dev/shm/a""#))
@@ -269,6 +308,182 @@ fn an_obstacle_is_named_and_the_system_runs_on() {
         until_so("it has moved", || lab.say(&["container", "move", "box", "--live"]).is_ok());
         let after = script("[ /proc/$(</run/pid)/fd/3 -ef /dev/shm/b ]; ip link del two; echo /dev/shm/*");
         assert_eq!(after.expect("it has the same file"), "/dev/shm/b\n");
+    });
+}
+
+/// CRIU leaves out most of these without a word.
+#[test]
+#[ignore = "tests/group lab-long"]
+fn state_that_is_not_known_to_survive_is_an_obstacle() {
+    let test = "moves::state_that_is_not_known_to_survive_is_an_obstacle";
+    tell_with_tools(test, |lab| {
+        run_tools(lab, "box", "system");
+        let neighbour = "192.0.2.9 dev eth0 lladdr 02:00:00:00:00:09";
+        let keys =
+            r#"socket S, 2, 1, 0 and setsockopt S, 6, 14, pack "S x2 C4 x120 x2 S x4 a80", 2, 192, 0, 2, 1, 3, "key""#;
+        let second = "ip link add idle up type bridge; ip address add 198.51.100.1/24 dev idle";
+        let sender = hold("socket S, 2, 2, 0 and setsockopt S, 0, 33, 255");
+        // Calls mmap for one shared, executable page below the program.
+        let mmap = if cfg!(target_arch = "x86_64") { 9 } else { 222 };
+        let code = hold(&format!("syscall({mmap}, 1 << 20, 4096, 5, 0x31, -1, 0) > 0"));
+        let setsid = if cfg!(target_arch = "x86_64") { 112 } else { 157 };
+        let prctl = if cfg!(target_arch = "x86_64") { 157 } else { 167 };
+        // A subreaper adopts a daemon that has forked twice.
+        let adopted = hold(&format!(
+            "syscall({prctl}, 36, 1, 0, 0, 0); $SIG{{CHLD}} = q(IGNORE);
+            if (fork) {{ 1 while wait > 0; exit }} syscall({setsid}); fork and exit; select undef, undef, undef, 0.2; 1"
+        ));
+        // The node reports at once that the process has ended. Its regular look comes every 10 s.
+        let shown = || lab.say(&["container", "show", "box"]).expect("shown");
+        lab.inside("box", &["/bin/bash", "-ec", &code]).expect("held");
+        until_so("the node reports the obstacle", || shown().contains("shared executable memory"));
+        lab.inside("box", &["/bin/bash", "-ec", END]).expect("ended");
+        let ended = std::time::Instant::now();
+        until_so("the obstacle is gone", || !shown().contains("shared executable memory"));
+        assert!(ended.elapsed() < Duration::from_secs(7), "{:?}", ended.elapsed());
+
+        assert_refused(
+            test,
+            lab,
+            &[
+                (
+                    "tc qdisc add dev eth0 root tbf rate 1mbit burst 9k limit 9k",
+                    "the tc qdisc tbf",
+                    "tc qdisc del dev eth0 root",
+                ),
+                ("ip xfrm policy add dst 192.0.2.0/24 dir out action block", "an IPsec policy", "ip xfrm policy flush"),
+                (
+                    &format!("ip neigh add {neighbour}"),
+                    "neighbour entry for 192.0.2.9",
+                    &format!("ip neigh del {neighbour}"),
+                ),
+                (
+                    "ip neigh add proxy 2001:db8::9 dev eth0",
+                    "entry for 2001:db8::9",
+                    "ip neigh del proxy 2001:db8::9 dev eth0",
+                ),
+                ("ip link add tree type bridge stp_state 1", "the bridge tree with spanning tree", "ip link del tree"),
+                (&hold(keys), "perl uses a TCP socket with keys", END),
+                (&code, "perl uses shared executable memory", END),
+                (
+                    &format!("{second}; {sender}"),
+                    "bound to none of several interfaces",
+                    &format!("ip link del idle; {END}"),
+                ),
+                (&adopted, "perl has outlived its parent in another session", END),
+            ],
+        );
+        move_live(lab, "box");
+    });
+}
+
+#[test]
+#[ignore = "tests/group lab-long"]
+fn multicast_groups_and_options_of_sockets_move_along() {
+    tell_with_tools("moves::multicast_groups_and_options_of_sockets_move_along", |lab| {
+        for privileges in ["system", "program"] {
+            run_tools(lab, privileges, privileges);
+            let script = |script: &str| lab.inside(privileges, &["/bin/bash", "-ec", script]);
+            let index = script("ip -o link show eth0").expect("shown");
+            let (index, _) = index.split_once(':').expect("an index");
+            // As Avahi, a receiver with one source, Java, and for a system keepalived. A signal has it write its options.
+            // It can leave and join its source only if it is a member.
+            let raw = if privileges == "system" { "socket R, 2, 3, 112 and join4(R, 18) and" } else { "" };
+            let sockets = format!(
+                r#"sub join4 {{ setsockopt $_[0], 0, 35, pack "C4 x4 i", 224, 0, 0, $_[1], {index} }}
+                $source = pack "C4 x4 C4", 232, 1, 1, 1, 192, 0, 2, 7;
+                $SIG{{USR1}} = sub {{ open O, ">/run/options"; print O join(" ", map {{ unpack "i", getsockopt $$_[0], $$_[1], $$_[2] }}
+                    [A, 0, 33], [A, 0, 12], [B, 41, 18], [B, 41, 51], [A, 1, 29]);
+                    setsockopt A, 0, 40, $source and setsockopt A, 0, 39, $source and print O " source"; close O }};
+                {raw} socket A, 2, 2, 0 and join4(A, 251) and setsockopt A, 0, 33, 255 and setsockopt A, 0, 12, 1
+                and setsockopt A, 1, 29, 1 and setsockopt A, 0, 39, $source
+                and socket B, 10, 2, 0 and setsockopt B, 41, 20, pack "n x13 C i", 0xff02, 0xfb, {index}
+                and join4(B, 252) and setsockopt B, 41, 18, 255 and setsockopt B, 41, 51, 1"#
+            );
+            script(&hold(&sockets)).expect("it has joined");
+            let look = || {
+                let look = r#"kill -USR1 $(</run/pid); until [ -s /run/options ]; do sleep 0.1; done; echo $(</run/options)
+                    rm /run/options; ip maddress show dev eth0"#;
+                let mut lines: Vec<_> = script(look).expect("shown").lines().map(str::to_owned).collect();
+                lines.sort();
+                lines.join("\n")
+            };
+            let before = look();
+            for kept in ["255 1 255 1 1 source", "224.0.0.251", "224.0.0.252", "ff02::fb"] {
+                assert!(before.contains(kept), "{kept}: {before}");
+            }
+            for _ in 0..2 {
+                move_live(lab, privileges);
+                assert_eq!(look(), before);
+            }
+        }
+    });
+}
+
+#[test]
+#[ignore = "tests/group lab-long"]
+fn nexthops_rules_and_routes_of_routers_move_along() {
+    tell_with_tools("moves::nexthops_rules_and_routes_of_routers_move_along", |lab| {
+        run_tools(lab, "box", "system");
+        let script = |script: &str| lab.inside("box", &["/bin/bash", "-ec", script]);
+        let changes = "echo 0 >/proc/sys/net/ipv6/conf/default/accept_dad
+            ip link add near index 50 type veth peer far index 51; ip link set near up; ip link set far up
+            echo 1 >/proc/sys/net/ipv6/conf/near/accept_ra_from_local; echo 0 >/proc/sys/net/ipv6/conf/far/accept_ra
+            ip nexthop add id 1 via fe80::1 dev eth0; ip nexthop add id 2 via fe80::2 dev eth0
+            ip nexthop add id 3 group 1/2; ip nexthop add id 4 blackhole
+            ip route add 2001:db8:a::/48 nhid 3 expires 900; ip route add 192.0.2.0/24 nhid 4
+            ip route add 198.51.100.0/24 dev eth0 table 1000 mtu 1300; ip route add unreachable 2001:db8:b::/48 table 7
+            ip route add 203.0.113.0/24 nexthop via 198.51.100.1 dev eth0 onlink nexthop via 198.51.100.2 dev eth0 onlink
+            ip rule add fwmark 5 table 1000; ip -6 rule add from 2001:db8::/32 table 7
+            ip addrlabel add prefix 2001:db8::/32 label 99";
+        script(changes).expect("a system may do that");
+        // A router at the far end offers a default route and a prefix.
+        let advertise = |subnet: u8| {
+            let send = format!(
+                r#"perl -e 'socket S, 10, 3, 58; setsockopt S, 41, 18, 255; send S,
+                    pack("C x3 C x n x8 C4 N2 x4 n3 x10", 134, 64, 1800, 3, 4, 64, 0xc0, 3600, 3600, 0x2001, 0xdb8, {subnet}),
+                    0, pack("S x6 n x13 C L", 10, 0xff02, 1, 51)'; ip -6 address show dev near"#
+            );
+            let address = format!("2001:db8:{subnet}:");
+            until_so(&address, || script(&send).expect("sent").contains(&address));
+        };
+        advertise(1);
+        let look = "ip nexthop; ip rule; ip -6 rule; ip addrlabel; ip -4 route show table all; ip -6 route show table 7
+            ip -6 route show root 2001:db8:a::/48 | perl -pe 's/expires \\d+/expires/'";
+        let before = script(look).expect("shown");
+        for subnet in [2, 3] {
+            move_live(lab, "box");
+            assert_eq!(script(look).expect("shown"), before);
+            assert!(script("ip -6 route show default").expect("shown").contains("expires"));
+            advertise(subnet);
+        }
+        assert_eq!(place(lab, "box").1, 3, "no difference has restarted it");
+    });
+}
+
+#[test]
+#[ignore = "tests/group lab-long"]
+fn a_restore_that_fails_or_loses_something_says_so() {
+    tell_with_tools("moves::a_restore_that_fails_or_loses_something_says_so", |lab| {
+        run_tools(lab, "box", "system");
+        let damage = |file: &str| {
+            before_next("restore", &format!(r#"rm "$(grep -ao '/run/moves/[^"]*' /proc/$PPID/cmdline)"/{file}"#));
+        };
+        let has_logged = |words: &str| {
+            let log = |node| std::fs::read_to_string(lab.dir.join(lab.machine_of(node)).join("agent.log"));
+            ["node-1", "node-2"].into_iter().any(|node| log(node).is_ok_and(|log| log.contains(words)))
+        };
+        damage("pstree.img");
+        assert!(lab.say(&["container", "move", "box", "--live"]).expect_err("it fails").contains("stays on"));
+        let log = std::fs::read_to_string("/run/moves/last-failure.log").expect("the target has kept the log");
+        assert!(log.contains("Error (criu/"), "{log}");
+        assert!(has_logged("its memory could not be restored") && !has_logged("has lost part of its state"));
+
+        lab.inside("box", &["/usr/sbin/nft", "add", "table", "inet", "mine"]).expect("a table");
+        damage("nftables-*.img");
+        // What the cluster makes of the loss is not the subject here.
+        let _ = lab.say(&["container", "move", "box", "--live"]);
+        until_so("the target names the loss", || has_logged("the nftables table mine"));
     });
 }
 

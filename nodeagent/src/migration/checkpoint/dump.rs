@@ -20,8 +20,9 @@ use super::cgroup_tree::Tree;
 use super::criu::{self, Criu, Failure, Options, Pair};
 use super::deleted::Mounts;
 use super::image::{BOOT_ID, Externals, Image, NETWORK, round_name};
+use super::network::{self, firewall};
 use super::user_namespace::{self, OwnUsers};
-use super::{network, obstacles, page_tables};
+use super::{obstacles, page_tables};
 use crate::host::mountinfo::{self, Mount};
 use crate::network::pause;
 use crate::network::pause::backlog::{self, Backlog};
@@ -149,7 +150,7 @@ pub fn run(plan: &DumpPlan) -> anyhow::Result<()> {
     let frozen = mark.write_all(b"1").map_err(Into::into).and_then(|()| freeze(&plan.group));
     // An obstacle may have come since the last look. Some would make CRIU hang, and some would show only at the restore.
     let obstacle = || obstacles::find(&plan.group, plan.pid);
-    let frozen = frozen.and_then(|()| obstacle().map_or(Ok(()), |obstacle| Err(anyhow!(obstacle))));
+    let frozen = frozen.and_then(|()| obstacle().map_or(Ok(()), |obstacle| Err(anyhow!(obstacle.reason))));
     let frozen = frozen.and_then(|()| Ok(plan.image.write_groups(&Tree::of(&plan.group)?)?));
     let before = Some(plan.rounds).filter(|rounds| *rounds > 0).map(|last| plan.image.round(last));
     let frozen = frozen.and_then(|()| before.map_or(Ok(()), |before| page_tables::mark_untracked(plan, &before, None)));
@@ -157,13 +158,15 @@ pub fn run(plan: &DumpPlan) -> anyhow::Result<()> {
     let backlog = backlog.and_then(|backlog| backlog.begin().map(|()| backlog)).ok();
     let arrived = || backlog.as_ref().map(Backlog::take).unwrap_or_default();
     let unplugged = frozen.and_then(|()| pause::unplug(&plan.run_dir, &plan.leaf).context("unplug"));
+    // Not earlier: a router's advertisement could change it before CRIU reads it.
+    let unplugged = unplugged.and_then(|()| save_network(plan));
     let saved = match (unplugged, users) {
         (Ok(()), Some(users)) => users.while_saved(&netns, || criu.dump(&plan.image.0)),
         (Ok(()), None) => criu.dump(&plan.image.0),
         (Err(error), _) => Err(Failure::Refused(format!("{error:#}"))),
     };
     drop(done);
-    let saved = saved.and_then(|()| check_saved(plan).map_err(|error| Failure::Refused(format!("{error:#}"))));
+    let saved = saved.and_then(|()| finish_image(plan).map_err(|error| Failure::Refused(format!("{error:#}"))));
     drop(netns);
     let frames = arrived();
     match saved {
@@ -188,10 +191,16 @@ pub fn run(plan: &DumpPlan) -> anyhow::Result<()> {
     Ok(mark.set_len(0)?)
 }
 
+fn save_network(plan: &DumpPlan) -> anyhow::Result<()> {
+    let (processes, own) = (obstacles::processes(&plan.group, plan.pid), obstacles::own_network(plan.pid));
+    network::Saved::of(&processes, own.as_ref())?.write(&plan.image).context("write its image")
+}
+
 /// Errs if CRIU has written an image that lacks something.
-fn check_saved(plan: &DumpPlan) -> anyhow::Result<()> {
+fn finish_image(plan: &DumpPlan) -> anyhow::Result<()> {
+    firewall::drop_empty_dumps(&plan.image).context("write its image")?;
     Mounts::of(plan.pid).check_saved(&plan.image)?;
-    networks(plan).iter().try_for_each(|netns| network::check_saved(netns, &plan.image))
+    networks(plan).iter().try_for_each(|netns| firewall::check_saved(netns, &plan.image))
 }
 
 fn networks(plan: &DumpPlan) -> Vec<File> {
@@ -228,7 +237,7 @@ pub(super) fn take_turn(plan: &DumpPlan) -> anyhow::Result<File> {
 /// Does everything that can be done while the container runs.
 fn prepare(plan: &DumpPlan) -> anyhow::Result<Prepared> {
     let mark = take_turn(plan)?;
-    networks(plan).iter().try_for_each(network::check_listing)?;
+    networks(plan).iter().try_for_each(firewall::check_listing)?;
     let groups = fs::read_to_string(format!("/proc/{}/cgroup", plan.pid)).context("read its cgroups")?;
     let mut options = Options {
         // CRIU would otherwise save only groups with processes, and lose the owners and limits of those above them.

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io;
+use std::io::{self, Write as _};
 use std::ops::Range;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ const BACKLOG: &str = "backlog";
 /// Beginning of the names of the folders with the rounds of a pre-copy, and CRIU's link to the round before.
 const ROUND: &str = "round-";
 const PARENT: &str = "parent";
-/// Log of the last dump or restore that failed, beside the images.
+/// Log of the last dump or restore that failed.
 const LAST_FAILURE: &str = "last-failure.log";
 
 /// The folder that holds all images of a node.
@@ -120,9 +120,14 @@ impl Image {
         let _ = fs::remove_dir_all(&self.0);
     }
 
-    /// Keeps CRIU's log for people.
-    pub fn keep_log(&self) {
-        let _ = fs::rename(self.0.join(criu::LOG), self.0.with_file_name(LAST_FAILURE));
+    /// Keeps CRIU's log for people, with `reason` as its last line: a move can fail before CRIU has begun. Returns its path.
+    pub fn keep_log(&self, reason: &str) -> PathBuf {
+        // The folder of the node's images lies in `--moves-dir`.
+        let kept = self.0.parent().unwrap_or(&self.0).with_file_name(LAST_FAILURE);
+        let log = fs::read(self.0.join(criu::LOG)).unwrap_or_default();
+        let file = fs::File::options().create(true).write(true).truncate(true).mode(0o600).open(&kept);
+        let _ = file.and_then(|mut file| file.write_all(&[&log, reason.as_bytes(), b"\n"].concat()));
+        kept
     }
 
     /// Returns the names of the files that the target needs. Those of a round begin with its name and a dot.

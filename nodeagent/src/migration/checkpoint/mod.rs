@@ -4,8 +4,9 @@
 //! command of this program.
 //! Modules: `criu` (its protocol), `image` (the folder of one attempt), `pre_copy` with `page_tables`, `dump`,
 //! `restore` with `adoption`,
-//! `user_namespace`, `mount_flags`, `cgroup_mounts`, `cgroup_tree`, `terminal`, `programs`, `routes`, `dumpable` and
-//! `post_restore`, `obstacles` (what CRIU cannot save) with `network` and `deleted`, `proof` (whether it works on this machine).
+//! `user_namespace`, `mount_flags`, `cgroup_mounts`, `cgroup_tree`, `terminal`, `programs`, `dumpable` and
+//! `post_restore`, `obstacles` (what CRIU cannot save) with `sessions` and `deleted`, `network` (what it leaves out there)
+//! with `losses`, `proof` (whether it works on this machine).
 
 mod criu;
 pub mod image;
@@ -20,11 +21,12 @@ mod cgroup_mounts;
 mod cgroup_tree;
 mod terminal;
 mod programs;
-mod routes;
 mod dumpable;
 pub mod post_restore;
 pub mod obstacles;
+mod sessions;
 mod network;
+pub mod losses;
 mod deleted;
 pub mod proof;
 
@@ -84,8 +86,14 @@ pub fn first_process(group: &Path, in_starter: i32) -> Option<i32> {
 
 /// Returns the rest of a line in the status of a process.
 fn status(pid: i32, name: &str) -> Option<String> {
-    let text = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    text.lines().find_map(|line| line.strip_prefix(name)).map(str::to_owned)
+    // The name of the process may be no text.
+    let bytes = fs::read(format!("/proc/{pid}/status")).ok()?;
+    String::from_utf8_lossy(&bytes).lines().find_map(|line| line.strip_prefix(name)).map(str::to_owned)
+}
+
+/// Returns the pid of a process in its own pid namespace.
+fn inner_pid(pid: i32) -> Option<i32> {
+    status(pid, "NSpid:")?.split_whitespace().next_back()?.parse().ok()
 }
 
 /// Returns a name that a container has chosen, in a form that fits into a report.

@@ -87,7 +87,7 @@ pub fn run(plan: &DumpPlan) -> anyhow::Result<()> {
     std::thread::spawn(move || (io::copy(&mut io::stdin(), &mut io::sink()), drop(open)));
     mark.write_all(b"1")?;
     let frozen = dump::freeze(&plan.group)
-        .and_then(|()| obstacles::find(&plan.group, plan.pid).map_or(Ok(()), |obstacle| Err(anyhow!(obstacle))))
+        .and_then(|()| obstacles::find(&plan.group, plan.pid).map_or(Ok(()), |obstacle| Err(anyhow!(obstacle.reason))))
         .and_then(|()| page_tables::mark_untracked(plan, &before, Some(&round)));
     let folder = round.0.clone();
     let mut saving = frozen.map(|()| std::thread::spawn(move || criu.pre_dump(&folder)));

@@ -11,7 +11,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use rustix::io::Errno;
 use rustix::mount::{MountFlags, MountPropagationFlags};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use rustix::process::Signal;
 use rustix::thread::UnshareFlags;
 
@@ -21,6 +23,8 @@ use crate::network::pause;
 
 /// First version that can do without firewall rules. From there on the proof decides.
 const VERSION_MIN: [u32; 2] = [3, 19];
+/// First version that works on Linux 6.16 and later, and that restores a daemon which has forked twice.
+const VERSION_MENDED: [u32; 2] = [4, 2];
 /// CRIU packs the files of /run, /dev and /tmp with these.
 const TOOLS: [&str; 2] = ["tar", "gzip"];
 /// In a network namespace of its own, so it is free.
@@ -65,8 +69,30 @@ pub fn admits(version: &str) -> Result<(), NoCriu> {
 }
 
 fn is_too_old(version: &str) -> bool {
+    numbers(version) < VERSION_MIN
+}
+
+fn numbers(version: &str) -> [u32; 2] {
     let mut numbers = version.split(|it: char| !it.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
-    [(); 2].map(|()| numbers.next().unwrap_or(0)) < VERSION_MIN
+    [(); 2].map(|()| numbers.next().unwrap_or(0))
+}
+
+/// Returns the version from the output of `criu --version`.
+pub fn version_in(output: &str) -> &str {
+    output.lines().find_map(|line| line.strip_prefix("Version:")).unwrap_or_default().trim()
+}
+
+/// Whether this node's CRIU restores a process whose leader has ended; see `sessions`.
+pub(super) fn restores_stand_ins() -> bool {
+    let output = program().and_then(|criu| Command::new(criu).arg("--version").stdin(Stdio::null()).output().ok());
+    output.is_some_and(|output| numbers(version_in(&String::from_utf8_lossy(&output.stdout))) >= VERSION_MENDED)
+}
+
+/// Whether this version fails on this kernel for a known reason: it asks every socket for an option that only Unix
+/// sockets still have.
+pub fn is_older_than_kernel(version: &str) -> bool {
+    let socket = rustix::net::socket_with(AddressFamily::INET, SocketType::DGRAM, SocketFlags::CLOEXEC, None);
+    numbers(version) < VERSION_MENDED && socket.is_ok_and(|it| sockopt::socket_passcred(it) == Err(Errno::OPNOTSUPP))
 }
 
 /// Returns the command that makes the proof. Its last line of errors is the reason of a failure.

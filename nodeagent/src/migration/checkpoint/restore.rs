@@ -18,9 +18,10 @@ use serde::{Deserialize, Serialize};
 
 use super::criu::{self, Criu, Inherited, Options, Pair};
 use super::image::{BOOT_ID, Image, NETWORK};
+use super::network::{Saved, firewall, routes};
 use super::post_restore::{self, RESUMED};
 use super::user_namespace::OwnUsers;
-use super::{adoption, cgroup_mounts, dumpable, mount_flags, programs, routes, shifted_outputs, terminal};
+use super::{adoption, cgroup_mounts, dumpable, losses, mount_flags, programs, shifted_outputs, terminal};
 use crate::host::console;
 use crate::host::idmap::lift_shared_limits;
 use crate::network::{pause, plug};
@@ -71,7 +72,9 @@ pub fn run(plan: &RestorePlan) -> anyhow::Result<()> {
     let externals = image.externals().context("read the image")?;
     image.link_rounds(externals.rounds).context("read the image")?;
     let tree = image.groups().context("read the image")?;
-    [programs::patch, routes::patch, cgroup_mounts::patch]
+    let saved = Saved::take(image).context("read the image")?;
+    // An older source leaves empty dumps in the image.
+    [programs::patch, routes::patch, firewall::drop_empty_dumps, cgroup_mounts::patch]
         .iter()
         .try_for_each(|patch| patch(image))
         .context("adjust the image")?;
@@ -121,7 +124,7 @@ pub fn run(plan: &RestorePlan) -> anyhow::Result<()> {
     {
         fs::write(file, id).context("keep its boot id")?;
     }
-    let (mut first, mut master) = (0, None);
+    let (mut first, mut master, mut lost) = (0, None, Vec::new());
     let criu = Criu::start_with(criu, options, remounts)?;
     let restored = criu.restore(&image.0, |notice, file| match notice.step.as_str() {
         "setup-namespaces" => {
@@ -132,6 +135,7 @@ pub fn run(plan: &RestorePlan) -> anyhow::Result<()> {
             if let Some(users) = users {
                 network = open_network(first)?;
                 users.complete(&network, &plan.network.netns)?;
+                lost = saved.restore_objects(&network).context("complete its network")?;
             }
             tree.open(&plan.group)
         }
@@ -144,7 +148,11 @@ pub fn run(plan: &RestorePlan) -> anyhow::Result<()> {
                     renew_console(plan, notice.pid, master.take()).map_err(io::Error::other),
                 );
             }
-            let_run(plan, notice.pid, &network, users)
+            let_run(plan, notice.pid, &network, users)?;
+            // Only now, so that switches hear it join its multicast groups.
+            lost.extend(saved.restore_sockets(notice.pid));
+            complain("note what it has lost", losses::note(&plan.bundle, &lost));
+            Ok(())
         }
         "post-resume" => {
             complain("limit its cgroups", tree.limit(&plan.group).map_err(io::Error::other));

@@ -4,7 +4,9 @@
 use std::fs;
 use std::io;
 
-use super::image::Image;
+use prost::Message;
+
+use crate::migration::checkpoint::image::Image;
 
 /// Bytes of the magic number of `ip`, which netlink messages follow.
 const HEADER: usize = 4;
@@ -13,13 +15,28 @@ const FLAGS: usize = 24;
 /// `RTNH_F_DEAD` and `RTNH_F_LINKDOWN` of linux/rtnetlink.h.
 const MARKS: u32 = 1 | 16;
 
-pub(super) fn patch(image: &Image) -> io::Result<()> {
+pub fn patch(image: &Image) -> io::Result<()> {
     for name in image.files()?.iter().filter(|name| name.starts_with("route-") || name.starts_with("route6-")) {
         let mut bytes = fs::read(image.0.join(name))?;
         clear_marks(&mut bytes);
         fs::write(image.0.join(name), bytes)?;
     }
     Ok(())
+}
+
+/// The part of CRIU's `task_kobj_ids_entry` that is needed here.
+#[derive(Message)]
+struct Namespaces {
+    #[prost(uint32, tag = "6")]
+    network: u32,
+}
+
+/// Removes the routes of the first process's network namespace from an image. CRIU ends the restore at a route that it
+/// cannot add, such as one with a nexthop object.
+pub(super) fn remove(image: &Image) -> io::Result<()> {
+    let id = image.messages::<Namespaces>("ids-1.img")?.pop().ok_or(io::ErrorKind::NotFound)?.network;
+    let names = [format!("route-{id}.img"), format!("route6-{id}.img")];
+    image.files()?.iter().filter(|name| names.contains(name)).try_for_each(|name| fs::remove_file(image.0.join(name)))
 }
 
 fn clear_marks(bytes: &mut [u8]) {
