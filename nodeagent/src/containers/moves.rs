@@ -386,6 +386,7 @@ impl Containers {
             dump::end_if_orphaned(&sighted.bundle, &sighted.group);
             let finding = LiveFinding { epoch: key.1, ..LiveFinding::default() };
             let mut look = before.remove(&key).unwrap_or(LiveCheck { first: now, next: now, finding, process: None });
+            look.finding.lost = losses::of(&sighted.bundle).into();
             let bytes_before = look.finding.memory_bytes;
             let bytes = hierarchies.held_memory(&sighted.name).unwrap_or(0);
             look.finding.memory_bytes = rounded(look.finding.memory_bytes, bytes);
@@ -395,15 +396,17 @@ impl Containers {
                 let found = pid.and_then(|pid| obstacle(&sighted, pid, &leaf_of(&workload), &bridges));
                 look.process = found.as_ref().and_then(|obstacle| obstacle.process);
                 look.finding.obstacle = found.map(|obstacle| obstacle.reason).unwrap_or_default().into();
+                look.finding.needs_new_target = pid.is_some_and(|pid| obstacles::needs_new_target(&sighted.group, pid));
                 look.finding.skips_pre_copy =
                     look.finding.memory_bytes > 0 && pid.is_some_and(|pid| !pre_copy::pays(&sighted.group, pid));
                 look.next = now + (now - look.first).min(OBSTACLES_EVERY);
             }
             looks.insert(key, look);
         }
-        let told = looks.iter().filter(|(_, look)| look.finding.memory_bytes > 0 || !look.finding.obstacle.is_empty());
-        let mut told: Vec<_> = told.map(|(key, look)| (key.0, look.finding.clone())).collect();
-        told.sort_by_key(|(_, finding)| (finding.obstacle.is_empty(), std::cmp::Reverse(finding.memory_bytes)));
+        let mut told: Vec<_> = looks.iter().map(|(key, look)| (key.0, look.finding.clone())).collect();
+        let is_plain = |it: &LiveFinding| (it.lost.is_empty(), it.obstacle.is_empty(), !it.needs_new_target);
+        told.retain(|(_, finding)| finding.memory_bytes > 0 || is_plain(finding) != (true, true, true));
+        told.sort_by_key(|(_, finding)| (is_plain(finding), std::cmp::Reverse(finding.memory_bytes)));
         told.into_iter().take(LiveReport::FINDINGS_MAX).collect()
     }
 
