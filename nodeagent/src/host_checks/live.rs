@@ -34,11 +34,11 @@ pub fn monitor(findings: &Findings, containers: &Containers, mut throttle: Throt
     }
     while !findings.inputs.is_closed() {
         let verdict = match (proof::program(), containers.live_fault()) {
-            (None, _) => Err("criu is not installed".to_owned()),
-            (_, Some(fault)) => Err(fault),
+            (None, _) => Err("criu is not installed".to_owned().into()),
+            (_, Some(fault)) => Err(fault.into()),
             (Some(criu), None) => Proven::renewed(&mut proven, criu),
         };
-        let live = match verdict {
+        let live = match &verdict {
             Ok(_) => LiveReport {
                 works: true,
                 cpu_flags: cpu_flags.clone(),
@@ -47,12 +47,12 @@ pub fn monitor(findings: &Findings, containers: &Containers, mut throttle: Throt
                 pre_copies,
                 is_broken: false,
             },
-            Err(_) => LiveReport::default(),
+            Err(fault) => LiveReport { is_broken: fault.is_broken, ..LiveReport::default() },
         };
         findings.note(|report| {
             let machine = Arc::make_mut(&mut report.machine);
             machine.checkpoint = verdict.clone().unwrap_or_default().into();
-            machine.checkpoint_fault = verdict.err().unwrap_or_default().into();
+            machine.checkpoint_fault = verdict.err().map(|fault| fault.text).unwrap_or_default().into();
             report.live = Arc::new(live);
             // A guard of another version may have taken over.
             report.can_pause = containers.can_pause();
@@ -70,16 +70,30 @@ fn cpu_flags(processors: &str) -> Arc<str> {
     flags.join(" ").into()
 }
 
+/// The reason why this node has no live migration.
+#[derive(Clone)]
+struct Fault {
+    text: String,
+    /// It has all that is needed, and yet the proof fails.
+    is_broken: bool,
+}
+
+impl From<String> for Fault {
+    fn from(text: String) -> Fault {
+        Fault { text, is_broken: false }
+    }
+}
+
 /// The result of a proof, and the program that it is about.
 struct Proven {
     program: (PathBuf, Option<SystemTime>),
     at: Instant,
     /// Name and version, or the fault.
-    verdict: Result<String, String>,
+    verdict: Result<String, Fault>,
 }
 
 impl Proven {
-    fn renewed(known: &mut Option<Proven>, criu: PathBuf) -> Result<String, String> {
+    fn renewed(known: &mut Option<Proven>, criu: PathBuf) -> Result<String, Fault> {
         let changed = fs::metadata(&criu).and_then(|found| found.modified()).ok();
         let program = (criu, changed);
         let holds =
@@ -87,7 +101,7 @@ impl Proven {
         let proven = known.take().filter(holds).unwrap_or_else(|| {
             let verdict = prove(Command::new(&program.0).arg("--version"));
             if let Err(fault) = &verdict {
-                tracing::warn!(fault, "containers of this node move by restart only");
+                tracing::warn!(fault = fault.text, "containers of this node move by restart only");
             }
             Proven { program: program.clone(), at: Instant::now(), verdict }
         });
@@ -95,13 +109,13 @@ impl Proven {
     }
 }
 
-fn prove(version: &mut Command) -> Result<String, String> {
+fn prove(version: &mut Command) -> Result<String, Fault> {
     let said = ask(version)?;
     let version = proof::version_in(&said);
     proof::admits(version).map_err(|fault| fault.to_string())?;
     ask(&mut proof::command("outside")).map_err(|fault| {
         let remedy = if proof::is_older_than_kernel(version) { "; this kernel needs criu 4.2 or later" } else { "" };
-        format!("criu {version} does not work here: {fault}{remedy}")
+        Fault { text: format!("criu {version} does not work here: {fault}{remedy}"), is_broken: true }
     })?;
     Ok(format!("criu {version}"))
 }
@@ -143,7 +157,7 @@ mod tests {
 
     #[test]
     fn an_old_or_broken_criu_is_named() {
-        let fault = |script: &str| prove(Command::new("sh").args(["-c", script])).expect_err("it does not work");
+        let fault = |script: &str| prove(Command::new("sh").args(["-c", script])).expect_err("it does not work").text;
         assert_eq!(fault("echo Version: 3.17.1"), "criu 3.17.1 is too old; install version 3.19 or later");
         assert_eq!(fault("echo 'no libnl' >&2; exit 1"), "no libnl");
     }
