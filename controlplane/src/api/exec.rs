@@ -190,15 +190,12 @@ fn not_begun(node: &Name) -> Problem {
 }
 
 fn broke_off(node: &Node) -> Problem {
-    let text = format!(
-        "the connection to {} broke. A program started through it has ended; the container still runs",
-        node.name
-    );
+    let text = format!("the connection to {} broke: the node, its agent or its network has failed", node.name);
     Problem::new(Code::Aborted, "talk-lost", text)
 }
 
 impl Begun {
-    /// Passes data both ways until the program ends or the caller is gone. Dropping `exec_stream` ends the program.
+    /// Passes data both ways until the program ends or the caller is gone. Dropping `exec_stream` hangs up on it.
     async fn follow(
         mut self,
         asked: impl RequestStream,

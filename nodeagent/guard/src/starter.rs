@@ -148,6 +148,15 @@ impl Client {
         self.done("signal", &Request::Signal { id, signal, tree }, Duration::from_secs(5))
     }
 
+    /// Sends `signal` to the process group of a task's first process. Under a guard before 0.6.0 it reaches only that
+    /// process.
+    pub fn signal_group(&mut self, id: u64, signal: i32) -> Result<(), StarterError> {
+        match self.signal(id, -signal, false) {
+            Err(StarterError::Refused { .. }) => self.signal(id, signal, false),
+            outcome => outcome,
+        }
+    }
+
     /// Forgets an exited task. Fails with `Refused` while it lives.
     pub fn forget(&mut self, id: u64) -> Result<(), StarterError> {
         self.done("forget", &Request::Forget { id }, Duration::from_secs(5))

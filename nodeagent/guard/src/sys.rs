@@ -130,12 +130,12 @@ pub fn send_signal(pid: c_int, number: c_int) -> io::Result<()> {
     }
 }
 
-/// Sends SIGKILL to the process group of `pid`, unless that is the starter's: the process may not have left it yet.
-pub fn kill_group_of(pid: i32) {
+/// Signals the process group of `pid`; only `pid` if that group is the starter's, which it may not have left yet.
+pub fn signal_group_of(pid: c_int, number: c_int) -> io::Result<()> {
     let group = rustix::process::Pid::from_raw(pid).and_then(|pid| rustix::process::getpgid(Some(pid)).ok());
-    if let Some(group) = group.filter(|group| *group != rustix::process::getpgrp()) {
-        let _ = rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
-    }
+    let group = group.filter(|group| *group != rustix::process::getpgrp());
+    // To `kill(2)`, -1 means every process.
+    send_signal(group.filter(|group| !group.is_init()).map_or(pid, |group| -group.as_raw_nonzero().get()), number)
 }
 
 /// Nanoseconds since boot, including time in suspend. Deadlines are compared with no other clock.

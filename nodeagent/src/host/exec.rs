@@ -8,6 +8,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use rustix::fs::{CWD, FileType, Mode, OFlags};
 use rustix::termios::Winsize;
@@ -18,6 +19,11 @@ use super::files::make_folder;
 
 /// Folder in the run directory with a folder for each program that is being started.
 const ROOMS: &str = "exec";
+/// End of the name of a session, by which a later agent recognises it too.
+const SESSION: &str = "-session";
+/// Time from SIGHUP to SIGKILL for a session that has lost its user. Package managers ignore SIGHUP while they install,
+/// and need that long for a few packages.
+pub const HANG_UP_GRACE: Duration = Duration::from_secs(60);
 
 /// A program to run.
 #[derive(Clone, Debug, Default)]
@@ -32,6 +38,8 @@ pub struct Program {
     pub user: Option<User>,
     /// Size of the terminal that it gets, if any.
     pub terminal: Option<Size>,
+    /// A user runs it with `container exec`. It is ended gently, and what it leaves behind can migrate live.
+    pub is_session: bool,
 }
 
 /// User that the program runs as.
@@ -74,7 +82,8 @@ pub struct Console {
 pub struct Guest {
     /// Exit code, or 128 plus the signal. Closed without a value if the whole namespace died.
     pub code: oneshot::Receiver<i32>,
-    /// Kills the program and its process group. Blocks. Harmless after its end.
+    /// Kills the program and its process group. A session gets SIGHUP, and is killed after [`HANG_UP_GRACE`]. Blocks,
+    /// but does not wait for the end, and is harmless after it.
     pub end: Box<dyn FnOnce() + Send>,
 }
 
@@ -103,8 +112,16 @@ pub(crate) struct Pipes {
 
 impl ScratchDir {
     pub fn new(run_dir: &Path) -> Result<ScratchDir, DriverError> {
+        ScratchDir::with_suffix(run_dir, "")
+    }
+
+    pub fn for_program(run_dir: &Path, program: &Program) -> Result<ScratchDir, DriverError> {
+        ScratchDir::with_suffix(run_dir, if program.is_session { SESSION } else { "" })
+    }
+
+    fn with_suffix(run_dir: &Path, suffix: &str) -> Result<ScratchDir, DriverError> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
-        let name = format!("{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let name = format!("{}-{}{suffix}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let path = run_dir.join(ROOMS).join(&name);
         // An earlier process may have had the same number.
         let _ = fs::remove_dir_all(&path);
@@ -137,6 +154,11 @@ impl Drop for ScratchDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.path);
     }
+}
+
+/// Whether `name` is that of the [`ScratchDir`] of a session.
+pub(crate) fn is_session(name: &str) -> bool {
+    name.ends_with(SESSION)
 }
 
 /// Removes what earlier agents left in the middle of a start. The pid files in there are needed to end such programs,

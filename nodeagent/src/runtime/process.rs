@@ -72,7 +72,7 @@ impl Runtime for ProcessRuntime {
             return Err(refused("runtime process cannot run a program as another user"));
         }
         let task = self.starters.task_of(workload).map_err(failed)?.ok_or(refused("it does not run"))?;
-        let scratch = ScratchDir::new(self.starters.run_dir())?;
+        let scratch = ScratchDir::for_program(self.starters.run_dir(), program)?;
         let mut env = vec![("PATH".to_owned(), PATH.to_owned())];
         env.extend(program.env.iter().cloned());
         let join = |streams| {

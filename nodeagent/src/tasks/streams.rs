@@ -1,7 +1,7 @@
 //! Carries what goes in and out of containers: programs that people run inside, consoles, and logs.
 //! In: tasks from the leader's session. Out: a stream to the member that asked, on a connection of its own, so that
 //! no amount of output delays the core's messages. It outlives the session. When either side ends it, the program
-//! ends as well.
+//! gets SIGHUP and time to end.
 //! Absent: how a program gets inside (`runtime`), and the files of a log (`logs`).
 
 use std::io;
@@ -17,12 +17,13 @@ use rustix::io::Errno;
 use tokio::io::unix::AsyncFd;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use crate::containers::{Containers, NotRun};
-use crate::host::exec::{Console, Program, Size, Streams, User};
+use crate::host::exec::{Console, HANG_UP_GRACE, Program, Size, Streams, User};
 use crate::link::{Credentials, LinkError, connect, endpoint};
 use crate::storage::Storages;
 use crate::storage::volume::logs::{Logs, Reader};
@@ -146,7 +147,7 @@ impl Inside {
         };
         let key = (ContainerId(asked.container), Epoch(asked.epoch));
         let (containers, copy, program) = (self.containers.clone(), asked.copy.clone(), program(asked));
-        let (_visit, last_words) = (self.containers.visit(key), if copy.is_some() { FAREWELL } else { Duration::ZERO });
+        let (visit, is_copy) = (self.containers.visit(key), copy.is_some());
         tracing::info!(container = %key.0, epoch = %key.1, program = program.command.first(), "running a program in a container");
         let begun = tokio::task::spawn_blocking(move || match copy {
             Some(copy) => containers.copy_files(key, copy),
@@ -173,25 +174,40 @@ impl Inside {
         let farewell = if terminal.is_some() { &[END_OF_TRANSMISSION][..] } else { &[] };
         let mut listening = tokio::spawn(listen(heard, input, terminal, farewell));
         let (over, ends) = watch::channel(false);
-        let told =
-            tokio::spawn(tell(output, say.clone(), |bytes| from_inside::Message::Output(bytes.into()), ends.clone()));
-        let complained = errors.map(|errors| {
+        let (output, errors) = (Arc::new(output), errors.map(Arc::new));
+        let wrap = |bytes: Vec<u8>| from_inside::Message::Output(bytes.into());
+        let told = tokio::spawn(tell(output.clone(), say.clone(), wrap, ends.clone()));
+        let complained = errors.clone().map(|errors| {
             tokio::spawn(tell(errors, say.clone(), |bytes| from_inside::Message::Errors(bytes.into()), ends))
         });
         let mut end = begun.guest.code;
-        let code = tokio::select! {
-            code = &mut end => Some(code.unwrap_or(KILLED)),
-            _ = &mut listening => None,
-            () = say.closed() => None,
+        let (code, open_input) = tokio::select! {
+            code = &mut end => (Some(code.unwrap_or(KILLED)), None),
+            input = &mut listening => (None, input.ok()),
+            () = say.closed() => (None, None),
         };
         let Some(code) = code else {
-            // A copy sees the end of its input, and removes the file that it has begun.
-            if !last_words.is_zero() {
+            complained.iter().chain([&told]).for_each(JoinHandle::abort);
+            drop(say);
+            if is_copy {
+                // It sees the end of its input, and removes the file that it has begun.
                 listening.abort();
-                let _ = timeout(last_words, end).await;
+                drop((open_input, listening, output, errors));
+                let _ = timeout(FAREWELL, end).await;
+                return drop(tokio::task::spawn_blocking(begun.guest.end).await);
             }
-            return drop(tokio::task::spawn_blocking(begun.guest.end).await);
+            tracing::info!(container = %key.0, epoch = %key.1, "a program has lost its connection and gets SIGHUP");
+            let _ = tokio::task::spawn_blocking(begun.guest.end).await;
+            // Its streams stay open meanwhile. It must not die of SIGPIPE, or take half of its input for all of it.
+            let ended = async {
+                let _ = end.await;
+                drop(visit);
+            };
+            let rest = async { tokio::join!(ended, discard(Some(output)), discard(errors)) };
+            let _ = timeout(HANG_UP_GRACE + FAREWELL, rest).await;
+            return listening.abort();
         };
+        drop((output, errors));
         over.send_replace(true);
         let _ = told.await;
         if let Some(complained) = complained {
@@ -229,7 +245,7 @@ impl Inside {
         let _ = say.send(from(from_inside::Message::Begun(wire::Nothing {}))).await;
         let mut listening = tokio::spawn(listen(heard, input, Some(terminal), &[]));
         let (_lasts, ends) = watch::channel(false);
-        let told = tell(output, say.clone(), |bytes| from_inside::Message::Output(bytes.into()), ends);
+        let told = tell(Arc::new(output), say.clone(), |bytes| from_inside::Message::Output(bytes.into()), ends);
         tokio::select! {
             () = told => {
                 let _ = say.send(from(from_inside::Message::Ended(0))).await;
@@ -361,6 +377,7 @@ fn program(asked: wire::RunInside) -> Program {
             false => User::Name(it.by_name),
         }),
         terminal: terminal.map(size),
+        is_session: true,
     }
 }
 
@@ -405,7 +422,7 @@ fn watched(stream: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
 
 /// Passes on a program's output to its end. Reading a terminal ends with an error.
 async fn tell(
-    stream: AsyncFd<OwnedFd>,
+    stream: Arc<AsyncFd<OwnedFd>>,
     say: mpsc::Sender<wire::FromInside>,
     wrap: fn(Vec<u8>) -> from_inside::Message,
     mut over: watch::Receiver<bool>,
@@ -440,6 +457,16 @@ async fn tell(
     }
 }
 
+/// Reads output that nobody wants any more to its end.
+async fn discard(stream: Option<Arc<AsyncFd<OwnedFd>>>) {
+    let Some(stream) = stream else { return };
+    let mut piece = vec![0; PIECE_BYTES];
+    while let Ok(1..) = read(&stream, &mut piece).await {
+        // A program that writes without end must not keep this agent busy.
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
 async fn read(stream: &AsyncFd<OwnedFd>, piece: &mut [u8]) -> io::Result<usize> {
     loop {
         let mut ready = stream.readable().await?;
@@ -451,13 +478,13 @@ async fn read(stream: &AsyncFd<OwnedFd>, piece: &mut [u8]) -> io::Result<usize> 
 }
 
 /// Passes input on to the program until there is no more. A program that does not read its input does not end this.
-/// `farewell` is written when the input ends.
+/// `farewell` is written when the input ends. Returns the input if the connection ended first.
 async fn listen(
     mut heard: Streaming<wire::ToInside>,
     input: AsyncFd<OwnedFd>,
     terminal: Option<OwnedFd>,
     farewell: &'static [u8],
-) {
+) -> Option<AsyncFd<OwnedFd>> {
     let mut input = Some(input);
     while let Ok(Some(told)) = heard.message().await {
         match told.message {
@@ -482,6 +509,7 @@ async fn listen(
             None => {}
         }
     }
+    input
 }
 
 const END_OF_TRANSMISSION: u8 = 4;

@@ -1,8 +1,9 @@
 //! Programs that are run inside containers through any member, with their streams and exit codes, and the logs of
-//! containers. A client that disconnects leaves nothing running, and a change of leader interrupts nothing.
+//! containers. A program that loses its client gets SIGHUP, and a change of leader interrupts nothing.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tests::processes::{Cluster, Ended, not_run, number, program, run, until, until_so};
@@ -94,21 +95,48 @@ fn new_leaders_refuse_nobody(cluster: &Cluster) {
     }
 }
 
-/// A client that disconnects ends the program that it started, even one that ignores signals.
-fn nothing_outlives_its_caller(cluster: &Cluster) {
-    let marker = format!("inside-{}-{}", std::process::id(), cluster.path().display());
-    let living = || {
-        let entries = std::fs::read_dir("/proc").expect("/proc").flatten();
-        let arguments = entries.filter_map(|entry| std::fs::read(entry.path().join("cmdline")).ok());
-        // The client's own arguments contain the marker too, and end with it.
-        arguments.filter(|text| text.starts_with(b"sh\0") && text.ends_with(format!("{marker}\0").as_bytes())).count()
-    };
-    let deaf = "trap '' TERM HUP INT; while :; do sleep 1; done";
-    let mut caller = speak(cluster, 0, &["container", "exec", "web", "--", "sh", "-c", deaf, &marker]);
-    until_so("it runs", || living() == 1);
-    caller.kill().expect("a child");
-    caller.wait().expect("it has ended");
-    until_so("it was ended", || living() == 0);
+/// Starts `script` in web with an open input, and returns its client once it has printed an empty line.
+fn begin(cluster: &Cluster, member: usize, script: &str) -> Child {
+    let mut client = speak(cluster, member, &["container", "exec", "-i", "web", "--", "sh", "-c", script]);
+    client.stdout.as_mut().expect("it is piped").read_exact(&mut [0]).expect("the program runs");
+    client
+}
+
+/// Returns the exit code of a client, and its errors.
+fn end_of(mut client: Child) -> (Option<i32>, String) {
+    let _input = client.stdin.take();
+    let ended = client.wait_with_output().expect("it ends");
+    (ended.status.code(), String::from_utf8_lossy(&ended.stderr).into_owned())
+}
+
+/// Returns a script that needs a moment and its output to tidy up after SIGHUP, and a file in web that says it did.
+/// The signal must reach its child too, or the shell never gets to its trap.
+fn tidy(cluster: &Cluster, name: &str) -> (String, String) {
+    let file = format!("/tmp/{name}-{}", cluster.path().file_name().expect("a name").display());
+    (format!("trap 'sleep 0.3; echo bye && : >{file}; exit' HUP; sh -c 'echo; exec sleep 300'"), file)
+}
+
+fn until_written(cluster: &Cluster, member: usize, file: &str) {
+    until_so("the program has tidied up", || {
+        ask(cluster, member, &["container", "exec", "web", "--", "rm", file]).code == Some(0)
+    });
+}
+
+fn a_program_without_its_caller_can_tidy_up(cluster: &Cluster) {
+    let (script, file) = tidy(cluster, "caller");
+    // This one ignores SIGHUP, and must not take the loss for the end of its input.
+    let reads = format!("trap '' HUP; exec 3<&0; cat <&3 & echo; sleep 2; kill $!; wait $! || : >{file}-read");
+    for mut caller in [begin(cluster, 0, &script), begin(cluster, 0, &reads)] {
+        caller.kill().and_then(|()| caller.wait()).expect("a child");
+    }
+    until_written(cluster, 0, &file);
+    until_written(cluster, 0, &format!("{file}-read"));
+}
+
+/// CRIU cannot save a process whose session began outside. Such a session has the number 0 inside.
+fn sessions_begin_inside(cluster: &Cluster) {
+    let session = ask(cluster, 0, &["container", "exec", "web", "--", "cut", "-d", " ", "-f6", "/proc/self/stat"]);
+    assert!(session.out.trim().parse::<u32>().is_ok_and(|session| session > 1), "{session:?}");
 }
 
 fn what_it_says_is_kept(cluster: &Cluster) {
@@ -221,7 +249,8 @@ fn inside(name: &str, runtime: &str) {
     let Some(cluster) = with_runtime(name, runtime) else { return };
     programs_run_inside(&cluster);
     new_leaders_refuse_nobody(&cluster);
-    nothing_outlives_its_caller(&cluster);
+    a_program_without_its_caller_can_tidy_up(&cluster);
+    sessions_begin_inside(&cluster);
     what_it_uses_is_told(&cluster);
     what_cannot_be_run_is_refused(&cluster);
     if runtime != "process" {
@@ -256,4 +285,62 @@ fn a_follower_passes_on_a_new_limit_and_notices_a_leader_that_hangs() {
     cluster.members[leader].signal(rustix::process::Signal::STOP);
     until_so("the client ends", || client.try_wait().expect("a child").is_some());
     assert!(!client.wait().expect("a child").success());
+}
+
+#[test]
+fn the_client_says_what_has_ended_its_program() {
+    let Some(mut cluster) = with_runtime("exec-ends", "process") else { return };
+    let leader = cluster.leader();
+    let other = (leader + 1) % 3;
+    let (script, file) = tidy(&cluster, "leader");
+    let client = begin(&cluster, leader, &script);
+    cluster.members[leader].signal(rustix::process::Signal::KILL);
+    let (code, said) = end_of(client);
+    assert!(
+        code != Some(0) && said.contains("the member that carried it is gone") && said.contains("SIGHUP"),
+        "{said}"
+    );
+    until_written(&cluster, other, &file);
+
+    // The output of a program is closed with the agent, so this one prints nothing more.
+    let client = begin(&cluster, other, &script.replace("echo bye", "true").replace("trap", "exec 2>&-; trap"));
+    cluster.machines[0].kill_agent();
+    let (code, said) = end_of(client);
+    assert!(code == Some(5) && said.contains("the connection to node-1 broke"), "{said}");
+    assert!(!said.contains("the container still runs"), "nobody knows that: {said}");
+    cluster.machines[0].start(&["--runtime", "process"], &[]);
+    until_written(&cluster, other, &file);
+
+    let own = ask(&cluster, other, &["container", "exec", "web", "--", "sh", "-c", "kill -9 $$"]);
+    assert_eq!((own.code, &*own.err), (Some(137), ""));
+    for (order, says) in [
+        ("stop web --wait", "because web was stopped"),
+        ("set-health web --probe exec:false --probe-every 200ms --probe-grace 0s", "failed 3 times in a row"),
+    ] {
+        assert_eq!(ask(&cluster, other, &["container", "start", "web", "--wait"]).code, Some(0));
+        let client = begin(&cluster, other, "echo; exec sleep 300");
+        let ordered = ask(&cluster, other, &["container"].into_iter().chain(order.split(' ')).collect::<Vec<_>>());
+        assert_eq!(ordered.code, Some(0), "{ordered:?}");
+        let (code, said) = end_of(client);
+        assert!(code == Some(137) && said.contains(says), "{order}: {code:?} {said}");
+    }
+}
+
+#[test]
+#[ignore = "tests/group processes-long"]
+fn a_program_that_ignores_the_loss_of_its_caller_is_killed_after_a_minute() {
+    let Some(cluster) = with_runtime("exec-deaf", "crun") else { return };
+    let mut caller = begin(&cluster, 0, "trap '' TERM HUP INT; echo; sleep 777; echo late");
+    // Both the shell and its child have these words in their arguments.
+    let living = || {
+        let listed = ask(&cluster, 0, &["container", "top", "web"]);
+        assert_eq!(listed.code, Some(0), "{listed:?}");
+        listed.out.matches("sleep 777").count()
+    };
+    until_so("it runs", || living() == 2);
+    let lost = Instant::now();
+    caller.kill().and_then(|()| caller.wait()).expect("a child");
+    until_so("it has had its time", || lost.elapsed() > Duration::from_secs(50));
+    assert_eq!(living(), 2);
+    until_so("it was killed", || living() == 0);
 }

@@ -11,11 +11,13 @@ use proto::v1::{self, exec_reply, exec_request};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
+use tonic::Streaming;
 
+use super::exec_end;
 use crate::args;
 use crate::client::Failure;
 use crate::errors::{CliError, Exited};
-use crate::output::{Format, emit, json, line_of_json, yaml};
+use crate::output::{Format, emit, escaped, json, line_of_json, yaml};
 use crate::session::Session;
 
 /// Finds the login shell of its user in the container's /etc/passwd, and becomes it. It uses nothing but the shell, because
@@ -94,8 +96,8 @@ pub async fn exec(session: &Session, asked: Exec) -> Result<()> {
     let start = start(asked, on_terminal.then(size).flatten());
     let doing = || format!("run a program in {container}");
     let start = exec_request::Message::Start(start);
-    let (say, mut replies) = session.client.exec(&container, start, interactive).await.with_context(doing)?;
-    let _raw = if on_terminal { Some(Raw::begin().context("take over the terminal")?) } else { None };
+    let (say, replies) = session.client.exec(&container, start, interactive).await.with_context(doing)?;
+    let raw = if on_terminal { Some(Raw::begin().context("take over the terminal")?) } else { None };
     if let Some(say) = say {
         if on_terminal {
             tokio::spawn(follow_size(say.clone()));
@@ -103,8 +105,27 @@ pub async fn exec(session: &Session, asked: Exec) -> Result<()> {
         // Nobody joins this thread: a read from a terminal lasts until somebody types.
         std::thread::spawn(move || pass_on(&say));
     }
-    let code = loop {
-        let reply = replies.message().await.map_err(|status| Failure::from(Problem::from(&status)));
+    // The container is read while the program runs, so that it starts no later for that.
+    let (before, code) = tokio::join!(exec_end::look(session, &container), relay(session, &container, replies));
+    drop(raw);
+    let code = code?;
+    if for_people && let Some(cause) = exec_end::cause(session, &container, before, code).await {
+        eprintln!("note: the program was ended because {}", escaped(&cause));
+    }
+    if !interactive && has_unread_pipe() {
+        eprintln!("note: the program did not get the data on standard input; -i passes it on");
+    }
+    match code {
+        0 => Ok(()),
+        code => Err(Exited(code).into()),
+    }
+}
+
+/// Prints the output of a program, and returns its exit code.
+async fn relay(session: &Session, container: &str, mut replies: Streaming<v1::ExecReply>) -> Result<i32> {
+    let for_people = !session.format.is_for_programs();
+    loop {
+        let reply = replies.message().await.map_err(|status| Failure::from(exec_end::lost(container, &status)));
         let reply = reply.with_context(|| format!("the connection to the program in {container} is lost"))?;
         let Some(reply) = reply else {
             return Err(CliError::refused("the connection ended before the program did", "").into());
@@ -115,16 +136,9 @@ pub async fn exec(session: &Session, asked: Exec) -> Result<()> {
         match reply.message {
             Some(exec_reply::Message::Output(bytes)) if for_people => write(io::stdout(), &bytes)?,
             Some(exec_reply::Message::Errors(bytes)) if for_people => write(io::stderr(), &bytes)?,
-            Some(exec_reply::Message::Ended(code)) => break code,
+            Some(exec_reply::Message::Ended(code)) => return Ok(code),
             _ => {}
         }
-    };
-    if !interactive && has_unread_pipe() {
-        eprintln!("note: the program did not get the data on standard input; -i passes it on");
-    }
-    match code {
-        0 => Ok(()),
-        code => Err(Exited(code).into()),
     }
 }
 

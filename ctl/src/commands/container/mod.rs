@@ -12,6 +12,7 @@ mod drill;
 mod hold;
 pub(super) mod moves;
 mod exec;
+mod exec_end;
 mod display;
 mod usage;
 mod deletion;

@@ -54,7 +54,7 @@ impl Entry {
         self.condemned.set(true);
         if self.ended.is_none() {
             if beside {
-                sys::kill_group_of(self.pid);
+                let _ = sys::signal_group_of(self.pid, Signal::KILL.as_raw());
             }
             let _ = sys::send_signal(self.pid, Signal::KILL.as_raw());
         } else if beside

@@ -309,8 +309,9 @@ impl Init<'_> {
         let Some(entry) = self.entries.get(&id) else {
             return Reply::Refused { no_lease: false, reason: format!("no task {id}") };
         };
+        let send = if signal < 0 { sys::signal_group_of } else { sys::send_signal };
         if entry.ended.is_none()
-            && let Err(error) = sys::send_signal(entry.pid, signal)
+            && let Err(error) = send(entry.pid, signal.saturating_abs())
         {
             return Reply::Refused { no_lease: false, reason: format!("signal {signal} to task {id}: {error}") };
         }

@@ -96,7 +96,8 @@ pub enum Request {
     Hello,
     Start(Box<Start>),
     List,
-    /// Signals the first process of a task. With `tree`, everything in its group gets SIGKILL as well.
+    /// Signals the first process of a task. With `tree`, everything in its group gets SIGKILL as well. A negative
+    /// `signal` is for the process group of that process; guards before 0.6.0 refuse it.
     Signal {
         id: u64,
         signal: i32,

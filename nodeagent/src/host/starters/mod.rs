@@ -20,6 +20,7 @@ use super::error::DriverError;
 use super::exec::{self, Guest, ScratchDir};
 use super::workload::{Exited, Found, Workload, guard_policy};
 
+mod hang_up;
 mod kills;
 mod remains;
 
@@ -134,7 +135,9 @@ impl Starters {
         }
         // These are not waited for here. The next start or stop of their container does that.
         for (place, task) in self.tasks(|label| label.runtime == GUEST)? {
-            if let Some(mut client) = self.connect(place)? {
+            if task.state == TaskState::Running && exec::is_session(&task.label.name) {
+                let _ = self.hang_up(place, task.id);
+            } else if let Some(mut client) = self.connect(place)? {
                 let _ = client.signal(task.id, 9, true);
             }
         }
@@ -251,9 +254,11 @@ impl Starters {
                 let _ = say.send(code);
             }
         });
-        let shared = Arc::clone(self);
+        let (shared, is_session) = (Arc::clone(self), exec::is_session(&scratch.name));
         let end = move || {
-            if let Ok(Some(mut client)) = shared.connect(place) {
+            if is_session {
+                let _ = shared.hang_up(place, id);
+            } else if let Ok(Some(mut client)) = shared.connect(place) {
                 // A task that has ended is no error. With a lost starter everything has ended.
                 let _ = client.signal(id, 9, true);
             }

@@ -7,13 +7,15 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use guard::console::received;
 use guard::starter::{Action, StarterError, by_short_path};
 use oci_spec::runtime::{BoxBuilder, Process, Spec, UserBuilder};
+use tokio::sync::oneshot::error::TryRecvError;
 
-use super::{BundleDir, OciRuntime, users};
+use super::{BundleDir, OciRuntime, users, version};
 use crate::host::error::DriverError;
 use crate::host::exec::{Inside, Program, ScratchDir, Size, Streams, User};
 use crate::host::starters::{GUEST, PATH, exec, label_of, leaf_of};
@@ -27,7 +29,56 @@ const LOOK_UP: Duration = Duration::from_secs(10);
 /// short.
 const CONSOLE: &str = "console";
 
+/// First version of crun that begins a session inside the container for a program without a terminal.
+const CRUN_BEGINS_SESSIONS: [u32; 3] = [1, 20, 0];
+/// Time for the trial of `setsid`, and the interval of looks at it.
+const TRIAL: Duration = Duration::from_secs(2);
+const TRIAL_LOOK: Duration = Duration::from_millis(1);
+/// Ends with [`FOUND`] if `$1` is a program. That is not 0, which a `setsid` that has forked returns at once.
+const FIND: &str = r#"
+case $1 in */*) [ -f "$1" ] && [ -x "$1" ] && exit 42; exit 1 ;; esac
+IFS=:; for folder in $PATH; do [ -f "$folder/$1" ] && [ -x "$folder/$1" ] && exit 42; done; exit 1
+"#;
+const FOUND: i32 = 42;
+
 pub(super) fn run(runtime: &OciRuntime, workload: &Workload, program: &Program) -> Result<Inside, DriverError> {
+    let needs_setsid = program.is_session && program.terminal.is_none() && begins_session_outside(runtime);
+    if needs_setsid && can_use_setsid(runtime, workload, program) {
+        return start(runtime, workload, &Program { command: with_setsid(&program.command), ..program.clone() });
+    }
+    start(runtime, workload, program)
+}
+
+/// CRIU cannot save a process whose session began outside its container, so one that a program leaves in the
+/// background would prevent live migrations. Only a process inside can begin a session there.
+fn begins_session_outside(runtime: &OciRuntime) -> bool {
+    let said = || Command::new(&runtime.program).arg("--version").stdin(Stdio::null()).output();
+    runtime.name == "crun"
+        && said().is_ok_and(|said| version(&String::from_utf8_lossy(&said.stdout)) < CRUN_BEGINS_SESSIONS)
+}
+
+fn with_setsid(command: &[String]) -> Vec<String> {
+    [&["setsid", "--"].map(str::to_owned)[..], command].concat()
+}
+
+/// Whether the container has a `setsid` that works, and the program too. Otherwise the runtime starts the program
+/// directly, and reports why it cannot.
+fn can_use_setsid(runtime: &OciRuntime, workload: &Workload, program: &Program) -> bool {
+    let command = with_setsid(&["/bin/sh", "-c", FIND, "sh", &program.command[0]].map(str::to_owned));
+    let trial = Program { command, is_session: false, ..program.clone() };
+    let Ok(Inside { mut guest, streams: _streams }) = start(runtime, workload, &trial) else { return false };
+    let until = Instant::now() + TRIAL;
+    while Instant::now() < until {
+        match guest.code.try_recv() {
+            Err(TryRecvError::Empty) => std::thread::sleep(TRIAL_LOOK),
+            code => return code == Ok(FOUND),
+        }
+    }
+    (guest.end)();
+    false
+}
+
+fn start(runtime: &OciRuntime, workload: &Workload, program: &Program) -> Result<Inside, DriverError> {
     let starters = &runtime.starters;
     let refused = |reason: String| DriverError::Runtime { operation: OPERATION, workload: *workload, reason };
     let failed = |source| DriverError::starter(OPERATION, *workload)(source);
@@ -35,7 +86,7 @@ pub(super) fn run(runtime: &OciRuntime, workload: &Workload, program: &Program) 
         return Err(refused("it does not run".to_owned()));
     };
     let greeting = starters.client(workload).and_then(|mut client| client.greeting()).map_err(failed)?;
-    let scratch = ScratchDir::new(starters.run_dir())?;
+    let scratch = ScratchDir::for_program(starters.run_dir(), program)?;
     // A log of its own, apart from the container's.
     let log = scratch.path.join("runtime.log");
     let place = BundleDir { runtime_log: log.clone(), log, ..runtime.place(workload) };
