@@ -81,15 +81,14 @@ fn a_debian_boots_and_goes_on_elsewhere_as_its_people_left_it() {
         let run = |name: &str, more: &str| {
             let spec =
                 format!("container run {name} --template debian --storage shared --memory 256MiB --cpu 1 {more}");
-            lab.ctl(&spec.split_whitespace().collect::<Vec<_>>());
+            lab.try_ctl(&spec.split_whitespace().collect::<Vec<_>>())
         };
-        run("mail", "--stop-grace 5s --preferred-owner node-1 --network lan --privileges program");
-        let state = || lab.inside("mail", &["systemctl", "is-system-running"]);
+        run("mail", "--stop-grace 5s --preferred-owner node-1 --network lan --privileges program").expect("it boots");
+        let state = lab.inside("mail", &["/bin/bash", "-c", "systemctl is-system-running; true"]);
+        assert!(matches!(state.as_deref(), Ok("running\n" | "degraded\n")), "{state:?}");
         let inside = |command: &[&str]| lab.inside("mail", command).unwrap_or_default();
-        until_so("it has booted and its service runs", || {
-            let state = state().unwrap_or_else(|said| said);
-            let booted = state.contains("running") || state.contains("degraded");
-            booted && inside(&["systemctl", "is-active", "beat"]) == "active\n" && beats(&inside) > 1
+        until_so("its service runs", || {
+            inside(&["systemctl", "is-active", "beat"]) == "active\n" && beats(&inside) > 1
         });
         until_so("its console asks who is there", || console(lab, "mail").contains("mail login:"));
 
@@ -129,11 +128,48 @@ fn a_debian_boots_and_goes_on_elsewhere_as_its_people_left_it() {
         let source = lab.dir.join("broken").display().to_string();
         lab.ctl(&["template", "import", "broken", "--kind", "application", "--storage", "shared", "--from", &source]);
         lab.ctl(&["cluster", "settings", "--probe-fast", "1s", "--probe-grace", "1s"]);
-        run("broken", "--app broken --restart never --stop-grace 1s");
+        run("broken", "--app broken --restart never --stop-grace 1s --no-wait").expect("it is created");
         until_so("it is found to be unhealthy", || {
             let shown = lab.ctl(&["container", "show", "broken"]).to_string();
             shown.contains("boot failed 3 times in a row: its systemd came up in rescue or emergency mode")
         });
+    });
+}
+
+#[test]
+#[ignore = "tests/group lab-long"]
+fn what_a_program_leaves_in_the_background_migrates_live() {
+    let test = "systems::what_a_program_leaves_in_the_background_migrates_live";
+    if !namespaces::tool("busybox") || !namespaces::tool("script") {
+        return not_run(test, "it needs busybox and script");
+    }
+    tests::lab::moves::tell(test, |lab| {
+        users::import_busybox(lab, "::respawn:/bin/busybox sleep 9999");
+        lab.line("container run web --template busybox --memory 64MiB --stop-grace 1s");
+        lab.inside("web", &["/bin/busybox", "--install", "-s", "/bin"]).expect("it gets all programs");
+        let leaves = |seconds: u32| format!("trap '' HUP; sleep {seconds} >/dev/null 2>&1 </dev/null &");
+        lab.inside("web", &["sh", "-c", &leaves(777)]).expect("it runs");
+        // `script` gives the client a terminal, and so the program gets one.
+        let client =
+            lab.client(&["container", "exec", "-i", "web", "--", "sh", "-c", &format!("tty; {}", leaves(778))]);
+        let words = std::iter::once(client.get_program()).chain(client.get_args());
+        let line: Vec<String> = words.map(|word| format!("\"{}\"", word.display())).collect();
+        let mut script = Command::new("script");
+        let script = script.args(["-qec", &line.join(" "), "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut script = script.spawn().expect("script runs");
+        let _input = script.stdin.take();
+        let said = script.wait_with_output().expect("it ends");
+        assert!(String::from_utf8_lossy(&said.stdout).contains("/dev/pts/"), "{said:?}");
+
+        let mut attached = lab.client(&["container", "exec", "web", "--", "sh", "-c", "echo; exec sleep 779"]);
+        let mut attached = attached.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("nsenter runs");
+        attached.stdout.as_mut().expect("piped").read_exact(&mut [0]).expect("the program runs");
+        let answer = lab.say(&["container", "move", "web", "--live"]).expect("it moves");
+        assert!(answer.contains("migrated live"), "{answer}");
+        let left = lab.inside("web", &["ps"]).expect("it runs");
+        assert!(left.contains("sleep 777") && left.contains("sleep 778") && !left.contains("sleep 779"), "{left}");
+        let ended = attached.wait_with_output().expect("it ends");
+        assert!(String::from_utf8_lossy(&ended.stderr).contains("moved to node-"), "{ended:?}");
     });
 }
 

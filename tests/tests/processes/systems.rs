@@ -79,6 +79,68 @@ fn an_init_runs_a_system_and_ends_it_in_good_order() {
     assert!(said.starts_with("begins\n") && said.contains("ends well\n"), "{said}");
 }
 
+/// Scripts stand in for systemd: the boot takes a second, and then does what /data/boot says.
+#[test]
+fn starts_wait_for_the_boot_but_not_for_the_checks_of_the_owner() {
+    let Some(cluster) = with_crun("systems-boot") else { return };
+    let tree = busybox(&cluster);
+    std::fs::remove_file(tree.join("sbin/init")).expect("a link");
+    for (name, target) in [("sbin/init", "/bin/systemd"), ("bin/readlink", "busybox")] {
+        std::os::unix::fs::symlink(target, tree.join(name)).expect("a link");
+    }
+    let systemd = "[ -e /data/broken ] && exit 127; sleep 1; end=$(cat /data/boot || echo running)
+        [ $end = dies ] && exit 9; echo $end >/run/state; exec sleep 1000";
+    let systemctl = "state=$(cat /run/state || echo starting); echo $state; [ $state = running ]";
+    for (name, script) in [("systemd", systemd), ("systemctl", systemctl)] {
+        let path = tree.join("bin").join(name);
+        std::fs::write(&path, format!("#!/bin/sh\n{script}\n")).expect("written");
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).expect("its owner");
+    }
+    assert_eq!(import(&cluster, "slow", &tree, &[]).code, Some(0));
+    let ctl = |line: &str| {
+        let words = ["--server", &cluster.members[0].api, "container"].into_iter().chain(line.split(' '));
+        run("quoratectl", &words.collect::<Vec<_>>(), &[])
+    };
+    let inside = |name: &str, script: &str| {
+        let exec = ["--server", &cluster.members[0].api, "container", "exec", name, "--", "sh", "-c", script];
+        run("quoratectl", &exec, &[]).out
+    };
+    let boots = |line: &str, name: &str, state: &str| {
+        let ended = ctl(line);
+        assert_eq!(ended.code, Some(0), "{line}: {ended:?}");
+        assert_eq!(inside(name, "cat /run/state").trim(), state, "{line}");
+    };
+    let fails = |line: &str, says: &str| {
+        let ended = ctl(line);
+        assert!(ended.code == Some(1) && ended.err.contains(says), "{line}: {ended:?}");
+    };
+    let small = "--template slow --memory 64MiB --cpu 0.2 --stop-grace 100ms";
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            boots(&format!("run plain {small} -o json"), "plain", "running");
+            inside("plain", "echo dies >/data/boot");
+            fails("restart plain --wait", "plain ended before it had booted: exit code 9");
+            assert_eq!(ctl("stop plain --wait").code, Some(0));
+            assert_eq!(ctl("start plain --wait --timeout 500ms").code, Some(6));
+        });
+        scope.spawn(|| {
+            boots(&format!("run checked {small} --probe tcp:80"), "checked", "running");
+            assert_eq!(cluster.container("checked")["isReady"], false);
+            inside("checked", "echo degraded >/data/boot");
+            boots("restart checked --wait", "checked", "degraded");
+            inside("checked", "echo maintenance >/data/boot");
+            fails("restart checked --wait", "rescue or emergency mode");
+            inside("checked", ": >/data/broken");
+            assert_eq!(ctl("stop checked --wait").code, Some(0));
+            fails("start checked --wait", "exit code 127");
+        });
+        boots(&format!("run held {small}"), "held", "running");
+        assert_eq!(ctl("hold held --reason repair").code, Some(0));
+        boots("restart held --wait", "held", "running");
+        boots("start held --wait", "held", "running");
+    });
+}
+
 /// The init is none that is known, and ignores signals.
 #[test]
 fn a_system_with_any_other_init_is_powered_off_from_inside() {

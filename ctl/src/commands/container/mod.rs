@@ -3,6 +3,7 @@
 pub(super) mod snapshots;
 mod batch;
 mod before;
+mod boot;
 mod copy;
 mod import;
 mod set;
@@ -35,6 +36,7 @@ use crate::args;
 use crate::errors::CliError;
 use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus, returns_at_once};
 use before::Before;
+use boot::booted;
 use display::{listed, node_of, runs, shown, state, why};
 
 #[derive(Subcommand)]
@@ -45,7 +47,7 @@ pub enum Container {
         #[command(flatten)]
         spec: Box<Spec>,
     },
-    /// Creates a container and waits until it runs
+    /// Creates a container and waits until it runs; a system, until it has booted
     #[command(
         after_help = "Example: quoratectl container run web --template debian/13 --network lan --publish 8080:80"
     )]
@@ -401,7 +403,7 @@ async fn create(session: &Session, spec: Spec, desired: v1::DesiredState, wait: 
     }
     if wait {
         let reference = format!("@{}", reply.container);
-        let found = running(session, &name, &reference, (reply.revision, 0)).await?;
+        let found = booted(session, &name, &reference, (reply.revision, 0)).await?;
         template::warn_of_plain_process(session, &found).await;
         let chosen = left_out.chosen(&found.spec.clone().unwrap_or_default());
         session.print("Container", &found, || runs(&name, &found, session.is_wide()) + &chosen);
@@ -434,13 +436,17 @@ async fn whole(session: &Session, spec: Spec) -> Result<v1::ContainerSpec> {
 }
 
 async fn start(session: &Session, Target { container, wait, planning }: Target) -> Result<()> {
+    let before = Before::read(session, &container, wait.or(false)).await?;
     let request = v1::StartContainerRequest { request_id: String::new(), container: container.clone() };
     let Some(change) = planning.order(session, request, &format!("start {container}")).await? else { return Ok(()) };
     note_delayed_start(session).await;
     if !wait.or(false) {
         return ordered(session, &change, &format!("{container} is being started"));
     }
-    let found = running(session, &container, &container, (change.revision, 0)).await?;
+    // A run that is under way counts, but not the failure of an earlier one.
+    let before = before.of(&change);
+    let epoch = before.epoch + u64::from(before.assignment.is_none());
+    let found = booted(session, &container, &container, (change.revision, epoch)).await?;
     session.print("Container", &found, || runs(&container, &found, session.is_wide()));
     Ok(())
 }
@@ -453,7 +459,7 @@ async fn restart(session: &Session, Target { container, wait, planning }: Target
     if !wait.or(false) {
         return ordered(session, &change, &format!("{container} is being restarted"));
     }
-    let found = running(session, &container, &container, (change.revision, before.of(&change).epoch + 1)).await?;
+    let found = booted(session, &container, &container, (change.revision, before.of(&change).epoch + 1)).await?;
     session.print("Container", &found, || runs(&container, &found, session.is_wide()));
     Ok(())
 }
