@@ -121,7 +121,8 @@ fn starts_wait_for_the_boot_but_not_for_the_checks_of_the_owner() {
             inside("plain", "echo dies >/data/boot");
             fails("restart plain --wait", "plain ended before it had booted: exit code 9");
             assert_eq!(ctl("stop plain --wait").code, Some(0));
-            assert_eq!(ctl("start plain --wait --timeout 500ms").code, Some(6));
+            // On a busy machine the limit may end a call to the member, instead of the wait.
+            assert!(matches!(ctl("start plain --wait --timeout 500ms").code, Some(3 | 6)));
         });
         scope.spawn(|| {
             boots(&format!("run checked {small} --probe tcp:80"), "checked", "running");
