@@ -140,7 +140,7 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("container move c", &["ContainerService.Get", "ContainerService.Move", WATCH]),
     ("container delete c", &["ContainerService.Delete"]),
     ("container why c", &["ContainerService.Why"]),
-    ("container exec c -- true", &[EXEC]),
+    ("container exec c -- true", &["ContainerService.Get", EXEC]),
     ("container console c", &[EXEC]),
     ("container logs c", &[LOGS]),
     ("container stats", &["ContainerService.Usage"]),
