@@ -7,16 +7,18 @@ use std::sync::Arc;
 use planted::planted;
 
 use crate::groups::{needs, runs_on};
-use crate::level::SHUTDOWN;
+use crate::level::{AVAILABILITY, SHUTDOWN};
 use crate::model::alarm::{Alarm, AlarmKind};
-use crate::model::container::{Container, OnQuorumLoss, Order};
+use crate::model::container::{Container, OnQuorumLoss, Order, Placement, Unplaced};
 use crate::model::ids::{ContainerId, MemberId, NodeId};
 use crate::model::mirror::{CopyState, Mirror, MirrorCopy};
 use crate::model::node::Node;
 use crate::model::shutdown::{LeavingMember, Power, PowerAction, Shutdown, ShutdownCause};
 use crate::model::time::{Span, WallTime};
+use crate::model::update::UpdateStep;
+use crate::names::Names as _;
 use crate::state::State;
-use crate::volumes;
+use crate::{planner, volumes};
 
 /// Time for which a machine that goes off waits to learn whether others go off with it.
 pub const TOGETHER_WITHIN: Span = Span::seconds(3);
@@ -140,6 +142,20 @@ pub fn is_done(state: &State, shutdown: &Shutdown, now: WallTime) -> bool {
     shutdown.stopped.is_some_and(are_mirrors_done) && remaining(state, shutdown.cause).next().is_none()
 }
 
+/// Returns the reboot or update program that must end before the power is cut, as words after "waits for". Machines that go
+/// off do not wait for it: one of them may be that reboot.
+pub fn work_under_way(state: &State) -> Option<String> {
+    let reboot = state.shutdown()?.rebooting.first().map(|node| format!("the reboot of {}", state.node_name(*node)));
+    reboot.or_else(|| Some(format!("the end of the update program on {}", state.node_name(updating_node(state)?))))
+}
+
+/// Returns the node whose update program an operator's shutdown waits for.
+pub(crate) fn updating_node(state: &State) -> Option<NodeId> {
+    state.shutdown().filter(|it| it.cause == ShutdownCause::Operator && state.has_level(AVAILABILITY))?;
+    let part = state.node_update().filter(|part| part.step == UpdateStep::Program)?;
+    state.node(part.node)?.up().map(|_| part.node)
+}
+
 /// Whether a shutdown begins unless a member is heard again soon.
 pub fn is_pending(state: &State) -> bool {
     state.power().majority_end == Some(PowerAction::PowerOff) && state.shutdown().is_none()
@@ -206,4 +222,26 @@ pub fn alarm(state: &State) -> Option<Alarm> {
         AlarmKind::SHUT_DOWN
             .in_general(format!("the cluster {stage} {}{exception}; it resumes {remedy}", shutdown.cause)),
     )
+}
+
+/// Returns what the operator of a shutdown must know; empty if there is none.
+pub fn progress_text(state: &State) -> String {
+    if let Some(work) = work_under_way(state) {
+        return format!("the shutdown waits for {work}");
+    }
+    let Some(Alarm { text, .. }) = alarm(state) else { return String::new() };
+    let is_stranded = |container: &Arc<Container>| {
+        let Placement::Unplaced { reason: Unplaced::Moving { from }, .. } = container.placement else { return None };
+        let node = state.node(from).filter(|node| !node.keeps_containers())?;
+        let is_updated = state.node_update().is_some_and(|part| part.node == from && part.intent.is_some());
+        (!is_updated && !planner::has_node(state, container, |_| true))
+            .then(|| (container.spec.name.clone(), &node.name))
+    };
+    let mut stranded = state.unplaced().filter_map(is_stranded);
+    let Some((name, node)) = stranded.next() else { return text };
+    let more = match stranded.count() {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    format!("{text}; {name}{more} will stay down, because {node} is drained: `quoratectl node return {node}` ends that")
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use planted::planted;
 
+use crate::apply::unused_failover;
 use crate::level::READINESS;
 use crate::model::alarm::{Alarm, AlarmKind};
 use crate::model::container::{Container, Desired, Observed, Order, Placement, Unplaced};
@@ -14,12 +15,12 @@ use crate::model::node::{Intent, Node};
 use crate::model::time::{Span, WallTime};
 use crate::model::update::{NodeUpdate, Update, UpdateCommand, UpdateStatus, UpdateStep};
 use crate::names::Names as _;
-use crate::planner::{drain_blockers, next_return, node_failures};
+use crate::planner::{drain_blockers, kept_down, next_return, node_failures};
 use crate::readiness::{has_finished, is_ready, rechecks};
 use crate::services::{BackendStatus, backend_status};
 use crate::state::State;
 
-/// Time for which a drain waits although nothing can move. A node may be about to report.
+/// Time for which a drain waits although nothing can move, or a container needs its node. Another may be about to report.
 const BLOCKED_FOR: Span = Span::seconds(10);
 /// Least time after a program or reboot. A program that restarts a service may end before the service does.
 const SETTLES_FOR: Span = Span::seconds(2);
@@ -73,7 +74,8 @@ impl Next {
 pub fn next(state: &State, view: &LeaderView, now: WallTime) -> Option<Next> {
     let update = state.updates().current.as_ref()?;
     if state.shutdown().is_some_and(|it| it.cause != crate::ShutdownCause::AllNodesLeave) {
-        return update.status.is_active().then(|| Next::Wait("the cluster to resume".to_owned()));
+        let wait = || update.status.is_active().then(|| Next::Wait("the cluster to resume".to_owned()));
+        return step_to_finish(state).or_else(wait);
     }
     let leads = |part: &NodeUpdate| state.node(part.node).is_some_and(|node| Some(&node.name) == view.leader.as_ref());
     let waiting = state.updates().nodes.values().filter(|it| it.step == UpdateStep::Waiting);
@@ -98,10 +100,47 @@ pub fn next(state: &State, view: &LeaderView, now: WallTime) -> Option<Next> {
             next => next,
         },
     };
-    if matches!(next, Next::Propose(_)) || update.since.is_within(update.options.step_max, now) {
+    if matches!(next, Next::Propose(_)) {
+        return Some(next);
+    }
+    if let Some(container) = needs_the_node(state, update, part, now) {
+        let (name, node) = (&container.spec.name, state.node_name(part.node));
+        return Some(fail(part, format!("{name} is down, and only {node} can take it")));
+    }
+    if update.since.is_within(update.options.step_max, now) {
         return Some(next);
     }
     Some(fail(part, format!("after {} it still waits for {}", update.options.step_max, next.awaited(state))))
+}
+
+/// Returns the program or reboot that was under way when the cluster was told to shut down, which waits for it.
+fn step_to_finish(state: &State) -> Option<Next> {
+    let (part, shutdown) = (state.node_update()?, state.shutdown()?);
+    let (node, run) = (state.node(part.node).filter(|node| node.up().is_some())?.id, part.entered);
+    match part.step {
+        UpdateStep::Rebooting if shutdown.rebooting.contains(&node) => {
+            Some(Next::Reboot { node, run, boot: part.boot? })
+        }
+        _ => (crate::shutdown::updating_node(state) == Some(node)).then_some(Next::RunProgram { node, run }),
+    }
+}
+
+/// Returns a container that is down only because the update keeps work away from the node of `part`.
+fn needs_the_node<'s>(state: &'s State, update: &Update, part: &NodeUpdate, now: WallTime) -> Option<&'s Container> {
+    let is_closed = matches!(part.step, UpdateStep::Draining | UpdateStep::Rebooting);
+    let stays_up = state.node(part.node).is_some_and(|node| node.up().is_some() && !state.is_leaving(node));
+    if !is_closed || !stays_up || update.since.is_within(BLOCKED_FOR, now) || planted!("update-keeps-its-node") {
+        return None;
+    }
+    // The reboot may repair a container that has failed there all along, and the operator has accepted its stop.
+    let may_stop = |it: &Container| {
+        update.options.stop_blocked
+            && update.unwell.binary_search(&it.id).is_ok()
+            && state.status(it.id).is_some_and(|status| status.node == part.node)
+    };
+    let is_spent = |it: &Container| is_held(it) && unused_failover(state, it).is_none();
+    let down = kept_down(state, part, now).into_iter().filter_map(|id| state.container(id));
+    down.map(|it| &**it).find(|it| it.job.is_none() && !it.spec.backup.is_drill && !is_spent(it) && !may_stop(it))
 }
 
 fn step(state: &State, update: &Update, part: &NodeUpdate, node: &Node, view: &LeaderView, now: WallTime) -> Next {

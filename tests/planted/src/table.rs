@@ -70,6 +70,8 @@ pub const TABLE: &[Bug] = &[
     bug("update-ignores-failovers", "an update breaks several nodes", "a container that has left an updated node counts as well"),
     bug("update-ignores-the-node", "an update breaks several nodes", "the storages and networks of an updated node are not checked"),
     bug("update-expects-a-past-reboot", "a node that is up takes no containers", "a node that has rebooted during its drain is awaited again"),
+    bug("update-keeps-its-node", "a container waits although a node could take it", "the drain of an update goes on when no other node is left"),
+    bug("held-beside-a-free-node", "a container waits although a node could take it", "one that was held for lack of a node waits for its hourly attempt"),
     bug("sibling-is-ready-when-it-runs", "planned work takes several replicas down", "the next replica moves before the probes of the last have passed"),
     bug("last-ready-sibling-is-restarted", "planned work takes the last replica down", "a sibling that stays unready is forgotten"),
     bug("planned-move-to-a-failed-node", "a group is restarted again and again", "a node that could not keep it running gets it back"),

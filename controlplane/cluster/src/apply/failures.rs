@@ -11,12 +11,13 @@ use super::{Done, Outcome, Step, valid, wrong_state};
 use crate::command::HealthChange;
 use crate::event::Event;
 use crate::groups::is_optional;
+use crate::level::AVAILABILITY;
 use crate::model::container::{
-    Assignment, Class, Container, Desired, Exit, Order, Placement, RestartCondition, Unplaced,
+    Assignment, Class, Container, Desired, End, Exit, Observed, Order, Placement, RestartCondition, Unplaced,
 };
 use crate::model::decision::Trigger;
 use crate::model::failures::{
-    CARRIER_NODES, CARRIER_WITHIN, FAILOVERS_USUAL, Failover, HELD_RETRY, LOST_UNNOTICED, REBOOT_FAILS_WITHIN,
+    CARRIER_NODES, CARRIER_WITHIN, FAILOVERS_USUAL, Failover, HELD_RETRY, LOST_UNNOTICED, Limit, REBOOT_FAILS_WITHIN,
 };
 use crate::model::health::HealthPolicy;
 use crate::model::ids::{ContainerId, NodeId};
@@ -121,7 +122,6 @@ impl Step<'_> {
             let retry = if container.spec.class == Class::None { Retry::Never } else { Retry::Later };
             return self.hold(container, why.into(), retry);
         }
-        let now = self.state.clock();
         let trigger = Trigger::GivenUp { on };
         let seeking = Unplaced::GivenUp { on, reason: "".into() };
         let request =
@@ -134,14 +134,9 @@ impl Step<'_> {
         let together = group.and_then(|group| self.decide_for_group(group, trigger.clone(), |node| node != on));
         let alone = || placement::decide(self.state, &request, trigger, Some(on), &BTreeSet::new());
         let decision = together.unwrap_or_else(alone);
-        let (allowed, by_others) = self.failovers_allowed(&container);
-        let made = container.failure_history().failovers.iter().filter(|made| made.at.is_within(allowed.period, now));
-        let mut made: Vec<Failover> = made.copied().collect();
-        let used = made.len() as u32 + by_others;
+        let (allowed, used) = failovers_used(self.state, &container);
         let max = allowed.max.unwrap_or((used + decision.feasible).clamp(1, FAILOVERS_USUAL));
-        // The cluster has sent it here, so the way back is free.
-        let is_free = container.node_history().planned == Some(on);
-        if used >= max && !is_free {
+        if used >= max && !is_free(&container, on) {
             let why = format!("{spent}; so are {max} failovers in {}", allowed.period.stored());
             return self.hold(container, why.into(), Retry::Later);
         }
@@ -149,7 +144,14 @@ impl Step<'_> {
             let why = format!("{spent}; no other node may take it: {}", nowhere.stored_summary());
             return self.hold(container, why.into(), Retry::Later);
         }
-        made.extend((!is_free).then_some(Failover { from: on, at: now }));
+        self.spend_failover(container, on, spent);
+    }
+
+    fn spend_failover(&mut self, container: Container, on: NodeId, spent: String) {
+        let (period, now) = (failovers_used(self.state, &container).0.period, self.state.clock());
+        let made = container.failure_history().failovers.iter().filter(|made| made.at.is_within(period, now));
+        let mut made: Vec<Failover> = made.copied().collect();
+        made.extend((!is_free(&container, on)).then_some(Failover { from: on, at: now }));
         let mut container = container.with_failure_history(|failure_history| {
             failure_history.failovers = made;
             failure_history.failures = 0;
@@ -176,8 +178,17 @@ impl Step<'_> {
         self.unplace(container, Unplaced::Held { reason });
     }
 
-    /// Nodes that failed are better than none, and the cause may have passed.
+    /// Gives a held container the failover that it has left.
     pub(super) fn try_again(&mut self, id: ContainerId) -> Outcome {
+        let container = self.container(id)?;
+        let Some(on) = unused_failover(self.state, &container) else { return self.forget_start_failures(id) };
+        let container = container.with_failure_history(|failure_history| failure_history.not_before = WallTime(0));
+        self.spend_failover(container, on, "it was held until another node could take it".to_owned());
+        Ok(Done::Container(id))
+    }
+
+    /// Nodes that failed are better than none, and the cause may have passed.
+    fn forget_start_failures(&mut self, id: ContainerId) -> Outcome {
         let container = self.container(id)?;
         if container.start_failures.is_empty() || container.job.is_some() || !container.wants_place() {
             let name = &container.spec.name;
@@ -189,7 +200,7 @@ impl Step<'_> {
 
     /// The same, and the next wait is longer.
     pub(super) fn retry_start(&mut self, id: ContainerId) -> Outcome {
-        let done = self.try_again(id)?;
+        let done = self.forget_start_failures(id)?;
         let container = self.container(id)?;
         self.put(container.with_failure_history(|failure_history| failure_history.start_retries += 1));
         Ok(done)
@@ -337,6 +348,39 @@ impl Step<'_> {
         let why = format!("{} were lost soon after it, and nothing else, was started there", lost.join(" and "));
         Some(why.into())
     }
+}
+
+/// Returns the node on which a held container has spent its restarts, if only the lack of another node holds it.
+pub(crate) fn unused_failover(state: &State, container: &Container) -> Option<NodeId> {
+    let is_held = matches!(container.placement, Placement::Unplaced { reason: Unplaced::Held { .. }, .. });
+    if !is_held || !state.has_level(AVAILABILITY) || container.job.is_some() || !container.wants_place() {
+        return None;
+    }
+    let has_crashed = |it: &Observed| matches!(it, Observed::Closed { end: End::Exited(_) | End::Unhealthy { .. } });
+    let on = state.status(container.id).filter(|it| it.epoch == container.epoch && has_crashed(&it.observed))?.node;
+    let stays = container.stays_with_its_node() || is_optional(container) && state.shared_group_of(container).is_some();
+    let (allowed, used) = failovers_used(state, container);
+    let has_budget = used < allowed.max.unwrap_or(FAILOVERS_USUAL) || is_free(container, on);
+    // The hourly attempt on a node that it has left before opens no new round.
+    (!stays && has_budget && container.failure_history().failovers.iter().all(|made| made.from != on)).then_some(on)
+}
+
+/// Returns the budget for failovers of `container`, and how many it and its group have made within its period.
+fn failovers_used(state: &State, container: &Container) -> (Limit, u32) {
+    let budgets = &state.settings().budgets;
+    let (own, now) = (budgets.failovers(&container.spec), state.clock());
+    let group = state.group_of(container);
+    let allowed = group.map_or(own, |group| group.spec.failover.or_usual(own));
+    let others =
+        group.into_iter().flat_map(|group| state.group_members(&group.name)).filter(|it| it.id != container.id);
+    let unforgiven = others.filter(|it| state.status(it.id).is_none_or(|status| !status.ran_well(now)));
+    let made = unforgiven.flat_map(|it| &it.failure_history().failovers).chain(&container.failure_history().failovers);
+    (allowed, made.filter(|made| made.at.is_within(allowed.period, now)).count() as u32)
+}
+
+/// Whether the cluster has sent it to `on`, so that the way back costs no failover.
+fn is_free(container: &Container, on: NodeId) -> bool {
+    container.node_history().planned == Some(on)
 }
 
 /// Whether it failed on `node` shortly before the loss was reported, and now waits, is held or was moved because of

@@ -94,6 +94,7 @@ impl Step<'_> {
         let mut node = self.node(*id)?;
         let incarnation = Incarnation(self.index.0);
         let was_lost = was_lost(&node.health) && node.work.reboot_until.is_none();
+        let is_power_on = !same_boot && current != Incarnation(0) && !self.is_reboot_awaited(*id);
         self.end_work_by_registration(&mut node);
         if self.state.settings().rejoin_cordoned && was_lost && node.intent == Intent::Schedulable {
             node.intent = Intent::Cordoned;
@@ -113,7 +114,7 @@ impl Step<'_> {
         self.settle_terms();
         self.events.push(Event::NodeRegistered { node: *id, name, incarnation, boot: *boot });
         self.events.extend(class);
-        if !same_boot && current != Incarnation(0) {
+        if is_power_on {
             self.note_boot(*id);
         }
         Ok(Done::Registered(incarnation))

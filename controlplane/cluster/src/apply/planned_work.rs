@@ -7,6 +7,7 @@ use super::nodes::intent_changed;
 use super::{Done, Outcome, Rejected, Step, invalid, wrong_state};
 use crate::command::{IntentOrder, WorkCommand};
 use crate::event::{Event, PlannedEvent};
+use crate::level::AVAILABILITY;
 use crate::model::container::{Container, Order, Unplaced};
 use crate::model::ids::{ContainerId, Epoch, NodeId};
 use crate::model::node::{Intent, Node};
@@ -131,7 +132,10 @@ impl Step<'_> {
     /// Lets a container start on the node that has lost it and is back, whatever its class.
     pub(super) fn await_return(&mut self, container: Container, node: NodeId) {
         let has_left = self.group_has_left(&container, node);
-        let until = self.state.clock().after(REPORT_AWAITED);
+        // A node that is about to reboot is awaited for as long as that reboot is.
+        let reboot =
+            self.state.node(node).and_then(|it| it.work.reboot_until).filter(|_| self.state.has_level(AVAILABILITY));
+        let until = reboot.unwrap_or(self.state.clock().after(REPORT_AWAITED));
         self.unplace(
             container,
             if has_left { Unplaced::Displaced { from: node } } else { Unplaced::AwaitsNode { node, until } },
@@ -152,6 +156,7 @@ impl Step<'_> {
     /// Ends the wait for `node`: for its containers it is lost.
     pub(super) fn give_up_reboot(&mut self, node: &mut Node) {
         node.work.reboot_until = None;
+        self.forget_reboot(node.id);
         self.state.put_node(node.clone());
         for mut container in self.awaiting(node.id) {
             container.displacements += 1;
@@ -181,6 +186,8 @@ impl Step<'_> {
     /// Ends the reboot of `node`, and lets the containers that wait for it start there. The caller writes the node.
     pub(super) fn call_back_from_reboot(&mut self, node: &mut Node) {
         if node.work.reboot_until.take().is_some() {
+            self.forget_reboot(node.id);
+            self.state.put_node(node.clone());
             let until = self.state.clock().after(REPORT_AWAITED);
             for container in self.awaiting(node.id) {
                 let reason = match self.has_new_rules() && self.group_has_left(&container, node.id) {

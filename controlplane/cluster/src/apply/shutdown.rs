@@ -8,7 +8,7 @@ use super::{Done, Outcome, Rejected, Step, wrong_state};
 use crate::backups::BackupCommand;
 use crate::command::{Command, GroupCommand};
 use crate::event::{Event, ShutdownEvent};
-use crate::level::SHUTDOWN;
+use crate::level::{AVAILABILITY, SHUTDOWN};
 use crate::model::container::{Container, Order, Placement, Unplaced};
 use crate::model::ids::{ContainerId, Epoch, Incarnation, NodeId};
 use crate::model::planned_work::REPORT_AWAITED;
@@ -71,8 +71,9 @@ impl Step<'_> {
         within.map(|within| time_limit("within_ms", within)).transpose()?;
         let limit = within.unwrap_or_else(|| shutdown::usual_limit(self.state, ShutdownCause::Operator));
         let now = self.state.clock();
+        let is_idle = shutdown::work_under_way(self.state).is_none();
         match self.state.shutdown().filter(|it| it.cause == ShutdownCause::Operator).cloned() {
-            Some(shutdown) if shutdown.stopped.is_some() || within.is_none() && now < shutdown.deadline => {}
+            Some(shutdown) if shutdown.stopped.is_some() && is_idle || within.is_none() && now < shutdown.deadline => {}
             Some(shutdown) => self.put_shutdown(Some(Shutdown { deadline: now.after(limit), ..shutdown })),
             None => self.begin_shutdown(ShutdownCause::Operator, limit),
         }
@@ -87,7 +88,10 @@ impl Step<'_> {
 
     fn begin_shutdown(&mut self, cause: ShutdownCause, limit: Span) {
         let (begun, rebooted) = (self.state.clock(), Vec::new());
-        self.put_shutdown(Some(Shutdown { cause, begun, deadline: begun.after(limit), stopped: None, rebooted }));
+        let awaits_reboots = cause == ShutdownCause::Operator && self.state.has_level(AVAILABILITY);
+        let rebooting = self.state.nodes().filter(|node| awaits_reboots && node.work.reboot_until.is_some());
+        let (deadline, rebooting) = (begun.after(limit), rebooting.map(|node| node.id).collect());
+        self.put_shutdown(Some(Shutdown { cause, begun, deadline, stopped: None, rebooted, rebooting }));
         self.events.push(Event::Shutdown(ShutdownEvent::Begun { cause }));
     }
 
@@ -132,6 +136,23 @@ impl Step<'_> {
             _ => return Err(wrong_state("no shutdown has come further")),
         }
         Ok(())
+    }
+
+    /// Whether a boot of `node` is the reboot that the shutdown waits for. After the time limit, or the boot of another node,
+    /// the power may have been off.
+    pub(super) fn is_reboot_awaited(&self, node: NodeId) -> bool {
+        let now = self.state.clock();
+        self.state
+            .shutdown()
+            .is_some_and(|it| it.rebooting.contains(&node) && now < it.deadline && it.rebooted.is_empty())
+    }
+
+    /// The reboot of `node` is over, or no longer expected.
+    pub(super) fn forget_reboot(&mut self, node: NodeId) {
+        if let Some(mut shutdown) = self.state.shutdown().filter(|it| it.rebooting.contains(&node)).cloned() {
+            shutdown.rebooting.retain(|it| *it != node);
+            self.put_shutdown(Some(shutdown));
+        }
     }
 
     /// A node has registered with a new boot id. Once the containers have stopped, that stands for all nodes.

@@ -1,6 +1,8 @@
 //! Says what an operator can do about each reason for which a node refuses a container.
 
+use super::rules::PlacementRequest;
 use super::{Rejection, Unplaceable};
+use crate::model::ids::NodeId;
 use crate::names::Names;
 use crate::state::State;
 
@@ -69,12 +71,12 @@ impl Unplaceable {
     pub fn remedy(&self, state: &State) -> String {
         let container = state.container_name(self.container);
         let own = state.container(self.container).and_then(|it| it.assignment()).map(|held| held.node);
-        let each = self
-            .rejections
-            .iter()
-            .filter_map(|count| Some((&count.reason, *count.examples.iter().find(|node| Some(**node) != own)?)));
+        let each = self.rejections.iter().flat_map(|count| {
+            let others = count.examples.iter().copied().filter(|node| Some(*node) != own);
+            others.map(|node| (self.real_obstacle(state, node, &count.reason), node))
+        });
         match each.min_by_key(|(reason, _)| distance(reason)) {
-            Some((Rejection::AreaElsewhere { home, .. }, _)) if state.was_removed(*home) => format!(
+            Some((Rejection::AreaElsewhere { home, .. }, _)) if state.was_removed(home) => format!(
                 "if the machine with its files has joined again, `quoratectl container move {container} --to NODE`; else \
                  `quoratectl container delete {container}`"
             ),
@@ -93,6 +95,18 @@ impl Unplaceable {
             Some((reason, node)) => reason.remedy(&container, &state.node_name(node)),
             None => format!("add a node, or `quoratectl container stop {container}`"),
         }
+    }
+
+    /// Returns `first`, unless it says only that `node` is closed or down, and opening it would not help.
+    fn real_obstacle(&self, state: &State, node: NodeId, first: &Rejection) -> Rejection {
+        let lasting = || {
+            let (container, node) = state.container(self.container).zip(state.node(node))?;
+            PlacementRequest::of(state, container).at(node, state.used(node.id)).lasting_rejection()
+        };
+        matches!(first, Rejection::NotUp | Rejection::NotSchedulable)
+            .then(lasting)
+            .flatten()
+            .unwrap_or_else(|| first.clone())
     }
 }
 

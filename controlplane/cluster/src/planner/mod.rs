@@ -34,10 +34,12 @@ pub use failback::{awaits_idleness, is_idle, why_no_failback};
 pub use failed_nodes::node_failures;
 pub use losses::loss;
 pub use place::explain;
+pub(crate) use place::has_node;
 pub use rebalance::misplaced;
 pub use services::{may_direct, services_wait};
 pub use shutdown::{Leave, begin_leaving, may_leave};
 pub use template_replication::{MissingTemplate, missing_templates};
+pub(crate) use updates::kept_down;
 pub use updates::next_return;
 pub use whatif::{ADDED_MAX, Forecast, Method, Move, Question, Refusal, foresee, stranded};
 
@@ -133,6 +135,7 @@ pub fn plan(state: &State, observed: &Observed, now: WallTime) -> Plan {
     resume_checks(&mut draft);
     handover::carry_on(&mut draft);
     losses::excuse_failures(&mut draft);
+    place::fail_over_held(&mut draft);
     groups::keep_room_for_all(&mut draft);
     place::place_waiting(&mut draft);
     losses::shelter_from_losses(&mut draft);

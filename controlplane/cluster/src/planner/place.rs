@@ -5,17 +5,48 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use planted::planted;
+
 use super::Draft;
 use super::groups::{self, Turn};
+use crate::apply::unused_failover;
 use crate::command::Command;
+use crate::groups::Members;
 use crate::level::DEFAULTS;
 use crate::model::container::{Class, Container, Placement, Unplaced};
 use crate::model::decision::{Decision, RejectionCount, Trigger};
 use crate::model::ids::NodeId;
 use crate::model::node::Intent;
 use crate::model::time::WallTime;
-use crate::placement::{self, Rejection};
+use crate::placement::{self, NodeLoad, Rejection};
 use crate::state::State;
+
+/// Ends the hold of containers that have a failover left, as soon as a node can take them.
+pub(super) fn fail_over_held(draft: &mut Draft) {
+    let held = draft.scratch.unplaced().filter_map(|it| Some((Arc::clone(it), unused_failover(&draft.scratch, it)?)));
+    for (container, on) in held.filter(|_| !planted!("held-beside-a-free-node")).collect::<Vec<_>>() {
+        let command = Command::TryAgain { container: container.id };
+        let mut trial = Draft::over(&draft.scratch, draft.observed, draft.now);
+        trial.suppose(command.clone(), None);
+        let (state, left) = (&trial.scratch, &container.failure_history().failovers);
+        let is_new = |node: NodeId| node != on && left.iter().all(|made| made.from != node);
+        let may = |node: NodeId| is_new(node) && !draft.observed.suspects.contains(&node);
+        if !draft.is_full() && state.container(container.id).is_some_and(|it| has_node(state, it, may)) {
+            draft.propose(command, None);
+        }
+    }
+}
+
+/// Whether one of the nodes that `may` be chosen can take `container`, together with its group.
+pub(crate) fn has_node(state: &State, container: &Container, may: impl Fn(NodeId) -> bool) -> bool {
+    let Some(group) = state.shared_group_of(container) else {
+        return state.nodes().any(|node| may(node.id) && placement::feasible(state, container, node.id).is_ok());
+    };
+    let mut loads = NodeLoad::all(state);
+    loads.retain(|load| may(load.node()));
+    let decision = Members::of(state, group, state.clock()).decide(&loads, &BTreeSet::new(), None, Trigger::Retry);
+    decision.is_some_and(|decision| decision.chosen.is_some())
+}
 
 pub(super) fn place_waiting(draft: &mut Draft) {
     let mut waiting: Vec<Arc<Container>> = draft.scratch.unplaced().cloned().collect();

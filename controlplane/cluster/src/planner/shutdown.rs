@@ -5,7 +5,7 @@ use planted::planted;
 
 use super::{Draft, drain_blockers};
 use crate::command::{Command, WorkCommand};
-use crate::level::SHUTDOWN;
+use crate::level::{AVAILABILITY, SHUTDOWN};
 use crate::model::container::{Container, OnQuorumLoss, Order};
 use crate::model::ids::NodeId;
 use crate::model::live::LiveStage;
@@ -45,9 +45,13 @@ pub(super) fn wind_down(draft: &mut Draft) {
     }
 }
 
-/// Whether an order to stop `container` may find it paused, and so kill it without its grace.
+/// Whether an order to stop `container` may find it paused, and so kill it without its grace. Only older agents do
+/// that; the others thaw it first.
 fn may_be_paused(draft: &Draft, container: &Container) -> bool {
     let Some(held) = container.assignment().filter(|it| it.on_quorum_loss == OnQuorumLoss::Pause) else { return false };
+    if draft.scratch.node_report(held.node).is_some_and(|kept| kept.report.feature_level >= AVAILABILITY) {
+        return false;
+    }
     let thaw = draft.scratch.settings().terms.heartbeat * THAW_HEARTBEATS;
     draft.observed.suspects.contains(&held.node)
         || draft.scratch.node(held.node).is_some_and(|node| node.up().is_none())

@@ -1,13 +1,14 @@
 //! The planner's part in an update: brings containers back to the node that they left, and tells what an update would
-//! move. Each container gets one try; one that cannot return stays.
+//! move or keeps down. Each container gets one try to return; one that cannot stays.
 
 use super::movers::{Mover, is_on_its_way};
-use super::{Blocker, Draft, Observed, drain_blockers};
-use crate::command::{Command, IntentOrder};
+use super::{Blocker, Draft, Observed, drain_blockers, groups, place};
+use crate::command::{Command, GroupCommand, IntentOrder};
 use crate::groups::runs_on;
 use crate::model::decision::{Decision, Trigger};
+use crate::model::ids::ContainerId;
 use crate::model::time::WallTime;
-use crate::model::update::{NodeUpdate, UpdateStep};
+use crate::model::update::{NodeUpdate, UpdateCommand, UpdateStep};
 use crate::names::Names as _;
 use crate::readiness::{Readiness, readiness};
 use crate::state::State;
@@ -44,11 +45,36 @@ pub fn next_return(state: &State, now: WallTime) -> Option<String> {
     part.had.iter().find_map(|id| decide(&draft, &part, *id)).map(|(mover, _)| mover.name()).or_else(moving)
 }
 
+/// Returns the containers that find no node now, and would start on the node of `part` if the update gave it back.
+pub(crate) fn kept_down(state: &State, part: &NodeUpdate, now: WallTime) -> Vec<ContainerId> {
+    if state.unplaced().next().is_none() {
+        return Vec::new();
+    }
+    let calm = Observed::default();
+    let placed = |state: &State| {
+        let mut draft = Draft::over(state, &calm, now);
+        place::fail_over_held(&mut draft);
+        groups::keep_room_for_all(&mut draft);
+        place::place_waiting(&mut draft);
+        draft
+    };
+    let (mut present, node, entered) = (placed(state), part.node, part.entered);
+    present
+        .suppose(Command::Update(UpdateCommand::Fail { node, entered, fault: "supposed".into(), output: None }), None);
+    let sent_there = |command: &Command| match command {
+        Command::Assign { decision, .. } | Command::Group(GroupCommand::Place { decision, .. }) => {
+            (decision.chosen == Some(node)).then_some(decision.container)
+        }
+        _ => None,
+    };
+    placed(&present.scratch).commands.iter().filter_map(sent_there).collect()
+}
+
 fn returning(state: &State) -> Option<NodeUpdate> {
     state.node_update().filter(|it| it.step == UpdateStep::Returning).map(|it| NodeUpdate::clone(it))
 }
 
-fn decide(draft: &Draft, part: &NodeUpdate, id: crate::ContainerId) -> Option<(Mover, Decision)> {
+fn decide(draft: &Draft, part: &NodeUpdate, id: ContainerId) -> Option<(Mover, Decision)> {
     let state = &draft.scratch;
     let mover = Mover::of(state, state.container(id)?).filter(|mover| mover.from != part.node)?;
     // An operator who has moved it meanwhile knows better.

@@ -38,7 +38,7 @@ pub async fn run(session: &Session, Shutdown { within, plan, wait }: Shutdown) -
         return session.change(request, "shut the cluster down", "the cluster shuts down").await;
     }
     let change = session.order(request, "shut the cluster down").await?;
-    let next = "the containers go on stopping; `quoratectl cluster resume` starts them again";
+    let next = "the shutdown goes on; `quoratectl cluster resume` starts the containers again";
     let kinds = ["container-closed", "shutdown-done", "cluster-resumed"];
     let awaited = Awaited {
         what: "shutting down".to_owned(),
@@ -91,7 +91,8 @@ fn left(reply: &v1::GetShutdownReply) -> String {
     let named: Vec<_> =
         reply.stops.iter().take(NAMED_MAX).map(|it| format!("{} on {}", it.container, it.node)).collect();
     match reply.remaining.saturating_sub(named.len() as u64) {
-        _ if named.is_empty() && reply.unsealed == 0 => "the containers have stopped".to_owned(),
+        // A reboot or an update program may be left, which only the text names.
+        _ if named.is_empty() && (reply.unsealed == 0 || reply.left_ms == 0) => reply.text.clone(),
         _ if named.is_empty() => "waiting for the mirrors".to_owned(),
         0 => format!("waiting for {}", named.join(", ")),
         more => format!("waiting for {} and {more} more", named.join(", ")),

@@ -10,6 +10,7 @@ mod handover;
 mod requests;
 mod returns;
 mod shutdown;
+mod availability;
 mod findings;
 mod inventory;
 mod networks;

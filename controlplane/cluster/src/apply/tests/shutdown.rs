@@ -175,8 +175,10 @@ fn node_that_is_returned_after_it_began_to_leave_takes_the_containers_of_the_nex
 }
 
 #[test]
-fn paused_container_is_stopped_only_after_its_thaw() {
+fn paused_container_of_an_older_agent_is_stopped_only_after_its_thaw() {
     let mut story = cluster();
+    let report = Arc::new(NodeReport { feature_level: level::MOVING_IN, ..NodeReport::default() });
+    story.done(Command::ReportNode { node: N1, incarnation: story.incarnation(N1), report });
     let web = story.run(ContainerSpec { on_quorum_loss: OnQuorumLoss::Pause, ..spec("web") });
     story.suspects.insert(N1);
     power(&mut story, PowerCommand::ShutDown { within: None });

@@ -164,6 +164,13 @@ impl Case<'_> {
         TABLE.iter().try_for_each(|rule| rule(self))
     }
 
+    /// Returns the refusal that would remain if the node were up and took new work.
+    pub fn lasting_rejection(&self) -> Option<Rejection> {
+        use Rejection::*;
+        let lasts = |it: &Rejection| matches!(it, NotPossibleOwner | WrongArchitecture { .. } | AreaElsewhere { .. });
+        TABLE.iter().filter_map(|rule| rule(self).err()).find(lasts)
+    }
+
     /// Whether missing templates are all that keeps the container away.
     pub fn lacks_templates_only(&self) -> bool {
         let is_missing = |refusal: &Rejection| matches!(refusal, Rejection::TemplateMissing { .. });
