@@ -31,6 +31,13 @@ impl Agent {
         self.actual.get(key).is_some_and(|work| work.policy == OnQuorumLoss::Pause) && self.are_paused()
     }
 
+    /// Whether a paused container is still assigned to this node. If it is to stop, it is thawed first and gets its grace.
+    pub(crate) fn awaits_thaw(&self, key @ (container, epoch): Key) -> bool {
+        self.is_paused(key)
+            && self.actual.get(key).is_some_and(|work| work.phase == Phase::Running)
+            && self.desired.item(container).is_some_and(|item| item.epoch == epoch && item.wanted == Wanted::Stop)
+    }
+
     /// Returns the policy under which `item` starts here.
     pub(crate) fn policy_for(&self, item: &DesiredItem) -> OnQuorumLoss {
         match item.on_quorum_loss {

@@ -68,7 +68,7 @@ impl Agent {
         }
         self.end_interrupted(now);
         self.force_stops(now);
-        let must_stop = |key| !self.is_wanted(key) || self.disks.is_ending(key);
+        let must_stop = |key| !self.is_wanted(key) && !self.awaits_thaw(key) || self.disks.is_ending(key);
         self.stop_gracefully(now, self.actual.keys_where(|key, work| work.is_living() && must_stop(key)));
         self.forget_departures();
         self.thaw(now);
@@ -194,7 +194,7 @@ impl Agent {
     }
 
     /// Stops containers. For those that can outlive the incarnation the intent is written first, so that the next agent goes on
-    /// stopping them. A paused container is never thawed to be stopped.
+    /// stopping them. A container that is still paused is killed.
     fn stop_gracefully(&mut self, now: Moment, keys: Vec<Key>) {
         for key in keys {
             if self.is_paused(key) {
@@ -213,6 +213,10 @@ impl Agent {
                 }
             } else {
                 let grace = work.stop_grace;
+                // No order would make the next agent finish this stop. A full disk must not delay it.
+                if begun && (self.leaving || self.is_wanted(key)) {
+                    self.write(Record::Stopping { container: key.0, epoch: key.1 });
+                }
                 self.stop(now, key, End::Stopped, grace);
             }
         }
