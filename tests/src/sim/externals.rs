@@ -54,6 +54,8 @@ pub enum ExternalsAsk {
         reboots: bool,
         stops_blocked: bool,
     },
+    /// An update with reboots, whose steps have the usual time limit, which no run reaches.
+    PatientUpdate,
     ResumeUpdate,
     AbortUpdate,
 }
@@ -141,6 +143,11 @@ impl World {
             ExternalsAsk::Update { reboots, stops_blocked } => {
                 let options =
                     UpdateOptions { step_max: STEP_MAX, always_reboot: *reboots, stop_blocked: *stops_blocked };
+                Command::Update(UpdateCommand::Begin { nodes: Arc::default(), options })
+            }
+            ExternalsAsk::PatientUpdate => {
+                let options =
+                    UpdateOptions { step_max: UpdateOptions::STEP_MAX, always_reboot: true, stop_blocked: false };
                 Command::Update(UpdateCommand::Begin { nodes: Arc::default(), options })
             }
             ExternalsAsk::ResumeUpdate => Command::Update(UpdateCommand::Resume),

@@ -31,6 +31,8 @@ const ENTRIES_MAX: u64 = 600;
 pub struct Episode {
     before: State,
     last_entry: SimTime,
+    /// Rebalancing was under way after the last entry.
+    was_rebalancing: bool,
     actions: usize,
     /// Nodes whose containers have a reason to move.
     touched: BTreeSet<NodeId>,
@@ -48,6 +50,8 @@ pub struct Episode {
     left_early: Option<BTreeSet<NodeId>>,
     /// The node for each container by the plan of a drain, if that was the first deed.
     planned: Option<BTreeMap<Name, Option<NodeId>>>,
+    /// Since when each container is down although a node could run it.
+    pub down_since: BTreeMap<ContainerId, SimTime>,
 }
 
 type Verdict = Option<(&'static str, String)>;
@@ -62,6 +66,9 @@ impl World {
             Action::Ask { ask: Ask::Externals(ExternalsAsk::Update { .. }), .. } => {
                 episode.touched.extend(episode.before.nodes().map(|node| node.id));
                 episode.must_update = matches!(self.programs.update, UpdateEffect::None | UpdateEffect::CrashInDrain);
+            }
+            Action::Ask { ask: Ask::Externals(ExternalsAsk::PatientUpdate), .. } => {
+                episode.touched.extend(episode.before.nodes().map(|node| node.id));
             }
             Action::Trouble(Trouble::Crashes(_, site)) => {
                 episode.touched.extend(node(site));
@@ -105,7 +112,11 @@ impl World {
     pub(crate) fn judge_members(&mut self, member: MemberId, events: &[Event]) {
         let after = self.episode.as_ref().and_then(|_| self.process(member)?.replica.state().cloned());
         let (Some(episode), Some(after)) = (&mut self.episode, &after) else { return };
-        episode.last_entry = self.now;
+        // Rebalancing waits a minute for a replica that is sick, which is longer than a rest.
+        if !(episode.was_rebalancing && self.programs.has_sick()) {
+            episode.last_entry = self.now;
+        }
+        episode.was_rebalancing = after.rebalancing().pass.is_some();
         if episode.is_orderly && after.shutdown().is_some() {
             let left_early = episode.left_early.get_or_insert_with(|| {
                 let phases = self.nodes.values().filter_map(|node| Some((node.id, node.agent.as_ref()?.agent.phase())));
@@ -153,12 +164,14 @@ impl World {
         if let Some((rule, what)) = verdict {
             self.checks.violate(self.now, rule, what);
         }
-        // A drain that had to wait goes on when another node returns.
-        let is_draining = |node: &&Arc<Node>| matches!(node.intent, Intent::Draining { .. });
-        let (touched, away) = (state.nodes().filter(is_draining).map(|node| node.id).collect(), BTreeSet::new());
+        // A drain or rebalancing that had to wait goes on later.
+        let was_rebalancing = state.rebalancing().pass.is_some() && self.programs.has_sick();
+        let has_work = |node: &&Arc<Node>| was_rebalancing || matches!(node.intent, Intent::Draining { .. });
+        let (touched, away) = (state.nodes().filter(has_work).map(|node| node.id).collect(), BTreeSet::new());
         self.episode = Some(Episode {
             before: state,
             last_entry: 0,
+            was_rebalancing,
             actions: 0,
             touched,
             away,
@@ -168,6 +181,7 @@ impl World {
             is_orderly: false,
             left_early: None,
             planned: None,
+            down_since: BTreeMap::new(),
         });
     }
 }
@@ -186,19 +200,23 @@ fn growth(episode: &Episode, state: &State, now: SimTime) -> Verdict {
 
 /// Returns a container that should run and does not, although a node could take it. Asks the rules, not the planner.
 pub(crate) fn stays_down(state: &State) -> Option<String> {
-    let (now, nobody) = (state.clock(), BTreeSet::new());
-    let node_for = |container: &Arc<Container>| match state.shared_group_of(container) {
+    let mut due = state.unplaced().filter(|it| it.is_due(state.clock()));
+    let (container, node) = due.find_map(|it| Some((it, node_for(state, it)?)))?;
+    Some(format!("{} does not run although {node} could take it", container.spec.name))
+}
+
+pub(crate) fn node_for(state: &State, container: &Container) -> Option<NodeId> {
+    let nobody = BTreeSet::new();
+    match state.shared_group_of(container) {
         // A group that runs in part stays where it is.
         Some(group) => {
-            let members = Members::of(state, group, now);
+            let members = Members::of(state, group, state.clock());
             let may_start = members.is_wanted(container) && members.awaited_by(container).is_none();
             let is_down = may_start && members.all.iter().all(|it| it.assignment().is_none());
             members.decide(&NodeLoad::all(state), &nobody, None, Trigger::Retry).filter(|_| is_down)?.chosen
         }
         None => placement::decide(state, container, Trigger::Retry, None, &nobody).chosen,
-    };
-    let (container, node) = state.unplaced().filter(|it| it.is_due(now)).find_map(|it| Some((it, node_for(it)?)))?;
-    Some(format!("{} does not run although {node} could take it", container.spec.name))
+    }
 }
 
 /// Every container on a draining node needs a blocker that an operator can clear.

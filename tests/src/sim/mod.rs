@@ -36,6 +36,7 @@ pub mod checks;
 pub mod coverage;
 pub mod rules;
 mod harm;
+mod availability;
 pub mod transcript;
 mod log_mirror;
 mod snapshot_bodies;

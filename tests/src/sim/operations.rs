@@ -10,6 +10,7 @@ use super::episodes::Script;
 use super::externals::ExternalsAsk;
 use super::net::Site;
 use super::programs::{Trouble, UpdateEffect};
+use super::random::Chance;
 
 /// What a rename adds to a name.
 pub(crate) const RENAMED: &str = "-r";
@@ -19,6 +20,7 @@ pub(crate) fn plan(seed: u64) -> RunPlan {
     script.layout.tick_stretch = 4;
     script.ask(Ask::AddNetwork);
     match script.chance.below(11) {
+        _ if Chance::new(seed, "failure in planned work").one_in(4) => script.failure_in_planned_work(),
         0 | 1 => script.common_loss(),
         2 | 3 => script.bad_update(),
         4 => script.good_update(),
@@ -114,6 +116,46 @@ impl Script {
             self.ask(Ask::Externals(ExternalsAsk::Update { reboots, stops_blocked: false }));
             self.maybe_rename(&mut names[0]);
             self.now += names.len() as u64 * if reboots { 30 * SECOND } else { 5 * SECOND };
+            self.rest();
+        }
+    }
+
+    /// Two nodes are open. While an update, a drain or rebalancing moves containers between them, one loses its power, or a
+    /// container crashes on it. That lasts for longer than `availability` allows a container to stay down.
+    fn failure_in_planned_work(&mut self) {
+        self.layout.nodes()[2..].iter().for_each(|at| self.ask(Ask::Cordon(*at)));
+        self.ask(Ask::Cordon(Site(2)));
+        for name in ["replica-1", "restless"] {
+            self.ask(Ask::Create { name: name.into(), memory_mib: 512, policy: OnQuorumLoss::Stop, preferred: None });
+        }
+        self.now += 8 * SECOND;
+        self.ask(Ask::Uncordon(Site(2)));
+        self.rest();
+        for _ in 0..2 {
+            let (victim, drained) = *self.chance.pick(&[(Site(2), Site(1)), (Site(2), Site(1)), (Site(1), Site(2))]);
+            let loses_power = self.chance.one_in(2);
+            if !loses_power {
+                self.action(Action::Trouble(Trouble::Crashes("restless".into(), victim)));
+            }
+            let work = match self.chance.below(4) {
+                0 => Ask::Drain(drained),
+                1 => Ask::Rebalance,
+                _ => Ask::Externals(ExternalsAsk::PatientUpdate),
+            };
+            self.ask(work.clone());
+            self.now += self.chance.below(8 * SECOND);
+            if loses_power {
+                self.action(Action::PowerOff(victim));
+            }
+            self.now += 8 * SECOND;
+            if work == Ask::Drain(drained) {
+                self.ask(Ask::Return(drained));
+            }
+            self.now += 65 * SECOND;
+            self.ask(Ask::Externals(ExternalsAsk::AbortUpdate));
+            self.action(if loses_power { Action::PowerOn(victim) } else { Action::Trouble(Trouble::Over) });
+            self.ask(Ask::Care { name: "restless".into(), care: Care::Forgive });
+            self.now += 10 * SECOND;
             self.rest();
         }
     }

@@ -61,6 +61,12 @@ pub struct Programs {
     broken: BTreeMap<NodeId, bool>,
 }
 
+impl Programs {
+    pub(crate) fn has_sick(&self) -> bool {
+        !self.sick.is_empty()
+    }
+}
+
 impl World {
     pub(crate) fn cause_trouble(&mut self, trouble: &Trouble) -> bool {
         let id = |text: &str| self.newest.container_named(&name(text)).map(|container| container.id);

@@ -13,9 +13,11 @@ use super::clock::{MS, SECOND, SimTime};
 use super::disk::Speed;
 use super::disks::AboutDisk;
 use super::drains_and_groups::Planned;
+use super::externals::ExternalsAsk;
 use super::jobs::Chore;
 use super::moves::Criu;
 use super::net::{Site, Weather};
+use super::programs::Trouble;
 use super::transcript::{Show, Stamp, Transcript};
 use super::world::World;
 
@@ -34,6 +36,7 @@ at T VERB …   with VERB one of
   power-off, power-on, freeze, suspend, thaw, isolate, rejoin TARGET | cut, mend TARGET TARGET | slow TARGET TARGET T
   kill-member, pause-member, resume-member mK | kill-agent, pause-agent, resume-agent nK | kill-guard, kill-node nK
   stall-disk mK T | wipe-disk mK | rot-disk mK | slow-stops nK T T | hang-kills nK T | fail-starts nK T | lose-storage, forget-writes, lose-network nK T | exit nK CODE
+  update (of all nodes, with reboots) | crashes NAME nK (soon after each start there)
   refuse-late-writes nK | prefer-live | rebalance | allow-rebalancing | rehearse NAME | criu nK works|cannot-receive|refuses|crashes|is-slow|is-unconfirmed|cannot-restore|fails-late
   transfer-leader [mK] | add-member machine K | remove-member mK | leave, remove-node, join-node, confirm-down nK | replay nK | heal
   judge (the cluster is at rest, and unharmed by the steps since the last `judge`)
@@ -264,6 +267,7 @@ fn step(world: &mut World, words: &[&str]) -> Result<(), String> {
             Action::Criu(site(at)?, known.ok_or(format!("criu cannot be {how:?}"))?.1)
         }
         ["exit", at, code] => Action::Exit { at: site(at)?, code: number(code)? as i32 },
+        ["crashes", container, at] => Action::Trouble(Trouble::Crashes((*container).into(), site(at)?)),
         ["transfer-leader"] => Action::TransferLeader(None),
         ["transfer-leader", to] => Action::TransferLeader(Some(site(to)?)),
         ["add-member", "machine", at] => Action::AddMember(Site(number(at)? as u32)),
@@ -339,6 +343,7 @@ fn ask(world: &World, words: &[&str]) -> Result<Ask, String> {
         ["role", at, "active"] => Ask::SetRole(node(at)?, Role::Active),
         ["role", at, "standby"] => Ask::SetRole(node(at)?, Role::Standby),
         ["profile", name] => Ask::SetProfile(profile(name)?),
+        ["update"] => Ask::Externals(ExternalsAsk::PatientUpdate),
         ["rebalance"] => Ask::Rebalance,
         ["allow-rebalancing"] => Ask::AllowRebalancing,
         ["prefer-live"] => Ask::PreferLive,

@@ -289,6 +289,7 @@ impl World {
             self.look_at_everything();
         }
         self.judge_unheard();
+        self.judge_availability();
         self.crash_programs();
     }
 
