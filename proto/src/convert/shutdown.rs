@@ -24,7 +24,7 @@ same_fields! {
     LeavingMember = wire::LeavingMember { member, action }
     LeavingNode = wire::LeavingNode { node, incarnation }
     Shutdown = wire::Shutdown {
-        cause, begun: begun_unix_ms, deadline: deadline_unix_ms, stopped: stopped_unix_ms, rebooted,
+        cause, begun: begun_unix_ms, deadline: deadline_unix_ms, stopped: stopped_unix_ms, rebooted, rebooting,
     }
 }
 
@@ -63,16 +63,17 @@ pub fn progress(state: &State, now: WallTime) -> v1::GetShutdownReply {
             within_ms: end.as_millis(),
         })
     };
+    let is_busy = shutdown::work_under_way(state).is_some();
     let stage = match state.shutdown() {
         None => v1::ShutdownStage::None,
-        Some(it) if shutdown::is_done(state, it, now) => v1::ShutdownStage::Done,
-        Some(it) if it.deadline <= now && !ends.is_empty() => v1::ShutdownStage::Overdue,
+        Some(it) if shutdown::is_done(state, it, now) && !is_busy => v1::ShutdownStage::Done,
+        Some(it) if it.deadline <= now && (is_busy || !ends.is_empty()) => v1::ShutdownStage::Overdue,
         Some(_) => v1::ShutdownStage::Stopping,
     };
     let unsealed = state.mirrors().filter(|it| it.is_open && it.current().any(|copy| !copy.is_sealed));
     v1::GetShutdownReply {
         stage: stage.into(),
-        text: shutdown::alarm(state).map(|alarm| alarm.text).unwrap_or_default(),
+        text: shutdown::progress_text(state),
         remaining: ends.len() as u64,
         stops: ends[ends.len().saturating_sub(NAMED_MAX)..].iter().filter_map(stop).collect(),
         unsealed: unsealed.count() as u64,

@@ -28,7 +28,14 @@ fn snapshot_holds_the_default_network_and_a_shutdown() {
         members: vec![LeavingMember { member: MemberId(1), action: PowerAction::Reboot }],
         nodes: vec![LeavingNode { node: NodeId(2), incarnation: Incarnation(3) }],
         majority_end: Some(PowerAction::PowerOff),
-        shutdown: Some(Shutdown { cause, begun, deadline, stopped: Some(stopped), rebooted: vec![NodeId(4)] }),
+        shutdown: Some(Shutdown {
+            cause,
+            begun,
+            deadline,
+            stopped: Some(stopped),
+            rebooted: vec![NodeId(4)],
+            rebooting: Vec::new(),
+        }),
     };
     let state = State::restore(persistent);
     let read = snapshot::decode(&snapshot::encode(&state).flatten().collect::<Vec<u8>>()).expect("whole");

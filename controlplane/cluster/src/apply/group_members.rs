@@ -12,7 +12,6 @@ use crate::groups::{is_optional, needs, runs_on};
 use crate::model::container::{AfterStop, AntiAffinity, Container, ContainerSpec, Desired, Order, Placement};
 use crate::model::decision::Trigger;
 use crate::model::failback::Failback;
-use crate::model::failures::Limit;
 use crate::model::group::{FailedFailback, GROUP_MEMBERS_MAX, Group, GroupSpec};
 use crate::model::ids::{ContainerId, Name, NodeId};
 
@@ -168,20 +167,6 @@ impl Step<'_> {
         let (name, node) = (container.spec.name.clone(), held.node);
         self.events.push(Event::Planned(PlannedEvent::StopOrdered { container: container.id, name, node, reason }));
         self.put(container);
-    }
-
-    /// Returns the budget for failovers of `container`, and how much of it the other members of its group have used.
-    pub(super) fn failovers_allowed(&self, container: &Container) -> (Limit, u32) {
-        let budgets = &self.state.settings().budgets;
-        let own = budgets.failovers(&container.spec);
-        let Some(group) = self.state.group_of(container) else { return (own, 0) };
-        let (allowed, now) = (group.spec.failover.or_usual(own), self.state.clock());
-        let others = self.state.group_members(&group.name).filter(|it| it.id != container.id);
-        let unforgiven = others.filter(|it| self.state.status(it.id).is_none_or(|status| !status.ran_well(now)));
-        let made = unforgiven
-            .flat_map(|it| &it.failure_history().failovers)
-            .filter(|made| made.at.is_within(allowed.period, now));
-        (allowed, made.count() as u32)
     }
 }
 

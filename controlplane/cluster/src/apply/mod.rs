@@ -47,7 +47,7 @@ mod stored_texts;
 mod tests;
 
 pub(crate) use containers::order_for;
-pub(crate) use failures::has_failed_on;
+pub(crate) use failures::{has_failed_on, unused_failover};
 
 pub(crate) use mirrors::check_ask;
 

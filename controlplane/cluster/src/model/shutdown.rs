@@ -47,6 +47,9 @@ pub struct Shutdown {
     pub stopped: Option<WallTime>,
     /// The nodes that have booted since it began, ascending.
     pub rebooted: Vec<NodeId>,
+    /// The nodes whose reboot was expected when an operator began it, until they are back. Ascending.
+    #[added(6)]
+    pub rebooting: Vec<NodeId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
