@@ -16,7 +16,7 @@ use super::netlink::{self, Object, address, encode, number, text};
 use super::{firewall, proc_net};
 
 /// Interfaces that a module puts into every namespace, and that CRIU passes over.
-const PASSED_OVER: [(&str, &str); 2] = [("gre", "gre0"), ("gretap", "gretap0")];
+const PASSED_OVER: [(&str, &str); 3] = [("gre", "gre0"), ("gretap", "gretap0"), ("sit", "sit0")];
 /// Shortest lifetime in seconds of an address that is compared. Others may expire during the restore.
 const LIFETIME_MIN: u32 = 60;
 /// Unit of the lifetime of a route.
