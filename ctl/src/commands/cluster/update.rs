@@ -8,6 +8,7 @@ use proto::v1::{self, UpdateControl, UpdateStatus, UpdateStep};
 
 use crate::args;
 use crate::client::Failure;
+use crate::commands::container::moves::warn_of_losses;
 use crate::commands::plan::Planning;
 use crate::errors::CliError;
 use crate::output::{facts, table, utc, word};
@@ -112,7 +113,9 @@ async fn follow(session: &Session, from: u64) -> Result<()> {
             WaitStatus::Reached(now)
         })
     });
-    let ended = ended.await?;
+    let ended = ended.await;
+    warn_of_losses(session, from).await;
+    let ended = ended?;
     let failed = ended.nodes.iter().find(|it| it.step() == UpdateStep::Failed);
     match (ended.status(), failed) {
         (UpdateStatus::Failed, Some(failed)) => bail!(
