@@ -177,7 +177,7 @@ fn permit(container: &Container, method: &Method, from: &Node) -> Result<(), Obs
         _ if moves == Moves::Never => Err(("it is defined to move only on request".to_owned(), by_hand(""))),
         Method::Live { .. } => Ok(()),
         Method::Restart { .. } if drain.is_some_and(|it| it.has_come_to(AtDeadline::Restart)) => Ok(()),
-        Method::Restart { reason } if container.failure_history().hold.is_some() && !is_shutdown(from) => Err((
+        Method::Restart { reason } if container.is_on_hold() && !is_shutdown(from) => Err((
             format!("it is on hold, and would be restarted: {}", plain_words(reason)),
             format!("`quoratectl container unhold {}`, or {}", container.spec.name, by_hand("")),
         )),

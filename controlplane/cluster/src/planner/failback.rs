@@ -150,7 +150,7 @@ fn decide(draft: &Draft, group: &Group) -> Result<Decision, String> {
         if !method.is_allowed_by(member.spec.moves) {
             return Err(format!("{name} would move {method}; its `--moves` rules that out"));
         }
-        if !method.is_live() && member.failure_history().hold.is_some() {
+        if !method.is_live() && member.is_on_hold() {
             return Err(format!("{name} is on hold, and would move {method}"));
         }
         if !method.is_live() && !group.spec.failback_by_restart {

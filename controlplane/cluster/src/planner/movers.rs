@@ -97,7 +97,7 @@ impl Mover {
                 _ if moves == Moves::Never => return Err(format!("{name} is defined to move only on request")),
                 Method::Live { .. } => {}
                 method if live_only || moves == Moves::LiveOnly => return Err(format!("{name} would move {method}")),
-                method if member.failure_history().hold.is_some() => {
+                method if member.is_on_hold() => {
                     return Err(format!("{name} is on hold, and would move {method}"));
                 }
                 Method::Restart { .. } => {}

@@ -144,7 +144,7 @@ fn none_stands_in<'a>(
     let state = &draft.scratch;
     let is_up = |it: &Container| served(state, it).is_some_and(|held| !draft.observed.suspects.contains(&held.node));
     // A hold switches its probes off, so nothing is known of it.
-    let is_unprobed = |it: &Container| it.failure_history().hold.is_some() && !it.spec.health.probes.is_empty();
+    let is_unprobed = |it: &Container| it.is_on_hold() && !it.spec.health.probes.is_empty();
     let mut first = None;
     for sibling in siblings.filter(|it| is_sibling(state, member, it) && !has_finished(state, it)) {
         if is_up(sibling) && works(sibling) && !is_unprobed(sibling)

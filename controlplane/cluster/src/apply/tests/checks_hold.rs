@@ -61,3 +61,14 @@ fn unhold_ends_both_kinds_of_hold() {
     story.refused(hold(web, 0));
     story.refused(hold(web, 24 * 60 + 1));
 }
+
+#[test]
+fn drain_restarts_it_only_when_its_checks_have_resumed() {
+    let (mut story, web) = held();
+    story.done(Command::SetNodeIntent { node: NodeId(1), intent: IntentOrder::Drain });
+    story.plan();
+    assert_eq!(story.order(web), Order::Run);
+    story.pass(Span::seconds(30 * 60));
+    story.plan();
+    assert!(matches!(story.order(web), Order::Prepare { .. }));
+}
