@@ -157,6 +157,7 @@ pub fn run(plan: &RestorePlan) -> anyhow::Result<()> {
         "post-resume" => {
             complain("limit its cgroups", tree.limit(&plan.group).map_err(io::Error::other));
             post_restore::patch_pressure_watches(first);
+            complain("signal its systemd", post_restore::reexecute_systemd(first));
             if users.is_some() && !plan.network.ends.is_empty() {
                 complain("announce its addresses again", pause::announce_again(&network, &plan.network));
             }
