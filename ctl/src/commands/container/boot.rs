@@ -84,7 +84,7 @@ fn has_failed(first: &v1::Container, now: &v1::Container) -> bool {
 async fn has_booted(session: &Session, name: &str, now: &v1::Container, run: &mut Run) -> Result<bool> {
     let health = now.spec.as_ref().and_then(|spec| spec.health.clone()).unwrap_or_default();
     let has_own_checks = health.probes.iter().any(|probe| !matches!(probe.what, Some(v1::probe::What::Boot(_))));
-    let is_on_hold = now.upkeep.as_ref().is_some_and(|upkeep| !upkeep.hold.is_empty());
+    let is_on_hold = now.upkeep.as_ref().is_some_and(|it| !it.hold.is_empty() || it.checks_held_until_unix_ms != 0);
     // Members before 0.5.0 know no `is_ready`, and have a text only for checks that fail.
     let is_ready = now.is_ready || now.text.is_empty();
     if !is_on_hold && (is_ready || !has_own_checks) {
@@ -92,7 +92,9 @@ async fn has_booted(session: &Session, name: &str, now: &v1::Container, run: &mu
     }
     // Readiness says nothing about the boot: it includes the owner's checks, and a hold switches all checks off.
     let grace = Duration::from_millis(health.grace_ms.unwrap_or(HealthSettings::default().grace.as_millis()));
-    let asked = tokio::time::timeout(grace.saturating_sub(run.seen.elapsed()), ask_systemd(session, &now.id));
+    // The script that waits here needs the rest of the grace period to install what the checks ask for.
+    let limit = if is_on_hold { grace } else { grace / 4 };
+    let asked = tokio::time::timeout(limit.saturating_sub(run.seen.elapsed()), ask_systemd(session, &now.id));
     match asked.await {
         // As for the check, a unit that hangs does not keep the system booting for ever.
         Ok(Some(0)) | Err(_) => Ok(true),
