@@ -145,8 +145,14 @@ pub fn is_done(state: &State, shutdown: &Shutdown, now: WallTime) -> bool {
 /// Returns the reboot or update program that must end before the power is cut, as words after "waits for". Machines that go
 /// off do not wait for it: one of them may be that reboot.
 pub fn work_under_way(state: &State) -> Option<String> {
-    let reboot = state.shutdown()?.rebooting.first().map(|node| format!("the reboot of {}", state.node_name(*node)));
+    let reboot = awaited_reboots(state).next().map(|node| format!("the reboot of {}", state.node_name(node)));
     reboot.or_else(|| Some(format!("the end of the update program on {}", state.node_name(updating_node(state)?))))
+}
+
+/// Returns the nodes that were rebooting when the shutdown began, and still have time to come back.
+pub(crate) fn awaited_reboots(state: &State) -> impl Iterator<Item = NodeId> {
+    let is_expected = |node: &NodeId| state.node(*node).and_then(|it| it.work.reboot_until) > Some(state.clock());
+    state.shutdown().into_iter().flat_map(|shutdown| shutdown.rebooting.iter().copied()).filter(is_expected)
 }
 
 /// Returns the node whose update program an operator's shutdown waits for.

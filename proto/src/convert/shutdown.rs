@@ -63,7 +63,8 @@ pub fn progress(state: &State, now: WallTime) -> v1::GetShutdownReply {
             within_ms: end.as_millis(),
         })
     };
-    let is_busy = shutdown::work_under_way(state).is_some();
+    let present = state.at(now);
+    let is_busy = shutdown::work_under_way(&present).is_some();
     let stage = match state.shutdown() {
         None => v1::ShutdownStage::None,
         Some(it) if shutdown::is_done(state, it, now) && !is_busy => v1::ShutdownStage::Done,
@@ -73,7 +74,7 @@ pub fn progress(state: &State, now: WallTime) -> v1::GetShutdownReply {
     let unsealed = state.mirrors().filter(|it| it.is_open && it.current().any(|copy| !copy.is_sealed));
     v1::GetShutdownReply {
         stage: stage.into(),
-        text: shutdown::progress_text(state),
+        text: shutdown::progress_text(&present),
         remaining: ends.len() as u64,
         stops: ends[ends.len().saturating_sub(NAMED_MAX)..].iter().filter_map(stop).collect(),
         unsealed: unsealed.count() as u64,

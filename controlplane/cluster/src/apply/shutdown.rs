@@ -138,13 +138,11 @@ impl Step<'_> {
         Ok(())
     }
 
-    /// Whether a boot of `node` is the reboot that the shutdown waits for. After the time limit, or the boot of another node,
-    /// the power may have been off.
+    /// Whether a boot of `node` is the reboot that the shutdown waits for. After the boot of another node, the power
+    /// has been off.
     pub(super) fn is_reboot_awaited(&self, node: NodeId) -> bool {
-        let now = self.state.clock();
-        self.state
-            .shutdown()
-            .is_some_and(|it| it.rebooting.contains(&node) && now < it.deadline && it.rebooted.is_empty())
+        shutdown::awaited_reboots(self.state).any(|awaited| awaited == node)
+            && self.state.shutdown().is_some_and(|it| it.rebooted.is_empty())
     }
 
     /// The reboot of `node` is over, or no longer expected.

@@ -10,8 +10,8 @@ use super::nodes::intent_changed;
 use super::planned_work::time_limit;
 use super::{Done, Outcome, Rejected, Step, invalid, valid, wrong_state};
 use crate::event::{Event, PlannedEvent};
-use crate::level::READINESS;
-use crate::model::container::Container;
+use crate::level::{AVAILABILITY, READINESS};
+use crate::model::container::{Container, Placement, Unplaced};
 use crate::model::ids::{ContainerId, NodeId, Revision};
 use crate::model::node::{Intent, Node};
 use crate::model::planned_work::DrainOptions;
@@ -165,7 +165,11 @@ impl Step<'_> {
             UpdateStep::Draining => {
                 let node = self.node(part.node)?;
                 let owned = self.state.claims(node.id).filter(|(_, claim)| *claim == Claim::Owner).map(|(it, _)| it.id);
-                let had: BTreeSet<_> = owned.chain(part.had.iter().copied()).collect();
+                // A shutdown may have stopped them while the program ran.
+                let has_left = |it: &&Arc<Container>| matches!(it.placement, Placement::Unplaced { reason: Unplaced::Moving { from }, .. } if from == node.id);
+                let is_shut_down = self.state.shutdown().is_some() && self.state.has_level(AVAILABILITY);
+                let stopped = self.state.unplaced().filter(|it| is_shut_down && has_left(it)).map(|it| it.id);
+                let had: BTreeSet<_> = owned.chain(stopped).chain(part.had.iter().copied()).collect();
                 if matches!(node.intent, Intent::Schedulable | Intent::Cordoned) {
                     self.begin_drain(node.id, DrainOptions::default(), None)?;
                     (part.intent, part.had) = (Some(node.intent), had.into_iter().collect());

@@ -227,3 +227,19 @@ fn start_during_a_shutdown_leaves_a_container_on_its_node() {
     story.plan();
     assert_eq!(story.on(web), Some(N1));
 }
+
+#[test]
+fn shutdown_waits_for_a_reboot_for_as_long_as_that_is_expected() {
+    for (minutes, is_awaited) in [(3, true), (11, false)] {
+        let mut story = cluster();
+        story.done(Command::Work(command::WorkCommand::ExpectReboot { node: N1, within: Span::seconds(600) }));
+        story.record_fenced(N1, Proof::Left).expect("it has left");
+        story.done(Command::Power(PowerCommand::ShutDown { within: None }));
+        story.plan();
+        story.pass(Span::seconds(minutes * 60));
+        assert_eq!(crate::shutdown::work_under_way(&story.state.at(story.now)).is_some(), is_awaited);
+        story.register(N1, 77, false, crate::test_cluster::facts(8)).expect("it is back");
+        story.plan();
+        assert_eq!(story.state.shutdown().is_some(), is_awaited, "after {minutes} min");
+    }
+}
