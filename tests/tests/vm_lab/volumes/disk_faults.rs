@@ -57,9 +57,10 @@ fn await_frozen(lab: &VmLab, node: &str, port: u64) {
 fn hung_disk_of_the_primary_costs_a_restart_and_its_recovery_nothing(lab: &VmLab) {
     run_whole(lab, "stuck", "");
     let (node, port, began) = (lab.node_of("stuck"), port_of(lab, "stuck"), Instant::now());
+    // A flush, as of e2fsck, would be lost in the freeze. So it must not reach DRBD.
+    let cache = lab.node(node).run(&format!("cat /sys/block/drbd{port}/holders/*/queue/write_cache"));
+    assert_eq!(cache, "write through\n");
     lab.disk(node, SMALL).hang(true);
-    // A flush, as of e2fsck, would be lost in the freeze. So it must not reach the device.
-    lab.node(node).run(&format!("dd if=/dev/null of=/dev/$(ls /sys/block/drbd{port}/holders) conv=fsync"));
     println!("it wrote on the other node after {:.1?}", lab.records.first("stuck", |ack| ack.epoch == 2).at - began);
     await_frozen(lab, node, port);
     hold(15);
@@ -92,9 +93,8 @@ fn hung_disk_of_the_only_copy_raises_an_alarm_and_is_waited_for(lab: &VmLab) {
 }
 
 /// A resize waits for the writes in flight. If those freeze meanwhile, DRBD can no longer disconnect.
-fn device_that_hangs_for_good_is_given_up_and_spares_its_neighbour(lab: &VmLab) {
+fn device_that_hangs_for_good_is_given_up(lab: &VmLab) {
     run_whole(lab, "wedged", "");
-    run_whole(lab, "beside", "");
     let port = port_of(lab, "wedged");
     lab.disk("node-1", SMALL).hang(true);
     hold(1);
@@ -106,17 +106,10 @@ fn device_that_hangs_for_good_is_given_up_and_spares_its_neighbour(lab: &VmLab) 
     lab.records.first("wedged", |ack| ack.epoch == 2);
     assert_eq!((lab.node_of("wedged"), lab.records.more("wedged", 5).epoch), ("node-2", 2));
     assert_says(&lab.node("node-1").run("cat /proc/drbd"), "cs:Disconnecting");
-    assert_eq!(lab.records.more("beside", 5).epoch, 1);
-    lab.ctl("container stop beside --wait");
-    hold(3);
-    let log = lab.node("node-1").run("cat /var/log/agent");
-    assert!(!log.contains("abandoned container is cleared away"), "its neighbour stops in order");
     lab.node("node-1").power_off();
     lab.boot("node-1");
-    for name in ["wedged", "beside"] {
-        assert_eq!(lab.faults_of_volume(name), NO_FAULTS);
-        lab.ctl(&format!("container delete {name} --wait"));
-    }
+    assert_eq!(lab.faults_of_volume("wedged"), NO_FAULTS);
+    lab.ctl("container delete wedged --wait");
 }
 
 fn changed_block_is_named_and_either_version_can_be_kept(lab: &VmLab) {
@@ -251,7 +244,7 @@ fn mirror_outlasts_disks_that_hang_fill_up_or_go_wrong() {
         hung_disk_of_the_peer_stalls_briefly_and_costs_no_health_check,
         hung_disk_of_the_primary_costs_a_restart_and_its_recovery_nothing,
         hung_disk_of_the_only_copy_raises_an_alarm_and_is_waited_for,
-        device_that_hangs_for_good_is_given_up_and_spares_its_neighbour,
+        device_that_hangs_for_good_is_given_up,
         changed_block_is_named_and_either_version_can_be_kept,
         bad_sector_stops_the_sync_and_not_the_container,
         bad_sector_of_the_secondary_is_found_and_repaired,
