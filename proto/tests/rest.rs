@@ -209,6 +209,9 @@ impl ContainerService for Mirror {
     async fn hold(&self, call: Call<v1::HoldContainerRequest>) -> Result<Reply<v1::Change>, Status> {
         change(call.into_inner())
     }
+    async fn hold_checks(&self, call: Call<v1::HoldChecksRequest>) -> Result<Reply<v1::Change>, Status> {
+        change(call.into_inner())
+    }
     async fn unhold(&self, call: Call<v1::UnholdContainerRequest>) -> Result<Reply<v1::Change>, Status> {
         change(call.into_inner())
     }
