@@ -92,8 +92,10 @@ pub struct Container {
     #[level(REPAIRS)]
     pub deleted_by: Option<Arc<str>>,
     /// `None` before its first live migration, and after one that has failed without a loss.
+    #[added(47)]
     #[level(SAFE_ACTIONS)]
     pub last_migration: Option<Arc<LastMigration>>,
+    #[added(48)]
     #[level(SAFE_ACTIONS)]
     pub checks_hold: Option<Arc<ChecksHold>>,
 }
