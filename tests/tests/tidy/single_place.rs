@@ -128,9 +128,15 @@ fn status_codes_stay_where_calls_are_answered_or_made() {
 }
 
 /// The files that may, with no word of a user in their scripts. One asks for the login shell in a container. One
-/// notes the exit code of the update program, which may outlive the agent. One is the first process of a rescue.
-const FIXED_SCRIPTS: [&str; 3] =
-    ["ctl/src/commands/container/exec.rs", "nodeagent/src/runtime/rescue.rs", "nodeagent/src/tasks/updates.rs"];
+/// notes the exit code of the update program, which may outlive the agent. One is the first process of a rescue. One
+/// asks systemd whether it has booted. One looks for a program, whose name it gets as an argument.
+const FIXED_SCRIPTS: [&str; 5] = [
+    "ctl/src/commands/container/exec.rs",
+    "ctl/src/commands/container/boot.rs",
+    "nodeagent/src/runtime/oci/exec.rs",
+    "nodeagent/src/runtime/rescue.rs",
+    "nodeagent/src/tasks/updates.rs",
+];
 
 /// Programs are started with argument lists. A shell could take a name for a command.
 fn shells(tree: &Tree) -> Vec<String> {

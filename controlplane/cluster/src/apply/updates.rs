@@ -166,7 +166,10 @@ impl Step<'_> {
                 let node = self.node(part.node)?;
                 let owned = self.state.claims(node.id).filter(|(_, claim)| *claim == Claim::Owner).map(|(it, _)| it.id);
                 // A shutdown may have stopped them while the program ran.
-                let has_left = |it: &&Arc<Container>| matches!(it.placement, Placement::Unplaced { reason: Unplaced::Moving { from }, .. } if from == node.id);
+                let has_left = |it: &Container| match it.placement {
+                    Placement::Unplaced { reason: Unplaced::Moving { from }, .. } => from == node.id,
+                    _ => false,
+                };
                 let is_shut_down = self.state.shutdown().is_some() && self.state.has_level(AVAILABILITY);
                 let stopped = self.state.unplaced().filter(|it| is_shut_down && has_left(it)).map(|it| it.id);
                 let had: BTreeSet<_> = owned.chain(stopped).chain(part.had.iter().copied()).collect();

@@ -403,7 +403,7 @@ async fn create(session: &Session, spec: Spec, desired: v1::DesiredState, wait: 
     }
     if wait {
         let reference = format!("@{}", reply.container);
-        let found = booted(session, &name, &reference, (reply.revision, 0)).await?;
+        let found = Box::pin(booted(session, &name, &reference, (reply.revision, 0))).await?;
         template::warn_of_plain_process(session, &found).await;
         let chosen = left_out.chosen(&found.spec.clone().unwrap_or_default());
         session.print("Container", &found, || runs(&name, &found, session.is_wide()) + &chosen);
@@ -446,7 +446,7 @@ async fn start(session: &Session, Target { container, wait, planning }: Target) 
     // A run that is under way counts, but not the failure of an earlier one.
     let before = before.of(&change);
     let epoch = before.epoch + u64::from(before.assignment.is_none());
-    let found = booted(session, &container, &container, (change.revision, epoch)).await?;
+    let found = Box::pin(booted(session, &container, &container, (change.revision, epoch))).await?;
     session.print("Container", &found, || runs(&container, &found, session.is_wide()));
     Ok(())
 }
@@ -459,7 +459,8 @@ async fn restart(session: &Session, Target { container, wait, planning }: Target
     if !wait.or(false) {
         return ordered(session, &change, &format!("{container} is being restarted"));
     }
-    let found = booted(session, &container, &container, (change.revision, before.of(&change).epoch + 1)).await?;
+    let found =
+        Box::pin(booted(session, &container, &container, (change.revision, before.of(&change).epoch + 1))).await?;
     session.print("Container", &found, || runs(&container, &found, session.is_wide()));
     Ok(())
 }

@@ -164,7 +164,7 @@ fn held_member_takes_its_group_to_the_node_that_becomes_free() {
 }
 
 #[test]
-fn reboot_that_began_before_a_shutdown_ends_it_only_after_the_time_limit() {
+fn reboot_that_began_before_a_shutdown_ends_it_only_after_its_own_time_limit() {
     for (by_update, is_late) in [(true, false), (false, false), (false, true)] {
         let mut story = cluster();
         if by_update {
@@ -176,7 +176,13 @@ fn reboot_that_began_before_a_shutdown_ends_it_only_after_the_time_limit() {
         story.plan();
         assert_eq!(progress_text(&story.state), "the shutdown waits for the reboot of node-1");
         assert!(!shutdown::is_awaited(&story.state, story.now), "the node would wait for itself");
-        story.pass(Span::seconds(if is_late { 60 } else { 59 }));
+        story.pass(Span::seconds(if is_late {
+            600
+        } else if by_update {
+            59
+        } else {
+            599
+        }));
         reboot(&mut story, N1);
         assert_eq!((story.state.shutdown().is_none(), work_under_way(&story.state)), (is_late, None));
         reboot(&mut story, N1);

@@ -95,8 +95,8 @@ pub(super) fn restore(saved: &[Saved], processes: &[i32]) -> Vec<String> {
     let pids: BTreeMap<i32, i32> = processes.iter().filter_map(|pid| Some((inner_pid(*pid)?, *pid))).collect();
     let restore = |state: &State, (inside, fd): (i32, RawFd)| {
         let Some(&pid) = pids.get(&inside) else { return Some(format!("the process {inside}")) };
-        let socket = borrow(pid, fd).map_err(|_| "the options".to_owned());
-        let lost = socket.and_then(|socket| state.apply(socket.as_fd())).err()?;
+        let lost =
+            borrow(pid, fd).map_or_else(|_| Some("the options".to_owned()), |socket| state.apply(socket.as_fd()))?;
         Some(format!("{lost} of a socket of {}", describe(pid)))
     };
     saved.iter().filter_map(|it| it.holders.iter().find_map(|holder| restore(&it.state, *holder))).collect()
@@ -162,15 +162,15 @@ impl State {
         }
     }
 
-    /// Errs with what is lost.
-    fn apply(&self, socket: BorrowedFd<'_>) -> Result<(), String> {
-        let mut outcome = Ok(());
+    /// Returns one thing that is lost, if any is.
+    fn apply(&self, socket: BorrowedFd<'_>) -> Option<String> {
+        let mut lost = None;
         for &(level, name, saved) in &self.options {
             // An option that this kernel lacks is off.
             if value(socket, level, name).unwrap_or(0) != saved
                 && set(socket, level, name, &saved.to_ne_bytes()).is_err()
             {
-                outcome = Err(format!("the option {name} of level {level}"));
+                lost = Some(format!("the option {name} of level {level}"));
             }
         }
         if let Some(interface) = &self.sends_by {
@@ -179,13 +179,13 @@ impl State {
                 set(socket, SOL_IP, libc::IP_MULTICAST_IF, [0, 0, index].map(u32::to_ne_bytes).as_flattened())
             };
             if name_to_index(socket, interface).map_err(Into::into).and_then(choose).is_err() {
-                outcome = Err("the interface for multicast".to_owned());
+                lost = Some("the interface for multicast".to_owned());
             }
         }
         for membership in self.memberships.iter().filter(|membership| membership.join(socket).is_err()) {
-            outcome = Err(format!("the multicast group {}", membership.group.address));
+            lost = Some(format!("the multicast group {}", membership.group.address));
         }
-        outcome
+        lost
     }
 }
 
