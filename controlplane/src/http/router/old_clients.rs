@@ -5,6 +5,7 @@
 //! They do not name their version, and are recognized by the user agent of their library. The first has no encryption.
 //! The functions below name what each release had, so a new field of these messages is kept without a change here.
 //! 0.4.0 names its version, and lacks two wishes for backups and the options of interfaces.
+//! Neither it nor 0.5.0 can read `moves: restart` back.
 
 use std::convert::Infallible;
 
@@ -42,12 +43,16 @@ pub(super) fn may_have_sent(request: &Request<Body>) -> bool {
     let (path, Some(agent)) = (request.uri().path(), request.headers().get(header::USER_AGENT)) else { return false };
     let may_be_first = || path != LIST && agent.as_bytes().starts_with(b"tonic/") && is_plain(request.extensions());
     [APPLY, PLAN, LIST].contains(&path)
-        && (agent == RELEASED_AGENT || may_be_first() || path != LIST && is_third(request.headers()))
+        && (agent == RELEASED_AGENT || may_be_first() || names_its_version(request.headers()))
         && !request.headers().contains_key(HOP)
 }
 
 fn is_third(headers: &http::HeaderMap) -> bool {
     headers[header::USER_AGENT].as_bytes().starts_with(b"quoratectl/0.4.")
+}
+
+fn names_its_version(headers: &http::HeaderMap) -> bool {
+    is_third(headers) || headers[header::USER_AGENT].as_bytes().starts_with(b"quoratectl/0.5.")
 }
 
 fn is_plain(extensions: &http::Extensions) -> bool {
@@ -57,7 +62,8 @@ fn is_plain(extensions: &http::Extensions) -> bool {
 /// Has `api` answer `request`, as such a client needs it.
 pub(super) async fn serve(api: Grpc, request: Request<Body>) -> Result<Response<Body>, Infallible> {
     if request.uri().path() == LIST {
-        return Ok(readable(api.oneshot(request).await?).await.unwrap_or_else(Status::into_http));
+        let knows_pause = names_its_version(request.headers());
+        return Ok(readable(api.oneshot(request).await?, knows_pause).await.unwrap_or_else(Status::into_http));
     }
     match completed(&api, request).await {
         Ok(request) => api.oneshot(request).await,
@@ -65,8 +71,9 @@ pub(super) async fn serve(api: Grpc, request: Request<Body>) -> Result<Response<
     }
 }
 
-/// Leaves out the policy `pause`, which would be printed as a number. A container keeps a policy that is left out.
-async fn readable(answer: Response<Body>) -> Result<Response<Body>, Status> {
+/// Leaves out the policy `pause` and `moves: restart`, which would be printed as numbers. A container keeps them if they
+/// are left out.
+async fn readable(answer: Response<Body>, knows_pause: bool) -> Result<Response<Body>, Status> {
     if answer.headers().contains_key(Status::GRPC_STATUS) {
         return Ok(answer);
     }
@@ -75,7 +82,10 @@ async fn readable(answer: Response<Body>) -> Result<Response<Body>, Status> {
     let (trailers, mut frame) = (body.trailers().cloned(), body.to_bytes());
     if let Some(Ok(mut list)) = frame.get(PREFIX..).map(v1::ListContainersReply::decode) {
         for spec in list.containers.iter_mut().filter_map(|container| container.spec.as_mut()) {
-            if !matches!(spec.on_quorum_loss(), v1::OnQuorumLoss::Stop | v1::OnQuorumLoss::Keep) {
+            if spec.moves() == v1::Moves::Restart {
+                spec.set_moves(v1::Moves::Unspecified);
+            }
+            if !knows_pause && !matches!(spec.on_quorum_loss(), v1::OnQuorumLoss::Stop | v1::OnQuorumLoss::Keep) {
                 spec.set_on_quorum_loss(v1::OnQuorumLoss::Unspecified);
             }
         }
@@ -110,7 +120,7 @@ async fn completed(api: &Grpc, request: Request<Body>) -> Result<Request<Body>, 
         let lookups =
             stream::iter(std::mem::take(&mut manifest.containers)).map(|spec| container(api.clone(), &head, spec));
         manifest.containers = lookups.buffered(LOOKUPS).try_collect().await?;
-        for network in manifest.networks.iter_mut().filter(|_| !is_third(&head.headers)) {
+        for network in manifest.networks.iter_mut().filter(|_| !names_its_version(&head.headers)) {
             complete_network(api.clone(), &head, network).await?;
         }
         // The kind of a mirror or of Ceph is unknown to them, so they send none.
@@ -144,15 +154,27 @@ async fn complete_network(api: Grpc, head: &Parts, network: &mut v1::Network) ->
 async fn container(api: Grpc, head: &Parts, spec: v1::ContainerSpec) -> Result<v1::ContainerSpec, Status> {
     let releases = [
         (is_third(&head.headers) && (spec.backup.is_some() || !spec.networks.is_empty()), of_third as fn(_, _) -> _),
-        (!is_third(&head.headers) && is_plain(&head.extensions), of_first),
+        (!names_its_version(&head.headers) && is_plain(&head.extensions), of_first),
         (head.headers[header::USER_AGENT] == RELEASED_AGENT, of_second),
     ];
     let fitting =
         releases.into_iter().find(|(may_be, complete)| *may_be && complete(spec.clone(), Default::default()) == spec);
-    let Some((_, complete)) = fitting else { return Ok(spec) };
+    let omits_moves = spec.moves == i32::from(v1::Moves::Unspecified);
+    if fitting.is_none() && !omits_moves {
+        return Ok(spec);
+    }
     let get = v1::GetContainerRequest { container: spec.name.clone(), consistent: true, ..Default::default() };
     let stored = found(ContainerServiceClient::new(api).get(call(head, get)).await)?;
-    Ok(complete(spec, stored.and_then(|reply| reply.container?.spec).unwrap_or_default()))
+    let stored = stored.and_then(|reply| reply.container?.spec).unwrap_or_default();
+    let keeps_restart = omits_moves && stored.moves() == v1::Moves::Restart;
+    let mut spec = match fitting {
+        Some((_, complete)) => complete(spec, stored),
+        None => spec,
+    };
+    if keeps_restart {
+        spec.set_moves(v1::Moves::Restart);
+    }
+    Ok(spec)
 }
 
 /// Returns `spec` with the excluded paths, the pause of backups and the options of interfaces that `stored` has.
