@@ -357,8 +357,15 @@ mod tests {
         seen.borrow().clone()
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn commands_call_the_methods_in_the_table() {
+    /// Without optimization the commands need about 2 MiB of stack, which a main thread has, but not that of a test.
+    #[test]
+    fn commands_call_the_methods_in_the_table() {
+        let thread = std::thread::Builder::new().stack_size(8 << 20).spawn(compare_calls_with_the_table);
+        thread.expect("a thread").join().expect("the table is right");
+    }
+
+    #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
+    async fn compare_calls_with_the_table() {
         let mut wrong = Vec::new();
         for (line, rpcs) in COMMANDS {
             let expected = rpcs.iter().map(|it| (*it).to_owned()).collect();
