@@ -140,7 +140,7 @@ fn inside_containers(active: &ActiveMember, state: &State) -> Vec<Alarm> {
 fn of_migrations(state: &State) -> Vec<Alarm> {
     let losses = state.containers().filter_map(|container| {
         let (name, text) = (&container.spec.name, cluster::moves::loss_text(container)?);
-        Some((name.to_string(), format!("{name}: {text}")))
+        Some((name.to_string(), format!("{name} has not migrated unharmed: {text}")))
     });
     let broken = state.nodes().filter(|node| node.up().is_some()).filter_map(|node| {
         let report = state.node_report(node.id).map(|kept| &kept.report).filter(|report| report.live.is_broken)?;

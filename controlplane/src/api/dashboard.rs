@@ -90,7 +90,7 @@ fn overview(active: &ActiveMember, state: &State) -> v1::OverviewReply {
     let glances = state.containers().map(|container| Glance::of(state, container, |node| sight(node).suspect));
     let mut troubled: Vec<Glance> = glances.filter(|glance| glance.troubled).collect();
     troubled.sort_by_cached_key(Glance::order);
-    let on_hold = state.containers().filter(|container| container.is_on_hold());
+    let on_hold = state.containers().filter(|container| container.failure_history().hold.is_some());
     let mut reply = v1::OverviewReply {
         verdict: None,
         on_hold: on_hold.take(TROUBLED_MAX).map(|container| container.spec.name.to_string()).collect(),

@@ -142,6 +142,9 @@ fn of_alarm(Alarm { kind, id, text }: &Alarm) -> Finding {
     };
     let subject: Vec<&str> = id.split('/').skip(1).collect();
     let (objects, name) = match (kind.name.split('-').next().unwrap_or_default(), &subject[..]) {
+        (_, [.., container]) if [AlarmKind::MIGRATION_LOSS, AlarmKind::VOLUME_STALLED].contains(kind) => {
+            ("containers", *container)
+        }
         ("backup", _) => ("backups", ""),
         (_, [storage, ..]) if kind.name.starts_with("storage") || *kind == AlarmKind::MIRROR_DISK_FULL => {
             ("storages", *storage)

@@ -152,7 +152,12 @@ pub async fn run(session: &Session, command: Group) -> Result<()> {
         Group::Move { target: Target { group, planning, wait }, to } => {
             let request = v1::MoveGroupRequest { request_id, group: group.clone(), node: to };
             let change = planning.order(session, request, &format!("move group {group}")).await?;
-            match follow(session, &group, change, "moving", wait.or(true)).await? {
+            let begun = change.as_ref().map(|change| change.revision);
+            let moved = follow(session, &group, change, "moving", wait.or(true)).await;
+            if let Some(revision) = begun.filter(|_| wait.or(true)) {
+                super::container::moves::warn_of_losses(session, revision).await;
+            }
+            match moved? {
                 Some(now) if now.node != now.home => {
                     bail!("group {group} runs on {} instead; `quoratectl group show {group}` shows why", now.node)
                 }

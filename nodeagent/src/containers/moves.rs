@@ -41,6 +41,8 @@ const INTERRUPTED: &str = "it is being stopped";
 /// Interval of looks at all open files of a container. A young one is looked at more often, because it is still opening
 /// them.
 const OBSTACLES_EVERY: Duration = Duration::from_secs(300);
+/// Time for a finding to reach the leader. The core sends a report of the node at most every 3 s.
+const LOSS_REPORTED_WITHIN: Duration = Duration::from_secs(4);
 /// Interval of looks at whether the process behind an obstacle has ended.
 const PROCESS_LOOK: Duration = Duration::from_millis(250);
 /// Refusals of CRIU that mean that a process, such as the journal, had just been written to by another or by the kernel.
@@ -205,6 +207,8 @@ impl Containers {
             tracing::warn!(%container, %epoch, lost, "the live migration has lost part of its state");
             *self.moves.news.0.lock().unwrap_or_else(PoisonError::into_inner) = true;
             self.moves.news.1.notify_all();
+            // The members must hear of the loss before they hear that it runs, or the move would be called a success.
+            std::thread::sleep(LOSS_REPORTED_WITHIN);
         }
         self.moves.transfers.get().and_then(|(_, receivers)| receivers.forget(order.key.0));
         image.unseal();

@@ -481,9 +481,12 @@ fn a_restore_that_fails_or_loses_something_says_so() {
 
         lab.inside("box", &["/usr/sbin/nft", "add", "table", "inet", "mine"]).expect("a table");
         damage("nftables-*.img");
-        // What the cluster makes of the loss is not the subject here.
-        let _ = lab.say(&["container", "move", "box", "--live"]);
-        until_so("the target names the loss", || has_logged("the nftables table mine"));
+        let refusal = lab.say(&["container", "move", "box", "--live"]).expect_err("it has lost the table");
+        assert!(refusal.contains("the nftables table mine") && refusal.contains("it is restarted"), "{refusal}");
+        let has_alarm = || lab.ctl(&["alarms"]).to_string().contains("migration-loss/box");
+        assert!(has_alarm());
+        lab.ctl(&["container", "reset-budget", "box"]);
+        assert!(!has_alarm());
     });
 }
 

@@ -62,6 +62,7 @@ pub(super) fn listed(containers: &[v1::Container], wide: bool) -> String {
             container.text.clone(),
             hold.map_or(String::new(), |it| format!("on hold: {}", it.hold)),
             super::hold::of_checks(container),
+            container.upkeep.as_ref().map_or(String::new(), |it| it.migration_loss.clone()),
         ];
         row.push(dash(&what.into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join("; ")));
         row

@@ -74,6 +74,10 @@ fn change(name: &str, before: &v1::Container, now: &v1::Container) -> Option<Str
         (DesiredState::Deleted, ..) => format!("{name} was deleted"),
         (DesiredState::Stopped, ..) => format!("{name} was stopped"),
         (_, ContainerState::Moving, _) => format!("{name} is being moved {}", now.text),
+        // A stop for bad health is reported only when it has ended.
+        (_, ContainerState::Running, _) if now.epoch == before.epoch && !now.unready.is_empty() => {
+            format!("the health checks of {name} fail: {}", now.unready)
+        }
         (_, ContainerState::Running, _) if now.epoch == before.epoch => return None,
         (_, _, Some(node)) if Some(node) != node_of(before) => format!("{name} was moved to {node}"),
         (_, _, Some(_)) if now.epoch != before.epoch => format!("{name} was restarted; {events}"),

@@ -33,7 +33,10 @@ pub(super) async fn run(session: &Session, target: Target, to: String, method: v
     let last = |kind: &str| events.iter().rfind(|event| event.kind == kind);
     let loss = events.iter().rfind(|event| LOSSES.contains(&&*event.kind));
     let moved = match (moved, loss) {
-        (Err(error), Some(loss)) => return Err(error.context(loss.text.clone())),
+        (Err(error), Some(loss)) => {
+            eprintln!("warning: {}", loss.text);
+            return Err(error);
+        }
         (Ok(moved), Some(loss)) if method == v1::MoveMethod::Live => {
             bail!("{}; {}", runs(&container, &moved, session.is_wide()), loss.text)
         }
