@@ -59,6 +59,7 @@ type Verdict = Option<(&'static str, String)>;
 impl World {
     pub(crate) fn note_cause(&mut self, action: &Action) {
         let (wall, node) = (self.wall(), |site: &Site| self.machines.get(site).and_then(|machine| machine.node));
+        let observed = self.observed_by_leader();
         let Some(episode) = self.episode.as_mut().filter(|_| *action != Action::Judge) else { return };
         episode.actions += 1;
         episode.only_cuts &= matches!(action, Action::Isolate(_) | Action::Rejoin(_));
@@ -83,8 +84,7 @@ impl World {
             Action::Ask { ask: Ask::Drain(site), .. } => {
                 episode.touched.extend(node(site));
                 let command = node(site).map(|node| Command::SetNodeIntent { node, intent: IntentOrder::Drain });
-                let plan =
-                    foresee(&episode.before, &Observed::default(), wall, &Question { command, ..Question::default() });
+                let plan = foresee(&episode.before, &observed, wall, &Question { command, ..Question::default() });
                 episode.planned =
                     plan.ok().map(|plan| plan.moves.into_iter().map(|it| (it.container, it.to)).collect());
             }
@@ -106,6 +106,14 @@ impl World {
             | Action::Ask { ask: Ask::Care { care: Care::Hold | Care::Unhold, .. }, .. } => {}
             _ => episode.has_fault = true,
         }
+    }
+
+    /// Returns what the API gives to a plan. The planner avoids nodes that flap, and only the leader knows them.
+    fn observed_by_leader(&self) -> Observed {
+        let leader = self.leader().and_then(|leader| self.process(leader));
+        let views = leader.map(|process| process.replica.status().nodes).unwrap_or_default();
+        let flapping = views.iter().filter(|(_, view)| view.flapping).map(|(node, _)| *node).collect();
+        Observed { flapping, ..Observed::default() }
     }
 
     /// Checks LastMember after an entry: without a fault, a service that had two ready members always has one.
