@@ -174,16 +174,19 @@ fn an_address_from_dhcp_and_a_folder_follow_their_container() {
         lab.want_web("waits", "node-1", &["--folder", "unmounted=/nas"]);
         let addresses =
             lab.run_web("web", "node-1", &["--network", "lan,mac=02:00:00:00:00:07", "--folder", "nas=/nas,ro"]);
-        let leased = fs::read_to_string(&leases).expect("leases");
-        assert!(leased.contains(&format!("02:00:00:00:00:07 {} web", addresses[0])), "{leased}");
+        // dnsmasq empties its file before it writes each new version.
+        let await_lease = |lease: String| {
+            until_so(&lease, || fs::read_to_string(&leases).expect("leases").contains(&lease));
+        };
+        await_lease(format!("02:00:00:00:00:07 {} web", addresses[0]));
         until_so("placement names the folder", || does(lab, "container why waits").contains("unmounted"));
         assert!(!lab.containers(&["waits".to_owned()])[0].running);
         assert!(say(lab, "folder remove nas").is_err());
 
         does(lab, "container set web --network lan,mac=02:00:00:00:00:08 --now");
         does(lab, "container wait web");
-        let (addresses, leased) = (lab.addresses_of("web"), fs::read_to_string(&leases).expect("leases"));
-        assert!(leased.contains(&format!("02:00:00:00:00:08 {} web", addresses[0])), "{leased}");
+        let addresses = lab.addresses_of("web");
+        await_lease(format!("02:00:00:00:00:08 {} web", addresses[0]));
 
         // The server is not needed for a failover.
         server.kill().and_then(|()| server.wait()).expect("it ends");

@@ -315,7 +315,8 @@ fn the_client_says_what_has_ended_its_program() {
     assert_eq!((own.code, &*own.err), (Some(137), ""));
     for (order, says) in [
         ("stop web --wait", "because web was stopped"),
-        ("set-health web --probe exec:false --probe-every 200ms --probe-grace 0s", "failed 3 times in a row"),
+        // The client may ask before or after the node has reported the stop. Either answer names the check.
+        ("set-health web --probe exec:false --probe-every 200ms --probe-grace 0s", "exec:false"),
     ] {
         assert_eq!(ask(&cluster, other, &["container", "start", "web", "--wait"]).code, Some(0));
         let client = begin(&cluster, other, "echo; exec sleep 300");
