@@ -316,7 +316,8 @@ impl Containers {
         self.moves.make_room(bytes);
         if images.free_bytes() < bytes {
             image.discard();
-            return Err(NotMoved::Refused(format!("its {} MiB of memory do not fit into {folder}", bytes >> 20)));
+            let mib = bytes.div_ceil(1 << 20);
+            return Err(NotMoved::Refused(format!("its {mib} MiB of memory do not fit into {folder}")));
         }
         let volume = self.storages.volume_of(&leaf).ok_or_else(gone)?;
         // The unmount during the pause then has little left to write.
