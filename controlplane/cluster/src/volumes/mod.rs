@@ -1,7 +1,7 @@
 //! Volumes on storages of the kinds mirror and rbd: who holds each, how large it is, and which node reads one that nobody
 //! holds. `reach` says which nodes can use the copies of a mirror, `orders` what a node must know, and `alarms` what is
-//! wrong. `room` counts disk room, `fill` warns of full file systems on every kind,
-//! `stalls` judges those that do not answer, `queue` orders syncs and verifications, and `damage` tells what those have found.
+//! wrong. `room` counts disk room, `fill` warns of full file systems on every kind, and `stalls` judges those that
+//! do not answer. `queue` orders syncs and verifications, and `damage` tells what those have found.
 //! See docs/internals/design/volumes.md.
 
 mod alarms;

@@ -27,7 +27,8 @@ const SAVED: &str = "network.json";
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Saved {
-    /// Of the first process's namespace. Empty for a container with the node's users, whose namespace the agent makes.
+    /// Objects in the network namespace of the first process. Empty if the container has the node's users, because the
+    /// agent makes that namespace.
     objects: Vec<objects::Saved>,
     sockets: Vec<sockets::Saved>,
 }

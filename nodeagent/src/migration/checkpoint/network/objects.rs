@@ -50,7 +50,7 @@ const HAS_GATEWAY: u32 = 2;
 pub(super) struct Saved {
     /// For people, such as `the address 10.0.0.1/24`.
     name: String,
-    /// What must be the same afterwards. It begins with the kind of object.
+    /// Bytes that must be equal after the restore. They begin with the kind of object.
     identity: Vec<u8>,
     /// `None` if only CRIU can restore it.
     creation: Option<Creation>,
