@@ -63,8 +63,12 @@ unsafe impl Ioctl for Command {
 }
 
 fn send(path: &DevicePath, opcode: Opcode, words: [u64; 3]) -> io::Result<i32> {
+    send_up_to(TRIES, path, opcode, words)
+}
+
+fn send_up_to(tries: usize, path: &DevicePath, opcode: Opcode, words: [u64; 3]) -> io::Result<i32> {
     let device: File = path.open()?;
-    for _ in 0..TRIES {
+    for _ in 0..tries {
         // SAFETY: the operation is what its type says.
         match status(unsafe { ioctl(&device, Command(opcode, words)) }?) {
             CHECK_CONDITION => {}
@@ -143,6 +147,8 @@ pub(crate) struct EarlierKeys {
     /// The key of the last holder that is known to have mounted the device.
     first: u64,
     removals: BTreeMap<u64, Removal>,
+    /// A path has not said whether it had an earlier key, which the registration may then have replaced.
+    is_incomplete: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,19 +160,30 @@ enum Removal {
 }
 
 impl EarlierKeys {
-    /// Whether an earlier holder had not given its key back: it was lost, or had kept the key for this same reason.
+    /// Whether an earlier holder may not have given its key back: it was lost, or had kept the key for this same reason.
     pub fn were_there(&self) -> bool {
-        !self.removals.is_empty()
+        !self.removals.is_empty() || self.is_incomplete
     }
 
     /// Whether a write of an earlier holder may still be inside the array. An absent key proves nothing if a mount in
     /// between has kept its own key: that one may have failed just because its removal was not confirmed.
     pub fn may_write_late(&self) -> bool {
         self.removals.values().any(|removal| *removal == Removal::Unconfirmed)
-            || self.were_there() && !self.removals.contains_key(&self.first)
+            || !self.removals.is_empty() && !self.removals.contains_key(&self.first)
     }
 
-    /// Removes the key `old`. `answers` sends the command on one further path each, and gives the time that this took.
+    /// Notes the keys that this node has kept on one path. A path that does not answer is asked only once.
+    fn note_own(&mut self, answers: impl Iterator<Item = (u64, Option<bool>)>) {
+        for (old, is_own) in answers {
+            let Some(is_own) = is_own else {
+                self.is_incomplete = true;
+                return;
+            };
+            self.removals.extend(is_own.then_some((old, Removal::Confirmed)));
+        }
+    }
+
+    /// Removes the key `old`. `answers` sends the command once more each, and gives the time that this took.
     fn remove(
         &mut self,
         old: u64,
@@ -200,9 +217,8 @@ pub(crate) fn reserve(path: &Path, key: u64, earlier: Range<u64>, found: &mut Ea
     let earlier: Vec<u64> = earlier.take(KEYS_MAX as usize).chain(newest).collect();
     let (mut registered, mut failure) = (Vec::new(), DeviceError::NoPath);
     for path in usable_paths(path).step("find its paths")? {
-        // The registration replaces a key that this node has kept. A path that does not answer is asked only once.
-        let answers = earlier.iter().map_while(|old| Some((*old, has_key(&path, *old)?)));
-        found.removals.extend(answers.filter(|(_, is_own)| *is_own).map(|(old, _)| (old, Removal::Confirmed)));
+        // The registration replaces a key that this node has kept.
+        found.note_own(earlier.iter().map(|old| (*old, has_key(&path, *old))));
         match register(&path, key) {
             Ok(()) => registered.push(path),
             Err(error) => failure = error,
@@ -212,11 +228,17 @@ pub(crate) fn reserve(path: &Path, key: u64, earlier: Range<u64>, found: &mut Ea
         return Err(failure);
     }
     for old in earlier {
-        let preempt = |path| {
+        let preempt = |path, tries| {
             let began = Instant::now();
-            (send(path, PREEMPT_ABORT, [key, old, WRITE_EXCLUSIVE_REGISTRANTS_ONLY]), began.elapsed())
+            (send_up_to(tries, path, PREEMPT_ABORT, [key, old, WRITE_EXCLUSIVE_REGISTRANTS_ONLY]), began.elapsed())
         };
-        found.remove(old, registered.iter().map(preempt))?;
+        // The first answer counts by itself: a command that fails may have removed the key all the same.
+        let answers = registered.iter().flat_map(|path| {
+            let first = preempt(path, 1);
+            let repeat = matches!(first.0, Ok(CHECK_CONDITION)).then(|| preempt(path, TRIES));
+            [first].into_iter().chain(repeat)
+        });
+        found.remove(old, answers)?;
     }
     // One path may have the reservation already, from an earlier mount on this node. The others get a conflict then.
     match send_on_any(&registered, RESERVE, [key, WRITE_EXCLUSIVE_REGISTRANTS_ONLY, 0], &[GOOD]).step("reserve it")? {
@@ -325,6 +347,7 @@ mod tests {
     fn an_absent_key_proves_nothing_after_a_removal_that_has_failed() {
         assert_eq!(take_over(&[&[(PATH_LOST, 10_000), (CONFLICT, 5)]]), (true, true), "on another path");
         assert_eq!(take_over(&[&[(CONFLICT, 30_000)]]), (true, true), "in the kernel");
+        assert_eq!(take_over(&[&[(CHECK_CONDITION, 5), (CONFLICT, 5)]]), (true, true), "on the same path");
         assert_eq!(take_over(&[&[(CONFLICT, 5)], &[(GOOD, 5)]]), (true, true), "in an earlier mount");
     }
 
@@ -333,6 +356,15 @@ mod tests {
         let mut found = EarlierKeys::default();
         let failed = found.remove(7, [(Ok(PATH_LOST), Duration::ZERO)].into_iter());
         assert!(matches!(failed, Err(DeviceError::KeyKept { key: 7, status: PATH_LOST })) && found.were_there());
+    }
+
+    #[test]
+    fn a_mount_keeps_its_key_if_a_path_does_not_say_whether_it_had_one() {
+        for (answer, keeps) in [(Some(false), false), (Some(true), true), (None, true)] {
+            let mut found = EarlierKeys::default();
+            found.note_own([(0, answer)].into_iter());
+            assert_eq!((found.were_there(), found.may_write_late()), (keeps, false), "{answer:?}");
+        }
     }
 
     #[test]
