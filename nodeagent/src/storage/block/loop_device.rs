@@ -147,6 +147,15 @@ pub fn sequence(device: &Path) -> Option<u64> {
     fs::read_to_string(settings(device).join("diskseq")).ok()?.trim().parse().ok()
 }
 
+/// Whether `device` certainly has no request. Blocks while a flush hangs.
+pub fn is_idle(device: &Path) -> bool {
+    let setting = |name| fs::read_to_string(settings(device).join(name)).unwrap_or_default();
+    let has_none = || setting("queue/iostats").trim() == "1" && setting("inflight").split_whitespace().eq(["0", "0"]);
+    // The kernel does not count flushes, but ends them in order. One that fails has been answered too.
+    let flush = || File::open(device).map(|device| drop(device.sync_all()));
+    has_none() && flush().is_ok() && has_none()
+}
+
 /// Returns the folder of `device` in /sys.
 pub fn settings(device: &Path) -> PathBuf {
     Path::new("/sys/block").join(device.file_name().unwrap_or_default())

@@ -78,6 +78,24 @@ fn hung_disk_of_the_primary_costs_a_restart_and_its_recovery_nothing(lab: &VmLab
     lab.ctl("container delete stuck --wait");
 }
 
+/// DRBD counts the second of two overlapping writes as a request of the disk, for as long as the first is frozen.
+fn overlapping_writes_do_not_keep_a_deposed_copy_frozen(lab: &VmLab) {
+    run_whole(lab, "overlap", "");
+    let (node, port, data) = (lab.node_of("overlap"), port_of(lab, "overlap"), lab.data_of("overlap"));
+    let write = format!("dd if=/dev/zero of={data}/block bs=4K count=1 conv=notrunc oflag=direct");
+    lab.node(node).run(&format!("{write}; for _ in 1 2 3; do (while {write}; do :; done) &>/dev/null & done"));
+    lab.node(node).cut(&[Network::Heartbeats, Network::Storage]);
+    await_frozen(lab, node, port);
+    lab.records.first("overlap", |ack| ack.epoch == 2);
+    let counters = lab.node(node).run(&format!("grep -A1 '^ *{port}:' /proc/drbd"));
+    assert!(!counters.contains(" lo:0 "), "no write waits for another: {counters}");
+    lab.node(node).heal(&[Network::Heartbeats, Network::Storage]);
+    within(PATIENCE, "both copies are usable", || (lab.usable_copies("overlap") == NODES).then_some(()));
+    lab.await_node(node);
+    assert_eq!(lab.faults_of_volume("overlap"), NO_FAULTS);
+    lab.ctl("container delete overlap --wait");
+}
+
 fn hung_disk_of_the_only_copy_raises_an_alarm_and_is_waited_for(lab: &VmLab) {
     run_whole(lab, "only", "");
     lab.node("node-2").cut(&[Network::Storage]);
@@ -95,6 +113,7 @@ fn hung_disk_of_the_only_copy_raises_an_alarm_and_is_waited_for(lab: &VmLab) {
 /// A resize waits for the writes in flight. If those freeze meanwhile, DRBD can no longer disconnect.
 fn device_that_hangs_for_good_is_given_up(lab: &VmLab) {
     run_whole(lab, "wedged", "");
+    run_whole(lab, "beside", "");
     let port = port_of(lab, "wedged");
     lab.disk("node-1", SMALL).hang(true);
     hold(1);
@@ -106,10 +125,19 @@ fn device_that_hangs_for_good_is_given_up(lab: &VmLab) {
     lab.records.first("wedged", |ack| ack.epoch == 2);
     assert_eq!((lab.node_of("wedged"), lab.records.more("wedged", 5).epoch), ("node-2", 2));
     assert_says(&lab.node("node-1").run("cat /proc/drbd"), "cs:Disconnecting");
+    // The hanging command blocks DRBD for the neighbour too, unless that has resumed before. It must not hang unnoticed.
+    let since = Instant::now();
+    within(PATIENCE, "its neighbour writes, or has an alarm", || {
+        let has_alarm = || lab.ctl("alarms").contains("a volume of beside on node-1 has stalled");
+        (lab.records.acks("beside").iter().any(|ack| ack.at > since) || has_alarm()).then_some(())
+    });
     lab.node("node-1").power_off();
     lab.boot("node-1");
-    assert_eq!(lab.faults_of_volume("wedged"), NO_FAULTS);
-    lab.ctl("container delete wedged --wait");
+    for name in ["wedged", "beside"] {
+        lab.records.more(name, 5);
+        assert_eq!(lab.faults_of_volume(name), NO_FAULTS);
+        lab.ctl(&format!("container delete {name} --wait"));
+    }
 }
 
 fn changed_block_is_named_and_either_version_can_be_kept(lab: &VmLab) {
@@ -243,6 +271,7 @@ fn mirror_outlasts_disks_that_hang_fill_up_or_go_wrong() {
     let stories = stories![
         hung_disk_of_the_peer_stalls_briefly_and_costs_no_health_check,
         hung_disk_of_the_primary_costs_a_restart_and_its_recovery_nothing,
+        overlapping_writes_do_not_keep_a_deposed_copy_frozen,
         hung_disk_of_the_only_copy_raises_an_alarm_and_is_waited_for,
         device_that_hangs_for_good_is_given_up,
         changed_block_is_named_and_either_version_can_be_kept,

@@ -31,6 +31,8 @@ const STATE: &str = "/proc/drbd";
 const ATTACHED: &str = "attached";
 const WITHIN: Duration = Duration::from_secs(120);
 const PROBE_WITHIN: Duration = Duration::from_secs(2);
+/// Time for a request that DRBD has let pass to show up at its loop device.
+const IDLE_LOOK: Duration = Duration::from_secs(1);
 /// Room for the bitmap of the largest volume, and for the activity log.
 const METADATA_BYTES: u64 = 257 << 20;
 /// A link counts as broken after a second without a packet and half a second without an answer to a ping.
@@ -130,8 +132,8 @@ pub fn parse(text: &str) -> BTreeMap<u32, Device> {
     devices.into_iter().collect()
 }
 
-/// Whether the state shows that the disk of that device has no request.
-fn is_disk_idle(state: &str, minor: u32) -> bool {
+/// Whether the state shows that no request of that device is at its disk, or waits for it.
+fn is_disk_unused(state: &str, minor: u32) -> bool {
     let header = format!("{minor}: cs:");
     let counters = state.lines().skip_while(|line| !line.trim_start().starts_with(&header)).nth(1);
     counters.is_some_and(|line| line.split_ascii_whitespace().any(|word| word == "lo:0"))
@@ -308,7 +310,7 @@ impl Resource {
     /// the kernel panics if one of them succeeds later (`drbd_request_endio`). So this errs until the disk has answered
     /// them all. A suspended device sends it no new ones (`drbd_send_and_submit`).
     fn detach(&self) -> Result<()> {
-        let check_idle = || if is_disk_idle(&state()?, self.minor) { Ok(()) } else { Err(StorageError::DiskBusy) };
+        let check_idle = || if self.is_disk_idle()? { Ok(()) } else { Err(StorageError::DiskBusy) };
         // A change of state would hang with the disk.
         if self.device()?.is_some_and(|device| device.is_frozen) {
             check_idle()?;
@@ -317,6 +319,24 @@ impl Resource {
         self.setup("suspend-io", "")?;
         check_idle()?;
         self.setup("detach", "--force")
+    }
+
+    /// Whether the disk of this suspended device has answered all its requests.
+    fn is_disk_idle(&self) -> io::Result<bool> {
+        if is_disk_unused(&state()?, self.minor) {
+            return Ok(true);
+        }
+        // DRBD also counts writes that wait for frozen ones, because they overlap or the activity log is full. Those never
+        // reach the disk, and end only after the detach. So the loop devices are asked.
+        let below = fs::read_dir(loop_device::settings(&device_of(self.minor)).join("slaves"))?;
+        let below =
+            below.map(|entry| Ok(Path::new("/dev").join(entry?.file_name()))).collect::<io::Result<Vec<_>>>()?;
+        let is_idle_later = |_| {
+            std::thread::sleep(IDLE_LOOK);
+            below.iter().all(|device| loop_device::is_idle(device))
+        };
+        // A write that was waiting for its flush at the first look has gone on by the second.
+        Ok(!below.is_empty() && (0..2).all(is_idle_later))
     }
 
     fn down(&self) -> Result<()> {
@@ -466,11 +486,11 @@ mod tests {
     }
 
     #[test]
-    fn disk_is_idle_only_if_its_own_counter_says_so() {
+    fn disk_is_unused_only_if_its_own_counter_says_so() {
         let state = "version: 8.4.11\n 7: cs:Unconfigured\n\
              17: cs:StandAlone ro:Primary/Unknown ds:UpToDate/DUnknown   s-----\n    ns:0 bm:0 lo:0 pe:0 ap:3\n\
              20000: cs:NetworkFailure ro:Primary/Unknown ds:UpToDate/DUnknown C s-----\n    ns:0 bm:0 lo:2 pe:0 ap:2\n";
-        assert_eq!([7, 17, 20_000, 20_001].map(|minor| is_disk_idle(state, minor)), [false, true, false, false]);
+        assert_eq!([7, 17, 20_000, 20_001].map(|minor| is_disk_unused(state, minor)), [false, true, false, false]);
     }
 
     #[test]
