@@ -47,6 +47,20 @@ fn silent_osd_restarts_nothing(lab: &VmLab) {
     assert_eq!((NODES.map(|name| lab.records.more(name, 5).epoch), lab.events("storage-lost").len()), ([1, 1], 0));
 }
 
+fn stall_of_all_osds_raises_an_alarm_and_restarts_nothing(lab: &VmLab) {
+    lab.run_writer("patient", OWN, "");
+    add_writing_check(lab, "patient");
+    (0..5).for_each(|osd| ceph(lab).signal_osd(osd, Signal::STOP));
+    await_stall_alarm(lab, true);
+    hold(15);
+    (0..5).for_each(|osd| ceph(lab).signal_osd(osd, Signal::CONT));
+    await_stall_alarm(lab, false);
+    NODES.iter().for_each(|node| lab.await_node(node));
+    assert_eq!(lab.records.more("patient", 5).epoch, 1);
+    assert_eq!(lab.events("handoff-begun"), NO_FAULTS);
+    assert_eq!(lab.faults_of_volume("patient"), NO_FAULTS);
+}
+
 fn full_pool_is_called_full_and_lets_removals_through(lab: &VmLab) {
     lab.run_writer("gone", OWN, "");
     lab.ctl("container delete gone --wait");
@@ -76,6 +90,7 @@ fn erasure_coded_pool_is_refused(lab: &VmLab) {
 fn containers_outlast_a_silent_osd_and_a_full_pool() {
     let stories = stories![
         silent_osd_restarts_nothing,
+        stall_of_all_osds_raises_an_alarm_and_restarts_nothing,
         full_pool_is_called_full_and_lets_removals_through,
         erasure_coded_pool_is_refused
     ];
