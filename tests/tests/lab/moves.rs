@@ -363,6 +363,11 @@ fn state_that_is_not_known_to_survive_is_an_obstacle() {
                     "ip neigh del proxy 2001:db8::9 dev eth0",
                 ),
                 ("ip link add tree type bridge stp_state 1", "the bridge tree with spanning tree", "ip link del tree"),
+                (
+                    "ip -6 rule del priority 32766",
+                    "IPv6 rules without the kernel's own",
+                    "ip -6 rule add priority 32766 table main protocol kernel",
+                ),
                 (&hold(keys), "perl uses a TCP socket with keys", END),
                 (&code, "perl uses shared executable memory", END),
                 (
@@ -387,14 +392,17 @@ fn multicast_groups_and_options_of_sockets_move_along() {
             let index = script("ip -o link show eth0").expect("shown");
             let (index, _) = index.split_once(':').expect("an index");
             // As Avahi, a receiver with one source, Java, and for a system keepalived. A signal has it write its options.
-            // It can leave and join its source only if it is a member.
+            // It can leave and join its source only if it is a member, and hears itself only if it sends by the loopback.
             let raw = if privileges == "system" { "socket R, 2, 3, 112 and join4(R, 18) and" } else { "" };
             let sockets = format!(
                 r#"sub join4 {{ setsockopt $_[0], 0, 35, pack "C4 x4 i", 224, 0, 0, $_[1], {index} }}
                 $source = pack "C4 x4 C4", 232, 1, 1, 1, 192, 0, 2, 7;
                 $SIG{{USR1}} = sub {{ open O, ">/run/options"; print O join(" ", map {{ unpack "i", getsockopt $$_[0], $$_[1], $$_[2] }}
                     [A, 0, 33], [A, 0, 12], [B, 41, 18], [B, 41, 51], [A, 1, 29]);
-                    setsockopt A, 0, 40, $source and setsockopt A, 0, 39, $source and print O " source"; close O }};
+                    setsockopt A, 0, 40, $source and setsockopt A, 0, 39, $source and print O " source";
+                    send L, "x", 0, getsockname L; print O " loopback" if defined recv L, $_, 1, 0x40; close O }};
+                socket L, 2, 2, 0 and bind L, pack "S n C4 x8", 2, 5000, 239, 0, 0, 9
+                and setsockopt L, 0, 35, pack "C4 x4 i", 239, 0, 0, 9, 1 and setsockopt L, 0, 32, pack "x8 i", 1 or die;
                 {raw} socket A, 2, 2, 0 and join4(A, 251) and setsockopt A, 0, 33, 255 and setsockopt A, 0, 12, 1
                 and setsockopt A, 1, 29, 1 and setsockopt A, 0, 39, $source
                 and socket B, 10, 2, 0 and setsockopt B, 41, 20, pack "n x13 C i", 0xff02, 0xfb, {index}
@@ -409,7 +417,7 @@ fn multicast_groups_and_options_of_sockets_move_along() {
                 lines.join("\n")
             };
             let before = look();
-            for kept in ["255 1 255 1 1 source", "224.0.0.251", "224.0.0.252", "ff02::fb"] {
+            for kept in ["255 1 255 1 1 source loopback", "224.0.0.251", "224.0.0.252", "ff02::fb"] {
                 assert!(before.contains(kept), "{kept}: {before}");
             }
             for _ in 0..2 {
@@ -435,7 +443,7 @@ fn nexthops_rules_and_routes_of_routers_move_along() {
             ip route add 198.51.100.0/24 dev eth0 table 1000 mtu 1300; ip route add unreachable 2001:db8:b::/48 table 7
             ip route add 203.0.113.0/24 nexthop via 198.51.100.1 dev eth0 onlink nexthop via 198.51.100.2 dev eth0 onlink
             ip rule add fwmark 5 table 1000; ip -6 rule add from 2001:db8::/32 table 7
-            ip addrlabel add prefix 2001:db8::/32 label 99";
+            ip -6 rule add priority 0 to 2001:db8:c::/48 table 7; ip addrlabel add prefix 2001:db8::/32 label 99";
         script(changes).expect("a system may do that");
         // A router at the far end offers a default route and a prefix.
         let advertise = |subnet: u8| {

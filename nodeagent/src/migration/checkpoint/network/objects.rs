@@ -121,11 +121,17 @@ pub(super) fn beyond_criu() -> io::Result<Option<String>> {
     Ok(list()?.into_iter().find(|object| object.is_beyond_criu).map(|object| object.name))
 }
 
-/// Finds a route or nexthop of a kind that is not carried over.
+/// Finds a route, rule or nexthop of a kind that is not carried over.
 pub(super) fn obstacle() -> io::Result<Option<String>> {
     let is_special = |nexthop: &Object| NEXTHOP_EXTRAS.iter().any(|extra| nexthop.has(*extra));
     if of_kind(NEW_NEXTHOP, 8)?.iter().any(is_special) {
         return Ok(Some("a nexthop with encapsulation, for a bridge, or of a resilient group".to_owned()));
+    }
+    // A new namespace has these two, for the tables local and main. A kernel without IPv6 rules has none.
+    let rules = of_kind(NEW_RULE, 12)?.into_iter().filter(|rule| i32::from(rule.header[0]) == libc::AF_INET6);
+    let by_kernel: Vec<bool> = rules.map(|rule| rule.get(RULE_PROTOCOL) == [libc::RTPROT_KERNEL]).collect();
+    if !by_kernel.is_empty() && by_kernel.iter().filter(|it| **it).count() < 2 {
+        return Ok(Some("IPv6 rules without the kernel's own".to_owned()));
     }
     let is_special = |route: &Object| !is_of_ip(route) || route.has(ROUTE_ENCAP);
     Ok(of_kind(NEW_ROUTE, 12)?.iter().any(is_special).then(|| "an MPLS, multicast or encapsulating route".to_owned()))
@@ -242,8 +248,10 @@ fn rule(rule: &Object) -> Saved {
     let identity = [&rule.header[..8], &rule.only(&Vec::from_iter(1..=24))];
     let name = format!("the routing rule {}", number(rule.get(RULE_PRIORITY), 0));
     let is_of_ipv6 = i32::from(rule.header[0]) == libc::AF_INET6;
+    // The kernel does not list the priority 0, and chooses another for a rule without one.
+    let priority = if rule.has(RULE_PRIORITY) { Vec::new() } else { encode(RULE_PRIORITY, &[0; 4]) };
     Saved {
-        creation: Some(Creation::Request(NEW_RULE, [&rule.header[..], &rule.attributes].concat())),
+        creation: Some(Creation::Request(NEW_RULE, [&rule.header[..], &rule.attributes, &priority].concat())),
         is_beyond_criu: is_of_ipv6 && rule.get(RULE_PROTOCOL) != [libc::RTPROT_KERNEL],
         ..Saved::compared(NEW_RULE, &identity, name)
     }

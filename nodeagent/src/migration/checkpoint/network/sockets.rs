@@ -150,6 +150,11 @@ impl State {
         if !may_send || is_bound || differs(libc::IP_MULTICAST_IF, 0) {
             return Ok(None);
         }
+        // What a program keeps inside the container must not go to the network afterwards.
+        let mut joined = self.memberships.iter().filter(|it| it.group.address.is_ipv4()).peekable();
+        if joined.peek().is_some() && joined.all(|it| it.group.interface == "lo") {
+            return Ok(Some("lo".to_owned()));
+        }
         // Each interface that is up is in the group of all hosts.
         let names = groups.iter().filter(|group| group.address.is_ipv4()).map(|group| &group.interface);
         let mut names: BTreeSet<_> =
