@@ -4,7 +4,7 @@
 //! command of this program.
 //! Modules: `criu` (its protocol), `image` (the folder of one attempt), `pre_copy` with `page_tables`, `dump`,
 //! `restore` with `adoption`,
-//! `user_namespace`, `mount_flags`, `cgroup_mounts`, `cgroup_tree`, `terminal`, `programs`, `dumpable` and
+//! `user_namespace`, `mount_flags`, `cgroup_mounts`, `cgroup_tree`, `terminal`, `programs`, `dumpable`, `systemd` and
 //! `post_restore`, `obstacles` (what CRIU cannot save) with `sessions` and `deleted`, `network` (what it leaves out there)
 //! with `losses`, `proof` (whether it works on this machine).
 
@@ -22,6 +22,7 @@ mod cgroup_tree;
 mod terminal;
 mod programs;
 mod dumpable;
+pub mod systemd;
 pub mod post_restore;
 pub mod obstacles;
 mod sessions;
@@ -33,9 +34,10 @@ pub mod proof;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::os::fd::AsFd as _;
+use std::os::fd::{AsFd as _, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags};
 
 use crate::storage::{LOG, OWN};
@@ -89,6 +91,12 @@ fn status(pid: i32, name: &str) -> Option<String> {
     // The name of the process may be no text.
     let bytes = fs::read(format!("/proc/{pid}/status")).ok()?;
     String::from_utf8_lossy(&bytes).lines().find_map(|line| line.strip_prefix(name)).map(str::to_owned)
+}
+
+/// Returns a copy of a descriptor of a process.
+fn borrow_file(pid: i32, fd: RawFd) -> io::Result<OwnedFd> {
+    let process = pidfd_open(Pid::from_raw(pid).ok_or(io::ErrorKind::InvalidInput)?, PidfdFlags::empty())?;
+    Ok(pidfd_getfd(process, fd, PidfdGetfdFlags::empty())?)
 }
 
 /// Returns the pid of a process in its own pid namespace.

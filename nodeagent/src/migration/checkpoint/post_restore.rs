@@ -1,5 +1,5 @@
-//! Completes a container that was resumed: lets it find out where it is, mends its watches for pressure, lets systemd
-//! recognize its services again, and gives programs that are run inside it its clocks.
+//! Completes a container that was resumed: lets it find out where it is, mends its watches for pressure, and gives
+//! programs that are run inside it its clocks.
 
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -12,7 +12,7 @@ use std::process::Command;
 
 use anyhow::Context;
 use rustix::fs::{AtFlags, Mode, OFlags, PROC_SUPER_MAGIC, ResolveFlags, fchmod, mkdirat, openat, openat2, unlinkat};
-use rustix::process::{Gid, Pid, PidfdFlags, PidfdGetfdFlags, Uid, pidfd_getfd, pidfd_open};
+use rustix::process::{Gid, Uid};
 
 /// Link in the bundle of a container that has begun with saved memory. It leads to the runtime's folder for the container.
 pub(super) const RESUMED: &str = "resumed";
@@ -61,8 +61,7 @@ pub(super) fn patch_pressure_watches(first: i32) {
         let is_of_group = path.extension().is_some_and(|it| it == "pressure");
         let kind =
             if is_of_group { CGROUP2 } else { path.starts_with("/proc/pressure").then_some(PROC_SUPER_MAGIC)? };
-        let process = pidfd_open(Pid::from_raw(pid)?, PidfdFlags::empty()).ok()?;
-        let file = pidfd_getfd(process, entry.file_name().to_str()?.parse().ok()?, PidfdGetfdFlags::empty()).ok()?;
+        let file = super::borrow_file(pid, entry.file_name().to_str()?.parse().ok()?).ok()?;
         // The process runs, and may have put another file in its place.
         let is_same = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).is_ok_and(|now| now == path);
         // A file that is only read refuses this.
@@ -73,33 +72,6 @@ pub(super) fn patch_pressure_watches(first: i32) {
             let _ = patch(pid, entry);
         }
     }
-}
-
-/// Makes each systemd of the container that holds pidfds execute itself again, as `systemctl daemon-reexec` does. From
-/// version 257 on it knows a process by the inode number of its pidfd, which a restore changes. It would ignore all
-/// notifications of its services, and kill those with `WatchdogSec=`.
-pub(super) fn reexecute_systemd(first: i32) -> io::Result<()> {
-    /// `SIGRTMIN+25` of glibc. With another C library this number means something else.
-    const REEXECUTE: i32 = 59;
-    let read = |pid: i32, file: &str| fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
-    let has_pidfd = |pid: i32| {
-        let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-        files.filter_map(|entry| fs::read_link(entry.path()).ok()).any(|link| link.to_string_lossy().contains("pidfd"))
-    };
-    // It reads its signals from a signalfd, so it blocks them. One that is not blocked would end the process.
-    let awaits_signal = |pid: i32| {
-        let blocked = super::status(pid, "SigBlk:").and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-        blocked.is_some_and(|mask| mask & (1 << (REEXECUTE - 1)) != 0)
-            && String::from_utf8_lossy(&read(pid, "maps")).contains("/libc.so.6")
-    };
-    let is_affected = |pid: &i32| read(*pid, "comm") == b"systemd\n" && has_pidfd(*pid) && awaits_signal(*pid);
-    for pid in super::processes_beside(first).into_iter().filter(is_affected) {
-        // SAFETY: the call takes no pointers.
-        if unsafe { libc::kill(pid, REEXECUTE) } != 0 {
-            return Err(io::Error::last_os_error());
-        }
-    }
-    Ok(())
 }
 
 /// Returns `runtime`, the command that runs a program in the container of `bundle`, so that the program has the clocks of

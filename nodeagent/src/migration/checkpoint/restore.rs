@@ -21,7 +21,7 @@ use super::image::{BOOT_ID, Image, NETWORK};
 use super::network::{Saved, firewall, routes};
 use super::post_restore::{self, RESUMED};
 use super::user_namespace::OwnUsers;
-use super::{adoption, cgroup_mounts, dumpable, losses, mount_flags, programs, shifted_outputs, terminal};
+use super::{adoption, cgroup_mounts, dumpable, losses, mount_flags, programs, shifted_outputs, systemd, terminal};
 use crate::host::console;
 use crate::host::idmap::lift_shared_limits;
 use crate::network::{pause, plug};
@@ -125,6 +125,7 @@ pub fn run(plan: &RestorePlan) -> anyhow::Result<()> {
         fs::write(file, id).context("keep its boot id")?;
     }
     let (mut first, mut master, mut lost) = (0, None, Vec::new());
+    let mut systemds = Vec::new();
     let criu = Criu::start_with(criu, options, remounts)?;
     let restored = criu.restore(&image.0, |notice, file| match notice.step.as_str() {
         "setup-namespaces" => {
@@ -154,10 +155,14 @@ pub fn run(plan: &RestorePlan) -> anyhow::Result<()> {
             complain("note what it has lost", losses::note(&plan.bundle, &lost));
             Ok(())
         }
+        "pre-resume" => {
+            systemds = systemd::affected(first);
+            complain("signal its systemd", systemd::reexecute(&systemds));
+            Ok(())
+        }
         "post-resume" => {
             complain("limit its cgroups", tree.limit(&plan.group).map_err(io::Error::other));
             post_restore::patch_pressure_watches(first);
-            complain("signal its systemd", post_restore::reexecute_systemd(first));
             if users.is_some() && !plan.network.ends.is_empty() {
                 complain("announce its addresses again", pause::announce_again(&network, &plan.network));
             }
@@ -165,7 +170,9 @@ pub fn run(plan: &RestorePlan) -> anyhow::Result<()> {
         }
         _ => Ok(()),
     });
-    Ok(restored?)
+    restored?;
+    systemd::await_return(&systemds);
+    Ok(())
 }
 
 /// Does the last steps before the processes run. An error means that they must not.

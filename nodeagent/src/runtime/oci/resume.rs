@@ -13,6 +13,7 @@ use super::{BEGIN, BundleDir, OciRuntime, limits, system};
 use crate::host::error::DriverError;
 use crate::host::starters::{exec_in, label_of, stderr_tail};
 use crate::migration::checkpoint::restore::{Memory, RestorePlan};
+use crate::migration::checkpoint::systemd;
 use crate::network::{self, filter};
 use crate::runtime::{Runtime, StartSpec};
 
@@ -90,7 +91,7 @@ impl OciRuntime {
             // As for any start.
             leaf: Some(place.id.clone() + if greeting.unified_hidden { "" } else { START }),
         };
-        let within = BEGIN + Duration::from_secs(memory_bytes / BYTES_PER_SECOND);
+        let within = BEGIN + Duration::from_secs(memory_bytes / BYTES_PER_SECOND) + systemd::BACK_WITHIN;
         let id = client.start(start, within).map_err(|error| match (error, stderr_tail(&place.log)) {
             (StarterError::Refused { no_lease: false, .. }, Some(reason)) => {
                 DriverError::Runtime { operation: "resume", workload, reason }

@@ -4,17 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
-use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, RawFd};
 
 use anyhow::{Context, bail};
 use libc::{SOL_IP, SOL_IPV6, SOL_NETLINK, SOL_SOCKET, SOL_TCP, SOL_UDP};
 use rustix::net::netdevice::name_to_index;
-use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 use serde::{Deserialize, Serialize};
 
 use super::multicast::{self, Group, Membership};
 use super::netlink::number;
-use crate::migration::checkpoint::{inner_pid, obstacles::describe};
+use crate::migration::checkpoint::{borrow_file, inner_pid, obstacles::describe};
 
 /// The options that are carried over, by level. Each is an `int`, and is set in this order.
 #[rustfmt::skip]
@@ -80,7 +79,7 @@ pub(super) fn save(processes: &[i32]) -> anyhow::Result<Vec<Saved>> {
                 continue;
             }
             let fd = entry.file_name().to_string_lossy().parse()?;
-            let socket = borrow(pid, fd).with_context(|| format!("read a socket of {}", describe(pid)))?;
+            let socket = borrow_file(pid, fd).with_context(|| format!("read a socket of {}", describe(pid)))?;
             match State::of(socket.as_fd(), &groups) {
                 Ok(state) => alike.entry(state).or_default().push((inside, fd)),
                 Err(what) => bail!("{} uses {what}, which cannot be saved", describe(pid)),
@@ -95,16 +94,11 @@ pub(super) fn restore(saved: &[Saved], processes: &[i32]) -> Vec<String> {
     let pids: BTreeMap<i32, i32> = processes.iter().filter_map(|pid| Some((inner_pid(*pid)?, *pid))).collect();
     let restore = |state: &State, (inside, fd): (i32, RawFd)| {
         let Some(&pid) = pids.get(&inside) else { return Some(format!("the process {inside}")) };
-        let lost =
-            borrow(pid, fd).map_or_else(|_| Some("the options".to_owned()), |socket| state.apply(socket.as_fd()))?;
+        let lost = borrow_file(pid, fd)
+            .map_or_else(|_| Some("the options".to_owned()), |socket| state.apply(socket.as_fd()))?;
         Some(format!("{lost} of a socket of {}", describe(pid)))
     };
     saved.iter().filter_map(|it| it.holders.iter().find_map(|holder| restore(&it.state, *holder))).collect()
-}
-
-fn borrow(pid: i32, fd: RawFd) -> io::Result<OwnedFd> {
-    let process = pidfd_open(Pid::from_raw(pid).ok_or(io::ErrorKind::InvalidInput)?, PidfdFlags::empty())?;
-    Ok(pidfd_getfd(process, fd, PidfdGetfdFlags::empty())?)
 }
 
 impl State {
