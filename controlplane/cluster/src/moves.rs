@@ -274,7 +274,7 @@ fn is_as_new(state: &State, source: &NodeReport, target: &NodeReport, needs_new_
         return Ok(());
     }
     if needs_new_agent && target.feature_level < SAFE_ACTIONS {
-        return Err("has an agent that is too old to restore its network state".into());
+        return Err("has an agent that is too old to restore all its state".into());
     }
     let (from, to) = (&source.machine, &target.machine);
     let pairs = [("Linux", from.kernel_series(), to.kernel_series()), ("criu", from.criu_series(), to.criu_series())];

@@ -48,7 +48,7 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
         for finding in live.findings.values_mut() {
             // These members would neither choose a target that restores the state, nor act on its loss.
             if finding.needs_new_target && finding.obstacle.is_empty() {
-                finding.obstacle = "it has network state that migrates only once all members are upgraded".into();
+                finding.obstacle = "it has state that migrates only once all members are upgraded".into();
             }
             (finding.lost, finding.needs_new_target) = Default::default();
         }

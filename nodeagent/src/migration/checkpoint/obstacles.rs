@@ -9,7 +9,7 @@ use std::path::Path;
 
 use super::deleted::Mounts;
 use super::network::{self, Namespace};
-use super::{proof, sessions, user_namespace};
+use super::{proof, sessions, systemd, user_namespace};
 use crate::host::mountinfo::{self, Mount};
 
 /// Namespaces that all processes of a container must share, each with the setting by which systemd makes one.
@@ -80,7 +80,7 @@ pub fn find(group: &Path, first: i32) -> Option<Obstacle> {
 
 /// Whether the container has state that only an agent of 0.6.0 or later restores.
 pub fn needs_new_target(group: &Path, first: i32) -> bool {
-    network::needs_new_target(&processes(group, first), own_network(first).as_ref())
+    systemd::is_affected(first) || network::needs_new_target(&processes(group, first), own_network(first).as_ref())
 }
 
 /// Returns the network namespace of the first process, if CRIU saves it.

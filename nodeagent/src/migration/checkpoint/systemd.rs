@@ -54,7 +54,7 @@ fn reexecute_one(pid: i32) -> io::Result<()> {
     unwatch_datagram_sockets(pid)
 }
 
-fn is_affected(pid: i32) -> bool {
+pub(super) fn is_affected(pid: i32) -> bool {
     let read = |file: &str| fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
     // It reads its signals from a signalfd, so it blocks them. One that is not blocked would end the process.
     let awaits_signal = || {

@@ -453,5 +453,5 @@ fn target_with_an_older_kernel_or_criu_gets_a_restart() {
 
     let finding = LiveFinding { epoch: Epoch(1), needs_new_target: true, ..LiveFinding::default() };
     reports(&mut story, N1, LiveReport { findings: [(web, finding)].into(), ..able("") });
-    assert_eq!(reason(&story, web, N2), "node-2 has an agent that is too old to restore its network state");
+    assert_eq!(reason(&story, web, N2), "node-2 has an agent that is too old to restore all its state");
 }
