@@ -317,7 +317,7 @@ impl Containers {
         if images.free_bytes() < bytes {
             image.discard();
             let mib = bytes.div_ceil(1 << 20);
-            return Err(NotMoved::Refused(format!("its {mib} MiB of memory do not fit into {folder}")));
+            return Err(NotMoved::Failed(format!("its {mib} MiB of memory do not fit into {folder}")));
         }
         let volume = self.storages.volume_of(&leaf).ok_or_else(gone)?;
         // The unmount during the pause then has little left to write.
