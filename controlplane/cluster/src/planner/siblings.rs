@@ -115,7 +115,14 @@ pub(super) fn last_ready(draft: &Draft, container: &Container, target: NodeId) -
     }
     moving_together(state, container).into_iter().find_map(|member| {
         let text = |of: String, other: &Container| {
-            format!("{} is the last ready member of {of}, because {} is not ready", member.spec.name, other.spec.name)
+            let (own, name) = (&member.spec.name, &other.spec.name);
+            if is_unprobed(other) {
+                return format!(
+                    "{own} is the last member of {of} that is known to be ready, because {name} is on hold; \
+                     `quoratectl container unhold {name}` resumes its checks"
+                );
+            }
+            format!("{own} is the last ready member of {of}, because {name} is not ready")
         };
         let of_service =
             member.spec.services.iter().filter_map(|part| state.service(&part.service)).find_map(|service| {
@@ -134,6 +141,11 @@ pub(super) fn last_ready(draft: &Draft, container: &Container, target: NodeId) -
     })
 }
 
+/// Whether a hold has switched its probes off, so that nothing is known of it.
+fn is_unprobed(container: &Container) -> bool {
+    container.is_on_hold() && !container.spec.health.probes.is_empty()
+}
+
 /// Returns one of `siblings` if `member` works, and none of them does or is about to.
 fn none_stands_in<'a>(
     draft: &Draft,
@@ -143,8 +155,6 @@ fn none_stands_in<'a>(
 ) -> Option<&'a Arc<Container>> {
     let state = &draft.scratch;
     let is_up = |it: &Container| served(state, it).is_some_and(|held| !draft.observed.suspects.contains(&held.node));
-    // A hold switches its probes off, so nothing is known of it.
-    let is_unprobed = |it: &Container| it.is_on_hold() && !it.spec.health.probes.is_empty();
     let mut first = None;
     for sibling in siblings.filter(|it| is_sibling(state, member, it) && !has_finished(state, it)) {
         if is_up(sibling) && works(sibling) && !is_unprobed(sibling)

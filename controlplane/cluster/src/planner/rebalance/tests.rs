@@ -419,6 +419,10 @@ fn drain_moves_the_sick_replica_and_names_the_last_ready_one() {
     assert_eq!(settle(&mut story, &Default::default()), []);
     let blockers = planner::drain_blockers(&story.state.at(story.now), NODES[1]);
     assert_eq!(blockers[0].text, "a is the last ready member of anti-affinity group web, because b is not ready");
+    story.done(Command::Hold { container: ids[1], reason: "".into() });
+    let blockers = planner::drain_blockers(&story.state.at(story.now), NODES[1]);
+    assert!(blockers[0].text.ends_with("`quoratectl container unhold b` resumes its checks"), "{blockers:?}");
+    story.done(Command::Unhold { container: ids[1] });
     tell(&mut story, ids[1], Reported::Ready);
     assert_eq!(settle(&mut story, &Default::default()).len(), 1);
 }
