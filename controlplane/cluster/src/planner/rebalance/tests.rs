@@ -407,6 +407,17 @@ fn resumed_update_stops_if_the_held_container_crashes_again() {
 }
 
 #[test]
+fn drain_names_the_hold_of_the_other_replica() {
+    let (mut story, ids) = crowded(NODES[1], ["a", "b"].map(apart).map(probed));
+    ids.iter().for_each(|id| tell(&mut story, *id, Reported::Ready));
+    story.pass(Span::seconds(61));
+    story.done(Command::Hold { container: ids[1], reason: "".into() });
+    story.done(Command::SetNodeIntent { node: NODES[1], intent: IntentOrder::Drain });
+    let blockers = planner::drain_blockers(&story.state.at(story.now), NODES[1]);
+    assert!(blockers[0].text.ends_with("`quoratectl container unhold b` resumes its checks"), "{blockers:?}");
+}
+
+#[test]
 fn drain_moves_the_sick_replica_and_names_the_last_ready_one() {
     let (mut story, ids) = crowded(NODES[1], ["a", "b"].map(apart).map(probed));
     tell(&mut story, ids[0], Reported::Ready);
@@ -419,10 +430,6 @@ fn drain_moves_the_sick_replica_and_names_the_last_ready_one() {
     assert_eq!(settle(&mut story, &Default::default()), []);
     let blockers = planner::drain_blockers(&story.state.at(story.now), NODES[1]);
     assert_eq!(blockers[0].text, "a is the last ready member of anti-affinity group web, because b is not ready");
-    story.done(Command::Hold { container: ids[1], reason: "".into() });
-    let blockers = planner::drain_blockers(&story.state.at(story.now), NODES[1]);
-    assert!(blockers[0].text.ends_with("`quoratectl container unhold b` resumes its checks"), "{blockers:?}");
-    story.done(Command::Unhold { container: ids[1] });
     tell(&mut story, ids[1], Reported::Ready);
     assert_eq!(settle(&mut story, &Default::default()).len(), 1);
 }
