@@ -144,7 +144,7 @@ impl State {
         if !may_send || is_bound || differs(libc::IP_MULTICAST_IF, 0) {
             return Ok(None);
         }
-        // What a program keeps inside the container must not go to the network afterwards.
+        // Multicast on the loopback is private to the container, so it must not go to the network afterwards.
         let mut joined = self.memberships.iter().filter(|it| it.group.address.is_ipv4()).peekable();
         if joined.peek().is_some() && joined.all(|it| it.group.interface == "lo") {
             return Ok(Some("lo".to_owned()));
