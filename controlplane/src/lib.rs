@@ -35,3 +35,4 @@ pub mod config;
 pub mod telemetry;
 pub mod server;
 pub mod recovery;
+pub mod cli;

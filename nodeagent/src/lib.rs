@@ -4,6 +4,7 @@
 //! `containers` and `tasks` do that with the drivers: `runtime`, `migration`, `storage`, `network` and `host`. Each module
 //! uses only those below it in this list.
 
+pub mod cli;
 pub mod agent;
 mod session;
 pub mod control;

@@ -8,12 +8,12 @@ const ORDER: [(&str, &str); 2] = [
     (
         "nodeagent/src/",
         "not_run host network storage migration runtime identity config guarding journal link workers work containers host_checks \
-         tasks control session agent",
+         tasks control session agent cli",
     ),
     (
         "controlplane/src/",
         "clock secret acting private_file identity_file events long_tasks agent_sessions usage_history hindrances run_progress store encryption runtime member \
-         ca_sync rpc agents alarms notify leader loops api http config telemetry server recovery",
+         ca_sync rpc agents alarms notify leader loops api http config telemetry server recovery cli",
     ),
 ];
 

@@ -1,0 +1,270 @@
+//! `quoratectl`: the command line client of a Quorate cluster.
+
+mod access;
+mod args;
+mod client;
+mod commands;
+#[cfg(test)]
+mod documented;
+#[cfg(test)]
+mod mock;
+mod identity;
+mod manifest;
+mod output;
+mod progress;
+mod session;
+mod text;
+mod errors;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::Context;
+use clap::{CommandFactory, Parser, Subcommand};
+use serde_json::json;
+
+use commands::status::Monitoring;
+use commands::{
+    account, api_calls, apply, cluster, container, dev, events, group, join, member, network, node, service, storage,
+    template, validate,
+};
+use session::{Global, Session};
+
+#[derive(Parser)]
+#[command(
+    name = "quoratectl",
+    version,
+    about = "Manages a Quorate cluster",
+    after_help = errors::EXIT_CODES,
+    max_term_width = 110,
+    subcommand_required = true,
+    arg_required_else_help = true
+)]
+struct Cli {
+    #[command(flatten)]
+    global: Global,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Makes this machine a member and a node of a cluster
+    Join(join::Join),
+    /// Logs in to a cluster on this machine, with the token of an account
+    Login(account::Login),
+    /// Forgets the last login on this machine
+    Logout(account::Logout),
+    /// Shows your account and its role
+    Whoami,
+    /// Reports the health of the cluster, and lists its problems, worst first
+    Status(Monitoring),
+    /// Manages accounts: who may use the cluster
+    #[command(subcommand)]
+    Account(account::Account),
+    /// Manages the cluster: members, settings, quorum, failover capacity
+    #[command(subcommand)]
+    Cluster(cluster::Cluster),
+    /// Enrols a new member, or brings back one that lost data
+    #[command(subcommand)]
+    Member(member::Member),
+    /// Manages the nodes, the machines that run containers
+    #[command(subcommand)]
+    Node(node::Node),
+    /// Manages templates, the file systems that containers are created from
+    #[command(subcommand)]
+    Template(template::Template),
+    /// Manages storages, the places where containers keep their data
+    #[command(subcommand)]
+    Storage(storage::Storage),
+    /// Manages networks, in which containers have addresses of their own
+    #[command(subcommand)]
+    Network(network::Network),
+    /// Manages balanced services: a VIP with containers as its backends
+    #[command(subcommand)]
+    Service(service::Service),
+    /// Manages shared disks: one file system that several containers may hold, one at a time
+    #[command(subcommand)]
+    Disk(commands::disk::Disk),
+    /// Manages folders: directories of the nodes that containers may mount, such as the share of a NAS
+    #[command(subcommand)]
+    Folder(commands::folder::Folder),
+    /// Creates, runs, moves and inspects containers
+    #[command(subcommand)]
+    Container(container::Container),
+    /// Manages resource groups: containers that run on one node, start in order and move as one
+    #[command(subcommand)]
+    Group(group::Group),
+    /// Creates, lists, verifies and restores backups
+    #[command(subcommand)]
+    Backup(commands::backup::Backup),
+    /// Applies a manifest: shows how the cluster differs from it, then changes that
+    Apply(apply::Apply),
+    /// Deletes the objects of a manifest; objects that do not exist are skipped
+    Delete(apply::Delete),
+    /// Prints objects as the manifest that would create them
+    Get(apply::Get),
+    /// Prints the JSON schema of manifests, for editors
+    Schema,
+    /// Checks the cluster: clocks, disks, connections, storages, failover capacity; takes ten seconds
+    Validate(validate::Validate),
+    /// Lists the active alarms, worst first
+    Alarms(Monitoring),
+    /// Manages notifications of alarms, by webhook, mail or a program
+    #[command(subcommand)]
+    Notify(commands::notify::Notify),
+    /// Lists the events of the cluster, or follows them
+    Events(events::Events),
+    /// Lists, awaits and cancels long work: moves, drains, backups, imports, updates
+    #[command(subcommand)]
+    Operation(commands::operation::Operation),
+    /// Packs what a bug report needs into one file, without secrets
+    Report(commands::report::Report),
+    /// Runs a practice cluster of real processes on this machine
+    #[command(subcommand)]
+    Dev(dev::Dev),
+    /// Prints the script that completes commands and names in a shell
+    Completion(commands::completion::Completion),
+    /// Writes a manual page for each command
+    #[command(hide = true)]
+    Manual {
+        /// Directory for the pages; created if it is missing
+        folder: PathBuf,
+    },
+    /// Prints the methods of the API that the commands call, one per line; with -o json also the commands
+    #[command(hide = true)]
+    Verbs,
+}
+
+pub fn main() -> ExitCode {
+    let cli = match Cli::try_parse() {
+        Ok(cli) => cli,
+        Err(error) => return errors::unreadable(&error, std::env::args_os()),
+    };
+    let format = cli.global.output;
+    let before_threads = match &cli.command {
+        Command::Dev(dev) => dev::before_threads(dev),
+        _ => None,
+    };
+    match before_threads.unwrap_or_else(|| in_runtime(cli)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => errors::report(&error, format),
+    }
+}
+
+fn in_runtime(cli: Cli) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    runtime.block_on(run(cli))
+}
+
+async fn run(cli: Cli) -> anyhow::Result<()> {
+    let session = Session::new(cli.global)?;
+    // The others work without a cluster, or bring their own token.
+    let uses_login = !matches!(
+        cli.command,
+        Command::Join(_)
+            | Command::Login(_)
+            | Command::Logout(_)
+            | Command::Schema
+            | Command::Dev(_)
+            | Command::Completion { .. }
+            | Command::Manual { .. }
+            | Command::Verbs
+    );
+    let done = match cli.command {
+        Command::Join(asked) => join::run(&session, asked).await,
+        Command::Login(asked) => account::login(&session, asked).await,
+        Command::Logout(asked) => account::logout(&session, &asked),
+        Command::Whoami => account::who_am_i(&session).await,
+        Command::Account(command) => account::run(&session, command).await,
+        Command::Cluster(command) => cluster::run(&session, command).await,
+        Command::Member(command) => member::run(&session, command).await,
+        Command::Node(command) => node::run(&session, command).await,
+        Command::Template(command) => template::run(&session, command).await,
+        Command::Storage(command) => storage::run(&session, command).await,
+        Command::Network(command) => network::run(&session, command).await,
+        Command::Service(command) => service::run(&session, command).await,
+        Command::Disk(command) => commands::disk::run(&session, command).await,
+        Command::Folder(command) => commands::folder::run(&session, command).await,
+        Command::Status(monitoring) => monitoring.end(&session, commands::status::run(&session).await),
+        Command::Operation(command) => commands::operation::run(&session, command).await,
+        Command::Report(asked) => Box::pin(commands::report::run(&session, asked)).await,
+        Command::Container(command) => Box::pin(container::run(&session, command)).await,
+        Command::Group(command) => group::run(&session, command).await,
+        Command::Alarms(monitoring) => monitoring.end(&session, commands::notify::alarms(&session).await),
+        Command::Notify(command) => commands::notify::run(&session, command).await,
+        Command::Backup(command) => commands::backup::run(&session, command).await,
+        Command::Apply(asked) => apply::apply(&session, asked).await,
+        Command::Delete(asked) => apply::delete(&session, asked).await,
+        Command::Get(asked) => apply::get(&session, &asked).await,
+        Command::Schema => {
+            let text = || serde_json::to_string_pretty(&manifest::schema::schema()).expect("JSON values print");
+            output::answer(session.format, manifest::schema::schema, text);
+            Ok(())
+        }
+        Command::Validate(asked) => validate::run(&session, asked).await,
+        Command::Events(asked) => events::run(&session, asked).await,
+        Command::Dev(dev) => dev::run(session.format, dev).await,
+        Command::Completion(asked) => commands::completion::run(&session, asked, Cli::command()).await,
+        Command::Manual { folder } => {
+            std::fs::create_dir_all(&folder)
+                .and_then(|()| clap_mangen::generate_to(Cli::command(), &folder))
+                .with_context(|| format!("write manual pages to {}", folder.display()))?;
+            let words = format!("the manual pages are in {}", folder.display());
+            output::answer(session.format, || json!({ "dir": folder, "done": "manual" }), || words);
+            Ok(())
+        }
+        Command::Verbs => {
+            let programs = || json!({ "verbs": api_calls::commands(&Cli::command()), "methods": api_calls::methods() });
+            output::answer(session.format, programs, || api_calls::methods().join("\n"));
+            Ok(())
+        }
+    };
+    if uses_login && done.is_ok() {
+        session.keep_login_current().await;
+    }
+    done
+}
+
+#[cfg(test)]
+#[path = "../../tests/src/processes/reference.rs"]
+mod reference;
+
+#[test]
+fn reference_page_is_up_to_date() {
+    reference::check(Cli::command());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_line_is_sound() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn help_documents_the_exit_codes() {
+        let help = Cli::command().render_help().to_string();
+        assert!(help.contains("Exit codes:") && help.contains("  6  the cluster was reached"), "{help}");
+    }
+
+    #[test]
+    fn every_kind_of_object_takes_delete_remove_and_rm() {
+        for kind in ["account", "node", "template", "storage", "network", "service", "disk", "container"] {
+            for verb in ["delete", "remove", "rm"] {
+                assert!(Cli::try_parse_from(["quoratectl", kind, verb, "it"]).is_ok(), "{kind} {verb}");
+            }
+        }
+    }
+
+    #[test]
+    fn several_servers_may_be_named_and_each_must_be_an_address() {
+        let cli =
+            Cli::try_parse_from(["quoratectl", "--server", "a:1,b:2", "node", "list", "-o", "json"]).expect("parsed");
+        assert_eq!((cli.global.server, cli.global.output), (vec!["a:1".into(), "b:2".into()], output::Format::Json));
+        let bad = Cli::try_parse_from(["quoratectl", "--server", "a:1,b", "node", "list"]);
+        assert_eq!(bad.err().map(|error| error.exit_code()), Some(2));
+    }
+}
