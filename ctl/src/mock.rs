@@ -7,6 +7,7 @@ use axum::http::{HeaderMap, Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use tonic::Status;
+use tonic::transport::server::{Server, TcpIncoming};
 
 /// Serves until the test ends, and returns the address. `answer` gets the method, as `NodeService.Drain`, and the
 /// encoded request; it returns the encoded replies and the final status.
@@ -30,7 +31,8 @@ pub async fn member(
     };
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("its address").to_string();
-    tokio::spawn(async { axum::serve(listener, axum::Router::new().fallback(serve)).await });
+    let server = Server::builder().add_routes(axum::Router::new().fallback(serve).into());
+    tokio::spawn(server.serve_with_incoming(TcpIncoming::from(listener)));
     address
 }
 
