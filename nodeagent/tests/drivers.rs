@@ -6,6 +6,8 @@
 mod boxes;
 #[path = "../../tests/src/processes/not_run.rs"]
 mod not_run;
+#[path = "../../tests/src/processes/wait.rs"]
+mod wait;
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -14,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cluster::{ContainerId, Epoch, Incarnation, OnQuorumLoss};
 use guard::{CgroupChoice, Config, NamespaceChoice, NamespaceState, Slot, boottime_ns};
@@ -49,12 +51,8 @@ fn guard_process() {
     panic!("{error}");
 }
 
-fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < PATIENCE, "waited in vain: {what}");
-        std::thread::yield_now();
-    }
+fn until(what: &str, holds: impl FnMut() -> bool) {
+    crate::wait::closely(PATIENCE, what, holds);
 }
 
 /// Number of live processes on this machine with `marker` among their arguments. A shell that is about to run a

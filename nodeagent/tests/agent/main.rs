@@ -4,6 +4,8 @@
 
 #[path = "../../../tests/src/processes/not_run.rs"]
 mod not_run;
+#[path = "../../../tests/src/processes/wait.rs"]
+mod wait;
 mod links;
 mod machine;
 mod member;
@@ -34,13 +36,8 @@ const NOBODY: [i32; 0] = [];
 const ANY: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
 #[track_caller]
-fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < PATIENCE, "waited in vain: {what}");
-        // Nothing wakes the test, and a busy loop would take a core from the processes that it waits for.
-        std::thread::sleep(Duration::from_millis(2));
-    }
+fn until(what: &str, holds: impl FnMut() -> bool) {
+    wait::closely(PATIENCE, what, holds);
 }
 
 /// Lease terms for a busy test machine.

@@ -19,6 +19,7 @@ use tonic::transport::Channel;
 
 use super::bare::{self, Bare};
 use super::{Figure, Sample, members, usage};
+use crate::processes::{program, request_id};
 
 const TEMPLATE: &str = "own-root";
 const COMMAND: [&str; 2] = ["/bin/sleep", "1000000"];
@@ -122,14 +123,14 @@ impl Cluster {
         let status = members::status(server).await?;
         let channel = members::connect(server).await?;
         let own = status.members.iter().find(|member| member.id == status.member).context("it is a member")?;
-        let lead = v1::TransferLeaderRequest { request_id: members::request_id(), member: own.name.clone() };
+        let lead = v1::TransferLeaderRequest { request_id: request_id(), member: own.name.clone() };
         ClusterServiceClient::new(channel.clone()).transfer_leader(lead).await?;
         members::within(WITHIN, "the member that lives alone leads", async || {
             Ok(members::status(server).await?.standing() == v1::MemberStanding::Leader)
         })
         .await?;
         let template = v1::Template { name: TEMPLATE.into(), version: "1".into(), ..v1::Template::default() };
-        let request = v1::RegisterTemplateRequest { request_id: members::request_id(), template: Some(template) };
+        let request = v1::RegisterTemplateRequest { request_id: request_id(), template: Some(template) };
         TemplateServiceClient::new(channel.clone()).register(request).await?;
         Ok(Cluster { dir, channel })
     }
@@ -146,7 +147,7 @@ impl Cluster {
     /// Creates all of them on node-1 while it lives.
     async fn create(&self, names: Vec<String>) -> Result<()> {
         let item = |name| v1::CreateContainerRequest {
-            request_id: members::request_id(),
+            request_id: request_id(),
             desired: v1::DesiredState::Running.into(),
             spec: Some(v1::ContainerSpec {
                 name,
@@ -168,7 +169,7 @@ impl Cluster {
     }
 
     async fn delete(&self, name: &str) -> Result<()> {
-        let request = v1::DeleteContainerRequest { request_id: members::request_id(), container: name.to_owned() };
+        let request = v1::DeleteContainerRequest { request_id: request_id(), container: name.to_owned() };
         ContainerServiceClient::new(self.channel.clone()).delete(request).await?;
         Ok(())
     }
@@ -209,7 +210,7 @@ impl Cluster {
 }
 
 fn quoratectl(words: &[&str]) -> Result<Vec<u8>> {
-    let mut command = Command::new(members::beside("quoratectl")?);
+    let mut command = Command::new(program("quoratectl"));
     let output =
         command.args(words).stdin(Stdio::null()).stderr(Stdio::inherit()).output().context("start quoratectl")?;
     ensure!(output.status.success(), "quoratectl {words:?} ended badly ({}); see above", output.status);

@@ -9,13 +9,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{Figure, Sample, members};
+use super::{Figure, Sample};
+use crate::processes::program;
 use crate::vm_lab::{self, Options, VmLab};
 
 /// Cuts the power of a node alone `cuts` times, and as often that of a node together with the leader, each time on a
 /// cluster that has healed.
 pub fn measure(dir: &Path, cuts: usize, profile: &str) -> Result<Figure> {
-    let mut command = Command::new(members::beside("quoratectl")?);
+    let mut command = Command::new(program("quoratectl"));
     command.args(["dev", "demo", "--json", "--profile", profile, "--rounds", &cuts.to_string()]);
     command.arg("--dir").arg(dir.join("playground")).stdin(Stdio::null()).stderr(Stdio::inherit());
     let output = command.output().context("start quoratectl")?;

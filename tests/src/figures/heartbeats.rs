@@ -14,9 +14,10 @@ use serde_json::json;
 use tokio::task::{JoinSet, LocalSet};
 
 use super::crowd::Crowd;
-use super::members::{self, Member, Members};
+use super::members;
 use super::nodes::{Connections, enter_all, run_sessions, secured, session};
 use super::{Figure, Sample, usage};
+use crate::processes::Member;
 
 /// Time for connections and allocators to settle.
 const WARM_UP: Duration = Duration::from_secs(5);
@@ -44,11 +45,11 @@ pub async fn measure(dir: &Path, options: &Options) -> Result<Figure> {
     let Options { nodes, seconds, hear, sessions, encrypted, reconnect } = *options;
     // A member holds one descriptor for each node and one for each session, and so does the process that speaks to it.
     usage::allow_descriptors((nodes + sessions + 1_000) as u64).map_err(|problem| anyhow!(problem))?;
-    let cluster = Members::start(dir, "sled").await?;
-    let leader = cluster.leader().await?;
+    let cluster = members::start(3, dir, "sled");
+    let leader = &cluster.members[cluster.leader()];
     let authority = if encrypted { secured(&cluster, leader).await? } else { String::new() };
     let mut heard_by = vec![leader];
-    heard_by.extend(cluster.all().iter().filter(|member| member.name != leader.name).take(hear - 1));
+    heard_by.extend(cluster.members.iter().filter(|member| member.name != leader.name).take(hear - 1));
     let empty: Vec<u64> = heard_by.iter().map(|member| usage::resident_mib(member.pid())).collect();
     let mut crowds =
         heard_by.iter().map(|member| Crowd::start(&member.peer, &authority)).collect::<Result<Vec<_>>>()?;
@@ -91,7 +92,7 @@ pub async fn measure(dir: &Path, options: &Options) -> Result<Figure> {
         sample.absorb(heard.sample);
         back.absorb(heard.back);
     }
-    ensure!(cluster.leader().await?.name == leader.name, "leadership moved while it was measured");
+    ensure!(cluster.members[cluster.leader()].name == leader.name, "leadership moved while it was measured");
     ensure!(refused == 0, "{refused} heartbeats were refused");
     // The heartbeats went on while the sessions were measured.
     let least = (nodes * hear) as f64 * seconds as f64 * 0.95;

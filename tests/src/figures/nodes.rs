@@ -19,7 +19,8 @@ use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
 
 use super::crowd::{Crowd, Node};
-use super::members::{self, Member, Members};
+use super::members;
+use crate::processes::{Cluster, Member, request_id};
 
 /// Time for every member to get the key of a new authority.
 const SIGNED_WITHIN: Duration = Duration::from_secs(5);
@@ -31,15 +32,15 @@ const SHARED_BY: usize = 50;
 const WINDOW_BYTES: u32 = 64 << 10;
 
 /// Moves the cluster to encryption, and returns the key of its authority once every member shows a certificate.
-pub async fn secured(cluster: &Members, leader: &Member) -> Result<String> {
+pub async fn secured(cluster: &Cluster, leader: &Member) -> Result<String> {
     let mut access = AccessServiceClient::new(members::connect(&leader.api).await?);
-    access.secure(v1::SecureRequest { request_id: members::request_id(), ..Default::default() }).await?;
+    access.secure(v1::SecureRequest { request_id: request_id(), ..Default::default() }).await?;
     let known = access.authorities(v1::AuthoritiesRequest {}).await?.into_inner();
     let newest = known.authorities.first().context("the cluster has an authority")?;
     let certificates = tls::certificates(&newest.certificate).context("a certificate")?;
     let key = PublicKey::of_certificate(certificates.first().context("a certificate")?)?;
     let connector = Connector::new(Trust::of(vec![key]));
-    for member in cluster.all() {
+    for member in &cluster.members {
         let began = Instant::now();
         while let Err(error) = connector.connect(&member.peer).await {
             ensure!(began.elapsed() < SIGNED_WITHIN, "{} has no certificate: {error}", member.name);
@@ -71,7 +72,7 @@ pub async fn enter_all(leader: &Member, nodes: usize, crowds: &mut [Crowd], auth
 /// Joins and registers one node. Its session ends with that, which says nothing about the node.
 async fn enter(mut nodes: NodeServiceClient<Channel>, peer: Channel, number: usize) -> Result<Node> {
     let request = v1::JoinRequest {
-        request_id: members::request_id(),
+        request_id: request_id(),
         name: format!("node-{number}"),
         role: v1::NodeRole::Active.into(),
         ..v1::JoinRequest::default()

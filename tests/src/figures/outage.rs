@@ -14,9 +14,10 @@ use tokio::sync::watch;
 use tokio::task::{JoinSet, LocalSet};
 
 use super::crowd::Crowd;
-use super::members::{self, Members};
+use super::members;
 use super::nodes::{Connections, enter_all, run_sessions, secured, session};
 use super::{Figure, Sample, usage};
+use crate::processes::Cluster;
 
 /// Time for all containers to get a node, at first and after each cut.
 const PLACED_WITHIN: Duration = Duration::from_secs(60);
@@ -38,8 +39,8 @@ type Owners = BTreeMap<u64, u64>;
 pub async fn measure(dir: &Path, options: Options) -> Result<Figure> {
     let Options { nodes, containers, cuts, encrypted } = options;
     usage::allow_descriptors(2 * nodes as u64 + 1_000).map_err(|problem| anyhow!(problem))?;
-    let cluster = Members::start(dir, "sled").await?;
-    let mut sample = LocalSet::new().run_until(cut(&cluster, dir, options)).await?;
+    let cluster = members::start(3, dir, "sled");
+    let mut sample = LocalSet::new().run_until(cut(&cluster, options)).await?;
     let [p50, max] = [0.5, 1.0].map(|share| sample.quantile_ms(share));
     let text = format!(
         "{nodes} nodes over {} connections, {containers} containers each, {cuts} cuts: all containers of the silent node are \
@@ -55,10 +56,10 @@ pub async fn measure(dir: &Path, options: Options) -> Result<Figure> {
     Ok(Figure::new(text, json))
 }
 
-async fn cut(cluster: &Members, dir: &Path, options: Options) -> Result<Sample> {
-    let leader = cluster.leader().await?;
+async fn cut(cluster: &Cluster, options: Options) -> Result<Sample> {
+    let leader = &cluster.members[cluster.leader()];
     let authority = if options.encrypted { secured(cluster, leader).await? } else { String::new() };
-    let crowds = cluster.all().iter().map(|member| Crowd::start(&member.peer, &authority));
+    let crowds = cluster.members.iter().map(|member| Crowd::start(&member.peer, &authority));
     let mut crowds = crowds.collect::<Result<Vec<_>>>()?;
     let entered = enter_all(leader, options.nodes, &mut crowds, &authority).await?;
 
@@ -75,7 +76,7 @@ async fn cut(cluster: &Members, dir: &Path, options: Options) -> Result<Sample> 
         sessions.insert(id, held.spawn_local(run_sessions(words, incoming, Incarnation(node.incarnation), note)));
     }
     let count = options.nodes * options.containers;
-    cluster.create_containers(dir, count, v1::DesiredState::Running).await?;
+    members::create_containers(cluster, count, v1::DesiredState::Running).await?;
     until(&mut told, |owners| owners.len() == count).await.context("place all containers")?;
     crowds.iter_mut().try_for_each(Crowd::measure)?;
 

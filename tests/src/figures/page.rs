@@ -16,9 +16,10 @@ use tokio::task::{JoinSet, LocalSet};
 use tonic::transport::Channel;
 
 use super::crowd::{Crowd, Node};
-use super::members::{self, Members};
+use super::members;
 use super::nodes::{Connections, enter_all, next, session};
 use super::{Figure, usage};
+use crate::processes::request_id;
 
 /// Number of containers that one call creates.
 const BATCH: usize = 250;
@@ -27,10 +28,10 @@ const SHARED_BY: usize = 50;
 
 pub async fn measure(dir: &Path, members: u8, nodes: usize, containers: usize) -> Result<Figure> {
     usage::allow_descriptors((2 * nodes + 1_000) as u64).map_err(|problem| anyhow!(problem))?;
-    let cluster = Members::start_of(members, dir, "sled").await?;
-    let leader = cluster.leader().await?;
-    cluster.create_containers(dir, 1, v1::DesiredState::Stopped).await?;
-    let mut crowds = cluster.all().iter().map(|it| Crowd::start(&it.peer, "")).collect::<Result<Vec<_>>>()?;
+    let cluster = members::start(members.into(), dir, "sled");
+    let leader = &cluster.members[cluster.leader()];
+    members::create_containers(&cluster, 1, v1::DesiredState::Stopped).await?;
+    let mut crowds = cluster.members.iter().map(|it| Crowd::start(&it.peer, "")).collect::<Result<Vec<_>>>()?;
     let measured = async {
         let mut open = Connections::new(&leader.peer, SHARED_BY, "")?;
         let mut agents: JoinSet<Result<()>> = JoinSet::new();
@@ -59,7 +60,7 @@ pub async fn measure(dir: &Path, members: u8, nodes: usize, containers: usize) -
 /// Creates `count` containers, and waits until they run.
 async fn fill(api: &str, count: usize) -> Result<()> {
     let item = |number: usize| v1::CreateContainerRequest {
-        request_id: members::request_id(),
+        request_id: request_id(),
         spec: Some(v1::ContainerSpec {
             name: format!("app-{number}"),
             template: "plain".into(),

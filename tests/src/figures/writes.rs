@@ -20,7 +20,7 @@ use tonic::transport::Channel;
 use uuid::Uuid;
 
 use super::etcd::{self, Etcd};
-use super::members::{self, Members};
+use super::members;
 use super::{Figure, Sample, usage};
 
 /// Number of containers, as in a cluster of medium size: enough that not all clients write to the same one.
@@ -52,19 +52,19 @@ enum Phase {
 
 /// Needs a runtime of one thread: a closed loop needs no more, and the members need the cores.
 pub async fn measure(dir: &Path, options: &Options) -> Result<Figure> {
-    let cluster = Members::start(dir, &options.store).await?;
-    cluster.create_containers(dir, CONTAINERS, v1::DesiredState::Stopped).await?;
-    let leader = cluster.leader().await?;
+    let cluster = members::start(3, dir, &options.store);
+    members::create_containers(&cluster, CONTAINERS, v1::DesiredState::Stopped).await?;
+    let leader = &cluster.members[cluster.leader()];
     let local = tokio::task::LocalSet::new();
     let before = members::status(&leader.api).await?.revision;
-    let place = cluster.all().iter().position(|member| member.api == leader.api).context("the leader is a member")?;
-    let pids = cluster.all().iter().map(|member| member.pid()).collect();
+    let place = cluster.members.iter().position(|member| member.api == leader.api).context("the leader is a member")?;
+    let pids = cluster.members.iter().map(|member| member.pid()).collect();
     let target = Target { api: leader.api.clone(), pids, leader: place, is_etcd: false };
     let (mut sample, took, cpu) = local.run_until(load(target, options)).await?;
     let after = members::status(&leader.api).await?.revision;
     let grown = (after - before) as usize;
     ensure!(grown >= sample.len(), "{} writes were answered and the log grew by {grown}", sample.len());
-    ensure!(cluster.leader().await?.name == leader.name, "leadership moved while it was measured");
+    ensure!(cluster.members[cluster.leader()].name == leader.name, "leadership moved while it was measured");
 
     drop(cluster);
     let rate = sample.len() as f64 / took.as_secs_f64();

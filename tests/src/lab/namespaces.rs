@@ -148,16 +148,21 @@ pub fn tell_of(test: &str, end: End, environment: &[(&str, String)], story: impl
     }
 }
 
-/// The command that runs `test` once more, as the first process of pid and mount namespaces of its own. `more` are further
-/// options of `unshare`.
-fn once_more(test: &str, more: &[&str]) -> Command {
-    let programs = program("quoratectl").parent().expect("a folder of programs").to_owned();
+/// The command that runs this program once more, as the first process of pid and mount namespaces of its own. `more` are
+/// further options of `unshare`.
+pub fn this_program(more: &[&str]) -> Command {
     let mut world = Command::new("unshare");
     world.args(["--pid", "--fork", "--kill-child", "--mount", "--mount-proc", "--propagation", "private"]).args(more);
-    world.arg(std::env::current_exe().expect("this test has a path"));
-    world.args(["--exact", test, "--include-ignored", "--nocapture", "--test-threads=1"]).stdin(Stdio::null());
-    world.env("QUORATE_BIN_DIR", &programs);
+    world.arg(std::env::current_exe().expect("this program has a path")).stdin(Stdio::null());
+    world.env("QUORATE_BIN_DIR", program("quoratectl").parent().expect("a folder of programs"));
     die_with_test(&mut world);
+    world
+}
+
+/// Like [`this_program`], for one test.
+fn once_more(test: &str, more: &[&str]) -> Command {
+    let mut world = this_program(more);
+    world.args(["--exact", test, "--include-ignored", "--nocapture", "--test-threads=1"]);
     world
 }
 
@@ -268,19 +273,25 @@ pub fn remains(dir: &Path, interfaces_before: &BTreeSet<String>) -> Vec<String> 
         .filter(|path| path.exists())
         .map(|path| format!("control group {}", path.display()))
         .collect();
-    // The folder of another lab may have this one's name with one more digit.
-    let paths = ["/", " ", "\0"].map(|end| format!("{}{end}", dir.display()));
-    let names_dir = |text: &[u8]| paths.iter().any(|path| super::contains(text, path.as_bytes()));
-    for pid in super::pids() {
-        let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        if names_dir(&line) {
-            found.push(format!("process {pid}: {}", String::from_utf8_lossy(&line).replace('\0', " ")));
-        }
-    }
+    found.extend(living(dir));
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    found.extend(mounts.lines().filter(|line| names_dir(line.as_bytes())).map(|line| format!("mount {line}")));
+    found.extend(mounts.lines().filter(|line| names(dir, line.as_bytes())).map(|line| format!("mount {line}")));
     found.extend(interfaces().difference(interfaces_before).map(|name| format!("interface {name}")));
     found
+}
+
+/// Describes each process whose arguments name `dir`.
+pub fn living(dir: &Path) -> Vec<String> {
+    let describe = |pid| {
+        let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        names(dir, &line).then(|| format!("process {pid}: {}", String::from_utf8_lossy(&line).replace('\0', " ")))
+    };
+    super::pids().into_iter().filter_map(describe).collect()
+}
+
+fn names(dir: &Path, text: &[u8]) -> bool {
+    // The folder of another lab may have this one's name with one more digit.
+    ["/", " ", "\0"].iter().any(|end| super::contains(text, format!("{}{end}", dir.display()).as_bytes()))
 }
 
 /// Removes what is left of a lab whose processes are gone. Returns the cgroups that could not be removed.

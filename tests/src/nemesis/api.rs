@@ -1,11 +1,12 @@
 //! Calls the cluster as any client may: one HTTP call for each connection, with a time limit. Returns the answer, or
 //! whether the member can have received the call at all. It does not use the project's client and repeats nothing.
 
-use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
+
+use crate::processes::http;
 
 /// A member on the network accepts or refuses at once, and one without a network never does.
 const CONNECT: Duration = Duration::from_millis(800);
@@ -63,34 +64,9 @@ pub fn ask(
 ) -> Result<Answer, NoAnswer> {
     let unheard = |error: std::io::Error| NoAnswer::Unheard(error.to_string());
     let lost = |error: std::io::Error| NoAnswer::Lost(error.to_string());
-    let mut stream = TcpStream::connect_timeout(&address, CONNECT).map_err(unheard)?;
+    let stream = TcpStream::connect_timeout(&address, CONNECT).map_err(unheard)?;
     let body = body.map(Value::to_string).unwrap_or_default();
-    // With HTTP 1.0 the answer ends with the connection.
-    let head = format!(
-        "{verb} {path} HTTP/1.0\r\nhost: {address}\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n",
-        body.len()
-    );
-    let deadline = Instant::now() + within;
-    stream.set_write_timeout(Some(within)).map_err(unheard)?;
-    stream.write_all(format!("{head}{body}").as_bytes()).map_err(lost)?;
-    let mut answer = Vec::new();
-    let mut room = [0; 16 << 10];
-    loop {
-        let left = deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() {
-            return Err(NoAnswer::Lost(format!("nothing within {within:?}")));
-        }
-        stream.set_read_timeout(Some(left)).map_err(lost)?;
-        match stream.read(&mut room).map_err(lost)? {
-            0 => break,
-            length => answer.extend_from_slice(&room[..length]),
-        }
-    }
-    let text = String::from_utf8_lossy(&answer);
-    let (head, body) = text.split_once("\r\n\r\n").ok_or_else(|| NoAnswer::Lost("an answer without an end".into()))?;
-    let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
-    let status = status.ok_or_else(|| NoAnswer::Lost(format!("no HTTP: {head:?}")))?;
-    let age = head.lines().find_map(|line| line.strip_prefix("quorate-state-age-ms: "));
-    let age_ms = age.and_then(|age| age.trim().parse().ok());
-    Ok(Answer { status, body: serde_json::from_str(body).unwrap_or(Value::Null), age_ms })
+    let answer = http::call_on(stream, within, verb, path, &body).map_err(lost)?;
+    let age_ms = answer.header("quorate-state-age-ms").and_then(|age| age.parse().ok());
+    Ok(Answer { status: answer.status, body: serde_json::from_str(&answer.body).unwrap_or(Value::Null), age_ms })
 }

@@ -3,16 +3,13 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, Stdio};
-use std::time::{Duration, Instant};
-
-use rustix::process::{Signal, set_parent_process_death_signal};
+use std::process::{Command, ExitCode};
+use std::time::Duration;
 
 use super::evidence;
-use crate::lab::namespaces;
-use crate::processes::{not_run, program};
+use crate::lab::namespaces::{self, living};
+use crate::processes::{not_run, wait};
 
 /// Time for killed processes to disappear.
 const DYING: Duration = Duration::from_secs(10);
@@ -34,18 +31,9 @@ pub fn enclose(keep_all: bool) -> ExitCode {
     sweep();
     let interfaces = namespaces::interfaces();
     let dir = std::env::temp_dir().join(format!("{PREFIX}{}", std::process::id()));
-    let made = fs::create_dir(&dir);
-    let own = made.and_then(|()| std::env::current_exe());
-    let ended = own.and_then(|own| {
-        let mut inside = Command::new("unshare");
-        inside.args(["--pid", "--fork", "--kill-child", "--mount", "--mount-proc", "--propagation", "private"]);
-        inside.arg(own).args(std::env::args_os().skip(1)).stdin(Stdio::null()).env(INSIDE, &dir);
-        inside.env("QUORATE_BIN_DIR", program("quoratectl").parent().expect("a folder of programs"));
-        let set = || set_parent_process_death_signal(Some(Signal::KILL)).map_err(Into::into);
-        // Safety: one system call, which is async-signal-safe and touches no memory.
-        unsafe { inside.pre_exec(set) };
-        inside.status()
-    });
+    let mut inside = namespaces::this_program(&[]);
+    inside.args(std::env::args_os().skip(1)).env(INSIDE, &dir);
+    let ended = fs::create_dir(&dir).and_then(|()| inside.status());
     let remains = namespaces::remains(&dir.join("lab"), &interfaces);
     let groups = groups(&dir);
     let code = match &ended {
@@ -86,29 +74,16 @@ pub fn sweep() {
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         if !crate::lab::contains(&line, b"nemesis") {
             // The kernel may still be ending what a killed run had started.
-            let deadline = Instant::now() + DYING;
-            while !living(&left).is_empty() && Instant::now() < deadline {
-                std::thread::sleep(Duration::from_millis(20));
-            }
+            wait::poll(DYING, wait::PAUSES, || living(&left).is_empty().then_some(()));
             clean(&left);
         }
     }
 }
 
-/// Returns the processes whose arguments name the folder.
-fn living(dir: &Path) -> Vec<i32> {
-    let below = format!("{}/", dir.display());
-    let names = |pid: &i32| {
-        let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        crate::lab::contains(&line, below.as_bytes())
-    };
-    crate::lab::pids().into_iter().filter(names).collect()
-}
-
 /// Returns what is left of the run with that pid, in words.
 pub fn left_of(pid: u32) -> Vec<String> {
     let dir = std::env::temp_dir().join(format!("{PREFIX}{pid}"));
-    let mut found: Vec<String> = living(&dir).iter().map(|pid| format!("process {pid}")).collect();
+    let mut found = living(&dir);
     found.extend(groups(&dir).iter().map(|group| format!("control group {}", group.display())));
     found.extend(dir.exists().then(|| format!("folder {}", dir.display())));
     found

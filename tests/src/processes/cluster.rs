@@ -91,6 +91,10 @@ impl Member {
         std::fs::read_to_string(self.data_dir.with_extension("log")).unwrap_or_default()
     }
 
+    pub fn pid(&self) -> u32 {
+        self.child.as_ref().expect("it runs").id()
+    }
+
     pub fn runs(&self) -> bool {
         self.child.is_some()
     }
@@ -238,7 +242,13 @@ impl Cluster {
 
     /// Calls `prepare` with every member before it starts.
     #[track_caller]
-    fn begin(name: &str, size: usize, profile: &str, options: &[&str], prepare: impl FnMut(&mut Member)) -> Cluster {
+    pub fn begin(
+        name: &str,
+        size: usize,
+        profile: &str,
+        options: &[&str],
+        prepare: impl FnMut(&mut Member),
+    ) -> Cluster {
         let folder = Folder::new(name);
         // Each cluster has a network of its own in 127.0.0.0/8, so ports never collide. The clusters of one process
         // share a network, with eight addresses for each of up to thirty clusters.

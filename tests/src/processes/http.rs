@@ -3,12 +3,13 @@
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
 /// Longer than any call may take.
 const PATIENCE: Duration = Duration::from_secs(40);
+const JSON: &[(&str, &str)] = &[("content-type", "application/json")];
 
 /// The answer to a call.
 #[derive(Clone, Debug)]
@@ -57,13 +58,14 @@ pub fn get(address: &str, path: &str) -> io::Result<Answer> {
 pub fn call(address: &str, verb: &str, path: &str, body: Option<&Value>) -> io::Result<Answer> {
     match body {
         None => raw(address, verb, path, &[], b""),
-        Some(body) => raw(address, verb, path, &[("content-type", "application/json")], body.to_string().as_bytes()),
+        Some(body) => raw(address, verb, path, JSON, body.to_string().as_bytes()),
     }
 }
 
 /// Makes one call with exactly this body.
 pub fn raw(address: &str, verb: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> io::Result<Answer> {
-    let mut stream = open(address, verb, path, headers, Some(body.len()))?;
+    let mut stream = connect(address)?;
+    stream.write_all(request_head(address, verb, path, headers, Some(body.len())).as_bytes())?;
     let answering = BufReader::new(stream.try_clone()?);
     std::thread::scope(|scope| {
         // A server that refuses a large body answers before it has received all of it, and may not read on.
@@ -76,23 +78,42 @@ pub fn raw(address: &str, verb: &str, path: &str, headers: &[(&str, &str)], body
     })
 }
 
-fn open(
-    address: &str,
-    verb: &str,
-    path: &str,
-    headers: &[(&str, &str)],
-    length: Option<usize>,
-) -> io::Result<TcpStream> {
-    let mut stream = TcpStream::connect(address)?;
+fn connect(address: &str) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(PATIENCE))?;
     stream.set_write_timeout(Some(PATIENCE))?;
+    Ok(stream)
+}
+
+/// Makes one call with a JSON body on an open connection. `limit` covers the whole answer.
+pub fn call_on(mut stream: TcpStream, limit: Duration, verb: &str, path: &str, body: &str) -> io::Result<Answer> {
+    let deadline = Instant::now() + limit;
+    let head = request_head(&stream.peer_addr()?.to_string(), verb, path, JSON, Some(body.len()));
+    stream.set_write_timeout(Some(limit))?;
+    stream.write_all((head + body).as_bytes())?;
+    read(BufReader::new(TimedStream { stream, deadline }))
+}
+
+struct TimedStream {
+    stream: TcpStream,
+    deadline: Instant,
+}
+
+impl Read for TimedStream {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let left = self.deadline.checked_duration_since(Instant::now()).ok_or(io::ErrorKind::TimedOut)?;
+        self.stream.set_read_timeout(Some(left))?;
+        self.stream.read(buffer)
+    }
+}
+
+fn request_head(address: &str, verb: &str, path: &str, headers: &[(&str, &str)], length: Option<usize>) -> String {
     let mut head = format!("{verb} {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n");
     headers.iter().for_each(|(name, value)| head.push_str(&format!("{name}: {value}\r\n")));
     if let Some(length) = length {
         head.push_str(&format!("content-length: {length}\r\n"));
     }
-    stream.write_all(format!("{head}\r\n").as_bytes())?;
-    Ok(stream)
+    head + "\r\n"
 }
 
 fn bad(text: &str) -> io::Error {
@@ -136,7 +157,7 @@ fn chunk(from: &mut impl BufRead) -> io::Result<Vec<u8>> {
     Ok(piece)
 }
 
-fn read(mut from: BufReader<TcpStream>) -> io::Result<Answer> {
+fn read(mut from: impl BufRead) -> io::Result<Answer> {
     let (status, headers) = head(&mut from)?;
     let mut body = Vec::new();
     if is_chunked(&headers) {
@@ -175,7 +196,9 @@ impl Events {
     pub fn open(address: &str, path: &str, last: Option<u64>) -> io::Result<Events> {
         let last = last.map(|last| last.to_string());
         let headers: Vec<(&str, &str)> = last.iter().map(|last| ("last-event-id", last.as_str())).collect();
-        let mut from = BufReader::new(open(address, "GET", path, &headers, None)?);
+        let mut stream = connect(address)?;
+        stream.write_all(request_head(address, "GET", path, &headers, None).as_bytes())?;
+        let mut from = BufReader::new(stream);
         let (status, headers) = head(&mut from)?;
         let streams = headers.iter().any(|(name, value)| name == "content-type" && value == "text/event-stream");
         if status != 200 || !streams || !is_chunked(&headers) {

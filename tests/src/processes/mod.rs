@@ -10,10 +10,11 @@ mod programs;
 pub mod registry;
 mod relay;
 pub mod releases;
+pub mod wait;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::SystemTime;
 
 pub use cluster::die_with_test;
 pub use cluster::{Cluster, Member, number};
@@ -21,37 +22,12 @@ pub use machine::Machine;
 pub use not_run::not_run;
 pub use programs::{Ended, Programs, program, run};
 pub use relay::Relay;
-
-/// Deadline for everything that a test waits for. It usually takes milliseconds, but the machine may be busy.
-pub const PATIENCE: Duration = Duration::from_secs(60);
-/// Bounds of the pause between two looks. It grows during a long wait, because each look takes processor time from the
-/// programs under test.
-const LOOK_MIN: Duration = Duration::from_millis(10);
-const LOOK_MAX: Duration = Duration::from_millis(100);
-
-/// Asks until `answer` returns something. Panics with `what` at the deadline.
-#[track_caller]
-pub fn until<T>(what: &str, mut answer: impl FnMut() -> Option<T>) -> T {
-    let began = Instant::now();
-    loop {
-        if let Some(answer) = answer() {
-            return answer;
-        }
-        assert!(began.elapsed() < PATIENCE, "waited in vain: {what}");
-        std::thread::sleep((began.elapsed() / 10).clamp(LOOK_MIN, LOOK_MAX));
-    }
-}
-
-/// Asks until `holds` returns true. Panics with `what` at the deadline.
-#[track_caller]
-pub fn until_so(what: &str, mut holds: impl FnMut() -> bool) {
-    until(what, || holds().then_some(()));
-}
+pub use wait::{PATIENCE, hold, until, until_so};
 
 /// Waits until a node of the profile `relaxed` that renews its lease no more would have been fenced.
 pub fn outlast_a_lease() {
     let terms = ::cluster::Profile::Relaxed.terms();
-    std::thread::sleep(Duration::from_nanos(2 * terms.lease.0 + terms.kill.0));
+    hold((2 * terms.lease.0 + terms.kill.0).div_ceil(1_000_000_000));
 }
 
 fn counted() -> u64 {

@@ -19,7 +19,7 @@ use std::fs::File;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -29,6 +29,8 @@ pub use self::network::Network;
 use self::records::Records;
 use self::vm::{Clock, Media, Vm};
 use crate::lab::namespaces::{alone, tool};
+pub use crate::processes::hold;
+use crate::processes::wait::poll;
 use crate::processes::{Folder, Programs, die_with_test, number};
 
 /// Deadline for everything that a test waits for. Emulated machines are slow, and share the processors.
@@ -455,20 +457,9 @@ pub fn at_once<T: Sync>(items: &[T], work: impl Fn(&T) + Sync) {
 
 /// Asks until `answer` returns something. Panics with `what` after `patience`.
 #[track_caller]
-pub fn within<T>(patience: Duration, what: &str, mut answer: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + patience;
-    loop {
-        if let Some(answer) = answer() {
-            return answer;
-        }
-        assert!(Instant::now() < deadline, "waited {patience:?} in vain: {what}");
-        std::thread::sleep(LOOK);
-    }
-}
-
-/// Lets a fault last, or gives a harm that must not happen the time to do so.
-pub fn hold(seconds: u64) {
-    std::thread::sleep(Duration::from_secs(seconds));
+pub fn within<T>(patience: Duration, what: &str, answer: impl FnMut() -> Option<T>) -> T {
+    let Some(answer) = poll(patience, LOOK..=LOOK, answer) else { panic!("waited {patience:?} in vain: {what}") };
+    answer
 }
 
 /// Runs a bash script in `folder` of this machine. Panics at its first command that fails.

@@ -3,7 +3,6 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tests::processes::{Cluster, Ended, not_run, number, program, run, until, until_so};
@@ -339,9 +338,9 @@ fn a_program_that_ignores_the_loss_of_its_caller_is_killed_after_a_minute() {
         listed.out.matches("sleep 777").count()
     };
     until_so("it runs", || living() == 2);
-    let lost = Instant::now();
     caller.kill().and_then(|()| caller.wait()).expect("a child");
-    until_so("it has had its time", || lost.elapsed() > Duration::from_secs(50));
+    // The program has a minute to end.
+    tests::processes::hold(50);
     assert_eq!(living(), 2);
     until_so("it was killed", || living() == 0);
 }

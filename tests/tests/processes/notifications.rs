@@ -5,7 +5,6 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tests::processes::{Cluster, Ended, Folder, run, until, until_so};
@@ -106,10 +105,9 @@ fn ctl(cluster: &Cluster, words: &[&str]) -> String {
 /// Returns a cluster whose two nodes have sent heartbeats well after the last voter joined. The fencing of a node that
 /// dies at once waits a second W, so its containers would run again only after the message about it.
 fn with_settled_nodes(name: &str) -> Option<Cluster> {
-    const TWO_HEARTBEATS: Duration = Duration::from_secs(4);
+    const TWO_HEARTBEATS_SECONDS: u64 = 4;
     let cluster = with_nodes(name, &["node-1", "node-2"])?;
-    let up = Instant::now();
-    until_so("two heartbeats have passed", || up.elapsed() > TWO_HEARTBEATS);
+    tests::processes::hold(TWO_HEARTBEATS_SECONDS);
     Some(cluster)
 }
 

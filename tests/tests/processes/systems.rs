@@ -184,8 +184,9 @@ fn a_system_reboots_and_powers_off_by_itself() {
         found["state"] == "CONTAINER_STATE_RUNNING" && number(&found["assignment"]["epoch"]) == epoch
     };
     until_so("it runs", || runs_in(1));
-    let (node, began) = (cluster.container("system")["assignment"]["node"].clone(), Instant::now());
-    until_so("an earlier reboot would count as a failure", || began.elapsed() > Duration::from_secs(11));
+    let node = cluster.container("system")["assignment"]["node"].clone();
+    // An earlier reboot would count as a failure.
+    tests::processes::hold(11);
 
     // The system got its name and its keys once. What it changes stays.
     let inside = |script: &str| ctl(&["container", "exec", "system", "--", "sh", "-c", script]).out;

@@ -4,6 +4,8 @@
 mod overdue;
 mod remains;
 mod rig;
+#[path = "../../../../tests/src/processes/wait.rs"]
+mod wait;
 mod stories;
 mod successors;
 

@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use guard::starter::{Action, Client, Label, Mode, Start};
 use guard::{NamespaceState, Policy, Slot, boottime_ns};
@@ -47,12 +47,8 @@ impl Drop for Rig {
     }
 }
 
-pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < PATIENCE, "waited in vain: {what}");
-        std::thread::yield_now();
-    }
+pub fn until(what: &str, holds: impl FnMut() -> bool) {
+    crate::wait::closely(PATIENCE, what, holds);
 }
 
 /// Pids of live processes with `marker` among their arguments, as the host numbers them.
