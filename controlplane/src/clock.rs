@@ -1,4 +1,5 @@
 //! The clocks of this machine, read in one place. Timers only wake tasks; every decision reads the lease clock again.
+#![expect(clippy::disallowed_methods, reason = "the time of the cluster begins with the wall clock")]
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -1,4 +1,5 @@
 //! Remembers the long tasks that this member has given to agents, for the view of operations. They end with its leadership.
+#![expect(clippy::disallowed_methods, reason = "these wall times are not stored")]
 
 use std::collections::BTreeMap;
 

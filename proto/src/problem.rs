@@ -1,5 +1,6 @@
 //! The error of a call in its three forms: gRPC status with details, problem details (RFC 9457), and item of a batch.
 //! The API decides which refusal gets which code.
+#![expect(clippy::disallowed_types, reason = "the table of HTTP numbers is here")]
 
 use std::collections::BTreeMap;
 use std::time::Duration;

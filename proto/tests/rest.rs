@@ -1,4 +1,5 @@
 //! Tests REST against a gRPC service: same messages, same refusals, and streams as events.
+#![expect(clippy::disallowed_types, reason = "REST answers with HTTP numbers")]
 
 use std::collections::BTreeSet;
 use std::pin::Pin;

@@ -1,6 +1,6 @@
 //! Measures how many entries one member applies per second: creations, assignments, reports and annotations.
 //! `cargo run --release -p cluster --example apply_rate`
-#![allow(clippy::disallowed_types, reason = "a measurement needs a clock")]
+#![allow(clippy::disallowed_types, clippy::disallowed_macros, reason = "a measurement")]
 
 mod measured;
 

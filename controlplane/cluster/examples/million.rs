@@ -1,6 +1,6 @@
 //! Measures how much memory 1,000,000 running containers on 10,000 nodes need, and what a copy of that state costs.
 //! `cargo run --release -p cluster --example million`; fails above 1 GiB.
-#![allow(clippy::disallowed_types, reason = "a measurement needs a clock")]
+#![allow(clippy::disallowed_types, clippy::disallowed_macros, reason = "a measurement")]
 
 mod measured;
 

@@ -1,6 +1,6 @@
 //! Measures how long it takes to plan 10,000 containers over 1,000 nodes: all of one spec, of ten, and each of its own.
 //! `cargo run --release -p cluster --example plan_10k`
-#![allow(clippy::disallowed_types, reason = "a measurement needs a clock")]
+#![allow(clippy::disallowed_types, clippy::disallowed_macros, reason = "a measurement")]
 
 mod measured;
 

@@ -1,6 +1,6 @@
 //! Measures how long plans take in a cluster of 1,000 nodes and 10,000 containers that keeps room for one loss.
 //! `cargo run --release -p cluster --example whatif`
-#![allow(clippy::disallowed_types, reason = "a measurement needs a clock")]
+#![allow(clippy::disallowed_types, clippy::disallowed_macros, reason = "a measurement")]
 
 mod measured;
 

@@ -1,5 +1,6 @@
 //! Admits a machine that shows a join token. The machine draws its own secrets and sends their hashes, so that it can
 //! ask again, and any leader gives the same answer.
+#![expect(clippy::disallowed_methods, reason = "it compares the wall clocks of machines")]
 
 use std::net::IpAddr;
 

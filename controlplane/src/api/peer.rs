@@ -1,5 +1,6 @@
 //! The port for other members: message streams, and snapshots from the leader. Each stream begins with a hello;
 //! strangers are refused and told why.
+#![expect(clippy::disallowed_methods, reason = "it compares the wall clocks of machines")]
 
 use std::pin::Pin;
 use std::sync::{Arc, PoisonError};

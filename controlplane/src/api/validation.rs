@@ -1,5 +1,6 @@
 //! Measures members and nodes for `quoratectl validate`. The leader asks all of them at the same time, for ten seconds.
 //! `cluster::validation` judges what they answer.
+#![expect(clippy::disallowed_methods, reason = "it compares the wall clocks of machines")]
 
 use std::sync::Arc;
 use std::time::Duration;

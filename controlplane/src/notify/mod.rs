@@ -71,6 +71,7 @@ pub async fn test(active: &ActiveMember, channel: &Channel, member: &str) -> Res
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "these wall times are not stored")]
 fn unnumbered(text: &str) -> Notification {
     Notification { at: clock::wall(), title: text.into(), text: text.into(), ..Notification::default() }
 }

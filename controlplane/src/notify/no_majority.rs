@@ -1,5 +1,6 @@
 //! Reports that this member has no majority, and later that it has one again. Nothing of this is stored, so a member that
 //! restarts meanwhile reports the outage again, or misses its end.
+#![expect(clippy::disallowed_methods, reason = "these wall times are not stored")]
 
 use std::sync::Arc;
 

@@ -4,6 +4,7 @@
 //!
 //! While the replica is idle the thread sleeps through ticks, and the thread that receives a heartbeat takes that turn
 //! itself. Handing it over and back would cost two more wake-ups.
+#![expect(clippy::disallowed_methods, reason = "the replica gets the wall clock as an input")]
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,5 +1,6 @@
 //! Members with encryption and accounts. Every method of the API is tried with every kind of credential, as the options in
 //! the proto files say who may call it.
+#![expect(clippy::disallowed_types, reason = "REST answers with HTTP numbers")]
 
 use std::path::Path;
 use std::time::Duration;

@@ -3,6 +3,7 @@
 //!
 //! REST calls therefore pass the same checks, limits and deadlines. Server streams become server-sent events, errors
 //! become problem details (RFC 9457). Streams from the client exist only in gRPC.
+#![expect(clippy::disallowed_types, reason = "REST answers with HTTP numbers")]
 
 mod difference;
 mod message;

@@ -1,6 +1,7 @@
 //! Measures the figures of `docs/reference/performance.md`. Each module starts real processes, puts a load on them, and returns
 //! one line for people and one JSON object for programs. Every figure comes with the load average, because other work
 //! on the machine changes it.
+#![expect(clippy::disallowed_methods, reason = "measurements sleep, because they are about real time")]
 
 pub mod backups;
 mod bare;

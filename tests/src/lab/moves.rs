@@ -1,5 +1,6 @@
 //! Live migrations in the lab: nodes whose CRIU can be made to fail, and a client that holds one connection to a container and
 //! checks every byte that comes back.
+#![expect(clippy::disallowed_methods, reason = "the client sleeps to keep its pace")]
 
 use std::fs::{self, File};
 use std::io::{Read, Write};

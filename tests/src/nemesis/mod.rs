@@ -1,6 +1,7 @@
 //! The nemesis: a cluster of real processes on separate hosts that suffers one fault after the other, while clients
 //! write and containers report where they run. The verdict rests on what containers and clients saw, and the evidence
 //! is kept if it is bad. A seed names the faults and their order.
+#![expect(clippy::disallowed_methods, reason = "faults and clients sleep to keep their pace")]
 
 pub mod inject;
 pub mod api;

@@ -1,5 +1,6 @@
 //! A client outside the machines that inserts numbered rows into PostgreSQL, and remembers which were committed. It
 //! speaks the simple query protocol itself, because it must give up a connection to a dead node within seconds.
+#![expect(clippy::disallowed_methods, reason = "the client sleeps to keep its pace")]
 
 use std::collections::BTreeSet;
 use std::io::{self, Read as _, Write as _};

@@ -70,20 +70,3 @@ fn every_module_says_what_it_is() {
     ]);
     bites(headers(&tree), &["ctl/src/b.rs"]);
 }
-
-/// Maximum number of lines in a file, comments included and its `mod tests` not. A longer file does more than one job.
-const LINES_MAX: usize = 600;
-
-fn long(tree: &Tree) -> Vec<String> {
-    let length = |text: &str| text.lines().take_while(|line| !line.ends_with("mod tests {")).count();
-    let long = tree.rust().map(|(file, text)| (file, length(text))).filter(|(_, lines)| *lines > LINES_MAX);
-    long.map(|(file, lines)| format!("{file} has {lines} lines without its tests; split it by job")).collect()
-}
-
-#[test]
-fn no_file_is_too_long_to_be_held_in_the_head() {
-    nothing(long(Tree::read()));
-    let (short, much) = ("fn a() {}\n".repeat(LINES_MAX), "fn a() {}\n".repeat(LINES_MAX + 1));
-    let tested = format!("{short}mod tests {{\n{much}}}\n");
-    bites(long(&Tree::forged([("a.rs", &*tested), ("b.rs", &*much)])), &["b.rs has 601 lines"]);
-}

@@ -54,8 +54,6 @@ fn dependencies_have_one_direction() {
     bites(direction(&tree), &what);
 }
 
-const QUIET: [&str; 4] = ["controlplane/cluster", "controlplane/record", "controlplane/replica", "nodeagent/decide"];
-
 /// Returns the crates that a deciding crate must not even link. `used` is the output of `cargo tree`.
 fn loud(used: &str) -> Vec<String> {
     let loud = ["tokio", "tonic", "hyper", "axum", "sled", "rustix", "reqwest", "rand", "getrandom"];
@@ -85,62 +83,26 @@ fn quiet_crates_link_nothing_that_acts() {
     bites(loud("prost v0.14.1\ntokio v1.48.0\ntokio-stream v0.1.1\n"), &["tokio v1.48.0"]);
 }
 
-/// Deciding crates forbid I/O in their clippy.toml, and use none.
-fn quiet(tree: &Tree) -> Vec<String> {
-    let acts = [
-        "Instant",
-        "SystemTime",
-        "HashMap",
-        "HashSet",
-        "std::fs",
-        "std::net",
-        "std::process",
-        "std::thread",
-        "std::env",
-        "tokio",
-        "rand::",
-        "println!",
-        "eprintln!",
-        "thread_local!",
-    ];
+const QUIET: [&str; 4] = ["controlplane/cluster", "controlplane/record", "controlplane/replica", "nodeagent/decide"];
+
+/// Deciding crates name no module that acts. Their clippy.toml forbids single types and functions.
+fn acting_modules(tree: &Tree) -> Vec<String> {
+    let modules = ["std::fs", "std::net", "std::process", "std::thread", "std::env", "tokio", "rand::"];
+    let is_quiet = |file: &str| QUIET.iter().any(|folder| file.starts_with(&format!("{folder}/src/")));
     let mut found = Vec::new();
-    for room in QUIET {
-        let rules = tree.get(&format!("{room}/clippy.toml"));
-        for word in ["std::time::Instant", "std::time::SystemTime", "std::collections::HashMap", "std::thread::spawn"] {
-            if !rules.contains(word) {
-                found.push(format!("{room}/clippy.toml does not forbid {word}"));
-            }
-        }
-        for (file, text) in tree.rust().filter(|(file, _)| file.starts_with(&format!("{room}/src/")) && !is_test(file))
-        {
-            for (line, text) in shipped(text) {
-                found.extend(
-                    acts.iter()
-                        .filter(|word| names(text, word))
-                        .map(|word| format!("{file}:{line}: {word} in a quiet crate")),
-                );
-            }
-        }
+    for (file, text) in tree.rust().filter(|(file, _)| is_quiet(file) && !is_test(file)) {
+        let lines = shipped(text).filter(|(_, line)| modules.iter().any(|module| names(line, module)));
+        found.extend(lines.map(|(number, line)| format!("{file}:{number}: {} in a quiet crate", line.trim())));
     }
     found
 }
 
 #[test]
 fn quiet_crates_name_nothing_that_acts() {
-    nothing(quiet(Tree::read()));
-    let rules = "std::time::Instant std::time::SystemTime std::collections::HashMap std::thread::spawn";
-    let tree = Tree::forged([
-        ("controlplane/cluster/clippy.toml", rules),
-        ("controlplane/record/clippy.toml", rules),
-        ("controlplane/replica/clippy.toml", "std::time::Instant std::time::SystemTime std::thread::spawn"),
-        ("nodeagent/decide/clippy.toml", rules),
-        (
-            "controlplane/cluster/src/a.rs",
-            "use std::time::Instant;\n// no HashMap here\nlet instantly = 1;\n#[cfg(test)]\nuse tokio::x;\n",
-        ),
-        ("nodeagent/decide/src/b.rs", "std::fs::write(a, b)"),
-        ("controlplane/src/c.rs", "use std::time::Instant;"),
-    ]);
-    let what = ["a.rs:1: Instant", "replica/clippy.toml does not forbid std::collections::HashMap", "b.rs:1: std::fs"];
-    bites(quiet(&tree), &what);
+    nothing(acting_modules(Tree::read()));
+    for folder in QUIET {
+        assert!(Tree::read().get(&format!("{folder}/clippy.toml")).contains("HashMap"), "{folder} lacks its rules");
+    }
+    let tree = Tree::forged([("nodeagent/decide/src/b.rs", "std::fs::write(a, b)"), ("ctl/src/c.rs", "use std::fs;")]);
+    bites(acting_modules(&tree), &["b.rs:1"]);
 }

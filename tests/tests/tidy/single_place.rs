@@ -1,22 +1,14 @@
-//! Checks what may be used in one place only: the raft crate, sled, status codes. Shells must not be used anywhere.
+//! Checks what may be used in one place only: the raft crate, sled, gRPC codes. Shells must not be used anywhere.
 
 use super::*;
 
 /// Only replica's raft/ uses the raft crate and only store/sled.rs uses sled, so that each can be replaced by
-/// rewriting one module.
+/// rewriting one module. `deny.toml` keeps them out of other crates.
 fn behind_one_module(tree: &Tree) -> Vec<String> {
     let mut found = Vec::new();
     for (name, home, file_of) in
         [("raft", "controlplane/replica", "src/raft/"), ("sled", "controlplane", "src/store/sled.rs")]
     {
-        for (file, text) in tree.files().filter(|(file, _)| file.ends_with("/Cargo.toml")) {
-            let sections = toml(text);
-            let needs = sections.iter().filter(|(section, _)| section.ends_with("dependencies"));
-            let uses = needs.filter_map(|(_, needed)| needed.as_table()).any(|needed| needed.contains_key(name));
-            if uses && file != format!("{home}/Cargo.toml") {
-                found.push(format!("{file}: {name} is for {home} alone"));
-            }
-        }
         let only = format!("{home}/{file_of}");
         for (file, text) in
             tree.rust().filter(|(file, _)| file.starts_with(&format!("{home}/")) && !file.starts_with(&only))
@@ -59,8 +51,6 @@ fn crate_named(line: &str, name: &str, declared: bool) -> bool {
 fn raft_and_sled_stand_behind_one_module_each() {
     nothing(behind_one_module(Tree::read()));
     let tree = Tree::forged([
-        ("controlplane/replica/Cargo.toml", "[dependencies]\nraft.workspace = true"),
-        ("nodeagent/Cargo.toml", "[dependencies]\nsled.workspace = true"),
         ("controlplane/replica/src/raft/mod.rs", "use raft::RawNode;"),
         (
             "controlplane/replica/src/lib.rs",
@@ -71,46 +61,33 @@ fn raft_and_sled_stand_behind_one_module_each() {
         ("controlplane/replica/src/tick.rs", "fn now(node: &RawNode) {}"),
         ("controlplane/src/store/file.rs", "let db = sled::open(path);"),
     ]);
-    let what = ["lib.rs:4", "log.rs:1", "tick.rs:1", "nodeagent/Cargo.toml: sled", "file.rs:1"];
+    let what = ["lib.rs:4", "log.rs:1", "tick.rs:1", "file.rs:1"];
     bites(behind_one_module(&tree), &what);
 }
 
-/// HTTP status codes belong to the router and to `proto`, and gRPC codes to code that answers calls or makes
-/// them.
+/// gRPC codes belong to code that answers calls or makes them. Clippy cannot forbid the variants of an enum.
 fn codes(tree: &Tree) -> Vec<String> {
-    let rooms: [(&str, &[&str]); 2] = [
-        // `problem.rs` has the only table from codes to status numbers. The router answers "up", "ready" and
-        // "too large" itself.
-        ("StatusCode", &["proto/src/problem.rs", "proto/src/rest/", "controlplane/src/http/router/mod.rs"]),
-        (
-            "Code",
-            &[
-                "proto/src/",
-                // The API, and the answers of a member that has no state yet.
-                "controlplane/src/api/",
-                "controlplane/src/rpc/",
-                "controlplane/src/agents/",
-                "controlplane/src/leader/templates/",
-                "controlplane/src/leader/backups/repository.rs",
-                "controlplane/src/http/",
-                "controlplane/src/server/",
-                "controlplane/src/member.rs",
-                // These decide what a failed call means: try again, ask elsewhere, or exit with a certain code.
-                "ctl/src/client/",
-                "ctl/src/errors.rs",
-                "ctl/src/commands/",
-            ],
-        ),
+    let rooms = [
+        "proto/src/",
+        // The API, and the answers of a member that has no state yet.
+        "controlplane/src/api/",
+        "controlplane/src/rpc/",
+        "controlplane/src/agents/",
+        "controlplane/src/leader/templates/",
+        "controlplane/src/leader/backups/repository.rs",
+        "controlplane/src/http/",
+        "controlplane/src/server/",
+        "controlplane/src/member.rs",
+        // These decide what a failed call means: try again, ask elsewhere, or exit with a certain code.
+        "ctl/src/client/",
+        "ctl/src/errors.rs",
+        "ctl/src/commands/",
     ];
+    let is_allowed = |file: &str| is_test(file) || rooms.iter().any(|room| file.starts_with(room));
     let mut found = Vec::new();
-    for (file, text) in tree.rust().filter(|(file, _)| !is_test(file)) {
-        for (line, text) in shipped(text) {
-            for (word, rooms) in rooms {
-                let path = format!("{word}::");
-                if names(text, &path) && !rooms.iter().any(|room| file.starts_with(room)) {
-                    found.push(format!("{file}:{line}: {} (only {} may)", text.trim(), rooms.join(", ")));
-                }
-            }
+    for (file, text) in tree.rust().filter(|(file, _)| !is_allowed(file)) {
+        for (line, text) in shipped(text).filter(|(_, text)| names(text, "Code::")) {
+            found.push(format!("{file}:{line}: {} (only {} may)", text.trim(), rooms.join(", ")));
         }
     }
     found
@@ -122,9 +99,9 @@ fn status_codes_stay_where_calls_are_answered_or_made() {
     let tree = Tree::forged([
         ("controlplane/src/rpc/error.rs", "Code::NotFound"),
         ("controlplane/src/runtime/task.rs", "Err(Status::new(Code::Internal))"),
-        ("nodeagent/src/session.rs", "StatusCode::OK; ExitCode::SUCCESS"),
+        ("nodeagent/src/session.rs", "ExitCode::SUCCESS"),
     ]);
-    bites(codes(&tree), &["runtime/task.rs:1", "session.rs:1"]);
+    bites(codes(&tree), &["runtime/task.rs:1"]);
 }
 
 /// The files that may, with no word of a user in their scripts. One asks for the login shell in a container. One
@@ -153,29 +130,4 @@ fn no_program_starts_a_shell() {
     nothing(shells(Tree::read()));
     let tree = Tree::forged([("nodeagent/src/drivers/oci.rs", "Command::new(\"sh\").args([\"-c\", line])")]);
     bites(shells(&tree), &["oci.rs:1"]);
-}
-
-/// Times of the state are compared with `clock::cluster_time` only. These files compare machines, or stamp what is not stored.
-#[test]
-fn few_files_of_a_member_read_the_wall_clock() {
-    let allowed = [
-        "runtime/task",
-        "agents/joining",
-        "api/peer",
-        "api/validation",
-        "leader/usage_sampling",
-        "long_tasks",
-        "notify/mod",
-        "notify/no_majority",
-    ];
-    let is_allowed = |file: &str| allowed.iter().any(|name| file == format!("controlplane/src/{name}.rs"));
-    let tree = Tree::read();
-    let reading =
-        tree.rust().filter(|(file, text)| file.starts_with("controlplane/src/") && text.contains("clock::wall"));
-    nothing(
-        reading
-            .filter(|(file, _)| !is_allowed(file))
-            .map(|(file, _)| format!("{file}: use clock::cluster_time"))
-            .collect(),
-    );
 }

@@ -1,56 +1,45 @@
-//! Checks that nothing is unfinished, and that no test sleeps.
+//! Checks that nothing is marked as unfinished, and that no test of the product's crates sleeps.
 
 use super::*;
 
-/// No file contains unfinished code, and no test sleeps instead of waiting.
 fn unfinished(tree: &Tree) -> Vec<String> {
-    /// Files that may sleep, with the reason.
-    const MAY_SLEEP: [(&str, &str); 7] = [
-        ("tests/src/processes/", "asks a real process again until a deadline; nothing tells it when to look"),
-        ("controlplane/tests/it/support.rs", "asks a member again until a deadline; nothing tells it when to look"),
-        ("tests/src/figures/", "measures: real time is what it is about"),
-        ("tests/src/lab/", "asks real machines again until a deadline; nothing tells it when to look"),
-        ("tests/src/vm_lab/", "holds a fault for as long as it shall last; asks real machines again until a deadline"),
-        ("tests/src/nemesis/", "holds a fault for as long as it shall last; asks real machines again until a deadline"),
-        ("nodeagent/tests/", "asks real processes again until a deadline; nothing tells it when to look"),
-    ];
-    let words = ["TODO", "FIXME", "XXX"];
-    let macros = ["todo!", "unimplemented!", "dbg!"];
-    let mut found = Vec::new();
     let is_ours =
         |file: &str| !["Cargo.lock", file!()].contains(&file) && !file.starts_with("controlplane/page/vendor/");
+    let mut found = Vec::new();
     for (file, text) in tree.files().filter(|(file, _)| is_ours(file)) {
-        for (at, line) in text.lines().enumerate() {
-            let mut say = |what: &str| found.push(format!("{file}:{}: {what}", at + 1));
-            words.iter().filter(|word| names(line, word)).for_each(|word| say(word));
-            if !file.ends_with(".rs") {
-                continue;
-            }
-            macros.iter().filter(|word| names(line, word)).for_each(|word| say(word));
-        }
-        let Some(file) = file.ends_with(".rs").then_some(file) else { continue };
-        let tests = text.lines().position(|line| line.trim() == "#[cfg(test)]");
-        let tests = if is_test(file) { Some(0) } else { tests };
-        for (line, text) in code(text).filter(|(line, _)| tests.is_some_and(|from| *line > from)) {
-            let sleeps = text.contains("thread::sleep") || text.contains("time::sleep");
-            if sleeps && !MAY_SLEEP.iter().any(|(may, _)| file.starts_with(may)) {
-                found.push(format!("{file}:{line}: a test sleeps: wait on a condition, or move the clock"));
-            }
+        for word in ["TODO", "FIXME", "XXX"].into_iter().filter(|word| text.contains(word)) {
+            let lines = (1..).zip(text.lines()).filter(|(_, line)| names(line, word));
+            found.extend(lines.map(|(number, _)| format!("{file}:{number}: {word}")));
         }
     }
     found
 }
 
 #[test]
-fn nothing_is_unfinished_and_no_test_sleeps() {
+fn nothing_is_unfinished() {
     nothing(unfinished(Tree::read()));
-    let bad = "// TODO: later\nfn a() { todo!() }\n#[cfg(test)]\nmod tests { fn b() { std::thread::sleep(c) } }\n";
+    let tree = Tree::forged([("ctl/src/a.rs", "fn a() {}\n// TODO: later"), ("README.md", "AUTODOOR FIXME")]);
+    bites(unfinished(&tree), &["README.md:1: FIXME", "a.rs:2"]);
+}
+
+/// Clippy holds this rule in `tests/`. Elsewhere it cannot tell the tests from the product, which may sleep.
+fn sleeps(tree: &Tree) -> Vec<String> {
+    const ASYNC_POLLING: &str = "controlplane/tests/it/support.rs";
+    let mut found = Vec::new();
+    for (file, text) in tree.rust().filter(|(file, _)| !file.starts_with("tests/") && *file != ASYNC_POLLING) {
+        let tests = code(text).skip_while(|(_, line)| !is_test(file) && line.trim() != "#[cfg(test)]");
+        let lines = tests.filter(|(_, line)| line.contains("thread::sleep") || line.contains("time::sleep"));
+        found.extend(lines.map(|(line, _)| format!("{file}:{line}: wait on a condition, or move the clock")));
+    }
+    found
+}
+
+#[test]
+fn no_test_sleeps() {
+    nothing(sleeps(Tree::read()));
     let tree = Tree::forged([
-        ("ctl/src/a.rs", bad),
-        ("ctl/src/b.rs", "fn pause() { std::thread::sleep(AGAIN) }\n"),
-        ("tests/tests/c.rs", "tokio::time::sleep(second).await"),
-        ("README.md", "AUTODOOR FIXME"),
+        ("ctl/src/a.rs", "fn a() { thread::sleep(b) }\n#[cfg(test)]\nmod tests { fn b() { thread::sleep(c) } }"),
+        ("nodeagent/tests/c.rs", "tokio::time::sleep(second).await"),
     ]);
-    let what = ["README.md:1", "a.rs:1", "a.rs:2", "a.rs:4: a test sleeps", "c.rs:1: a test sleeps"];
-    bites(unfinished(&tree), &what);
+    bites(sleeps(&tree), &["a.rs:3", "c.rs:1"]);
 }

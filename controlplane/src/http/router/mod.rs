@@ -1,6 +1,8 @@
 //! The public port. It tells gRPC, REST, health checks, metrics, the OpenAPI document and the web page apart, over
 //! HTTP/1.1 and HTTP/2, encrypted or not. REST calls become gRPC calls and pass the same limits.
+#![expect(clippy::disallowed_types, reason = "the router answers health checks and oversized calls itself")]
 
+#[warn(clippy::disallowed_types)]
 mod old_clients;
 
 use std::convert::Infallible;

@@ -1,6 +1,7 @@
 //! Runs many random lives of one node: agents are killed at any record, guards restart, machines reboot, messages are lost,
 //! repeated and late, disks and drivers are slow, time jumps. Every order is checked against what must never happen. When the
 //! faults stop, the node must reach what is wanted of it. A panic names the seed, which repeats the run exactly.
+#![expect(clippy::disallowed_macros, reason = "the test prints what it has played")]
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,6 @@
 //! The common clock of emulated machines. It runs slower while any of them computes or waits for a processor, and in real
 //! time while all rest. So the default leases and systemd's time limits hold, and waiting takes no longer than it must.
+#![expect(clippy::disallowed_methods, reason = "the clock of the machines advances in steps of real time")]
 
 use std::fs;
 use std::os::fd::{AsRawFd as _, OwnedFd};
