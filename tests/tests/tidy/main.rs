@@ -13,6 +13,7 @@ mod modules;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::OnceLock;
 
 /// Returns the root of the checkout.
@@ -27,26 +28,26 @@ impl Tree {
     fn read() -> &'static Tree {
         static TREE: OnceLock<Tree> = OnceLock::new();
         TREE.get_or_init(|| {
-            let mut tree = BTreeMap::new();
-            let mut folders = vec![root()];
-            while let Some(folder) = folders.pop() {
-                for entry in std::fs::read_dir(&folder).expect("a folder of the checkout") {
-                    let path = entry.expect("an entry").path();
-                    let name = path.strip_prefix(root()).expect("below the root").to_str().expect("UTF-8").to_owned();
-                    // In a worktree `.git` is a file that names the repository's folder.
-                    if matches!(name.as_str(), "target" | ".git" | "tests/page/node_modules") {
-                        continue;
-                    }
-                    if path.is_dir() && !path.is_symlink() {
-                        folders.push(path);
-                    } else if path.is_file() {
-                        tree.insert(name, std::fs::read_to_string(&path).unwrap_or_default());
-                    }
-                }
-            }
-            assert!(tree.len() > 100, "the checkout holds {} files only", tree.len());
-            Tree(tree)
+            let tree = Tree::of(&root());
+            assert!(tree.0.len() > 100, "the checkout holds {} files only", tree.0.len());
+            tree
         })
+    }
+
+    /// Reads the files that git tracks, so that private notes break no rule. Without git it reads all sources.
+    fn of(root: &Path) -> Tree {
+        let list = |line: &str| {
+            let mut words = line.split(' ');
+            let output = Command::new(words.next()?).args(words).current_dir(root).output().ok()?;
+            String::from_utf8(output.stdout).ok().filter(|names| !names.is_empty())
+        };
+        let all = "find . ( -name target -o -name .git -o -name node_modules ) -prune -o -print0";
+        let names = list("git ls-files -z").or_else(|| list(all)).expect("git or find lists the checkout");
+        let files =
+            names.split('\0').map(|name| name.trim_start_matches("./")).filter(|name| root.join(name).is_file());
+        Tree(
+            files.map(|name| (name.to_owned(), std::fs::read_to_string(root.join(name)).unwrap_or_default())).collect(),
+        )
     }
 
     fn forged<const N: usize>(files: [(&str, &str); N]) -> Tree {
@@ -64,6 +65,22 @@ impl Tree {
     fn get(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
+}
+
+#[test]
+fn untracked_files_are_not_read() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let files = || Vec::from_iter(Tree::of(folder.path()).0.into_keys());
+    for name in ["note", "tracked"] {
+        std::fs::write(folder.path().join(name), "").expect("a file");
+    }
+    assert_eq!(files(), ["note", "tracked"]);
+    for words in [["init", "--quiet"], ["add", "tracked"]] {
+        if Command::new("git").args(words).current_dir(&folder).status().is_err() {
+            return tests::processes::not_run("", "git is not installed");
+        }
+    }
+    assert_eq!(files(), ["tracked"]);
 }
 
 /// Returns the lines of Rust code without comments, numbered from 1.
