@@ -1,5 +1,5 @@
-//! `cargo sim` runs seeds, or one seed with its last lines. It exits with 1 if a promise was broken and with 2 for bad
-//! arguments.
+//! `cargo sim` runs seeds, or one seed with its last lines. It exits with 1 if a promise was broken or an excuse was
+//! needed too often, and with 2 for bad arguments.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,6 +13,7 @@ use rustix::time::ClockId;
 use tests::sim::actions::RunPlan;
 use tests::sim::clock::{MS, SECOND};
 use tests::sim::coverage::Coverage;
+use tests::sim::excuses::Rates;
 use tests::sim::false_fencing::{self, FalseFencing, HOUR};
 use tests::sim::run::{Outcome, failure, run};
 use tests::sim::shrink::shrink;
@@ -278,9 +279,11 @@ fn shorter(plan: &RunPlan) {
 
 fn mirror(options: &Options) -> ExitCode {
     let (mut events, mut failed) = (BTreeMap::<&str, u64>::new(), 0);
+    let mut excuses = Rates::default();
     for seed in options.seed.map_or(options.from..options.from + options.seeds, |seed| seed..seed + 1) {
         let outcome = mirrors::run(seed, options.seed.is_some());
         outcome.trace.iter().for_each(|line| println!("{line}"));
+        excuses.add(seed, &outcome.excuses);
         outcome.events.into_iter().for_each(|kind| *events.entry(kind).or_default() += 1);
         if let Some(violation) = outcome.violation {
             println!("seed {seed}: {violation}");
@@ -292,7 +295,15 @@ fn mirror(options: &Options) -> ExitCode {
     }
     events.retain(|kind, _| kind.starts_with("mirror-") || ["container-running", "node-fenced"].contains(kind));
     println!("{failed} seeds broke a promise; {events:?}");
-    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    println!("{excuses}");
+    // The seeds of a mirror have one length, whatever `--seconds` says.
+    if failed == 0 { judge_excuses(&excuses, 0) } else { ExitCode::FAILURE }
+}
+
+fn judge_excuses(rates: &Rates, seconds: u64) -> ExitCode {
+    let excesses = rates.excesses(seconds);
+    excesses.iter().for_each(|excess| println!("{excess}"));
+    if excesses.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn doubt(options: &Options) -> ExitCode {
@@ -395,7 +406,7 @@ fn many(options: &Options) -> ExitCode {
         return ExitCode::FAILURE;
     }
     if total.broken.is_empty() {
-        return ExitCode::SUCCESS;
+        return judge_excuses(&total.excuses, options.seconds);
     }
     if let Some((seed, _)) = total.broken.iter().min_by_key(|(seed, _)| *seed)
         && !options.keep_going
@@ -420,7 +431,7 @@ struct Total {
     simulated: u64,
     happenings: u64,
     lost: u64,
-    exposures: u64,
+    excuses: Rates,
     answers: u64,
     operations: u64,
     coverage: Coverage,
@@ -438,7 +449,7 @@ impl Total {
         self.simulated += outcome.simulated;
         self.happenings += outcome.counts.handled;
         self.lost += outcome.counts.lost;
-        self.exposures += outcome.exposures;
+        self.excuses.add(outcome.seed, &outcome.excuses);
         self.answers += outcome.answers as u64;
         self.operations += outcome.operations as u64;
         self.coverage.add(&outcome.counts.coverage);
@@ -488,7 +499,7 @@ impl Total {
                 println!("  {table}: {from} to {to} {count}");
             }
         }
-        println!("exposures of class F1 (a whole node stood still): {}", self.exposures);
+        println!("{}", self.excuses);
         println!("broken promises: {}", self.broken.len());
     }
 }

@@ -213,7 +213,9 @@ impl World {
             ToNode::Reply(reply) => {
                 if let Answer::Acknowledged(identity) = &reply.answer {
                     let now = self.machines[&node.site].clock.lease(self.now);
-                    self.checks.heard(self.now, now, reply.member, &reply.echo, identity);
+                    if !self.checks.heard(self.now, now, reply.member, &reply.echo, identity) {
+                        *self.counts.transitions.entry("acknowledged too late").or_default() += 1;
+                    }
                 }
                 self.agent_input(id, Input::Reply(reply));
             }

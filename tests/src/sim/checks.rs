@@ -17,6 +17,7 @@ use cluster::{
 };
 
 use crate::sim::clock::{Clock, SimTime};
+use crate::sim::excuses::{Excuse, Excuses};
 use crate::sim::granted_lease::{Granted, Lease};
 use crate::sim::net::Site;
 
@@ -54,6 +55,8 @@ pub struct HostState {
     /// The whole node stands still, or agent and guard both do, or did until a moment ago. Class F1 does not cover
     /// that, as the documents say.
     pub exposed: bool,
+    /// The reason, if it is exposed.
+    pub cause: Excuse,
     /// Its clocks stand still, or did recently, so the node cannot know the time.
     pub blind: bool,
 }
@@ -69,8 +72,7 @@ struct Committed {
 #[derive(Default)]
 pub struct Checks {
     pub first: Option<Violation>,
-    /// Overlaps that the fencing class does not cover. They are counted, not hidden.
-    pub exposures: u64,
+    pub excuses: Excuses,
     pub events: BTreeMap<&'static str, u64>,
     running: BTreeMap<ContainerId, Vec<Runner>>,
     log: BTreeMap<u64, Committed>,
@@ -132,7 +134,7 @@ impl Checks {
             }
         }
         let fenced = self.fenced.get(&(node, incarnation)).filter(|scope| covers(**scope, runner.policy));
-        if let Some(scope) = fenced.filter(|_| !host_state(runner.site).exposed) {
+        if let Some(scope) = fenced.filter(|_| !self.excuses.grant(Excuse::Overlap, host_state(runner.site).exposed)) {
             self.violate(
                 time,
                 "FenceAfterLease",
@@ -144,7 +146,7 @@ impl Checks {
         others.push(runner);
         for other in doubled {
             if host_state(other.site).exposed || host_state(runner.site).exposed {
-                self.exposures += 1;
+                self.excuses.note(Excuse::Overlap);
             } else {
                 self.violate(
                     time,
@@ -187,12 +189,15 @@ impl Checks {
     }
 
     fn covered(&mut self, time: SimTime, container: ContainerId, runner: Runner, host_state: HostState) {
-        if runner.policy == OnQuorumLoss::Keep || host_state.exposed {
+        if runner.policy == OnQuorumLoss::Keep {
             return;
         }
         let Runner { node, incarnation, epoch, .. } = runner;
         let granted = self.granted.get(&(node, incarnation)).and_then(|granted| granted.end);
         let Some((end, terms)) = granted else {
+            if self.excuses.grant(host_state.cause, host_state.exposed) {
+                return;
+            }
             return self.violate(
                 time,
                 "LeaseCover",
@@ -201,7 +206,7 @@ impl Checks {
         };
         let limit = end + terms.kill + terms.margin;
         let now = host_state.clock.lease(time);
-        if now > limit {
+        if now > limit && !self.excuses.grant(host_state.cause, host_state.exposed) {
             let over = now.since(limit);
             self.violate(
                 time,
@@ -243,6 +248,7 @@ impl Checks {
     }
 
     /// Notes that an acknowledgement has reached the agent, at `now` by its clock. None revives a lease that is over *(a2)*.
+    /// Returns whether it came in time.
     pub fn heard(
         &mut self,
         time: SimTime,
@@ -250,13 +256,14 @@ impl Checks {
         member: MemberId,
         heartbeat: &Heartbeat,
         identity: &Arc<MembershipIdentity>,
-    ) {
+    ) -> bool {
         let key = (heartbeat.node, heartbeat.incarnation);
         let reached = self.reached.entry(key).or_default();
         if reached.lease().is_some_and(|lease| lease.end <= now) && self.deadlines.contains_key(&key) {
-            return;
+            return false;
         }
         reached.acknowledged(time, member, heartbeat, identity);
+        true
     }
 
     /// The next agent knows the end of the lease, but not the single acknowledgements.
@@ -393,7 +400,7 @@ impl Checks {
                 // An earlier boot stays silent, even if the leader that heard of the next one is gone.
                 let granted = self.granted.get(&(*node, *incarnation)).map(|granted| granted.boot);
                 let boot = host_state(*node).map(|(boot, _)| boot);
-                if granted.is_none() || granted == boot {
+                if !self.excuses.grant(Excuse::EarlierBoot, granted.is_some() && granted != boot) {
                     self.violate(time, "NoFlap", format!("{name} is fenced for silence although every link is well"));
                 }
             }
@@ -424,7 +431,7 @@ impl Checks {
             .map(|(container, runner)| format!("{container} {}", runner.epoch))
             .collect();
         if !left.is_empty() && exposed {
-            self.exposures += 1;
+            self.excuses.note(Excuse::Overlap);
         } else if !left.is_empty() {
             self.violate(
                 time,
@@ -441,7 +448,7 @@ impl Checks {
             let end = earned.max(self.deadlines.get(&(node, incarnation)).copied());
             let now = host_state.clock.lease(time);
             let over = end.map_or(now, |end| end + terms.kill + terms.margin);
-            if now < over && !host_state.blind {
+            if now < over && !self.excuses.grant(Excuse::StoppedClock, host_state.blind) {
                 let early = over.since(now);
                 self.violate(
                     time,

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::actions::{Action, Ask, Layout, Timed};
 use super::clock::{MS, SECOND, SimTime};
 use super::events::{ToNode, WorldEvent};
+use super::excuses::Excuse;
 use super::host::{Node, WorkPhase};
 use super::operator_schedule::passes;
 use super::random::Chance;
@@ -173,11 +174,14 @@ impl World {
     /// Checks DiskOnce: a number is used once, and while no living container has the disk mounted.
     fn judge_writer(&mut self, id: NodeId, key: Key, number: u64) {
         let is_exposed = |node: &Node| self.machines[&node.site].host_state(self.now).exposed;
-        let is_judged =
-            |node: &&Node| !is_exposed(node) && !is_exposed(&self.nodes[&id]) && node.hung_until <= self.now;
-        let other = self.nodes.values().filter(is_judged).find_map(|node| {
+        let is_excused = |node: &Node| {
+            self.excuses(Excuse::Overlap, is_exposed(node) || is_exposed(&self.nodes[&id]))
+                || self.excuses(Excuse::HungKill, node.hung_until > self.now)
+        };
+        let other = self.nodes.values().find_map(|node| {
             let lives = |key: &&Key| node.works.get(*key).is_some_and(|work| work.phase == WorkPhase::Alive);
-            Some((node.id, *node.mounts.mounted.keys().find(lives)?))
+            let holder = *node.mounts.mounted.keys().find(lives)?;
+            (!is_excused(node)).then_some((node.id, holder))
         });
         if let Some((node, (container, epoch))) = other {
             let what = format!("{} {} writes to the disk while {container} {epoch} has it on {node}", key.0, key.1);

@@ -8,6 +8,7 @@ use planted::planted;
 use super::agents::{KILL, UNMOUNT};
 use super::clock::{MS, SECOND};
 use super::events::{Act, ToGuard, ToNode, WorldEvent};
+use super::excuses::Excuse;
 use super::host::{Node, Work, WorkPhase};
 use super::timer::Ring;
 use super::transcript::{Line, Show};
@@ -80,7 +81,10 @@ impl World {
                 }
                 // The real guard looks before it judges. The model gets the answer to its sweep a moment later.
                 GuardEffect::Overdue { incarnation }
-                    if !self.nodes[&id].works.values().any(|work| ends_with(work, incarnation)) => {}
+                    if !self.nodes[&id].works.values().any(|work| ends_with(work, incarnation)) =>
+                {
+                    self.checks.excuses.note(Excuse::NothingLeftToKill);
+                }
                 GuardEffect::Overdue { .. } => {
                     self.judge_reboot(id);
                     *self.counts.transitions.entry("guard rebooted the machine").or_default() += 1;

@@ -15,6 +15,7 @@ use cluster::{
 use super::actions::{Action, Ask, Care};
 use super::clock::{SECOND, SimTime};
 use super::drains_and_groups::Planned;
+use super::excuses::{Excuse, Excuses};
 use super::externals::ExternalsAsk;
 use super::net::Site;
 use super::programs::{Trouble, UpdateEffect};
@@ -31,6 +32,8 @@ const ENTRIES_MAX: u64 = 600;
 pub struct Episode {
     before: State,
     last_entry: SimTime,
+    /// Time of the last entry that did not count, because rebalancing waited.
+    last_excused: Option<SimTime>,
     /// Rebalancing was under way after the last entry.
     was_rebalancing: bool,
     actions: usize,
@@ -121,7 +124,9 @@ impl World {
         let after = self.episode.as_ref().and_then(|_| self.process(member)?.replica.state().cloned());
         let (Some(episode), Some(after)) = (&mut self.episode, &after) else { return };
         // Rebalancing waits a minute for a replica that is sick, which is longer than a rest.
-        if !(episode.was_rebalancing && self.programs.has_sick()) {
+        if episode.was_rebalancing && self.programs.has_sick() {
+            episode.last_excused = Some(self.now);
+        } else {
             episode.last_entry = self.now;
         }
         episode.was_rebalancing = after.rebalancing().pass.is_some();
@@ -130,7 +135,7 @@ impl World {
                 let phases = self.nodes.values().filter_map(|node| Some((node.id, node.agent.as_ref()?.agent.phase())));
                 phases.filter(|(_, phase)| ["leaving", "ending", "left"].contains(phase)).map(|(id, _)| id).collect()
             });
-            if let Some(event) = cut_short(events, left_early) {
+            if let Some(event) = cut_short(events, left_early, &self.checks.excuses) {
                 self.checks.violate(self.now, "OrderlyEnd", format!("the shutdown has not stopped it: {event}"));
             }
         }
@@ -160,6 +165,7 @@ impl World {
     pub(crate) fn judge_episode(&mut self) {
         let state = self.newest.clone();
         let verdict = self.episode.take().and_then(|episode| {
+            self.excuses(Excuse::SickReplica, episode.last_excused.is_some_and(|at| at + STILL_FOR > self.now));
             let was_all_away = episode.away.len() == self.layout.machines.len();
             growth(&episode, &state, self.now)
                 .or_else(|| stays_down(&state).map(|what| ("StaysDown", what)))
@@ -174,11 +180,13 @@ impl World {
         }
         // A drain or rebalancing that had to wait goes on later.
         let was_rebalancing = state.rebalancing().pass.is_some() && self.programs.has_sick();
+        self.excuses(Excuse::OpenRebalancing, was_rebalancing);
         let has_work = |node: &&Arc<Node>| was_rebalancing || matches!(node.intent, Intent::Draining { .. });
         let (touched, away) = (state.nodes().filter(has_work).map(|node| node.id).collect(), BTreeSet::new());
         self.episode = Some(Episode {
             before: state,
             last_entry: 0,
+            last_excused: None,
             was_rebalancing,
             actions: 0,
             touched,
@@ -289,11 +297,11 @@ fn unplanned(episode: &Episode, state: &State) -> Verdict {
 
 /// Returns the event of a container that a shutdown should have stopped. A node that stops its containers by itself
 /// gives each its grace, but reports only its own end, which the log shows as their displacement.
-fn cut_short<'e>(events: &'e [Event], left_early: &BTreeSet<NodeId>) -> Option<&'e Event> {
+fn cut_short<'e>(events: &'e [Event], left_early: &BTreeSet<NodeId>, excuses: &Excuses) -> Option<&'e Event> {
     let has_left = |from: &NodeId| {
         let is_its_end =
             |event: &Event| matches!(event, Event::NodeFenced { node, proof: Proof::Left, .. } if node == from);
-        left_early.contains(from) && events.iter().any(is_its_end)
+        excuses.grant(Excuse::LeftEarly, left_early.contains(from) && events.iter().any(is_its_end))
     };
     events.iter().find(|event| matches!(event, Event::ContainerDisplaced { from, .. } if !has_left(from)))
 }

@@ -15,6 +15,7 @@ use super::checks::HostState;
 use super::clock::{Clock, MS, SECOND, SimTime};
 use super::disk::Disk;
 use super::events::WorldEvent;
+use super::excuses::Excuse;
 use super::log_mirror::Mirror;
 use super::net::Site;
 use super::timer::Alarm;
@@ -51,9 +52,11 @@ impl Machine {
     pub fn host_state(&self, time: SimTime) -> HostState {
         let grace = self.after_lease.0 + 100 * MS;
         let just_thawed = self.thawed_at.is_some_and(|at| time.saturating_sub(at) <= grace);
+        let is_frozen = self.frozen_since.is_some() || just_thawed || time < self.blind_until;
         HostState {
             clock: self.clock,
-            exposed: self.frozen_since.is_some() || just_thawed || time < self.blind_until.max(self.unguarded_until),
+            exposed: is_frozen || time < self.unguarded_until,
+            cause: if is_frozen { Excuse::FrozenNode } else { Excuse::UnguardedNode },
             blind: self.clock_stopped || time < self.blind_until,
         }
     }

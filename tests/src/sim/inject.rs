@@ -8,6 +8,7 @@ use super::actions::Action;
 use super::agents::PROBE;
 use super::clock::{Clock, MS, SECOND};
 use super::events::{Wish, WorldEvent};
+use super::excuses::Excuse;
 use super::host::{Member, Session};
 use super::net::Site;
 use super::operator::Step;
@@ -550,6 +551,7 @@ impl World {
             return self.operator_asks(Wish::Propose { sequence: 0, command });
         }
         if self.newest.updates().current.as_ref().is_some_and(|update| update.status.is_open()) {
+            self.checks.excuses.note(Excuse::OperatorAbortsUpdate);
             let command = cluster::Command::Update(cluster::UpdateCommand::Abort);
             return self.operator_asks(Wish::Propose { sequence: 0, command });
         }
@@ -573,6 +575,7 @@ impl World {
         let elsewhere = self.may_be_vouched_for().and_then(|id| Some((id, self.newest.node(id)?.health.incarnation())));
         let found = self.newest.containers().find_map(awaits).or(elsewhere);
         if let Some((node, incarnation)) = found {
+            self.checks.excuses.note(Excuse::OperatorConfirms);
             let proof = Proof::Operator { reason: "seen dark".into() };
             let command = cluster::Command::RecordFenced { node, incarnation, proof };
             self.operator_asks(Wish::Propose { sequence: 0, command });

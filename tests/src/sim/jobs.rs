@@ -12,6 +12,7 @@ use super::actions::{Action, Ask, Layout, Timed};
 use super::checks::Runner;
 use super::clock::{MS, SECOND, SimTime};
 use super::events::{Act, ToNode, WorldEvent};
+use super::excuses::Excuse;
 use super::host::WorkPhase;
 use super::random::Chance;
 use super::world::World;
@@ -105,7 +106,7 @@ impl World {
     /// whole, or whose clocks do.
     fn is_held_to_its_lease(&self, runner: &Runner) -> bool {
         let host_state = self.machines[&runner.site].host_state(self.now);
-        !host_state.exposed && !host_state.blind
+        !self.excuses(Excuse::Overlap, host_state.exposed || host_state.blind)
     }
 
     /// Notes that the job has ended by itself, unless it was ended before.

@@ -10,6 +10,7 @@ use super::checks::Runner;
 use super::claims::{Slots, newest};
 use super::clock::MS;
 use super::events::{Act, ToNode, WorldEvent};
+use super::excuses::Excuse;
 use super::host::{Work, WorkPhase};
 use super::moves::Begins;
 use super::net::Site;
@@ -78,7 +79,7 @@ impl World {
                 match self.claims.get(&container).and_then(newest) {
                     Some(newest) if newest == epoch => {}
                     Some(newest) if newest > epoch => {
-                        if !self.machines[&site].host_state(now).exposed {
+                        if !self.excuses(Excuse::Overlap, self.machines[&site].host_state(now).exposed) {
                             let what = format!("{container} {epoch} writes after {newest} did");
                             self.checks.violate(now, "NoStaleWrite", what);
                         }

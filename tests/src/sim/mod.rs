@@ -9,7 +9,7 @@
 //! - `setup`, `members`, `replica_effects`, `agents`, `guards`, `kernel`, `moves`, `sessions`, `stray_messages`, `recovery`, `clients`,
 //!   `programs`, `site`, `loops`, `operator` and `inject` define the behaviour of each part;
 //! - `checks`, `rules` and `harm` are the oracles, `histories` records what clients saw for `crate::history`, and `coverage`
-//!   counts transitions;
+//!   counts transitions; `excuses` limits how often an oracle looks away;
 //! - `run` runs one seed, `shrink` and `regression` turn a failure into a short file, and `tally` runs many hours in
 //!   pieces;
 //! - `false_fencing` measures mistakes on busy machines, and `script` runs stories;
@@ -33,6 +33,7 @@ mod granted_lease;
 mod claims;
 mod images;
 pub mod checks;
+pub mod excuses;
 pub mod coverage;
 pub mod rules;
 mod harm;

@@ -2,7 +2,7 @@
 //! the first violation with the lines before it, and the coverage. Source of the two phases: TigerBeetle's VOPR (safety
 //! mode, then liveness mode).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::command::GroupCommand;
 use cluster::planner::Observed;
@@ -12,6 +12,7 @@ use crate::history;
 use crate::sim::actions::RunPlan;
 use crate::sim::checks::Violation;
 use crate::sim::clock::{SECOND, SimTime};
+use crate::sim::excuses::Excuse;
 use crate::sim::host::{Member, Node};
 use crate::sim::shrink::Failure;
 use crate::sim::transcript::Transcript;
@@ -35,7 +36,7 @@ pub struct Outcome {
     pub recovery: Option<u64>,
     pub counts: Counts,
     pub events: BTreeMap<&'static str, u64>,
-    pub exposures: u64,
+    pub excuses: BTreeSet<Excuse>,
     /// Number of terms in which a member led.
     pub leaders: u64,
     pub answers: usize,
@@ -99,6 +100,7 @@ fn recover(world: &mut World) -> Option<u64> {
         if left_to_drain(&world.newest) >= to_drain {
             break;
         }
+        world.excuses(Excuse::LateDrain, world.newest.revision().0 > settled + CALM_ENTRIES);
     }
     if let Some(entries) = world.newest.revision().0.checked_sub(settled).filter(|entries| *entries > CALM_ENTRIES) {
         world.checks.violate(world.now, "Growth", format!("{entries} entries were written after the recovery"));
@@ -128,9 +130,9 @@ fn finish(seed: u64, world: World, recovery: Option<u64>) -> Outcome {
         counts,
         answers: checks.answers(),
         operations: 0,
-        exposures: checks.exposures,
         leaders: checks.terms_led() as u64,
         events: checks.events,
+        excuses: checks.excuses.into_set(),
         violation: checks.first,
         trace: transcript.trace().cloned().collect(),
     }
@@ -179,7 +181,9 @@ impl World {
         }
         let plan = cluster::planner::plan(state, &Observed::default(), self.wall());
         // The leader may still count a group's home as flapping, which `Observed::default` does not know.
-        let is_due = |command: &&Command| !matches!(command, Command::Group(GroupCommand::NoteHome { .. }));
+        let is_due = |command: &&Command| {
+            !self.excuses(Excuse::FlappingHome, matches!(command, Command::Group(GroupCommand::NoteHome { .. })))
+        };
         if let Some(command) = plan.commands.iter().find(is_due) {
             return Some(format!("the planner would still do {command:?}"));
         }

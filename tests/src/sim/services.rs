@@ -16,6 +16,7 @@ use decide::{Balanced, Balancing, Input};
 use super::actions::{Action, Ask, Layout, Timed};
 use super::clock::{MS, SECOND, SimTime};
 use super::events::{ToNode, WorldEvent};
+use super::excuses::Excuse;
 use super::operator_schedule::passes;
 use super::programs::{NEVER_PORT, has_port};
 use super::random::Chance;
@@ -151,22 +152,21 @@ impl World {
         }
         let running = |member: &WantedMember| {
             let container = state.container(member.container).filter(|it| it.epoch == member.epoch)?;
-            container.assignment().filter(|_| match backend_status(state, service, container) {
-                BackendStatus::NotRunning => false,
-                // A backend that has lost its storage or network gets no drain time.
-                BackendStatus::Parted => cluster::planner::loss(state, container).is_none(),
-                _ => true,
-            })
+            container.assignment().filter(|_| backend_status(state, service, container) != BackendStatus::NotRunning)
+        };
+        let is_excused = |id| {
+            let parted = state.container(id).filter(|it| backend_status(state, service, it) == BackendStatus::Parted);
+            self.excuses(Excuse::BackendWithLoss, parted.is_some_and(|it| cluster::planner::loss(state, it).is_some()))
         };
         let fault = old.buckets.iter().zip(new.buckets.iter()).find_map(|(before, after)| {
             let (from, to) = (backend(old, before.owner)?, backend(new, after.owner)?);
             let (from_id, to_id) = (from.container, to.container);
             running(from).filter(|_| from_id != to_id)?;
-            if backend(new, after.earlier) != Some(from) {
+            if backend(new, after.earlier) != Some(from) && !is_excused(from_id) {
                 return Some(format!("table {} forgets the connections of {from_id}", new.version));
             }
             let loaded = self.nodes.get(&running(to)?.node)?.tables.loaded.as_ref()?.passing.as_ref()?.version;
-            (loaded < new.version)
+            (loaded < new.version && !is_excused(from_id) && !is_excused(to_id))
                 .then(|| format!("{to_id} has table {loaded}, and gets packets of {from_id} by table {}", new.version))
         });
         if let Some(fault) = fault {
@@ -179,8 +179,7 @@ impl World {
         let state = &self.newest;
         let service = state.service(&web())?;
         let waits = |it: &&Arc<cluster::Container>| match backend_status(state, service, it) {
-            // A probe that never passes rightly keeps its container out.
-            BackendStatus::Unready(_) => !has_port(it, NEVER_PORT),
+            BackendStatus::Unready(_) => !self.excuses(Excuse::ProbeNeverPasses, has_port(it, NEVER_PORT)),
             BackendStatus::Stopping => is_draining(state, it),
             _ => false,
         };

@@ -18,6 +18,7 @@ use super::clients::Client;
 use super::clock::{MS, SECOND, SimTime};
 use super::coverage::Coverage;
 use super::events::WorldEvent;
+use super::excuses::Excuse;
 use super::histories::Histories;
 use super::host::{Machine, Member, Node, Session};
 use super::net::{Fate, Net, Site};
@@ -119,6 +120,11 @@ const WHOLE_LOOK_LATER_S: u64 = 30;
 pub(crate) const EPOCH_MS: u64 = 1_800_000_000_000;
 
 impl World {
+    /// Notes the excuse if it `applies`, and returns that.
+    pub(crate) fn excuses(&self, excuse: Excuse, applies: bool) -> bool {
+        self.checks.excuses.grant(excuse, applies)
+    }
+
     // ── Time ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
     pub(crate) fn at(&mut self, at: SimTime, what: WorldEvent) {

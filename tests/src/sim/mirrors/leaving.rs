@@ -7,6 +7,7 @@ use decide::mirror::{Stage, is_released};
 
 use super::log::id_of;
 use super::{FAULTS, NODES, World};
+use crate::sim::excuses::Excuse;
 use crate::sim::random::Chance;
 
 /// Ticks after which a node takes its device down whatever the log says. The slowest world needs that many.
@@ -56,7 +57,10 @@ impl World {
             (0..NODES).for_each(|node| self.repair(node));
             self.advance();
         }
-        let (primary, mirror) = self.runs_on().zip(self.log.mirror()).filter(|_| self.has_recovered())?;
+        if self.excuses.grant(Excuse::NoOrderlyEnd, !self.has_recovered()) {
+            return None;
+        }
+        let (primary, mirror) = self.runs_on().zip(self.log.mirror())?;
         let secondary = mirror.peer_of(id_of(primary))?.node.0 as usize - 1;
         if chance.one_in(2) {
             self.agents[secondary].leaves_since = Some(self.tick);

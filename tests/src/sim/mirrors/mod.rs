@@ -7,6 +7,8 @@ mod drbd;
 mod leaving;
 mod log;
 
+use std::collections::BTreeSet;
+
 use cluster::volumes::{self, MirrorCommand, MirrorOrder};
 use cluster::{
     Command, CopyState, CopyTaskResult, Desired, End, Epoch, Incarnation, MirrorFinding, Moment, Observed, Order,
@@ -18,6 +20,7 @@ use self::drbd::{Drbd, address_of};
 use self::log::{Log, WEB, id_of};
 use super::checks::Violation;
 use super::clock::MS;
+use super::excuses::{Excuse, Excuses};
 use super::random::Chance;
 
 const NODES: usize = 3;
@@ -33,6 +36,7 @@ const PROMOTED_WITHIN: u64 = 900;
 pub struct Outcome {
     pub violation: Option<Violation>,
     pub events: Vec<&'static str>,
+    pub excuses: BTreeSet<Excuse>,
     pub trace: Vec<String>,
 }
 
@@ -68,6 +72,7 @@ struct World {
     attempted: Option<u64>,
     /// The node whose disk was emptied in such a version, and that version.
     emptied: Option<(usize, u64)>,
+    excuses: Excuses,
     trace: Option<Vec<String>>,
 }
 
@@ -85,6 +90,7 @@ pub fn run(seed: u64, is_traced: bool) -> Outcome {
         delays,
         attempted: None,
         emptied: None,
+        excuses: Excuses::default(),
         trace,
     };
     world.drbd.nodes.resize_with(NODES, Default::default);
@@ -118,7 +124,12 @@ pub fn run(seed: u64, is_traced: bool) -> Outcome {
         }
     };
     let violation = broken.map(|(oracle, what)| Violation { at: world.tick * TICK_MS * MS, oracle, what });
-    Outcome { violation, events: world.log.events, trace: world.trace.unwrap_or_default() }
+    Outcome {
+        violation,
+        events: world.log.events,
+        excuses: world.excuses.into_set(),
+        trace: world.trace.unwrap_or_default(),
+    }
 }
 
 impl World {
@@ -197,6 +208,7 @@ impl World {
         let has_stayed_open = mirror.is_open && mirror.term <= version;
         if let Some(last) = mirror.peer_of(id_of(emptied)).filter(|_| is_lost && has_stayed_open) {
             let (volume, storage) = (mirror.volume, mirror.storage.clone());
+            self.excuses.note(Excuse::LastCopyPromoted);
             let command = MirrorCommand::AcceptLoss { node: last.node };
             let _ = self.log.commit(Command::Mirror { volume, storage, command });
         }
@@ -212,7 +224,11 @@ impl World {
             2 => vec![Command::RestartContainer { container: WEB }],
             node => vec![Command::MoveContainer { container: WEB, target: Some(id_of(node as usize - 3)) }],
         };
-        commands.into_iter().for_each(|command| drop(self.log.commit(command)));
+        for command in commands {
+            let is_help = self.tick >= FAULTS && matches!(command, Command::TryAgain { .. });
+            let is_accepted = self.log.commit(command).is_ok();
+            self.excuses.grant(Excuse::OperatorRetries, is_help && is_accepted);
+        }
     }
 
     fn repair(&mut self, node: usize) {
@@ -344,6 +360,7 @@ impl World {
         if let Some(epoch) =
             agent.epoch.filter(|_| is_incomplete && !agent.is_mounted && self.tick == FAULTS + PROMOTED_WITHIN)
         {
+            self.excuses.note(Excuse::StartTimedOut);
             agent.epoch = None;
             let end = End::StartFailed { reason: "its copy did not become the primary one".into() };
             self.log.report(node, epoch, Reported::Observed(Observed::Closed { end }));
@@ -369,6 +386,7 @@ impl World {
                 }
             }
             (None, Some(held)) if hears && (runs.is_none() || has_failed) => {
+                self.excuses.grant(Excuse::StaleStartRefused, is_refused && runs.is_some());
                 let end =
                     if runs.is_none() { End::Stopped } else { End::Unhealthy { reason: "its copy has failed".into() } };
                 self.log.report(node, held.epoch, Reported::Observed(Observed::Closed { end }));

@@ -16,6 +16,7 @@ use decide::Life;
 use replica::PeerMessage;
 
 use crate::sim::clock::{MS, SECOND, SimTime};
+use crate::sim::excuses::Excuse;
 use crate::sim::net::Site;
 use crate::sim::world::World;
 
@@ -142,14 +143,16 @@ impl World {
             && held.terms.lease == terms.lease
             && machine.powered
             && machine.boot == held.boot
-            && !machine.host_state(now).blind
         {
             let (reads, slack) = (machine.clock.lease(now), Span(terms.lease.0 / 50));
             // A heartbeat, or the answer of a voter that led to the order, may arrive while the order is under way. The
             // silence was real, and ended too late.
             let under_way = self.rules.proposed.get(&(node, incarnation)).map_or(0, |at| now - at) + self.net.slowest();
             let renewed_just_now = now - held.renewed_at < 150 * MS + under_way;
-            if reads + slack < held.end && !renewed_just_now {
+            if reads + slack < held.end
+                && !self.excuses(Excuse::StoppedClock, machine.host_state(now).blind)
+                && !self.excuses(Excuse::LateRenewal, renewed_just_now)
+            {
                 let left = held.end.since(reads);
                 self.breaks(
                     "Patience",
@@ -182,15 +185,13 @@ impl World {
 
     /// An order that an earlier leader wrote into the log is only carried out.
     fn judge_grace(&mut self, node: NodeId, term: Option<u64>, after: &State) {
-        if term.is_some_and(|term| term <= self.rules.led_before) {
-            return;
-        }
+        let is_earlier = term.is_some_and(|term| term <= self.rules.led_before);
         let grace = after.settings().boot_grace.0;
         let voters = after.membership().all_voters();
         let cold = voters.iter().filter(|it| self.process(**it).is_some() && self.rules.cold.contains(it)).count();
         let is_back = |since| self.rules.heard.iter().any(|((_, heard), at)| *heard == node && *at >= since);
         let young = self.rules.all_down.is_some_and(|at| self.now - at + 200 * MS < grace && !is_back(at));
-        if young && cold > voters.len() / 2 {
+        if young && cold > voters.len() / 2 && !self.excuses(Excuse::EarlierLeader, is_earlier) {
             self.breaks("BootGrace", format!("{node} is fenced for silence by a cluster that has just started"));
         }
     }
@@ -246,13 +247,15 @@ impl World {
             let registered = self.rules.lives.get(&(node, incarnation));
             host.is_some_and(|host| host.guard.is_some() && Some(&host.guard_life) == registered)
         };
-        let held = self.newest.container(container).and_then(|it| it.assignment()).filter(|it| guarded(it.incarnation));
-        let held = held.filter(|_| !self.rules.ended_with_guard.contains(&(container, epoch)));
-        // A container that goes on without a lease may have been stopping when its node was fenced and came back.
-        let held = held.filter(|it| it.on_quorum_loss != OnQuorumLoss::Keep);
-        let ordered = held.is_some_and(|it| it.epoch == epoch && it.order == Order::Run);
-        // A start that a restart of the agent broke off counts as stopped.
-        if ordered && *end == End::Stopped && self.rules.ran.contains(&(container, epoch)) {
+        let Some(held) = self.newest.container(container).and_then(|it| it.assignment()) else { return };
+        let is_to_run = held.epoch == epoch && held.order == Order::Run;
+        if is_to_run
+            && *end == End::Stopped
+            && !self.excuses(Excuse::GuardGone, !guarded(held.incarnation))
+            && !self.excuses(Excuse::InterruptedStart, !self.rules.ran.contains(&(container, epoch)))
+            && !self.excuses(Excuse::KeptWhileStopping, held.on_quorum_loss == OnQuorumLoss::Keep)
+            && !self.excuses(Excuse::EndedWithGuard, self.rules.ended_with_guard.contains(&(container, epoch)))
+        {
             self.breaks("StopAsked", format!("{node} stopped {container} {epoch}, which is to run there"));
         }
     }
@@ -261,18 +264,18 @@ impl World {
     fn judge_choice(&mut self, container: ContainerId, node: NodeId, trigger: &Trigger, after: &State) {
         let recently = self.rules.roles_changed.is_some_and(|(at, _)| self.now - at < 5 * SECOND);
         let role = |id: NodeId| self.newest.node(id).map(|node| node.role);
-        if recently || matches!(trigger, Trigger::Moved { .. }) || role(node) != Some(Role::Standby) {
+        if matches!(trigger, Trigger::Moved { .. }) || role(node) != Some(Role::Standby) {
             return;
         }
         let decided = after.container(container).and_then(|it| it.decision);
         // A handover is decided at its beginning and may be under way for long.
-        if self.rules.roles_changed.is_some_and(|(_, at)| decided.is_some_and(|decided| decided <= at)) {
-            return;
-        }
+        let is_older = self.rules.roles_changed.is_some_and(|(_, at)| decided.is_some_and(|decided| decided <= at));
         let decision = decided.and_then(|at| after.decision(at));
         let Some(decision) = decision.filter(|decision| decision.chosen == Some(node)) else { return };
         let better = decision.candidates.iter().find(|(id, score)| role(*id) == Some(Role::Active) && !score.astray);
-        if let Some((better, _)) = better {
+        if let Some((better, _)) = better
+            && !self.excuses(Excuse::ChangedRoles, recently || is_older)
+        {
             let better = *better;
             self.breaks("StandbyLast", format!("{container} goes to standby {node} although {better} is active"));
         }
@@ -346,10 +349,15 @@ impl World {
                 && lease.boot == machine.boot
                 && lease.end > machine.clock.lease(self.now) + settings.terms.heartbeat
         });
-        let undisturbed = host.has_guard(guards) && !host.slot.latched && settings.terms_fading.is_empty();
         let over = self.newest.node(node).is_none_or(|it| it.health.incarnation() != incarnation || it.up().is_none());
         let begun = over || self.rules.fencing.contains_key(&(node, incarnation));
-        if held && undisturbed && !begun && !host.leaves_lately(self.now) {
+        if held
+            && !host.slot.latched
+            && !begun
+            && host.has_guard(guards)
+            && !host.leaves_lately(self.now)
+            && !self.excuses(Excuse::FadingTerms, !settings.terms_fading.is_empty())
+        {
             self.breaks("EndsForNothing", format!("{node} ends {incarnation} though it holds a lease"));
         }
     }
@@ -461,10 +469,13 @@ impl World {
         let host = &self.nodes[&node];
         let machine = &self.machines[&host.site];
         let young = self.rules.guards.get(&node).is_none_or(|at| self.now - at < 2 * SECOND);
-        // A kill that hung until the machine stood still has had no time to work since.
         let standstill = self.rules.standstills.get(&host.site).filter(|it| self.now - it.end < 2 * SECOND);
-        let hung = host.hung_until + 2 * SECOND > self.now || standstill.is_some_and(|it| host.hung_until > it.start);
-        if !young && !hung && !machine.host_state(self.now).blind {
+        let hung = host.hung_until + 2 * SECOND > self.now;
+        if !hung
+            && !self.excuses(Excuse::YoungGuard, young)
+            && !self.excuses(Excuse::StoppedClock, machine.host_state(self.now).blind)
+            && !self.excuses(Excuse::KillBeforeStandstill, standstill.is_some_and(|it| host.hung_until > it.start))
+        {
             self.breaks("NeedlessReboot", format!("{node} is rebooted although every kill works there"));
         }
     }
@@ -495,12 +506,11 @@ impl World {
             let registered = self.rules.registered.get(&(node.id, incarnation)).copied().unwrap_or(0);
             let machine = &self.machines[&self.node_site(node.id)];
             let held = self.checks.lease_of(node.id, incarnation).is_some_and(|held| {
-                // No member has heard a machine that stood still.
-                let woke = machine.thawed_at.is_some_and(|at| now - at < long);
                 let lasts = held.end > machine.clock.lease(now) + Span(lease.0 / 2);
-                held.boot == machine.boot && machine.lives() && !woke && lasts
+                held.boot == machine.boot && machine.lives() && lasts
             });
-            held && now - heard.max(registered).max(led) > long
+            let woke = machine.thawed_at.is_some_and(|at| now - at < long);
+            held && now - heard.max(registered).max(led) > long && !self.excuses(Excuse::ThawedNode, woke)
         });
         if let Some(node) = unheard.map(|node| node.id) {
             self.breaks("HeardElsewhere", format!("{leader} leads on, has not heard {node} for long, and others do"));

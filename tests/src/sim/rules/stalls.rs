@@ -4,6 +4,7 @@ use cluster::{Incarnation, MemberId, NodeId};
 
 use super::{Still, at_least};
 use crate::sim::clock::MS;
+use crate::sim::excuses::Excuse;
 use crate::sim::world::World;
 
 impl World {
@@ -42,16 +43,19 @@ impl World {
     /// *(a2)*: time during which a leader slept is no node's silence.
     pub(crate) fn judge_suspects(&mut self, member: MemberId) {
         let Some((Still { since, unheard }, until)) = self.rules.stood_still.get(&member).cloned() else { return };
-        // The member names times by its wall clock, or by the cluster's time where that is ahead.
-        if self.machines[&self.member_site(member)].wall_jumped || self.newest.clock() > self.wall() {
-            return;
-        }
         let facts = self.newest.nodes().filter_map(|node| node.facts.as_ref()).map(|facts| facts.terms);
         let terms = facts
             .fold(self.newest.settings().terms, |least, terms| if terms.lease < least.lease { terms } else { least });
         let noticed = until - since > terms.heartbeat.0 * 3 / 2;
-        if self.now - until > at_least(terms.suspicion()) || !noticed || !self.newest.settings().terms_fading.is_empty()
-        {
+        let is_recent = noticed && self.now - until <= at_least(terms.suspicion());
+        let is_due = is_recent && self.process(member).is_some_and(|process| process.replica.is_leader());
+        // The member names times by its wall clock, or by the cluster's time where that is ahead.
+        if self.machines[&self.member_site(member)].wall_jumped || self.newest.clock() > self.wall() {
+            self.excuses(Excuse::WallClockJumped, is_due);
+            return;
+        }
+        if !is_recent || !self.newest.settings().terms_fading.is_empty() {
+            self.excuses(Excuse::FadingTerms, is_due);
             self.rules.stood_still.remove(&member);
             return;
         }
@@ -71,8 +75,8 @@ impl World {
             .filter(|seen| (woke..=self.wall().0).contains(&seen.at.0))
             .find(|seen| {
                 seen.what == replica::Seen::Suspected
-                    && serves(seen.node, seen.incarnation)
-                    && !unheard.contains(&seen.node)
+                    && !self.excuses(Excuse::SuspectWasUnheard, unheard.contains(&seen.node))
+                    && !self.excuses(Excuse::SuspectHasEnded, !serves(seen.node, seen.incarnation))
             });
         if let Some(seen) = blamed {
             let node = seen.node;
