@@ -36,7 +36,8 @@ fn reasons(tree: &Tree) -> Vec<String> {
             }
         }
     }
-    for (file, text) in tree.files().filter(|(file, _)| file.ends_with("/Cargo.toml")) {
+    for (file, text) in tree.files().filter(|(file, _)| file.ends_with("/Cargo.toml") && *file != installable::MANIFEST)
+    {
         for (section, needed) in toml(text).iter().filter(|(section, _)| section.ends_with("dependencies")) {
             for (name, how) in needed.as_table().into_iter().flatten() {
                 if how.get("workspace").and_then(toml::Value::as_bool) != Some(true) {

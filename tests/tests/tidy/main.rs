@@ -3,6 +3,7 @@
 
 mod complete;
 mod crates;
+mod installable;
 mod unfinished;
 mod tiers;
 mod single_place;
