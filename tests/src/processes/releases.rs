@@ -1,9 +1,12 @@
-//! Unpacks the programs of the released versions in `QUORATE_RELEASED`.
+//! Unpacks the programs of the releases in `tests/releases/list.txt`, from the folder that `QUORATE_RELEASED` names.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{Folder, Programs, not_run, number};
+use super::{Folder, Programs, not_run};
+
+/// The reason for which `tests/left-out` lets a test be skipped.
+pub const NOT_BUILT: &str = "no releases are built; tests/releases/make builds them";
 
 /// A released version whose programs run on this machine.
 pub struct Release {
@@ -32,15 +35,14 @@ pub fn last_up_to(level: u64, test: &str, check: impl Fn(&Release)) {
 
 fn newest(count: usize, max_level: u64, test: &str, check: impl Fn(&Release)) {
     let Some(all) = std::env::var_os("QUORATE_RELEASED") else {
-        return not_run(test, "QUORATE_RELEASED names no folder with released versions");
+        return not_run(test, NOT_BUILT);
     };
-    let entries = std::fs::read_dir(&all).unwrap_or_else(|error| panic!("QUORATE_RELEASED, {all:?}: {error}"));
-    let mut folders: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
-    folders.retain(|folder| folder.join("programs.tar.zst").is_file() && feature_level(folder) <= max_level);
-    folders.sort_by_cached_key(|folder| (feature_level(folder), folder.clone()));
-    assert!(!folders.is_empty(), "QUORATE_RELEASED: {all:?} holds no suitable version");
-    for folder in folders.into_iter().rev().take(count) {
-        let name = folder.file_name().expect("a version").to_string_lossy().into_owned();
+    let suitable: Vec<_> = listed().filter(|(_, level)| *level <= max_level).collect();
+    assert!(!suitable.is_empty(), "no release has a feature level up to {max_level}");
+    for (name, _) in suitable.into_iter().rev().take(count) {
+        let folder = Path::new(&all).join(&name);
+        let is_whole = folder.join("data.tar.zst").is_file();
+        assert!(is_whole, "the release {name} is missing; run `tests/releases/make {}`", all.display());
         let unpacked = Folder::new(&format!("released-{name}"));
         unpack(&folder.join("programs.tar.zst"), unpacked.path());
         let programs = Programs::released(unpacked.path());
@@ -55,9 +57,13 @@ fn newest(count: usize, max_level: u64, test: &str, check: impl Fn(&Release)) {
     }
 }
 
-fn feature_level(release: &Path) -> u64 {
-    let status = std::fs::read(release.join("answers/cluster-status.json")).expect("a release has its answers");
-    number(&serde_json::from_slice::<serde_json::Value>(&status).expect("JSON")["featureLevel"])
+/// Returns the short commit and the feature level of each release, oldest first.
+fn listed() -> impl Iterator<Item = (String, u64)> {
+    let rows = include_str!("../../releases/list.txt").lines().filter(|line| line.starts_with(char::is_numeric));
+    rows.map(|row| match row.split_whitespace().collect::<Vec<_>>()[..] {
+        [_, commit, level] => (commit[..7].to_owned(), level.parse().expect("a feature level")),
+        _ => panic!("a release needs a version, a commit and a feature level: {row}"),
+    })
 }
 
 #[track_caller]

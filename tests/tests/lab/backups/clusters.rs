@@ -229,7 +229,7 @@ fn repositories_of_released_versions_restore_whole() {
     let test = "backups::clusters::repositories_of_released_versions_restore_whole";
     let Some(data) = std::env::var_os("QUORATE_RELEASED").map(|all| Path::new(&all).join("fffefd6/data.tar.zst"))
     else {
-        return not_run(test, "QUORATE_RELEASED names no folder with released versions");
+        return not_run(test, tests::processes::releases::NOT_BUILT);
     };
     if !has_tools(test, &[]) {
         return;

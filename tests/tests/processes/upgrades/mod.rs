@@ -3,7 +3,7 @@
 //!
 //! `QUORATE_RELEASED` names a folder with one folder for each version: `programs.tar.zst`, `data.tar.zst` with what
 //! three members and their nodes had on disk when their power was cut, and `answers/` with what the version said of it.
-//! A new release is tested once its folder is there.
+//! A new release is tested once `tests/releases/list.txt` names it.
 
 mod clients;
 mod compare;
