@@ -31,9 +31,9 @@ Manages a cluster from a machine that is not part of it.
 %install
 cp -a %{tree}/. %{buildroot}/
 
-%files -f %{lists}/all.files
+%files -f %{lists}/all.rpm-files
 
-%files -n quorate-client -f %{lists}/client.files
+%files -n quorate-client -f %{lists}/client.rpm-files
 
 %pre
 # The first argument of a script is the number of versions that will be installed.
