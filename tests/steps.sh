@@ -26,6 +26,20 @@ required() { # required NAME COMMAND...: a step whose failure ends the run
     [ ${#failures[@]} = "$before" ] || finish
 }
 
+declare -A pids
+begin() { # begin NAME COMMAND...: runs it in the background with the lowest priority, until `join NAME` prints its output
+    # Background jobs ignore Ctrl-C unless they say otherwise.
+    (trap - INT; renice -n 19 -p "$BASHPID" >/dev/null || true; "${@:2}") &>"$scratch/$1.log" &
+    pids[$1]=$!
+}
+
+join() { # join NAME
+    local status=0
+    wait "${pids[$1]}" || status=$?
+    cat "$scratch/$1.log"
+    return "$status"
+}
+
 finish() {
     echo
     [ ! -s "$QUORATE_NOT_RUN" ] || echo "$(sort -u "$QUORATE_NOT_RUN" | wc -l) tests lacked root or a program; see NOT RUN above"

@@ -20,7 +20,6 @@ permissions:
 env:
   # Warnings fail the group `lints`, and each new compiler brings some.
   RUSTUP_TOOLCHAIN: 1.95.0
-  CARGO_INCREMENTAL: 0
 
 defaults:
   run:
