@@ -3,6 +3,8 @@
 
 unset PROTOC # raft's build script takes it for a protoc of 2018 and fails
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+# The same commit gets the same verdict.
+export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
 times=() failures=()
 scratch=$(mktemp -d)
 trap 'chmod -R u+w "$scratch"; rm -rf --one-file-system "$scratch"' EXIT

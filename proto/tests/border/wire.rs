@@ -185,7 +185,9 @@ proptest! {
         let at = at.index(bytes.len());
         bytes[at] = byte;
         if let Ok(entry) = log::decode(&bytes) {
-            prop_assert_eq!(log::decode(&log::encode(&entry)), Ok(entry));
+            // An entry that raises the level is written at that level, which this version may not read.
+            let is_too_new = matches!(entry.command, cluster::Command::RaiseLevel { level } if level > proto::FEATURE_LEVEL);
+            prop_assert_eq!(log::decode(&log::encode(&entry)).ok(), (!is_too_new).then_some(entry));
         }
     }
 
