@@ -23,6 +23,7 @@ fn batch_says_for_every_item_what_became_of_it() {
 }
 
 #[test]
+#[ignore = "tests/group processes-long"]
 fn timed_member_that_is_asked_in_vain_says_so_in_time() {
     let mut cluster = furnished("in-vain", 3);
     let leader = cluster.leader();

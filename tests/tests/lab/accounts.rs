@@ -29,6 +29,7 @@ fn every_method_of_the_api_is_in_the_table() {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn every_call_that_changes_or_opens_something_names_its_account() {
     let test = "accounts::every_call_that_changes_or_opens_something_names_its_account";
     if !has_tools(test, &[]) {

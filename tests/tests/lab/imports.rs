@@ -143,6 +143,7 @@ fn a_system_moves_in_and_is_still_itself() {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn an_address_from_dhcp_and_a_folder_follow_their_container() {
     let test = "imports::an_address_from_dhcp_and_a_folder_follow_their_container";
     if !namespaces::tool("dnsmasq") {

@@ -24,6 +24,7 @@ pub(super) fn import_busybox(lab: &Lab, words: &[&str]) {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn a_full_storage_ends_nothing_and_goes_on_when_there_is_room() {
     let test = "limits::a_full_storage_ends_nothing_and_goes_on_when_there_is_room";
     if !namespaces::tool("busybox") {
@@ -123,6 +124,7 @@ fn a_program_that_never_stays_up_is_held_when_its_budgets_are_spent() {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn too_little_memory_is_what_is_told_and_nothing_that_it_looks_like() {
     let test = "limits::too_little_memory_is_what_is_told_and_nothing_that_it_looks_like";
     if !namespaces::tool("busybox") {

@@ -109,6 +109,7 @@ fn timed_node_off_the_network_ends_its_containers_before_others_start_them() {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn timed_one_way_to_the_leader_is_cut_and_nobody_is_fenced() {
     tell("timed_one_way_to_the_leader_is_cut_and_nobody_is_fenced", |lab| {
         let names = lab.run_on("node-1", "c", 4);
@@ -127,6 +128,7 @@ fn timed_one_way_to_the_leader_is_cut_and_nobody_is_fenced() {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn timed_leaders_host_is_cut_off_and_the_cluster_goes_on() {
     tell("timed_leaders_host_is_cut_off_and_the_cluster_goes_on", |lab| {
         let names = lab.run_on("node-1", "c", 4);
@@ -150,6 +152,7 @@ fn timed_leaders_host_is_cut_off_and_the_cluster_goes_on() {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn timed_agent_is_killed_and_its_containers_are_adopted() {
     tell("timed_agent_is_killed_and_its_containers_are_adopted", |lab| {
         let names = lab.run_on("node-1", "c", 6);
@@ -194,6 +197,7 @@ fn agent_and_guard_are_killed_and_the_kernel_ends_the_containers() {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn a_frozen_machine_is_the_exposure_of_its_class_and_is_shown() {
     tell("a_frozen_machine_is_the_exposure_of_its_class_and_is_shown", |lab| {
         let names = lab.run_on("node-1", "c", 6);
@@ -332,6 +336,7 @@ fn a_storage_lost_on_one_node_moves_what_needs_it_and_nothing_else() {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn a_lab_that_is_killed_leaves_nothing() {
     tell_until("a_lab_that_is_killed_leaves_nothing", End::Killed, |lab| {
         lab.run_on("node-1", "c", 2);

@@ -274,6 +274,7 @@ fn move_live(lab: &Lab, name: &str) {
 
 /// CRIU saves some of these without complaint, and then neither node can resume the system.
 #[test]
+#[ignore = "tests/group lab-features"]
 fn an_obstacle_is_named_and_the_system_runs_on() {
     let test = "moves::an_obstacle_is_named_and_the_system_runs_on";
     tell_with_tools(test, |lab| {

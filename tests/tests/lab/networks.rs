@@ -42,6 +42,7 @@ fn timed_web_server_answers_at_its_addresses_before_and_after_its_node_loses_pow
 
 /// Published ports: outsiders know only the nodes, and the node that runs the container forwards to it.
 #[test]
+#[ignore = "tests/group lab-features"]
 fn timed_port_of_its_node_leads_to_a_web_server_before_and_after_that_node_loses_power() {
     tell("networks::timed_port_of_its_node_leads_to_a_web_server_before_and_after_that_node_loses_power", |lab| {
         lab.add_networks();
@@ -138,6 +139,7 @@ fn a_container_whose_bridge_is_gone_answers_at_its_address_from_another_node() {
 
 /// CRIU makes the network namespace of a system anew, with the defaults of the kernel and the node.
 #[test]
+#[ignore = "tests/group lab-features"]
 fn the_network_settings_of_a_system_outlast_live_moves() {
     let test = "networks::the_network_settings_of_a_system_outlast_live_moves";
     if !std::path::Path::new("/proc/sys/net/mptcp").exists() {
@@ -195,6 +197,7 @@ fn timed_connection_that_nobody_closes_keeps_no_address_from_its_container() {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn an_address_that_somebody_else_has_is_taken_by_no_container() {
     tell("networks::an_address_that_somebody_else_has_is_taken_by_no_container", |lab| {
         lab.add_networks();

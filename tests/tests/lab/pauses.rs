@@ -14,6 +14,7 @@ fn is_frozen(pid: i32) -> bool {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn container_goes_on_after_an_outage_even_with_a_new_agent() {
     tell("pauses::container_goes_on_after_an_outage_even_with_a_new_agent", |lab| {
         lab.add_networks();

@@ -132,6 +132,7 @@ fn timed_connections_outlive_a_drain_and_the_node_that_receives_them() {
 
 /// The heartbeats use another network, so nothing else tells of it.
 #[test]
+#[ignore = "tests/group lab-features"]
 fn a_node_whose_uplink_has_no_carrier_loses_the_address_and_its_share() {
     tell("services::a_node_whose_uplink_has_no_carrier_loses_the_address_and_its_share", |lab| {
         web(lab, "--port 7");

@@ -53,6 +53,7 @@ fn a_template_is_imported_once_and_containers_run_from_it_on_every_node() {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn application_templates_move_with_their_container() {
     tell("templates::application_templates_move_with_their_container", |lab| {
         let shared = lab.dir.join("shared");
@@ -84,6 +85,7 @@ fn application_templates_move_with_their_container() {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn renamed_folders_and_hard_links_of_a_template_hold_in_every_copy() {
     let test = "templates::renamed_folders_and_hard_links_of_a_template_hold_in_every_copy";
     if !Path::new("/usr/bin/perl").is_file() {

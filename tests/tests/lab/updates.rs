@@ -39,6 +39,7 @@ fn follow(lab: &Lab) -> (Value, Vec<String>) {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn timed_service_answers_while_its_nodes_reboot() {
     let path = format!("{DISK}:{}", std::env::var("PATH").unwrap_or_default());
     let environment = [("PATH", path), ("QUORATE_AGENT_UPDATE_PROGRAM", format!("{DISK}/update"))];

@@ -8,6 +8,7 @@ use super::*;
 const FIRST: u32 = 1 << 30;
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn a_container_with_users_of_its_own_takes_its_files_along() {
     tell("users::a_container_with_users_of_its_own_takes_its_files_along", |lab| {
         let mountpoints = || -> Vec<String> {
@@ -91,6 +92,7 @@ pub(super) fn import_busybox(lab: &Lab, inittab: &str) {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn folders_have_their_inner_mounts_and_a_getty_has_the_console_with_any_users() {
     let test = "users::folders_have_their_inner_mounts_and_a_getty_has_the_console_with_any_users";
     if !namespaces::tool("busybox") {

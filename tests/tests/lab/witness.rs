@@ -17,6 +17,7 @@ fn everybody_is_back(lab: &Lab) {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn timed_any_of_two_nodes_and_a_witness_may_be_lost() {
     tell_with_witness("witness::timed_any_of_two_nodes_and_a_witness_may_be_lost", |lab| {
         let mut all = [lab.run_on("node-1", "one", 3), lab.run_on("node-2", "two", 3)].concat();

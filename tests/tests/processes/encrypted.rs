@@ -180,6 +180,7 @@ fn three_machines_become_an_encrypted_cluster_and_repetitions_change_nothing() {
 
 /// Follows docs/operate/security.md. The machine's name in the cluster is not its host name.
 #[test]
+#[ignore = "tests/group processes-long"]
 fn a_member_with_a_new_address_joins_again_and_keeps_its_node() {
     let folder = Folder::new("moved");
     let [first, mut second, third] = [1, 2, 3].map(|number| Host::start(folder.path(), number));
@@ -405,6 +406,7 @@ fn a_certificate_for_browsers_is_read_again_on_sighup_and_never_stops_its_member
 }
 
 #[test]
+#[ignore = "tests/group processes-long"]
 fn the_playground_can_be_encrypted_too() {
     let folder = Folder::new("playground-encrypted");
     let dir = folder.path().join("dev").display().to_string();
@@ -435,6 +437,7 @@ fn finish(ask: impl Fn() -> Ended) {
 
 /// Members, nodes and clients move one by one. No lease is lost, nothing restarts, and every write is kept.
 #[test]
+#[ignore = "tests/group processes-long"]
 fn a_plain_cluster_moves_to_encryption_and_to_a_new_authority_while_it_serves() {
     let mut cluster = Cluster::start("secured", 3, "relaxed");
     cluster.furnish();

@@ -267,6 +267,7 @@ fn inside_a_container_of_crun() {
 }
 
 #[test]
+#[ignore = "tests/group processes-long"]
 fn inside_a_container_of_processes() {
     inside("inside-process", "process");
 }

@@ -6,6 +6,7 @@ use tests::figures::idle::{Site, mean};
 use tests::processes::{Folder, until_so};
 
 #[test]
+#[ignore = "tests/group processes-long"]
 fn timed_an_idle_machine_wakes_at_most_ninety_times_a_second() {
     let folder = Folder::new("idle");
     let site = Site::start(folder.path()).expect("three machines");

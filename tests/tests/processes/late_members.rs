@@ -22,6 +22,7 @@ fn voters(member: &Member) -> Vec<String> {
 
 /// A learner follows the log without a vote, so changes of members do not wait for it.
 #[test]
+#[ignore = "tests/group processes-long"]
 fn learner_that_was_away_while_every_member_was_replaced_follows_on() {
     let mut cluster = Cluster::start("learner", 1, "relaxed");
     let mut learner = cluster.spare();
@@ -41,6 +42,7 @@ fn learner_that_was_away_while_every_member_was_replaced_follows_on() {
 }
 
 #[test]
+#[ignore = "tests/group processes-long"]
 fn member_comes_in_though_everybody_its_admission_names_is_gone() {
     let mut cluster = Cluster::start("late", 1, "relaxed");
     let (late, heir) = (cluster.spare(), cluster.spare());

@@ -160,6 +160,7 @@ fn agent_killed_alone_loses_no_container() {
 }
 
 #[test]
+#[ignore = "tests/group processes-long"]
 fn agent_and_guard_killed_together_end_their_containers_by_the_kernel() {
     let Some(mut cluster) = with_nodes("orphans", &["node-1", "node-2"]) else { return };
     cluster.create("web", json!({ "preferredOwners": [{ "nodes": ["node-1"] }] }));

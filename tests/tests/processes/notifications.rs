@@ -112,6 +112,7 @@ fn with_settled_nodes(name: &str) -> Option<Cluster> {
 }
 
 #[test]
+#[ignore = "tests/group processes-long"]
 fn lost_node_gets_one_message_and_its_return_another_through_a_change_of_leader() {
     let Some(mut cluster) = with_settled_nodes("notify-loss") else { return };
     let hook = Receiver::start(http);
@@ -149,6 +150,7 @@ fn lost_node_gets_one_message_and_its_return_another_through_a_change_of_leader(
 }
 
 #[test]
+#[ignore = "tests/group processes-long"]
 fn refused_message_is_shortened_or_skipped_and_holds_up_no_other() {
     let Some(mut cluster) = with_settled_nodes("notify-refused") else { return };
     let hook = Receiver::start(http);
@@ -166,6 +168,7 @@ fn refused_message_is_shortened_or_skipped_and_holds_up_no_other() {
 }
 
 #[test]
+#[ignore = "tests/group processes-long"]
 fn member_without_a_majority_reports_that_and_sends_no_ping() {
     let mut cluster = Cluster::start("notify-alone", 3, "relaxed");
     let (hook, watchdog) = (Receiver::start(http), Receiver::start(http));

@@ -81,6 +81,7 @@ fn an_init_runs_a_system_and_ends_it_in_good_order() {
 
 /// Scripts stand in for systemd: the boot takes a second, and then does what /data/boot says.
 #[test]
+#[ignore = "tests/group processes-long"]
 fn starts_wait_for_the_boot_but_not_for_the_checks_of_the_owner() {
     let Some(cluster) = with_crun("systems-boot") else { return };
     let tree = busybox(&cluster);
@@ -169,6 +170,7 @@ fn a_system_with_any_other_init_is_powered_off_from_inside() {
 }
 
 #[test]
+#[ignore = "tests/group processes-long"]
 fn a_system_reboots_and_powers_off_by_itself() {
     let Some(cluster) = with_crun("systems-reboot") else { return };
     let imported = import(&cluster, "busybox", &busybox(&cluster), &[]);

@@ -236,6 +236,7 @@ fn until_missing_on(cluster: &Cluster, template: &str, nodes: &[&str]) {
 }
 
 #[test]
+#[ignore = "tests/group processes-long"]
 fn a_container_waits_for_its_template_and_says_so() {
     let Some(cluster) = with_crun("missing") else { return };
     packed(&cluster);
@@ -263,6 +264,7 @@ fn a_container_waits_for_its_template_and_says_so() {
 
 /// The template is gone from one storage and was never on the other. The cluster copies it without being asked.
 #[test]
+#[ignore = "tests/group processes-long"]
 fn a_template_is_fetched_by_itself_from_where_it_came() {
     let Some(cluster) = with_crun("fetched") else { return };
     let reference = registry::serve(&packed(&cluster));
@@ -303,6 +305,7 @@ fn applications(cluster: &Cluster, files: &[(&str, &[(&str, &str)])]) -> Vec<Str
 }
 
 #[test]
+#[ignore = "tests/group processes-long"]
 fn application_templates_lie_over_that_of_the_os_in_the_order_they_are_named() {
     let Some(cluster) = with_crun("layers") else { return };
     let imported = import(&cluster, "packed", &packed(&cluster), &[]);
@@ -348,6 +351,7 @@ fn application_templates_lie_over_that_of_the_os_in_the_order_they_are_named() {
 }
 
 #[test]
+#[ignore = "tests/group processes-long"]
 fn templates_are_brought_to_another_storage_once_and_checked_there() {
     let Some(cluster) = with_crun("sync") else { return };
     let imported = import(&cluster, "packed", &packed(&cluster), &[]);

@@ -4,6 +4,7 @@ use serde_json::json;
 use tests::processes::{Cluster, number, outlast_a_lease, run, until_so};
 
 #[test]
+#[ignore = "tests/group processes-long"]
 fn a_network_that_fails_costs_nothing_where_there_is_another() {
     let (mut cluster, relays) = Cluster::start_by_two_ways("ways", 3, "relaxed");
     cluster.furnish();

@@ -40,6 +40,7 @@ fn the_hint_after_a_timeout_is_a_command_that_works() {
 }
 
 #[test]
+#[ignore = "tests/group processes-long"]
 fn machines_of_the_playground_can_be_switched_at_the_same_time() {
     let folder = Folder::new("power-on");
     let dir = folder.path().join("dev").display().to_string();

@@ -118,6 +118,7 @@ fn assert_populated(lab: &Lab, address: &[std::net::IpAddr]) {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn new_cluster_adopts_what_the_old_one_left() {
     let test = "backups::clusters::new_cluster_adopts_what_the_old_one_left";
     if !has_tools(test, &[]) {

@@ -79,6 +79,7 @@ fn power_cut_new_leader_and_dead_agent_cost_nothing() {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn stuck_backup_pauses_no_longer_than_its_limit_and_the_next_node_goes_on_incrementally() {
     let test =
         "backups::failures::stuck_backup_pauses_no_longer_than_its_limit_and_the_next_node_goes_on_incrementally";

@@ -41,6 +41,7 @@ fn pauses(lab: &Lab, name: &str) -> [u64; 2] {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn running_container_is_saved_at_one_moment() {
     with_vault("backups::moments::running_container_is_saved_at_one_moment", 256, |lab| {
         add_storages(lab);
@@ -63,6 +64,7 @@ fn running_container_is_saved_at_one_moment() {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn timed_image_on_reflinks_is_paused_for_less_than_a_second() {
     let test = "backups::moments::timed_image_on_reflinks_is_paused_for_less_than_a_second";
     if !has_tools(test, &[]) {
@@ -81,6 +83,7 @@ fn timed_image_on_reflinks_is_paused_for_less_than_a_second() {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn programs_run_before_and_after() {
     with_vault("backups::moments::programs_run_before_and_after", 64, |lab| {
         run(lab, "db", "--backup-before /before");

@@ -23,6 +23,7 @@ fn follow_manual(heading: &str) {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn backups_follow_a_container_through_renames_and_namesakes() {
     with_vault("backups::records::backups_follow_a_container_through_renames_and_namesakes", 128, |lab| {
         lab.line("disk add data --storage shared --size 64MiB");

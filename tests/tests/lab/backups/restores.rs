@@ -49,6 +49,7 @@ fn container_comes_back_as_it_was_on_every_kind_of_storage() {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn files_come_back_into_a_running_container() {
     with_vault("backups::restores::files_come_back_into_a_running_container", 256, |lab| {
         add_storages(lab);
@@ -112,6 +113,7 @@ fn failed_restore_leaves_what_was_there() {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn shared_disk_is_saved_with_its_holder_and_comes_back_as_a_snapshot() {
     with_vault("backups::restores::shared_disk_is_saved_with_its_holder_and_comes_back_as_a_snapshot", 256, |lab| {
         lab.line("disk add data --storage shared --size 64MiB");
@@ -145,6 +147,7 @@ fn shared_disk_is_saved_with_its_holder_and_comes_back_as_a_snapshot() {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn group_on_a_local_storage_comes_back_on_one_node() {
     with_vault("backups::restores::group_on_a_local_storage_comes_back_on_one_node", 64, |lab| {
         add_storages(lab);

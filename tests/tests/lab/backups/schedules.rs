@@ -34,6 +34,7 @@ fn schedule_covers_new_containers_and_raises_an_alarm_when_it_cannot() {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn verification_starts_a_copy_without_networks_and_judges_it_by_its_probes() {
     let test = "backups::schedules::verification_starts_a_copy_without_networks_and_judges_it_by_its_probes";
     with_vault(test, 128, |lab| {

@@ -27,6 +27,7 @@ fn left_on(lab: &Lab, folder: &Path) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn container_arrives_as_it_was_on_every_kind_of_storage() {
     with_storages("backups::storage_moves::container_arrives_as_it_was_on_every_kind_of_storage", |lab| {
         run(lab, "web", "--storage shared --privileges system");
@@ -45,6 +46,7 @@ fn container_arrives_as_it_was_on_every_kind_of_storage() {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn last_copy_brings_changes_that_keep_size_and_time() {
     with_storages("backups::storage_moves::last_copy_brings_changes_that_keep_size_and_time", |lab| {
         // It changes its files only when it is stopped, which is after the first copy.

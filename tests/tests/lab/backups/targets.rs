@@ -38,6 +38,7 @@ fn round_trip(lab: &Lab, target: &str) {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn s3_keeps_backups_and_nobody_but_admins_sees_its_secrets() {
     let test = "backups::targets::s3_keeps_backups_and_nobody_but_admins_sees_its_secrets";
     if !has_tools(test, &["minio"]) {
@@ -134,6 +135,7 @@ fn sftp_and_rest_servers_keep_backups() {
 }
 
 #[test]
+#[ignore = "tests/group lab-features"]
 fn wrong_password_and_unfit_restic_are_named() {
     with_vault("backups::targets::wrong_password_and_unfit_restic_are_named", 64, |lab| {
         lab.line("backup target remove vault");

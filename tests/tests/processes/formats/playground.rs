@@ -72,6 +72,7 @@ fn is_done(format: Format, line: &str, keys: &[&str], ended: &Ended) -> Value {
 }
 
 #[test]
+#[ignore = "tests/group processes-long"]
 fn the_playground_answers_in_every_format() {
     let playground = Playground(Folder::new("formats"));
     for format in Format::ALL {
