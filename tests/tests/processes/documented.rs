@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use tests::lab::namespaces;
-use tests::processes::{Folder, not_run, program};
+use tests::processes::{Folder, not_run};
 
 #[test]
 fn timed_readme_runs_as_it_stands() {
@@ -35,7 +35,9 @@ fn page_runs(test: &str, page: &str) {
         let folder = Folder::new(if page == "README.md" { "readme" } else { "documented" });
         let file = folder.path().join("page.sh");
         std::fs::write(&file, script).expect("written");
-        let programs = program("quoratectl").parent().expect("a folder").display().to_string();
+        // Readers have the programs of `cargo build`, which lie beside this test's folder, and not those of the labs.
+        let this_test = std::env::current_exe().expect("this test has a path");
+        let programs = this_test.ancestors().nth(2).expect("the folder of a profile").display();
         let mut shell = Command::new("bash");
         // A failed command ends the shell, which names its line: the one that it has in the page.
         let stops =
