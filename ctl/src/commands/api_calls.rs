@@ -26,7 +26,7 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("cluster capacity", &["ClusterService.Capacity"]),
     ("cluster whatif --lose n", &["PlanService.Foresee"]),
     ("cluster rebalance --no-wait", &["ClusterService.Rebalance"]),
-    ("cluster rebalance", &["ClusterService.Rebalance", "ClusterService.GetRebalance", "EventService.Watch"]),
+    ("cluster rebalance", &["ClusterService.Rebalance", "ClusterService.GetRebalance", "EventService.List", WATCH]),
     ("cluster shutdown --no-wait", &["ClusterService.ShutDown"]),
     ("cluster shutdown --plan", &["ClusterService.GetShutdown"]),
     ("cluster resume", &["ClusterService.Resume"]),
