@@ -9,7 +9,9 @@ use replica::Start;
 use replica::recovery::{Reading, read_through};
 use tests::sim::actions::{Action, Ask, Machine, RunPlan, Timed};
 use tests::sim::clock::SECOND;
+use tests::sim::excuses::Excuse;
 use tests::sim::net::Site;
+use tests::sim::random::Chance;
 use tests::sim::regression;
 use tests::sim::run::{Outcome, failure, run};
 use tests::sim::shrink::{Failure, shrink};
@@ -77,34 +79,69 @@ fn a_clock_outside_its_bound_is_found_out() {
     assert!((1..=5).all(|seed| !found(seed, &[])), "clocks within their bound are nobody's fault");
 }
 
-/// Replays every run that once broke a promise.
+/// Replays every run that once broke a promise. `UPDATE=1` searches for a variant of one that has left its course.
 #[test]
 fn what_once_failed_holds() {
     let mut played = 0;
     for file in std::fs::read_dir(regression::folder()).expect("tests/regressions is there") {
         let path = file.expect("it can be listed").path();
+        let name = path.display();
         let text = std::fs::read_to_string(&path).expect("a regression can be read");
-        let plan = regression::read(&text).unwrap_or_else(|problem| panic!("{}: {problem}", path.display()));
-        assert_eq!(play(&plan).violation, None, "cargo sim --plan {}", path.display());
+        let plan = regression::read(&text).unwrap_or_else(|problem| panic!("{name}: {problem}"));
+        let comments: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("# ")).collect();
+        let course = comments.iter().find_map(|line| line.strip_prefix("Course: "));
+        let course =
+            course.unwrap_or_else(|| panic!("{name} needs a line `# Course: …`; see docs/internals/testing.md"));
+        let mut outcome = play(&plan);
+        if outcome.violation.is_none() && !takes(&outcome, course) && std::env::var_os("UPDATE").is_some() {
+            let mut variants = (1..=10_000).map(|seed| variant(&plan, seed));
+            let plan = variants.find(|plan| takes(&play(plan), course)).expect("some variant takes the course");
+            std::fs::write(&path, regression::write(&plan, &comments.join("\n"))).expect("it can be written");
+            outcome = play(&plan);
+        }
+        assert_eq!(outcome.violation, None, "cargo sim --plan {name}");
+        assert!(takes(&outcome, course), "{name} no longer reaches all of: {course}; UPDATE=1 searches for a variant");
         played += 1;
     }
     assert!(played > 0, "there is nothing in {}", regression::folder().display());
 }
 
-/// In the first two the container is assigned to the stale copy. In the others that copy is lost while the pair opens.
-#[test]
-fn mirror_recovers_in_the_seeds_that_once_failed() {
-    for seed in [19_817, 26_609, 29_839, 44_604, 14_091] {
-        assert_eq!(tests::sim::mirrors::run(seed, false).violation, None, "cargo sim --mirror --seed {seed}");
-    }
+/// Returns whether the run had each event, transition and excuse in `course`, which commas separate.
+fn takes(outcome: &Outcome, course: &str) -> bool {
+    course.split(',').map(str::trim).all(|mark| {
+        outcome.events.contains_key(mark)
+            || outcome.counts.transitions.contains_key(mark)
+            || outcome.excuses.iter().any(|excuse| format!("{excuse:?}") == mark)
+            || (mark == "leader changed" && outcome.leaders > 1)
+    })
 }
 
-/// The source of the sync stays disconnected while the target's node holds the volume.
+/// Returns the plan with other delays of messages. Every second variant also has each action up to a second later.
+fn variant(plan: &RunPlan, seed: u64) -> RunPlan {
+    let mut plan = RunPlan { seed, ..plan.clone() };
+    if seed.is_multiple_of(2) {
+        let mut chance = Chance::new(seed, "variant");
+        plan.schedule.iter_mut().for_each(|timed| timed.at += chance.below(SECOND));
+        plan.schedule.sort_by_key(|timed| timed.at);
+        plan.faults_until += SECOND;
+    }
+    plan
+}
+
+/// `cargo sim --mirror --seeds 25000` names a new seed for each excuse.
 #[test]
-fn mirror_recovers_after_a_start_on_the_target_of_an_interrupted_sync() {
-    let outcome = tests::sim::mirrors::run(12_423, true);
-    assert_eq!(outcome.violation, None);
-    assert!(outcome.trace.iter().any(|line| line.contains("gives up")), "the seed takes another course");
+fn mirror_recovers_in_the_courses_that_once_failed() {
+    for (seed, course) in [
+        (1_121, Excuse::StaleStartRefused),
+        (1_495, Excuse::StaleStartRefused),
+        (453, Excuse::LastCopyPromoted),
+        (14_091, Excuse::LastCopyPromoted),
+        (12_423, Excuse::StartTimedOut),
+    ] {
+        let outcome = tests::sim::mirrors::run(seed, false);
+        assert_eq!(outcome.violation, None, "cargo sim --mirror --seed {seed}");
+        assert!(outcome.excuses.contains(&course), "seed {seed} no longer reaches {course:?}");
+    }
 }
 
 /// A forged oracle: it fails when a guard was killed and, at whatever time, a container was displaced.
