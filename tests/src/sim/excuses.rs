@@ -99,8 +99,9 @@ impl Excuse {
             StoppedClock => 260,
             FadingTerms | FlappingHome => 130,
             KeptWhileStopping | OpenRebalancing => 60,
+            ChangedRoles => 35,
             // Too rare for a rate of their own.
-            HungKill | LateRenewal | EarlierBoot | EarlierLeader | EndedWithGuard | ChangedRoles | YoungGuard
+            HungKill | LateRenewal | EarlierBoot | EarlierLeader | EndedWithGuard | YoungGuard
             | KillBeforeStandstill | NothingLeftToKill | ThawedNode | SuspectHasEnded | SuspectWasUnheard
             | SickReplica | LateDrain | LeftEarly | BackendWithLoss | ProbeNeverPasses => 25,
             // Seeds of a mirror.
