@@ -80,6 +80,29 @@ fn files_come_back_into_a_running_container() {
     });
 }
 
+/// Flips a bit in each large blob that restic could not compress, and returns their size. The template stays whole.
+/// restic packs blobs in a random order, so only its index tells where they are.
+fn damage_random_blobs() -> usize {
+    let mut damaged = 0;
+    for id in restic(&["list", "index", "--no-lock"]).lines() {
+        let index: Value = serde_json::from_str(&restic(&["cat", "index", id, "--no-lock"])).expect("JSON");
+        for pack in index["packs"].as_array().expect("a list") {
+            let id = pack["id"].as_str().expect("an id");
+            let path = format!("{VAULT}/data/{}/{id}", &id[..2]);
+            let mut bytes = fs::read(&path).expect("a pack");
+            for blob in pack["blobs"].as_array().expect("a list") {
+                let field = |name: &str| blob[name].as_u64().unwrap_or(0) as usize;
+                if field("length") >= field("uncompressed_length").max(256 << 10) {
+                    bytes[field("offset") + field("length") / 2] ^= 1;
+                    damaged += field("length");
+                }
+            }
+            fs::write(&path, bytes).expect("written");
+        }
+    }
+    damaged
+}
+
 #[test]
 fn failed_restore_leaves_what_was_there() {
     with_vault("backups::restores::failed_restore_leaves_what_was_there", 256, |lab| {
@@ -90,15 +113,7 @@ fn failed_restore_leaves_what_was_there() {
             back_up(lab, storage);
             script(lab, storage, "echo later >/data/file");
         }
-        // This damages only the middle of the large files, where the random data lies.
-        let packs = fs::read_dir(Path::new(VAULT).join("data")).expect("a repository").flatten();
-        for pack in packs.flat_map(|folder| fs::read_dir(folder.path()).expect("a folder")).flatten() {
-            let mut bytes = fs::read(pack.path()).expect("a file");
-            if bytes.len() > 4 << 20 {
-                bytes.iter_mut().skip(2 << 20).step_by(1 << 20).take(2).for_each(|byte| *byte ^= 1);
-                fs::write(pack.path(), bytes).expect("written");
-            }
-        }
+        assert!(damage_random_blobs() > 15 << 20, "both files are damaged");
         for name in ["shared", "images"] {
             refused(lab, &format!("backup restore {name} --path /data/file --replace"), "restic");
             lab.line(&format!("container stop {name} --wait"));
