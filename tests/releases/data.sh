@@ -84,7 +84,7 @@ q cluster settings --tolerate 1
 q cluster settings --restarts 5/30m --class best-effort
 q node cordon node-3
 
-# The nodes report their probes and checks every ten seconds. The answers must not be older than the last change.
+# The last reports of the nodes must arrive first, or the stored state would be newer than the answers.
 sleep 15
 q get -o yaml >/srv/answers/manifest.yaml
 for question in "${questions[@]}"; do
