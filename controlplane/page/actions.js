@@ -54,7 +54,7 @@ export function containerActions(it, rescue) {
       'It keeps running, but is not restarted after a failure until it is released.', reason)],
     ['Release', isHeld, () => act(`Release ${container}`, () => ({ unhold: { container } }), 'The hold is removed, and the failure count is reset.')],
     ['Failover drill', runs, () => drill(container, it.assignment?.node ?? '', it.spec?.possibleOwners ?? [])],
-    ['Protect', !it.spec?.protected, () => order(`Protect ${container}`, 'It cannot be deleted while it is protected.', protect)],
+    ['Protect', !it.spec?.protected, () => order(`Protect ${container}`, 'It cannot be deleted or restored over while it is protected.', protect)],
     ['Unprotect', it.spec?.protected, () => order(`Unprotect ${container}`, 'It can be deleted again.', protect)],
     ['Delete', !it.spec?.protected, () => act(`Delete ${container}`, () => ({ delete: { container: `@${it.id}` } }), undo, undefined, showLeftovers)],
   ]);

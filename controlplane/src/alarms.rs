@@ -74,6 +74,7 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     alarms.extend(view::storage_outages(state));
     alarms.extend(cluster::volumes::alarms(state, &|node| status.nodes.get(&node).is_some_and(|it| it.suspect)));
     alarms.extend(named(AlarmKind::VOLUME_STALLED, cluster::volumes::stalls::alarms(state)));
+    alarms.extend(named(AlarmKind::TEMPLATE_MISSING, cluster::volumes::templates::missing(state)));
     alarms.extend(of_migrations(state));
     alarms.extend(cluster::backups::alarms(state, clock::cluster_time(state)));
     alarms.extend(cluster::notifications::alarms(state));

@@ -2,7 +2,7 @@
 //! clap prints it and ends with code 2.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub use proto::units::{bytes, cpu_millis, millis};
 use proto::v1;
@@ -86,6 +86,40 @@ pub fn since(text: &str) -> Result<u64, String> {
     let time = humantime::parse_rfc3339_weak(&format!("{text}{}", MIDNIGHT.get(text.len()..).unwrap_or_default()));
     let time = time.map_err(|_| "is neither a time in UTC, such as '2026-11-22 03:00', nor a duration, such as 2h")?;
     Ok(time.elapsed().map_err(|_| "is in the future; times are in UTC")?.as_millis() as u64 + 1)
+}
+
+/// Reads `now`, a span before now such as `2h`, or a time such as `2026-11-22 03:00`, which is in UTC unless an offset
+/// follows. Returns the last millisecond since 1970 of the day, minute or second that it names.
+pub fn moment(text: &str) -> Result<i64, String> {
+    const FORMS: [(&str, i64); 3] = [(" 00:00:00", 86_400_000), (":00", 60_000), ("", 1_000)];
+    let unix_ms = |time: SystemTime| time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64);
+    let wrong = || "is neither a time such as '2026-11-22 03:00' (UTC, or with +01:00), nor a duration such as 2h";
+    let (text, now) = (text.trim(), unix_ms(SystemTime::now()));
+    if text.eq_ignore_ascii_case("now") {
+        return Ok(i64::MAX);
+    } else if text.get(4..5) != Some("-") {
+        let ago = positive_millis(text.trim_end_matches(" ago")).map_err(|_| wrong())?;
+        return Ok(now.saturating_sub_unsigned(ago).max(1));
+    }
+    let text = text.trim_end_matches("UTC").trim_end_matches([' ', 'Z']);
+    let (time, offset) =
+        text.split_at(text.rfind(['+', '-']).filter(|at| *at >= "2026-11-22".len()).unwrap_or(text.len()));
+    let digits: String = offset.chars().skip(1).filter(|it| *it != ':').collect();
+    let minutes = match (digits.parse::<i64>(), digits.len()) {
+        (_, 0) if offset.is_empty() => 0,
+        (Ok(hours @ 0..24), 1 | 2) => hours * 60,
+        (Ok(number @ 0..2400), 4) => number / 100 * 60 + number % 100,
+        _ => return Err(wrong().to_owned()),
+    };
+    let read = |(rest, length): &(&str, i64)| {
+        Some((unix_ms(humantime::parse_rfc3339_weak(&format!("{}{rest}", time.trim_end())).ok()?), *length))
+    };
+    let (begin, length) = FORMS.iter().find_map(read).ok_or_else(wrong)?;
+    let begin = begin - minutes * if offset.starts_with('-') { -60_000 } else { 60_000 };
+    if begin > now {
+        return Err("is in the future; times are in UTC unless an offset follows, as in '03:00+01:00'".to_owned());
+    }
+    Ok((begin + length - 1).max(1))
 }
 
 /// Returns the name of this machine without its domain, as clusters take names.
@@ -339,5 +373,18 @@ mod tests {
     fn a_tier_names_nodes() {
         assert_eq!(tier("a,b").expect("a tier").nodes, ["a", "b"]);
         assert!(tier("a,").is_err() && tier("").is_err());
+    }
+
+    #[test]
+    fn moment_ends_with_the_day_minute_or_second_that_it_names() {
+        let seconds = |text| moment(text).map(|unix_ms| (unix_ms + 1) / 1_000);
+        let times = ["1970-01-02", "1970-01-02 00:01", "1970-01-02T00:01:05Z", " 1970-01-02 00:01:05 UTC\r"];
+        assert_eq!(times.map(seconds), [172_800, 86_520, 86_466, 86_466].map(Ok));
+        let offsets = ["1970-01-02 01:00+01:00", "1970-01-01 19:00 -0500", "1970-01-02 02:00+2"];
+        assert_eq!(offsets.map(seconds), [86_460; 3].map(Ok));
+        assert!(moment("1h30m ago") < moment("1h"));
+        for wrong in ["", "yesterday", "1970-13-01", "1970-01-02 03:00 CET", "1970-01-02 03:00+", "9999-01-01"] {
+            assert!(moment(wrong).is_err(), "{wrong}");
+        }
     }
 }

@@ -83,7 +83,7 @@ pub enum WorkError {
     NoNamespace { incarnation: Incarnation, seconds: u64 },
     #[error("the namespace of {0} is gone")]
     NamespaceGone(Incarnation),
-    #[error("{} {} does not run on this node", .0.0, .0.1)]
+    #[error("{} {} does not run on this node; if it keeps restarting, stop it first", .0.0, .0.1)]
     NotHere(Key),
     #[error("the container has ended")]
     Ended,

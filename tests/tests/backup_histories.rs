@@ -137,7 +137,7 @@ impl World {
             Step::Save(called) => self.save(Subject::Container(self.container(called)), &self.history.held_by(called)),
             Step::SaveDisk(called) => self.save(Subject::Disk(self.disk(called).id), &[called]),
             Step::Tidy => {
-                let expired = retention::expired(&self.listed, &self.state.cluster().to_string(), self.keep);
+                let expired = retention::expired(&self.listed, &self.state.cluster().to_string(), self.keep, u64::MAX);
                 let expired: BTreeSet<String> = expired.into_iter().map(str::to_owned).collect();
                 self.listed.retain(|it| !expired.contains(&it.id));
             }

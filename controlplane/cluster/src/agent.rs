@@ -304,6 +304,9 @@ pub struct AreaJob {
     /// The volume of the container that is cloned, on a storage of block devices.
     #[added(3)]
     pub source: Option<Loan>,
+    /// The snapshot that the replaced area becomes. If it exists, an earlier attempt has done the job.
+    #[added(4)]
+    pub keeps_as: Option<Epoch>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash)]
@@ -376,7 +379,8 @@ impl AreaJob {
         };
         let source = container.copies().and_then(|(source, _)| state.container(source));
         let source = source.and_then(|source| volumes::loan(state, Owner::Container(source)));
-        Some(AreaJob { operation, keep: container.snapshots.iter().map(|snapshot| snapshot.epoch).collect(), source })
+        let keep = container.snapshots.iter().map(|snapshot| snapshot.epoch).collect();
+        Some(AreaJob { operation, keep, source, keeps_as: container.snapshot_of_job().map(|snapshot| snapshot.epoch) })
     }
 }
 

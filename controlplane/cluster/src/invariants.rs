@@ -297,7 +297,7 @@ fn sound_job(state: &State, container: &Container, found: &mut Found) {
     let id = container.id;
     let snapshots = &container.snapshots;
     let names: BTreeSet<_> = snapshots.iter().map(|snapshot| &snapshot.name).collect();
-    let sound = names.len() == snapshots.len() && snapshots.len() <= SNAPSHOTS_MAX;
+    let sound = names.len() == snapshots.len() && snapshots.len() <= 2 * SNAPSHOTS_MAX;
     found.unless(sound, "Bounded", || format!("{id} has {} snapshots of {} names", snapshots.len(), names.len()));
     let works = container.assignment().is_some_and(|assignment| assignment.order == Order::Job);
     let free = container.assignment().is_none();

@@ -78,6 +78,7 @@ pub use model::port::*;
 pub use model::privileges::*;
 pub use model::rebalancing::*;
 pub use model::repairs::*;
+pub use model::replaced::*;
 pub use model::report::*;
 pub use model::resources::Resources;
 pub use model::service::*;

@@ -30,6 +30,9 @@ use crate::rpc::gateway::{Failure, Gateway, Repeat};
 use crate::rpc::pagination::Page;
 use crate::{acting, clock};
 
+/// Maximum length of a path, as for the kernel.
+const PATH_MAX: usize = 4_095;
+
 type Answer<T> = Result<Response<T>, Status>;
 
 #[derive(Clone)]
@@ -55,6 +58,19 @@ impl BackupService for Backups {
 
     async fn get(&self, call: Request<v1::GetBackupRequest>) -> Answer<v1::GetBackupReply> {
         self.0.on_leader(CallContext::of(&call), methods::backup::GET, Repeat::Reads, call.into_inner(), get).await
+    }
+
+    async fn list_files(&self, call: Request<v1::ListBackupFilesRequest>) -> Answer<v1::ListBackupFilesReply> {
+        let (context, path) = (CallContext::of(&call), methods::backup::LIST_FILES);
+        self.0.on_leader(context, path, Repeat::Reads, call.into_inner(), files).await
+    }
+
+    async fn pin(&self, call: Request<v1::PinBackupRequest>) -> Answer<v1::Change> {
+        self.0.mutate(call, methods::backup::PIN, change).await
+    }
+
+    async fn unpin(&self, call: Request<v1::UnpinBackupRequest>) -> Answer<v1::Change> {
+        self.0.mutate(call, methods::backup::UNPIN, change).await
     }
 
     async fn restore(&self, call: Request<v1::RestoreBackupRequest>) -> Answer<v1::CreateContainerReply> {
@@ -148,9 +164,40 @@ async fn listed(
     (state, target): (&State, &BackupTarget),
     filter: wire::BackupFilter,
 ) -> Result<v1::ListBackupsReply, Problem> {
+    let until = filter.until_unix_ms;
     let done = ask_any(active, state, &target.repository, backup_task::What::List(filter)).await?;
+    if until != 0 && done.backups.iter().any(|it| it.at_unix_ms > until) {
+        let text = "the agents are too old to choose a backup by its time";
+        return Err(Problem::new(Code::FailedPrecondition, "no-node", text).hint("upgrade them, or give --backup ID"));
+    }
     let backups = done.backups.into_iter().map(tags::read).collect();
     Ok(v1::ListBackupsReply { backups, more: done.more, unreadable: done.unreadable })
+}
+
+fn until(at_unix_ms: i64) -> Result<u64, Problem> {
+    u64::try_from(at_unix_ms).map_err(|_| Problem::invalid("at_unix_ms", "is before 1970"))
+}
+
+async fn files(
+    active: Arc<ActiveMember>,
+    asked: v1::ListBackupFilesRequest,
+) -> Result<v1::ListBackupFilesReply, Failure> {
+    let v1::ListBackupFilesRequest { page, target, backup, path, disk } = asked;
+    let page = Page::of(page.as_ref(), &format!("files {backup} {disk} {path}"))?;
+    let state = active.handle.read().await?;
+    let target = request::backup_target(&state, &target).map_err(Problem::from)?;
+    cluster::apply::check_backup_id(&backup).map_err(|refusal| error::rejected(&refusal, None))?;
+    if !path.is_empty() && !path.starts_with('/') || path.len() > PATH_MAX {
+        return Err(
+            Problem::invalid("path", format!("must begin with a slash, and have at most {PATH_MAX} bytes")).into()
+        );
+    }
+    let (after, limit) = (page.after.clone().unwrap_or_default(), page.size as u32 + 1);
+    let order = backup_task::What::ListFiles(wire::ListFiles { backup, path, disk, after, limit });
+    let done = ask_any(&active, &state, &target.repository, order).await?;
+    let mut reply = v1::ListBackupFilesReply::decode(done.files).unwrap_or_default();
+    reply.page = Some(page.cut(&mut reply.files, |file| file.name.clone()));
+    Ok(reply)
 }
 
 async fn list(active: Arc<ActiveMember>, asked: v1::ListBackupsRequest) -> Result<v1::ListBackupsReply, Failure> {
@@ -163,6 +210,7 @@ async fn list(active: Arc<ActiveMember>, asked: v1::ListBackupsRequest) -> Resul
         host: asked.name,
         has_disks: true,
         is_latest: asked.latest,
+        until_unix_ms: until(asked.at_unix_ms)?,
         ..Default::default()
     };
     let v1::ListBackupsReply { backups, more, unreadable } = listed(&active, (&state, target), filter).await?;
@@ -246,7 +294,8 @@ async fn read_newest(
     asked: &v1::GetBackupRequest,
 ) -> Result<(wire::BackupTaskDone, Vec<String>), Problem> {
     let kind = Some(asked.kind()).filter(|it| *it != v1::BackupKind::Unspecified).unwrap_or(v1::BackupKind::Container);
-    let mut filter = wire::BackupFilter { is_latest: true, ..Default::default() };
+    let until_unix_ms = until(asked.at_unix_ms)?;
+    let mut filter = wire::BackupFilter { is_latest: true, until_unix_ms, ..Default::default() };
     match (kind, asked.name.as_str()) {
         (v1::BackupKind::Cluster, _) => filter.tags.push(view::kind_tag(kind).to_owned()),
         (_, "") => return Err(Problem::invalid("name", "is required without the id of a backup")),
@@ -257,7 +306,7 @@ async fn read_newest(
         }
     }
     // Each start of restic takes half a second, so the likely backup is read beside the list.
-    let likely = living.good(kind, &asked.name);
+    let likely = living.good(kind, &asked.name).filter(|_| until_unix_ms == 0);
     let early = OptionFuture::from(likely.map(|it| read(active, (state, target), &it.id)));
     let (early, all) = tokio::join!(early, listed(active, (state, target), filter));
     let all = all?;
@@ -266,8 +315,13 @@ async fn read_newest(
         if let Some(note) = &unreadable {
             problem.message = format!("{}; {note}", problem.message).into();
         }
+        if until_unix_ms != 0 && problem.code == Code::NotFound {
+            problem.message = format!("{} from that time or before", problem.message).into();
+        }
         problem
     })?;
+    // The last good backup is no news to somebody who asks for an older one.
+    chosen.notes.extend(chosen.last_good.take().filter(|_| until_unix_ms == 0));
     if let Some(early) = early.filter(|_| likely.is_some_and(|it| *it.id == chosen.backup.id)) {
         chosen.notes.extend(unreadable.map(|note| format!("{note}, so a newer backup may be lost")));
         return Ok((early?, chosen.notes));

@@ -48,6 +48,7 @@ pub async fn list(
             leftovers: found.map(|it| shown(&place, it)).collect(),
             node: node.name.to_string(),
             more,
+            replaced: replaced(&place).take(MAX).collect(),
         })
     };
     gateway.on_leader(context, path, Repeat::Reads, call.into_inner(), looked).await
@@ -186,6 +187,28 @@ fn named(state: &State, containers: &[String]) -> Result<Vec<u64>, Problem> {
         }
     });
     gone.collect()
+}
+
+/// Returns the snapshots on the storage that hold what restores have replaced.
+fn replaced(ReadableStorage { state, storage, .. }: &ReadableStorage) -> impl Iterator<Item = v1::ReplacedLeftover> {
+    let entry = |snapshot: &cluster::Name, replaced: &Option<cluster::Replaced>| {
+        let files = Some(replaced.as_ref()?.into());
+        Some(v1::ReplacedLeftover { snapshot: snapshot.to_string(), files, ..Default::default() })
+    };
+    let of_containers = state.containers().filter(|it| it.spec.storage == storage.name).flat_map(move |owner| {
+        owner.snapshots.iter().filter_map(move |it| {
+            Some(v1::ReplacedLeftover {
+                container: owner.spec.name.to_string(),
+                bytes: it.bytes,
+                ..entry(&it.name, &it.replaced)?
+            })
+        })
+    });
+    let of_disks = state.disks().filter(|it| it.storage() == Some(&storage.name)).flat_map(move |owner| {
+        let named = move |entry| v1::ReplacedLeftover { disk: owner.name.to_string(), ..entry };
+        owner.snapshots.iter().filter_map(move |it| entry(&it.name, &it.replaced)).map(named)
+    });
+    of_containers.chain(of_disks)
 }
 
 fn shown(place: &ReadableStorage, found: AreaFound) -> v1::Leftover {

@@ -4,6 +4,7 @@ use anyhow::{Context, Result};
 use clap::{Subcommand, ValueEnum};
 use proto::v1;
 
+use super::container::{replacing, snapshots};
 use crate::args;
 use crate::errors::CliError;
 use crate::output::{dash, facts, memory, table, utc, word};
@@ -95,8 +96,14 @@ pub enum Disk {
     },
     /// Copies the image. The copy of a disk in use is crash-consistent, and needs a storage with reflinks
     Snapshot(Snapshot),
-    /// Replaces the content of a free disk by a snapshot
-    Restore(Snapshot),
+    /// Replaces the content of a free disk by a snapshot. What it replaces is kept as another snapshot for three days
+    Restore {
+        #[command(flatten)]
+        snapshot: Snapshot,
+        /// Print what would happen, and change nothing
+        #[arg(long, visible_alias = "dry-run")]
+        plan: bool,
+    },
     /// Removes a snapshot
     RemoveSnapshot(Snapshot),
     /// Removes a disk that has no members. Its data are left where they are
@@ -272,12 +279,30 @@ pub async fn run(session: &Session, command: Disk) -> Result<()> {
                 session.order(v1::SnapshotDiskRequest { request_id, disk: disk.clone(), snapshot }, &doing).await?;
             settled(session, (&disk, "copying"), change, wait, |it| job_outcome(it, &done)).await
         }
-        Disk::Restore(Snapshot { disk, snapshot, wait }) => {
+        Disk::Restore { snapshot: Snapshot { disk, snapshot, .. }, plan: true } => {
+            if !get(session, &disk).await?.snapshots.iter().any(|it| it.name == snapshot) {
+                let next = format!("`quoratectl disk show {disk}` lists them");
+                anyhow::bail!(CliError::missing(format!("disk {disk} has no snapshot {snapshot}"), next));
+            }
+            let step = format!(
+                "disk {disk} would get the files of snapshot {snapshot}, if it is free and no member is protected"
+            );
+            replacing::print_plan(session, &[step, replacing::keeping("its present files")]);
+            Ok(())
+        }
+        Disk::Restore { snapshot: Snapshot { disk, snapshot, wait }, plan: false } => {
             let doing = format!("restore disk {disk}");
             let done = format!("snapshot {snapshot} is restored; `quoratectl disk move {disk}` gives it to a member");
             let change =
                 session.order(v1::RestoreDiskRequest { request_id, disk: disk.clone(), snapshot }, &doing).await?;
-            settled(session, (&disk, "restoring"), change, wait, |it| job_outcome(it, &done)).await
+            let outcome = |now: &v1::Disk| {
+                let kept = now.snapshots.last().filter(|it| it.replaced.is_some());
+                let undo =
+                    kept.map(|it| format!("\n`quoratectl disk restore {disk} {}` brings back the old files", it.name));
+                job_outcome(now, &format!("{done}{}", undo.unwrap_or_default()))
+            };
+            let goes_on = format!("the restore goes on in the cluster; `quoratectl disk show {disk}` shows its result");
+            replacing::interruptible(&goes_on, settled(session, (&disk, "restoring"), change, wait, outcome)).await
         }
         Disk::RemoveSnapshot(Snapshot { disk, snapshot, wait }) => {
             let (doing, done) = (format!("remove a snapshot of {disk}"), format!("snapshot {snapshot} is removed"));
@@ -354,7 +379,10 @@ fn state(disk: &v1::Disk) -> String {
 
 fn shown(disk: &v1::Disk) -> String {
     let together = "members may share a node, which protects against failures of containers only";
-    let taken = |it: &v1::DiskSnapshot| format!("{}, {}", it.name, utc(it.taken_ms.try_into().unwrap_or(i64::MAX)));
+    let taken = |it: &v1::DiskSnapshot| {
+        let remark = it.replaced.as_ref().map(|files| format!(" ({})", snapshots::replaced(files)));
+        format!("{}, {}{}", it.name, utc(it.taken_ms.try_into().unwrap_or(i64::MAX)), remark.unwrap_or_default())
+    };
     let head = facts(&[
         ("name", disk.name.clone()),
         ("place", place(disk)),

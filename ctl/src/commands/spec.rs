@@ -143,7 +143,7 @@ pub struct Options {
     /// else root]
     #[arg(long, value_name = "USER[:GROUP]")]
     user: Option<String>,
-    /// Refuse to delete it, until --protected=false
+    /// Refuse to delete it or to restore over its files, until --protected=false
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
     protected: Option<bool>,

@@ -98,7 +98,8 @@ pub enum Storage {
     },
     /// Takes over the containers that another cluster has left on a storage, and starts those that ran
     Adopt(super::backup::Adopt),
-    /// Lists the data and snapshots that deleted containers have left on a storage
+    /// Lists the data and snapshots that deleted containers have left on a storage, and the files that restores have
+    /// replaced
     Leftovers {
         /// Name of the storage
         name: String,
@@ -257,6 +258,14 @@ pub async fn run(session: &Session, command: Storage) -> Result<()> {
         Storage::Leftovers { name, node } => {
             let reply = leftovers(session, &name, node).await?;
             session.print("LeftoversReply", &reply, || left(&reply.leftovers, reply.more));
+            // Scripts pass the rows to `storage discard`, which does not take these.
+            for kept in reply.replaced.iter().filter(|_| !session.format.is_for_programs()) {
+                let (kind, owner) =
+                    if kept.disk.is_empty() { ("container", &kept.container) } else { ("disk", &kept.disk) };
+                let files = kept.files.as_ref().map(super::container::snapshots::replaced).unwrap_or_default();
+                let size = if kept.bytes == 0 { String::new() } else { format!(" {} of", memory(kept.bytes)) };
+                eprintln!("note: `quoratectl {kind} restore {owner} {}` brings back{size} {files}", kept.snapshot);
+            }
             Ok(())
         }
         Storage::Discard { name, mut containers, all, node } => {

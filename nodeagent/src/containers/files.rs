@@ -83,7 +83,8 @@ impl Containers {
         socket: PathBuf,
     ) -> Result<(), Failure> {
         let Some(Arrival { spec, epoch, run, is_final, loan }) = arrival else {
-            let plan = ReceivePlan { folder: incoming(storage), image: None, becomes: None, layers: None, socket };
+            let (folder, room) = (incoming(storage), Default::default());
+            let plan = ReceivePlan { folder, image: None, becomes: None, layers: None, room, socket };
             return self.back_up(plan_of(Operation::Receive(plan)), None, &Arc::default()).map(drop);
         };
         let _volume = loan.map(|loan| self.storages.borrow(&loan, true)).transpose()?;
@@ -95,7 +96,8 @@ impl Containers {
         };
         let (layers, claim) = (self.inventory.layers(&spec)?, self.claim((spec.container, epoch), Incarnation(0)));
         let (folder, image, area) = self.storages.driver(&spec.storage).take_for_move(&claim, &wanted, run)?;
-        let plan = ReceivePlan { folder, image, becomes: is_final.then_some(area), layers: Some(layers), socket };
+        let room = self.storages.driver(&spec.storage).room(spec.container.into());
+        let plan = ReceivePlan { folder, image, becomes: is_final.then_some(area), layers: Some(layers), room, socket };
         self.back_up(plan_of(Operation::Receive(plan)), None, &Arc::default()).map(drop)
     }
 

@@ -232,7 +232,7 @@ impl Node {
             }
             _ => None,
         };
-        let job = AreaJob { operation, keep: keep.into(), source };
+        let job = AreaJob { operation, keep: keep.into(), source, keeps_as: None };
         let (plan, _) =
             self.driver().take_for_job(&claim(container, epoch), &VolumeSpec::default(), &job).expect("taken");
         let outcome = plan.carry_out();
@@ -303,7 +303,7 @@ fn next_epoch_finds_the_files_and_earlier_ones_are_refused() {
         assert_eq!(node.read(7, 3), "kept");
         let late = node.driver().take(&claim(7, 2), &VolumeSpec::default());
         assert!(matches!(late, Err(StorageError::Claim(_))), "{late:?}");
-        let job = AreaJob { operation: AreaOperation::Take, keep: [].into(), source: None };
+        let job = AreaJob { operation: AreaOperation::Take, keep: [].into(), source: None, keeps_as: None };
         assert!(node.driver().take_for_job(&claim(7, 2), &VolumeSpec::default(), &job).is_err());
     });
 }

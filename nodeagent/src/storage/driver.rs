@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::VolumeId;
 use cluster::agent::{AreaJob, Watch};
 use cluster::disks::JobOrder;
 use cluster::volumes::Loan;
@@ -25,6 +26,7 @@ use super::devices::{Devices, Engine, Rbd};
 use super::error::{Result, StorageError};
 use super::folder::late_writes::LateWriteProbes;
 use super::folder::{Folder, Images, jobs};
+use super::room::Room;
 use super::stalls::Stalls;
 use super::volume::{Volume, mount_points};
 use super::{backup, disks};
@@ -98,6 +100,11 @@ pub trait StorageDriver: Send + Sync {
     /// Removes the volumes of deleted containers with their snapshots, except those whose fault it returns.
     fn remove(&self, containers: &[u64]) -> Result<Vec<AreaFound>>;
 
+    /// Returns the room for a copy beside the files of a volume.
+    fn room(&self, _volume: VolumeId) -> Room {
+        Room::default()
+    }
+
     /// Removes what the move `run` has written. A block device has nothing else.
     fn undo_move(&self, containers: &[u64], _run: u64) -> Result<Vec<AreaFound>> {
         self.remove(containers)
@@ -155,6 +162,10 @@ pub struct Storages {
 }
 
 impl Storages {
+    pub fn cluster(&self) -> ClusterId {
+        self.cluster
+    }
+
     pub fn new(cluster: ClusterId, generation: Generation, node: NodeId, run_dir: &Path) -> Storages {
         let (late_writes, mounts) = (LateWriteProbes::new(node), Arc::new(Mounts::new(run_dir)));
         Storages {

@@ -13,6 +13,10 @@ pub type Result<T> = std::result::Result<T, StorageError>;
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     #[error(transparent)]
+    NoRoom(#[from] super::room::NoRoom),
+    #[error("the snapshot has no files; one from before a restore has none if that restore has replaced nothing")]
+    NothingKept,
+    #[error(transparent)]
     Step(#[from] StepError),
     #[error(transparent)]
     Io(#[from] io::Error),

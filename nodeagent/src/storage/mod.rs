@@ -14,6 +14,7 @@ pub mod volume;
 pub mod disks;
 pub mod block;
 pub mod claims;
+pub mod room;
 pub mod templates;
 pub mod backup;
 #[cfg(test)]

@@ -21,9 +21,10 @@ use crate::containers::backups::{Beside, Control};
 use crate::containers::files::{self, Arrival};
 use crate::storage::backup::link::{Cause, Failure};
 use crate::storage::backup::{
-    BackupPlan, DiskPlan, Excludes, FilesPlan, Filter, Listed, Operation, Outcome, Previous, SavePlan, SnapshotPlan,
-    Source, TidyPlan,
+    BackupPlan, BrowsePlan, DiskPlan, Excludes, FilesPlan, Filter, Listed, Operation, Outcome, Previous, SavePlan,
+    SnapshotPlan, Source, TidyPlan,
 };
+use crate::storage::room::Room;
 use crate::storage::{Borrowed, StorageError};
 use crate::work::WorkError;
 
@@ -170,7 +171,7 @@ fn follow(attempt: &Attempt, task_id: u64, session: &Session, is_run: bool) {
 }
 
 fn done(outcome: Outcome, disks: Vec<u64>) -> Report {
-    let Outcome { made, backups, more, unreadable, definition, version, note, tidied } = outcome;
+    let Outcome { made, backups, more, unreadable, definition, version, note, tidied, files } = outcome;
     let read = || proto::rest::from_json::<v1::SavedDefinition>("quorate.v1.SavedDefinition", &definition);
     let definition = match (!definition.is_empty()).then(read).transpose() {
         Ok(saved) if saved.as_ref().is_none_or(|it| it.encoded_len() <= DEFINITION_MAX) => {
@@ -203,6 +204,7 @@ fn done(outcome: Outcome, disks: Vec<u64>) -> Report {
         disks,
         receiver: None,
         note,
+        files: files.into(),
         tidied: tidied.map(|(fault, is_busy)| wire::Tidied { fault, is_busy }),
     })
 }
@@ -279,11 +281,14 @@ fn plan(containers: &Containers, task: wire::BackupTask) -> Result<(BackupPlan, 
         series: order.series,
         has_disks: order.has_disks,
         reads: order.reads.into_iter().map(|it| (it.name, it.backup)).collect(),
+        until_unix_ms: order.until_unix_ms,
     };
     let snapshot = |order: wire::LiveSnapshot| {
         let spec: WantedSpec = field("container", order.container)?;
         let (area, snapshots) = containers.storages().driver(&spec.storage).source(spec.container)?;
-        let plan = SnapshotPlan { area, snapshots, epoch: Epoch(order.epoch), number: order.number, keep: order.keep };
+        let (epoch, room) =
+            (Epoch(order.epoch), containers.storages().driver(&spec.storage).room(spec.container.into()));
+        let plan = SnapshotPlan { area, snapshots, epoch, number: order.number, keep: order.keep, room };
         Ok::<_, Failure>((plan, beside(&spec, order.epoch, order.pause_max_ns)))
     };
     let (operation, beside) = match task.what.ok_or_else(|| ConvertError::missing("what"))? {
@@ -293,6 +298,9 @@ fn plan(containers: &Containers, task: wire::BackupTask) -> Result<(BackupPlan, 
         What::Open(creates) => (Operation::Open { creates }, None),
         What::List(order) => (Operation::List(filter(order)), None),
         What::Read(order) => (Operation::Read(filter(order)), None),
+        What::ListFiles(wire::ListFiles { backup, path, disk, after, limit }) => {
+            (Operation::Browse(BrowsePlan { backup, path: path.into(), disk, after, limit: limit as usize }), None)
+        }
         What::Save(order) => save(containers, order).map(|(plan, beside)| (Operation::Save(plan), beside))?,
         What::Snapshot(order) => {
             let (mut plan, beside) = snapshot(order)?;
@@ -304,7 +312,13 @@ fn plan(containers: &Containers, task: wire::BackupTask) -> Result<(BackupPlan, 
             let (spec, files): (WantedSpec, FileRestore) =
                 (field("container", order.container)?, field("files", order.files)?);
             let beside = beside(&spec, order.epoch, 0);
+            let driver = containers.storages().driver(&spec.storage);
+            let (_, snapshots) = driver.source(spec.container)?;
             let plan = FilesPlan {
+                snapshot: files.snapshot.map(|epoch| snapshots.join(epoch.0.to_string())),
+                keeps_in: order.keeps_as.map(|number| snapshots.join(number.to_string())),
+                // The volume grows for the replaced files only afterwards.
+                room: Room { has_grown: false, ..driver.room(spec.container.into()) },
                 run: task.run,
                 backup: files.backup.to_string(),
                 path: (*files.path).into(),
@@ -330,13 +344,35 @@ fn plan(containers: &Containers, task: wire::BackupTask) -> Result<(BackupPlan, 
                     run: task.run,
                     backup,
                     orphan,
+                    room: driver.room(DiskId(order.disk).into()),
                 }),
                 None,
             )
         }
-        What::Tidy(wire::TidyRepository { forget, keep, prunes, check, checks_index, lists, good }) => {
+        What::Tidy(wire::TidyRepository {
+            forget,
+            keep,
+            prunes,
+            check,
+            checks_index,
+            lists,
+            good,
+            keep_since_unix_ms,
+        }) => {
             let (keep, good) = (field("keep", keep)?, good.into_iter().collect());
-            (Operation::Tidy(TidyPlan { forget, keep, prunes, check, checks_index, lists, good }), None)
+            (
+                Operation::Tidy(TidyPlan {
+                    forget,
+                    keep,
+                    prunes,
+                    check,
+                    checks_index,
+                    lists,
+                    good,
+                    keep_since_unix_ms,
+                }),
+                None,
+            )
         }
     };
     let repository = task.repository.map(Repository::try_from).transpose()?;

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 
-use cluster::{NodeId, Storage};
+use cluster::{ClusterId, NodeId, Storage};
 use proto::wire::task_report::Report;
 use proto::wire::{self, TemplatePresence as Is, TemplateTreatment, agent_task, from_agent};
 use template::{Http, ImportError, ImportRequest, Imported, Layer, Limits, Phase, Policy, Progress, Treatment};
@@ -78,12 +78,13 @@ struct Gone {
 impl Tasks {
     /// Starts the threads. They end when the last clone and the last session are dropped.
     pub fn start(node: NodeId, storages: Storages, inventory: TemplateInventory) -> io::Result<Tasks> {
+        let cluster = storages.cluster();
         let lane = |name: &str| -> io::Result<Lane> {
             let (orders, taken) = mpsc::channel::<(wire::AgentTask, Session)>();
             let inventory = inventory.clone();
             std::thread::Builder::new().name(name.to_owned()).spawn(move || {
                 for (task, session) in taken {
-                    session.run(node, &inventory, task);
+                    session.run((cluster, node), &inventory, task);
                 }
             })?;
             Ok(orders)
@@ -291,7 +292,7 @@ impl Session {
         gone.all || gone.cancelled.contains(&task)
     }
 
-    fn run(&self, node: NodeId, inventory: &TemplateInventory, asked: wire::AgentTask) {
+    fn run(&self, (cluster, node): (ClusterId, NodeId), inventory: &TemplateInventory, asked: wire::AgentTask) {
         let id = asked.id;
         if self.is_gone(id) {
             return;
@@ -316,7 +317,7 @@ impl Session {
                 found_in(asked, |place| match self.is_gone(id) {
                     true => Err(ImportError::Cancelled),
                     false => {
-                        let found = copies::discard(place, node);
+                        let found = copies::discard(place, (cluster, node));
                         inventory.changed();
                         Ok(found)
                     }

@@ -12,6 +12,13 @@ use crate::policy::Limits;
 /// Bytes to write between two checks. A check is one system call.
 pub const LOOK_EVERY: u64 = 64 << 20;
 
+impl Limits {
+    /// Returns the space that a copy leaves free for containers, on a file system of that size.
+    pub fn spare(&self, bytes_total: u64) -> u64 {
+        (bytes_total / 100).saturating_mul(self.spare_percent).min(self.spare_max)
+    }
+}
+
 /// Errs with [`ImportError::NoRoom`] if `needed` more bytes would leave less free space than `limits` ask for.
 pub fn ensure(folder: &Path, needed: u64, limits: &Limits) -> Result<(), ImportError> {
     let look = || {
@@ -29,7 +36,7 @@ pub fn fits(found: &StatVfs, needed: u64, limits: &Limits) -> Result<(), ImportE
     }
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
     let free = bytes(found.f_bavail);
-    let spare = (bytes(found.f_blocks) / 100).saturating_mul(limits.spare_percent).min(limits.spare_max);
+    let spare = limits.spare(bytes(found.f_blocks));
     if free.saturating_sub(needed) < spare || needed > free {
         return Err(ImportError::NoRoom { needed, free, spare });
     }

@@ -6,13 +6,13 @@ use cluster::{
     Maintenance, Repository, Run, Schedule, StorageMove, Subject, Work,
 };
 
-use super::fields::same_fields;
+use super::fields::{empty_is_none, same_fields};
 use super::name;
 use super::oneof::same_oneof;
 use crate::wire::{self, backup_command, disk_fill_source, subject, work};
 
 same_fields! {
-    BackupTarget = wire::BackupTarget { name, repository, schedule, maintenance }
+    BackupTarget = wire::BackupTarget { name, repository, schedule, maintenance, pins }
     Repository = wire::Repository {
         address, password, environment, ssh_key, ssh_known_hosts, ca_certificate, is_read_only,
     }
@@ -23,6 +23,7 @@ same_fields! {
         pause_max: pause_max_ns,
         verify_every: verify_every_ns,
         alarm_after: alarm_after_ns,
+        keep_within: keep_within_ns,
     }
     Keep = wire::Keep { last, hourly, daily, weekly, monthly, yearly }
     Maintenance = wire::TargetMaintenance {
@@ -48,6 +49,7 @@ same_fields! {
         verify_note,
         outdated,
         origin,
+        inconclusive,
     }
     Backup = wire::Backup { id, at: at_unix_ms, bytes, added_bytes, pause: pause_ns, is_smeared, left_out }
     BackupSpec = wire::BackupSpec { is_off, before, after, is_drill, exclude, pause_max: pause_max_ns }
@@ -55,7 +57,7 @@ same_fields! {
         number, work, asked, is_scheduled, losses, attempt, copy, fault, ended: ended_unix_ms, made, text, note,
     }
     Attempt = wire::Attempt { node, epoch, begun: begun_unix_ms }
-    FileRestore = wire::FileRestore { target, backup, container, path, to, replaces }
+    FileRestore = wire::FileRestore { target with empty_is_none, backup, container, path, to, replaces, snapshot }
     StorageMove = wire::StorageMove { container, storage, node, disk_bytes, is_final, restarts }
     DiskFill = wire::DiskFill { disk, source, snapshot }
     RunEnd = wire::RunEnd { run, losses, fault, made, disks, has_pruned, has_checked, note, is_busy, corrections }
@@ -113,5 +115,6 @@ same_oneof! {
         Cancel { run },
         Create(creation) as "create",
         SkipIds { highest },
+        Pin { target, backup, note } in backup_command::Pin as "pin",
     }
 }

@@ -36,7 +36,7 @@ same_fields! {
     Release = wire::DiskRelease { urgency, reason, is_blocked }
     Reservation = wire::Reservation { number, epoch, stage, reason, release }
     DiskMemberState = wire::DiskMemberState { epoch, is_ready, wants, asked, fault }
-    DiskSnapshot = wire::DiskSnapshot { name, number, taken: taken_ms }
+    DiskSnapshot = wire::DiskSnapshot { name, number, taken: taken_ms, replaced }
     DiskJob = wire::DiskJob { number, container, epoch, operation as "deed", snapshot }
     JobOrder = wanted_disk::Job { number, operation as "deed", snapshot, is_held, keep }
     WatchedDevice = wire::WatchedDevice { disk, path, reserves }

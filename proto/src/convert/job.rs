@@ -1,7 +1,7 @@
 //! Work on volumes, and snapshots.
 
 use cluster::agent::{AreaJob, AreaOperation};
-use cluster::{Epoch, Job, Snapshot};
+use cluster::{Epoch, Job, Replaced, Snapshot};
 
 use super::fields::{Field, same_fields, unindexed};
 use super::oneof::same_oneof;
@@ -9,7 +9,8 @@ use super::{ConvertError, Result, required};
 use crate::wire::{self, area_job, job};
 
 same_fields! {
-    Snapshot = wire::Snapshot { templates with unindexed, name, epoch, taken: taken_unix_ms, bytes, is_smeared }
+    Snapshot = wire::Snapshot { templates with unindexed, name, epoch, taken: taken_unix_ms, bytes, is_smeared, replaced }
+    Replaced = wire::Replaced { expires: expires_unix_ms, is_confirmed, path }
 }
 
 same_oneof! {
@@ -42,8 +43,13 @@ same_oneof! {
 }
 
 impl From<&AreaJob> for wire::AreaJob {
-    fn from(AreaJob { operation, keep, source }: &AreaJob) -> wire::AreaJob {
-        wire::AreaJob { operation: Some(operation.into()), keep: keep.write(), source: source.write() }
+    fn from(AreaJob { operation, keep, source, keeps_as }: &AreaJob) -> wire::AreaJob {
+        wire::AreaJob {
+            operation: Some(operation.into()),
+            keep: keep.write(),
+            source: source.write(),
+            keeps_as: keeps_as.write(),
+        }
     }
 }
 
@@ -55,6 +61,7 @@ impl TryFrom<wire::AreaJob> for AreaJob {
             operation: required("deed", job.operation)?.try_into()?,
             keep: job.keep.into_iter().map(Epoch).collect(),
             source: super::maybe("source", job.source)?,
+            keeps_as: job.keeps_as.map(Epoch),
         })
     }
 }

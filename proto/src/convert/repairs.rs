@@ -4,16 +4,19 @@ use std::sync::Arc;
 
 use cluster::{Command, ContainerId, DeletedContainer, OomKills, RepairCommand, State};
 
-use super::fields::same_fields;
+use super::fields::{nested, same_fields};
 use super::oneof::same_oneof;
 use super::{ConvertError, Result, name};
 use crate::v1;
 use crate::wire::{self, repair_command};
 
+nested! { cluster::Template = wire::Template }
+
 same_fields! {
     OomKills = wire::OomKills { epoch, count, at: at_unix_ms, limit_bytes, is_acknowledged }
     DeletedContainer = wire::DeletedContainer {
-        container, at: at_unix_ms, revision, digests, next_id, mirror, discarded_on,
+        container, at: at_unix_ms, revision, digests, next_id, mirror, discarded_on, removed_templates,
+        removed_storage,
     }
 }
 
@@ -30,12 +33,11 @@ same_oneof! {
     }
 }
 
-/// Returns the container with that name, or that id behind an `@`, that was deleted last.
+/// Returns the container with that name, or else with that id, that was deleted last.
 pub fn deleted<'s>(state: &'s State, text: &str) -> Option<&'s Arc<DeletedContainer>> {
-    let id = text.strip_prefix("@c").and_then(|digits| digits.parse().ok()).map(ContainerId);
-    let named =
-        state.deleted().values().filter(|it| Some(it.container.id) == id || it.container.spec.name.as_str() == text);
-    named.max_by_key(|it| it.revision)
+    let id = text.strip_prefix('@').unwrap_or(text).strip_prefix('c').and_then(|digits| digits.parse().ok());
+    let named = state.deleted().values().filter(|it| it.container.spec.name.as_str() == text);
+    named.max_by_key(|it| it.revision).or_else(|| state.deleted().get(&ContainerId(id?)))
 }
 
 pub(super) fn stop(request: &v1::StopContainerRequest, state: &State) -> Result<Command> {

@@ -40,6 +40,8 @@ pub struct Chosen<'b> {
     pub backup: &'b Backup,
     /// Other backups that the user may have meant.
     pub notes: Vec<String>,
+    /// A note on the last backup that is known to be good, if that is another.
+    pub last_good: Option<String>,
 }
 
 impl Chosen<'_> {
@@ -67,10 +69,11 @@ impl<'s> Living<'s> {
         Living { state, target, names }
     }
 
-    /// Returns the backup with the name that its container or disk has now.
+    /// Returns the backup with the name that its container or disk has now, and with its pin.
     pub fn named(&self, backup: Backup) -> Backup {
         let current_name = self.names.get(&Series::of(&backup).origin()).cloned().unwrap_or_default();
-        Backup { current_name, ..backup }
+        let pin = self.target.pins.get(&backup.id);
+        Backup { current_name, pinned: pin.is_some(), pin_note: pin.cloned().unwrap_or_default(), ..backup }
     }
 
     /// Returns the series of what is called `name` now: its own, then the one that it was restored from.
@@ -112,7 +115,7 @@ impl<'s> Living<'s> {
                 let (newest, good) = (short(&backup.id), short(&it.id));
                 format!("the newest backup on the target is {newest}, but the last one known to be good is {good}")
             });
-            return Ok(Chosen { backup, notes: others.into_iter().take(1).map(note).chain(good).collect() });
+            return Ok(Chosen { backup, notes: others.into_iter().take(1).map(note).collect(), last_good: good });
         }
         if others.iter().any(|(series, _)| series.cluster == cluster) {
             others.retain(|(series, _)| series.cluster == cluster);
@@ -122,7 +125,7 @@ impl<'s> Living<'s> {
             [(series, backup)] => {
                 let is_namesake = !present.is_empty() && series.cluster == cluster;
                 let note = || format!("{name} has no backup of its own, only {}", self.described(series, backup));
-                Ok(Chosen { backup, notes: is_namesake.then(note).into_iter().collect() })
+                Ok(Chosen { backup, notes: is_namesake.then(note).into_iter().collect(), last_good: None })
             }
             _ => Err(self.ambiguous(kind, name, &others)),
         }

@@ -12,9 +12,9 @@ use crate::v1::Backup;
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// Returns the ids of the backups of `cluster` that go. The newest of one moment stays whatever the rules say. `listed`
-/// is the whole repository, newest first.
-pub fn expired<'b>(listed: &'b [Backup], cluster: &str, keep: Keep) -> Vec<&'b str> {
+/// Returns the ids of the backups of `cluster` that go. The newest of one moment stays whatever the rules say, and
+/// so does every backup from `since_unix_ms` on. `listed` is the whole repository, newest first.
+pub fn expired<'b>(listed: &'b [Backup], cluster: &str, keep: Keep, since_unix_ms: u64) -> Vec<&'b str> {
     if keep == Keep::default() {
         return Vec::new();
     }
@@ -25,7 +25,8 @@ pub fn expired<'b>(listed: &'b [Backup], cluster: &str, keep: Keep) -> Vec<&'b s
         let consistent = consistent.or_else(|| backups.iter().copied().find(|it| !it.smeared));
         kept.extend(by_rules(backups, keep).chain(consistent).map(|it| it.id.as_str()));
     }
-    listed.iter().filter(|it| it.cluster_id == cluster && !kept.contains(&*it.id)).map(|it| &*it.id).collect()
+    let older = listed.iter().filter(|it| it.taken_unix_ms.unsigned_abs() < since_unix_ms);
+    older.filter(|it| it.cluster_id == cluster && !kept.contains(&*it.id)).map(|it| &*it.id).collect()
 }
 
 /// Returns the newest backup of each of the last periods. A rule that finds too few periods also keeps the oldest

@@ -53,6 +53,8 @@ pub fn read(backup: wire::ListedBackup) -> v1::Backup {
         subject_id: backup.series,
         consistent_id: backup.consistent,
         current_name: String::new(),
+        pinned: false,
+        pin_note: String::new(),
         left_out: if left_out.is_empty() { left_out } else { format!("left out: {left_out}") },
     }
 }

@@ -22,8 +22,16 @@ fn backup(id: &str, subject_id: &str, name: &str) -> Backup {
 
 fn choose(listed: &[Backup], kind: BackupKind, name: &str) -> Result<String, String> {
     let (repository, schedule, maintenance) = (Arc::default(), Default::default(), Default::default());
-    let (state, target) =
-        (state(), BackupTarget { name: Name::new("vault").expect("a name"), repository, schedule, maintenance });
+    let (state, target) = (
+        state(),
+        BackupTarget {
+            name: Name::new("vault").expect("a name"),
+            repository,
+            schedule,
+            maintenance,
+            pins: Arc::default(),
+        },
+    );
     let chosen = Living::of(&state, &target).choose(listed, kind, name);
     chosen.map(|it| it.backup.id.clone()).map_err(|problem| problem.message.into())
 }
@@ -36,7 +44,7 @@ fn rules_count_calendar_periods_and_keep_the_oldest_while_there_are_too_few() {
         |hours: i64| Backup { taken_unix_ms: (monday + hours) * HOUR_MS, ..backup(&hours.to_string(), "c1", "web") };
     let listed = [1, 0, -1, -2, -72, -73, -74, -900].map(at);
     let kept = |keep| {
-        let expired = retention::expired(&listed, &listed[0].cluster_id, keep);
+        let expired = retention::expired(&listed, &listed[0].cluster_id, keep, u64::MAX);
         listed.iter().map(|it| &*it.id).filter(|id| !expired.contains(id)).collect::<Vec<_>>().join(" ")
     };
     let none = Keep::default();
@@ -46,7 +54,10 @@ fn rules_count_calendar_periods_and_keep_the_oldest_while_there_are_too_few() {
     assert_eq!(kept(Keep { weekly: 2, ..none }), "1 -1");
     assert_eq!(kept(Keep { monthly: 2, ..none }), "1 -73");
     assert_eq!(kept(Keep { yearly: 3, ..none }), "1 -73 -900");
-    assert_eq!(retention::expired(&listed, "other", Keep { last: 1, ..none }), [""; 0]);
+    let since = listed[3].taken_unix_ms.unsigned_abs();
+    let expired = retention::expired(&listed, &listed[0].cluster_id, Keep { last: 1, ..none }, since);
+    assert_eq!(expired, ["-72", "-73", "-74", "-900"], "the last days stay whole");
+    assert_eq!(retention::expired(&listed, "other", Keep { last: 1, ..none }, u64::MAX), [""; 0]);
 }
 
 #[test]
@@ -54,10 +65,10 @@ fn torn_and_repaired_backups_do_not_push_out_the_last_consistent_one() {
     let mut listed = ["torn", "repaired", "whole", "old"].map(|id| backup(id, "c1", "web"));
     (listed[0].smeared, listed[1].repaired) = (true, true);
     let keep = Keep { last: 1, ..Keep::default() };
-    assert_eq!(retention::expired(&listed, &listed[0].cluster_id, keep), ["repaired", "old"]);
+    assert_eq!(retention::expired(&listed, &listed[0].cluster_id, keep, u64::MAX), ["repaired", "old"]);
     assert_eq!(Histories::of(&listed).consistent_ids()["torn"], "whole");
     listed.iter_mut().for_each(|it| it.repaired = true);
-    assert_eq!(retention::expired(&listed, &listed[0].cluster_id, keep), ["whole", "old"], "after a copy");
+    assert_eq!(retention::expired(&listed, &listed[0].cluster_id, keep, u64::MAX), ["whole", "old"], "after a copy");
 }
 
 #[test]

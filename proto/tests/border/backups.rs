@@ -43,7 +43,13 @@ fn snapshot_holds_targets_results_and_runs() {
             fault: fault.clone(),
             busy_since: WallTime(0),
         };
-        let target = BackupTarget { name: name("vault"), repository: repository(), schedule: schedule(), maintenance };
+        let target = BackupTarget {
+            name: name("vault"),
+            repository: repository(),
+            schedule: schedule(),
+            maintenance,
+            pins: Default::default(),
+        };
         backups.targets.insert(name("vault"), Arc::new(target));
         let (good, verify_fault) = (Some(backup()), "other".into());
         let coverage = Coverage {
@@ -87,7 +93,15 @@ fn snapshot_holds_what_backups_add_to_a_container() {
     check(|_, container| Arc::make_mut(&mut container.spec).backup = wishes());
     jobs().into_iter().for_each(|job| check(|_, container| container.job = Some(Arc::new(job))));
     let (epoch, templates) = (Epoch(LIVE_SNAPSHOTS + 1), [name("debian")].into());
-    let live = Snapshot { name: name("live"), epoch, taken: WallTime(4), templates, bytes: 5, is_smeared: true };
+    let live = Snapshot {
+        name: name("live"),
+        epoch,
+        taken: WallTime(4),
+        templates,
+        bytes: 5,
+        is_smeared: true,
+        replaced: None,
+    };
     check(|_, container| container.snapshots = [live].into());
 }
 
@@ -104,7 +118,13 @@ fn snapshot_holds_what_level_16_adds_to_a_record() {
             let (repository, schedule, maintenance) = (repository(), schedule(), Maintenance::default());
             persistent.backups.targets.insert(
                 name("vault"),
-                Arc::new(BackupTarget { name: name("vault"), repository, schedule, maintenance }),
+                Arc::new(BackupTarget {
+                    name: name("vault"),
+                    repository,
+                    schedule,
+                    maintenance,
+                    pins: Default::default(),
+                }),
             );
             persistent.backups.coverage.insert((name("vault"), Subject::Cluster), Arc::new(record));
         });

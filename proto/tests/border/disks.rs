@@ -39,7 +39,7 @@ fn a_snapshot_holds_disks_and_their_members() {
         .into(),
         next: Some((id, text.clone())),
         is_kept_free: true,
-        snapshots: vec![DiskSnapshot { name: pg(), number: 3, taken: WallTime(5) }],
+        snapshots: vec![DiskSnapshot { name: pg(), number: 3, taken: WallTime(5), replaced: None }],
         job: Some(DiskJob { number: 8, container: id, epoch, operation: DiskOperation::Restore, snapshot: pg() }),
         job_fault: Some(text),
     };

@@ -57,6 +57,8 @@ fn snapshot_holds_deleted_containers() {
         next_id: 41,
         mirror: None,
         discarded_on: [NodeId(1)].into(),
+        removed_templates: Vec::new(),
+        removed_storage: None,
     };
     persistent.deleted.insert(id, deleted.into());
     let state = State::restore(persistent);

@@ -483,6 +483,7 @@ fn snapshots_and_jobs_come_back_and_ask_for_their_level() {
         templates,
         bytes: 5,
         is_smeared: false,
+        replaced: None,
     };
     let changes = samples::jobs().map(|job| (Some(Arc::new(job)), Vec::new()));
     for (job, snapshots) in changes.into_iter().chain([(None, vec![kept])]) {

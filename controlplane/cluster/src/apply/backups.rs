@@ -8,10 +8,10 @@ use super::backup_records::ATTEMPT_ENDS;
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, valid, wrong_state};
 use crate::backups::{self, BackupCommand, BackupEvent, BackupNews, Creation, RunEnd};
 use crate::event::Event;
-use crate::level::BACKUP_RECORDS;
+use crate::level::{BACKUP_RECORDS, WAYS_BACK};
 use crate::model::backup::{
-    Attempt, BACKUP_TARGETS_MAX, Backup, BackupTarget, DiskFill, DiskSource, NOT_VERIFIED, RUNS_MAX, Repository, Run,
-    Schedule, Subject, Work,
+    Attempt, BACKUP_TARGETS_MAX, Backup, BackupTarget, DiskFill, DiskSource, FileRestore, NOT_VERIFIED, RUNS_MAX,
+    Repository, Run, Schedule, Subject, Work,
 };
 use crate::model::container::{Container, Desired};
 use crate::model::decision::Trigger;
@@ -29,6 +29,14 @@ const CANCELLED: &str = "it was cancelled";
 const ORIGIN_MAX: usize = 64;
 /// Highest id that another cluster can have given out.
 const ID_MAX: u64 = 1 << 60;
+
+/// What is known about the attempt of a run that ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempts {
+    Ended,
+    /// Its node may not know of the end.
+    MayGoOn,
+}
 
 impl Step<'_> {
     pub(super) fn change_backups(&mut self, command: &BackupCommand) -> Outcome {
@@ -68,7 +76,8 @@ impl Step<'_> {
                 self.state.put_run(run);
             }
             BackupCommand::Lose { run, losses, reason } => self.lose(self.run(*run, *losses)?, reason),
-            BackupCommand::End(end) => self.end(self.run(end.run, end.losses)?, end),
+            BackupCommand::End(end) => self.end(self.run(end.run, end.losses)?, end, Attempts::Ended),
+            BackupCommand::Pin { target, backup, note } => self.pin(target, backup, note.as_ref())?,
             BackupCommand::Cancel { run } => {
                 let run = self.state.backups().runs.get(run).ok_or_else(|| not_found(Kind::Run, run))?;
                 self.fail(Run::clone(run), CANCELLED);
@@ -120,6 +129,7 @@ impl Step<'_> {
             repository: Arc::clone(repository),
             schedule,
             maintenance,
+            pins: old.as_ref().map(|old| Arc::clone(&old.pins)).unwrap_or_default(),
         });
         let writes = |run: &&Arc<Run>| repository.is_read_only && run.work.writes_to() == Some(name);
         for run in self.state.backups().runs.clone().values().filter(writes) {
@@ -134,7 +144,12 @@ impl Step<'_> {
     }
 
     fn remove_target(&mut self, name: &Name) -> Result<(), Rejected> {
-        self.target(name)?;
+        // Added again, it would have no pins, and its maintenance would remove those backups.
+        if let Some(pinned) = self.target(name)?.pins.keys().next() {
+            return Err(wrong_state(format!(
+                "backup target {name} has pinned backups, such as {pinned:.8}; `quoratectl backup unpin` releases them"
+            )));
+        }
         let reads = |job: &Job| matches!(job, Job::Retrieve { target, .. } if target == name);
         let restores = |it: &&Arc<crate::Container>| !it.spec.backup.is_drill && it.job.as_deref().is_some_and(reads);
         if let Some(container) = self.state.containers().find(restores) {
@@ -171,6 +186,11 @@ impl Step<'_> {
         }
         let container = work.container().map(|id| self.container(id)).transpose()?;
         let open = || self.state.backups().runs.values().map(|run| &run.work);
+        match (work, &container) {
+            (Work::RestoreFiles(files), Some(container)) => self.check_file_restore(container, files)?,
+            (Work::Tidy { target, forget }, _) => self.check_unpinned(target, forget)?,
+            _ => {}
+        }
         match (work, container) {
             (_, Some(it)) if it.desired == Desired::Deleted => {
                 Err(wrong_state(format!("{} is being deleted", it.spec.name)))
@@ -223,7 +243,7 @@ impl Step<'_> {
                     Err(wrong_state(format!("disk {name} is being restored; try again afterwards")))
                 } else if matches!(fill.source, DiskSource::Orphan(_)) && !disk.is_untouched() {
                     Err(wrong_state(format!("disk {name} has files of its own; adopt into a new disk")))
-                } else if disk.snapshots.len() >= SNAPSHOTS_MAX {
+                } else if disk.snapshots.iter().filter(|it| it.replaced.is_none()).count() >= SNAPSHOTS_MAX {
                     Err(wrong_state(format!("disk {name} has {SNAPSHOTS_MAX} snapshots; remove one first")))
                 } else {
                     Ok(())
@@ -231,6 +251,14 @@ impl Step<'_> {
             }
             _ => Ok(()),
         }
+    }
+
+    fn check_file_restore(&self, container: &Container, files: &FileRestore) -> Result<(), Rejected> {
+        let has = |epoch| container.snapshots.iter().any(|it| it.epoch == epoch && it.only_path() == Some(&files.to));
+        if files.snapshot.is_some() == files.target.is_some() || !files.snapshot.is_none_or(has) {
+            return Err(invalid("backup", "name either a backup, or a snapshot that holds this path"));
+        }
+        if files.replaces { self.may_replace(container) } else { Ok(()) }
     }
 
     fn ask(&mut self, mut work: Work, is_scheduled: bool) {
@@ -258,25 +286,16 @@ impl Step<'_> {
         let (number, text) = (self.state.new_run_number(), self.state.work_text(&work).into());
         let (attempt, copy, fault, ended, made, note) = Default::default();
         let asked = self.index;
-        self.state.put_run(Run {
-            number,
-            work,
-            asked,
-            is_scheduled,
-            losses: 0,
-            attempt,
-            copy,
-            fault,
-            ended,
-            made,
-            text,
-            note,
-        });
+        let run = Run { number, work, asked, is_scheduled, losses: 0, attempt, copy, fault, ended, made, text, note };
+        self.keep_path(&run);
+        self.state.put_run(run);
     }
 
     fn lose(&mut self, run: Run, reason: &str) {
         if run.losses + 1 >= LOSSES_MAX || run.copy.is_some() {
-            return self.fail(run, &format!("it was interrupted again and again: {reason}"));
+            let is_in_loop = matches!(run.work, Work::RestoreFiles(_)) && self.state.has_level(WAYS_BACK);
+            let remedy = if is_in_loop { "; if the container keeps restarting, stop it first" } else { "" };
+            return self.fail(run, &format!("it was interrupted again and again: {reason}{remedy}"));
         }
         self.note_lock(&run, true);
         self.tell_of_run(&run, BackupNews::Lost, &format!("was interrupted, and begins again: {reason}"));
@@ -286,10 +305,10 @@ impl Step<'_> {
     /// Ends a run whose node may not know of that.
     fn fail(&mut self, run: Run, fault: &str) {
         self.note_lock(&run, true);
-        self.end(run, &RunEnd { fault: fault.into(), ..RunEnd::default() });
+        self.end(run, &RunEnd { fault: fault.into(), ..RunEnd::default() }, Attempts::MayGoOn);
     }
 
-    fn end(&mut self, run: Run, end: &RunEnd) {
+    fn end(&mut self, run: Run, end: &RunEnd, attempts: Attempts) {
         let (now, begun) = (self.state.clock(), run.attempt.map_or(self.state.clock(), |attempt| attempt.begun));
         let made = end.made.clone().filter(|_| end.fault.is_empty());
         let made = made.map(|made| Backup { at: begun, left_out: valid::fault(&made.left_out), ..made });
@@ -316,6 +335,10 @@ impl Step<'_> {
             Work::Snapshot { container, name, .. } if run.fault.is_empty() => {
                 run.fault = self.keep_snapshot(&run, container, name).err().map(|why| why.stored()).unwrap_or_default();
             }
+            Work::RestoreFiles(_) => {
+                let is_untouched = attempts == Attempts::Ended || run.attempt.is_none();
+                self.end_path_restore(&mut run, is_untouched);
+            }
             Work::FillDisk(fill) if run.fault.is_empty() => self.filled(&run, &fill),
             Work::Move(order) if run.fault.is_empty() && !order.is_final => {
                 return self.stop_for_move(Run { ended: WallTime(0), made: None, ..run }, &order);
@@ -333,11 +356,13 @@ impl Step<'_> {
     }
 
     fn verified(&mut self, run: &Run, target: &Name, container: ContainerId) {
-        let now = self.state.clock();
+        let (now, counts) = (self.state.clock(), self.state.has_level(WAYS_BACK));
         if &*run.fault != CANCELLED {
             self.change_coverage(target, Subject::Container(container), |coverage| {
                 (coverage.verified, coverage.verify_fault) = (now, Arc::clone(&run.fault));
                 coverage.verify_note = Arc::clone(&run.note);
+                let is_inconclusive = counts && run.note.starts_with(NOT_VERIFIED);
+                coverage.inconclusive = if is_inconclusive { coverage.inconclusive.saturating_add(1) } else { 0 };
             });
         }
         let Some(copy) = run.copy.and_then(|copy| self.container(copy).ok()) else { return };
@@ -377,6 +402,14 @@ impl Step<'_> {
         }
     }
 
+    /// Ends the verification for which `copy` was not made, without a verdict.
+    pub(super) fn drill_not_made(&mut self, copy: ContainerId, reason: &str) {
+        if let Some(run) = self.state.backups().runs.values().find(|run| run.copy == Some(copy)) {
+            let end = RunEnd { note: format!("{NOT_VERIFIED}: {reason}").into(), ..RunEnd::default() };
+            self.end(Run::clone(run), &end, Attempts::Ended);
+        }
+    }
+
     fn keep_snapshot(&mut self, run: &Run, id: ContainerId, name: Name) -> Result<(), Rejected> {
         let mut container = self.container(id)?;
         // A job of a later epoch was not told to keep it.
@@ -388,7 +421,7 @@ impl Step<'_> {
         self.may_take(&container, &name)?;
         let templates = container.spec_in_force().templates().cloned().collect();
         let (epoch, taken, bytes, is_smeared) = (run.snapshot(), self.state.clock(), made.bytes, made.is_smeared);
-        let snapshot = Snapshot { name, epoch, taken, templates, bytes, is_smeared };
+        let snapshot = Snapshot { name, epoch, taken, templates, bytes, is_smeared, replaced: None };
         container.snapshots = container.snapshots.iter().cloned().chain([snapshot]).collect();
         self.put(container);
         Ok(())
@@ -406,7 +439,7 @@ impl Step<'_> {
         }
         match fill.snapshot {
             0 => (disk.is_blank, disk.is_kept_free) = (false, false),
-            number => disk.snapshots.push(DiskSnapshot { name, number, taken }),
+            number => disk.snapshots.push(DiskSnapshot { name, number, taken, replaced: None }),
         }
         self.state.put_disk(disk);
     }
@@ -466,7 +499,7 @@ impl Step<'_> {
         self.events.push(Event::Backup(BackupEvent { what, text, container: run.work.container(), node }));
     }
 
-    fn tell_of_target(&mut self, what: BackupNews, text: String) {
+    pub(super) fn tell_of_target(&mut self, what: BackupNews, text: String) {
         self.events.push(Event::Backup(BackupEvent { what, text: text.into(), container: None, node: None }));
     }
 }

@@ -1,17 +1,22 @@
 //! Keeps deleted containers until their files are discarded, and brings them back.
 //! Rule: a container comes back under its id and its last epoch, so every claim and fence on its files still holds.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Done, Kind, Outcome, Rejected, Step, mirror_work, not_found, wrong_state};
 use crate::event::RepairNews;
-use crate::level::REPAIRS;
+use crate::level::{REPAIRS, WAYS_BACK};
 use crate::model::container::{Container, ContainerSpec, Desired, Placement, Unplaced};
 use crate::model::ids::{ContainerId, Epoch, Name, NodeId};
 use crate::model::mirror::{CopyState, Mirror};
 use crate::model::network::{Address, Attachment};
 use crate::model::repairs::{DELETED_MAX, DeletedContainer};
 use crate::model::storage::{Storage, StorageKind};
+use crate::model::template::Template;
+
+/// Maximum length of a template's name to which a number can be added.
+const STEM_MAX: usize = 50;
 
 impl Step<'_> {
     /// Errs if the container is protected. Otherwise notes who deletes it, if it has files that can be brought back.
@@ -51,16 +56,41 @@ impl Step<'_> {
             next_id: state.persistent.next_container,
             mirror: state.mirror(id.into(), &container.spec.storage).cloned(),
             discarded_on: Arc::default(),
+            removed_templates: Vec::new(),
+            removed_storage: None,
             container,
         };
         state.set_deleted(id, Some(deleted));
         by
     }
 
-    /// A storage that gets the name later may be another one.
-    pub(super) fn forget_deleted_on(&mut self, storage: &Name) {
-        for deleted in self.state.deleted().clone().values().filter(|it| it.container.spec.storage == *storage) {
-            self.state.set_deleted(deleted.container.id, None);
+    /// Lets the deleted containers that need `template` keep its record.
+    pub(super) fn keep_template_for_deleted(&mut self, template: &Arc<Template>) {
+        for deleted in self.state.deleted().clone().values() {
+            let has_namesake = deleted.removed_templates.iter().any(|it| it.name == template.name);
+            if !has_namesake && deleted.container.all_templates().any(|name| *name == template.name) {
+                let mut deleted = DeletedContainer::clone(deleted);
+                deleted.removed_templates.push(Arc::clone(template));
+                self.state.set_deleted(deleted.container.id, Some(deleted));
+            }
+        }
+    }
+
+    /// Notes where the deleted containers of a storage that is removed have their files.
+    pub(super) fn keep_storage_for_deleted(&mut self, storage: &Arc<Storage>) {
+        for deleted in self.state.deleted().clone().values().filter(|it| it.container.spec.storage == storage.name) {
+            let kept = DeletedContainer { removed_storage: Some(Arc::clone(storage)), ..(**deleted).clone() };
+            self.state.set_deleted(deleted.container.id, Some(kept).filter(|_| self.state.has_level(WAYS_BACK)));
+        }
+    }
+
+    /// A storage that gets the name of a removed one has its deleted containers only if it is at the same place.
+    pub(super) fn return_deleted_to(&mut self, storage: &Storage) {
+        for deleted in self.state.deleted().clone().values() {
+            let Some(removed) = deleted.removed_storage.as_ref().filter(|it| it.name == storage.name) else { continue };
+            let is_same = (removed.kind.word(), removed.kind.folder()) == (storage.kind.word(), storage.kind.folder());
+            let kept = is_same.then(|| DeletedContainer { removed_storage: None, ..(**deleted).clone() });
+            self.state.set_deleted(deleted.container.id, kept);
         }
     }
 
@@ -91,7 +121,8 @@ impl Step<'_> {
 
     /// Whether the files with its id that `node` has on `storage` may be its last ones. A move leaves older ones behind.
     fn has_its_files(&self, deleted: &DeletedContainer, storage: &Storage, node: Option<NodeId>) -> bool {
-        let Some(own) = self.state.storage(&deleted.container.spec.storage) else { return true };
+        let own = self.state.storage(&deleted.container.spec.storage).or(deleted.removed_storage.as_ref());
+        let Some(own) = own else { return true };
         if let Some(mirror) = &deleted.mirror {
             return own.name == storage.name && node.is_some_and(|node| mirror.copy_on(node).is_some());
         }
@@ -106,11 +137,51 @@ impl Step<'_> {
             let (name, holder) = (name.as_str().into(), holder.id.to_string().into());
             return Err(Rejected::NameTaken { kind: Kind::Container, name, holder });
         }
-        self.check_files(&deleted)?;
+        // The checks below need its templates. A refusal must leave none of them registered.
+        let (state, events) = (self.state.clone(), self.events.len());
+        let deleted = self.register_templates_of(&deleted);
+        let outcome = deleted.and_then(|deleted| self.bring_back(&deleted, name));
+        if outcome.is_err() {
+            *self.state = state;
+            self.events.truncate(events);
+        }
+        outcome
+    }
+
+    /// Registers its removed templates again, and returns it with the names that they have now.
+    fn register_templates_of(&mut self, deleted: &DeletedContainer) -> Result<DeletedContainer, Rejected> {
+        let mut names = BTreeMap::new();
+        for removed in &deleted.removed_templates {
+            let stem = &removed.name.as_str()[..removed.name.as_str().len().min(STEM_MAX)];
+            let numbered = (2..).filter_map(|number| Name::new(&format!("{stem}-{number}")).ok());
+            let fits = |name: &Name| {
+                let is_same = |it: &Arc<Template>| (&it.digest, &it.path) == (&removed.digest, &removed.path);
+                self.state.template(name).is_none_or(is_same)
+            };
+            let name = [removed.name.clone()].into_iter().chain(numbered).find(fits).expect("the names are endless");
+            if self.state.template(&name).is_none() {
+                self.register_template(Template { name: name.clone(), registered: self.index, ..(**removed).clone() })?;
+            }
+            names.insert(removed.name.clone(), name);
+        }
+        let renamed = |name: &Name| names.get(name).unwrap_or(name).clone();
+        let mut container = Container::clone(&deleted.container);
+        let spec = Arc::make_mut(&mut container.spec);
+        spec.template = renamed(&spec.template);
+        spec.application_templates = spec.application_templates.iter().map(renamed).collect();
+        for snapshot in Arc::make_mut(&mut container.snapshots) {
+            snapshot.templates = snapshot.templates.iter().map(renamed).collect();
+        }
+        Ok(DeletedContainer { container: Arc::new(container), ..deleted.clone() })
+    }
+
+    fn bring_back(&mut self, deleted: &DeletedContainer, name: &Name) -> Outcome {
+        self.check_files(deleted)?;
+        let id = deleted.container.id;
         let (before, mut lost) = (&deleted.container, Vec::new());
         let mut spec = ContainerSpec { name: name.clone(), ..(*before.spec).clone() };
         let links = self.reclaim_links(before, &mut spec, &mut lost);
-        self.leave_what_is_gone(&deleted, &mut spec, &mut lost);
+        self.leave_what_is_gone(deleted, &mut spec, &mut lost);
         self.check_spec(&spec, &before.annotations)?;
         self.has_port_left(&spec.storage)?;
         let addresses = self.addresses_for(&links)?;
@@ -131,7 +202,11 @@ impl Step<'_> {
         deleted.mirror.iter().for_each(|mirror| self.revive_mirror(Mirror::clone(mirror)));
         self.redefines = true;
         let without = if lost.is_empty() { String::new() } else { format!(", without {}", lost.join(", ")) };
-        self.tell_of_repair(RepairNews::Undeleted, Some(id), &format!("{name} ({id}) is back{without}"));
+        let was_namesake = |it: &&Arc<DeletedContainer>| it.container.spec.name == before.spec.name;
+        let namesake = self.state.deleted().values().rfind(was_namesake).filter(|_| self.state.has_level(WAYS_BACK));
+        let other = namesake.map(|it| format!("; {} is another deleted {}", it.container.id, before.spec.name));
+        let text = format!("{name} ({id}) is back{without}{}", other.unwrap_or_default());
+        self.tell_of_repair(RepairNews::Undeleted, Some(id), &text);
         Ok(Done::Container(id))
     }
 
@@ -141,6 +216,9 @@ impl Step<'_> {
         let is_lost = |(name, digest): &(&Name, &Arc<str>)| state.template(name).is_none_or(|it| it.digest != **digest);
         let problem = if !deleted.discarded_on.is_empty() {
             "one of its copies was discarded".to_owned()
+        } else if let Some(storage) = &deleted.removed_storage {
+            let (name, kind, folder) = (&storage.name, storage.kind.word(), storage.kind.folder());
+            format!("its storage was removed; add {name} again, of kind {kind} at {folder}")
         } else if deleted.mirror.as_ref().is_some_and(|it| it.current().all(|copy| state.node(copy.node).is_none())) {
             "the nodes with its files were removed".to_owned()
         } else if state.move_of(deleted.container.id).is_some() {

@@ -153,7 +153,9 @@ impl Step<'_> {
             (DiskOperation::Snapshot, None) if disk.is_blank => {
                 return Err(wrong_state(format!("disk {name} was never mounted, so there is nothing to copy")));
             }
-            (DiskOperation::Snapshot, None) if disk.snapshots.len() >= SNAPSHOTS_MAX => {
+            (DiskOperation::Snapshot, None)
+                if disk.snapshots.iter().filter(|it| it.replaced.is_none()).count() >= SNAPSHOTS_MAX =>
+            {
                 return Err(wrong_state(format!("disk {name} has {SNAPSHOTS_MAX} snapshots; remove one first")));
             }
             (DiskOperation::Restore | DiskOperation::RemoveSnapshot, None) => {
@@ -170,7 +172,14 @@ impl Step<'_> {
             let whom = writer.map_or("a member".to_owned(), |holder| self.state.container_name(holder));
             return Err(wrong_state(format!("this needs {whom} to run; see `quoratectl disk show {name}`")));
         };
+        let is_restore = operation == DiskOperation::Restore;
+        if is_restore {
+            self.may_replace_disk(disk, &self.container(container)?)?;
+        }
         disk.number += 1;
+        if is_restore {
+            self.keep_disk(disk);
+        }
         disk.job = Some(DiskJob { number: disk.number, container, epoch, operation, snapshot: snapshot.clone() });
         disk.job_fault = None;
         self.tell_of_member(

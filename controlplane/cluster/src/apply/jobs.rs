@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, wrong_state};
 use crate::event::Event;
+use crate::level::WAYS_BACK;
 use crate::model::container::{Container, ContainerSpec, Desired, End, Exit, Placement, StartFailure, Unplaced};
 use crate::model::decision::Trigger;
 use crate::model::ids::{ContainerId, Epoch, Name, NodeId};
@@ -18,6 +19,10 @@ use crate::placement;
 impl Step<'_> {
     pub(super) fn begin_job(&mut self, id: ContainerId, job: &Job) -> Outcome {
         let mut container = self.container(id)?;
+        // This comes first, so that nobody stops a container for a restore that is refused anyway.
+        if job.replaces_files() {
+            self.may_replace(&container)?;
+        }
         match job {
             // A backup or a rescue also fills a container that was never started.
             Job::Retrieve { .. } | Job::Rescue if container.epoch == Epoch(0) && container.rests() => {}
@@ -49,6 +54,9 @@ impl Step<'_> {
             // left of it.
             container.snapshots = container.snapshots.iter().filter(|it| it.name != *name).cloned().collect();
         }
+        if job.replaces_files() {
+            self.keep_volume(&mut container);
+        }
         let (name, job) = (container.spec.name.clone(), Arc::new(job.clone()));
         container.job = Some(Arc::clone(&job));
         container.start_failures = Arc::default();
@@ -59,9 +67,8 @@ impl Step<'_> {
 
     pub(super) fn may_remove(&self, container: &Container, name: &Name) -> Result<(), Rejected> {
         let epoch = known(container, name)?.epoch;
-        let reads = |copy: &&Arc<Container>| copy.copies() == Some((container.id, Some(epoch)));
-        let Some(copy) = self.state.copies_of(container.id).find(reads) else { return Ok(()) };
-        Err(Rejected::InUse { kind: Kind::Snapshot, what: name.as_str().into(), by: copy.spec.name.as_str().into() })
+        let Some(by) = self.state.snapshot_user(container.id, epoch) else { return Ok(()) };
+        Err(Rejected::InUse { kind: Kind::Snapshot, what: name.as_str().into(), by })
     }
 
     pub(super) fn may_take(&self, container: &Container, name: &Name) -> Result<(), Rejected> {
@@ -69,7 +76,7 @@ impl Step<'_> {
             let holder = container.spec.name.as_str().into();
             return Err(Rejected::NameTaken { kind: Kind::Snapshot, name: name.as_str().into(), holder });
         }
-        if container.snapshots.len() >= SNAPSHOTS_MAX {
+        if container.snapshots.iter().filter(|it| it.replaced.is_none()).count() >= SNAPSHOTS_MAX {
             let problem = format!("{} has {SNAPSHOTS_MAX} already; remove one first", container.spec.name);
             return Err(invalid("name", problem));
         }
@@ -216,6 +223,7 @@ impl Step<'_> {
             return false;
         }
         self.end_file_restores(container, "another order for the container has ended its rescue");
+        container.drop_snapshot_of_job(0);
         let Some(job) = container.job.take() else { return false };
         let name = container.spec.name.clone();
         self.events.push(Event::JobFailed { container: container.id, name, job, reason: "called off".into() });
@@ -223,13 +231,19 @@ impl Step<'_> {
     }
 
     /// The node has closed the epoch of the job.
-    pub(super) fn job_over(&mut self, container: Container, on: NodeId, end: &End) {
+    pub(super) fn job_over(&mut self, mut container: Container, on: NodeId, end: &End) {
         match end {
             End::Done { bytes } => self.job_done(container, on, *bytes),
             // The node stopped everything, or did not see how the job ended. The job is repeated.
             End::Stopped | End::Exited(Exit::Unknown) => self.unplace(container, Unplaced::Stopped),
             End::StartFailed { reason } => self.job_not_begun(container, on, reason),
-            End::Refused { reason } | End::Failed { reason } => self.job_failed(container, Arc::clone(reason)),
+            End::Refused { reason } if container.spec.backup.is_drill && self.state.has_level(WAYS_BACK) => {
+                self.drill_refused(container, reason)
+            }
+            End::Refused { reason } | End::Failed { reason } => {
+                container.drop_snapshot_of_job(1);
+                self.job_failed(container, Arc::clone(reason))
+            }
             End::Exited(_) | End::Unhealthy { .. } | End::HandedOver { .. } | End::NotResumed { .. } => {
                 self.job_failed(container, end.to_string().into())
             }
@@ -242,12 +256,16 @@ impl Step<'_> {
         container.placement = Placement::Unplaced { since: self.index, reason: Unplaced::Stopped };
         let decision = placement::decide(self.state, &container, Trigger::Job, Some(on), &BTreeSet::new());
         if decision.chosen.is_none() || container.start_failures.len() >= StartFailure::KEPT {
+            container.drop_snapshot_of_job(container.start_failures.len() as u64);
             return self.job_failed(container, Arc::clone(reason));
         }
         self.unplace(container, Unplaced::Stopped);
     }
 
     fn job_done(&mut self, mut container: Container, on: NodeId, bytes: u64) {
+        if let Some(epoch) = container.snapshot_of_job().map(|it| it.epoch) {
+            container.confirm_replaced(epoch, bytes, self.state.clock());
+        }
         let Some(job) = container.job.take() else { return self.unplace(container, Unplaced::Stopped) };
         // Only that node has the files that the job has made.
         let is_local = self.state.storage(&container.spec.storage).is_some_and(|storage| storage.kind.is_local());
@@ -259,7 +277,8 @@ impl Step<'_> {
             Job::TakeSnapshot { name } => {
                 let (name, taken) = (name.clone(), self.state.clock());
                 let templates = container.spec.templates().cloned().collect();
-                let snapshot = Snapshot { name, epoch: container.epoch, taken, templates, bytes, is_smeared: false };
+                let epoch = container.epoch;
+                let snapshot = Snapshot { name, epoch, taken, templates, bytes, is_smeared: false, replaced: None };
                 container.snapshots = kept.chain([snapshot]).collect();
             }
             Job::Restore { .. }
@@ -275,6 +294,16 @@ impl Step<'_> {
         let name = container.spec.name.clone();
         self.events.push(Event::JobDone { container: container.id, name, job, bytes });
         self.unplace(container, Unplaced::Stopped);
+    }
+
+    /// The node has not made the copy of a verification, as for lack of space. That says nothing about the backup.
+    fn drill_refused(&mut self, mut copy: Container, reason: &Arc<str>) {
+        let (id, name) = (copy.id, copy.spec.name.clone());
+        if let Some(job) = copy.job.take() {
+            self.events.push(Event::JobFailed { container: id, name, job, reason: Arc::clone(reason) });
+        }
+        self.unplace(copy, Unplaced::Stopped);
+        self.drill_not_made(id, reason);
     }
 
     /// The job has failed for good. A container that was to begin with its result is removed.
@@ -299,6 +328,7 @@ impl Step<'_> {
 
 /// Changes to other templates cannot be used here.
 fn fits(container: &Container, snapshot: &Snapshot) -> Result<(), Rejected> {
+    super::replaced::check_whole(snapshot)?;
     if container.spec.templates().eq(snapshot.templates.iter()) {
         return Ok(());
     }

@@ -64,8 +64,18 @@ impl Step<'_> {
     }
 
     pub(super) fn remove_template(&mut self, name: &Name) -> Outcome {
-        self.state.template(name).ok_or_else(|| not_found(Kind::Template, name))?;
+        let template = self.state.template(name).cloned().ok_or_else(|| not_found(Kind::Template, name))?;
         unused(Kind::Template, name, self.state.derived.template_uses.get(name))?;
+        if self.state.has_level(crate::level::WAYS_BACK) {
+            for container in self.state.containers() {
+                let Some(snapshot) = container.snapshots.iter().find(|it| it.templates.contains(name)) else {
+                    continue;
+                };
+                let by = format!("snapshot {} of {}", snapshot.name, container.spec.name).into();
+                return Err(Rejected::InUse { kind: Kind::Template, what: name.as_str().into(), by });
+            }
+            self.keep_template_for_deleted(&template);
+        }
         self.state.drop_template(name);
         self.events.push(Event::TemplateRemoved { name: name.clone() });
         Ok(Done::Nothing)
@@ -122,6 +132,7 @@ impl Step<'_> {
         }
         let mut storage = Storage::new(name.clone(), kind.clone(), self.index);
         storage.settings.refuses_hazards = kind.is_mirror() && self.state.has_level(crate::level::DISK_FAULTS);
+        self.return_deleted_to(&storage);
         self.state.put_storage(storage);
         self.events.push(Event::StorageRegistered { name: name.clone() });
         Ok(Done::Nothing)
@@ -149,13 +160,13 @@ impl Step<'_> {
     }
 
     pub(super) fn remove_storage(&mut self, name: &Name) -> Outcome {
-        self.state.storage(name).ok_or_else(|| not_found(Kind::Storage, name))?;
+        let storage = self.state.storage(name).cloned().ok_or_else(|| not_found(Kind::Storage, name))?;
         unused(Kind::Storage, name, self.state.derived.storage_uses.get(name))?;
         if let Some(disk) = self.state.disks().find(|disk| disk.storage() == Some(name)) {
             let by = format!("disk {}", disk.name).into();
             return Err(Rejected::InUse { kind: Kind::Storage, what: name.as_str().into(), by });
         }
-        self.forget_deleted_on(name);
+        self.keep_storage_for_deleted(&storage);
         self.state.drop_storage(name);
         self.events.push(Event::StorageRemoved { name: name.clone() });
         Ok(Done::Nothing)

@@ -292,9 +292,13 @@ impl Step<'_> {
         let (snapshot, taken) = (job.snapshot, self.state.clock());
         match job.operation {
             DiskOperation::Snapshot if fault.is_none() => {
-                disk.snapshots.push(DiskSnapshot { name: snapshot.clone(), number: job.number, taken });
+                disk.snapshots.push(DiskSnapshot { name: snapshot.clone(), number: job.number, taken, replaced: None });
             }
-            DiskOperation::RemoveSnapshot if fault.is_none() => disk.snapshots.retain(|it| it.name != snapshot),
+            DiskOperation::Restore if fault.is_none() => self.confirm_replaced_disk(disk, job.number),
+            // The expiry would repeat a failed removal at once. The next job removes the files.
+            DiskOperation::RemoveSnapshot => {
+                disk.snapshots.retain(|it| it.name != snapshot || fault.is_some() && it.replaced.is_none())
+            }
             _ => {}
         }
         disk.job_fault = fault.clone();

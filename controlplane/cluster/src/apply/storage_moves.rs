@@ -42,7 +42,13 @@ impl Step<'_> {
         self.not_at_work(container)?;
         self.allows_jobs(container, Desired::Deleted)?;
         let Some(snapshot) = container.snapshots.first() else { return Ok(()) };
-        let (name, snapshot) = (&container.spec.name, &snapshot.name);
+        let (name, is_replaced, snapshot) = (&container.spec.name, snapshot.replaced.is_some(), &snapshot.name);
+        if is_replaced {
+            return Err(wrong_state(format!(
+                "snapshot {snapshot} holds what a restore has replaced, and cannot move; wait until it expires, or run \
+                 `quoratectl container remove-snapshot {name} {snapshot}`"
+            )));
+        }
         Err(wrong_state(format!(
             "{name} has snapshots such as {snapshot}, which cannot move; clone or remove them first"
         )))

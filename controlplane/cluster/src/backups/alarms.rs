@@ -6,12 +6,14 @@ use std::collections::BTreeSet;
 use super::dispatch::{Load, Wait, venue};
 use super::subjects;
 use crate::model::alarm::{Alarm, AlarmKind};
-use crate::model::backup::{BackupTarget, Subject, Work};
+use crate::model::backup::{BackupTarget, Coverage, Subject, Work};
 use crate::model::time::WallTime;
 use crate::state::State;
 
 /// Maximum number of subjects that get an alarm of their own, for each target and cause.
 const NAMED_MAX: usize = 5;
+/// Number of verifications in a row without a verdict that raise an alarm.
+const INCONCLUSIVE_MAX: u32 = 2;
 
 /// Whether the schedule of `target` should have saved `subject` by now.
 pub fn is_overdue(state: &State, target: &BackupTarget, subject: Subject, now: WallTime) -> bool {
@@ -58,6 +60,20 @@ pub fn alarms(state: &State, now: WallTime) -> Vec<Alarm> {
             faults.filter(|(_, fault)| !fault.is_empty()),
             failed,
             &format!("failed their verification on {name}"),
+        ));
+        let records = subjects(state).filter_map(|it| Some((it, state.coverage(name, it)?)));
+        let inconclusive = |(subject, coverage): (Subject, &Coverage)| {
+            let (called, count, note) = (state.subject_name(subject), coverage.inconclusive, &coverage.verify_note);
+            (
+                id(subject),
+                format!("{count} verifications of {called} on {name} have proved nothing; the last was {note}"),
+            )
+        };
+        alarms.extend(named(
+            AlarmKind::BACKUP_NOT_VERIFIED,
+            records.filter(|(_, coverage)| coverage.inconclusive >= INCONCLUSIVE_MAX),
+            inconclusive,
+            &format!("could not be verified on {name}"),
         ));
         if !target.maintenance.fault.is_empty() {
             let text = format!("the maintenance of backup target {name} has failed: {}", target.maintenance.fault);

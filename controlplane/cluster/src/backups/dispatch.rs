@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::{BackupCommand, RunEnd, drills};
 use crate::command::Command;
-use crate::level::{BACKUP_RECORDS, BACKUPS};
+use crate::level::{BACKUP_RECORDS, BACKUPS, WAYS_BACK};
 use crate::model::backup::{Attempt, Run, StorageMove, Subject, Work};
 use crate::model::container::{Container, Desired, Observed, Order, Placement, Unplaced};
 use crate::model::disk::{Disk, ReservationStage};
@@ -59,9 +59,6 @@ pub fn steps(state: &State, now: WallTime) -> Steps {
             {
                 match container.spec.check_path_at_rest(&files.to) {
                     Err(fault) => Some(run.ending(fault)),
-                    Ok(()) if load.tidied.contains(&files.target) => {
-                        steps.queued.insert(number, "the maintenance of its target is under way".to_owned()).and(None)
-                    }
                     Ok(()) => Some(Command::BeginJob { container: container.id, job: Job::Rescue }),
                 }
             }
@@ -137,8 +134,10 @@ impl Load {
             let reads = |job: &Job| matches!(job, Job::Retrieve { target: it, .. } if it == target);
             state.containers().any(|container| container.job.as_deref().is_some_and(reads))
         };
+        // A restore takes no lock, and somebody waits for it.
+        let needs_lock = !matches!(work, Work::RestoreFiles(_));
         match work {
-            _ if work.target().is_some_and(|target| self.tidied.contains(target)) => {
+            _ if needs_lock && work.target().is_some_and(|target| self.tidied.contains(target)) => {
                 queued("the maintenance of its target is under way")
             }
             _ if read_by(state, work).is_some_and(|it| self.read.contains(&it)) => {
@@ -194,7 +193,14 @@ pub(super) fn venue(state: &State, work: &Work, load: &Load) -> Venue {
             at_files(state, container(id)?, load)
         }
         Work::Snapshot { container: id, .. } => beside(state, container(id)?),
-        Work::RestoreFiles(files) => for_files(state, container(&files.container)?),
+        Work::RestoreFiles(files) => {
+            let (node, epoch) = for_files(state, container(&files.container)?)?;
+            if files.replaces && state.has_level(WAYS_BACK) && !keeps_files(state, node) {
+                let node = crate::Names::node_name(state, node);
+                return Err(Wait::Never(format!("the agent of {node} would not keep the present files; upgrade it")));
+            }
+            Ok((node, epoch))
+        }
         Work::Save { subject: Subject::Disk(id), .. } => {
             at_disk(state, state.disk_with_id(*id).ok_or_else(gone)?, load)
         }
@@ -334,6 +340,11 @@ pub fn knows_records(state: &State, node: NodeId) -> bool {
     state.node_report(node).is_some_and(|kept| kept.report.feature_level >= BACKUP_RECORDS)
 }
 
+/// Whether the node's agent keeps the files that a restore replaces, and the backups of the last days.
+pub fn keeps_files(state: &State, node: NodeId) -> bool {
+    state.node_report(node).is_some_and(|kept| kept.report.feature_level >= WAYS_BACK)
+}
+
 fn sees(state: &State, node: &Node, storage: &Name) -> bool {
     state.node_report(node.id).and_then(|kept| kept.report.storages.get(storage)).is_none_or(|found| found.is_usable())
 }
@@ -347,7 +358,7 @@ fn any(state: &State, storage: Option<&Name>, load: &Load) -> Result<NodeId, Wai
         there.next().filter(|run| !run.fault.is_empty()).map(|run| run.ended)
     };
     let rank = |node: &&Arc<Node>| {
-        let is_old = !knows_records(state, node.id);
+        let is_old = (!knows_records(state, node.id), !keeps_files(state, node.id));
         (!node.accepts_new_work(), last_failure(node.id), is_old, load.by_node.get(&node.id).copied())
     };
     let none = || match storage {

@@ -1,11 +1,12 @@
 //! Backups: their commands and events. The data is in `model::backup`, and the rules are in `apply::backups`. `schedule`
-//! says which runs are due, `dispatch` where and when a run begins, `drills` judges a verification, and `alarms` tells
-//! what is missing. All of them take the time from their caller.
+//! says which runs are due, `dispatch` where and when a run begins, `drills` judges a verification, `alarms` tells
+//! what is missing, and `expiry` removes replaced files. All of them take the time from their caller.
 
 mod schedule;
 mod dispatch;
 mod drills;
 mod alarms;
+mod expiry;
 #[cfg(test)]
 mod tests;
 
@@ -17,8 +18,9 @@ use serde::{Deserialize, Serialize};
 
 pub use alarms::{alarms, is_overdue};
 pub(crate) use dispatch::loss;
-pub use dispatch::{Steps, is_live, knows_records, steps};
+pub use dispatch::{Steps, is_live, keeps_files, knows_records, steps};
 pub use drills::{drill_note, drill_spec};
+pub use expiry::{expire, next_expiry};
 pub(crate) use schedule::LOST_RUN_ENDS;
 pub use schedule::{due, is_check_due, is_index_check_due, is_prune_due, records, subjects};
 
@@ -69,6 +71,12 @@ pub enum BackupCommand {
     /// Gives out only higher ids from now on, because another cluster has left files under those up to this one.
     SkipIds {
         highest: u64,
+    },
+    /// Pins the backup with this whole id, or without a note releases it.
+    Pin {
+        target: Name,
+        backup: Arc<str>,
+        note: Option<Arc<str>>,
     },
 }
 

@@ -212,6 +212,8 @@ impl Tell for Event {
             ContainerHealthChanged { name, probes, .. } => write!(f, "{name} has new health checks: {probes}"),
             JobBegun { name, job, .. } => write!(f, "{name}: {} has been ordered", job.told(names)),
             JobDone { name, job, bytes: 0, .. } => write!(f, "{name}: {} is done", job.told(names)),
+            // The size may be that of the files that it has replaced.
+            JobDone { name, job, .. } if job.replaces_files() => write!(f, "{name}: {} is done", job.told(names)),
             JobDone { name, job, bytes, .. } => {
                 write!(f, "{name}: {} is done, {} MiB", job.told(names), bytes.div_ceil(1 << 20))
             }

@@ -60,7 +60,7 @@ impl Loop for Runs {
         }
 
         // The schedules count the runs that are under way, so they wait until those commands have their answers.
-        if !state.backups().targets.is_empty() && !has_proposed {
+        if !has_proposed {
             self.ask_for_due(turn);
         }
     }
@@ -118,10 +118,15 @@ impl Runs {
         }
         let interval = by_size(DUE_EVERY, turn.state);
         self.schedules_due = turn.now + interval;
-        turn.again_in(interval);
+        let has_expired = backups::next_expiry(turn.state).is_some_and(|at| turn.is_due(at));
+        if has_expired || !turn.state.backups().targets.is_empty() {
+            turn.again_in(interval);
+        }
         let works = backups::due(turn.state, turn.now);
         if !works.is_empty() {
             turn.propose(Subject::Schedules, Command::Backup(BackupCommand::Ask { works, is_scheduled: true }));
+        } else if has_expired && let Some(command) = backups::expire(turn.state, turn.now) {
+            turn.propose(Subject::Schedules, command);
         }
     }
 }

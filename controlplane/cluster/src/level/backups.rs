@@ -1,8 +1,8 @@
 //! The feature levels of backup targets, records and runs.
 
-use super::{BACKUP_RECORDS, BACKUPS, Level};
+use super::{BACKUP_RECORDS, BACKUPS, Level, WAYS_BACK};
 use crate::backups::{BackupCommand, Creation, RunEnd};
-use crate::model::backup::{Backup, BackupSpec, BackupTarget, Backups, Coverage, Repository, Run, Schedule};
+use crate::model::backup::{Backup, BackupSpec, BackupTarget, Backups, Coverage, Repository, Run, Schedule, Work};
 use crate::model::ids::Revision;
 use crate::model::time::{Span, WallTime};
 
@@ -11,6 +11,9 @@ fn since(uses_records: bool) -> u32 {
 }
 
 fn of_target(repository: &Repository, schedule: &Schedule) -> u32 {
+    if schedule.keep_within.is_some() {
+        return WAYS_BACK;
+    }
     since(repository.is_read_only || schedule.at >= Span::seconds(24 * 60 * 60))
 }
 
@@ -23,7 +26,10 @@ impl Level for Backups {
 
 impl Level for BackupTarget {
     fn level(&self) -> u32 {
-        let BackupTarget { name: _, repository, schedule, maintenance } = self;
+        let BackupTarget { name: _, repository, schedule, maintenance, pins } = self;
+        if !pins.is_empty() {
+            return WAYS_BACK;
+        }
         of_target(repository, schedule).max(since(maintenance.busy_since != WallTime(0)))
     }
 }
@@ -65,6 +71,12 @@ impl Level for BackupCommand {
             BackupCommand::Create(creation) => {
                 let Creation { spec, annotations: _, job, home: _, run: _, note } = &**creation;
                 since(!note.is_empty()).max(job.level()).max(spec.level())
+            }
+            BackupCommand::Pin { .. } => WAYS_BACK,
+            BackupCommand::Ask { works, .. }
+                if works.iter().any(|work| matches!(work, Work::RestoreFiles(files) if files.snapshot.is_some())) =>
+            {
+                WAYS_BACK
             }
             BackupCommand::RemoveTarget { .. }
             | BackupCommand::Ask { .. }

@@ -19,7 +19,10 @@ impl Level for Job {
 
 impl Level for Snapshot {
     fn level(&self) -> u32 {
-        let Snapshot { name: _, epoch, taken: _, templates: _, bytes: _, is_smeared } = self;
+        let Snapshot { name: _, epoch, taken: _, templates: _, bytes: _, is_smeared, replaced } = self;
+        if replaced.is_some() {
+            return super::WAYS_BACK;
+        }
         if *is_smeared || epoch.0 >= LIVE_SNAPSHOTS { BACKUPS } else { SYSTEM }
     }
 }

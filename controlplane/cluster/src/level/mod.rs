@@ -128,6 +128,10 @@ pub const SAFE_ACTIONS: u32 = 17;
 /// The cluster's own restrictions yield to a container that would otherwise stay down, and a shutdown knows of updates.
 pub const AVAILABILITY: u32 = 17;
 
+/// Restores keep what they replace, and protection refuses them. Backups are pinned. Deleted containers outlive their
+/// templates and storages, and the copies of mirrors follow their disk.
+pub const WAYS_BACK: u32 = 17;
+
 /// The highest level that this build reads.
 pub const NEWEST: u32 = 17;
 

@@ -53,6 +53,7 @@ kinds! {
     FAILOVER_HELD_BACK: "failover-held-back", Critical, 10;
     AWAITS_OPERATOR: "fencing-awaits-operator", Critical, 10;
     STORAGE_DOWN: "storage-down", Critical, 10;
+    TEMPLATE_MISSING: "template-missing", Critical, 30;
     MIRROR_UNUSABLE: "mirror-unusable", Critical, 30;
     MIRROR_DAMAGED: "mirror-damaged", Critical, 10;
     VOLUME_STALLED: "volume-stalled", Critical, 10;
@@ -84,6 +85,7 @@ kinds! {
     BACKUP_OVERDUE: "backup-overdue", Warning, 10;
     BACKUP_INCONSISTENT: "backup-inconsistent", Warning, 10;
     BACKUP_VERIFY_FAILED: "backup-verify-failed", Warning, 10;
+    BACKUP_NOT_VERIFIED: "backup-not-verified", Warning, 10;
     BACKUP_MAINTENANCE_FAILED: "backup-upkeep-failed", Warning, 10;
     MEMBER_OUTDATED: "member-outdated", Warning, 3600;
     NOTIFICATION_FAILED: "notification-failed", Warning, 300;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::{ContainerId, DiskId, Epoch, Name, NodeId, Revision};
 use super::time::{Span, WallTime};
-use crate::digest::StableHash;
+use crate::digest::{StableHash, Stream};
 
 /// Maximum number of targets. Each has a record for every container.
 pub const BACKUP_TARGETS_MAX: usize = 8;
@@ -20,9 +20,11 @@ pub const RUNS_MAX: usize = 20_000;
 pub const RUNS_KEPT: usize = 500;
 /// Longest pause of a container for a backup or snapshot, unless its caller gives another.
 pub const BACKUP_PAUSE_MAX: Span = Span::seconds(10);
+/// A backup of damaged files must not push out the sound one before anybody has noticed the damage.
+pub const KEEP_WITHIN: Span = Span::seconds(2 * 24 * 60 * 60);
 /// Snapshots of running containers are numbered from here on, by their run. No epoch gets as high.
 pub const LIVE_SNAPSHOTS: u64 = 1 << 62;
-/// Begins the note of a verification whose copy did not work, but lacked a disk or folder.
+/// Begins the note of a verification whose copy had no space, or did not work but lacked a disk or folder.
 pub const NOT_VERIFIED: &str = "not verified";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,6 +46,9 @@ pub struct BackupTarget {
     pub repository: Arc<Repository>,
     pub schedule: Schedule,
     pub maintenance: Maintenance,
+    /// The backups that nothing removes, by their whole id, each with a note.
+    #[added(5)]
+    pub pins: Arc<BTreeMap<String, String>>,
 }
 
 /// A restic repository, and the secrets that open it.
@@ -82,6 +87,9 @@ pub struct Schedule {
     pub pause_max: Span,
     pub verify_every: Span,
     pub alarm_after: Span,
+    /// All backups of this last time stay, whatever `keep` says. `None` stands for [`KEEP_WITHIN`].
+    #[added(7)]
+    pub keep_within: Option<Span>,
 }
 
 /// The backups that stay, as `restic forget` counts them. All stay if every number is 0.
@@ -151,6 +159,9 @@ pub struct Coverage {
     /// For a disk, the id of the backup that has filled it.
     #[added(10)]
     pub origin: Arc<str>,
+    /// Number of verifications in a row that have proved nothing.
+    #[added(11)]
+    pub inconclusive: u32,
 }
 
 /// A finished backup or snapshot.
@@ -282,16 +293,27 @@ pub struct StorageMove {
     pub restarts: bool,
 }
 
-/// A file or folder of a backup, which is put into a running container.
+/// A file or folder of a backup, or of a snapshot with replaced files, which is put into a running container.
 #[derive(Clone, Debug, PartialEq, Eq, StableHash)]
 pub struct FileRestore {
-    pub target: Name,
+    /// `None` if the files come from `snapshot`.
+    #[hashed_by(hash_target)]
+    pub target: Option<Name>,
     pub backup: Arc<str>,
     pub container: ContainerId,
     /// Absolute paths, as the container sees them.
     pub path: Arc<str>,
     pub to: Arc<str>,
     pub replaces: bool,
+    #[added(7)]
+    pub snapshot: Option<Epoch>,
+}
+
+/// A target has the hash from the time when every restore had one.
+fn hash_target(target: &Option<Name>, stream: &mut Stream) {
+    if let Some(target) = target {
+        target.feed(stream);
+    }
 }
 
 /// Files for a shared disk. They become its image if it was never mounted, and otherwise a snapshot.
@@ -340,7 +362,7 @@ impl Work {
     pub fn target(&self) -> Option<&Name> {
         match self {
             Work::Save { target, .. } | Work::Verify { target, .. } | Work::Tidy { target, .. } => Some(target),
-            Work::RestoreFiles(files) => Some(&files.target),
+            Work::RestoreFiles(files) => files.target.as_ref(),
             Work::FillDisk(fill) => match &fill.source {
                 DiskSource::Backup { target, .. } => Some(target),
                 DiskSource::Orphan(_) => None,

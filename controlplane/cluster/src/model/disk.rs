@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::ids::{ContainerId, DiskId, Epoch, Name};
+use super::replaced::Replaced;
 use super::time::WallTime;
 use crate::digest::StableHash;
 
@@ -164,6 +165,8 @@ pub struct DiskSnapshot {
     /// The number of the job that made it, and the name of its file.
     pub number: u64,
     pub taken: WallTime,
+    #[added(4)]
+    pub replaced: Option<Replaced>,
 }
 
 /// Work on the image, done by the node of one member. It ends with that member's epoch.

@@ -8,11 +8,13 @@ use serde::{Deserialize, Serialize};
 
 use super::container::{Container, Desired, Placement};
 use super::ids::{ContainerId, Epoch, Name, NodeId};
+use super::replaced::Replaced;
 use super::time::WallTime;
 use crate::digest::StableHash;
 use crate::names::{Ids, Names, Tell};
 
-/// Maximum number of snapshots of a container. Each is part of the replicated state and takes room on the storage.
+/// Maximum number of snapshots that users take of a container, and of those with replaced files. Each is part of the
+/// replicated state and takes room on the storage.
 pub const SNAPSHOTS_MAX: usize = 64;
 
 /// A copy of a volume, beside it on the same storage. It never changes.
@@ -31,6 +33,9 @@ pub struct Snapshot {
     /// Files could change while they were copied, so it is not of one moment.
     #[added(250)]
     pub is_smeared: bool,
+    #[added(251)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced: Option<Replaced>,
 }
 
 /// Work that a node must do before the container can be started.

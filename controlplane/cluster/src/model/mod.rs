@@ -12,6 +12,7 @@ pub mod container;
 pub mod live;
 pub mod privileges;
 pub mod job;
+pub mod replaced;
 pub mod failures;
 pub mod node_history;
 pub mod health;

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::container::{Container, Desired};
 use super::ids::{ContainerId, Epoch, Name, NodeId, Revision};
 use super::mirror::Mirror;
+use super::storage::Storage;
+use super::template::Template;
 use super::time::{Span, WallTime};
 use crate::digest::StableHash;
 
@@ -27,6 +29,19 @@ pub struct DeletedContainer {
     pub mirror: Option<Arc<Mirror>>,
     /// The nodes whose copy of the mirror was discarded. It cannot come back then.
     pub discarded_on: Arc<[NodeId]>,
+    /// The templates of its volume and snapshots that were removed since. They come back with it.
+    #[added(8)]
+    pub removed_templates: Vec<Arc<Template>>,
+    /// Its storage, if that was removed since. It comes back only on a storage that is added at the same place.
+    #[added(9)]
+    pub removed_storage: Option<Arc<Storage>>,
+}
+
+impl Container {
+    /// Returns the names of the templates beneath its volume and its snapshots.
+    pub fn all_templates(&self) -> impl Iterator<Item = &Name> {
+        self.spec.templates().chain(self.snapshots.iter().flat_map(|snapshot| snapshot.templates.iter()))
+    }
 }
 
 /// The last epoch in which the kernel killed processes of a container for lack of memory.

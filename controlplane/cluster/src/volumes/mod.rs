@@ -12,6 +12,7 @@ mod queue;
 mod reach;
 pub mod space;
 pub mod stalls;
+pub mod templates;
 #[cfg(test)]
 mod tests;
 
@@ -352,9 +353,9 @@ pub fn bytes(state: &State, owner: Owner<'_>, storage: &Storage) -> u64 {
             let limit = Some(coming.map_or(it.spec.disk_bytes, |order| order.disk_bytes))
                 .filter(|it| *it != 0)
                 .unwrap_or(*usual);
-            let replaces = |job: &Job| matches!(job, Job::Restore { .. } | Job::Retrieve { is_new: false, .. });
-            let copies = it.job.as_deref().is_some_and(|job| matches!(job, Job::TakeSnapshot { .. }) || replaces(job))
-                || runs().any(|work| matches!(work, Work::Snapshot { container, .. } if *container == it.id));
+            let copies =
+                it.job.as_deref().is_some_and(|job| matches!(job, Job::TakeSnapshot { .. }) || job.replaces_files())
+                    || runs().any(|work| matches!(work, Work::Snapshot { container, .. } if *container == it.id));
             let snapshots = it.snapshots.iter().map(|snapshot| snapshot.bytes);
             snapshots.fold(limit * (1 + u64::from(copies)), u64::saturating_add)
         }
@@ -362,7 +363,10 @@ pub fn bytes(state: &State, owner: Owner<'_>, storage: &Storage) -> u64 {
             let Backing::Image { bytes, .. } = it.spec.backing else { return 0 };
             let fills =
                 |work: &Work| matches!(work, Work::FillDisk(fill) if fill.disk == it.name && fill.snapshot != 0);
-            let images = 1 + it.snapshots.len() as u64 + u64::from(it.job.is_some() || runs().any(fills));
+            // The snapshot with the image that a job replaces takes no room before that job has ended.
+            let snapshots =
+                it.snapshots.iter().filter(|kept| it.job.as_ref().is_none_or(|job| job.number != kept.number));
+            let images = 1 + snapshots.count() as u64 + u64::from(it.job.is_some() || runs().any(fills));
             bytes_for_disk(bytes, images)
         }
         (Owner::Container(_), _) => 0,

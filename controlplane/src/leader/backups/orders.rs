@@ -2,7 +2,7 @@
 
 use cluster::NodeId;
 use cluster::agent::WantedSpec;
-use cluster::backups::{RunEnd, is_check_due, is_index_check_due, is_prune_due, knows_records, records};
+use cluster::backups::{RunEnd, is_check_due, is_index_check_due, is_prune_due, keeps_files, records};
 use cluster::level::BACKUP_RECORDS;
 use cluster::volumes::{self, Loan, Owner};
 use cluster::{
@@ -51,9 +51,11 @@ pub(super) fn order(
                 (is_prune_due(target, !run.is_scheduled, now), is_check_due(target, now));
             let check =
                 end.has_checked.then(|| format!("{}/{CHECK_PARTS}", target.maintenance.checks % CHECK_PARTS + 1));
-            // An agent of 0.4.0 would remove the only backup of a disk. Without a schedule only a request removes any.
-            let removes = knows_records(state, attempt.node) && (target.schedule.is_on() || !run.is_scheduled);
+            // An older agent would remove the backups of the last days. Without a schedule only a request removes any.
+            let removes = keeps_files(state, attempt.node) && (target.schedule.is_on() || !run.is_scheduled);
             let keep = if removes { target.schedule.keep } else { Keep::default() };
+            let good = records(state, target).filter_map(|(_, it)| Some(it.good.as_ref()?.id.to_string()));
+            let keep_within = target.schedule.keep_within.unwrap_or(cluster::KEEP_WITHIN);
             What::Tidy(wire::TidyRepository {
                 forget: forget.iter().map(ToString::to_string).collect(),
                 keep: Some((&keep).into()),
@@ -61,16 +63,21 @@ pub(super) fn order(
                 check: check.unwrap_or_default(),
                 checks_index: is_index_check_due(target, !run.is_scheduled, now),
                 lists: state.has_level(BACKUP_RECORDS),
-                good: records(state, target).filter_map(|(_, it)| Some(it.good.as_ref()?.id.to_string())).collect(),
+                good: good.chain(target.pins.keys().cloned()).collect(),
+                keep_since_unix_ms: (keep_within != Span::ZERO).then(|| now.0.saturating_sub(keep_within.as_millis())),
             })
         }
         Work::Snapshot { container, pause_max, .. } => What::Snapshot(snapshot(container, *pause_max)?),
         Work::RemoveSnapshot { container, .. } => What::RemoveSnapshots(snapshot(container, Span::ZERO)?),
-        Work::RestoreFiles(files) => What::RestoreFiles(wire::RestoreFiles {
-            container: Some(wanted(state, state.container(files.container)?)?),
-            epoch: attempt.epoch.0,
-            files: Some((&**files).into()),
-        }),
+        Work::RestoreFiles(files) => {
+            let container = state.container(files.container)?;
+            What::RestoreFiles(wire::RestoreFiles {
+                container: Some(wanted(state, container)?),
+                epoch: attempt.epoch.0,
+                files: Some((&**files).into()),
+                keeps_as: container.snapshots.iter().map(|it| it.epoch.0).find(|it| *it == run.snapshot().0),
+            })
+        }
         Work::FillDisk(fill) => {
             let disk = state.disk(&fill.disk)?;
             let cluster::Backing::Image { storage, bytes } = &disk.spec.backing else { return None };

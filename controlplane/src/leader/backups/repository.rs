@@ -1,6 +1,6 @@
 //! Has a node read a repository for a caller who waits.
 
-use cluster::backups::knows_records;
+use cluster::backups::{keeps_files, knows_records};
 use cluster::{Node, Repository, State};
 use proto::Problem;
 use proto::wire::task_report::Report;
@@ -35,7 +35,8 @@ pub async fn ask_any(
     what: backup_task::What,
 ) -> Result<wire::BackupTaskDone, Problem> {
     let mut nodes: Vec<&Node> = state.nodes().map(|node| &**node).filter(|node| node.up().is_some()).collect();
-    nodes.sort_by_key(|node| (!active.sessions.has(node.id), !knows_records(state, node.id), !node.accepts_new_work()));
+    let is_old = |node: &Node| (!knows_records(state, node.id), !keeps_files(state, node.id));
+    nodes.sort_by_key(|node| (!active.sessions.has(node.id), is_old(node), !node.accepts_new_work()));
     let mut first = None;
     for node in nodes.into_iter().take(NODES_MAX) {
         match ask_node(active, node, repository, what.clone()).await {

@@ -36,9 +36,16 @@ pub async fn discard(
     }
     // Read the state after the claims: a template registered from now on has a newer claim.
     let state = active.handle.read().await?;
-    if let Some(user) = state.templates().find(|it| *it.digest == *request.digest || it.path.contains(hex)) {
+    let has_files = |it: &Arc<Template>| *it.digest == *request.digest || it.path.contains(hex);
+    if let Some(user) = state.templates().find(|it| has_files(it)) {
         let text = format!("template {} uses it", user.name);
         return Err(Problem::new(Code::FailedPrecondition, "in-use", text).at("digest").into());
+    }
+    let mut deleted = state.deleted().values().filter(|it| it.removed_storage.is_none());
+    if let Some(user) = deleted.find(|it| it.removed_templates.iter().any(has_files)).map(|it| &it.container) {
+        let text = format!("the deleted container {} ({}) cannot come back without it", user.spec.name, user.id);
+        let hint = format!("`quoratectl storage discard {} {}` gives that container up", user.spec.storage, user.id);
+        return Err(Problem::new(Code::FailedPrecondition, "in-use", text).at("digest").hint(hint).into());
     }
     crate::rpc::audit::record(&active, None, &format!("discard of template files {}", request.digest)).await?;
     let discard = task::on_copies(&active, &state, Some(&node), What::DiscardTemplates, &places).await?;

@@ -34,6 +34,7 @@ fn copy(node: &Name, storage: &Name, found: &wire::TemplateFound) -> v1::Templat
         wire::TemplatePresence::Unreadable => v1::TemplatePresence::Unreadable,
         wire::TemplatePresence::Discarded => v1::TemplatePresence::Discarded,
         wire::TemplatePresence::Claimed => v1::TemplatePresence::Claimed,
+        wire::TemplatePresence::Shared => v1::TemplatePresence::Shared,
     };
     v1::TemplateCopy {
         node: node.to_string(),

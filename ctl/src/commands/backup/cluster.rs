@@ -1,5 +1,5 @@
 //! `backup restore-cluster`: creates the objects of another cluster's manifest here, and restores the newest backup of
-//! each container and disk. Nothing starts before every restore has ended.
+//! each container and disk up to a time. Nothing starts before every restore has ended.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +16,8 @@ use tokio::sync::Mutex;
 use super::rebuild::{AT_ONCE, Files, Item, Rebuild, existing, finish, opened, report, start, unconfirmed};
 use super::restore::{separate, unless_namesake};
 use super::{On, called, cluster_of, find, latest, settings};
+use crate::args;
+use crate::commands::container::replacing;
 use crate::commands::container::snapshots::{DONE, until_filled};
 use crate::commands::{apply, storage};
 use crate::errors::CliError;
@@ -29,13 +31,17 @@ const TEMPLATES_WITHIN: Duration = Duration::from_secs(20);
 #[derive(Args)]
 #[command(
     after_help = "Containers that were restored before are left as they are, so the command can be repeated. It ends \
-    with 1 if a container or disk stays empty.\n\n\
+    with 1 if a container or disk stays empty that should have had a backup.\n\n\
     Example: quoratectl backup restore-cluster --old-cluster-is-off"
 )]
 pub struct RestoreCluster {
     /// Id of the backup of the manifest [default: the newest, if the target has only one other cluster]
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
     backup: String,
+    /// Restore the cluster as it was on this day or at this time, as '2026-11-22 03:00' (UTC, or with +01:00) or 2h for
+    /// ago [default: now]
+    #[arg(long, value_name = "TIME", value_parser = args::moment)]
+    at: Option<i64>,
     /// Storage for all containers and disks [default: those that they had, at the same paths]
     #[arg(long, value_name = "NAME")]
     storage: Option<String>,
@@ -65,6 +71,11 @@ struct Source {
 }
 
 pub async fn restore(session: &Session, asked: RestoreCluster) -> Result<()> {
+    let goes_on = "restores that have begun go on, and nothing more is started; repeat the command to complete it";
+    replacing::interruptible(goes_on, restore_all(session, asked)).await
+}
+
+async fn restore_all(session: &Session, asked: RestoreCluster) -> Result<()> {
     // Uses up `--request-id`, because a repetition begins with another change.
     session.client.request_id();
     let is_real = asked.old_cluster_is_off && !asked.plan;
@@ -74,13 +85,15 @@ pub async fn restore(session: &Session, asked: RestoreCluster) -> Result<()> {
         kind: BackupKind::Cluster.into(),
         backup,
         with_secrets: is_real,
+        at_unix_ms: asked.at.unwrap_or(0),
         ..Default::default()
     };
     let found = session.client.ask_slowly(request).await.context("find the manifest of the old cluster")?;
     let saved = found.definition.unwrap_or_default();
     let manifest = saved.manifest.clone().unwrap_or_default();
     let source = Source { target: found.target, backup: found.backup.unwrap_or_default(), saved, manifest };
-    let listed = latest(session, &source.target).await?;
+    let listed = latest(session, &source.target, asked.at).await?;
+    ensure_one_moment(&source.backup, &listed, &asked)?;
     let plan = cluster_plan::plan(&source.saved, &source.backup, &listed);
     let mut items: Vec<Item> = plan.containers.iter().map(|it| item(it, &source, asked.stopped)).collect();
     if asked.plan || !(asked.old_cluster_is_off || asked.rehearsal) {
@@ -92,7 +105,9 @@ pub async fn restore(session: &Session, asked: RestoreCluster) -> Result<()> {
     (rebuild.notes, rebuild.is_rehearsal) = (notes(&source, &plan), asked.rehearsal);
     if asked.rehearsal {
         ensure!(found.foreign, CliError::refused("that is this cluster's own manifest", "rehearse in a new cluster"));
-        settings::protect_targets(session, &mut rebuild, &source.manifest, &source.target).await?;
+        let shared = settings::shared_targets(&rebuild, &source.manifest, &source.target)?;
+        add_own_storages(session, &mut rebuild, &source.manifest).await?;
+        settings::protect_targets(session, &mut rebuild, shared).await?;
     }
     let (existing, restored) = (existing(session).await?, origins(session, &source.target).await?);
     let is_repeated = plan.containers.iter().any(|it| restored.contains_key(&it.series.origin()));
@@ -115,7 +130,7 @@ pub async fn restore(session: &Session, asked: RestoreCluster) -> Result<()> {
             (Some((name, there)), _) | (None, Some((name, there))) => {
                 item.name.clone_from(name);
                 item.starts &= there.state() == v1::ContainerState::Stopped && there.last_end == DONE;
-                if planned.backup.is_none() && there.epoch == 0 {
+                if planned.backup.is_none() && there.epoch == 0 && !there.spec.as_ref().is_some_and(is_unsaved) {
                     rebuild.lock().await.missing.insert(format!("the files of {name}"));
                 }
                 Ok("exists already".to_owned())
@@ -146,6 +161,21 @@ pub async fn restore(session: &Session, asked: RestoreCluster) -> Result<()> {
     finish(session, &items, &rebuild)
 }
 
+/// Errs if an old manifest would start files from after a later one, unasked. Those may be the damaged ones.
+fn ensure_one_moment(manifest: &v1::Backup, listed: &[v1::Backup], asked: &RestoreCluster) -> Result<()> {
+    let later =
+        || listed.iter().filter(|it| it.cluster_id == manifest.cluster_id && it.taken_unix_ms > manifest.taken_unix_ms);
+    let is_mixed =
+        later().any(|it| it.kind() == BackupKind::Cluster) && later().any(|it| it.kind() != BackupKind::Cluster);
+    if is_mixed && asked.at.is_none() && !asked.stopped {
+        bail!(CliError::refused(
+            format!("{} is an older manifest, but its containers would start with the newest files", called(manifest)),
+            "give --at TIME for the files of that time, or --at now for the newest"
+        ));
+    }
+    Ok(())
+}
+
 /// Waits until every node that finds a template has reported it. Otherwise the first node to do so would get all
 /// containers.
 async fn await_templates(session: &Session) -> Result<()> {
@@ -171,6 +201,11 @@ fn item(planned: &Planned<'_>, source: &Source, is_left_stopped: bool) -> Item {
     };
     let source = planned.backup.map_or("no backup".to_owned(), called);
     Item { name: planned.name.clone(), source, starts, result: Ok(would.to_owned()) }
+}
+
+/// Whether the container has no backups on purpose.
+fn is_unsaved(spec: &v1::ContainerSpec) -> bool {
+    spec.backup.as_ref().is_some_and(|it| it.off)
 }
 
 /// Returns what is restored, and what is not.
@@ -275,8 +310,9 @@ async fn bring(
         let mut spec = v1::ContainerSpec { name: name.clone(), ..newest.unwrap_or_default() };
         planned.lost_name.iter().for_each(|_| separate(&mut spec));
         let spec = rebuild.container(&source.manifest, spec, files).await?;
+        let is_meant = is_unsaved(&spec);
         apply::make(session, What::Container(spec), v1::DesiredState::Stopped.into(), false).await?;
-        rebuild.missing.insert(format!("the files of {name}"));
+        rebuild.missing.extend((!is_meant).then(|| format!("the files of {name}")));
         return Ok("created empty, and stopped".to_owned());
     };
     let own =
@@ -308,24 +344,55 @@ async fn bring(
     Ok("restored, and stopped".to_owned())
 }
 
+/// Adds the storages of a rehearsal. Errs if one that this cluster has or would get may be that of another cluster, whose
+/// templates the rehearsal would use in place of those in the backups. Then it leaves none added.
+async fn add_own_storages(session: &Session, rebuild: &mut Rebuild<'_>, manifest: &v1::Manifest) -> Result<()> {
+    let known = rebuild.here.storages.len();
+    let mut add_and_search = async || {
+        for saved in &manifest.storages {
+            let added = rebuild.storage(manifest, &saved.name).await;
+            if manifest.containers.iter().any(|it| it.storage == saved.name) {
+                added?;
+            }
+        }
+        for (place, storage) in rebuild.here.storages.iter().map(|it| &it.name).enumerate() {
+            let is_saved = place >= known || manifest.storages.iter().any(|it| it.name == *storage);
+            for node in rebuild.nodes_that_see(storage) {
+                let request = v1::FindOrphansRequest { storage: storage.clone(), node, ..Default::default() };
+                // Ceph cannot be searched. It counts as this cluster's own if --storage names it.
+                let is_doubtful = is_saved && rebuild.storage.is_none();
+                if session.client.ask_slowly(request).await.map_or(is_doubtful, |it| !it.orphans.is_empty()) {
+                    let remove = if place < known { "remove it from this cluster, " } else { "" };
+                    bail!(CliError::refused(
+                        format!("storage {storage} may hold the containers of a cluster that still runs"),
+                        format!("{remove}add an empty storage for the rehearsal, and name it with --storage")
+                    ));
+                }
+            }
+        }
+        Ok(())
+    };
+    let Err(refusal) = add_and_search().await else { return Ok(()) };
+    for added in &rebuild.here.storages[known..] {
+        let request = v1::RemoveStorageRequest { storage: added.name.clone(), ..Default::default() };
+        session.order(request, &format!("remove storage {} again, after: {refusal:#}", added.name)).await?;
+    }
+    Err(refusal)
+}
+
 /// Creates the objects that containers use, and gives nodes with a saved name their roles.
 async fn prepare(session: &Session, rebuild: &mut Rebuild<'_>, manifest: &v1::Manifest) -> Result<()> {
     for saved in &manifest.storages {
         let is_used = manifest.containers.iter().any(|it| it.storage == saved.name);
         match rebuild.storage(manifest, &saved.name).await {
+            Ok(_) if rebuild.is_rehearsal => {}
             // The old cluster's files may still lie there, under ids that this one would give out.
             Ok(storage) => {
                 for node in rebuild.nodes_that_see(&storage) {
-                    let (after, old_cluster_is_off) = if rebuild.is_rehearsal { (0, false) } else { (u64::MAX, true) };
-                    let request = v1::FindOrphansRequest { storage: storage.clone(), node, after, old_cluster_is_off };
-                    // Mirrors and Ceph cannot be searched. They count as this cluster's own if --storage names them.
-                    let found = session.client.ask_slowly(request).await;
-                    if rebuild.is_rehearsal && found.map_or(rebuild.storage.is_none(), |it| !it.orphans.is_empty()) {
-                        bail!(CliError::refused(
-                            format!("storage {storage} may hold the containers of a cluster that still runs"),
-                            "add an empty storage for the rehearsal, and name it with --storage"
-                        ));
-                    }
+                    let (storage, after) = (storage.clone(), u64::MAX);
+                    let request = v1::FindOrphansRequest { storage, node, after, old_cluster_is_off: true };
+                    // Ceph cannot be searched.
+                    let _ = session.client.ask_slowly(request).await;
                 }
             }
             Err(error) if is_used => return Err(error),

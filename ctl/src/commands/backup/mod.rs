@@ -1,9 +1,10 @@
-//! `backup`: makes, lists and verifies backups. `targets` manages where they go, and `runs` follows the work. `restore`,
+//! `backup`: makes, lists and verifies backups. `targets` manages where they go, `files` lists their files, and `runs` follows the work. `restore`,
 //! `cluster` and `adoption` bring things back. `rebuild` creates the objects that these need, and `settings` restores
 //! what a cluster has beside them.
 
 mod adoption;
 mod cluster;
+mod files;
 mod rebuild;
 mod restore;
 pub mod runs;
@@ -18,6 +19,7 @@ use proto::repository::{short, unreadable_note};
 use proto::v1;
 
 pub use self::adoption::{Adopt, adopt};
+use crate::errors::CliError;
 use crate::output::{dash, facts, memory, table, time, utc, word};
 use crate::session::{Session, Wait};
 use crate::{args, manifest};
@@ -64,13 +66,31 @@ pub enum Backup {
         stale: bool,
     },
     /// Lists the backups in a target, newest first, those of deleted containers and other clusters included
-    #[command(visible_alias = "ls")]
     List {
         /// Name of a container or disk [default: everything]
         name: Option<String>,
         /// List only the newest backup of each
         #[arg(long)]
         latest: bool,
+        #[command(flatten)]
+        on: On,
+    },
+    /// Lists the files of a backup, as its container saw them. With only a name, lists the backups as `list` does
+    Ls(files::Ls),
+    /// Pins a backup, so that neither the schedule nor `backup forget` removes it
+    Pin {
+        /// Id of the backup, as `quoratectl backup list` prints it
+        backup: String,
+        /// Why it is kept; `backup list` shows this
+        #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+        note: String,
+        #[command(flatten)]
+        on: On,
+    },
+    /// Releases a pinned backup
+    Unpin {
+        /// Id of the backup
+        backup: String,
         #[command(flatten)]
         on: On,
     },
@@ -114,6 +134,17 @@ pub struct On {
     /// Name of the backup target [default: the only one]
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     target: String,
+}
+
+/// Chooses one backup of a container or disk.
+#[derive(Args, Default)]
+pub struct Which {
+    /// Id of the backup; for a disk also that of a container that held it [default: the newest]
+    #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
+    backup: String,
+    /// Take the newest backup up to this day or time, as '2026-11-22 03:00' (UTC, or with +01:00) or 2h for ago
+    #[arg(long, value_name = "TIME", value_parser = args::moment, conflicts_with = "backup")]
+    at: Option<i64>,
 }
 
 #[derive(Args)]
@@ -212,12 +243,27 @@ pub async fn run(session: &Session, command: Backup) -> Result<()> {
             Ok(())
         }
         Backup::List { name, latest, on: On { target } } => {
-            let request =
-                v1::ListBackupsRequest { target, name: name.unwrap_or_default(), latest, ..Default::default() };
-            let reply = list(session, request).await?;
-            let more = if reply.more { "\nand older ones; name a container to see them" } else { "" };
-            session.print("ListBackupsReply", &reply, || listed(&reply.backups, session.is_wide()) + more);
-            Ok(())
+            let name = name.unwrap_or_default();
+            let reply =
+                list(session, v1::ListBackupsRequest { target, name: name.clone(), latest, ..Default::default() });
+            print_list(session, &name, &reply.await?).await
+        }
+        Backup::Ls(asked) => files::list(session, asked).await,
+        Backup::Pin { backup, note, on: On { target } } => {
+            let request_id = session.client.request_id();
+            let found = find(session, &target, v1::BackupKind::Unspecified, "", &backup).await?;
+            if found.foreign {
+                eprintln!("note: another cluster has made this backup, and the pin does not bind that cluster");
+            }
+            let backup = found.backup.unwrap_or_default();
+            let done = format!("{} is pinned", called(&backup));
+            session
+                .change(v1::PinBackupRequest { request_id, target, backup: backup.id, note }, "pin a backup", &done)
+                .await
+        }
+        Backup::Unpin { backup, on: On { target } } => {
+            let done = format!("backup {} is no longer pinned", short(&backup));
+            session.change(v1::UnpinBackupRequest { request_id, target, backup }, "unpin a backup", &done).await
         }
         Backup::Show { backup, on: On { target } } => {
             let reply = find(session, &target, v1::BackupKind::Unspecified, "", &backup).await?;
@@ -271,16 +317,51 @@ async fn find(
     name: &str,
     backup: &str,
 ) -> Result<v1::GetBackupReply> {
-    let (target, name, backup) = (target.to_owned(), name.to_owned(), backup.to_owned());
+    choose(session, target, kind, name, &Which { backup: backup.to_owned(), at: None }).await
+}
+
+async fn choose(
+    session: &Session,
+    target: &str,
+    kind: v1::BackupKind,
+    name: &str,
+    which: &Which,
+) -> Result<v1::GetBackupReply> {
+    let (target, name, backup) = (target.to_owned(), name.to_owned(), which.backup.clone());
     let doing = match (name.as_str(), backup.as_str()) {
         ("", "") => "find the manifest of another cluster".to_owned(),
         (name, "") => format!("find a backup of {name}"),
         (_, id) => format!("find backup {id}"),
     };
-    let request = v1::GetBackupRequest { target, kind: kind.into(), name, backup, with_secrets: false };
+    let at_unix_ms = which.at.unwrap_or(0);
+    let request = v1::GetBackupRequest { target, kind: kind.into(), name, backup, with_secrets: false, at_unix_ms };
     let found = session.client.ask_slowly(request).await.context(doing)?;
+    ensure_not_later(found.backup.as_slice(), which.at)?;
     found.notes.iter().for_each(|note| eprintln!("note: {note}"));
     Ok(found)
+}
+
+/// A member of 0.5.0 ignores the time, and would restore the newest files.
+fn ensure_not_later(backups: &[v1::Backup], at: Option<i64>) -> Result<()> {
+    let is_later = at.is_some_and(|at| backups.iter().any(|it| it.taken_unix_ms > at));
+    ensure!(!is_later, CliError::refused("the cluster is too old for --at", "upgrade it, or give --backup ID"));
+    Ok(())
+}
+
+/// Prints a list of backups. An unknown name is no error, because scripts ask whether a deleted container has any.
+async fn print_list(session: &Session, name: &str, reply: &v1::ListBackupsReply) -> Result<()> {
+    if reply.backups.is_empty() && !name.is_empty() && !exists(session, name).await {
+        eprintln!("note: there is no container or disk {name}, and none was saved under that name");
+    }
+    let more = if reply.more { "\nand older ones; name a container to see them" } else { "" };
+    session.print("ListBackupsReply", reply, || listed(&reply.backups, session.is_wide()) + more);
+    Ok(())
+}
+
+async fn exists(session: &Session, name: &str) -> bool {
+    let container = v1::GetContainerRequest { container: name.to_owned(), ..Default::default() };
+    let disk = v1::GetDiskRequest { disk: name.to_owned(), ..Default::default() };
+    session.client.ask(container).await.is_ok() || session.client.ask(disk).await.is_ok()
 }
 
 async fn list(session: &Session, request: v1::ListBackupsRequest) -> Result<v1::ListBackupsReply> {
@@ -291,10 +372,12 @@ async fn list(session: &Session, request: v1::ListBackupsRequest) -> Result<v1::
     Ok(reply)
 }
 
-/// Returns the newest backup of each container, disk and cluster, newest first.
-async fn latest(session: &Session, target: &str) -> Result<Vec<v1::Backup>> {
-    let request = v1::ListBackupsRequest { target: target.to_owned(), latest: true, ..Default::default() };
+/// Returns the newest backup up to `at` of each container, disk and cluster, newest first.
+async fn latest(session: &Session, target: &str, at: Option<i64>) -> Result<Vec<v1::Backup>> {
+    let (target_name, at_unix_ms) = (target.to_owned(), at.unwrap_or(0));
+    let request = v1::ListBackupsRequest { target: target_name, latest: true, at_unix_ms, ..Default::default() };
     let reply = list(session, request).await?;
+    ensure_not_later(&reply.backups, at)?;
     ensure!(!reply.more, "{target} has backups of more than 10,000 containers and disks; restore them by their ids");
     Ok(reply.backups)
 }
@@ -331,6 +414,11 @@ fn fate(backup: &v1::Backup) -> Option<String> {
     }
 }
 
+fn pin(backup: &v1::Backup) -> Option<String> {
+    let note = if backup.pin_note.is_empty() { String::new() } else { format!(": {}", backup.pin_note) };
+    backup.pinned.then(|| format!("pinned{note}"))
+}
+
 fn kind(kind: v1::BackupKind) -> String {
     word(kind.as_str_name(), "BACKUP_KIND_")
 }
@@ -341,7 +429,7 @@ fn listed(backups: &[v1::Backup], is_wide: bool) -> String {
         let disks = (!it.disks.is_empty() && it.kind() != v1::BackupKind::Disk)
             .then(|| format!("with disk {}", it.disks.join(", ")));
         let notes: Vec<_> =
-            [has_several.then(|| cluster_of(it)), fate(it), flaw(it), disks].into_iter().flatten().collect();
+            [pin(it), has_several.then(|| cluster_of(it)), fate(it), flaw(it), disks].into_iter().flatten().collect();
         let mut row = vec![short(&it.id).to_owned(), utc(it.taken_unix_ms), kind(it.kind()), it.name.clone()];
         row.extend([memory(it.bytes), memory(it.added_bytes), dash(&notes.join("; "))]);
         row.extend(is_wide.then(|| it.cluster_id.clone()));

@@ -10,24 +10,25 @@ use proto::v1::{self, BackupKind};
 use tonic::Code;
 
 use super::rebuild::{Files, Rebuild, opened};
-use super::{On, called, find, flaw, latest, runs};
+use super::{On, Which, called, choose, find, flaw, latest, runs};
 use crate::client::Failure;
 use crate::commands::container::snapshots::{until_done, until_filled};
+use crate::commands::container::{replacing, rescue};
 use crate::errors::CliError;
 use crate::session::{Session, UNLIMITED, Wait};
 
 #[derive(Args)]
 #[command(
-    after_help = "A container that exists must be stopped, and keeps its definition and its shared disks. One that \
-    is gone is created again, with its templates, networks, group and shared disks.\n\n\
+    after_help = "A container that exists must be stopped, and keeps its definition and its shared disks. The files \
+    that a restore replaces are kept as a snapshot for three days. A container that is gone is created again, with its \
+    templates, networks, group and shared disks.\n\n\
     Example: quoratectl backup restore web --path /etc/nginx --to /root/nginx-old"
 )]
 pub struct Restore {
     /// Name of the container. For one that is gone, the name that it had when it was saved
     container: String,
-    /// Id of the backup [default: the newest]
-    #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
-    backup: String,
+    #[command(flatten)]
+    which: Which,
     /// Name of a new container that gets the files. While the original exists, the new one gets other addresses, and no
     /// ports, group, services, shared disks or writable folders
     #[arg(long = "as", value_name = "NAME")]
@@ -47,28 +48,30 @@ pub struct Restore {
     /// With --path: the container that gets it [default: the same]
     #[arg(long, value_name = "NAME", requires = "path")]
     into: Option<String>,
-    /// With --path: replace what is there
+    /// With --path: replace what is there, except the files that the backup excludes
     #[arg(long, requires = "path")]
     replace: bool,
     #[command(flatten)]
     on: On,
     #[command(flatten)]
-    wait: Wait,
+    options: replacing::Options,
 }
 
 #[derive(Args)]
 pub struct RestoreDisk {
     /// Name that the disk had when it was saved
     disk: String,
-    /// Id of the backup, which may be that of a container that held the disk [default: the newest]
-    #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
-    backup: String,
+    #[command(flatten)]
+    which: Which,
     /// Name of the disk that gets the files; it is created if it is missing [default: the same]
     #[arg(long = "as", value_name = "NAME")]
     new_name: Option<String>,
     /// Storage for a new disk [default: the one that it had]
     #[arg(long, value_name = "NAME")]
     storage: Option<String>,
+    /// Print what would happen, and change nothing
+    #[arg(long, visible_alias = "dry-run")]
+    plan: bool,
     #[command(flatten)]
     on: On,
     #[command(flatten)]
@@ -83,10 +86,15 @@ fn unless_missing<T>(answer: Result<T, Failure>) -> Result<Option<T>> {
     }
 }
 
+async fn read(session: &Session, container: &str) -> Result<v1::Container, Failure> {
+    let request = v1::GetContainerRequest { container: container.to_owned(), ..Default::default() };
+    Ok(session.client.ask(request).await?.container.unwrap_or_default())
+}
+
 pub async fn container(session: &Session, asked: Restore) -> Result<()> {
     // The steps below may differ from one try to the next, so `--request-id` is kept for the restore itself.
     let request_id = session.client.request_id();
-    let found = find(session, &asked.on.target, BackupKind::Container, &asked.container, &asked.backup).await?;
+    let found = choose(session, &asked.on.target, BackupKind::Container, &asked.container, &asked.which).await?;
     let (backup, target, saved_name) = (found.backup.unwrap_or_default(), found.target, asked.container);
     // Members and agents of 0.4.0 do not tell whose backup it is.
     let is_own = backup.subject_id.is_empty() || backup.current_name == saved_name || saved_name.starts_with('@');
@@ -96,7 +104,7 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
             false => format!("another container that was called {saved_name}; this one has none"),
         };
         let next = format!("to replace files by it all the same, give --backup {}", short(&backup.id));
-        let is_doubtful = asked.backup.is_empty() && (found.foreign || !is_own && has_files);
+        let is_doubtful = asked.which.backup.is_empty() && (found.foreign || !is_own && has_files);
         if is_doubtful {
             Err(CliError::refused(format!("{} is that of {whose}", called(&backup)), next))
         } else {
@@ -111,7 +119,9 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
             ensure_own(asked.into.is_none())?;
         }
         let (container, to) = (asked.into.unwrap_or(saved_name.clone()), asked.to.unwrap_or_default());
-        let doing = format!("restore {path} from {}", called(&backup));
+        let (source, options) = (called(&backup), asked.options);
+        let (doing, place) =
+            (format!("restore {path} from {source}"), if to.is_empty() { path.clone() } else { to.clone() });
         let request = v1::RestoreFilesRequest {
             request_id,
             target,
@@ -121,15 +131,22 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
             to,
             replace: asked.replace,
         };
-        let restored = runs::order(session, request, &doing, asked.wait).await;
-        if asked.wait.or(true) {
-            crate::commands::container::rescue::until_closed(session, &container).await;
+        let restore = async {
+            let restored = runs::order(session, request, &doing, options.wait).await;
+            if options.wait.or(true) {
+                rescue::until_closed(session, &container).await;
+            }
+            restored
+        };
+        if !options.plan && !options.restart {
+            return replacing::interruptible(&replacing::goes_on(&place), restore).await;
         }
-        return restored;
+        let container = &read(session, &container).await.with_context(|| format!("read {container}"))?;
+        let notes = excluded(found.definition.as_ref()).map(|paths| format!("excluded files would stay: {paths}"));
+        let steps = replacing::Restore { container, source: &source, path: Some(&place), replaces: asked.replace };
+        return steps.run((session, options), notes.as_slice(), restore).await.map(drop);
     }
-    let request = v1::GetContainerRequest { container: saved_name.clone(), ..Default::default() };
-    let present = unless_missing(session.client.ask(request).await).with_context(|| format!("read {saved_name}"))?;
-    let present = present.map(|reply| reply.container.unwrap_or_default());
+    let present = unless_missing(read(session, &saved_name).await).with_context(|| format!("read {saved_name}"))?;
     let (exists, is_renamed) = (present.is_some(), present.is_none() && !backup.current_name.is_empty());
     let name = asked.new_name.clone().unwrap_or(saved_name.clone());
     if is_renamed && asked.new_name.is_none() {
@@ -150,13 +167,20 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
         if asked.storage.is_some() || asked.no_network {
             bail!(CliError::usage(format!("{name} exists and keeps its definition; name a new container with --as")));
         }
-        ensure_own(present.is_some_and(|it| it.epoch > 0))?;
+        ensure_own(present.as_ref().is_some_and(|it| it.epoch > 0))?;
         notes.extend(
             backup.disks.iter().map(|disk| {
                 format!("disk {disk} is left as it is; `quoratectl backup restore-disk {disk}` restores it")
             }),
         );
         Into::Container(name.clone())
+    } else if asked.options.restart {
+        bail!(CliError::usage(format!("{name} would be a new container, and --restart is for one that exists")));
+    } else if asked.options.plan {
+        let storage = asked.storage.unwrap_or(opened(found.definition.as_ref())?.1.storage);
+        let step = format!("{name} would be created on storage {storage} from {}, and stay stopped", called(&backup));
+        replacing::print_plan(session, &[vec![step], notes].concat());
+        return Ok(());
     } else {
         let (saved, mut spec) = opened(found.definition.as_ref())?;
         spec.name.clone_from(&name);
@@ -193,10 +217,10 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
             spec.after = cluster_plan::renamed(&definition, &spec.after, |id| names.get(id));
         }
         if !spec.disks.iter().all(|it| is_filled(&it.name)) {
-            let listed = latest(session, &target).await?;
+            let listed = latest(session, &target, asked.which.at).await?;
             for name in spec.disks.iter().map(|it| &it.name).filter(|name| !is_filled(name)) {
                 // A backup that the user has named has its disks as of the same moment.
-                let named = Some(&backup).filter(|it| !asked.backup.is_empty() && it.disks.contains(name));
+                let named = Some(&backup).filter(|it| !asked.which.backup.is_empty() && it.disks.contains(name));
                 let newest = named.or(cluster_plan::newest_of_disk(&definition, name, &listed));
                 let newest = unless_namesake(session, &target, newest, (&definition, name)).await?;
                 backups.extend(newest.map(|it| (name.clone(), it.clone())));
@@ -217,19 +241,36 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
         origin,
         copy,
     };
-    let reply = session.client.ask(request).await.with_context(|| format!("restore {name}"))?;
-    let notes: String = notes.iter().map(|note| format!("{note}\n")).collect();
-    if !asked.wait.or(true) {
-        let text = format!("{notes}{name} gets the files of {source}{}", session.revision_note(reply.revision));
-        session.print("CreateContainerReply", &reply, || text);
-        return whole;
-    }
-    let restored = match is_in_place {
-        true => until_done(session, &name, "restoring a backup", reply.revision, UNLIMITED).await?,
-        false => until_filled(session, &reply, &name, &source, UNLIMITED).await?,
+    let (options, before) = (asked.options, present.filter(|_| is_in_place));
+    let lines: String = notes.iter().map(|note| format!("{note}\n")).collect();
+    let restore = async {
+        let reply = session.client.ask(request).await.with_context(|| format!("restore {name}"))?;
+        if !options.wait.or(true) {
+            let text = format!("{lines}{name} gets the files of {source}{}", session.revision_note(reply.revision));
+            session.print("CreateContainerReply", &reply, || text);
+            return Ok(None);
+        }
+        match is_in_place {
+            true => until_done(session, &name, "restoring a backup", reply.revision, UNLIMITED).await.map(Some),
+            false => until_filled(session, &reply, &name, &source, UNLIMITED).await.map(Some),
+        }
     };
-    let text = format!("{notes}{name} has the files of {source}; `quoratectl container start {name}` starts it");
-    session.print("Container", &restored, || text);
+    let restored = match &before {
+        Some(container) => {
+            let steps = replacing::Restore { container, source: &source, path: None, replaces: true };
+            steps.run((session, options), &notes, restore).await?.flatten()
+        }
+        None => replacing::interruptible(&replacing::goes_on(&name), restore).await?,
+    };
+    if let Some(restored) = restored {
+        let next = match before.as_ref().is_some_and(|it| options.restart && it.desired() == v1::DesiredState::Running)
+        {
+            true => ", and runs again".to_owned(),
+            false => format!("; `quoratectl container start {name}` starts it"),
+        };
+        let undo = before.map(|before| replacing::way_back(&before, &restored)).unwrap_or_default();
+        session.print("Container", &restored, || format!("{lines}{name} has the files of {source}{next}{undo}"));
+    }
     whole
 }
 
@@ -265,13 +306,23 @@ pub(super) fn separate(spec: &mut v1::ContainerSpec) {
 
 pub async fn disk(session: &Session, asked: RestoreDisk) -> Result<()> {
     let request_id = session.client.request_id();
-    let found = find(session, &asked.on.target, BackupKind::Disk, &asked.disk, &asked.backup).await?;
+    let found = choose(session, &asked.on.target, BackupKind::Disk, &asked.disk, &asked.which).await?;
     if let Some(paths) = excluded(found.definition.as_ref()) {
         eprintln!("note: the disk was saved with a container whose backups exclude {paths}");
     }
     let name = asked.new_name.unwrap_or(asked.disk.clone());
     let request = v1::GetDiskRequest { disk: name.clone(), ..Default::default() };
     let own = unless_missing(session.client.ask(request).await).with_context(|| format!("read disk {name}"))?;
+    if asked.plan {
+        let source = called(&found.backup.unwrap_or_default());
+        let step = match own.and_then(|it| it.disk) {
+            None => format!("disk {name} would be created from {source}"),
+            Some(own) if own.untouched => format!("disk {name} is empty, and would get the files of {source}"),
+            Some(_) => format!("disk {name} would keep its files, and get {source} as a snapshot"),
+        };
+        replacing::print_plan(session, &[step]);
+        return Ok(());
+    }
     if own.is_none() {
         let saved = found.definition.and_then(|it| it.manifest).unwrap_or_default();
         let old = saved.disks.iter().find(|it| it.name == asked.disk).cloned().unwrap_or_default();
@@ -289,6 +340,7 @@ pub async fn disk(session: &Session, asked: RestoreDisk) -> Result<()> {
     }
     let doing = format!("restore disk {name} from {}", called(&backup));
     let (target, backup, saved_disk) = (found.target, backup.id, asked.disk);
+    let goes_on = replacing::goes_on(&format!("disk {name}"));
     let request = v1::FillDiskRequest { request_id, target, disk: name, backup, saved_disk, ..Default::default() };
-    runs::order(session, request, &doing, asked.wait).await
+    replacing::interruptible(&goes_on, runs::order(session, request, &doing, asked.wait)).await
 }

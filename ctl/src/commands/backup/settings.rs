@@ -136,13 +136,8 @@ pub fn ensure_no_rehearsal(rebuild: &Rebuild<'_>, source: &str) -> Result<()> {
     Ok(())
 }
 
-/// Makes `source` and the other targets of the saved cluster read-only here.
-pub async fn protect_targets(
-    session: &Session,
-    rebuild: &mut Rebuild<'_>,
-    manifest: &v1::Manifest,
-    source: &str,
-) -> Result<()> {
+/// Returns the writable targets that the old cluster uses too. Errs if this cluster makes backups there.
+pub fn shared_targets(rebuild: &Rebuild<'_>, manifest: &v1::Manifest, source: &str) -> Result<Vec<v1::BackupTarget>> {
     let is_shared = |it: &v1::BackupTarget| {
         it.name == source || manifest.backup_targets.iter().any(|saved| saved.address == it.address)
     };
@@ -155,6 +150,15 @@ pub async fn protect_targets(
             "rehearse in a new cluster, and give it no schedule"
         ));
     }
+    Ok(shared)
+}
+
+/// Makes the `shared` targets read-only, so that a rehearsal writes nothing there.
+pub async fn protect_targets(
+    session: &Session,
+    rebuild: &mut Rebuild<'_>,
+    shared: Vec<v1::BackupTarget>,
+) -> Result<()> {
     for own in shared {
         let note = format!("backup target {} is read-only here", own.name);
         targets::apply(session, v1::BackupTarget { read_only: Some(true), ..own }).await?;

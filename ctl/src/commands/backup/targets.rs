@@ -131,6 +131,9 @@ pub struct Schedule {
     /// Keep the last backup of this many years
     #[arg(long, value_name = "N")]
     keep_yearly: Option<u32>,
+    /// Keep all backups of this last time, whatever the other options say; 0 for none [default: 2d]
+    #[arg(long, value_name = "TIME", value_parser = args::millis)]
+    keep_within: Option<u64>,
     /// Time between two verifications of each running container; 0 for none [default: 0]
     #[arg(long, value_name = "TIME", value_parser = args::millis)]
     verify_every: Option<u64>,
@@ -296,6 +299,7 @@ pub async fn schedule(session: &Session, asked: Schedule) -> Result<()> {
         keep_weekly: asked.keep_weekly.unwrap_or(old.keep_weekly),
         keep_monthly: asked.keep_monthly.unwrap_or(old.keep_monthly),
         keep_yearly: asked.keep_yearly.unwrap_or(old.keep_yearly),
+        keep_within_ms: asked.keep_within.or(old.keep_within_ms),
         pause_max_ms: asked.pause_max.unwrap_or(old.pause_max_ms),
         verify_every_ms: unless_off(asked.verify_every, old.verify_every_ms),
         alarm_after_ms: asked.alarm_after.unwrap_or(old.alarm_after_ms),
@@ -348,7 +352,11 @@ fn kept(schedule: &v1::BackupSchedule) -> String {
     ];
     let rules: Vec<String> =
         rules.iter().filter(|it| it.0 > 0).map(|(count, period)| format!("{count} {period}")).collect();
-    if rules.is_empty() { "all".to_owned() } else { rules.join(", ") }
+    match schedule.keep_within_ms.unwrap_or(cluster::KEEP_WITHIN.as_millis()) {
+        _ if rules.is_empty() => "all".to_owned(),
+        0 => rules.join(", "),
+        within => format!("{}, all of the last {}", rules.join(", "), time(within)),
+    }
 }
 
 fn listed(targets: &[v1::BackupTarget]) -> String {

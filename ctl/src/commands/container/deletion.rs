@@ -12,7 +12,7 @@ use crate::session::{Session, WaitStatus};
 
 #[derive(Args)]
 pub struct Undelete {
-    /// Name that it had, or @ID; of several with one name, the one that was deleted last
+    /// Name that it had, or its id; of several with one name, the one that was deleted last
     container: String,
     /// Name that it gets [default: the one that it had]
     #[arg(long = "as", value_name = "NAME", default_value = "", hide_default_value = true)]

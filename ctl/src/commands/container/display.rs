@@ -164,7 +164,7 @@ pub(super) fn shown(container: &v1::Container, volume: Option<v1::VolumeUsage>) 
         ("failed recently on", container.upkeep.as_ref().map_or(String::new(), |it| it.failed_on.join(", "))),
         ("stop grace", time(spec.stop_grace_ms.unwrap_or_default())),
         ("stop signal", spec.stop_signal().to_owned()),
-        ("protected", if spec.protected() { "against deletion" } else { "" }.to_owned()),
+        ("protected", if spec.protected() { "against deletion and restores" } else { "" }.to_owned()),
         ("ssh keys", spec.ssh_keys.join("\n")),
         ("environment", lines(&spec.environment)),
         ("annotations", lines(&spec.annotations)),

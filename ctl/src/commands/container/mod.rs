@@ -17,6 +17,7 @@ mod exec_end;
 mod display;
 mod usage;
 mod deletion;
+pub mod replacing;
 pub(super) mod rescue;
 
 use std::path::PathBuf;
@@ -471,11 +472,16 @@ async fn stop(session: &Session, Target { container, wait, planning }: Target, f
     if !wait.or(false) {
         return ordered(session, &change, &format!("{container} is being stopped"));
     }
-    let awaited = awaited("stopping", &container, &container, change.revision);
-    let stopped = session.until(awaited, async || {
-        let now = get(session, &container).await?;
+    let stopped = stopped(session, &container, &container, change.revision).await?;
+    session.print("Container", &stopped, || format!("{container} is stopped"));
+    Ok(())
+}
+
+async fn stopped(session: &Session, name: &str, reference: &str, from: u64) -> Result<v1::Container> {
+    let stopped = session.until(awaited("stopping", name, reference, from), async || {
+        let now = get(session, reference).await?;
         if now.desired() == v1::DesiredState::Running {
-            bail!("{container} was started again by another command");
+            bail!("{name} was started again by another command");
         }
         Ok(if now.state() == v1::ContainerState::Stopped {
             WaitStatus::Reached(now)
@@ -483,9 +489,7 @@ async fn stop(session: &Session, Target { container, wait, planning }: Target, f
             WaitStatus::NotYet(state(&now))
         })
     });
-    let stopped = stopped.await?;
-    session.print("Container", &stopped, || format!("{container} is stopped"));
-    Ok(())
+    stopped.await
 }
 
 async fn fail_over(session: &Session, Target { container, wait, planning }: Target, node: String) -> Result<()> {

@@ -4,17 +4,18 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
 use proto::methods::Ask;
 use proto::{Problem, v1};
 use tonic::Code;
 
 use super::super::spec::{LeftOut, Spec};
-use super::{awaited, get, ordered, state, whole};
+use super::{awaited, get, ordered, replacing, rescue, state, whole};
 use crate::args;
 use crate::client::Failure;
 use crate::commands::backup::runs;
+use crate::errors::CliError;
 use crate::output::{memory, part, table, utc};
 use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus};
 
@@ -38,8 +39,8 @@ pub enum Data {
         target: Target,
         /// Name of the snapshot
         name: String,
-        /// Longest pause of a running container. If that is too short, the snapshot is not crash-consistent [default:
-        /// 10s]
+        /// Longest pause of a running container. If that is too short, the snapshot is not crash-consistent, and
+        /// the command exits with 1 [default: 10s]
         #[arg(long, value_name = "TIME", value_parser = args::positive_millis)]
         pause_max: Option<u64>,
     },
@@ -48,12 +49,15 @@ pub enum Data {
         /// Name of the container, or @ID
         container: String,
     },
-    /// Replaces the data of a stopped container by a snapshot, and waits until it is done
+    /// Replaces the data of a stopped container by a snapshot, and waits until it is done. What it replaces is kept as
+    /// another snapshot for three days
     Restore {
-        #[command(flatten)]
-        target: Target,
+        /// Name of the container, or @ID
+        container: String,
         /// Name of the snapshot
         name: String,
+        #[command(flatten)]
+        options: replacing::Options,
     },
     /// Removes a snapshot, and waits until it is done
     #[command(visible_alias = "delete-snapshot")]
@@ -123,11 +127,7 @@ pub async fn run(session: &Session, command: Data) -> Result<()> {
             let words = (format!("taking snapshot {name}"), format!("{container} has snapshot {name}"));
             work(session, asked, &container, wait, words).await
         }
-        Data::Restore { target: Target { container, wait }, name } => {
-            let asked = v1::RestoreSnapshotRequest { request_id, container: container.clone(), name: name.clone() };
-            let words = (format!("restoring snapshot {name}"), format!("{container} has the data of snapshot {name}"));
-            work(session, asked, &container, wait, words).await
-        }
+        Data::Restore { container, name, options } => restore(session, container, name, options).await,
         Data::RemoveSnapshot { target: Target { container, wait }, name } => {
             let asked =
                 v1::RemoveSnapshotRequest { request_id, container: container.clone(), name: name.clone(), live: true };
@@ -167,6 +167,32 @@ pub async fn run(session: &Session, command: Data) -> Result<()> {
     }
 }
 
+async fn restore(session: &Session, container: String, name: String, options: replacing::Options) -> Result<()> {
+    let request_id = session.client.request_id();
+    let before = get(session, &container).await?;
+    let snapshot = before.snapshots.iter().find(|it| it.name == name);
+    if snapshot.is_none() && (options.plan || options.restart) {
+        let next = format!("`quoratectl container snapshots {container}` lists them");
+        bail!(CliError::missing(format!("{container} has no snapshot {name}"), next));
+    }
+    let path = snapshot.and_then(|it| it.replaced.as_ref()).map(|it| it.path.as_str()).filter(|it| !it.is_empty());
+    let (source, doing) = (format!("snapshot {name}"), format!("restoring snapshot {name}"));
+    let asked = v1::RestoreSnapshotRequest { request_id, container: container.clone(), name: name.clone() };
+    let work = async {
+        let worked = carry_out(session, asked, &container, options.wait, &doing).await;
+        if path.is_some() && options.wait.or(true) {
+            rescue::until_closed(session, &container).await;
+        }
+        worked
+    };
+    let restore = replacing::Restore { container: &before, source: &source, path, replaces: true };
+    if let Some((after, _)) = restore.run((session, options), &[], work).await?.flatten() {
+        let undo = replacing::way_back(&before, &after);
+        session.print("Container", &after, || format!("{container} has the data of snapshot {name}{undo}"));
+    }
+    Ok(())
+}
+
 /// Orders the work, and waits until the container is no longer busy with it.
 async fn work<R: Ask<Reply = v1::Change>>(
     session: &Session,
@@ -175,19 +201,37 @@ async fn work<R: Ask<Reply = v1::Change>>(
     wait: Wait,
     (doing, done): (String, String),
 ) -> Result<()> {
+    let Some((over, run)) = carry_out(session, asked, container, wait, &doing).await? else { return Ok(()) };
+    session.print("Container", &over, || done + &run.as_ref().map(runs::pause_of).unwrap_or_default());
+    // `snapshot && upgrade` must not go on without a way back.
+    ensure!(
+        !run.and_then(|run| run.made).is_some_and(|made| made.smeared),
+        "the snapshot is kept, but is not crash-consistent"
+    );
+    Ok(())
+}
+
+/// Returns the container after the work, and the run if it was one. `None` if the caller does not wait.
+async fn carry_out<R: Ask<Reply = v1::Change>>(
+    session: &Session,
+    asked: R,
+    container: &str,
+    wait: Wait,
+    doing: &str,
+) -> Result<Option<(v1::Container, Option<v1::Run>)>> {
     let change = session.order(asked, &format!("{container}: {doing}")).await?;
     if !wait.or(true) {
-        return ordered(session, &change, &format!("{container}: {doing} has been ordered"));
+        return ordered(session, &change, &format!("{container}: {doing} has been ordered")).map(|()| None);
     }
-    let (over, done) = match runs::until_ended(session, change.revision).await?.pop() {
+    let run = runs::until_ended(session, change.revision).await?.pop();
+    let over = match &run {
         Some(run) => {
-            runs::ensure_done(std::slice::from_ref(&run))?;
-            (get(session, container).await?, format!("{done}{}", runs::pause_of(&run)))
+            runs::ensure_done(std::slice::from_ref(run))?;
+            get(session, container).await?
         }
-        None => (until_done(session, container, &doing, change.revision, PATIENCE).await?, done),
+        None => until_done(session, container, doing, change.revision, PATIENCE).await?,
     };
-    session.print("Container", &over, || done);
-    Ok(())
+    Ok(Some((over, run)))
 }
 
 /// Waits until the container is no longer busy with the job that revision `from` has ordered. Errs if that has failed.
@@ -293,8 +337,18 @@ fn is_busy(container: &v1::Container) -> bool {
     matches!(container.state(), v1::ContainerState::Busy | v1::ContainerState::Stopping)
 }
 
+/// Describes a snapshot that holds what a restore has replaced.
+pub fn replaced(files: &v1::ReplacedFiles) -> String {
+    let what = if files.path.is_empty() { "files" } else { &files.path };
+    let doubt = if files.unconfirmed { ", if that has replaced anything" } else { "" };
+    format!("{what} from before a restore{doubt}; expires {}", utc(files.expires_unix_ms))
+}
+
 pub(super) fn listed(snapshots: &[v1::Snapshot]) -> String {
-    let takes = |it: &v1::Snapshot| memory(it.bytes) + if it.smeared { " (not crash-consistent)" } else { "" };
+    let takes = |it: &v1::Snapshot| {
+        let remark = it.replaced.as_ref().map(replaced).or(it.smeared.then(|| "not crash-consistent".to_owned()));
+        memory(it.bytes) + &remark.map(|remark| format!(" ({remark})")).unwrap_or_default()
+    };
     let rows = snapshots.iter().map(|it| vec![it.name.clone(), utc(it.taken_unix_ms), takes(it)]);
     table(&["snapshot", "taken", "takes"], rows)
 }

@@ -101,6 +101,10 @@ pub fn gone(reply: &v1::DiscardTemplateReply) -> Result<()> {
             let text = format!("the copy on {} was imported again meanwhile, so it is kept", copy.storage);
             bail!(CliError::refused(text, "`quoratectl template list` shows the present state"))
         }
+        Some(copy) if copy.presence() == TemplatePresence::Shared => {
+            let next = "if no cluster needs it, remove its directory below `templates` there by hand";
+            bail!(CliError::refused(format!("the copy on {} is kept: {}", copy.storage, copy.problem), next))
+        }
         Some(copy) => {
             let text = format!("on {}: {}", copy.storage, copy.problem);
             bail!(CliError::refused(text, "repeat the command on a node that can write to the storage, with --node"))

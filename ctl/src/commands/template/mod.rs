@@ -268,8 +268,20 @@ pub async fn run(session: &Session, command: Template) -> Result<()> {
             let Some(digest) = digest else { return Ok(()) };
             let request =
                 v1::DiscardTemplateRequest { digest: digest.clone(), ..v1::DiscardTemplateRequest::default() };
-            let outcome =
-                session.client.ask(request).await.map_err(anyhow::Error::from).and_then(|reply| copies::gone(&reply));
+            let outcome = match session.client.ask(request).await {
+                Err(failure) if &*failure.problem().reason == "in-use" => {
+                    let why = &failure.problem().message;
+                    eprintln!("note: its files stay: {why}; `quoratectl template discard {digest}` deletes them later");
+                    Ok(())
+                }
+                Err(failure) => Err(failure.into()),
+                Ok(mut reply) => {
+                    for shared in reply.copies.extract_if(.., |it| it.presence() == v1::TemplatePresence::Shared) {
+                        eprintln!("note: its files stay on {}: {}", shared.storage, shared.problem);
+                    }
+                    copies::gone(&reply)
+                }
+            };
             outcome.with_context(|| {
                 format!(
                     "template {name} is removed, but not its files; `quoratectl template discard {digest}` deletes them"

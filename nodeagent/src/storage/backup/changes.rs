@@ -19,6 +19,16 @@ pub fn now() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() as i64) - 1
 }
 
+/// Returns the space that one name of a file stands for. Hard links share it.
+pub fn share(found: &fs::Metadata) -> u64 {
+    found.blocks() * 512 / if found.is_dir() { 1 } else { found.nlink().max(1) }
+}
+
+/// Returns the space that the files below `tops` take.
+pub fn size(tops: &[PathBuf], watcher: &mut dyn Watcher) -> Result<u64> {
+    walk(tops, watcher).map(|entry| entry.map(|(_, found)| share(&found))).sum()
+}
+
 /// Returns everything below `tops`, but not the agent's folder in them, each folder before its files. Files may come and go
 /// meanwhile. Errs only if `watcher` does.
 pub fn walk(tops: &[PathBuf], watcher: &mut dyn Watcher) -> impl Iterator<Item = Result<(fs::DirEntry, fs::Metadata)>> {

@@ -1,43 +1,43 @@
 //! Puts one file or folder of a backup into a running container. It is restored on this node first, where an overlay merges
 //! the container's changes with its templates. Then it is unpacked beside its place as the container's root, and renamed.
+//! What it replaces is packed before, into a snapshot that can be put back in the same way.
 
 use std::ffi::CString;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::{Component, Path, PathBuf};
 use std::thread::JoinHandle;
 
 use proto::v1;
-use rustix::fs::{CWD, RenameFlags, lgetxattr, renameat, renameat_with};
-use rustix::io::Errno;
+use rustix::fs::lgetxattr;
 use rustix::mount::{MountFlags, mount};
-use rustix::process::{Gid, Uid};
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space, set_thread_gid, set_thread_groups, set_thread_uid};
 use serde::{Deserialize, Serialize};
 
-use super::link::{Link, Watcher as _};
-use super::restic::{Process, Restic, Tools, remove, tool};
+use super::link::{Link, within};
+use super::place::Place;
+use super::restic::{Restic, Tools, remove};
 use super::restore::saved_manifest;
 use super::stage::{self, Stage};
-use super::{BASE, BackupError, DISKS, Result, excludes, extract, repository};
+use super::{BASE, BackupError, DISKS, Made, Outcome, Result, changes, excludes, extract, repository};
 use crate::host::error::Step as _;
 use crate::host::files::make_folder;
 use crate::host::mountinfo;
 use crate::host::programs::RESCUE_FOLDER;
+use crate::storage::StorageError;
 use crate::storage::disks::namespace::Container;
+use crate::storage::room::Room;
 use crate::storage::volume::shifted::{STORED, STORES};
 use crate::storage::volume::{COPY, DATA, UPPER};
 
-/// Space that stays free on the node, whose agent and member need it.
-const SPARE_BYTES: u64 = 1 << 30;
+/// Maximum number of symbolic links on the way to a path.
+pub(super) const LINKS_MAX: usize = 8;
+/// The files in a snapshot of a path: the archive, which gets its name last, and the paths that it leaves out.
+const ARCHIVE: &str = "files.tar";
+const EXCLUDED: &str = "excluded.json";
 /// Folder for the files of running restores, and the beginning of its name once it is to be removed.
 const ROOMS: &str = "files";
 const DISCARDED: &str = "discarded-files-";
-const TAR: [&str; 5] = ["--numeric-owner", "--acls", "--xattrs", "--xattrs-include=*", "--xattrs-exclude=trusted.*"];
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FilesPlan {
@@ -48,6 +48,23 @@ pub struct FilesPlan {
     pub replaces: bool,
     /// The container's first process, in its starter.
     pub pid: i32,
+    /// In place of `backup`: the folder of a snapshot that holds the path.
+    #[serde(default)]
+    pub snapshot: Option<PathBuf>,
+    /// The folder of the snapshot that keeps what is replaced.
+    #[serde(default)]
+    pub keeps_in: Option<PathBuf>,
+    #[serde(default)]
+    pub room: Room,
+}
+
+/// New files that are ready to be unpacked.
+struct Fetched {
+    /// The file or folder on this node, or for a snapshot its archive.
+    path: PathBuf,
+    /// The paths below it that it lacks, and which therefore stay as they are.
+    excluded: Vec<PathBuf>,
+    note: String,
 }
 
 impl FilesPlan {
@@ -75,8 +92,8 @@ impl FilesPlan {
     }
 }
 
-/// Returns what lay below the path and is not in the backup, in words.
-pub fn run(stage: &Stage, restic: &Restic, link: &mut Link, plan: &FilesPlan) -> Result<String> {
+/// The outcome has the size of the snapshot, if anything was replaced.
+pub fn run(stage: &Stage, restic: Option<&Restic>, link: &mut Link, plan: &FilesPlan) -> Result<Outcome> {
     let container = Container::of(plan.pid)?;
     let (folder, name) =
         plan.to.parent().zip(plan.to.file_name()).ok_or(BackupError::Path(plan.to.clone(), "has no name"))?;
@@ -89,7 +106,9 @@ pub fn run(stage: &Stage, restic: &Restic, link: &mut Link, plan: &FilesPlan) ->
         }
         cloned => cloned.step(format_args!("open the directory {folder:?} in the container"))?,
     };
-    let place = TargetDir { folder: stage.attach(&tree)?, users: container.own_users()? };
+    let (folder, users) = (stage.attach(&tree)?, container.own_users()?);
+    let place =
+        Place { folder, users, name: name.to_owned(), incoming: format!(".quorate-restore-{}", plan.run).into() };
     if place.folder.join(name).symlink_metadata().is_ok() && !plan.replaces {
         return Err(BackupError::Path(plan.to.clone(), "exists; give --replace, or another path with --to"));
     }
@@ -100,60 +119,143 @@ pub fn run(stage: &Stage, restic: &Restic, link: &mut Link, plan: &FilesPlan) ->
     if is_rescue && rustix::fs::statfs(&place.folder).is_ok_and(|it| it.f_type as u32 == libc::TMPFS_MAGIC as u32) {
         return Err(BackupError::Path(plan.to.clone(), "is not on the volume; start the container first"));
     }
-    let room = plan.room(&restic.tools);
-    let incoming = format!(".quorate-restore-{}", plan.run);
-    let mut restore = || {
-        remove(&room)?;
-        make_folder(&room, 0o700)?;
-        let saved =
-            saved_manifest(&repository::dump_definition(restic, &plan.backup)?.text(link)?)?.containers.remove(0);
-        let note = unsaved(&saved, plan)?;
-        let found = fetch((stage, restic), link, (plan, &saved), &room)?;
-        let is_folder = |path: &Path| path.symlink_metadata().is_ok_and(|it| it.is_dir());
-        if is_folder(&place.folder.join(name)) && !is_folder(&found) {
-            return Err(BackupError::Path(
-                plan.to.clone(),
-                "is a directory, which a file cannot replace; end --to with a slash to restore into it",
-            ));
-        }
-        place.clear(&incoming)?;
-        place.unpack(link, &found, &incoming)?;
-        let unpacked = Path::new(&incoming).join(found.file_name().unwrap_or_default());
-        place.rename(&unpacked, Path::new(name), plan.replaces).step(format_args!("put it at {:?}", plan.to))?;
-        rustix::fs::syncfs(File::open(&place.folder)?)?;
-        Ok(note)
+    let fetched = match (&plan.snapshot, restic) {
+        (Some(snapshot), _) => open_snapshot(snapshot)?,
+        (None, Some(restic)) => fetch_from_backup((stage, restic), link, plan)?,
+        (None, None) => return Err(BackupError::NoRestic),
     };
-    let restored = restore();
-    let _ = place.clear(&incoming);
-    restored
+    let restored = put(&place, link, plan, &fetched);
+    let _ = place.clear();
+    let made = restored?.map(|bytes| Made { bytes, ..Made::default() });
+    Ok(Outcome { made, note: fetched.note, ..Outcome::default() })
 }
 
-/// Returns the folders of the node and the excluded paths below the path, in words. Errs if it cannot be restored.
-fn unsaved(saved: &v1::ContainerSpec, plan: &FilesPlan) -> Result<String> {
-    let refuse = |why| Err(BackupError::Path(plan.path.clone(), why));
-    if saved.disks.iter().any(|it| Path::new(&it.path).parent().is_some_and(|above| above.starts_with(&plan.path))) {
+/// Returns the size of the snapshot, if there is one.
+fn put(place: &Place, link: &mut Link, plan: &FilesPlan, fetched: &Fetched) -> Result<Option<u64>> {
+    // The container's own file system needs no reserve, but its storage does.
+    let storage = plan.keeps_in.as_deref().unwrap_or(&place.folder);
+    let reserve = plan.room.admit(storage, taken(&fetched.path, link)?)?;
+    place.clear()?;
+    let unpacked = match plan.snapshot {
+        Some(_) => place.unpack(&fetched.path, &mut within(&reserve, link))?,
+        None => place.copy_in(&fetched.path, &mut within(&reserve, link))?,
+    };
+    // This refuses a directory that a file cannot replace, while nothing is changed.
+    place.plan_swap(&unpacked, &fetched.excluded, &plan.to)?;
+    let kept = plan.keeps_in.as_ref().map(|snapshot| keep(place, link, (snapshot, &plan.room), &fetched.excluded));
+    let kept = kept.transpose()?.flatten();
+    let mut swap = || {
+        let swap = place.plan_swap(&unpacked, &fetched.excluded, &plan.to)?;
+        place.swap(&swap, plan.replaces, link).step(format_args!("put it at {:?}", plan.to))?;
+        Ok(rustix::fs::syncfs(File::open(&place.folder)?)?)
+    };
+    // After a plain failure the leader would drop the snapshot.
+    let unfinished = |error| if kept.is_some() { BackupError::Unfinished(Box::new(error)) } else { error };
+    swap().map(|()| kept).map_err(unfinished)
+}
+
+/// Returns the space that a file or folder takes.
+fn taken(path: &Path, link: &mut Link) -> Result<u64> {
+    let found = path.symlink_metadata()?;
+    Ok(if found.is_dir() { changes::size(&[path.to_owned()], link)? } else { changes::share(&found) })
+}
+
+/// Packs what lies at the place into `snapshot`, and returns the size. Keeps the archive of an earlier attempt, which
+/// may have replaced the files already.
+fn keep(place: &Place, link: &mut Link, (snapshot, room): (&Path, &Room), excluded: &[PathBuf]) -> Result<Option<u64>> {
+    let archive = snapshot.join(ARCHIVE);
+    if !archive.try_exists()? {
+        let Some(needed) = place.size(excluded) else { return Ok(None) };
+        let mut pack = || {
+            let reserve = room.admit(snapshot, needed)?;
+            make_folder(snapshot, 0o700)?;
+            let mut list = File::create(snapshot.join(EXCLUDED))?;
+            serde_json::to_writer(&mut list, excluded).map_err(io::Error::from)?;
+            let fresh = archive.with_extension("new");
+            place.pack(File::create(&fresh)?, excluded, &mut within(&reserve, link))?;
+            rustix::fs::syncfs(list)?;
+            fs::rename(fresh, &archive)?;
+            Ok(File::open(snapshot)?.sync_all()?)
+        };
+        pack().map_err(|error| match (remove(snapshot), error) {
+            (_, BackupError::Cancelled) => BackupError::Cancelled,
+            (_, error) => BackupError::NotKept(Box::new(error)),
+        })?;
+    }
+    Ok(Some(archive.metadata()?.len()))
+}
+
+fn open_snapshot(snapshot: &Path) -> Result<Fetched> {
+    crate::storage::folder::layout::refresh(&snapshot.with_file_name(""));
+    let path = snapshot.join(ARCHIVE);
+    if !path.try_exists()? {
+        return Err(StorageError::NothingKept.into());
+    }
+    let excluded = serde_json::from_slice(&fs::read(snapshot.join(EXCLUDED))?).map_err(io::Error::from)?;
+    Ok(Fetched { path, excluded, note: String::new() })
+}
+
+/// Follows the symbolic links on the way to the path, as the saved container would have.
+fn fetch_from_backup((stage, restic): (&Stage, &Restic), link: &mut Link, plan: &FilesPlan) -> Result<Fetched> {
+    let saved = saved_manifest(&repository::dump_definition(restic, &plan.backup)?.text(link)?)?.containers.remove(0);
+    let (room, mut path) = (plan.room(&restic.tools), plan.path.clone());
+    remove(&room)?;
+    for round in 0..=LINKS_MAX {
+        let room = room.join(round.to_string());
+        make_folder(&room, 0o700)?;
+        let (excluded, note) = unsaved(&saved, &path)?;
+        match fetch((stage, restic), link, (&plan.backup, &path, &saved), &room) {
+            Err(BackupError::Link(at, target)) => path = followed(&path, &at, &target),
+            Err(BackupError::NoRoom(_)) => return Err(BackupError::NoRoomOnNode(room)),
+            found => return Ok(Fetched { path: found?, excluded, note }),
+        }
+    }
+    Err(BackupError::Path(plan.path.clone(), "has too many symbolic links on its way"))
+}
+
+/// Returns `path` with its beginning `link` replaced by the `target` of that link.
+pub(super) fn followed(path: &Path, link: &Path, target: &Path) -> PathBuf {
+    let mut real = PathBuf::from("/");
+    for part in link.with_file_name("").join(target).components() {
+        match part {
+            Component::Normal(name) => real.push(name),
+            Component::ParentDir => drop(real.pop()),
+            Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
+        }
+    }
+    real.extend(path.iter().skip(link.iter().count()));
+    real
+}
+
+/// Returns the excluded paths below `path`, relative to it, and all that the backup lacks there in words. Errs if it
+/// cannot be restored.
+fn unsaved(saved: &v1::ContainerSpec, path: &Path) -> Result<(Vec<PathBuf>, String)> {
+    let refuse = |why| Err(BackupError::Path(path.to_owned(), why));
+    if saved.disks.iter().any(|it| Path::new(&it.path).parent().is_some_and(|above| above.starts_with(path))) {
         return refuse("had a shared disk below it; restore its parts one by one");
     }
-    if saved.folders.iter().any(|it| plan.path.starts_with(&it.path)) {
+    if saved.folders.iter().any(|it| path.starts_with(&it.path)) {
         return refuse("is in a folder of the node, which backups do not include");
     }
     let excluded = saved.backup.iter().flat_map(|it| &it.exclude);
-    let on_disk = saved.disks.iter().map(|it| Path::new(&it.path)).find(|point| plan.path.starts_with(point));
-    let applies = |path: &&String| on_disk.is_none_or(|point| excludes::applies_to_disk(Path::new(path), point));
-    if excluded.clone().filter(applies).any(|it| excludes::covers(Path::new(it), &plan.path)) {
+    let on_disk = saved.disks.iter().map(|it| Path::new(&it.path)).find(|point| path.starts_with(point));
+    let applies = |it: &&String| on_disk.is_none_or(|point| excludes::applies_to_disk(Path::new(it), point));
+    if excluded.clone().filter(applies).any(|it| excludes::covers(Path::new(it), path)) {
         return refuse("was excluded from that backup");
     }
     let missing = saved.folders.iter().map(|it| &it.path).chain(excluded.filter(applies));
-    let missing = missing.filter(|it| excludes::agree(Path::new(it), &plan.path));
-    let missing: Vec<String> = missing.map(|it| format!("{it:?}")).collect();
-    Ok(if missing.is_empty() { String::new() } else { format!("the backup does not hold {}", missing.join(", ")) })
+    let missing = missing.filter(|it| excludes::agree(Path::new(it), path));
+    let below = missing.clone().map(|it| Path::new(it).iter().skip(path.iter().count()).collect()).collect();
+    let named = missing.map(|it| format!("{it:?}")).collect::<Vec<_>>().join(", ");
+    let note = format!("the backup does not hold {named}, so those files are left as they are");
+    Ok((below, if named.is_empty() { named } else { note }))
 }
 
 /// Restores the path in `room`, and returns it as the saved container saw it.
 fn fetch(
     (stage, restic): (&Stage, &Restic),
     link: &mut Link,
-    (plan, saved): (&FilesPlan, &v1::ContainerSpec),
+    (backup, path, saved): (&str, &Path, &v1::ContainerSpec),
     room: &Path,
 ) -> Result<PathBuf> {
     let mounted = saved.disks.iter().map(|it| (PathBuf::from(&it.path), Path::new(DISKS).join(&it.name)));
@@ -161,23 +263,18 @@ fn fetch(
     let stores = stores.map(|it| (Path::new("/var/lib").join(it), Path::new(STORED).join(it)));
     let stores: Vec<(PathBuf, PathBuf)> = stores.collect();
     let mut mounts = mounted.chain(stores.clone()).chain([(Path::new("/").join(DATA), DATA.into())]);
-    let within = mounts.find_map(|(point, part)| Some(part.join(plan.path.strip_prefix(point).ok()?)));
-    let relative = plan.path.strip_prefix("/").unwrap_or(&plan.path);
+    let in_part = mounts.find_map(|(point, part)| Some(part.join(path.strip_prefix(point).ok()?)));
+    let relative = path.strip_prefix("/").unwrap_or(path);
+    let reserve = Room::default().admit(room, 0)?;
     let mut restore = |paths: &[Vec<String>]| {
         let options: Vec<String> = only(paths).iter().map(|pattern| format!("--exclude={pattern}")).collect();
-        let mut watcher = |bytes, total| match rustix::fs::statvfs(room)? {
-            found if found.f_bavail.saturating_mul(found.f_frsize) < SPARE_BYTES => {
-                Err(BackupError::NoRoom(room.to_owned()))
-            }
-            _ => link.goes_on(bytes, total),
-        };
-        extract::run((stage, restic), (&plan.backup, ""), room, &options, &mut watcher).map(drop)
+        extract::run((stage, restic), (backup, ""), room, &options, &mut within(&reserve, link)).map(drop)
     };
-    if let Some(within) = within {
-        restore(&[escaped(&[], &within)])?;
-        return checked(&stage.bind(room)?, &within, plan);
+    if let Some(in_part) = in_part {
+        restore(&[escaped(&[], &in_part)])?;
+        return checked(&stage.bind(room)?, &in_part, path);
     }
-    let below = stores.iter().filter(|(point, _)| point.starts_with(&plan.path));
+    let below = stores.iter().filter(|(point, _)| point.starts_with(path));
     let mut paths = Vec::from([&[UPPER][..], &[COPY], &[BASE, "*", "rootfs"]].map(|start| escaped(start, relative)));
     paths.extend(below.clone().map(|(_, part)| escaped(&[], part)));
     restore(&paths)?;
@@ -189,12 +286,12 @@ fn fetch(
     let root = if top.join(COPY).exists() { top.join(COPY) } else { merged(stage, &top)? };
     for (point, part) in below.filter(|(_, part)| fs::read_dir(top.join(part)).is_ok_and(|mut it| it.next().is_some()))
     {
-        let place = checked(&root, point.strip_prefix("/").unwrap_or(point), plan).ok();
+        let place = checked(&root, point.strip_prefix("/").unwrap_or(point), point).ok();
         let place = place.filter(|it| it.symlink_metadata().is_ok_and(|found| found.is_dir()));
         let alone = || BackupError::Path(point.clone(), "had a separate mount, which must be restored by itself");
         stage::show(&top.join(part), &place.ok_or_else(alone)?)?;
     }
-    checked(&root, relative, plan)
+    checked(&root, relative, path)
 }
 
 /// Mounts the container's changes in `top` over its templates, and returns the mount point.
@@ -218,15 +315,17 @@ fn merged(stage: &Stage, top: &Path) -> Result<PathBuf> {
     Ok(merged)
 }
 
-/// Errs unless `path` lies below `top`, with no symbolic link on the way.
-fn checked(top: &Path, path: &Path, plan: &FilesPlan) -> Result<PathBuf> {
-    let mut found = top.to_owned();
-    for part in path.components() {
+/// Errs unless `relative` lies below `top`, with no symbolic link on the way. It ends as `seen` does, which is its path
+/// in the container.
+fn checked(top: &Path, relative: &Path, seen: &Path) -> Result<PathBuf> {
+    let (mut found, depth) = (top.to_owned(), relative.iter().count());
+    for (place, part) in relative.iter().enumerate() {
         if let Ok(target) = found.read_link() {
-            return Err(BackupError::Link(Path::new("/").join(found.strip_prefix(top).unwrap_or(&found)), target));
+            let link = seen.ancestors().nth(depth - place).unwrap_or(seen);
+            return Err(BackupError::Link(link.to_owned(), target));
         }
         found.push(part);
-        found.symlink_metadata().map_err(|_| BackupError::Path(plan.path.clone(), "is not in that backup"))?;
+        found.symlink_metadata().map_err(|_| BackupError::Path(seen.to_owned(), "is not in that backup"))?;
     }
     Ok(found)
 }
@@ -265,82 +364,6 @@ fn only(paths: &[Vec<String>]) -> Vec<String> {
     patterns
 }
 
-/// A folder of the container, and its user namespace if it has one.
-struct TargetDir {
-    folder: PathBuf,
-    users: Option<File>,
-}
-
-impl TargetDir {
-    /// Returns the command that runs a program of this node in the folder, as the container's root.
-    fn command(&self, program: &'static str) -> Result<Command> {
-        let (mut command, users) = (tool(program)?, self.users.as_ref().map(File::try_clone).transpose()?);
-        let enter = move || {
-            let Some(users) = &users else { return Ok(()) };
-            move_into_link_name_space(users.as_fd(), Some(LinkNameSpaceType::User))?;
-            Ok(set_thread_groups(&[])
-                .and_then(|()| set_thread_gid(Gid::ROOT))
-                .and_then(|()| set_thread_uid(Uid::ROOT))?)
-        };
-        // SAFETY: it only calls the kernel, and allocates nothing.
-        unsafe { command.current_dir(&self.folder).pre_exec(enter) };
-        Ok(command)
-    }
-
-    fn clear(&self, name: &str) -> Result<()> {
-        let mut rm = self.command("rm")?;
-        Process::start(rm.args(["--recursive", "--force", "--one-file-system", "--", name]))?.wait(
-            "rm",
-            &[],
-            &mut |_, _| Ok(()),
-        )
-    }
-
-    /// Copies `source` into the new folder `into`.
-    fn unpack(&self, link: &mut Link, source: &Path, into: &str) -> Result<()> {
-        Process::start(self.command("mkdir")?.args(["--mode=700", "--", into]))?.wait("mkdir", &[], link)?;
-        let (reader, writer) = io::pipe()?;
-        let (mut create, mut extract) = (tool("tar")?, self.command("tar")?);
-        create.args(["--create", "--sparse", "--no-unquote"]).args(TAR).stdout(writer);
-        create
-            .arg(Path::new(".").join(source.file_name().unwrap_or_default()))
-            .current_dir(source.parent().unwrap_or(source));
-        extract
-            .args(["--extract", "--same-owner", "--preserve-permissions", "--directory", into])
-            .args(TAR)
-            .stdin(reader);
-        let (mut creating, mut extracting) = (Process::start(&mut create)?, Process::start(&mut extract)?);
-        drop((create, extract));
-        extracting.wait("tar", &[], link).and_then(|()| creating.wait("tar", &[], link))
-    }
-
-    /// Gives `from` the name `to`. What was there lies in the folder of `from` afterwards.
-    fn rename(&self, from: &Path, to: &Path, replaces: bool) -> Result<()> {
-        let [aside, from, to] =
-            [&from.with_file_name(".replaced"), from, to].map(|path| CString::new(path.as_os_str().as_bytes()));
-        let (aside, from, to) =
-            (aside.map_err(io::Error::from)?, from.map_err(io::Error::from)?, to.map_err(io::Error::from)?);
-        let rename = move || {
-            let with = |flags| renameat_with(CWD, &from, CWD, &to, flags);
-            let plain = |from: &CString, to: &CString| renameat(CWD, from, CWD, to);
-            Ok(match with(if replaces { RenameFlags::EXCHANGE } else { RenameFlags::NOREPLACE }) {
-                Err(Errno::NOENT) if replaces => plain(&from, &to),
-                // NFS knows no flags. A file is still replaced in one step, and a folder in two.
-                Err(Errno::INVAL) => plain(&from, &to).or_else(|error| match replaces {
-                    true => plain(&to, &aside)
-                        .and_then(|()| plain(&from, &to).inspect_err(|_| plain(&aside, &to).unwrap_or_default())),
-                    false => Err(error),
-                }),
-                renamed => renamed,
-            }?)
-        };
-        let mut command = self.command("true")?;
-        // SAFETY: it only calls the kernel, and allocates nothing.
-        unsafe { command.pre_exec(rename) };
-        Ok(command.status().map(drop)?)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -356,6 +379,14 @@ mod tests {
         let are_there = ["files/1/old", "files/1/new", "caches/1"].map(|path| top.path().join(path).exists());
         assert_eq!(are_there, [false, true, true]);
         assert_eq!(fs::read_dir(top.path()).expect("it is there").count(), 2);
+    }
+
+    #[test]
+    fn links_are_followed_within_the_container() {
+        let real = |path: &str, link: &str, target: &str| followed(path.as_ref(), link.as_ref(), target.as_ref());
+        assert_eq!(real("/lib/x/y", "/lib", "usr/lib"), Path::new("/usr/lib/x/y"));
+        assert_eq!(real("/var/run/a", "/var/run", "/run"), Path::new("/run/a"));
+        assert_eq!(real("/srv/now/a", "/srv/now", "../../../opt/./v2/"), Path::new("/opt/v2/a"));
     }
 
     #[test]

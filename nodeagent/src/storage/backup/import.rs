@@ -18,6 +18,7 @@ use crate::host::files::make_folder;
 use crate::storage::OWN;
 use crate::storage::block::image::Image;
 use crate::storage::folder::layout::image_of;
+use crate::storage::room::Reserve;
 use crate::storage::volume::last_start::{self, Started};
 use crate::storage::volume::shifted::{STORED, STORES};
 use crate::storage::volume::{DATA, UPPER};
@@ -33,16 +34,23 @@ pub struct ImportPlan {
 }
 
 /// Makes the volume `to` from an upload on `storage`. `scratch` is a folder beside it.
-pub fn area(plan: &ImportPlan, [storage, scratch, to]: [&Path; 3], tell: &mut dyn FnMut(u64, u64)) -> Result<()> {
+pub fn area(
+    plan: &ImportPlan,
+    [storage, scratch, to]: [&Path; 3],
+    reserve: &Reserve,
+    tell: &mut dyn FnMut(u64, u64),
+) -> Result<()> {
     let (own, archive) = (to.join(OWN), template::upload::path(storage, &plan.upload));
     let init = match &plan.image {
         Some(image) => {
             let stage = Stage::enter()?;
             make_folder(&own, 0o700)?;
-            fill_image(&stage, &Image { file: image_of(to), ..image.clone() }, |top| fill(plan, &archive, top, tell))?
+            fill_image(&stage, &Image { file: image_of(to), ..image.clone() }, |top| {
+                fill(plan, &archive, (top, &reserve.through_image(&image_of(to), top)), tell)
+            })?
         }
         None => {
-            let init = fill(plan, &archive, scratch, tell)?;
+            let init = fill(plan, &archive, (scratch, reserve), tell)?;
             fs::rename(scratch.join(DATA), to)?;
             make_folder(&own, 0o700)?;
             [UPPER, STORED].iter().try_for_each(|name| fs::rename(scratch.join(name), own.join(name)))?;
@@ -59,16 +67,24 @@ pub fn area(plan: &ImportPlan, [storage, scratch, to]: [&Path; 3], tell: &mut dy
 }
 
 /// Fills `top` as the top of an image is laid out. Returns the name of the container's init.
-fn fill(plan: &ImportPlan, archive: &Path, top: &Path, tell: &mut dyn FnMut(u64, u64)) -> Result<String> {
+fn fill(
+    plan: &ImportPlan,
+    archive: &Path,
+    (top, reserve): (&Path, &Reserve),
+    tell: &mut dyn FnMut(u64, u64),
+) -> Result<String> {
     let failed = |error: template::ImportError| BackupError::from(io::Error::other(error.with_remedy()));
     let (root, settings) = (top.join(UPPER), system::incus_settings(archive, &NODE_LIMITS).map_err(failed)?);
     let selection = settings.as_deref().map(incus_selection).unwrap_or_default();
     [&root, &top.join(STORED)].iter().try_for_each(|folder| make_folder(folder, 0o755))?;
     fs::set_permissions(&root, fs::Permissions::from_mode(0o755))?;
+    let mut room = Ok(());
     let unpacked = system::unpack(archive, selection, &root, &mut |progress| {
         tell(progress.bytes, progress.bytes_total);
-        ControlFlow::Continue(())
+        room = reserve.check();
+        if room.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
+    room?;
     unpacked.map_err(|error| match error {
         error if error.is_out_of_space() && plan.image.is_some() => {
             io::Error::other("its files do not fit; give it a larger --disk").into()

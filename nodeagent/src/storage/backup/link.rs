@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{BackupError, BackupPlan, Outcome, Result};
+use crate::storage::room::Reserve;
 
 /// Interval of progress reports.
 const TELL_EVERY: Duration = Duration::from_millis(500);
@@ -106,6 +107,14 @@ impl Watcher for Link {
 impl<F: FnMut(u64, u64) -> Result<()>> Watcher for F {
     fn goes_on(&mut self, bytes: u64, bytes_total: u64) -> Result<()> {
         self(bytes, bytes_total)
+    }
+}
+
+/// Returns a watcher that also ends the work at the reserve of its storage.
+pub fn within<'a>(reserve: &'a Reserve, watcher: &'a mut dyn Watcher) -> impl Watcher + 'a {
+    move |bytes, bytes_total| {
+        reserve.check()?;
+        watcher.goes_on(bytes, bytes_total)
     }
 }
 

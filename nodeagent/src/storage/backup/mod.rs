@@ -4,15 +4,18 @@
 //!
 //! It gets its [`BackupPlan`] through a `link` to the agent, which also pauses the container for it. In a `stage` of its own it
 //! mounts the `sources`. `save` and `snapshot` read them, with `changes` and `excludes`. `restore` and `files` bring a
-//! backup back, with `extract`, and `repository` lists and tidies. `transfer` takes files to another storage. `relay`
+//! backup back, with `extract`, `sizes` and `place`. `repository` lists and tidies, and `browse` lists files. `transfer` takes files to another storage. `relay`
 //! stands between restic and a folder, and `cache` places restic's cache. docs/internals/design/backups.md describes what a
 //! backup holds.
 
 pub mod cache;
+mod browse;
 mod changes;
 mod excludes;
 mod extract;
 mod files;
+mod place;
+mod sizes;
 pub(super) mod import;
 pub mod link;
 pub mod relay;
@@ -31,6 +34,7 @@ use std::path::{Path, PathBuf};
 use cluster::Repository;
 use serde::{Deserialize, Serialize};
 
+pub use self::browse::BrowsePlan;
 pub use self::excludes::Excludes;
 pub use self::files::FilesPlan;
 use self::link::{Cause, Failure, Link, Request};
@@ -40,9 +44,10 @@ pub use self::restic::Tools;
 pub use self::restore::{DiskPlan, Template};
 pub use self::save::{Previous, SavePlan};
 pub use self::snapshot::SnapshotPlan;
-pub use self::sources::{Live, Source};
+pub use self::sources::{Live, Source, has_reflinks};
 use self::stage::Stage;
 use super::StorageError;
+use super::room::NoRoom;
 use crate::host::error::StepError;
 
 /// Names at the top of a backup. restic reads them in the order of the alphabet, and [`CONFIG`] comes before everything
@@ -66,6 +71,7 @@ pub enum Operation {
     Open { creates: bool },
     List(Filter),
     Read(Filter),
+    Browse(BrowsePlan),
     Save(SavePlan),
     Snapshot(SnapshotPlan),
     RemoveSnapshots(SnapshotPlan),
@@ -89,6 +95,9 @@ pub struct Outcome {
     pub note: String,
     /// Set after a maintenance run that lists what stays: its failure, which may be empty, and whether that is only a lock.
     pub tidied: Option<(String, bool)>,
+    /// An encoded `quorate.v1.ListBackupFilesReply`.
+    #[serde(default)]
+    pub files: Vec<u8>,
 }
 
 /// A finished backup or snapshot.
@@ -153,12 +162,20 @@ pub enum BackupError {
     NoBackup,
     #[error("the backup cannot be used: {0}")]
     Unfit(String),
+    #[error("{0:?} is not in that backup")]
+    NoFile(PathBuf),
     #[error("{0:?} {1}")]
     Path(PathBuf, &'static str),
-    #[error("{0:?} in the backup is a symbolic link to {1:?}; give the path without it")]
+    #[error("{0:?} in the backup is a symbolic link to {1:?}")]
     Link(PathBuf, PathBuf),
+    #[error(transparent)]
+    NoRoom(#[from] NoRoom),
     #[error("the files do not fit into {}; restore the container under another name, and copy from there", .0.display())]
-    NoRoom(PathBuf),
+    NoRoomOnNode(PathBuf),
+    #[error("nothing was changed, because the present files cannot be kept")]
+    NotKept(#[source] Box<BackupError>),
+    #[error("a part of the files may be replaced")]
+    Unfinished(#[source] Box<BackupError>),
 }
 
 impl From<rustix::io::Errno> for BackupError {
@@ -193,8 +210,8 @@ pub fn run(socket: &Path) -> io::Result<()> {
         Ok(outcome) => Request::Done(Box::new(outcome)),
         Err(error) => {
             let cause = match error {
-                BackupError::Cancelled | BackupError::Claimed => Cause::Interrupted,
-                BackupError::NoBackup => Cause::NoBackup,
+                BackupError::Cancelled | BackupError::Claimed | BackupError::Unfinished(_) => Cause::Interrupted,
+                BackupError::NoBackup | BackupError::NoFile(_) => Cause::NoBackup,
                 BackupError::WrongPassword => Cause::WrongPassword,
                 _ => Cause::Other,
             };
@@ -211,7 +228,6 @@ fn carry_out(BackupPlan { repository, relay, operation }: BackupPlan, link: &mut
     let restic = || restic.as_ref().ok_or(BackupError::NoRestic);
     let made = |made| Outcome { made: Some(made), ..Outcome::default() };
     let nothing = |()| Outcome::default();
-    let noted = |note| Outcome { note, ..Outcome::default() };
     match operation {
         Operation::Open { creates } => repository::open(restic()?, link, creates),
         Operation::List(filter) => repository::list(restic()?, link, &filter),
@@ -219,7 +235,8 @@ fn carry_out(BackupPlan { repository, relay, operation }: BackupPlan, link: &mut
         Operation::Save(plan) => save::run(&stage, restic()?, link, &plan).map(made).map_err(BackupError::of_write),
         Operation::Snapshot(plan) => snapshot::take(&stage, link, &plan).map(made),
         Operation::RemoveSnapshots(plan) => snapshot::remove_others(&plan).map(nothing),
-        Operation::RestoreFiles(plan) => files::run(&stage, restic()?, link, &plan).map(noted),
+        Operation::RestoreFiles(plan) => files::run(&stage, restic().ok(), link, &plan),
+        Operation::Browse(plan) => browse::list(restic()?, link, &plan),
         Operation::FillDisk(plan) => restore::disk(&stage, restic().ok(), link, &plan).map(nothing),
         Operation::Send(plan) => transfer::send(&stage, link, &plan).map(nothing),
         Operation::Receive(plan) => transfer::receive(&stage, link, &plan).map(nothing),

@@ -41,6 +41,9 @@ pub struct Filter {
     pub has_disks: bool,
     /// The names of disks that are read in full, each with its backup.
     pub reads: Vec<(String, String)>,
+    /// Later backups count as absent; 0 for no limit.
+    #[serde(default)]
+    pub until_unix_ms: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -53,8 +56,12 @@ pub struct TidyPlan {
     pub checks_index: bool,
     /// The outcome has the newest backups that stay, also after a failure.
     pub lists: bool,
-    /// The ids of the last good backups, which stay and are listed. A newer snapshot may be that of a failed run.
+    /// The ids of the last good and the pinned backups, which stay and are listed. A newer snapshot may be that of a
+    /// failed run.
     pub good: BTreeSet<String>,
+    /// All backups from this time on stay.
+    #[serde(default)]
+    pub keep_since_unix_ms: Option<u64>,
 }
 
 /// A snapshot, as `restic snapshots --json` prints it.
@@ -164,7 +171,8 @@ fn backups(snapshots: &[Listed]) -> (Vec<&Listed>, Vec<v1::Backup>) {
 }
 
 pub fn list(restic: &Restic, link: &mut Link, filter: &Filter) -> Result<Outcome> {
-    let (all, unreadable) = snapshots(restic, link, &[])?;
+    let (mut all, unreadable) = snapshots(restic, link, &[])?;
+    all.retain(|it| filter.until_unix_ms == 0 || it.unix_ms() <= filter.until_unix_ms);
     Ok(Outcome { unreadable, ..select(&all, filter, &BTreeSet::new()) })
 }
 
@@ -178,9 +186,9 @@ fn select(snapshots: &[Listed], filter: &Filter, good: &BTreeSet<String>) -> Out
             || filter.has_disks && it.disks.contains(&filter.host)
             || filter.series.contains(&Series::of(it).origin())
     };
-    // The newest backup of a container that had the name once may have another.
+    // A container that had the name once may have backups under others.
     let named: BTreeSet<Series> = read.iter().filter(|it| it.name == filter.host).map(Series::of).collect();
-    let follows = |it: &v1::Backup| filter.is_latest && named.contains(&Series::of(it));
+    let follows = |it: &v1::Backup| (filter.is_latest || filter.has_disks) && named.contains(&Series::of(it));
     let fits = |(it, read): &(&Listed, &v1::Backup)| {
         filter.tags.iter().all(|tag| it.has(tag))
             && !it.has(&filter.without_tag)
@@ -267,7 +275,8 @@ fn remove_backups(restic: &Restic, link: &mut Link, plan: &TidyPlan, all: &mut V
         .or_else(|error| if plan.keep == Keep::default() { Ok(()) } else { Err(error) })?;
 
     let (_, read) = backups(all);
-    let expired = retention::expired(&read, &restic.tools.cluster, plan.keep);
+    let expired =
+        retention::expired(&read, &restic.tools.cluster, plan.keep, plan.keep_since_unix_ms.unwrap_or(u64::MAX));
     forget(restic, link, expired.into_iter().filter(|id| !plan.good.contains(*id)).map(str::to_owned).collect(), all)
 }
 

@@ -10,17 +10,18 @@ use rustix::fs::{CWD, FileType, Mode, XattrFlags, lsetxattr, mknodat};
 use rustix::mount::{UnmountFlags, mount_bind, unmount};
 use serde::{Deserialize, Serialize};
 
-use super::link::{Link, Watcher};
+use super::link::{Link, Watcher, within};
 use super::restic::{Restic, Tools, remove};
 use super::sources::{Source, fill_image};
 use super::stage::{self, Stage};
-use super::{BASE, BackupError, CONFIG, DISKS, NOTES, Result, extract};
+use super::{BASE, BackupError, CONFIG, DISKS, NOTES, Result, extract, sizes};
 use crate::host::error::Step as _;
 use crate::host::files::{make_folder, missing_is_fine};
 use crate::storage::block::fence;
 use crate::storage::block::image::Image;
 use crate::storage::disks::snapshots::snapshot_of;
 use crate::storage::folder::layout::image_of;
+use crate::storage::room::{Reserve, Room};
 use crate::storage::volume::shifted::STORED;
 use crate::storage::volume::{COPY, DATA, UPPER, hard_links, last_start};
 use crate::storage::{OWN, StorageError};
@@ -79,11 +80,15 @@ pub fn area(
     plan: &AreaPlan,
     repository: Repository,
     [storage, scratch, to]: [&Path; 3],
+    room: &Room,
     watcher: &mut dyn Watcher,
 ) -> Result<()> {
     let stage = Stage::enter()?;
     let restic = Restic::new(&stage, plan.tools.clone(), repository)?;
-    let restore = |top: &Path, watcher: &mut dyn Watcher| {
+    let reserve = room.admit(to, 0)?;
+    sizes::admit((&restic, &plan.backup), None, plan.bytes, &reserve, watcher)?;
+    let restore = |top: &Path, reserve: &Reserve, watcher: &mut dyn Watcher| {
+        let watcher = &mut within(reserve, watcher);
         let options = [BASE, DISKS, &format!("{DATA}/{OWN}")].map(|name| format!("--exclude=/{name}"));
         extract::run((&stage, &restic), (&plan.backup, ""), top, &options, watcher)?;
         check_templates(plan, &top.join(CONFIG))?;
@@ -95,7 +100,7 @@ pub fn area(
     let (own, notes) = (to.join(OWN), to.join(OWN).join(last_start::FOLDER));
     let Some(image) = &plan.image else {
         let top = scratch.join("area");
-        restore(&top, watcher)?;
+        restore(&top, &reserve, watcher)?;
         missing_is_fine(fs::rename(top.join(DATA), to))?;
         make_folder(&own, 0o700)?;
         let parts = [UPPER, COPY, STORED, hard_links::NOTE].map(|name| (name, own.join(name)));
@@ -108,7 +113,7 @@ pub fn area(
         remove(to)?;
         make_folder(&own, 0o700)?;
         fill_image(&stage, &Image { file: image_of(to), bytes, ..image.clone() }, |top| {
-            let layers = restore(top, watcher)?;
+            let layers = restore(top, &reserve.through_image(&image_of(to), top), watcher)?;
             last_start::FILES
                 .iter()
                 .try_for_each(|name| super::sources::copy_note(&top.join(NOTES).join(name), &notes.join(name)))?;
@@ -215,10 +220,12 @@ pub struct DiskPlan {
     /// The backup and the disk's name in it, unless `orphan` is set.
     pub backup: (String, String),
     pub orphan: Option<Source>,
+    #[serde(default)]
+    pub room: Room,
 }
 
 pub fn disk(stage: &Stage, restic: Option<&Restic>, link: &mut Link, plan: &DiskPlan) -> Result<()> {
-    let DiskPlan { disk, bytes, snapshot, run, backup: (backup, name), orphan } = plan;
+    let DiskPlan { disk, bytes, snapshot, run, backup: (backup, name), orphan, room } = plan;
     let to = if *snapshot == 0 { disk.image.clone() } else { snapshot_of(&disk.image, *snapshot) };
     let folder = to.parent().expect("it is in the folder of a disk");
     make_folder(folder, 0o700).step(format_args!("create {}", folder.display()))?;
@@ -233,7 +240,11 @@ pub fn disk(stage: &Stage, restic: Option<&Restic>, link: &mut Link, plan: &Disk
             None => {
                 let restic = restic.ok_or(BackupError::NoRestic)?;
                 remove(&fresh)?;
+                let reserve = room.admit(&disk.folder, 0)?;
+                sizes::admit((restic, backup), Some(name), *bytes, &reserve, link)?;
                 fill_image(stage, &Image::plain(fresh.clone(), *bytes), |top| {
+                    let reserve = reserve.through_image(&fresh, top);
+                    let link = &mut within(&reserve, link);
                     // The top has an owner and a mode too, which restic restores only for a folder below its target.
                     let above = stage.folder()?;
                     make_folder(&above.join(name), 0o700)?;

@@ -17,6 +17,7 @@ use super::excludes::{self, Excludes};
 use super::link::{Link, Request, Watcher};
 use super::restic::{LOOK, RETRY_LOCK, Restic, Running, TOO_LONG, Tolerated, shortened};
 use super::restore::Template;
+use super::sizes::Sizes;
 use super::sources::{Source, View, copy_note};
 use super::stage::{self, Stage};
 use super::{BASE, BackupError, CONFIG, DISKS, Made, NOTES, Result, changes, repository};
@@ -226,26 +227,31 @@ impl Saving<'_> {
         Ok(Made { pause_ms, added_bytes: made.added_bytes + added_bytes, ..made })
     }
 
-    /// Finds the files that are mostly holes. Returns whether more has changed since the last backup than a pause
+    /// Finds the files that are mostly holes, and notes the sizes. Returns whether more has changed since the last backup than a pause
     /// should cover.
     fn survey(&mut self) -> Result<bool> {
         let since = self.plan.before.as_ref().map_or(i64::MIN, |it| it.begun);
         let (patterns, mut bytes, mut files) = (self.plan.excludes.patterns(), 0_u64, 0);
+        let mut sizes = Sizes::default();
         for (part, name) in self.parts.iter().zip(&self.names) {
+            let mut taken = 0;
             for entry in changes::walk(std::slice::from_ref(part), self.link) {
                 let (entry, found) = entry?;
-                let is_sparse =
-                    self.plan.may_leave_out && excludes::is_mostly_holes(&found) && self.sparse.len() < SPARSE_MAX;
-                if !is_sparse && (!found.is_file() || found.ctime() < since) {
+                let path = || name.join(entry.path().strip_prefix(part).unwrap_or(name));
+                if patterns.iter().any(|pattern| excludes::covers(pattern, &path())) {
                     continue;
                 }
-                let path = name.join(entry.path().strip_prefix(part).unwrap_or(name));
-                match patterns.iter().any(|pattern| excludes::covers(pattern, &path)) {
-                    true => {}
-                    false if is_sparse => self.sparse.push(path),
-                    false => (bytes, files) = (bytes.saturating_add(found.len()), files + 1),
+                taken += changes::share(&found);
+                if self.plan.may_leave_out && excludes::is_mostly_holes(&found) && self.sparse.len() < SPARSE_MAX {
+                    self.sparse.push(path());
+                } else if found.is_file() && found.ctime() >= since {
+                    (bytes, files) = (bytes.saturating_add(found.len()), files + 1);
                 }
             }
+            sizes.add(name, taken);
+        }
+        if !self.parts.is_empty() {
+            sizes.write(&self.top)?;
         }
         self.sparse.sort();
         Ok(bytes > SMALL_BYTES || files > SMALL_FILES)

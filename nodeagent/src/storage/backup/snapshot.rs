@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use cluster::{Epoch, LIVE_SNAPSHOTS};
 use serde::{Deserialize, Serialize};
 
-use super::changes::Baseline;
-use super::link::{Link, Reply, Request};
+use super::changes::{self, Baseline};
+use super::link::{Link, Reply, Request, within};
 use super::restic::{Process, remove, tool};
 use super::sources::{Source, View, fill_image};
 use super::stage::{self, Stage};
@@ -19,6 +19,7 @@ use crate::host::files::make_folder;
 use crate::storage::OWN;
 use crate::storage::block::image::Image;
 use crate::storage::folder::layout::image_of;
+use crate::storage::room::{Reserve, Room};
 use crate::storage::volume::shifted::STORED;
 use crate::storage::volume::usage::size_of;
 use crate::storage::volume::{COPY, UPPER, WORK, hard_links, last_start};
@@ -39,6 +40,8 @@ pub struct SnapshotPlan {
     pub epoch: Epoch,
     pub number: u64,
     pub keep: Vec<u64>,
+    #[serde(default)]
+    pub room: Room,
 }
 
 pub fn take(stage: &Stage, link: &mut Link, plan: &SnapshotPlan) -> Result<Made> {
@@ -47,7 +50,7 @@ pub fn take(stage: &Stage, link: &mut Link, plan: &SnapshotPlan) -> Result<Made>
     // An earlier attempt may have left both.
     let fresh = snapshot.with_extension(format!("{}-{}", plan.epoch.0, std::process::id()));
     remove(&snapshot)?;
-    let made = copy(stage, link, &plan.area, &fresh).and_then(|made| {
+    let made = copy(stage, link, plan, &fresh).and_then(|made| {
         rustix::fs::syncfs(File::open(&fresh)?).step("write the snapshot")?;
         let bytes = size_of(&fresh, Instant::now() + MEASURE_WITHIN).step("measure the snapshot")?;
         fs::rename(&fresh, &snapshot)?;
@@ -72,9 +75,11 @@ pub fn remove_others(plan: &SnapshotPlan) -> Result<()> {
     Ok(())
 }
 
-fn copy(stage: &Stage, link: &mut Link, area: &Source, to: &Path) -> Result<Made> {
+fn copy(stage: &Stage, link: &mut Link, SnapshotPlan { area, room, .. }: &SnapshotPlan, to: &Path) -> Result<Made> {
     let view = area.open(stage)?.ok_or(BackupError::Claimed)?;
     let has_reflinks = area.has_reflinks()?;
+    let needed = if has_reflinks { 0 } else { changes::size(&tops(&view), link)? };
+    let reserve = room.admit(to, needed)?;
     make_folder(&to.join(OWN), 0o700).step(format_args!("create {}", to.display()))?;
     let pause = match (view.is_block, has_reflinks) {
         (true, true) => {
@@ -90,20 +95,33 @@ fn copy(stage: &Stage, link: &mut Link, area: &Source, to: &Path) -> Result<Made
         (true, false) => {
             let image = Image { protected: area.protected, ..Image::plain(image_of(to), area.image.metadata()?.len()) };
             let rules = [format!("- /{WORK}/*"), "- /lost+found".to_owned()];
-            fill_image(stage, &image, |top| copy_files(link, &view, top, &rules, None))?
+            fill_image(stage, &image, |top| {
+                copy_files(link, &view, (top, &reserve.through_image(&image.file, top)), &rules, None)
+            })?
         }
         (false, _) => {
             let kept = KEPT.map(|name| format!("+ /{OWN}/{name}"));
             let rules = [&kept[..], &[format!("- /{OWN}/*")]].concat();
-            copy_files(link, &view, &stage.bind(to)?, &rules, has_reflinks.then_some(stage))?
+            copy_files(link, &view, (&stage.bind(to)?, &reserve), &rules, has_reflinks.then_some(stage))?
         }
     };
     area.copy_notes(&to.join(OWN).join(last_start::FOLDER))?;
     Ok(Made { pause_ms: pause.pause_ms, is_smeared: !pause.is_frozen, ..Made::default() })
 }
 
+/// Returns the folders with the files of a container.
+fn tops(view: &View) -> Vec<PathBuf> {
+    [view.top.clone()].into_iter().chain([UPPER, COPY, STORED].map(|name| view.top.join(OWN).join(name))).collect()
+}
+
 /// `rules` are filter rules of rsync. With `cloning` the first copy shares its blocks.
-fn copy_files(link: &mut Link, from: &View, to: &Path, rules: &[String], cloning: Option<&Stage>) -> Result<Reply> {
+fn copy_files(
+    link: &mut Link,
+    from: &View,
+    (to, reserve): (&Path, &Reserve),
+    rules: &[String],
+    cloning: Option<&Stage>,
+) -> Result<Reply> {
     let rsync = || {
         let mut command = tool("rsync")?;
         command.args(["-aHAXS", "--numeric-ids", "--modify-window=-1", "--delete", "--delete-excluded"]);
@@ -112,16 +130,16 @@ fn copy_files(link: &mut Link, from: &View, to: &Path, rules: &[String], cloning
     };
     let mut last = rsync()?;
     link.ask(&Request::Before)?;
-    let tops = [from.top.clone()].into_iter().chain([UPPER, COPY, STORED].map(|name| from.top.join(OWN).join(name)));
-    let baseline = Baseline::take(tops.collect(), link)?;
+    let baseline = Baseline::take(tops(from), link)?;
     from.sync()?;
     match cloning {
         Some(stage) => clone_files(stage, link, &from.top, to)?,
-        None => Process::start(&mut rsync()?)?.wait("rsync", &[PARTIAL, VANISHED], link)?,
+        None => Process::start(&mut rsync()?)?.wait("rsync", &[PARTIAL, VANISHED], &mut within(reserve, link))?,
     }
     link.ask(&Request::Freeze)?;
     let copied = baseline.remove_outdated(&from.top, to, link);
-    let copied = copied.and_then(|()| Process::start(&mut last)?.wait("rsync", &[VANISHED], link));
+    let copied =
+        copied.and_then(|()| Process::start(&mut last)?.wait("rsync", &[VANISHED], &mut within(reserve, link)));
     let pause = link.ask(&Request::Thaw)?;
     copied.map(|()| pause)
 }

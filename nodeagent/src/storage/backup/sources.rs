@@ -106,7 +106,7 @@ impl Source {
         // Its newest files are in its journal, and replaying that writes.
         fence::await_quiescence(&self.image)?;
         self.clear()?;
-        snapshots::copy(&self.image, &self.clone_path(), false)?;
+        snapshots::copy(&self.image, &self.clone_path(), false, &Default::default())?;
         self.open_clone(stage)
     }
 
@@ -124,15 +124,7 @@ impl Source {
             return Ok(false);
         }
         self.clear()?;
-        let probe = || {
-            make_folder(&self.scratch, 0o700)?;
-            let [one, other] = ["one", "other"].map(|name| self.scratch.join(name));
-            fence::create(&one)?.write_all_at(&[1; 4096], 0)?;
-            let cloned = ioctl_ficlone(fence::create(&other)?, fence::read(&one)?);
-            fs::remove_file(one).and(fs::remove_file(other)).map(|()| cloned.is_ok())
-        };
-        // A backup of a full storage must still work.
-        Ok(probe().unwrap_or(false))
+        Ok(has_reflinks(&self.scratch))
     }
 
     pub fn clone_path(&self) -> PathBuf {
@@ -177,6 +169,19 @@ impl Source {
         let notes = self.folder.join(OWN).join(last_start::FOLDER);
         last_start::FILES.iter().try_for_each(|name| copy_note(&notes.join(name), &to.join(name)))
     }
+}
+
+/// Whether files can be copied by sharing their blocks. Creates the folder `scratch` for the test, and leaves it empty.
+pub fn has_reflinks(scratch: &Path) -> bool {
+    let probe = || {
+        make_folder(scratch, 0o700)?;
+        let [one, other] = ["one", "other"].map(|name| scratch.join(name));
+        fence::create(&one)?.write_all_at(&[1; 4096], 0)?;
+        let cloned = ioctl_ficlone(fence::create(&other)?, fence::read(&one)?);
+        fs::remove_file(one).and(fs::remove_file(other)).map(|()| cloned.is_ok())
+    };
+    // A backup of a full storage must still work.
+    probe().unwrap_or(false)
 }
 
 /// Copies a small file of the agent, if it exists.

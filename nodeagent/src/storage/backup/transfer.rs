@@ -18,8 +18,10 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 use serde::{Deserialize, Serialize};
 
+use super::changes::share;
 use super::changes::{now, walk};
 use super::link::Link;
+use super::link::within;
 use super::restic::{Process, remove, tool};
 use super::sources::{Source, change_image, copy_note};
 use super::stage::{self, Stage};
@@ -28,6 +30,7 @@ use crate::host::error::Step as _;
 use crate::host::files::{make_folder, missing_is_fine};
 use crate::storage::OWN;
 use crate::storage::block::image::Image;
+use crate::storage::room::Room;
 use crate::storage::volume::shifted::STORED;
 use crate::storage::volume::{COPY, DATA, UPPER, hard_links, last_start};
 
@@ -58,6 +61,8 @@ pub struct ReceivePlan {
     pub becomes: Option<PathBuf>,
     /// The container's templates on this node; `None` if the files are a template.
     pub layers: Option<Vec<PathBuf>>,
+    #[serde(default)]
+    pub room: Room,
     pub socket: PathBuf,
 }
 
@@ -67,6 +72,9 @@ struct Greeting {
     parts: Vec<String>,
     /// By the hash of the path. A file that has just changed has none, because it may change again within the same tick.
     stamps: HashMap<u64, u64>,
+    /// The space that the files take; 0 from an agent of 0.5.0.
+    #[serde(default)]
+    bytes: u64,
 }
 
 fn name_of(file: &Path, tree: &Path) -> u64 {
@@ -102,15 +110,16 @@ pub fn send(stage: &Stage, link: &mut Link, plan: &SendPlan) -> Result<()> {
         copy_note(&place(&view.top, view.is_block, hard_links::NOTE), &tree.join(NOTES).join(hard_links::NOTE))?;
         copy_log(&plan.area.folder.join(OWN), &tree.join(NOTES))?;
     }
-    let (since, mut stamps) = (now(), HashMap::new());
+    let (since, mut stamps, mut bytes) = (now(), HashMap::new(), 0);
     for entry in walk(&parts.iter().map(|name| tree.join(name)).collect::<Vec<_>>(), link) {
         let (entry, found) = entry?;
+        bytes += share(&found);
         let stamp = cluster::digest::of(&(found.ino(), found.ctime() as u64, found.ctime_nsec() as u64)) as u64;
         stamps.extend((found.is_file() && found.ctime() < since).then(|| (name_of(&entry.path(), &tree), stamp)));
     }
     // From here on a write through a mapping changes the ctime again.
     view.iter().filter(|_| plan.area.live.is_some()).try_for_each(|view| view.sync())?;
-    let greeting = Greeting { parts: parts.into_iter().map(str::to_owned).collect(), stamps };
+    let greeting = Greeting { parts: parts.into_iter().map(str::to_owned).collect(), stamps, bytes };
     fs::write(Path::new(stage::ROOT).join(GREETING), serde_json::to_vec(&greeting).map_err(io::Error::from)?)?;
     let mut rsync = tool("rsync")?;
     rsync.args(["-aHAXS", "--numeric-ids", "--modify-window=-1", "--delete"]).env(SOCKET, &plan.socket);
@@ -187,7 +196,7 @@ pub fn receive(stage: &Stage, link: &mut Link, plan: &ReceivePlan) -> Result<()>
 }
 
 fn take_files(stage: &Stage, link: &mut Link, (plan, top): (&ReceivePlan, &Path), stream: &UnixStream) -> Result<()> {
-    let (Greeting { parts, stamps }, options) = greeting(stream)?;
+    let (Greeting { parts, stamps, bytes: mut needed }, options) = greeting(stream)?;
     let (tree, own, is_block) = (stage.folder()?, plan.folder.join(OWN), plan.image.is_some());
     let is_sent = |name: &&str| parts.iter().any(|part| part == name);
     let mut places: Vec<_> = PARTS.into_iter().filter(is_sent).map(|name| (name, place(top, is_block, name))).collect();
@@ -208,6 +217,7 @@ fn take_files(stage: &Stage, link: &mut Link, (plan, top): (&ReceivePlan, &Path)
     for entry in walk(&places.iter().map(|(name, _)| tree.join(name)).collect::<Vec<_>>(), link) {
         let (entry, found) = entry?;
         let name = name_of(&entry.path(), &tree);
+        needed = needed.saturating_sub(share(&found));
         if found.is_file() && stamps.get(&name).is_none_or(|stamp| old.get(&name) != Some(stamp)) {
             let times = Timestamps { last_access: never, last_modification: never };
             utimensat(CWD, entry.path(), &times, AtFlags::SYMLINK_NOFOLLOW)?;
@@ -217,11 +227,15 @@ fn take_files(stage: &Stage, link: &mut Link, (plan, top): (&ReceivePlan, &Path)
             }
         }
     }
+    let mut reserve = plan.room.admit(&plan.folder, needed)?;
+    if let Some(image) = &plan.image {
+        reserve = reserve.through_image(&image.file, top);
+    }
     let mut rsync = tool("rsync")?;
     rsync.args(options.iter().filter(|option| option.starts_with('-'))).args([Path::new("."), &tree]);
     rsync.stdin(OwnedFd::from(stream.try_clone()?)).stdout(OwnedFd::from(stream.try_clone()?));
     let fine = if plan.becomes.is_none() && plan.layers.is_some() { &OF_A_RUNNING_CONTAINER[..] } else { &[] };
-    Process::start(&mut rsync)?.wait("rsync", fine, link)?;
+    Process::start(&mut rsync)?.wait("rsync", fine, &mut within(&reserve, link))?;
     drop(rsync);
     places.iter().try_for_each(|(name, _)| stage::close(&tree.join(name)))?;
     if plan.layers.is_some() {

@@ -32,6 +32,7 @@ use super::disks::program::Operation;
 use super::driver::{Health, StorageDriver, Storages, VolumeSpec, template_folder};
 use super::error::{Result, StorageError};
 use super::folder::{Folder, Images, jobs};
+use super::room::{Room, Space};
 use super::volume::Volume;
 use crate::host::error::Step as _;
 use crate::host::files::make_folder;
@@ -184,7 +185,8 @@ impl StorageDriver for Devices {
         let (plan, _) = self.hold(claim, true)?.take_for_job(claim, spec, job)?;
         let user = leaf(claim.container, claim.epoch);
         let source = job.source.as_ref().map(|loan| self.storages.mounts.lend(&self.storages, loan, &user, false));
-        Ok((plan.inside_volume(template_folder(&self.storage).into(), source.transpose()?), Writes::Fenced))
+        let (templates, room) = (template_folder(&self.storage).into(), self.room(claim.container.into()));
+        Ok((plan.inside_volume(templates, source.transpose()?, room), Writes::Fenced))
     }
 
     fn take_for_move(
@@ -231,7 +233,22 @@ impl StorageDriver for Devices {
 
     fn take_disk_for_job(&self, user: &str, disk: DiskId, job: JobOrder, claim: Option<&Claim>) -> Result<Operation> {
         let want = Want { user, turn: Some(turn_of(job.number)), bytes: 0, needs_room: true };
-        self.attach(&self.key(disk, false), &want)?.take_disk_for_job(user, disk, job, claim)
+        let mut operation = self.attach(&self.key(disk, false), &want)?.take_disk_for_job(user, disk, job, claim)?;
+        if let Operation::Job { room, .. } = &mut operation {
+            *room = self.room(disk.into());
+        }
+        Ok(operation)
+    }
+
+    fn room(&self, volume: VolumeId) -> Room {
+        if let Some(disks) = self.engine.disks(volume) {
+            let beneath = disks.peer_spare.map(|free| Space { free, total: disks.bytes_total });
+            return Room { has_grown: true, beneath, disk: Some(template_folder(&self.storage).to_owned()) };
+        }
+        let mut pool = Health::default();
+        let is_known = self.engine.probe(&self.storage, &mut pool).is_ok() && pool.bytes_total > 0;
+        let beneath = is_known.then_some(Space { free: pool.bytes_free, total: pool.bytes_total });
+        Room { has_grown: true, beneath, disk: None }
     }
 
     fn list(&self, containers: &[u64]) -> Result<Vec<AreaFound>> {

@@ -18,6 +18,7 @@ use crate::storage::block::hold::{Holds, Mounted};
 use crate::storage::block::watch::WATCHED;
 use crate::storage::block::{self, Access, Source, fence};
 use crate::storage::error::{Result, StorageError};
+use crate::storage::room::Room;
 
 /// Time for which one run tries to unmount. The agent runs the program again, with a newer order.
 const UNMOUNT_FOR: Duration = Duration::from_millis(500);
@@ -55,6 +56,11 @@ pub enum Operation {
         snapshot: u64,
         is_held: bool,
         keep: Vec<u64>,
+        /// The snapshot that the image becomes if a restore replaces it.
+        #[serde(default)]
+        keeps_as: Option<u64>,
+        #[serde(default)]
+        room: Room,
     },
 }
 
@@ -72,7 +78,7 @@ pub fn run(plan: &DiskPlan) -> Result<()> {
             container.mount(&block::mount(&block::Order { source, access, attributes, hold, watched, progress })?, path)
         }
         Operation::Unmount { kills } => unmount(&container, &plan.note, *kills),
-        Operation::Job { image, operation, snapshot, is_held, keep } => {
+        Operation::Job { image, operation, snapshot, is_held, keep, keeps_as, room } => {
             let snapshot = snapshots::snapshot_of(image, *snapshot);
             snapshots::tidy(image, keep).step("remove old snapshots")?;
             match (operation, Mounted::read(&plan.note)?) {
@@ -85,8 +91,8 @@ pub fn run(plan: &DiskPlan) -> Result<()> {
                 (_, None) => {}
             }
             match operation {
-                DiskOperation::Restore => snapshots::copy(&snapshot, image, false),
-                _ => snapshots::copy(image, &snapshot, *is_held),
+                DiskOperation::Restore => snapshots::restore(&snapshot, image, *keeps_as, room),
+                _ => snapshots::copy(image, &snapshot, *is_held, room),
             }
         }
     }

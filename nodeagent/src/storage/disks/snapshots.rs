@@ -3,15 +3,17 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{SeekFrom as Sparse, ioctl_ficlone, seek};
 use rustix::io::Errno;
 
 use crate::host::error::Step as _;
-use crate::host::files::make_folder;
+use crate::host::files::{make_folder, missing_is_fine};
 use crate::storage::block::fence;
 use crate::storage::error::{Result, StorageError};
+use crate::storage::room::{Reserve, Room};
 
 fn snapshots(image: &Path) -> PathBuf {
     image.with_file_name("snapshots")
@@ -22,32 +24,61 @@ pub fn snapshot_of(image: &Path, number: u64) -> PathBuf {
 }
 
 /// Replaces `to` by a copy of `from`. If `from` is being written to, only a reflink gives a copy of one moment.
-pub fn copy(from: &Path, to: &Path, is_written_to: bool) -> Result<()> {
+pub fn copy(from: &Path, to: &Path, is_written_to: bool, room: &Room) -> Result<()> {
+    let fresh = copy_beside(from, to, is_written_to, room)?;
+    rename(&fresh, to)
+}
+
+/// Replaces `image` by a copy of `snapshot`, and makes what it replaces the snapshot `keeps_as`.
+pub fn restore(snapshot: &Path, image: &Path, keeps_as: Option<u64>, room: &Room) -> Result<()> {
+    if !snapshot.try_exists()? {
+        return Err(StorageError::NothingKept);
+    }
+    let fresh = copy_beside(snapshot, image, false, room)?;
+    // If an earlier run of this job has made the link, the image may be the restored one already.
+    if let Some(kept) = keeps_as.map(|number| snapshot_of(image, number))
+        && !kept.try_exists()?
+    {
+        missing_is_fine(fs::hard_link(image, &kept)).step("keep the present image")?;
+        File::open(snapshots(image))?.sync_all()?;
+    }
+    rename(&fresh, image)
+}
+
+fn rename(fresh: &Path, to: &Path) -> Result<()> {
+    fs::rename(fresh, to)?;
+    Ok(File::open(to.with_file_name(""))?.sync_all()?)
+}
+
+/// Returns the path of a complete copy of `from`, in the folder of `to`.
+fn copy_beside(from: &Path, to: &Path, is_written_to: bool, room: &Room) -> Result<PathBuf> {
     let source = fence::read(from).step(format_args!("open {}", from.display()))?;
     let (folder, fresh) = (to.parent().expect("it is in the folder of a disk"), to.with_extension("new"));
     make_folder(folder, 0o700)?;
-    crate::host::files::missing_is_fine(fs::remove_file(&fresh))?;
+    missing_is_fine(fs::remove_file(&fresh))?;
     let target = fence::create(&fresh)?;
-    let copied = match ioctl_ficlone(&target, &source) {
-        Ok(()) => Ok(()),
-        Err(Errno::OPNOTSUPP | Errno::XDEV | Errno::INVAL | Errno::NOTTY) if is_written_to => {
-            fs::remove_file(&fresh)?;
-            return Err(StorageError::NoReflinks);
+    let write = || {
+        match ioctl_ficlone(&target, &source) {
+            Ok(()) => {}
+            Err(Errno::OPNOTSUPP | Errno::XDEV | Errno::INVAL | Errno::NOTTY) if is_written_to => {
+                return Err(StorageError::NoReflinks);
+            }
+            Err(Errno::OPNOTSUPP | Errno::XDEV | Errno::INVAL | Errno::NOTTY) => {
+                let reserve = room.admit(folder, source.metadata()?.blocks() * 512)?;
+                copy_data(&source, &target, &reserve).step(format_args!("write {}", to.display()))?;
+            }
+            Err(error) => return Ok(Err(error).step(format_args!("write {}", to.display()))?),
         }
-        Err(Errno::OPNOTSUPP | Errno::XDEV | Errno::INVAL | Errno::NOTTY) => copy_data(&source, &target),
-        Err(error) => Err(error.into()),
+        Ok(target.sync_all().step(format_args!("write {}", to.display()))?)
     };
-    if let Err(error) = copied.and_then(|()| target.sync_all()) {
-        // A part of a copy must not keep a full storage full.
-        let _ = fs::remove_file(&fresh);
-        return Ok(Err(error).step(format_args!("write {}", to.display()))?);
-    }
-    fs::rename(&fresh, to)?;
-    Ok(File::open(folder)?.sync_all()?)
+    // A part of a copy must not keep a full storage full.
+    write().inspect_err(|_| drop(fs::remove_file(&fresh))).map(|()| fresh)
 }
 
 /// Copies everything but the holes.
-fn copy_data(mut source: &File, mut target: &File) -> io::Result<()> {
+fn copy_data(mut source: &File, mut target: &File, reserve: &Reserve) -> io::Result<()> {
+    /// Bytes between two looks at the free space.
+    const PIECE_BYTES: u64 = 8 << 20;
     target.set_len(source.metadata()?.len())?;
     let mut end = 0;
     loop {
@@ -55,7 +86,8 @@ fn copy_data(mut source: &File, mut target: &File) -> io::Result<()> {
             Err(Errno::NXIO) => return Ok(()),
             start => start?,
         };
-        end = seek(source, Sparse::Hole(start))?;
+        end = seek(source, Sparse::Hole(start))?.min(start + PIECE_BYTES);
+        reserve.check().map_err(io::Error::other)?;
         source.seek(SeekFrom::Start(start))?;
         target.seek(SeekFrom::Start(start))?;
         // Each read goes to the server if the kernel cannot copy by itself.
@@ -86,7 +118,7 @@ mod tests {
         file.set_len(32 << 20).expect("sized");
         [0, 9 << 20].iter().for_each(|at| file.write_all_at(b"data", *at).expect("written"));
         for number in [1, 2] {
-            copy(&image, &snapshot_of(&image, number), false).expect("copied");
+            copy(&image, &snapshot_of(&image, number), false, &Room::default()).expect("copied");
         }
         tidy(&image, &[2]).expect("tidied");
         assert!(!snapshot_of(&image, 1).exists());

@@ -49,6 +49,8 @@ pub(super) fn probe(folder: &Folder, areas: AreaMethod, root: Option<&Path>) -> 
     let checked = look(folder, &folder.storages.node.0.to_string(), &mut health).and_then(|()| {
         if folder.is_shared && health.latency.is_some() {
             health.mark = marks::read_or_make(path).step("read its mark")?;
+            // The next check tries again.
+            let _ = super::neighbours::announce(path, folder.storages.cluster);
         }
         root.map_or(Ok(()), |root| reaches_containers(path, root))
     });

@@ -3,28 +3,28 @@
 //! killed at any time, and leaves the volume as it was or completely replaced. The volume was claimed before the
 //! program started.
 //! Beside the volume `containers/7` are `7.snapshots/<epoch>`, each of them complete; `7.new`, which is being written;
-//! and `7.old`, which is being removed.
+//! and `7.old`, which is being removed or becomes a snapshot.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use cluster::agent::{AreaJob, AreaOperation};
 use cluster::{ContainerId, End, Epoch, Name};
 use serde::{Deserialize, Serialize};
 
-use super::layout::{IMAGE, Layout, image_of, refresh};
+use super::layout::{IMAGE, KEPT_AS, Layout, image_of, refresh};
 use super::{Folder, Images};
-use crate::host::files::make_folder;
-use crate::storage::backup::{BackupError, import, restore};
+use crate::host::files::{make_folder, missing_is_fine};
+use crate::storage::backup::{BackupError, has_reflinks, import, restore};
 use crate::storage::block::fence::return_delegation;
 use crate::storage::block::image;
 use crate::storage::claims::Claim;
+use crate::storage::room::{NoRoom, Reserve, Room};
 use crate::storage::volume::shifted::STORED;
 use crate::storage::volume::{hard_links, last_start};
 use crate::storage::{LOG, OWN, StorageError, VolumeSpec};
@@ -39,6 +39,10 @@ const STAYS: [&str; 2] = ["claim", LOG];
 const SAID_MAX: usize = 500;
 /// Interval of progress reports.
 const TELL_EVERY: Duration = Duration::from_millis(500);
+/// Interval of looks at the free space.
+const LOOK: Duration = Duration::from_millis(20);
+const KEEPS_BOTH: &str =
+    "; nothing was changed. A restore keeps the present files too, so free some space, or restore to another storage";
 
 /// Variable with the repository of a restore, as JSON. Every user of the node can read the arguments of a program.
 pub const REPOSITORY: &str = "QUORATE_REPOSITORY";
@@ -63,6 +67,11 @@ pub struct JobPlan {
     templates: Option<PathBuf>,
     #[serde(default)]
     source: Option<PathBuf>,
+    /// The snapshot that the replaced volume becomes.
+    #[serde(default)]
+    keeps_as: Option<u64>,
+    #[serde(default)]
+    room: Room,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,9 +102,13 @@ enum Operation {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Outcome {
-    /// The job is done. The number is the size of the copy in bytes.
+    /// The job is done. The number is the size of the copy in bytes, or that of the replaced volume if it is kept.
     Done(u64),
+    /// These two have left the volume as it was.
     Failed(String),
+    NoRoom(String),
+    /// It has failed in the middle of a replacement, which the next attempt completes.
+    Unfinished(String),
     /// The job goes on: bytes copied, and bytes in all.
     Copied(u64, u64),
 }
@@ -116,6 +129,10 @@ enum AreaError {
         path.display()
     )]
     OtherKind { path: PathBuf, from: &'static str, to: &'static str },
+    #[error("complete the replacement")]
+    Unfinished(#[source] Box<AreaError>),
+    #[error(transparent)]
+    NoRoom(#[from] NoRoom),
     #[error(transparent)]
     Storage(#[from] StorageError),
     #[error(transparent)]
@@ -178,11 +195,13 @@ impl JobPlan {
             is_system: spec.is_system,
             templates: None,
             source: None,
+            keeps_as: job.keeps_as.map(|epoch| epoch.0),
+            room: Room::default(),
         })
     }
 
-    pub(in crate::storage) fn inside_volume(self, templates: PathBuf, source: Option<PathBuf>) -> JobPlan {
-        JobPlan { templates: Some(templates), source, ..self }
+    pub(in crate::storage) fn inside_volume(self, templates: PathBuf, source: Option<PathBuf>, room: Room) -> JobPlan {
+        JobPlan { templates: Some(templates), source, room, ..self }
     }
 
     pub fn carry_out(&self) -> Outcome {
@@ -192,9 +211,15 @@ impl JobPlan {
         }
         match outcome {
             Ok(bytes) => Outcome::Done(bytes),
+            Err(error @ AreaError::Unfinished(_)) => Outcome::Unfinished(crate::chain(&error)),
             Err(error) => {
                 self.clear();
-                Outcome::Failed(crate::chain(&error))
+                match error {
+                    AreaError::NoRoom(lack) | AreaError::Backup(BackupError::NoRoom(lack)) => {
+                        Outcome::NoRoom(format!("{lack}{}", if self.keeps_as.is_some() { KEEPS_BOTH } else { "" }))
+                    }
+                    error => Outcome::Failed(crate::chain(&error)),
+                }
             }
         }
     }
@@ -223,39 +248,79 @@ impl JobPlan {
         // Check this before removing anything: without the volume, the copies beside it may be all there is.
         a_folder(&area)?;
         self.tidy(&storage)?;
-        let place = || (area.as_path(), storage.incoming(container), storage.outgoing(container));
+        let kept = self.keeps_as.map(|epoch| storage.snapshot(container, Epoch(epoch)));
+        if let Some(kept) = &kept
+            && kept.try_exists().map_err(failed("check", kept))?
+        {
+            // An earlier attempt has replaced the volume. A second replacement would keep the restored files instead.
+            return settle(kept);
+        }
+        let (room, scratch) = (&self.room, storage.restoring(container));
+        let templates = self.templates.as_ref().unwrap_or(&self.storage);
         match &self.operation {
             Operation::Tidy => Ok(0),
-            Operation::Pack { archive } => pack(&area, &storage.archive(archive)),
-            Operation::Unpack { archive } => replace(place(), |to| {
-                let bytes = unpack(&storage.archive(archive), to)?;
+            Operation::Pack { archive } => pack(&area, &storage.archive(archive), room),
+            Operation::Unpack { archive } => self.replace(&storage, |to| {
+                let bytes = unpack(&storage.archive(archive), to, room)?;
                 self.fits(to, &storage.archive(archive))?;
                 unmark_nameless(to).map(|()| bytes)
             }),
-            Operation::Retrieve(plan) => replace(place(), |to| {
-                retrieve(plan, [self.templates.as_ref().unwrap_or(&self.storage), &storage.restoring(container), to])
-            }),
-            Operation::MoveIn(plan) => replace(place(), |to| {
-                let places = [self.templates.as_ref().unwrap_or(&self.storage), &storage.restoring(container), to];
-                import::area(plan, places, &mut progress_lines())?;
+            Operation::Retrieve(plan) => self.replace(&storage, |to| retrieve(plan, [templates, &scratch, to], room)),
+            Operation::MoveIn(plan) => self.replace(&storage, |to| {
+                import::area(plan, [templates, &scratch, to], &room.admit(to, 0)?, &mut progress_lines())?;
                 settle(to)
             }),
             Operation::Adopt { cluster, from } => {
                 Ok(super::adoption::adopt(&storage, cluster, ContainerId(*from), container).map(|()| 0)?)
             }
-            Operation::Take => take(&area, &storage.snapshot(container, Epoch(self.epoch))),
+            Operation::Take => take(&area, &storage.snapshot(container, Epoch(self.epoch)), room),
             Operation::Fill { from, snapshot } => {
                 let there = Layout::new(self.source.as_ref().unwrap_or(&self.storage));
                 let source = match snapshot {
                     Some(epoch) => there.snapshot(ContainerId(*from), Epoch(*epoch)),
                     None => there.area(ContainerId(*from)),
                 };
-                replace(place(), |to| {
-                    let bytes = copy(&source, to)?;
+                refresh(&there.snapshots(ContainerId(*from)));
+                if snapshot.is_some() && !source.try_exists().map_err(failed("check", &source))? {
+                    return Err(StorageError::NothingKept.into());
+                }
+                self.replace(&storage, |to| {
+                    let bytes = copy(&source, to, room)?;
                     if *from == self.container { keep_mark(&area, to) } else { unmark_nameless(to) }.map(|()| bytes)
                 })
             }
         }
+    }
+
+    /// Replaces the volume by what `fill` creates. If this is killed after its first rename, the next claim of the volume
+    /// completes it.
+    fn replace(&self, storage: &Layout, fill: impl FnOnce(&Path) -> Result<u64, AreaError>) -> Result<u64, AreaError> {
+        let container = ContainerId(self.container);
+        let (area, incoming, outgoing) =
+            (storage.area(container), storage.incoming(container), storage.outgoing(container));
+        let bytes = fill(&incoming)?;
+        for name in STAYS {
+            let (there, here) = (area.join(OWN).join(name), incoming.join(OWN).join(name));
+            missing_is_fine(fs::hard_link(&there, &here)).map_err(failed("keep", &there))?;
+        }
+        let note = area.join(OWN).join(KEPT_AS);
+        remove(&note)?;
+        if let Some(epoch) = self.keeps_as {
+            make_folder(&storage.snapshots(container), 0o700)
+                .map_err(failed("create", &storage.snapshots(container)))?;
+            fs::write(&note, epoch.to_string()).map_err(failed("write", &note))?;
+        }
+        sync(&incoming)?;
+        let swap = || {
+            rename(&area, &outgoing)?;
+            rename(&incoming, &area)?;
+            storage.keep_outgoing(container).map_err(failed("keep", &outgoing))?;
+            // The job is done. The next one removes what cannot be removed now.
+            let _ = remove(&outgoing);
+            self.keeps_as.map_or(Ok(bytes), |epoch| settle(&storage.snapshot(container, Epoch(epoch))))
+        };
+        let is_untouched = || incoming.exists() && area.exists();
+        swap().map_err(|error| if is_untouched() { error } else { AreaError::Unfinished(Box::new(error)) })
     }
 
     /// Errs if an archive is of the wrong kind for this storage. A volume whose container never ran fits both.
@@ -275,6 +340,7 @@ impl JobPlan {
     fn tidy(&self, storage: &Layout) -> Result<(), AreaError> {
         let container = ContainerId(self.container);
         remove(&storage.incoming(container))?;
+        storage.keep_outgoing(container).map_err(failed("keep", &storage.outgoing(container)))?;
         remove(&storage.outgoing(container))?;
         remove(&storage.restoring(container))?;
         let snapshots = storage.snapshots(container);
@@ -295,59 +361,48 @@ impl JobPlan {
 }
 
 /// Copies `area` to `snapshot`.
-fn take(area: &Path, snapshot: &Path) -> Result<u64, AreaError> {
+fn take(area: &Path, snapshot: &Path, room: &Room) -> Result<u64, AreaError> {
     let snapshots = snapshot.parent().expect("it is beneath the storage");
     make_folder(snapshots, 0o700).map_err(failed("create", snapshots))?;
     let fresh = snapshot.with_extension("new");
-    let bytes = copy(area, &fresh)?;
+    let bytes = copy(area, &fresh, room)?;
     rename(&fresh, snapshot)?;
-    Ok(bytes)
-}
-
-/// Replaces `area` by what `fill` creates. If this is killed between the two renames, the next start of the container completes
-/// it.
-fn replace(
-    (area, incoming, outgoing): (&Path, PathBuf, PathBuf),
-    fill: impl FnOnce(&Path) -> Result<u64, AreaError>,
-) -> Result<u64, AreaError> {
-    let bytes = fill(&incoming)?;
-    for name in STAYS {
-        let (there, here) = (area.join(OWN).join(name), incoming.join(OWN).join(name));
-        match fs::hard_link(&there, &here) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed("keep", &there)(error)),
-            _ => {}
-        }
-    }
-    let own = incoming.join(OWN);
-    File::open(&own).and_then(|own| own.sync_all()).map_err(failed("sync", &own))?;
-    rename(area, &outgoing)?;
-    rename(&incoming, area)?;
-    // The job is done. The next one removes what cannot be removed now.
-    let _ = remove(&outgoing);
     Ok(bytes)
 }
 
 /// Copies a volume and returns the size of the copy when it is on disk. Keeps holes, owners, modes, times, attributes,
 /// hard links and devices, and shares blocks if the file system can.
-fn copy(from: &Path, to: &Path) -> Result<u64, AreaError> {
+fn copy(from: &Path, to: &Path, room: &Room) -> Result<u64, AreaError> {
     from.parent().into_iter().chain([&*from.join(OWN)]).for_each(refresh);
     a_folder(from)?;
     remove(to)?;
     let mut command = Command::new("cp");
-    command.args(["-a", "--reflink=auto", "--"]).args([from, to]);
-    at_rest(from, |bytes| carry(command, from, bytes))?;
+    command.args(["-a", "--reflink=auto", "--no-target-directory", "--"]).args([from, to]);
+    at_rest(from, |bytes| {
+        let reserve = match room.admit(to, bytes) {
+            Err(_) if same_device(from, to) && has_reflinks(to) => room.admit(to, 0),
+            admitted => admitted,
+        }?;
+        carry(command, from, bytes, &reserve)
+    })?;
     settle(to)
 }
 
+/// Whether the copy `to`, which does not exist yet, gets the file system of `from`.
+fn same_device(from: &Path, to: &Path) -> bool {
+    let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
+    device(from) == to.parent().and_then(device)
+}
+
 /// Writes an archive of `area` and returns its size. Replaces an archive of the same name.
-fn pack(area: &Path, archive: &Path) -> Result<u64, AreaError> {
+fn pack(area: &Path, archive: &Path, room: &Room) -> Result<u64, AreaError> {
     let archives = archive.parent().expect("it is beneath the storage");
     make_folder(archives, 0o700).map_err(failed("create", archives))?;
     let fresh = archive.with_extension("new");
     let mut command = tar("--create", &fresh, area);
     command.args(["--sparse", "--anchored"]);
     command.args(STAYS.map(|name| format!("--exclude=./{OWN}/{name}"))).arg(".");
-    at_rest(area, |bytes| carry(command, area, bytes))?;
+    at_rest(area, |bytes| carry(command, area, bytes, &room.admit(archives, 0)?))?;
     sync(&fresh)?;
     rename(&fresh, archive)?;
     Ok(archive.metadata().map_err(failed("check", archive))?.len())
@@ -368,25 +423,25 @@ fn at_rest(from: &Path, read: impl FnOnce(u64) -> Result<(), AreaError>) -> Resu
 }
 
 /// Unpacks an archive to `to` and returns the size of the copy.
-fn unpack(archive: &Path, to: &Path) -> Result<u64, AreaError> {
+fn unpack(archive: &Path, to: &Path, room: &Room) -> Result<u64, AreaError> {
     let bytes = archive.metadata().map_err(failed("check", archive))?.len();
     remove(to)?;
     make_folder(to, 0o700).map_err(failed("create", to))?;
     let mut command = tar("--extract", archive, to);
     command.args(["--same-owner", "--preserve-permissions"]);
-    carry(command, archive, bytes)?;
+    carry(command, archive, bytes, &room.admit(to, bytes)?)?;
     settle(to)
 }
 
 /// Restores a backup to the last of `places`, and returns the size of the copy.
-fn retrieve(plan: &restore::AreaPlan, places @ [_, scratch, to]: [&Path; 3]) -> Result<u64, AreaError> {
+fn retrieve(plan: &restore::AreaPlan, places @ [_, scratch, to]: [&Path; 3], room: &Room) -> Result<u64, AreaError> {
     let repository = std::env::var(REPOSITORY).ok().and_then(|json| serde_json::from_str(&json).ok());
     let mut lines = progress_lines();
     let mut tell = |bytes, total| {
         lines(bytes, total);
         Ok(())
     };
-    restore::area(plan, repository.unwrap_or_default(), places, &mut tell)?;
+    restore::area(plan, repository.unwrap_or_default(), places, room, &mut tell)?;
     remove(scratch)?;
     let (bytes, notes) = (settle(to)?, to.join(OWN).join(last_start::FOLDER));
     let noted = match (plan.is_original, plan.is_copy) {
@@ -482,30 +537,36 @@ fn unmark_nameless(copy: &Path) -> Result<(), AreaError> {
     sync(copy)
 }
 
-/// Runs a program that copies `from`, and prints its progress. `bytes` is the expected size.
-fn carry(mut command: Command, from: &Path, bytes: u64) -> Result<(), AreaError> {
+/// Runs a program that copies `from`, and prints its progress. `bytes` is the expected size. Ends it at the reserve.
+fn carry(mut command: Command, from: &Path, bytes: u64, reserve: &Reserve) -> Result<(), AreaError> {
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-    let copying = command.spawn().map_err(failed("run cp or tar for", from))?;
+    let mut copying = command.spawn().map_err(failed("run cp or tar for", from))?;
     let counted = PathBuf::from(format!("/proc/{}/io", copying.id()));
-    let ended = std::thread::scope(|scope| {
-        let (over, is_over) = mpsc::channel::<()>();
-        scope.spawn(move || {
-            while is_over.recv_timeout(TELL_EVERY) == Err(RecvTimeoutError::Timeout) {
-                let copied = written(&counted).unwrap_or_default().min(bytes);
-                println!("{}", Outcome::Copied(copied, bytes).line());
-            }
-        });
-        let ended = copying.wait_with_output();
-        drop(over);
-        ended
+    let mut errors = copying.stderr.take().expect("it is piped");
+    let said = std::thread::spawn(move || {
+        let mut said = Vec::new();
+        let _ = errors.read_to_end(&mut said);
+        said
     });
+    let mut tell = progress_lines();
+    let ended = loop {
+        if let Some(ended) = copying.try_wait().transpose() {
+            break ended;
+        }
+        if let Err(lack) = reserve.check() {
+            let _ = (copying.kill(), copying.wait());
+            return Err(lack.into());
+        }
+        tell(written(&counted).unwrap_or_default().min(bytes), bytes);
+        std::thread::sleep(LOOK);
+    };
     let ended = ended.map_err(failed("wait for the copy of", from))?;
-    if ended.status.success() {
+    if ended.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&ended.stderr);
+    let said = String::from_utf8_lossy(&said.join().unwrap_or_default()).into_owned();
     let said = said.trim().get(..SAID_MAX).unwrap_or(said.trim());
-    let said = if said.is_empty() { ended.status.to_string() } else { said.to_owned() };
+    let said = if said.is_empty() { ended.to_string() } else { said.to_owned() };
     Err(AreaError::Copy { path: from.to_owned(), said })
 }
 
@@ -584,6 +645,11 @@ pub fn outcome(fixture: &Path) -> Option<End> {
     match Outcome::of(fixture)? {
         Outcome::Done(bytes) => Some(End::Done { bytes }),
         Outcome::Failed(reason) => Some(End::Failed { reason: reason.into() }),
+        Outcome::NoRoom(reason) => Some(End::Refused { reason: reason.into() }),
+        Outcome::Unfinished(reason) => {
+            tracing::warn!(reason, "a restore is repeated");
+            Some(End::Exited(cluster::Exit::Unknown))
+        }
         Outcome::Copied(..) => None,
     }
 }
@@ -592,7 +658,7 @@ pub fn outcome(fixture: &Path) -> Option<End> {
 pub fn progress(fixture: &Path) -> Option<(u64, u64)> {
     match Outcome::of(fixture)? {
         Outcome::Copied(copied, bytes) => Some((copied, bytes)),
-        Outcome::Done(_) | Outcome::Failed(_) => None,
+        Outcome::Done(_) | Outcome::Failed(_) | Outcome::NoRoom(_) | Outcome::Unfinished(_) => None,
     }
 }
 
@@ -609,6 +675,8 @@ mod tests {
         share: tempfile::TempDir,
         storage: Layout,
         images: bool,
+        keeps_as: Option<u64>,
+        room: Room,
     }
 
     impl Fixture {
@@ -626,7 +694,7 @@ mod tests {
             symlink("/nowhere", area.join("link")).expect("link");
             fs::set_permissions(area.join("data"), fs::Permissions::from_mode(0o640)).expect("mode");
             File::create(area.join("hole")).and_then(|file| file.set_len(1 << 30)).expect("a hole");
-            Fixture { share, storage, images: false }
+            Fixture { share, storage, images: false, keeps_as: None, room: Room::default() }
         }
 
         fn does(&self, epoch: u64, operation: Operation, keep: &[u64]) -> Outcome {
@@ -641,6 +709,8 @@ mod tests {
                 keep: keep.to_vec(),
                 images: self.images,
                 is_system: false,
+                keeps_as: self.keeps_as,
+                room: self.room.clone(),
             }
             .carry_out()
         }
@@ -738,7 +808,7 @@ mod tests {
         fixture.restore(3, 2);
         fs::write(area.join("data"), "third").expect("write");
         fs::rename(&area, fixture.storage.outgoing(WEB)).expect("rename");
-        copy(&fixture.storage.snapshot(WEB, Epoch(2)), &fixture.storage.incoming(WEB)).expect("copy");
+        copy(&fixture.storage.snapshot(WEB, Epoch(2)), &fixture.storage.incoming(WEB), &fixture.room).expect("copy");
         assert!(
             matches!(fixture.does(4, Operation::Tidy, &[]), Outcome::Failed(_)),
             "nothing is removed while it is missing"
@@ -748,6 +818,47 @@ mod tests {
         // The next job removes the leftovers, whatever it does.
         fixture.done(5, Operation::Tidy, &[2]);
         assert_eq!(fixture.beside(), ["7", "7.snapshots"]);
+    }
+
+    #[test]
+    fn replaced_volume_is_kept_once_however_often_the_job_runs() {
+        let mut fixture = Fixture::new();
+        let (area, kept) = (fixture.storage.area(WEB), fixture.storage.snapshot(WEB, Epoch(3)));
+        let restore = || Operation::Fill { from: WEB.0, snapshot: Some(2) };
+        fixture.done(2, Operation::Take, &[]);
+        fs::write(area.join("data"), "second").expect("write");
+        fixture.keeps_as = Some(3);
+        let bytes = fixture.done(3, restore(), &[2, 3]);
+        // Its result is lost, and so is that of an attempt that is killed before its last rename.
+        assert_eq!(fixture.done(4, restore(), &[2, 3]), bytes);
+        fs::write(kept.join(OWN).join(KEPT_AS), "3").expect("write");
+        fs::rename(&kept, fixture.storage.outgoing(WEB)).expect("rename");
+        assert_eq!(fixture.done(5, restore(), &[2, 3]), bytes);
+        assert_eq!(fixture.read("data"), "first");
+        assert!(!kept.join(OWN).join("claim").exists());
+
+        fixture.keeps_as = Some(6);
+        fixture.done(6, Operation::Fill { from: WEB.0, snapshot: Some(3) }, &[2, 3, 6]);
+        assert_eq!(fixture.read("data"), "second");
+        assert_eq!(fixture.beside(), ["7", "7.snapshots"]);
+    }
+
+    #[test]
+    fn copy_that_would_take_the_reserve_changes_nothing() {
+        let mut fixture = Fixture::new();
+        fs::write(fixture.storage.area(WEB).join("large"), vec![1; 1 << 20]).expect("write");
+        if has_reflinks(&fixture.share.path().join("probe")) {
+            return;
+        }
+        fixture.done(2, Operation::Take, &[]);
+        fs::write(fixture.storage.area(WEB).join("data"), "second").expect("write");
+        fixture.room.beneath = Some(crate::storage::room::Space { free: 2 << 20, total: 1 << 30 });
+        assert!(matches!(fixture.does(3, Operation::Take, &[2]), Outcome::NoRoom(_)));
+        fixture.keeps_as = Some(4);
+        let restored = fixture.does(4, Operation::Fill { from: WEB.0, snapshot: Some(2) }, &[2, 4]);
+        assert!(matches!(&restored, Outcome::NoRoom(text) if text.contains("nothing was changed")), "{restored:?}");
+        assert_eq!(fixture.read("data"), "second");
+        assert_eq!(fs::read_dir(fixture.storage.snapshots(WEB)).expect("folder").count(), 1);
     }
 
     #[test]

@@ -15,6 +15,8 @@ use crate::storage::OWN;
 
 /// Name of the image in the agent's folder of a volume.
 pub const IMAGE: &str = "area.img";
+/// File in the agent's folder of a volume that is being replaced. It has the number of the snapshot that the volume becomes.
+pub(super) const KEPT_AS: &str = "kept-as";
 
 /// The paths in a folder on a file system that is already mounted.
 pub struct Layout {
@@ -87,6 +89,18 @@ impl Layout {
         }
     }
 
+    /// Makes the replaced content of the volume the snapshot that it names, if it names one.
+    pub(super) fn keep_outgoing(&self, container: ContainerId) -> io::Result<()> {
+        let outgoing = self.outgoing(container);
+        let note = outgoing.join(OWN).join(KEPT_AS);
+        if !is_there(&note)? {
+            return Ok(());
+        }
+        let number = fs::read_to_string(&note)?.parse().map_err(io::Error::other)?;
+        fs::rename(outgoing, self.snapshot(container, Epoch(number)))?;
+        fs::File::open(self.snapshots(container))?.sync_all()
+    }
+
     /// Moves the complete copy of a restore that was cut off out of the way. A rename of that job may still arrive, and must
     /// fail: `finish_replacement` would then put that copy in the place of newer files.
     pub fn withdraw_incoming(&self, container: ContainerId) -> Result<(), DriverError> {
@@ -125,6 +139,8 @@ impl Layout {
         let area = self.area(container);
         refresh(&self.path.join("containers"));
         self.finish_replacement(container).map_err(DriverError::io("repair volume", &area))?;
+        // A start must not fail for this. The next job tries again, and removes nothing before.
+        let _ = self.keep_outgoing(container);
         make_folder(&area, 0o700).map_err(DriverError::io("create volume", &area))?;
         // Check before creating anything inside: a link here would lead the writes elsewhere.
         let area = self.below(area, "open volume")?;

@@ -1,8 +1,8 @@
 //! The driver of storages that are a folder at the same path on every node: the kinds directory, local and loop.
 //!
 //! `layout` knows the paths, `marks` tells the storage from the folder that it is mounted on, `check` probes it with
-//! `copy_method` and `late_writes`, `jobs` copies volumes, `orphans` removes those of deleted containers, and
-//! `adoption` finds those of other clusters.
+//! `copy_method` and `late_writes`, `jobs` copies volumes, `orphans` removes those of deleted containers,
+//! `adoption` finds those of other clusters, and `neighbours` the clusters that use it too.
 
 pub(super) mod layout;
 mod marks;
@@ -12,6 +12,7 @@ pub(super) mod late_writes;
 pub mod jobs;
 mod orphans;
 mod adoption;
+pub(super) mod neighbours;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -253,8 +254,9 @@ impl StorageDriver for Folder {
     }
 
     fn take_disk_for_job(&self, _user: &str, disk: DiskId, job: JobOrder, claim: Option<&Claim>) -> Result<Operation> {
-        let JobOrder { number: _, operation, snapshot, is_held, keep } = job;
-        Ok(Operation::Job { image: self.claim_disk(disk, claim)?, operation, snapshot, is_held, keep })
+        let JobOrder { number, operation, snapshot, is_held, keep } = job;
+        let (image, keeps_as) = (self.claim_disk(disk, claim)?, keep.contains(&number).then_some(number));
+        Ok(Operation::Job { image, operation, snapshot, is_held, keep, keeps_as, room: Default::default() })
     }
 
     fn list(&self, containers: &[u64]) -> Result<Vec<AreaFound>> {

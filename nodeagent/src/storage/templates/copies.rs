@@ -5,9 +5,11 @@
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use cluster::NodeId;
+use cluster::{ClusterId, NodeId};
 use proto::wire::{TemplateFound, TemplatePlace, TemplatePresence as Is};
 use template::{Digest, Discarded, ImportError, Progress};
+
+use crate::storage::folder::neighbours;
 
 /// Looks whether a copy is there. For an imported template the manifest is read, for any other only the folder is
 /// looked for.
@@ -49,12 +51,19 @@ pub fn verify(
     }
 }
 
-/// Removes a copy, unless it was imported again after its claim was read.
-pub fn discard(place: &TemplatePlace, node: NodeId) -> TemplateFound {
+/// Removes a copy, unless it was imported again after its claim was read, or another cluster may need it.
+pub fn discard(place: &TemplatePlace, (cluster, node): (ClusterId, NodeId)) -> TemplateFound {
     let Some(digest) = imported(place) else {
         return found(Is::Unreadable, "it was not imported, so Quorate does not remove it".to_owned());
     };
     let storage = Path::new(&place.storage_path);
+    if look(place).presence() != Is::Absent {
+        match neighbours::other_cluster(storage, cluster) {
+            Ok(None) => {}
+            Ok(Some(other)) => return found(Is::Shared, format!("cluster {other} uses this storage too")),
+            Err(error) => return found(Is::Unreadable, format!("read {}: {error}", storage.display())),
+        }
+    }
     match template::discard(storage, &node.to_string(), &digest, &place.claim) {
         Ok(Discarded::Gone) => {
             tracing::info!(%digest, storage = place.storage_path, "template is discarded");

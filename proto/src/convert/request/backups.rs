@@ -91,6 +91,7 @@ fn schedule(said: v1::BackupSchedule) -> Result<Schedule> {
         pause_max: millis("pause_max_ms", said.pause_max_ms)?,
         verify_every: millis("verify_every_ms", said.verify_every_ms)?,
         alarm_after: millis("alarm_after_ms", said.alarm_after_ms)?,
+        keep_within: said.keep_within_ms.map(|it| millis("keep_within_ms", it)).transpose()?,
     })
 }
 
@@ -264,8 +265,9 @@ pub(super) fn restore_files(state: &State, said: &v1::RestoreFilesRequest) -> Re
     // People end folders with a slash.
     let path = |text: &str| Arc::<str>::from(if text.len() > 1 { text.trim_end_matches('/') } else { text });
     let files = FileRestore {
-        target: backup_target(state, &said.target)?.name.clone(),
+        target: Some(backup_target(state, &said.target)?.name.clone()),
         backup: said.backup.as_str().into(),
+        snapshot: None,
         container: container(state, "container", &said.container)?.id,
         path: path(&said.path),
         to: match (said.to.as_str(), path(&said.path).rsplit('/').next()) {
@@ -293,6 +295,12 @@ pub(super) fn fill_disk(state: &State, said: &v1::FillDiskRequest) -> Result<Com
 
 pub(super) fn forget(state: &State, said: v1::ForgetBackupsRequest) -> Result<Command> {
     Ok(ask(vec![Work::Tidy { target: backup_target(state, &said.target)?.name.clone(), forget: argv(said.backups) }]))
+}
+
+/// Without a note, the pin is released.
+pub(super) fn pin(state: &State, target: &str, backup: &str, note: Option<&str>) -> Result<Command> {
+    let (target, note) = (backup_target(state, target)?.name.clone(), note.map(|note| note.trim().into()));
+    Ok(Command::Backup(BackupCommand::Pin { target, backup: backup.into(), note }))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster::{Command, ContainerId, Desired, Job, State, Work};
+use cluster::{Command, ContainerId, Desired, FileRestore, Job, State, Work};
 
 use super::container;
 use crate::convert::spec::{self, SpecDefaults};
@@ -24,7 +24,20 @@ fn running(state: &State, reference: &str) -> Result<Option<ContainerId>> {
 }
 
 pub fn restore_snapshot(said: &v1::RestoreSnapshotRequest, state: &State) -> Result<Command> {
-    begin(state, &said.container, Job::Restore { snapshot: name("name", &said.name)? })
+    let (container, name) = (container(state, "container", &said.container)?, name("name", &said.name)?);
+    let Some((snapshot, path)) = container.snapshot(&name).and_then(|it| Some((it.epoch, it.only_path()?))) else {
+        return Ok(Command::BeginJob { container: container.id, job: Job::Restore { snapshot: name } });
+    };
+    let files = FileRestore {
+        target: None,
+        backup: Arc::default(),
+        snapshot: Some(snapshot),
+        container: container.id,
+        path: Arc::clone(path),
+        to: Arc::clone(path),
+        replaces: true,
+    };
+    Ok(super::backups::ask(vec![Work::RestoreFiles(Arc::new(files))]))
 }
 
 pub fn remove_snapshot(said: &v1::RemoveSnapshotRequest, state: &State) -> Result<Command> {

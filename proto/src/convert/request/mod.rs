@@ -409,6 +409,8 @@ mutations! {
     RestoreFilesRequest, said, state => backups::restore_files(state, &said);
     FillDiskRequest, said, state => backups::fill_disk(state, &said);
     ForgetBackupsRequest, said, state => backups::forget(state, said);
+    PinBackupRequest, said, state => backups::pin(state, &said.target, &said.backup, Some(&said.note));
+    UnpinBackupRequest, said, state => backups::pin(state, &said.target, &said.backup, None);
     CancelRunRequest, said, _state => Ok(Command::Backup(BackupCommand::Cancel { run: said.run }));
     AdoptRequest "spec", said, state => backups::adopt(state, said);
 

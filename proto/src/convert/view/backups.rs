@@ -61,7 +61,7 @@ pub(in crate::convert) fn wishes(spec: &BackupSpec) -> Option<v1::BackupSpec> {
 
 /// Returns the definition of a target alone.
 pub fn target_spec(target: &BackupTarget) -> v1::BackupTarget {
-    let Schedule { every, at, keep, pause_max, verify_every, alarm_after } = target.schedule;
+    let Schedule { every, at, keep, pause_max, verify_every, alarm_after, keep_within } = target.schedule;
     let (hours, minutes) = (at.as_millis() / 3_600_000, at.as_millis() / 60_000 % 60);
     let at = match hours as usize / 24 {
         _ if at == Span::ZERO => String::new(),
@@ -80,6 +80,7 @@ pub fn target_spec(target: &BackupTarget) -> v1::BackupTarget {
         pause_max_ms: pause_max.as_millis(),
         verify_every_ms: verify_every.as_millis(),
         alarm_after_ms: alarm_after.as_millis(),
+        keep_within_ms: keep_within.map(Span::as_millis),
     };
     v1::BackupTarget {
         name: target.name.to_string(),

@@ -13,7 +13,11 @@ pub fn disk(state: &State, disk: &Disk) -> v1::Disk {
     };
     let mut members: Vec<_> = state.disk_members(&disk.name).map(|it| member(state, disk, it)).collect();
     members.sort_by(|one, other| one.container.cmp(&other.container));
-    let snapshot = |it: &cluster::DiskSnapshot| v1::DiskSnapshot { name: it.name.to_string(), taken_ms: it.taken.0 };
+    let snapshot = |it: &cluster::DiskSnapshot| v1::DiskSnapshot {
+        name: it.name.to_string(),
+        taken_ms: it.taken.0,
+        replaced: it.replaced.as_ref().map(Into::into),
+    };
     let folder = |it: &cluster::Storage| {
         it.kind.has_shared_folder().then(|| format!("{}/disks/{}", it.kind.folder().trim_end_matches('/'), disk.id.0))
     };

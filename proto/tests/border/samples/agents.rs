@@ -107,7 +107,8 @@ pub fn area_jobs() -> Vec<ToAgent> {
     let set = to_agent().into_iter().find_map(|said| if let ToAgent::Desired(set) = said { Some(set) } else { None });
     let set = set.expect("there is a desired set");
     let order = |operation| {
-        let job = Some(Arc::new(AreaJob { operation, keep: [Epoch(5), Epoch(7)].into(), source: None }));
+        let job =
+            Some(Arc::new(AreaJob { operation, keep: [Epoch(5), Epoch(7)].into(), source: None, keeps_as: None }));
         let spec = WantedSpec { job, ..WantedSpec::clone(&set.specs[0].1) };
         let items = vec![DesiredItem { wanted: Wanted::Job, ..set.items[0] }];
         let specs = vec![(set.specs[0].0, Arc::new(spec))];

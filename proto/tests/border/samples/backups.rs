@@ -22,7 +22,7 @@ pub fn repository() -> Arc<Repository> {
 pub fn schedule() -> Schedule {
     let [every, at, pause_max, verify_every, alarm_after] = [60, 7, 8, 90, 100].map(Span::seconds);
     let keep = Keep { last: 1, hourly: 2, daily: 3, weekly: 4, monthly: 5, yearly: 6 };
-    Schedule { every, at, keep, pause_max, verify_every, alarm_after }
+    Schedule { every, at, keep, pause_max, verify_every, alarm_after, keep_within: None }
 }
 
 pub fn backup() -> Backup {
@@ -67,12 +67,13 @@ pub fn works() -> Vec<Work> {
     let sources =
         [DiskSource::Backup { target: target(), backup: backup(), disk: name("old") }, DiskSource::Orphan(DiskId(41))];
     let files = FileRestore {
-        target: target(),
+        target: Some(target()),
         backup: backup(),
         container,
         path: "/a".into(),
         to: "/b".into(),
         replaces: true,
+        snapshot: None,
     };
     let mut all = vec![
         Work::Verify { target: target(), container },

@@ -72,7 +72,10 @@ pub fn repository(repository: &Repository) -> Result<(), Rejected> {
 }
 
 pub fn schedule(schedule: &Schedule) -> Result<(), Rejected> {
-    let Schedule { every, at, keep: _, pause_max, verify_every, alarm_after } = *schedule;
+    let Schedule { every, at, keep: _, pause_max, verify_every, alarm_after, keep_within } = *schedule;
+    if keep_within.is_some_and(|span| span > *PERIODS.end()) {
+        return Err(invalid("schedule.keep_within_ms", "it must not be longer than 366 days"));
+    }
     let periods = [
         ("schedule.every_ms", every),
         ("schedule.verify_every_ms", verify_every),
@@ -105,7 +108,9 @@ pub fn work(work: &Work) -> Result<(), Rejected> {
         Work::Tidy { forget, .. } => forget.iter().try_for_each(|id| backup_id(id)),
         Work::Snapshot { pause_max, .. } => pause("pause_max", *pause_max),
         Work::RestoreFiles(files) => {
-            backup_id(&files.backup)?;
+            if files.snapshot.is_none() {
+                backup_id(&files.backup)?;
+            }
             [("path", &files.path), ("to", &files.to)].into_iter().try_for_each(|(field, text)| path(field, text))
         }
         Work::FillDisk(fill) => match &fill.source {

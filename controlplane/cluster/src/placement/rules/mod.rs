@@ -67,6 +67,8 @@ impl<'a> PlacementRequest<'a> {
     pub fn of(state: &'a State, container: &'a Container) -> PlacementRequest<'a> {
         let spec = &container.spec;
         let of_job = match container.job.as_deref() {
+            // An older agent would throw the replaced files away.
+            Some(_) if container.snapshot_of_job().is_some() => Some(level::WAYS_BACK),
             // Its origin matters to members. The agent must be able to read the saved definition.
             Some(crate::Job::Retrieve { .. }) => Some(level::Level::level(&spec.backup)),
             _ => Some(level::Level::level(&container.job)).filter(|level| *level >= level::BACKUPS),

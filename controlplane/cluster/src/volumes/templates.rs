@@ -1,0 +1,48 @@
+//! Finds the templates that containers need and nodes no longer have.
+
+use std::collections::BTreeMap;
+
+use crate::model::container::Container;
+use crate::model::ids::{Epoch, Name};
+use crate::model::inventory::TemplateSight;
+use crate::model::node::Node;
+use crate::model::template::Template;
+use crate::state::State;
+
+/// Returns the name of each template that is missing beneath a container's files, with the text of its alarm. It counts
+/// on the container's node, or on all nodes if the container has none. Other nodes get their copies by themselves.
+pub fn missing(state: &State) -> impl Iterator<Item = (String, String)> {
+    let mut users: BTreeMap<&Name, Vec<&Container>> = BTreeMap::new();
+    for template in state.templates().filter(|it| !it.path.is_empty()) {
+        let up = || state.nodes().filter(|node| node.up().is_some());
+        let lacking: Vec<_> = up().filter(|node| lacks(state, node, template)).map(|node| node.id).collect();
+        if lacking.is_empty() {
+            continue;
+        }
+        let is_nowhere = lacking.len() == up().count();
+        let is_hurt = |it: &&Container| it.assignment().map_or(is_nowhere, |held| lacking.contains(&held.node));
+        // A restore brings its templates along.
+        let has_files = |it: &&Container| it.epoch > Epoch(0) && it.job.is_none();
+        let based = state.containers().map(|it| &**it).filter(|it| it.spec.templates().any(|of| *of == template.name));
+        users.insert(&template.name, based.filter(has_files).filter(is_hurt).collect());
+    }
+    users.into_iter().filter_map(|(template, users)| {
+        let (first, others) = users.split_first()?;
+        let name = &first.spec.name;
+        let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        let text = format!(
+            "the files of template {template}, which {name}{more} cannot run without, are missing or damaged; import it \
+             again, or let `quoratectl backup restore {name} --as COPY` bring it back"
+        );
+        Some((template.to_string(), text))
+    })
+}
+
+/// Whether the node has looked on its storages, and found no sound copy.
+fn lacks(state: &State, node: &Node, template: &Template) -> bool {
+    let Some(kept) = state.node_report(node.id).filter(|kept| node.up() == Some(kept.incarnation)) else {
+        return false;
+    };
+    let best = state.storages().map(|storage| kept.report.templates.sight(template, storage)).min();
+    best.is_some_and(|sight| sight >= TemplateSight::Damaged)
+}
