@@ -68,6 +68,7 @@ pub use model::live::*;
 pub use model::machine::*;
 pub use model::member::*;
 pub use model::mirror::*;
+pub use model::mirror_disk::*;
 pub use model::mirror_work::*;
 pub use model::network::*;
 pub use model::node::*;

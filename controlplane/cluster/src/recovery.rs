@@ -79,6 +79,7 @@ pub fn recover(state: &State, recovery: &Recovery) -> Result<State, CannotRecove
         let node = container.assignment().and_then(|assignment| nodes.get(&assignment.node));
         (*id, Arc::new(carried_over(container, node.and_then(|node| fenced_as(node)), jump)))
     };
+    let keeps_hint = persistent.feature_level >= crate::level::WAYS_BACK;
     let containers = persistent.containers.iter().map(carried).collect();
     Ok(State::restore(PersistentState {
         cluster: persistent.cluster,
@@ -100,7 +101,7 @@ pub fn recover(state: &State, recovery: &Recovery) -> Result<State, CannotRecove
             .iter()
             .map(|(id, it)| {
                 let container = Arc::new(carried_over(&it.container, None, jump));
-                let mirror = it.mirror.as_ref().map(|mirror| Arc::new(in_doubt(mirror, *logs, revision)));
+                let mirror = it.mirror.as_ref().map(|mirror| Arc::new(in_doubt(mirror, *logs, revision, keeps_hint)));
                 (*id, Arc::new(crate::DeletedContainer { container, mirror, ..(**it).clone() }))
             })
             .collect(),
@@ -125,7 +126,7 @@ pub fn recover(state: &State, recovery: &Recovery) -> Result<State, CannotRecove
         mirrors: persistent
             .mirrors
             .iter()
-            .map(|(key, it)| (key.clone(), Arc::new(in_doubt(it, *logs, revision))))
+            .map(|(key, it)| (key.clone(), Arc::new(in_doubt(it, *logs, revision, keeps_hint))))
             .collect(),
         accounts: persistent.accounts.clone(),
         // An old log may bring back tokens that were used or removed.
@@ -173,12 +174,18 @@ fn carried_over(container: &Container, fencing: Option<Incarnation>, jump: u64) 
 }
 
 /// The lost part of the log may have changed which copy is current. So none is trusted or discarded until DRBD has compared them.
-fn in_doubt(mirror: &Mirror, logs: LogsRead, revision: Revision) -> Mirror {
+fn in_doubt(mirror: &Mirror, logs: LogsRead, revision: Revision, keeps_hint: bool) -> Mirror {
     if logs == LogsRead::Majority {
         return mirror.clone();
     }
-    let doubted =
-        |copy: &MirrorCopy| MirrorCopy { is_current: true, is_blank: false, is_sealed: false, ..copy.clone() };
+    let doubted = |copy: &MirrorCopy| MirrorCopy {
+        is_current: true,
+        is_blank: false,
+        is_sealed: false,
+        was_stale: keeps_hint && (copy.was_stale || !copy.is_current),
+        disk: copy.disk.outdated(),
+        ..copy.clone()
+    };
     let (copies, version) = (mirror.copies.iter().map(doubted).collect(), revision.0);
     Mirror {
         version,

@@ -77,16 +77,19 @@ fn remedy_for_name(active: &ActiveMember, asked: &JoinRequest) -> String {
     let node = view.state.as_ref().and_then(|state| state.node_named(name));
     let has_member = view.state.iter().any(|state| state.members().any(|member| member.name == *name));
     let is_other_node = node.zip(asked.node.as_ref()).is_some_and(|(known, new)| known.secret != new.secret);
-    let removals = [(has_member, "cluster remove-member"), (is_other_node, "node remove")];
-    let removals: Vec<String> =
-        removals.iter().filter(|(is_due, _)| *is_due).map(|(_, verb)| format!("`quoratectl {verb} {name}`")).collect();
-    if removals.is_empty() {
-        return format!("this machine is the node {name} already; join with `--only member`");
-    }
-    format!(
-        "give another name with `--as`; or, if this machine was {name} before, first run {}",
-        removals.join(" and ")
-    )
+    let remove_member = format!("run `quoratectl cluster remove-member {name}`");
+    let if_it_was = match (has_member, is_other_node) {
+        (false, false) => return format!("this machine is the node {name} already; join with `--only member`"),
+        (true, false) => format!("first {remove_member}"),
+        (_, true) => {
+            let first = if has_member { format!("{remove_member}, and ") } else { String::new() };
+            let members = if asked.member.is_some() { " --members 1" } else { "" };
+            format!(
+                "{first}join with a token from `quoratectl cluster join-token --for {name}{members}`, which keeps its data"
+            )
+        }
+    };
+    format!("if this machine was {name} before, {if_it_was}; otherwise give another name with `--as`")
 }
 
 fn is_loopback(address: &str) -> bool {

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cluster::backups::{BackupCommand, subjects};
-use cluster::{AccountRole, BackupTarget, Command, ContainerId, Desired, State, Subject};
+use cluster::backups::subjects;
+use cluster::{AccountRole, BackupTarget, Desired, State, Subject};
 use futures_util::future::OptionFuture;
 use prost::Message as _;
 use proto::convert::request;
@@ -12,15 +12,12 @@ use proto::convert::view::backups as view;
 use proto::repository::choice::{Living, PresentDisk};
 use proto::repository::{Histories, Series, tags, unreadable_note};
 use proto::v1::backup_service_server::BackupService;
-use proto::wire::task_report::Report;
-use proto::wire::{self, agent_task, backup_task};
+use proto::wire::{self, backup_task};
 use proto::{Problem, methods, v1};
 use tonic::{Code, Request, Response, Status};
 
 use super::change;
 use super::containers::created;
-use super::leftovers::ReadableStorage;
-use crate::agents::tasks;
 use crate::leader::backups::repository::ask_any;
 use crate::member::ActiveMember;
 use crate::rpc::auth::has_role;
@@ -106,7 +103,7 @@ impl BackupService for Backups {
                 methods::backup::FIND_ORPHANS,
                 Repeat::Harmless,
                 call.into_inner(),
-                orphans,
+                super::orphans::find,
             )
             .await
     }
@@ -328,31 +325,4 @@ async fn read_newest(
     }
     chosen.ensure_newest(&all.unreadable)?;
     Ok((read(active, (state, target), &chosen.backup.id).await?, chosen.notes))
-}
-
-async fn orphans(active: Arc<ActiveMember>, asked: v1::FindOrphansRequest) -> Result<v1::FindOrphansReply, Failure> {
-    let place = ReadableStorage::of(&active, &asked.storage, &asked.node).await?;
-    let search = wire::OrphanSearch { storage: Some((&*place.storage).into()), after: asked.after };
-    let (node, found) = match place.send(&active, agent_task::What::FindOrphans(search)).await? {
-        (node, Report::Orphans(found)) => (node, found),
-        (node, _) => return Err(tasks::off_topic(&node.name).into()),
-    };
-    if asked.old_cluster_is_off {
-        let skip = Command::Backup(BackupCommand::SkipIds { highest: found.highest });
-        active.handle.propose(None, skip).await?.outcome.map_err(|refusal| error::rejected(&refusal, None))?;
-    }
-    let next = found.definitions.keys().next_back().copied().filter(|_| found.more).unwrap_or(0);
-    let orphan = |(id, text): (u64, String)| {
-        let definition =
-            (!text.is_empty()).then(|| proto::rest::from_json("quorate.v1.SavedDefinition", &text)).transpose();
-        let unreadable =
-            |why| format!("{}: containers/{id}.definition cannot be read: {why}; repair or remove it", node.name);
-        let definition =
-            definition.map_err(|why| Problem::new(Code::FailedPrecondition, "storage-failed", unreadable(why)))?;
-        Ok(v1::Orphan { container: ContainerId(id).to_string(), definition })
-    };
-    Ok(v1::FindOrphansReply {
-        orphans: found.definitions.into_iter().map(orphan).collect::<Result<_, Problem>>()?,
-        next,
-    })
 }

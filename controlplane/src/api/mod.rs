@@ -29,6 +29,7 @@ mod login;
 pub(crate) mod dashboard;
 mod verdict;
 pub(crate) mod operations;
+mod orphans;
 pub(crate) mod validation;
 pub(crate) mod peer;
 

@@ -57,6 +57,10 @@ impl StorageService for Storages {
         self.0.mutate(call, methods::storage::REPAIR, change).await
     }
 
+    async fn take_copies(&self, call: Request<v1::TakeCopiesRequest>) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, methods::storage::TAKE_COPIES, change).await
+    }
+
     async fn promote(&self, call: Request<v1::PromoteCopyRequest>) -> Result<Response<v1::Change>, Status> {
         self.0.mutate(call, methods::storage::PROMOTE, change).await
     }

@@ -69,6 +69,7 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("storage show s", &["StorageService.Get"]),
     ("storage list", &["StorageService.List"]),
     ("storage remove s", &["StorageService.Remove"]),
+    ("storage adopt s --node n", &["StorageService.List", "BackupService.FindOrphans"]),
     ("storage adopt s --plan", &["BackupService.FindOrphans"]),
     ("storage promote --container c --node n --accept-data-loss", &["StorageService.Promote"]),
     ("storage set s --sync-rate 50MiB/s --verify-every Never", &["StorageService.Update"]),
@@ -269,7 +270,8 @@ const LOGS: &str = "ContainerService.Logs";
 
 /// Methods that the recorder of the test never sees: one is for the cluster of a token alone, and the others follow only
 /// an answer that is not empty.
-const UNRECORDED: [&str; 3] = ["AccessService.ReplaceToken", "BackupService.Adopt", "ContainerService.Rescue"];
+const UNRECORDED: [&str; 4] =
+    ["AccessService.ReplaceToken", "BackupService.Adopt", "ContainerService.Rescue", "StorageService.TakeCopies"];
 
 /// Returns all methods that commands call, as `NodeService.Drain`, sorted.
 pub fn methods() -> Vec<&'static str> {

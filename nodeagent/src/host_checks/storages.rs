@@ -187,8 +187,19 @@ impl Watched {
         }
         self.found_after = self.looks_after;
         let before = self.finding.clone().unwrap_or_default();
-        let Health { fault, bytes_total, bytes_free, bytes_reserved, latency, areas, mark, late_writes, nfs, hazard } =
-            health;
+        let Health {
+            fault,
+            bytes_total,
+            bytes_free,
+            bytes_reserved,
+            latency,
+            areas,
+            mark,
+            late_writes,
+            nfs,
+            hazard,
+            disk,
+        } = health;
         if let Some(latency) = latency {
             if self.latencies.len() == LATENCIES {
                 self.latencies.pop_front();
@@ -211,6 +222,7 @@ impl Watched {
             latency: decade(median(&self.latencies)),
             areas,
             hazard: hazard.unwrap_or_default().into(),
+            disk,
             mark: if mark.is_empty() { before.mark } else { mark.into() },
             late_writes: late_writes.unwrap_or(before.late_writes),
             nfs: if late_writes.is_some() { nfs } else { before.nfs },

@@ -69,7 +69,8 @@ pub trait StorageDriver: Send + Sync {
     fn disk_source(&self, disk: DiskId) -> Result<backup::Source>;
 
     /// Returns the image that another cluster has left of a shared disk. Errs if this cluster has claimed it.
-    fn orphaned_disk(&self, disk: DiskId) -> Result<backup::Source>;
+    /// On a block device it lies in the volume of `heir`, which adopts it.
+    fn orphaned_disk(&self, disk: DiskId, heir: DiskId) -> Result<backup::Source>;
 
     /// Writes the definitions of containers beside their volumes, or removes those that are empty.
     fn write_definitions(&self, definitions: &BTreeMap<u64, String>) -> Result<()>;
@@ -143,6 +144,7 @@ pub struct Health {
     pub nfs: Option<NfsMount>,
     /// The reason why a power cut can lose synced data there.
     pub hazard: Option<String>,
+    pub disk: cluster::MirrorDisk,
 }
 
 /// The storages as this node uses them. Clones share what they know.

@@ -162,6 +162,8 @@ pub enum StorageError {
     NotPromoted(String),
     #[error("one of its nodes has no address for mirrors; set mirror-address there")]
     NoMirrorAddress,
+    #[error("this is not the disk that had the copy, or it is an older image of that disk; mount the right one")]
+    NotItsDisk,
     #[error("volumes on a storage of this kind cannot be adopted; restore the cluster from its backups")]
     NoAdoption,
 }

@@ -333,7 +333,7 @@ fn plan(containers: &Containers, task: wire::BackupTask) -> Result<(BackupPlan, 
             let driver = containers.storages().driver(&storage);
             let (backup, orphan) = match fill.source {
                 DiskSource::Backup { backup, disk, .. } => ((backup.to_string(), disk.to_string()), None),
-                DiskSource::Orphan(id) => (Default::default(), Some(driver.orphaned_disk(id)?)),
+                DiskSource::Orphan(id) => (Default::default(), Some(driver.orphaned_disk(id, DiskId(order.disk))?)),
             };
             let disk = driver.disk_source(DiskId(order.disk))?;
             (

@@ -59,10 +59,10 @@ same_fields! {
     Attempt = wire::Attempt { node, epoch, begun: begun_unix_ms }
     FileRestore = wire::FileRestore { target with empty_is_none, backup, container, path, to, replaces, snapshot }
     StorageMove = wire::StorageMove { container, storage, node, disk_bytes, is_final, restarts }
-    DiskFill = wire::DiskFill { disk, source, snapshot }
+    DiskFill = wire::DiskFill { disk, source, snapshot, copy }
     RunEnd = wire::RunEnd { run, losses, fault, made, disks, has_pruned, has_checked, note, is_busy, corrections }
     Correction = wire::Correction { subject, good }
-    Creation = wire::Creation { spec, annotations, job, home, run, note }
+    Creation = wire::Creation { spec, annotations, job, home, run, note, copy }
 }
 
 same_oneof! {

@@ -61,6 +61,7 @@ impl From<&NodeReport> for wire::NodeReport {
                 nfs,
                 hazard,
                 bytes_reserved,
+                disk,
             } = finding;
             wire::StorageFinding {
                 storage: storage.to_string(),
@@ -72,6 +73,7 @@ impl From<&NodeReport> for wire::NodeReport {
                 mark: text(mark),
                 hazard: text(hazard),
                 bytes_reserved: *bytes_reserved,
+                disk: (!disk.stamps.is_empty()).then(|| disk.into()),
                 late_writes: (*late_writes != LateWrites::Unknown).then(|| wire::LateWrites::from(*late_writes).into()),
                 nfs: nfs.as_ref().map(|nfs| wire::NfsMount { version: text(&nfs.version), soft: nfs.is_soft }),
             }
@@ -163,6 +165,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
                 mark: finding.mark.into(),
                 hazard: finding.hazard.into(),
                 bytes_reserved: finding.bytes_reserved,
+                disk: super::maybe("disk", finding.disk)?.unwrap_or_default(),
                 late_writes: late_writes.transpose().map_err(at)?.unwrap_or_default(),
                 nfs: finding.nfs.map(|nfs| NfsMount { version: nfs.version.into(), is_soft: nfs.soft }),
             };

@@ -1,11 +1,13 @@
 //! Mirrors as they are stored, and the orders and reports about volumes.
 
+use cluster::volumes::adoption::{FoundCopy, Peer};
 use cluster::volumes::{Loan, MirrorCommand, MirrorOrder, WatchedVolume};
 use cluster::{
     BlockVersion, Command, CopyState, CopyStep, CopyTask, CopyTaskResult, CopyUsage, Damage, DroppedCopy, Extent,
     Mirror, MirrorAsk, MirrorCopy, MirrorFinding, MirrorVerification, MirrorWork, Name, Seed, Swap, SyncStage,
     VolumeId,
 };
+use cluster::{CopyDisk, ForeignCopy, MirrorDisk};
 
 use super::fields::{empty_is_none, omit_default, same_fields};
 use super::oneof::same_oneof;
@@ -25,7 +27,15 @@ same_fields! {
     }
     MirrorCopy = wire::MirrorCopy {
         node, born, is_current, is_blank, reported, state, address, is_sealed, usage with omit_default,
+        disk with omit_default, was_stale, adopts,
     }
+    CopyDisk = wire::CopyDisk { mark, stamp }
+    MirrorDisk = wire::MirrorDisk { mark, stamps }
+    ForeignCopy = wire::ForeignCopy { node, folder, bytes }
+    FoundCopy = wire::FoundCopy {
+        volume, born, folder, bytes, generations, is_complete, is_outdated, was_primary, disk, peer, definition,
+    }
+    Peer = wire::found_copy::Peer { born, disk }
     CopyUsage = wire::CopyUsage { bytes, seconds_left }
     MirrorWork = wire::MirrorWork { task, fault, sync, sync_bytes, seed, verification, damage }
     Extent = wire::Extent { start, end }

@@ -153,6 +153,8 @@ pub const TABLE: &[Bug] = &[
     bug("stalled-sync-waits", MIRROR, "a sync that makes no progress is never aborted"),
     bug("sealed-copy-connects", MIRROR, "a copy connects and takes writes while the log still has it as sealed"),
     bug("attached-copy-is-trusted", MIRROR, "a copy counts as proven as soon as it is attached"),
+    bug("image-of-a-disk-is-trusted", MIRROR, "a disk counts as that of a copy by its mark alone"),
+    bug("copy-is-used-before-its-stamp", MIRROR, "a node attaches a copy before the log has the new stamp of its disk"),
     bug("deposed-primary-resumes", MIRROR, "a frozen primary that has lost its epoch acknowledges its writes"),
     bug("connects-while-closed", MIRROR, "the only current copy connects before the log knows"),
     bug("frozen-primary-does-not-wait", MIRROR, "a frozen primary goes on before the log says that it is alone"),

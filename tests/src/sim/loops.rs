@@ -233,6 +233,7 @@ impl World {
                 };
                 let spec = Arc::new(drill_spec(&original.spec, run.number));
                 Command::Backup(BackupCommand::Create(Box::new(Creation {
+                    copy: None,
                     spec,
                     annotations: Arc::default(),
                     job,

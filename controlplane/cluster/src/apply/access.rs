@@ -187,7 +187,9 @@ impl Step<'_> {
     fn renew_secret(&mut self, token: &JoinToken, join_request: &JoinRequest) -> Outcome {
         let node = token.for_node.ok_or_else(|| wrong_state("the token is not for a node"))?;
         let node = self.node(node)?;
-        let new = match (&join_request.member, &join_request.node) {
+        let admits_member = token.members > 0 && self.state.has_level(level::WAYS_BACK);
+        let member = join_request.member.as_ref().filter(|_| admits_member);
+        let new = match (join_request.member.as_ref().filter(|_| !admits_member), &join_request.node) {
             (None, Some(new)) if join_request.name == node.name => new,
             (None, Some(_)) => {
                 return Err(invalid("name", format!("must be {}, for which the token was made", node.name)));
@@ -195,11 +197,17 @@ impl Step<'_> {
             _ => {
                 return Err(invalid(
                     "member",
-                    format!("must be absent: the token only renews the secret of {}", node.name),
+                    format!(
+                        "must be absent: the token only renews the secret of {}; join with `--only node`, or make one with `--members 1`",
+                        node.name
+                    ),
                 ));
             }
         };
         let (id, name) = (node.id, node.name.clone());
+        if let Some(member) = member {
+            self.add_member(&name, &member.peer_address, &member.api_address, member.secret)?;
+        }
         self.state.put_node(Node { secret: new.secret, ..node });
         self.state.drop_join_token(token.secret);
         self.events.push(Event::NodeSecretRenewed { node: id, name });

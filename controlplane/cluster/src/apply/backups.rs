@@ -235,6 +235,9 @@ impl Step<'_> {
             (Work::FillDisk(fill), _) => {
                 let name = &fill.disk;
                 let disk = self.state.disk(name).ok_or_else(|| not_found(Kind::Disk, name))?;
+                if let Some((storage, copy)) = disk.storage().zip(fill.copy.as_ref()) {
+                    self.check_foreign_copy(storage, copy)?;
+                }
                 if disk.storage().is_none() {
                     Err(wrong_state(format!(
                         "disk {name} is a device; restore into a disk with an image, and copy from there"
@@ -278,6 +281,9 @@ impl Step<'_> {
                     disk.is_kept_free |= disk.is_untouched();
                     disk.number += u64::from(!disk.is_untouched());
                     Arc::make_mut(fill).snapshot = disk.number;
+                    if let Some((storage, copy)) = disk.storage().zip(fill.copy.as_ref()) {
+                        self.adopt_copy(disk.id.into(), storage, copy);
+                    }
                     self.state.put_disk(disk);
                 }
             }
@@ -444,7 +450,7 @@ impl Step<'_> {
         self.state.put_disk(disk);
     }
 
-    fn create_restored(&mut self, Creation { spec, annotations, job, home, run, note }: &Creation) -> Outcome {
+    fn create_restored(&mut self, Creation { spec, annotations, job, home, run, note, copy }: &Creation) -> Outcome {
         match job {
             Job::Retrieve { is_new: true, .. } => self.check_retrieve(job)?,
             Job::Adopt { from } if from.0 < self.state.persistent.next_container => {}
@@ -457,9 +463,11 @@ impl Step<'_> {
             run.map(|run| Run::clone(run)).ok_or_else(|| not_found(Kind::Run, number))
         });
         let run = run.transpose()?;
+        copy.iter().try_for_each(|copy| self.check_foreign_copy(&spec.storage, copy))?;
         let created = self.create_with(spec, annotations, job.clone(), *home)?;
         if let Done::Container(id) = created {
             self.keep_with_group(id);
+            copy.iter().for_each(|copy| self.adopt_copy(id.into(), &spec.storage, copy));
             if let Job::Retrieve { target, origin, .. } = job
                 && !origin.is_empty()
             {

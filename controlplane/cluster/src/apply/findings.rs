@@ -30,6 +30,7 @@ impl Step<'_> {
         self.mark_storages(&node, report);
         let kept = KeptReport { incarnation, since: self.index, report: Arc::clone(report) };
         self.state.put_node_report(id, kept);
+        self.follow_disks(id, report);
         Ok(Done::Node(id))
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use planted::planted;
 
+use super::mirror_disks::{follow_disk, is_attached};
 use super::mirror_work::{awaits_turn, check_result, interrupt, note_renewal, note_stale_copies, put_off_comparison};
 use super::{Done, Outcome, Rejected, Step, invalid, valid, wrong_state};
 use crate::event::Event;
@@ -119,6 +120,14 @@ impl Step<'_> {
         }
         (copy.reported, copy.address, copy.usage) = (given, Arc::clone(&finding.address), finding.usage);
         copy.is_blank &= matches!(copy.state, CopyState::Unknown | CopyState::Failed(_));
+        if !copy.is_blank {
+            copy.adopts = Arc::default();
+        }
+        copy.was_stale &= copy.state != CopyState::Ready;
+        if let Some(disk) = volumes::disk_of(self.state, node, &finding.storage) {
+            let is_attached = is_attached(&copy.state);
+            follow_disk(copy, disk, is_attached);
+        }
         let copy = copy.clone();
         if let (CopyState::Failed(fault), false) = (&copy.state, matches!(before, CopyState::Failed(_))) {
             self.tell_of_copy(mirror, MirrorNews::CopyFailed, node, &format!("has failed: {fault}"));
@@ -181,6 +190,7 @@ impl Step<'_> {
             self.tell_of_copy(mirror, MirrorNews::Degraded, node, "is the only current one now");
         }
         mirror.copies.iter_mut().for_each(|copy| (copy.is_current, copy.is_sealed) = (copy.node == node, false));
+        mirror.copies.iter_mut().for_each(|copy| copy.was_stale = false);
         note_stale_copies(mirror);
         // The planner decides anew about a swap that has not had its turn.
         mirror.swap.take_if(|_| mirror.work.sync == SyncStage::Queued);
@@ -266,8 +276,15 @@ impl Step<'_> {
         if copy.is_none() && dropped.is_none() {
             return Err(invalid("node", format!("{called} has no copy of {name}")));
         }
-        let is_complete =
-            |copy: &MirrorCopy| matches!(volumes::state_of(self.state, copy), CopyState::Unproven | CopyState::Ready);
+        // It may be an image of the lost disk, which is better than nothing. Its node attaches only files that are there.
+        let is_on_image = |copy: &&MirrorCopy| {
+            volumes::disk_of(self.state, node, &mirror.storage).is_some_and(|disk| disk.mark == copy.disk.mark)
+                && volumes::has_other_disk(self.state, mirror, copy)
+        };
+        let on_image = copy.filter(is_on_image).map(|copy| copy.born);
+        let is_complete = |copy: &MirrorCopy| {
+            on_image.is_some() || matches!(volumes::state_of(self.state, copy), CopyState::Unproven | CopyState::Ready)
+        };
         let is_good = |copy: &&MirrorCopy| volumes::reach(self.state, mirror, copy.node) == Reach::Here;
         // An older copy may be the better one where the current copy is damaged.
         let may_be_better = !mirror.work.damage.is_empty() && (dropped.is_some() || !mirror.is_open);
@@ -284,9 +301,10 @@ impl Step<'_> {
             let text = volumes::copy_text(self.state, mirror, copy);
             return Err(wrong_state(format!("the copy of {name} on {called} is not complete: {text}")));
         }
-        if let Some(DroppedCopy { born, .. }) = dropped.map(|place| mirror.dropped.remove(place)) {
+        if let Some(born) = dropped.map(|place| mirror.dropped.remove(place).born).or(on_image) {
             // The bitmaps of the others count from their own sync, so neither can catch up with this copy.
             self.drop_copies(mirror, |_| true);
+            mirror.dropped.retain(|copy| on_image.is_none() || copy.node != node);
             mirror.copies.push(MirrorCopy { node, born, ..MirrorCopy::default() });
         }
         (mirror.work.task, mirror.work.fault) = Default::default();
@@ -379,12 +397,16 @@ impl Step<'_> {
 
     /// Errs if `node` has the only current copy of a mirror.
     pub(super) fn has_no_only_copy(&self, node: NodeId) -> Result<(), Rejected> {
-        let Some(mirror) = self.state.mirrors().find(|it| it.current().all(|copy| copy.node == node)) else {
-            return Ok(());
+        let is_strict = self.state.has_level(crate::level::WAYS_BACK);
+        let remains = |copy: &MirrorCopy| {
+            copy.node != node && !(is_strict && (copy.was_stale || self.state.node(copy.node).is_none()))
         };
+        let is_last = |it: &&Arc<Mirror>| it.current().any(|copy| copy.node == node) && !it.current().any(remains);
+        let Some(mirror) = self.state.mirrors().find(is_last) else { return Ok(()) };
         let (name, node) = (self.state.volume_name(mirror.volume), self.state.node_name(node));
         Err(wrong_state(format!(
-            "{node} has the only current copy of {name}; bring the node back, delete {name}, or see `quoratectl storage promote`"
+            "{node} has the only current copy of {name}; bring the node back, also reinstalled (`quoratectl cluster \
+             join-token --for {node}`), move its disk (`storage adopt`), delete {name}, or see `storage promote`"
         )))
     }
 

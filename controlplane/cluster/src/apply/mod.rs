@@ -36,6 +36,7 @@ mod backup_records;
 mod pins;
 mod mirrors;
 mod mirror_work;
+mod mirror_disks;
 mod storage_moves;
 mod notifications;
 mod planned_work;

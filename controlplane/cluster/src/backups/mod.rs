@@ -118,6 +118,8 @@ pub struct Creation {
     pub run: Option<u64>,
     /// A note on what that verification does not cover.
     pub note: Arc<str>,
+    /// The files that it adopts, on a mirror.
+    pub copy: Option<crate::ForeignCopy>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]

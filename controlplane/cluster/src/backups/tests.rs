@@ -47,7 +47,8 @@ fn restore(spec: Arc<ContainerSpec>) -> Command {
         origin: "".into(),
         is_copy: false,
     };
-    let creation = Creation { spec, annotations: Arc::default(), job, home: None, run: None, note: "".into() };
+    let creation =
+        Creation { spec, annotations: Arc::default(), job, home: None, run: None, note: "".into(), copy: None };
     Command::Backup(BackupCommand::Create(Box::new(creation)))
 }
 

@@ -18,13 +18,13 @@ const BATCH: usize = 50;
 const AT_ONCE: usize = 10;
 const RETRY: Span = Span::seconds(60);
 
-/// A storage, and for a local one its node.
+/// A storage, and for a local one or a mirror its node.
 type StorageLocation = (Name, Option<NodeId>);
 
 #[derive(Default)]
 pub(super) struct Definitions {
-    /// The place of each definition, and a hash of what it was made from.
-    written: BTreeMap<ContainerId, (StorageLocation, u128)>,
+    /// For each definition, a hash of what it was made from.
+    written: BTreeMap<(ContainerId, StorageLocation), u128>,
     /// What the last comparison has left to write, or without a hash to remove.
     due: BTreeMap<StorageLocation, BTreeMap<ContainerId, Option<u128>>>,
     next_comparison: WallTime,
@@ -69,8 +69,8 @@ impl Loop for Definitions {
         for (id, hash) in batch {
             self.due.entry(place.clone()).or_default().remove(id);
             match hash {
-                Some(hash) => self.written.insert(*id, (place.clone(), *hash)),
-                None => self.written.remove(id),
+                Some(hash) => self.written.insert((*id, place.clone()), *hash),
+                None => self.written.remove(&(*id, place.clone())),
             };
         }
         None
@@ -80,24 +80,39 @@ impl Loop for Definitions {
 impl Definitions {
     fn compare(&mut self, state: &State) {
         self.due.clear();
-        self.written.retain(|_, (place, _)| state.storage(&place.0).is_some());
-        let wanted = state.containers().filter_map(|it| Some((it.id, (place(state, it)?, hash(state, it)))));
-        for (id, (place, hash)) in wanted.filter(|(id, wanted)| self.written.get(id) != Some(wanted)) {
-            self.due.entry(place).or_default().insert(id, Some(hash));
-        }
         let is_gone = |id: &ContainerId| state.container(*id).is_none_or(|it| it.desired == Desired::Deleted);
-        for (id, (place, _)) in self.written.iter().filter(|(id, _)| is_gone(id)) {
+        let is_there = |(storage, node): &StorageLocation| {
+            state.storage(storage).is_some() && node.is_none_or(|node| state.node(node).is_some())
+        };
+        self.written.retain(|(_, place), _| is_there(place));
+        for container in state.containers() {
+            for (place, born) in places(state, container) {
+                let (key, hash) = ((container.id, place), hash(state, container) ^ u128::from(born));
+                if self.written.get(&key) != Some(&hash) {
+                    self.due.entry(key.1).or_default().insert(container.id, Some(hash));
+                }
+            }
+        }
+        for (id, place) in self.written.keys().filter(|(id, _)| is_gone(id)) {
             self.due.entry(place.clone()).or_default().insert(*id, None);
         }
     }
 }
 
-/// Returns `None` for a container that has no files yet, or whose definition nobody needs.
-fn place(state: &State, container: &Container) -> Option<StorageLocation> {
+/// Returns where a container has files that need its definition. The number tells a copy of a mirror from earlier ones.
+fn places(state: &State, container: &Container) -> Vec<(StorageLocation, u64)> {
     let has_files = state.status(container.id).is_some_and(|it| it.epoch.0 > 1 || it.observed > Observed::Starting);
     let is_wanted = container.desired != Desired::Deleted && !container.is_unborn() && !container.spec.backup.is_drill;
-    let is_local = state.storage(&container.spec.storage).filter(|it| !it.kind.has_devices())?.kind.is_local();
-    (has_files && is_wanted).then(|| (container.spec.storage.clone(), container.home.filter(|_| is_local)))
+    let Some(storage) = state.storage(&container.spec.storage).filter(|_| has_files && is_wanted) else {
+        return Vec::new();
+    };
+    if !storage.kind.has_devices() {
+        return vec![((storage.name.clone(), container.home.filter(|_| storage.kind.is_local())), 0)];
+    }
+    // A copy has its folder, and an agent that can write there, once its disk is known.
+    let copies = state.mirror(container.id.into(), &storage.name).into_iter().flat_map(|mirror| &mirror.copies);
+    let known = copies.filter(|copy| copy.disk.is_known() && crate::backups::keeps_files(state, copy.node));
+    known.map(|copy| ((storage.name.clone(), Some(copy.node)), copy.born)).collect()
 }
 
 fn hash(state: &State, container: &Container) -> u128 {

@@ -17,6 +17,14 @@ fn of_target(repository: &Repository, schedule: &Schedule) -> u32 {
     since(repository.is_read_only || schedule.at >= Span::seconds(24 * 60 * 60))
 }
 
+fn is_of_ways_back(work: &Work) -> bool {
+    match work {
+        Work::RestoreFiles(files) => files.snapshot.is_some(),
+        Work::FillDisk(fill) => fill.copy.is_some(),
+        _ => false,
+    }
+}
+
 impl Level for Backups {
     fn level(&self) -> u32 {
         let Backups { targets, coverage, runs, history, last_run: _ } = self;
@@ -69,15 +77,14 @@ impl Level for BackupCommand {
                 since(!note.is_empty() || *is_busy || !corrections.is_empty()).max(made.level())
             }
             BackupCommand::Create(creation) => {
-                let Creation { spec, annotations: _, job, home: _, run: _, note } = &**creation;
+                let Creation { spec, annotations: _, job, home: _, run: _, note, copy } = &**creation;
+                if copy.is_some() {
+                    return WAYS_BACK;
+                }
                 since(!note.is_empty()).max(job.level()).max(spec.level())
             }
             BackupCommand::Pin { .. } => WAYS_BACK,
-            BackupCommand::Ask { works, .. }
-                if works.iter().any(|work| matches!(work, Work::RestoreFiles(files) if files.snapshot.is_some())) =>
-            {
-                WAYS_BACK
-            }
+            BackupCommand::Ask { works, .. } if works.iter().any(is_of_ways_back) => WAYS_BACK,
             BackupCommand::RemoveTarget { .. }
             | BackupCommand::Ask { .. }
             | BackupCommand::Begin { .. }

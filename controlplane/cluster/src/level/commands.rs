@@ -129,6 +129,7 @@ impl Level for Command {
             Command::Repair(RepairCommand::HoldChecks { .. } | RepairCommand::ResumeChecks { .. }) => {
                 super::SAFE_ACTIONS
             }
+            Command::Repair(RepairCommand::TakeCopies { .. }) => super::WAYS_BACK,
             Command::Repair(_) => super::REPAIRS,
             Command::Rebalance(_) => super::REBALANCE,
             Command::Update(_) => super::UPDATES,

@@ -39,6 +39,9 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
         return report;
     }
     let mut kept = (*report).clone();
+    if level < super::WAYS_BACK {
+        Arc::make_mut(&mut kept.storages).values_mut().for_each(|finding| finding.disk = Default::default());
+    }
     if level < super::SAFE_ACTIONS {
         kept.stalls = Arc::default();
         let machine = Arc::make_mut(&mut kept.machine);

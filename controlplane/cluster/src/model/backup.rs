@@ -323,6 +323,9 @@ pub struct DiskFill {
     pub source: DiskSource,
     /// The number of the snapshot; 0 for the image itself. `apply` sets it.
     pub snapshot: u64,
+    /// The volume with the image of an orphan, on a mirror.
+    #[added(4)]
+    pub copy: Option<super::mirror_disk::ForeignCopy>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash)]

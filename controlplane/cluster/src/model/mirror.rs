@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use super::ids::{Incarnation, Name, NodeId, VolumeId};
+use super::mirror_disk::CopyDisk;
 use super::mirror_work::{CopyStep, CopyTaskResult, MirrorWork};
 use super::time::WallTime;
 use crate::digest::StableHash;
@@ -59,6 +60,14 @@ pub struct MirrorCopy {
     pub is_sealed: bool,
     #[added(9)]
     pub usage: CopyUsage,
+    #[added(10)]
+    pub disk: CopyDisk,
+    /// A recovery has made it current, but the recovered log had it as stale. It has not been compared since.
+    #[added(11)]
+    pub was_stale: bool,
+    /// While it is blank: the [`ForeignCopy::folder`](crate::ForeignCopy::folder) whose data it gets in place of zeros.
+    #[added(12)]
+    pub adopts: Arc<str>,
 }
 
 /// Figures of a copy. Its node reports only large changes, because each becomes an entry of the log.

@@ -24,6 +24,7 @@ pub mod template;
 pub mod storage;
 pub mod mirror;
 pub mod mirror_work;
+pub mod mirror_disk;
 pub mod network;
 pub mod dhcp;
 pub mod link_options;

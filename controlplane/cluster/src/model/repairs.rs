@@ -118,4 +118,6 @@ pub enum RepairCommand {
     HoldChecks { container: ContainerId, span: Span, reason: Arc<str> },
     /// The suspension of its probes has run out.
     ResumeChecks { container: ContainerId },
+    /// `node` has the disk of another node now, and takes over the copies on it.
+    TakeCopies { storage: Name, node: NodeId },
 }

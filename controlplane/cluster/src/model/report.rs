@@ -208,6 +208,11 @@ pub struct StorageFinding {
     #[added(44)]
     #[level(DISK_FAULTS)]
     pub bytes_reserved: u64,
+    /// Only for a mirror.
+    #[serde(default)]
+    #[added(45)]
+    #[level(WAYS_BACK)]
+    pub disk: super::mirror_disk::MirrorDisk,
 }
 
 /// Whether a storage refuses the writes of this node to an image that another node has taken over, and if not, why.

@@ -447,7 +447,9 @@ Some(Command::Unhold { container }) => {
         });
         match &self.question.command {
             Some(Command::Update(UpdateCommand::Begin { .. })) => notes.extend(updates::outlook(&self.after.state)),
-            Some(Command::RemoveNode { node }) => notes.extend(stranded(self.before, *node)),
+            Some(Command::RemoveNode { node }) => {
+                notes.extend(stranded(self.before, *node).into_iter().chain(given_up(self.before, *node)))
+            }
             Some(command @ Command::Work(WorkCommand::Drain { node, options })) => {
                 let mut begun = Rehearsal::of(self.before, self.after.observed, self.after.now);
                 let blockers = begun.suppose(command.clone()).map(|()| drain_blockers(&begun.state, *node));
@@ -478,6 +480,21 @@ pub fn stranded(state: &State, node: NodeId) -> Option<String> {
              starts each there",
             names.join(", "),
             state.node_name(node)
+        )
+    })
+}
+
+/// Returns a warning if the removal of `node` gives up copies of mirrors.
+fn given_up(state: &State, node: NodeId) -> Option<String> {
+    let living = state.mirrors().filter(|it| it.copy_on(node).is_some()).map(|it| state.volume_name(it.volume));
+    let deleted = state.deleted().values().filter(|it| it.mirror.as_ref().is_some_and(|it| it.copy_on(node).is_some()));
+    let names: Vec<String> = living.chain(deleted.map(|it| format!("{} (deleted)", it.container.spec.name))).collect();
+    let node = state.node_name(node);
+    (!names.is_empty()).then(|| {
+        format!(
+            "the copies of {} on {node} are given up; a reinstalled machine keeps them if it joins with a token from \
+             `quoratectl cluster join-token --for {node}` instead",
+            names.join(", ")
         )
     })
 }

@@ -111,6 +111,11 @@ pub fn copy_text(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> String {
     let is_up = state.node(copy.node).is_some_and(|node| node.up().is_some());
     match (state_of(state, copy), copy.is_current) {
         _ if reach(state, mirror, copy.node) == Reach::Here => "current".to_owned(),
+        _ if let Some(node) = new_home(state, mirror, copy) => {
+            let (node, storage) = (state.node_name(node), &mirror.storage);
+            format!("its disk is in {node} now; `quoratectl storage adopt {storage} --node {node}` takes it over there")
+        }
+        (_, true) if copy.was_stale => "was stale by the recovered log, and has not been compared since".to_owned(),
         (_, true) if !is_up => "was current when its node went down".to_owned(),
         (_, false) if !is_up => "stale, and its node is down".to_owned(),
         (CopyState::Leaving, _) => "its node leaves".to_owned(),
@@ -135,6 +140,16 @@ pub fn copy_text(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> String {
         (_, false) if mirror.work.task.is_some() => "stale, and its sync is being prepared".to_owned(),
         (_, false) => "stale, waits for a connection to the other copy".to_owned(),
     }
+}
+
+/// Returns the node that has the disk of a copy, if the copy's own node has not.
+fn new_home(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> Option<crate::NodeId> {
+    let has_disk =
+        |node: &crate::NodeId| super::disk_of(state, *node, &mirror.storage).is_some_and(|it| it.has(copy.disk));
+    if has_disk(&copy.node) {
+        return None;
+    }
+    state.nodes().map(|node| node.id).filter(|node| mirror.copy_on(*node).is_none()).find(has_disk)
 }
 
 /// Returns the alarm for a mirror that lacks a copy.
@@ -198,7 +213,8 @@ fn repair(state: &State, mirror: &Mirror, behind: &MirrorCopy) -> String {
 }
 
 fn last_resort(state: &State, mirror: &Mirror) -> String {
-    let usable = mirror.copies.iter().find(|copy| *state_of(state, copy) == CopyState::Unproven);
+    let unproven = mirror.copies.iter().filter(|copy| *state_of(state, copy) == CopyState::Unproven);
+    let usable = unproven.min_by_key(|copy| copy.was_stale);
     let dropped = mirror.dropped.iter().rfind(|copy| copy.is_complete).map(|copy| copy.node);
     let Some(node) = usable.map(|copy| copy.node).or(dropped) else { return "it waits for them".to_owned() };
     let (node, volume) = (state.node_name(node), option_for(state, mirror));

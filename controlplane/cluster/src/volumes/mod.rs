@@ -5,6 +5,7 @@
 //! See docs/internals/design/volumes.md.
 
 mod alarms;
+pub mod adoption;
 mod damage;
 pub mod fill;
 mod orders;
@@ -41,7 +42,7 @@ use crate::names::Names as _;
 use crate::state::State;
 
 /// The size up to which a file system can grow.
-const BYTES_MAX: u64 = 8 << 40;
+pub(crate) const BYTES_MAX: u64 = 8 << 40;
 /// Room for the journal and the tables of the file system that holds the image of a shared disk, beside a sixteenth of it.
 const DISK_OVERHEAD: u64 = 128 << 20;
 
@@ -312,11 +313,25 @@ pub fn takes_tasks(state: &State, mirror: &Mirror) -> bool {
     mirror.copies.iter().all(|copy| is_recent(state, copy.node))
 }
 
-/// Returns the fault of the storage, if the node's present incarnation has reported one.
-fn loss_on<'s>(state: &'s State, node: NodeId, storage: &Name) -> Option<&'s str> {
+fn present_finding<'s>(state: &'s State, node: NodeId, storage: &Name) -> Option<&'s crate::StorageFinding> {
     let kept =
         state.node_report(node).filter(|kept| state.node(node).and_then(|it| it.up()) == Some(kept.incarnation))?;
-    kept.report.storages.get(storage).filter(|it| !it.is_usable()).map(|it| &*it.fault)
+    kept.report.storages.get(storage)
+}
+
+/// Returns the fault of the storage, if the node's present incarnation has reported one.
+fn loss_on<'s>(state: &'s State, node: NodeId, storage: &Name) -> Option<&'s str> {
+    present_finding(state, node, storage).filter(|it| !it.is_usable()).map(|it| &*it.fault)
+}
+
+/// Returns the disk of a mirror storage, if the node's present incarnation has reported one.
+pub fn disk_of<'s>(state: &'s State, node: NodeId, storage: &Name) -> Option<&'s crate::MirrorDisk> {
+    present_finding(state, node, storage).map(|it| &it.disk).filter(|disk| !disk.stamps.is_empty())
+}
+
+/// Whether the node has another disk than that of its copy, or an older image of it.
+pub fn has_other_disk(state: &State, mirror: &Mirror, copy: &crate::MirrorCopy) -> bool {
+    disk_of(state, copy.node, &mirror.storage).is_some_and(|disk| !disk.may_attach(copy.disk))
 }
 
 /// Returns a size in MiB or GiB.

@@ -51,7 +51,7 @@ pub struct MirrorOrder {
     /// The members read the usage of a copy.
     pub reports_usage: bool,
     pub task: Option<Arc<CopyTask>>,
-    /// Its files are not to be made yet, because the source is mapping its content.
+    /// It is not to be made or attached yet: the source is mapping its content, or the log awaits a new stamp of its disk.
     pub awaits_seed: bool,
     pub seed: Option<Arc<Seed>>,
     /// Bytes a second; 0 from an older leader.
@@ -126,6 +126,12 @@ fn order(state: &State, mirror: &Mirror, node: NodeId) -> MirrorOrder {
         let finding = state.node_report(copy.node).and_then(|kept| kept.report.storages.get(&mirror.storage));
         finding.is_some_and(|finding| !finding.hazard.is_empty())
     };
+    let awaits_source =
+        is_fresh && matches!(work.step(), Some(CopyStep::PutBack | CopyStep::Seed)) && takes_tasks(state, mirror);
+    // Otherwise an image from before this start would have the last stamp, and lack the writes that follow.
+    let awaits_stamp = own.as_ref().is_some_and(|own| own.disk.is_known())
+        && super::present_finding(state, node, &mirror.storage).is_none()
+        && !planted!("copy-is-used-before-its-stamp");
     MirrorOrder {
         port: mirror.port,
         bytes: mirror.bytes,
@@ -145,9 +151,7 @@ fn order(state: &State, mirror: &Mirror, node: NodeId) -> MirrorOrder {
         is_peer_leaving,
         reports_usage: state.has_level(crate::level::DISK_FAULTS),
         task: work.due_task().filter(|task| task.node == node).cloned(),
-        awaits_seed: is_fresh
-            && matches!(work.step(), Some(CopyStep::PutBack | CopyStep::Seed))
-            && takes_tasks(state, mirror),
+        awaits_seed: awaits_source || awaits_stamp,
         seed: work.seed.clone().filter(|_| is_fresh),
         sync_rate: state.storage(&mirror.storage).map_or(0, |storage| storage.sync_rate()),
         peer_spare: peer.filter(|_| mirror.is_open).and_then(|peer| space::spare(state, peer.node, &mirror.storage)),

@@ -31,7 +31,9 @@ fn is_good(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> bool {
     let is_up = state.node(copy.node).is_some_and(|node| node.up().is_some());
     let is_proven = match state_of(state, copy) {
         CopyState::Ready => true,
-        CopyState::Unknown | CopyState::Unproven => !mirror.is_open && is_up,
+        CopyState::Unknown | CopyState::Unproven => {
+            !mirror.is_open && is_up && !super::has_other_disk(state, mirror, copy)
+        }
         CopyState::Syncing(_) | CopyState::Failed(_) | CopyState::Leaving => false,
     };
     is_proven && (copy.is_current || planted!("stale-copy-is-promoted"))

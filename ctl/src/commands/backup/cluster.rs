@@ -390,7 +390,13 @@ async fn prepare(session: &Session, rebuild: &mut Rebuild<'_>, manifest: &v1::Ma
             Ok(storage) => {
                 for node in rebuild.nodes_that_see(&storage) {
                     let (storage, after) = (storage.clone(), u64::MAX);
-                    let request = v1::FindOrphansRequest { storage, node, after, old_cluster_is_off: true };
+                    let request = v1::FindOrphansRequest {
+                        storage,
+                        node,
+                        after,
+                        old_cluster_is_off: true,
+                        accept_data_loss: false,
+                    };
                     // Ceph cannot be searched.
                     let _ = session.client.ask_slowly(request).await;
                 }

@@ -39,8 +39,8 @@ pub struct Rebuild<'s> {
 pub enum Files<'a> {
     /// These backups, by the name of the disk.
     Backups { target: &'a str, backups: &'a BTreeMap<String, v1::Backup> },
-    /// The images that another cluster has left, by the name of the disk.
-    Orphans(&'a BTreeMap<String, u64>),
+    /// The ids of the images that another cluster has left, and on a mirror their copies, by the name of the disk.
+    Orphans { ids: &'a BTreeMap<String, u64>, copies: &'a BTreeMap<String, v1::OrphanCopy> },
 }
 
 impl<'s> Rebuild<'s> {
@@ -209,7 +209,8 @@ impl<'s> Rebuild<'s> {
         let kept_free = format!("disk {name} is empty; no member gets it before `quoratectl disk move {name}`");
         let mut request = v1::FillDiskRequest { disk: name.clone(), ..Default::default() };
         let source = match files {
-            Files::Orphans(ids) => {
+            Files::Orphans { ids, copies } => {
+                request.copy = copies.get(name).cloned();
                 (request.orphan, request.old_cluster_is_off) = (ids.get(name).copied().unwrap_or(0), true);
                 "the old cluster".to_owned()
             }
@@ -228,9 +229,14 @@ impl<'s> Rebuild<'s> {
                 super::called(backup)
             }
         };
-        let change = session.order(request, &format!("restore disk {name}")).await?;
-        match runs::ensure_done(&runs::until_ended(session, change.revision).await?) {
-            Err(error) if disk.untouched && matches!(files, Files::Orphans(_)) => Ok(format!("{kept_free}: {error}")),
+        let fill = async {
+            let change = session.order(request, &format!("restore disk {name}")).await?;
+            runs::ensure_done(&runs::until_ended(session, change.revision).await?)
+        };
+        match fill.await {
+            Err(error) if disk.untouched && matches!(files, Files::Orphans { .. }) => {
+                Ok(format!("{kept_free}: {error}"))
+            }
             ended => ended.map(|()| format!("disk {name} has the files of {source}")),
         }
     }

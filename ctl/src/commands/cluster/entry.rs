@@ -26,8 +26,9 @@ pub struct JoinToken {
     /// Time until the token expires
     #[arg(long, value_name = "TIME", value_parser = args::span, default_value = "1h")]
     expires: Duration,
-    /// Admit no machine, but let this node join again, after it was off during a CA rotation
-    #[arg(long = "for", value_name = "NODE", conflicts_with_all = ["members", "nodes"])]
+    /// Let this node join again with its copies of mirrors, after a reinstallation or a CA rotation that it has missed.
+    /// With --members 1 it becomes a member too
+    #[arg(long = "for", value_name = "NODE", conflicts_with = "nodes")]
     for_node: Option<String>,
 }
 

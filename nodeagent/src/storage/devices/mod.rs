@@ -84,6 +84,15 @@ pub trait Engine: Send + Sync {
     fn list(&self) -> Result<BTreeMap<u64, AreaFound>>;
 
     fn remove(&self, volume: VolumeId) -> Result<()>;
+
+    /// These two are as in [`StorageDriver`].
+    fn write_definitions(&self, _definitions: &BTreeMap<u64, String>) -> Result<()> {
+        Err(StorageError::NoAdoption)
+    }
+
+    fn orphans(&self, _after: u64) -> Result<OrphansFound> {
+        Err(StorageError::NoAdoption)
+    }
 }
 
 /// A device that this node has.
@@ -208,16 +217,16 @@ impl StorageDriver for Devices {
         Ok(backup::Source { layered, ..self.inside(disk)?.disk_source(disk)? })
     }
 
-    fn orphaned_disk(&self, _disk: DiskId) -> Result<backup::Source> {
-        Err(StorageError::NoAdoption)
+    fn orphaned_disk(&self, orphan: DiskId, heir: DiskId) -> Result<backup::Source> {
+        self.inside(heir)?.orphaned_disk(orphan, heir)
     }
 
-    fn write_definitions(&self, _definitions: &BTreeMap<u64, String>) -> Result<()> {
-        Err(StorageError::NoAdoption)
+    fn write_definitions(&self, definitions: &BTreeMap<u64, String>) -> Result<()> {
+        self.engine.check_folder(&self.storage).and_then(|()| self.engine.write_definitions(definitions))
     }
 
-    fn orphans(&self, _after: u64) -> Result<OrphansFound> {
-        Err(StorageError::NoAdoption)
+    fn orphans(&self, after: u64) -> Result<OrphansFound> {
+        self.engine.check_folder(&self.storage).and_then(|()| self.engine.orphans(after))
     }
 
     fn peek(&self, container: ContainerId) -> Volume {

@@ -222,7 +222,7 @@ impl StorageDriver for Folder {
         Ok(backup::Source { scratch: folder.join("backup"), folder, image, ..Default::default() })
     }
 
-    fn orphaned_disk(&self, disk: DiskId) -> Result<backup::Source> {
+    fn orphaned_disk(&self, disk: DiskId, _heir: DiskId) -> Result<backup::Source> {
         let source = self.disk_source(disk)?;
         match claims::newest(&source.folder)? {
             Some(claim) if claim.cluster == self.storages.cluster => Err(StorageError::OwnCluster(source.folder)),

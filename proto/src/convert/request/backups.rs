@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use cluster::backups::{BackupCommand, Creation, subjects};
 use cluster::{
-    BackupSpec, BackupTarget, Command, ContainerId, Desired, DiskFill, DiskId, DiskSource, FileRestore, Job, Keep,
-    NodeId, Repository, Schedule, Span, State, Subject, Work,
+    BackupSpec, BackupTarget, Command, ContainerId, Desired, DiskFill, DiskId, DiskSource, FileRestore, ForeignCopy,
+    Job, Keep, NodeId, Repository, Schedule, Span, State, Subject, Work,
 };
 
 use super::{container, disk, millis, node};
@@ -182,7 +182,7 @@ pub(super) fn restore(state: &State, said: v1::RestoreBackupRequest) -> Result<C
         Into::Container(text) => {
             Ok(Command::BeginJob { container: container(state, "container", &text)?.id, job: job(false) })
         }
-        Into::Spec(spec) => create(state, spec, job(true), None),
+        Into::Spec(spec) => create(state, spec, job(true), None, None),
     }
 }
 
@@ -191,7 +191,13 @@ pub(super) fn restore_path(field: &str) -> String {
     if ["backup", "origin"].contains(&field) { field.to_owned() } else { format!("spec.{}", super::said_as(field)) }
 }
 
-fn create(state: &State, said: v1::ContainerSpec, job: Job, home: Option<NodeId>) -> Result<Command> {
+fn create(
+    state: &State,
+    said: v1::ContainerSpec,
+    job: Job,
+    home: Option<NodeId>,
+    copy: Option<ForeignCopy>,
+) -> Result<Command> {
     let (spec, annotations) =
         spec::asked(said, state, &SpecDefaults::of_restored(state)).map_err(|error| error.under("spec"))?;
     let creation = Creation {
@@ -201,6 +207,7 @@ fn create(state: &State, said: v1::ContainerSpec, job: Job, home: Option<NodeId>
         home,
         run: None,
         note: Arc::default(),
+        copy,
     };
     Ok(Command::Backup(BackupCommand::Create(Box::new(creation))))
 }
@@ -239,6 +246,7 @@ pub fn drill(
         home: None,
         run: Some(run),
         note: note.into(),
+        copy: None,
     }))))
 }
 
@@ -253,7 +261,20 @@ pub(super) fn adopt(state: &State, said: v1::AdoptRequest) -> Result<Command> {
         true => Some(node(state, "node", &said.node)?.id),
         false => None,
     };
-    create(state, spec, Job::Adopt { from }, home)
+    let copy = foreign_copy(state, &name("spec.storage", &spec.storage)?, said.copy)?;
+    create(state, spec, Job::Adopt { from }, home, copy)
+}
+
+/// Errs unless there is a copy just if the storage is a mirror.
+fn foreign_copy(state: &State, storage: &cluster::Name, said: Option<v1::OrphanCopy>) -> Result<Option<ForeignCopy>> {
+    match (state.storage(storage).is_some_and(|it| it.kind.is_mirror()), said) {
+        (true, said) => {
+            let v1::OrphanCopy { node: called, folder, bytes } = required("copy", said)?;
+            Ok(Some(ForeignCopy { node: node(state, "copy.node", &called)?.id, folder: folder.into(), bytes }))
+        }
+        (false, Some(_)) => Err(ConvertError::invalid("copy", format!("storage {storage} is no mirror"))),
+        (false, None) => Ok(None),
+    }
 }
 
 fn is_off(confirmed: bool) -> Result<()> {
@@ -290,7 +311,9 @@ pub(super) fn fill_disk(state: &State, said: &v1::FillDiskRequest) -> Result<Com
         },
         id => is_off(said.old_cluster_is_off).map(|()| DiskSource::Orphan(DiskId(id)))?,
     };
-    Ok(ask(vec![Work::FillDisk(Arc::new(DiskFill { disk: filled, source, snapshot: 0 }))]))
+    let storage = state.disk(&filled).and_then(|disk| disk.storage()).filter(|_| said.orphan != 0);
+    let copy = storage.map(|storage| foreign_copy(state, storage, said.copy.clone())).transpose()?.flatten();
+    Ok(ask(vec![Work::FillDisk(Arc::new(DiskFill { disk: filled, source, snapshot: 0, copy }))]))
 }
 
 pub(super) fn forget(state: &State, said: v1::ForgetBackupsRequest) -> Result<Command> {

@@ -429,6 +429,7 @@ mutations! {
         storages::register(storage, state).map_err(|error| error.under("storage"))
     };
     MoveToStorageRequest, said, state => storages::move_to(&said, state);
+    TakeCopiesRequest, said, state => storages::take_copies(&said, state);
     PromoteCopyRequest, said, state => storages::promote(said, state);
     UpdateStorageRequest, said, state => storages::update(said, state);
     VerifyCopiesRequest, said, state => storages::verify(said, state);

@@ -123,6 +123,11 @@ pub(super) fn promote(asked: v1::PromoteCopyRequest, state: &State) -> Result<Co
     Ok(Command::Mirror { volume, storage, command: MirrorCommand::AcceptLoss { node } })
 }
 
+pub(super) fn take_copies(asked: &v1::TakeCopiesRequest, state: &State) -> Result<Command> {
+    let (storage, node) = (super::storage(state, "storage", &asked.storage)?, super::node(state, "node", &asked.node)?);
+    Ok(Command::Repair(cluster::RepairCommand::TakeCopies { storage: storage.name.clone(), node: node.id }))
+}
+
 /// Accepts only one way to write a path, so that two storages with one path are noticed.
 fn own_path(field: &str, path: &str) -> Result<Arc<str>> {
     let wrong = |problem: String| Err(ConvertError::invalid(field, problem));

@@ -84,7 +84,9 @@ pub fn works() -> Vec<Work> {
         Work::Discard { storage: name("shared"), container, node: Some(NodeId(2)), failed_move: 0 },
     ];
     all.extend(subjects.map(|subject| Work::Save { target: target(), subject }));
-    all.extend(sources.map(|source| Work::FillDisk(Arc::new(DiskFill { disk: name("pg"), source, snapshot: 7 }))));
+    all.extend(
+        sources.map(|source| Work::FillDisk(Arc::new(DiskFill { disk: name("pg"), source, snapshot: 7, copy: None }))),
+    );
     all
 }
 
@@ -114,6 +116,7 @@ pub fn commands() -> Vec<Command> {
         ContainerSpec::new(name("web"), name("debian"), name("shared"), Resources { cpu_millis: 1, memory_bytes: 2 });
     let (spec, annotations) = (Arc::new(ContainerSpec { backup: wishes(), ..spec }), Arc::default());
     let creation = Creation {
+        copy: None,
         spec,
         annotations,
         job: Job::Adopt { from: ContainerId(9) },
@@ -135,6 +138,7 @@ pub fn commands_with_records() -> Vec<Command> {
         ContainerSpec::new(name("web"), name("debian"), name("shared"), Resources { cpu_millis: 1, memory_bytes: 2 });
     let backup = BackupSpec { exclude: ["/tmp/*".into()].into(), pause_max: Span::seconds(3), ..wishes() };
     let creation = Creation {
+        copy: None,
         spec: Arc::new(ContainerSpec { backup, ..spec }),
         annotations: Arc::default(),
         job: Job::Retrieve {

@@ -40,6 +40,7 @@ pub fn mirror() -> Mirror {
         reported,
         state: CopyState::Ready,
         address,
+        ..MirrorCopy::default()
     };
     Mirror {
         volume: VOLUME,

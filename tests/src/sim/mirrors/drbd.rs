@@ -34,12 +34,14 @@ enum Stall {
 #[derive(Default)]
 pub struct Side {
     pub files: Option<Files>,
+    pub disk: cluster::MirrorDisk,
     kernel: Option<Kernel>,
     pub has_disk_failed: bool,
     /// It reaches no other node.
     pub is_cut: bool,
 }
 
+#[derive(Clone)]
 pub struct Files {
     born: u64,
     pub writes: Writes,
@@ -336,6 +338,8 @@ impl Drbd {
         let (side, born) = (&mut self.nodes[node], order.own.as_ref().map_or(0, |own| own.born));
         if side.has_disk_failed {
             return Err("its disk has failed");
+        } else if !side.disk.may_attach(order.own.as_ref().map(|own| own.disk).unwrap_or_default()) {
+            return Err(MISSING);
         } else if side.files.as_ref().is_none_or(|files| files.born != born) {
             let is_consistent = creates.ok_or(MISSING)? == Content::Zeros;
             let (writes, is_ahead, has_crashed, is_peer_outdated) = Default::default();

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cluster::MirrorDisk;
 use cluster::*;
 
 use super::NODES;
@@ -139,7 +140,11 @@ impl Log {
             paused: Default::default(),
             paused_for: Default::default(),
         })));
-        let storages = Arc::new([(name("own"), StorageFinding::default())].into());
+    }
+
+    pub fn report_disk(&mut self, node: usize, disk: MirrorDisk) {
+        let id = id_of(node);
+        let storages = Arc::new([(name("own"), StorageFinding { disk, ..StorageFinding::default() })].into());
         let report = Arc::new(NodeReport { storages, feature_level: level::NEWEST, ..NodeReport::default() });
         let _ = self.commit(Command::ReportNode {
             node: id,

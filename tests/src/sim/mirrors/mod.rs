@@ -3,6 +3,7 @@
 //! container. It must never read a disk that lacks an acknowledged write (NoLostWrite). After the repair it must run, on two
 //! equal copies (MirrorRecovers).
 
+mod disks;
 mod drbd;
 mod leaving;
 mod log;
@@ -72,6 +73,8 @@ struct World {
     attempted: Option<u64>,
     /// The node whose disk was emptied in such a version, and that version.
     emptied: Option<(usize, u64)>,
+    /// Set in the runs in which disks are cloned and moved.
+    disks: Option<disks::Disks>,
     excuses: Excuses,
     trace: Option<Vec<String>>,
 }
@@ -90,6 +93,7 @@ pub fn run(seed: u64, is_traced: bool) -> Outcome {
         delays,
         attempted: None,
         emptied: None,
+        disks: (seed % 4 == 1).then(|| disks::Disks::new(seed)),
         excuses: Excuses::default(),
         trace,
     };
@@ -107,6 +111,7 @@ pub fn run(seed: u64, is_traced: bool) -> Outcome {
         if let Some(chance) = &mut shutdowns {
             world.switch_off_at_times(chance);
         }
+        world.swap_disks_at_times();
         if world.tick < FAULTS && world.chance.one_in(fault_every) {
             world.disturb();
         } else if world.tick >= FAULTS && world.tick.is_multiple_of(100) {
@@ -171,7 +176,7 @@ impl World {
                 (agent.turn, agent.leaves_since) = Default::default();
                 "restarts its agent"
             }
-            9 if !self.agents[node].has_power && self.is_spare(node) => {
+            9 if !self.agents[node].has_power && self.is_spare(node) && self.disks.is_none() => {
                 self.drbd.nodes[node].files = None;
                 let version = self.log.mirror().map(|mirror| mirror.version);
                 self.emptied = self.attempted.filter(|it| Some(*it) == version).map(|version| (node, version));
@@ -234,6 +239,7 @@ impl World {
     fn repair(&mut self, node: usize) {
         if !std::mem::replace(&mut self.agents[node].has_power, true) {
             self.log.fence(node);
+            self.stamp(node);
         }
         self.agents[node].silent_since = None;
         (self.drbd.nodes[node].is_cut, self.drbd.nodes[node].has_disk_failed) = (false, false);
@@ -280,6 +286,7 @@ impl World {
         if self.log.incarnation(node).is_none() {
             self.log.register(node);
         }
+        self.report_disk(node);
         if self.chance.one_in(self.delays[0]) {
             self.agents[node].order = volumes::watched(&self.log.state, id_of(node)).pop().and_then(|it| it.mirror);
         }

@@ -114,6 +114,7 @@ pub fn work(work: &Work) -> Result<(), Rejected> {
             [("path", &files.path), ("to", &files.to)].into_iter().try_for_each(|(field, text)| path(field, text))
         }
         Work::FillDisk(fill) => match &fill.source {
+            DiskSource::Backup { .. } if fill.copy.is_some() => Err(invalid("copy", "it goes only with an orphan")),
             DiskSource::Backup { backup, .. } => backup_id(backup),
             DiskSource::Orphan(_) => Ok(()),
         },

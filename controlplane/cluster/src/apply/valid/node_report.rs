@@ -175,6 +175,9 @@ fn storage_findings(storages: &BTreeMap<Name, StorageFinding>) -> Result<(), Rej
         return Err(invalid("report.storages", problem));
     }
     let versions = storages.values().filter_map(|finding| Some(&finding.nfs.as_ref()?.version));
+    if storages.values().any(|finding| finding.disk.stamps.len() > crate::STAMPS_MAX) {
+        return Err(invalid("storages", "a disk has too many stamps"));
+    }
     let texts = storages.values().flat_map(|finding| [&finding.fault, &finding.mark, &finding.hazard]);
     texts.chain(versions).try_for_each(|text| line("report.storages", text, FAULT_MAX))
 }

@@ -19,6 +19,7 @@ use rustix::io::Errno;
 
 use super::super::{find, load, run};
 use super::{durability, metadata};
+use super::{orphans, stamps};
 use crate::host::error::Step as _;
 use crate::host::files::{make_folder, missing_is_fine};
 use crate::storage::block::ext4::BLOCK_BYTES;
@@ -378,6 +379,9 @@ impl Resource {
         // The programs keep their locks there, and do not make it.
         let _ = make_folder(Path::new("/run/lock"), 0o755);
         let data = self.data();
+        if !stamps::read(&self.copies)?.may_attach(self.order.own.as_ref().map(|own| own.disk).unwrap_or_default()) {
+            return Err(StorageError::NotItsDisk);
+        }
         if !data.try_exists().step(format_args!("check {}", data.display()))? {
             self.create(creates.ok_or_else(|| StorageError::CopyMissing(data.clone()))?).step("create its files")?;
         }
@@ -432,7 +436,16 @@ impl Resource {
         }
         let fresh = self.copies.join(format!("{}-new", self.volume.0));
         make_folder(&fresh, 0o700)?;
-        for (name, bytes) in [("data", self.order.bytes), ("metadata", METADATA_BYTES)] {
+        // An earlier try may have left a link to adopted data, which a new file must not truncate.
+        missing_is_fine(fs::remove_file(fresh.join("data")))?;
+        let adopts = self.order.own.as_ref().map(|own| &*own.adopts).filter(|folder| !folder.is_empty());
+        if let Some(old) = adopts {
+            let data = orphans::top_of(&fresh).join(old).join("data");
+            fs::hard_link(&data, fresh.join("data")).step(format_args!("adopt {}", data.display()))?;
+            fs::write(fresh.join(orphans::ADOPTED), old)?;
+        }
+        let files = [("data", self.order.bytes), ("metadata", METADATA_BYTES)];
+        for (name, bytes) in files.into_iter().skip(usize::from(adopts.is_some())) {
             let file = File::create(fresh.join(name))?;
             // With checksums, a buffer that changes in flight would leave a block that cannot be read.
             if durability::is_btrfs(&fresh) {

@@ -6,12 +6,15 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use cluster::MirrorDisk;
 use cluster::volumes::MirrorOrder;
 use cluster::{CopyState, Name, Storage, VolumeId};
 use decide::gauges::Disks;
 use decide::mirror::{Stage, Turn};
 use proto::wire::AreaFound;
+use proto::wire::OrphansFound;
 
+use super::orphans;
 use super::{Id, Kept, PROMOTED_WITHIN, Shared, copies_in, copy_directory, drbd, durability};
 use crate::host::error::Step as _;
 use crate::host::progress::Progress;
@@ -25,6 +28,8 @@ const SETTLED_WITHIN: Duration = Duration::from_secs(10);
 /// The room of a copy is reported again when it has changed by this part and by that many bytes.
 const USAGE_PART: u64 = 32;
 const USAGE_BYTES: u64 = 16 << 20;
+/// Maximum number of notes that one check writes, each with two syncs.
+const NOTES_AT_ONCE: usize = 10;
 
 /// One storage of kind mirror.
 pub struct Mirrored {
@@ -51,6 +56,25 @@ impl Mirrored {
         let (order, _) = shared.orders.as_ref()?.get(&self.id(volume))?;
         let is_fresh = |kept: &&Kept| kept.id == self.id(volume) && kept.turn.1 == order.version;
         Some((order, shared.copies.get(&order.port).filter(is_fresh)))
+    }
+
+    /// Returns the disk, and notes beside each copy what it knows of the other one.
+    fn stamp(&self) -> Result<MirrorDisk> {
+        let (mut in_use, mut peers) = (Vec::new(), Vec::new());
+        let shared = self.storages.mirrors.lock();
+        for kept in shared.copies.values().filter(|kept| kept.id.1 == self.storage) {
+            let Some((order, _)) = self.find(&shared, kept.id.0) else { continue };
+            let Some(own) = order.own.as_ref().filter(|own| own.born == kept.keeper.notes.born) else { continue };
+            in_use.extend((kept.bytes > 0).then_some(own.disk.stamp));
+            if !matches!(kept.turn.0.state, CopyState::Unknown | CopyState::Failed(_)) {
+                peers.push((drbd::data_of(&self.copies(), kept.id.0, own.born), order.peer.as_ref().map(Into::into)));
+            }
+        }
+        drop(shared);
+        // A check must end soon, and a note that cannot be written only makes an adoption ask.
+        let written = peers.into_iter().filter(|(data, peer)| orphans::note_peer(data, *peer).unwrap_or(true));
+        written.take(NOTES_AT_ONCE).for_each(drop);
+        self.storages.mirrors.stamps.renew(&self.copies(), &in_use)
     }
 
     /// Returns the device once it is primary, or the reason why it will not be.
@@ -94,6 +118,7 @@ impl Engine for Mirrored {
                 kept.usage.bytes = bytes;
             }
         }
+        health.disk = self.stamp()?;
         health.hazard = durability::hazard(&self.folder);
         match health.hazard.clone().filter(|_| storage.settings.refuses_hazards) {
             Some(hazard) if drbd::folders(&self.copies())?.is_empty() => Err(StorageError::Hazard(hazard)),
@@ -196,6 +221,14 @@ impl Engine for Mirrored {
             (found.bytes, found.changed_unix_ms) = (found.bytes + data.blocks() * 512, changed.as_millis() as i64);
         }
         Ok(all)
+    }
+
+    fn write_definitions(&self, definitions: &BTreeMap<u64, String>) -> Result<()> {
+        orphans::write_definitions(&self.copies(), definitions)
+    }
+
+    fn orphans(&self, after: u64) -> Result<OrphansFound> {
+        orphans::find(&self.copies(), &self.storages.cluster.to_string(), after)
     }
 
     fn remove(&self, volume: VolumeId) -> Result<()> {

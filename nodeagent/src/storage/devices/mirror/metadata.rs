@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use cluster::volumes::adoption::FoundCopy;
 use cluster::{Extent, Seed};
 use decide::extents;
 
@@ -60,6 +61,28 @@ pub fn generations(said: &str) -> Option<Vec<u64>> {
     let numbers: Option<Vec<u64>> = said.trim().split(':').take(4).map(|it| u64::from_str_radix(it, 16).ok()).collect();
     let [current, bitmap, older, oldest] = numbers?[..] else { return None };
     Some(vec![if bitmap == 0 { current } else { bitmap } & !1, older, oldest])
+}
+
+/// Returns what the superblock of a copy that is not attached says of its content; `None` if it has none.
+/// Sources: `meta_data_on_disk` in drbd_main.c, and the flags `MDF_…` in drbd.h.
+pub fn superblock(metadata: &Path) -> Option<FoundCopy> {
+    /// DRBD 8.4 writes the second number while the activity log is in use.
+    const MAGIC: [u32; 2] = [0x8374_026B, 0x8374_026C];
+    const CONSISTENT: u32 = 0x01;
+    const PRIMARY: u32 = 0x02;
+    const WAS_UP_TO_DATE: u32 = 0x10;
+    let mut block = [0; 64];
+    File::open(metadata).ok()?.read_exact_at(&mut block, 0).ok()?;
+    let [flags, magic] =
+        [56, 60].map(|at| u32::from_be_bytes([block[at], block[at + 1], block[at + 2], block[at + 3]]));
+    let generations = block[8..40].as_chunks().0.iter().map(|number| u64::from_be_bytes(*number));
+    MAGIC.contains(&magic).then(|| FoundCopy {
+        generations: generations.filter(|generation| *generation != 0).collect(),
+        is_complete: flags & CONSISTENT != 0,
+        is_outdated: flags & WAS_UP_TO_DATE == 0,
+        was_primary: flags & PRIMARY != 0,
+        ..FoundCopy::default()
+    })
 }
 
 /// Returns the metadata of a copy that is up to date with a volume of zeros.

@@ -8,6 +8,8 @@ mod drbd;
 mod durability;
 mod engine;
 mod metadata;
+mod orphans;
+mod stamps;
 mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,6 +80,7 @@ pub struct Mirrors {
     asked: Condvar,
     /// Where the marks of disks are remembered. Without it none are checked.
     state_dir: Option<PathBuf>,
+    stamps: stamps::Stamps,
 }
 
 #[derive(Default)]
@@ -536,7 +539,7 @@ fn step(
         let disk = storage.map_or(Ok(()), |storage| storages.mirrors.check_disk(&storage));
         let lacks_disk = disk.is_err();
         let result = killed.map_err(StorageError::from).and(disk).and_then(|()| resource.carry_out(action));
-        let has_lost_files = matches!(result, Err(StorageError::CopyMissing(_)));
+        let has_lost_files = matches!(result, Err(StorageError::CopyMissing(_) | StorageError::NotItsDisk));
         let result = result.map_err(|error| fault_text(&error).to_string());
         storages.mirrors.stir(|shared| {
             let Some(kept) = shared.copies.get_mut(&port) else { return };
