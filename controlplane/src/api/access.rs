@@ -185,9 +185,13 @@ impl AccessService for AccessApi {
                 text => Some(node(&state, "for_node", text).map_err(Problem::from)?.id),
             };
             let within = if asked.expires_ms == 0 { JOIN_WITHIN } else { Duration::from_millis(asked.expires_ms) };
+            let members_max = match for_node {
+                Some(_) => u32::from(state.has_level(cluster::level::WAYS_BACK)),
+                None => u32::MAX,
+            };
             let token = JoinToken {
                 secret: secret.hash(),
-                members: if for_node.is_some() { 0 } else { asked.members },
+                members: asked.members.min(members_max),
                 nodes: if for_node.is_some() { 0 } else { asked.nodes },
                 expires: after(&state, within),
                 for_node,

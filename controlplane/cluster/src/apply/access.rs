@@ -198,7 +198,8 @@ impl Step<'_> {
                 return Err(invalid(
                     "member",
                     format!(
-                        "must be absent: the token only renews the secret of {}; join with `--only node`, or make one with `--members 1`",
+                        "must be absent: the token only renews the secret of {}; join with `--only node`, or make one \
+                         with `--members 1`",
                         node.name
                     ),
                 ));

@@ -3,9 +3,9 @@
 # and a mount namespace of its own. With DEB, the machine also has that package and the bridge br0.
 set -euo pipefail
 root=$1 number=$2 deb=${3-} lab=$PWD
-rm -f "vm$number"{,-spare}.disk
+rm -f "vm$number.disk"
 cp --sparse=always --reflink=auto "$root/disk" "vm$number.disk"
-truncate -s 8G "vm$number-spare.disk"
+truncate -s 8G "vm$number-spare.disk" # one that is there keeps its content
 mkdir -p mounted
 mount -o loop,nobarrier "vm$number.disk" mounted
 cd mounted

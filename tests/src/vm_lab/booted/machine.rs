@@ -27,7 +27,7 @@ impl Machine {
         Machine { name: format!("m{number}"), vm: Vm::server(media, number, &disks), disk: disks[0].clone() }
     }
 
-    /// Replaces its disks by those of a new installation.
+    /// Replaces its root disk by that of a new installation.
     pub(super) fn install(&self, media: &Media, package: Option<&Path>) {
         let (script, number) = (include_str!("install.sh"), self.vm.number.to_string());
         let mut words = vec![script.as_ref(), "install".as_ref(), media.root.as_os_str(), number.as_ref()];

@@ -128,7 +128,7 @@ impl Booted {
         self.machines.iter().find(|machine| machine.name == name).expect("a machine of the lab")
     }
 
-    /// Cuts the power of a machine, and gives it new disks.
+    /// Cuts the power of a machine, and gives it a new root disk. /dev/vdb keeps its content.
     pub fn reinstall(&self, machine: &Machine) {
         machine.vm.power_off();
         machine.install(&self.media, self.package.as_deref());

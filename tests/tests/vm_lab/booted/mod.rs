@@ -4,6 +4,7 @@
 mod bridge;
 mod leaving;
 mod readme;
+mod reinstalling;
 mod trouble;
 mod repairs;
 mod switching_off;
@@ -60,6 +61,18 @@ fn nodes_leave_and_are_repaired() {
     tell(Third::Node, stories);
 }
 
+#[test]
+#[ignore = "tests/group machines-reinstall"]
+fn disks_of_a_mirror_outlive_their_machines() {
+    let stories = stories![
+        reinstalling::machine_with_the_only_current_copies_is_reinstalled,
+        reinstalling::both_nodes_are_reinstalled,
+        reinstalling::disk_moves_into_a_spare_machine,
+        reinstalling::new_cluster_adopts_the_current_copies,
+    ];
+    tell_after(reinstalling::add_disks, Third::Witness, stories);
+}
+
 fn with_machines(count: u8, installed: Installed<'_>, story: impl FnOnce(&Booted)) {
     match vm_lab::lacks() {
         Some(reason) => not_run("", &reason),
@@ -69,11 +82,17 @@ fn with_machines(count: u8, installed: Installed<'_>, story: impl FnOnce(&Booted
 
 /// Tells the wanted stories one after another, in one cluster. After one that fails it goes on if the cluster recovers.
 fn tell(third: Third, stories: &[Story<Booted>]) {
+    tell_after(|_| {}, third, stories);
+}
+
+/// Like [`tell`], with a step before the cluster is formed.
+fn tell_after(prepare: fn(&Booted), third: Third, stories: &[Story<Booted>]) {
     let stories = wanted(stories);
     if stories.is_empty() {
         return;
     }
     with_machines(3, Installed::Today, |lab| {
+        prepare(lab);
         lab.form_cluster(third);
         run_writers(lab);
         let mut failed = Vec::new();

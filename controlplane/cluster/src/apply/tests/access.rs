@@ -136,6 +136,25 @@ fn a_token_for_a_node_renews_its_secret_alone() {
 }
 
 #[test]
+fn a_token_for_a_node_admits_its_member_only_if_it_was_made_for_that() {
+    let mut story = TestCluster::bare();
+    let node = story.node(Role::Active, 4);
+    let expires = WallTime(story.now.0 + 1_000);
+    let token = JoinToken { secret: DOOR, members: 0, nodes: 0, expires, for_node: Some(node) };
+    story.done(Command::AddJoinToken(token.clone()));
+    assert!(story.refused(join_request("node-1", 5, true)).to_string().contains("--members 1"));
+
+    story.done(Command::AddJoinToken(JoinToken { members: 1, ..token }));
+    story.refused(join_request("other", 5, true));
+    for _ in 0..2 {
+        story.done(join_request("node-1", 5, true));
+    }
+    assert_eq!(story.state.node(node).map(|node| node.secret), Some(SecretHash(1_005)));
+    assert_eq!(story.state.members().filter(|member| member.name == name("node-1")).count(), 1);
+    story.refused(join_request("node-1", 6, false));
+}
+
+#[test]
 fn encryption_cannot_be_refused_to_everybody() {
     let mut story = TestCluster::bare();
     let before = story.state.hash();

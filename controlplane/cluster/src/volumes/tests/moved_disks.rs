@@ -1,0 +1,99 @@
+//! Tests that copies stay with their disks when nodes are removed, reinstalled or replaced.
+
+use super::*;
+use crate::model::repairs::RepairCommand;
+use crate::recovery::{self, Recovery};
+use crate::{Generation, LogsRead, MirrorDisk};
+
+fn has_disk(story: &mut TestCluster, node: NodeId, disk: &MirrorDisk) {
+    let finding =
+        StorageFinding { bytes_total: 100 * GIB, bytes_free: 50 * GIB, disk: disk.clone(), ..Default::default() };
+    let storages = Arc::new([(name("own"), finding)].into());
+    let report = Arc::new(NodeReport { storages, feature_level: level::WAYS_BACK, ..NodeReport::default() });
+    story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
+}
+
+/// Returns a container with its only current copy on node-1, the disk of that copy, and an older image of the disk.
+fn on_one_copy() -> (TestCluster, ContainerId, [MirrorDisk; 2]) {
+    let mut story = cluster(&["", "", ""]);
+    let web = run_whole(&mut story, "web");
+    let image = MirrorDisk { mark: 7, ..MirrorDisk::default() }.stamped(1);
+    let disk = image.stamped(2);
+    has_disk(&mut story, N[1], &image);
+    has_disk(&mut story, N[1], &disk);
+    says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
+    (story, web, [disk, image])
+}
+
+fn take_copies(node: NodeId) -> Command {
+    Command::Repair(RepairCommand::TakeCopies { storage: name("own"), node })
+}
+
+#[test]
+fn moved_disk_brings_its_copy_and_a_clone_or_an_image_does_not() {
+    let (mut story, web, [disk, image]) = on_one_copy();
+    has_disk(&mut story, N[3], &disk);
+    assert!(story.refused(take_copies(N[3])).to_string().contains("is a clone"));
+    story.begin_fencing(N[1], crate::FenceCause::Silence).expect("it is silent");
+    assert!(story.refused(take_copies(N[3])).to_string().contains("may still write"));
+    story.record_fenced(N[1], crate::test_cluster::lease_over()).expect("its lease is over");
+
+    has_disk(&mut story, N[3], &image.stamped(3));
+    assert!(story.refused(take_copies(N[3])).to_string().contains("older image"));
+    has_disk(&mut story, N[3], &disk.stamped(4));
+    story.plan();
+    assert_eq!(story.on(web), None);
+    assert_alarm(&story, "storage adopt own --node node-3");
+
+    for _ in 0..2 {
+        story.done(take_copies(N[3]));
+    }
+    story.done(Command::RemoveNode { node: N[1] });
+    story.plan();
+    assert_eq!((story.on(web), current(&story, web)), (Some(N[3]), vec![N[3]]));
+}
+
+#[test]
+fn node_that_returns_with_an_image_of_its_disk_starts_nothing_until_that_is_promoted() {
+    let (mut story, web, [disk, image]) = on_one_copy();
+    let returns_with = |story: &mut TestCluster, boot, disk: &MirrorDisk| {
+        story.lose(N[1]);
+        story.register(N[1], boot, true, crate::test_cluster::facts(8)).expect("it registers");
+        let order = watched(&story.state, N[1]).pop().and_then(|volume| volume.mirror).expect("it has a copy");
+        assert!(order.awaits_seed, "nothing is attached before the log has a new stamp");
+        has_disk(story, N[1], disk);
+        story.plan();
+        story.on(web)
+    };
+    assert_eq!(returns_with(&mut story, 20, &disk.stamped(3)), Some(N[1]));
+    assert_eq!(returns_with(&mut story, 21, &image.stamped(4)), None);
+
+    let command = MirrorCommand::AcceptLoss { node: N[1] };
+    story.done(Command::Mirror { volume: web.into(), storage: name("own"), command });
+    says(&mut story, web, N[1], CopyState::Ready, None);
+    story.plan();
+    assert_eq!(story.on(web), Some(N[1]));
+}
+
+#[test]
+fn of_two_nodes_that_went_down_together_only_one_can_be_removed() {
+    let mut story = cluster(&["", ""]);
+    run_whole(&mut story, "web");
+    story.lose(N[1]);
+    story.lose(N[2]);
+    story.done(Command::RemoveNode { node: N[1] });
+    assert!(story.refused(Command::RemoveNode { node: N[2] }).to_string().contains("join-token --for node-2"));
+}
+
+#[test]
+fn recovery_remembers_which_copy_was_stale() {
+    let (mut story, web, _) = on_one_copy();
+    story.lose(N[1]);
+    let survivor = Arc::clone(story.state.members().next().expect("it has a member"));
+    let generation = Generation { number: 2, id: 9 };
+    let recovered = recovery::recover(&story.state, &Recovery { generation, survivor, term: 9, logs: LogsRead::Fewer });
+    let recovered = recovered.expect("it is recovered");
+    let mirror = recovered.mirror(web.into(), &name("own")).expect("it has one");
+    assert_eq!(mirror.copies.iter().map(|copy| copy.was_stale).collect::<Vec<_>>(), [false, true]);
+    assert!(copy_text(&recovered, mirror, &mirror.copies[1]).contains("was stale"));
+}
