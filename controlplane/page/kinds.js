@@ -4,7 +4,7 @@ import { backupActions, groupActions } from './actions.js';
 import { call } from './api.js';
 import { h } from './dom.js';
 import { copies, degraded, mirrorTable, withCopies } from './mirrors.js';
-import { badge, link, links, memoryBar, prose, table } from './parts.js';
+import { badge, inodeBar, link, links, memoryBar, prose, table, volumeBar } from './parts.js';
 import { bytes, containerState, count, memberState, nodeState, sentence, span, word } from './words.js';
 /** @import { Child } from './dom.js' */
 /** @import { Cluster } from './live.js' */
@@ -135,10 +135,13 @@ export const KINDS = {
   disks: kind({
     one: 'disk',
     all: () => pages((page) => call('GET /v1/disks', page), (reply) => reply.disks),
-    get: async (disk) => (await call('GET /v1/disks/{disk}', { disk })).disk,
+    get: (disk) => call('GET /v1/disks/{disk}', { disk }).then((reply) => reply.disk && { ...reply.disk, usage: reply.usage }),
     state: (/** @type {Api.Disk} */ it) => withCopies([word(it.state), DISK_TONES[word(it.state)] ?? 'busy'], it.mirror),
     columns: { Holder: (it) => link('containers', it.holder), Location: (it) => it.device || link('storages', it.storage), Mode: (it) => word(it.mode) },
-    facts: (it) => [['Status', prose(it.text)], ['Snapshots', it.snapshots.map(({ name }) => name).join(', ')]],
+    facts: (/** @type {Api.Disk & { usage?: Api.VolumeUsage }} */ it) => [
+      ['Status', prose(it.text)], ['Space', it.usage && volumeBar(it.usage)], ['Inodes', it.usage && inodeBar(it.usage)],
+      ['Snapshots', it.snapshots.map(({ name }) => name).join(', ')],
+    ],
     cards: ({ members, mirror }) => [
       ['Copies', mirror && copies(mirror)],
       ['Containers', table(['Name', 'Node', 'Rank', 'Note'],

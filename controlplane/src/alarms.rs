@@ -118,7 +118,12 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
 
 /// Returns the alarms about full file systems and about OOM kills.
 fn inside_containers(active: &ActiveMember, state: &State) -> Vec<Alarm> {
-    let mut alarms = cluster::volumes::fill::alarms(state, &active.usage.low_on_room());
+    let mut alarms = cluster::volumes::fill::alarms(state, &active.usage.low_on_room(&active.handle.events));
+    // A disk that is only read cannot run out of space.
+    alarms.extend(state.disks().filter(|disk| disk.writer().is_some()).filter_map(|disk| {
+        let (usage, is_low) = active.usage.of_disk(disk)?;
+        is_low.then(|| cluster::volumes::fill::of_disk(disk, &(&usage).into()))
+    }));
     alarms.sort_by_key(|alarm| alarm.kind.rank());
     if let Some(kind) = alarms.get(NAMED_MAX).map(|alarm| alarm.kind) {
         let more = alarms.split_off(NAMED_MAX).len();

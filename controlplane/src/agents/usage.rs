@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::{ContainerId, Node, Placement, State};
+use cluster::{ContainerId, DiskId, Node, Placement, State};
 use futures_util::future::join_all;
 use proto::convert::request;
 use proto::wire::task_report::Report;
@@ -130,6 +130,10 @@ fn shown(state: &State, node: &str, used: wire::ContainerUsage) -> Option<v1::Co
     let volume = |wire::FileSystemUsage { bytes, used_bytes, free_bytes, inodes, used_inodes, is_image }| {
         v1::VolumeUsage { bytes, used_bytes, free_bytes, inodes, used_inodes, is_shared: !is_image && !is_device }
     };
+    let disk = |it: wire::DiskUsage| {
+        let disk = state.disk_with_id(DiskId(it.disk))?.name.to_string();
+        Some(v1::DiskUsage { disk, file_system: it.file_system.map(volume) })
+    };
     Some(v1::ContainerUsage {
         container: container.spec.name.to_string(),
         node: node.to_owned(),
@@ -152,5 +156,6 @@ fn shown(state: &State, node: &str, used: wire::ContainerUsage) -> Option<v1::Co
         forks_refused: used.forks_refused,
         throttled_us: used.throttled_us,
         is_io_unknown: used.is_io_unknown,
+        disks: used.disks.into_iter().filter_map(disk).collect(),
     })
 }

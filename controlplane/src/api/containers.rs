@@ -288,7 +288,7 @@ fn trouble_inside(active: &ActiveMember, state: &cluster::State, container: &clu
         let ago = cluster::volumes::time_text(crate::clock::cluster_time(state).since(kills.at).as_millis() / 1_000);
         format!("it ran out of memory {ago} ago: {}", kills.text())
     });
-    let room = active.usage.low_on_room().remove(&container.id).map(|fill| match fill.is_shared {
+    let room = active.usage.low_on_room(&active.handle.events).remove(&container.id).map(|fill| match fill.is_shared {
         true => {
             format!("its storage {} is {} % full", container.spec.storage, fill.bytes_percent.max(fill.inodes_percent))
         }

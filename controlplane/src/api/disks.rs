@@ -59,8 +59,9 @@ impl DiskService for Disks {
                 let (disk, sight) = (request::disk(state, "disk", &asked.disk)?, sight(&active.handle));
                 let mirror = state.mirrors_of(disk.id.into()).next();
                 let mirror = mirror.map(|it| view::mirror(state, it, &|node| sight(node).suspect));
+                let usage = active.usage.of_disk(disk).map(|(usage, _)| usage);
                 let disk = Some(v1::Disk { mirror, ..view::disk(state, disk) });
-                Ok(v1::GetDiskReply { disk, revision: state.revision().0, no_majority: None })
+                Ok(v1::GetDiskReply { disk, usage, revision: state.revision().0, no_majority: None })
             })
             .await
     }

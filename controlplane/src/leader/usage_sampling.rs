@@ -32,6 +32,7 @@ struct Totals {
     disk_bytes: u64,
     volume_bytes: u64,
     volume: Option<v1::VolumeUsage>,
+    disks: Vec<v1::DiskUsage>,
 }
 
 /// Returns the time between two points.
@@ -51,6 +52,7 @@ pub async fn record(gateway: Gateway) {
         let view = active.handle.view();
         let Some(state) = &view.state else { continue };
         let now_ms = i64::try_from(clock::cluster_time(state).0).unwrap_or(i64::MAX);
+        active.usage.forget_outdated(&active.handle.events);
         let series = if view.leads {
             let apart = std::mem::replace(&mut measured, Instant::now()).elapsed();
             let used = usage::gather(&active, state, None, wire::Measure::default()).await;
@@ -61,7 +63,10 @@ pub async fn record(gateway: Gateway) {
             series
         } else {
             before.clear();
-            copy(&gateway, &active, &view).await.unwrap_or_default()
+            let series = copy(&gateway, &active, &view).await.unwrap_or_default();
+            // This member may have copied a figure again before the leader forgot it.
+            active.usage.forget_volumes(series.iter().filter(|it| it.volume.is_none()).map(|it| it.id.clone()));
+            series
         };
         let deleted = |id: &str| state.deleted().get(&cluster::ContainerId(id.strip_prefix('c')?.parse().ok()?));
         let may_return =
@@ -126,6 +131,7 @@ fn totals(state: &State, used: v1::UsageReply) -> HashMap<String, Totals> {
                 disk_bytes,
                 volume_bytes: it.files_bytes(),
                 volume: it.volume,
+                disks: it.disks,
             },
         ))
     });
@@ -165,6 +171,7 @@ fn rates(
             points: then.map(point).into_iter().collect(),
             name: String::new(),
             volume: now.volume,
+            disks: now.disks.clone(),
         }
     };
     now.iter().map(series).collect()

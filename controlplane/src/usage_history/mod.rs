@@ -4,7 +4,7 @@
 mod loads;
 mod steps;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
@@ -12,13 +12,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cluster::ContainerId;
 use cluster::volumes::fill::Fill;
+use cluster::{ContainerId, Disk, Event, Job, Revision};
 use prost::Message;
 use proto::v1;
 use tracing::warn;
 
 pub use self::loads::Loads;
+use crate::events::Events;
 use crate::private_file;
 
 pub const HOUR_MS: i64 = 3_600_000;
@@ -43,6 +44,9 @@ struct All {
     series: BTreeMap<String, Series>,
     #[prost(int64, tag = 2)]
     newest_ms: i64,
+    /// Volumes that jobs have changed up to this revision are forgotten, or were measured again.
+    #[prost(uint64, tag = 3)]
+    jobs_through: u64,
 }
 
 #[derive(PartialEq, Message)]
@@ -56,6 +60,18 @@ struct Series {
     #[prost(message, tag = 4)]
     volume: Option<v1::VolumeUsage>,
     #[prost(bool, tag = 5)]
+    is_low: bool,
+    #[prost(message, repeated, tag = 6)]
+    disks: Vec<DiskFill>,
+}
+
+#[derive(PartialEq, Message)]
+struct DiskFill {
+    #[prost(string, tag = 1)]
+    name: String,
+    #[prost(message, tag = 2)]
+    file_system: Option<v1::VolumeUsage>,
+    #[prost(bool, tag = 3)]
     is_low: bool,
 }
 
@@ -79,8 +95,38 @@ impl Series {
             points,
             name: String::new(),
             volume: self.volume,
+            disks: self
+                .disks
+                .iter()
+                .map(|it| v1::DiskUsage { disk: it.name.clone(), file_system: it.file_system })
+                .collect(),
         })
     }
+
+    /// A disk that has not answered keeps its last figure.
+    fn note_disks(&mut self, disks: Vec<v1::DiskUsage>) {
+        let noted = |v1::DiskUsage { disk: name, file_system }| {
+            let before = self.disks.iter().find(|it| it.name == name);
+            let file_system = file_system.or_else(|| before?.file_system);
+            let is_low = file_system.is_some_and(|it| Fill::from(&it).is_low(before.is_some_and(|it| it.is_low)));
+            DiskFill { name, file_system, is_low }
+        };
+        self.disks = disks.into_iter().map(noted).collect();
+    }
+}
+
+/// Returns the series whose volume a job may have changed after the revision `seen`, and the last revision of `events`.
+fn changed_by_jobs(events: &Events, seen: u64) -> (BTreeSet<String>, u64) {
+    // A recovery may have set the revisions back.
+    let seen = seen.min(events.tip().borrow().0);
+    let part = events.kept_from(Revision(seen + 1), usize::MAX);
+    let changed = part.batches.iter().flat_map(|batch| &batch.events).filter_map(|event| match event {
+        Event::JobDone { container, job, .. } | Event::JobFailed { container, job, .. } => {
+            (!matches!(**job, Job::TakeSnapshot { .. } | Job::Export { .. })).then(|| container.to_string())
+        }
+        _ => None,
+    });
+    (changed.collect(), part.through.0)
 }
 
 /// Returns the place in [`LONG_SPANS_MS`] that covers `span_ms`; `None` if single measurements do.
@@ -142,12 +188,36 @@ impl UsageHistory {
             .unwrap_or_default()
     }
 
-    /// Returns the containers whose file system was nearly full when it was last measured.
-    pub fn low_on_room(&self) -> BTreeMap<ContainerId, Fill> {
+    /// Returns the containers whose file system was nearly full when it was last measured, unless a job has changed it since.
+    pub fn low_on_room(&self, events: &Events) -> BTreeMap<ContainerId, Fill> {
         let fill = |(id, it): (&String, &Series)| {
             Some((ContainerId(id.strip_prefix('c')?.parse().ok()?), it.volume.as_ref()?.into()))
         };
-        self.all().series.iter().filter(|(_, it)| it.is_low).filter_map(fill).collect()
+        let all = self.all();
+        let (changed, _) = changed_by_jobs(events, all.jobs_through);
+        all.series.iter().filter(|(id, it)| it.is_low && !changed.contains(*id)).filter_map(fill).collect()
+    }
+
+    /// Returns the file system of a shared disk as last measured in a member that has it, and whether it is nearly full.
+    pub fn of_disk(&self, disk: &Disk) -> Option<(v1::VolumeUsage, bool)> {
+        let all = self.all();
+        let mut seen =
+            disk.reservations.keys().filter_map(|id| all.series.get(&id.to_string())).flat_map(|it| &it.disks);
+        seen.find(|it| it.name == disk.name.as_str()).and_then(|it| Some((it.file_system?, it.is_low)))
+    }
+
+    /// Forgets how full the volumes were that jobs have changed. A container that fails at once is never measured again.
+    pub(crate) fn forget_outdated(&self, events: &Events) {
+        let (changed, through) = changed_by_jobs(events, self.all().jobs_through);
+        self.forget_volumes(changed);
+        self.all().jobs_through = through;
+    }
+
+    pub(crate) fn forget_volumes(&self, ids: impl IntoIterator<Item = String>) {
+        let mut all = self.all();
+        for id in ids {
+            all.series.entry(id).and_modify(|it| (it.volume, it.is_low) = (None, false));
+        }
     }
 
     /// Adds the points that are new. Drops old ones, and after an hour the series whose object no longer `exists`.
@@ -157,7 +227,7 @@ impl UsageHistory {
             self.is_caught_up.store(false, Ordering::Relaxed);
         }
         let steps_ms = all.steps_ms();
-        for v1::UsageSeries { id, points, volume, name: _ } in series {
+        for v1::UsageSeries { id, points, volume, disks, name: _ } in series {
             let kept = all.series.entry(id).or_default();
             let last = kept.recent.last().map_or(0, |point| point.time_unix_ms);
             for point in points.into_iter().filter(|point| point.time_unix_ms > last).map(steps::sums) {
@@ -167,6 +237,7 @@ impl UsageHistory {
             }
             kept.volume = volume.or(kept.volume);
             kept.is_low = kept.volume.is_some_and(|it| Fill::from(&it).is_low(kept.is_low));
+            kept.note_disks(disks);
         }
         all.series.retain(|id, kept| {
             // A point from the far future, after a wrong clock, would keep all later ones out.
@@ -218,6 +289,47 @@ mod tests {
             .iter()
             .map(|&time_unix_ms| steps::sums(v1::UsagePoint { time_unix_ms, cpu_millis, ..Default::default() }));
         v1::UsageSeries { id: format!("c{id}"), points: points.collect(), ..Default::default() }
+    }
+
+    fn used(percent: u64) -> v1::VolumeUsage {
+        v1::VolumeUsage { bytes: 100, used_bytes: percent, free_bytes: 100 - percent, ..Default::default() }
+    }
+
+    #[test]
+    fn volume_is_not_called_full_after_a_job_has_changed_it() {
+        let name = cluster::Name::new("web").expect("a name");
+        let restore = Job::Restore { snapshot: name.clone() };
+        for (job, stays) in [(Job::Rescue, 0), (restore, 0), (Job::TakeSnapshot { name: name.clone() }, 1)] {
+            let (history, events) = (UsageHistory::default(), Events::new(Revision(1), 9));
+            let measure =
+                || history.add(vec![v1::UsageSeries { volume: Some(used(100)), ..series(1, &[1], 0) }], 1, |_| true);
+            measure();
+            let done = Event::JobDone { container: ContainerId(1), name: name.clone(), job: job.into(), bytes: 0 };
+            let (revision, at) = (Revision(2), cluster::WallTime(0));
+            events.extend([crate::events::Batch {
+                revision,
+                at,
+                actor: None,
+                events: [done].into(),
+                saved: [].into(),
+            }]);
+            assert_eq!(history.low_on_room(&events).len(), stays);
+            history.forget_outdated(&events);
+            assert_eq!(history.low_on_room(&events).len(), stays);
+            measure();
+            history.forget_outdated(&events);
+            assert_eq!(history.low_on_room(&events).len(), 1, "a new figure counts");
+        }
+    }
+
+    #[test]
+    fn disk_stays_low_while_it_is_silent_or_near_the_limit() {
+        let mut series = Series::default();
+        let is_low = [Some(88), Some(95), None, Some(88), Some(86)].map(|percent| {
+            series.note_disks(vec![v1::DiskUsage { disk: "data".into(), file_system: percent.map(used) }]);
+            series.disks[0].is_low
+        });
+        assert_eq!(is_low, [false, true, true, true, false]);
     }
 
     #[test]

@@ -221,7 +221,7 @@ pub async fn run(session: &Session, command: Disk) -> Result<()> {
             let request = v1::CreateDiskRequest { request_id, disk: Some(disk), format };
             session.order(request, &format!("add disk {name}")).await?;
             let disk = get(session, &name).await?;
-            session.print("Disk", &disk, || shown(&disk));
+            session.print("Disk", &disk, || shown(&disk, None));
             Ok(())
         }
         Disk::Set { name, size, mode, together, apart } => {
@@ -236,7 +236,7 @@ pub async fn run(session: &Session, command: Disk) -> Result<()> {
         Disk::Show { name, stale } => {
             let request = v1::GetDiskRequest { disk: name.clone(), stale, ..Default::default() };
             let reply = session.client.ask(request).await.with_context(|| format!("show disk {name}"))?;
-            session.print("GetDiskReply", &reply, || shown(&reply.disk.clone().unwrap_or_default()));
+            session.print("GetDiskReply", &reply, || shown(&reply.disk.clone().unwrap_or_default(), reply.usage));
             Ok(())
         }
         Disk::List { stale } => {
@@ -361,6 +361,12 @@ async fn settled(
     Ok(())
 }
 
+/// Says how full a file system is.
+pub fn space(it: v1::VolumeUsage) -> String {
+    let inodes = if it.inodes > 0 { format!(", {} of {} inodes", it.used_inodes, it.inodes) } else { String::new() };
+    format!("{} of {} used{inodes}", memory(it.used_bytes), memory(it.bytes))
+}
+
 fn place(disk: &v1::Disk) -> String {
     if disk.device.is_empty() {
         format!("{} on {}", memory(disk.size_bytes), disk.storage)
@@ -377,7 +383,7 @@ fn state(disk: &v1::Disk) -> String {
     word(disk.state().as_str_name(), "DISK_STATE_")
 }
 
-fn shown(disk: &v1::Disk) -> String {
+fn shown(disk: &v1::Disk, usage: Option<v1::VolumeUsage>) -> String {
     let together = "members may share a node, which protects against failures of containers only";
     let taken = |it: &v1::DiskSnapshot| {
         let remark = it.replaced.as_ref().map(|files| format!(" ({})", snapshots::replaced(files)));
@@ -386,6 +392,7 @@ fn shown(disk: &v1::Disk) -> String {
     let head = facts(&[
         ("name", disk.name.clone()),
         ("place", place(disk)),
+        ("space", usage.map(space).unwrap_or_default()),
         ("folder", disk.folder.clone()),
         ("copies", super::storage::copies(disk.mirror.as_ref())),
         ("mode", mode(disk)),

@@ -5,16 +5,17 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
-use cluster::Exit;
+use cluster::{DiskId, Exit};
 use proto::wire;
+use rustix::fs::{Mode, OFlags, StatVfs};
 
 use super::Containers;
 use crate::host::cgroups::{self, Hierarchies};
 use crate::host::starters::leaf_of;
 use crate::host::workload;
 use crate::runtime::oci;
-use crate::storage::jobs;
 use crate::storage::volume::usage::AreaSizes;
+use crate::storage::{disks, jobs};
 
 /// Time for all file systems to say how full they are. The leader waits twice as long.
 const FILL_WITHIN: Duration = Duration::from_secs(1);
@@ -25,14 +26,15 @@ const FILL_WITHIN: Duration = Duration::from_secs(1);
 pub(super) struct FillLevels(Arc<Mutex<BTreeSet<PathBuf>>>);
 
 impl FillLevels {
-    fn ask(&self, path: PathBuf, is_image: bool) -> mpsc::Receiver<wire::FileSystemUsage> {
+    /// With a `device`, it gives no answer unless `path` lies on that.
+    fn ask(&self, path: PathBuf, is_image: bool, device: Option<u64>) -> mpsc::Receiver<wire::FileSystemUsage> {
         let ((answer, answered), open) = (mpsc::channel(), Arc::clone(&self.0));
         let _ = std::thread::Builder::new().spawn(move || {
             let open = || open.lock().unwrap_or_else(PoisonError::into_inner);
             open().insert(path.clone()).then_some(())?;
-            let room = rustix::fs::statvfs(&path);
+            let room = room_at(&path, device);
             open().remove(&path);
-            let room = room.ok()?;
+            let room = room?;
             let blocks = [room.f_blocks, room.f_blocks.saturating_sub(room.f_bfree), room.f_bavail];
             let [bytes, used_bytes, free_bytes] = blocks.map(|blocks| blocks.saturating_mul(room.f_frsize));
             let (inodes, used_inodes) = (room.f_files, room.f_files.saturating_sub(room.f_ffree));
@@ -40,6 +42,12 @@ impl FillLevels {
         });
         answered
     }
+}
+
+fn room_at(path: &Path, device: Option<u64>) -> Option<StatVfs> {
+    let top = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok()?;
+    let is_right = device.is_none_or(|device| rustix::fs::fstat(&top).is_ok_and(|found| found.st_dev == device));
+    is_right.then(|| rustix::fs::fstatvfs(&top).ok())?
 }
 
 impl Containers {
@@ -89,14 +97,22 @@ impl Containers {
                 _ if is_image => first.map(|pid| format!("/proc/{pid}/root").into()),
                 volume => volume.map(|volume| volume.folder().to_owned()),
             };
-            let fill = path.map(|path| self.fill_levels.ask(path, is_image));
+            let fill = path.map(|path| self.fill_levels.ask(path, is_image, None));
+            let mounted = first.map(|pid| disks::mounted(self.run_dir(), &leaf, pid)).unwrap_or_default();
+            let ask = |(disk, device, top): (DiskId, _, _)| (disk.0, self.fill_levels.ask(top, true, Some(device)));
+            let disks: Vec<_> = mounted.into_iter().map(ask).collect();
             let (container, epoch) = (container.0, epoch.0);
-            Some((wire::ContainerUsage { container, epoch, copied_bytes, copy_bytes, area_bytes, ..usage }, fill))
+            Some((
+                wire::ContainerUsage { container, epoch, copied_bytes, copy_bytes, area_bytes, ..usage },
+                fill,
+                disks,
+            ))
         });
         let (containers, until): (Vec<_>, _) = (containers.collect(), Instant::now() + FILL_WITHIN);
-        let containers = containers.into_iter().map(|(usage, fill)| {
-            let volume = fill.and_then(|fill| fill.recv_timeout(until.saturating_duration_since(Instant::now())).ok());
-            wire::ContainerUsage { volume, ..usage }
+        let answer = |fill: mpsc::Receiver<_>| fill.recv_timeout(until.saturating_duration_since(Instant::now())).ok();
+        let containers = containers.into_iter().map(|(usage, fill, disks)| {
+            let disks = disks.into_iter().map(|(disk, fill)| wire::DiskUsage { disk, file_system: answer(fill) });
+            wire::ContainerUsage { volume: fill.and_then(answer), disks: disks.collect(), ..usage }
         });
         wire::UsageFound { containers: containers.collect(), node: Some(cgroups::node()) }
     }

@@ -9,7 +9,7 @@ const UP: &str =
     "#!/bin/sh\necho \"$QUORATE_CONTAINER $(cat /run/quorate/disks/$QUORATE_DISK/state)\" >>/srv/holders\nsync\n";
 
 /// Registers `shell`, a template of busybox with the program `/up`.
-fn shell(lab: &Lab) {
+pub(super) fn shell(lab: &Lab) {
     use std::os::unix::fs::PermissionsExt as _;
     let tree = lab.dir.join("shared/templates/shell");
     std::fs::create_dir_all(tree.join("bin")).expect("a folder");
@@ -179,5 +179,21 @@ fn a_snapshot_of_a_disk_in_use_has_all_that_was_synced() {
         assert!((before..=at_snapshot).contains(&synced()), "{before} {} {at_snapshot}", synced());
         script(lab, "a", "for i in $(cat /srv/synced); do read it </srv/$i; [ $it = $i ]; done")
             .expect("all are whole");
+    });
+}
+
+#[test]
+#[ignore = "tests/group lab-long"]
+fn a_full_disk_raises_an_alarm() {
+    with_busybox("disks::a_full_disk_raises_an_alarm", |lab| {
+        let is_alarmed = || lab.say(&["alarms"]).expect("alarms").contains("full/disk/data");
+        member(lab, "a", "node-1", "--shared-disk data=/srv --privileges system");
+        lab.await_holder("data", "a");
+        script(lab, "a", "cat /dev/zero >/srv/big || sync").expect("it is filled");
+        until_so("the alarm is raised", is_alarmed);
+        until_so("it has a figure", || lab.say(&["disk", "show", "data"]).is_ok_and(|it| it.contains("MiB used")));
+        assert_eq!(lab.ctl(&["container", "stats", "a"])["containers"][0]["disks"][0]["disk"], "data");
+        script(lab, "a", ": >/srv/big; sync").expect("it is emptied");
+        until_so("the alarm ends", || !is_alarmed());
     });
 }

@@ -1,10 +1,11 @@
-//! Judges how full volumes and folder storages are. The caller passes what the nodes have measured.
+//! Judges how full volumes, shared disks and folder storages are. The caller passes what the nodes have measured.
 
 use std::collections::BTreeMap;
 
 use super::size_text;
 use crate::model::alarm::{Alarm, AlarmKind};
 use crate::model::container::{Container, Desired};
+use crate::model::disk::Disk;
 use crate::model::ids::ContainerId;
 use crate::model::report::StorageFinding;
 use crate::state::State;
@@ -87,16 +88,27 @@ pub fn alarms(state: &State, low: &BTreeMap<ContainerId, Fill>) -> Vec<Alarm> {
 }
 
 pub fn of_volume(container: &Container, fill: &Fill) -> Alarm {
-    let (name, (percent, what)) =
-        (&container.spec.name, (fill.bytes_percent, "room").max((fill.inodes_percent, "inodes")));
+    let (name, (kind, how_full)) = (&container.spec.name, judged(fill));
+    let grow = format!("grow it with `quoratectl container set {name} --disk SIZE`");
+    kind.about(name, format!("the volume of {name} is {how_full}; delete files, or {grow}"))
+}
+
+pub fn of_disk(disk: &Disk, fill: &Fill) -> Alarm {
+    let (name, (kind, how_full)) = (&disk.name, judged(fill));
+    let grow = match disk.storage() {
+        Some(_) => format!(", or grow it with `quoratectl disk set {name} --size SIZE` and mount it again"),
+        None => String::new(),
+    };
+    // A container may have the same name.
+    kind.about(format!("disk/{name}"), format!("disk {name} is {how_full}; delete files{grow}"))
+}
+
+fn judged(fill: &Fill) -> (AlarmKind, String) {
+    let (percent, what) = (fill.bytes_percent, "room").max((fill.inodes_percent, "inodes"));
     let (kind, full) = if percent >= FULL_PERCENT {
         (AlarmKind::VOLUME_FULL, "full")
     } else {
         (AlarmKind::VOLUME_NEARLY_FULL, "nearly full")
     };
-    let text = format!(
-        "the volume of {name} is {full}: it uses {percent} % of its {what}; delete files, or grow it with \
-         `quoratectl container set {name} --disk SIZE`"
-    );
-    kind.about(name, text)
+    (kind, format!("{full}: it uses {percent} % of its {what}"))
 }

@@ -9,7 +9,8 @@ use clap::{Args, ValueEnum};
 use cluster::volumes::fill::Fill;
 use proto::v1;
 
-use crate::output::{cores, dash, memory, moment, table};
+use crate::commands::disk;
+use crate::output::{cores, dash, escaped, memory, moment, table};
 use crate::session::Session;
 
 /// Interval between the two measurements that a rate is made of.
@@ -70,6 +71,12 @@ pub async fn stats(session: &Session, Stats { container, node, sort, since }: St
         let (before, apart) = before.unwrap_or_default();
         used(&before, &reply, apart, sort)
     });
+    // Scripts take every line of the table for a container.
+    for it in reply.containers.iter().filter(|_| !session.format.is_for_programs()) {
+        for (disk, space) in it.disks.iter().filter_map(|it| Some((&it.disk, it.file_system?))) {
+            eprintln!("{}", escaped(&format!("disk {disk} in {}: {}", it.container, disk::space(space))));
+        }
+    }
     Ok(())
 }
 
@@ -147,9 +154,8 @@ pub(super) async fn volume(session: &Session, container: &str) -> Option<v1::Vol
 }
 
 pub(super) fn described(it: v1::VolumeUsage) -> String {
-    let inodes = if it.inodes > 0 { format!(", {} of {} inodes", it.used_inodes, it.inodes) } else { String::new() };
     let whose = if it.is_shared { ", together with all else on its storage" } else { "" };
-    format!("{} of {} used{inodes}{whose}", memory(it.used_bytes), memory(it.bytes))
+    disk::space(it) + whose
 }
 
 pub async fn top(session: &Session, container: String) -> Result<()> {

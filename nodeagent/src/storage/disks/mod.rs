@@ -20,6 +20,7 @@ use super::block::image::WRITTEN_WITHIN;
 use super::error::{Result, StorageError};
 use crate::host::error::Step as _;
 use crate::host::files::missing_is_fine;
+use crate::host::mountinfo;
 
 /// Extension of the files with a [`Mounted`].
 const MOUNTED: &str = "mounted";
@@ -31,6 +32,20 @@ pub fn notes(run_dir: &Path, leaf: &str) -> PathBuf {
 
 pub fn note_of(run_dir: &Path, leaf: &str, disk: DiskId) -> PathBuf {
     notes(run_dir, leaf).join(format!("{}.{MOUNTED}", disk.0))
+}
+
+/// Returns the disks that the process `pid` of a workload sees: each with its device number, and a path that leads to it
+/// unless the container has covered it.
+pub fn mounted(run_dir: &Path, leaf: &str, pid: u32) -> Vec<(DiskId, u64, PathBuf)> {
+    let Ok(files) = fs::read_dir(notes(run_dir, leaf)) else { return Vec::new() };
+    let mounts = mountinfo::of(pid).unwrap_or_default();
+    let found = |note: PathBuf| {
+        let disk = DiskId(note.file_name()?.to_str()?.strip_suffix(MOUNTED)?.strip_suffix('.')?.parse().ok()?);
+        let device = Mounted::read(&note).ok()??.number;
+        let point = mounts.iter().find(|mount| mount.device == device)?.point.strip_prefix("/").ok()?;
+        Some((disk, device, Path::new(&format!("/proc/{pid}/root")).join(point)))
+    };
+    files.flatten().filter_map(|file| found(file.path())).collect()
 }
 
 /// Waits until this node has let go of every disk of a workload that has ended, and removes its files. Errs if that
