@@ -22,6 +22,11 @@ impl Answers {
         Some(Answers(method.output()))
     }
 
+    /// Takes the name of a message of the API, such as `ListNodesReply`.
+    pub fn named(message: &str) -> Option<Answers> {
+        POOL.get_message_by_name(&format!("quorate.v1.{message}")).map(Answers)
+    }
+
     /// Returns an encoded answer without its secrets.
     pub fn without_secrets(&self, encoded: &[u8]) -> Result<Vec<u8>, prost::DecodeError> {
         let mut message = DynamicMessage::decode(self.0.clone(), encoded)?;
@@ -70,6 +75,11 @@ fn hide(value: &mut Value) {
         }
         _ => {}
     }
+}
+
+/// Returns a text without the output of a program that it quotes.
+pub fn without_output(text: &str) -> String {
+    start_of_output(text).map_or_else(|| text.to_owned(), |start| format!("{}{HIDDEN}", &text[..start]))
 }
 
 fn start_of_output(text: &str) -> Option<usize> {

@@ -13,6 +13,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use proto::convert::redaction::{Answers, without_output};
 use proto::v1;
 use serde_json::{Value, json};
 
@@ -27,7 +28,7 @@ const JOURNAL_LINES: &str = "--lines=50000";
 #[derive(Args)]
 #[command(
     after_help = "It leaves out tokens, keys, passwords, the values of variables and annotations, the arguments of \
-    commands, and the logs of containers. Names and addresses stay. The journal is that of this machine, so run it as root \
+    commands, the output of programs, and the logs of containers. Names and addresses stay. The journal is that of this machine, so run it as root \
     on each machine that is involved."
 )]
 pub struct Report {
@@ -40,7 +41,9 @@ pub struct Report {
 
 #[derive(Default)]
 struct Parts {
+    /// As a viewer sees them.
     answers: Vec<(String, Value)>,
+    secrets: Secrets,
     texts: Vec<(String, String)>,
     missing: Vec<String>,
     is_unreachable: bool,
@@ -55,12 +58,11 @@ pub async fn run(session: &Session, Report { file, since }: Report) -> Result<()
     with_spinner(|| "asking the cluster".to_owned(), parts.ask(session, since)).await;
     parts.look_at_machine(now.as_secs().saturating_sub(since / 1_000));
 
-    let Parts { mut answers, mut texts, missing, .. } = parts;
+    let Parts { mut answers, mut texts, mut secrets, missing, .. } = parts;
     let gaps: String = missing.iter().map(|it| format!("missing: {it}\n")).collect();
     texts.push(("about.txt".to_owned(), format!("quoratectl {}\n{time} UTC\n{gaps}", env!("CARGO_PKG_VERSION"))));
-    let mut secrets = Secrets::default();
     answers.iter_mut().for_each(|(_, answer)| secrets.take_from(answer));
-    texts.iter_mut().for_each(|(_, text)| *text = secrets.without(text));
+    texts.iter_mut().for_each(|(_, text)| *text = secrets.without(&without_outputs(text)));
     for (name, mut answer) in answers {
         secrets.remove_from(&mut answer);
         texts.push((format!("{name}.json"), format!("{answer:#}\n")));
@@ -90,6 +92,8 @@ impl Parts {
         part!("services", ask_all, ListServicesRequest {}, "ListServicesReply");
         part!("disks", ask_all, ListDisksRequest {}, "ListDisksReply");
         part!("groups", ask_all, ListGroupsRequest {}, "ListGroupsReply");
+        part!("backup-targets", ask, ListBackupTargetsRequest {}, "ListBackupTargetsReply");
+        part!("backup-status", ask_all, BackupStatusRequest {}, "BackupStatusReply");
         part!("events", ask_all, ListEventsRequest { since_ms: since_ms }, "ListEventsReply");
         part!("usage", ask, HistoryRequest { since_ms: since_ms }, "HistoryReply");
         for v1::ContainerBrief { name, .. } in overview.unwrap_or_default().troubled {
@@ -99,7 +103,7 @@ impl Parts {
         part!("operations", ask, ListOperationsRequest { all: true }, "ListOperationsReply");
     }
 
-    async fn note<R: prost::Message>(
+    async fn note<R: prost::Message + Default>(
         &mut self,
         name: &str,
         message: &str,
@@ -111,7 +115,11 @@ impl Parts {
         let answer = answer.await;
         self.is_unreachable = self.answers.is_empty() && matches!(answer, Err(Failure::Unreachable { .. }));
         match &answer {
-            Ok(reply) => self.answers.push((name.to_owned(), output::json(message, reply))),
+            Ok(reply) => {
+                // Other texts may quote a value that viewers do not get.
+                self.secrets.take_from(&mut output::json(message, reply));
+                self.answers.push((name.to_owned(), output::json(message, &for_viewers(message, reply))));
+            }
             Err(failure) if self.is_unreachable => self.missing.push(format!("the state of the cluster: {failure}")),
             Err(failure) => self.missing.push(format!("{name}: {failure}")),
         }
@@ -145,6 +153,16 @@ impl Parts {
     }
 }
 
+fn for_viewers<R: prost::Message + Default>(message: &str, reply: &R) -> R {
+    let hidden = Answers::named(message).expect("it is a message of the API").without_secrets(&reply.encode_to_vec());
+    hidden.and_then(|hidden| R::decode(&*hidden)).expect("it was encoded as that message")
+}
+
+/// A journal quotes the failures of programs as events do.
+fn without_outputs(journal: &str) -> String {
+    journal.lines().map(|line| without_output(line) + "\n").collect()
+}
+
 fn pack(file: &Path, folder: &str, time: u64, texts: &[(String, String)]) -> Result<()> {
     let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(file)?;
     let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
@@ -157,4 +175,26 @@ fn pack(file: &Path, folder: &str, time: u64, texts: &[(String, String)]) -> Res
     }
     archive.into_inner()?.finish()?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FAILURE: &str = "before: exit code 3: password=tangerine42";
+
+    #[tokio::test]
+    async fn output_of_programs_is_left_out_of_answers_and_journals() {
+        let (mut parts, fault) = (Parts::default(), FAILURE.to_owned());
+        let why = v1::WhyReply { lines: vec![fault.clone()], ..Default::default() };
+        parts.note("why", "WhyReply", async { Ok(why) }).await;
+        let coverage = vec![v1::BackupCoverage { fault, ..Default::default() }];
+        parts
+            .note("status", "BackupStatusReply", async { Ok(v1::BackupStatusReply { coverage, ..Default::default() }) })
+            .await;
+        let hidden = "before: exit code 3: (hidden)";
+        assert_eq!(parts.answers[0].1["lines"][0], hidden);
+        assert_eq!(parts.answers[1].1["coverage"][0]["fault"], hidden);
+        assert_eq!(without_outputs(&format!("{FAILURE}\nnext\n")), format!("{hidden}\nnext\n"));
+    }
 }

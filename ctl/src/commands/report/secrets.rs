@@ -1,4 +1,5 @@
-//! Takes secrets out of a report: first from the fields that may hold them, then from every text that quotes them.
+//! Takes out of a report what viewers may see but strangers should not: first from the fields that may hold it, then from
+//! every text that quotes it. `proto::convert::redaction` has removed what viewers may not see.
 
 use std::collections::HashSet;
 
