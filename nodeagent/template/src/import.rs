@@ -310,9 +310,14 @@ impl<'m> Import<'_, 'm> {
             }
         }
         self.expect(digest)?;
+        let data = stage.rootfs().join("data");
+        let has_data = !data.is_symlink() && data.read_dir().is_ok_and(|mut files| files.next().is_some());
         self.meter.phase(Phase::Keeping, 0)?;
         let (kept, was_there) = self.store.keep(stage, &described, &self.request.claim)?;
         let mut notes = notes(image.as_ref(), &left_out, &described.high_ids);
+        if has_data {
+            notes.push("containers do not see its files in /data, because their own /data is mounted there".to_owned());
+        }
         if is_of_incus {
             notes.push("this is an image of Incus or LXD; its metadata and its file templates are left out".to_owned());
         }
