@@ -1,8 +1,8 @@
 //! The guard of a node: ends or freezes the workloads when the lease is over, whatever became of the agent.
 //! In: a deadline that the agent moves in shared memory. Out: dead namespaces, and a record on disk that says so.
 //! Reading order: `slot` (what agent and guard share), `switch` (the loop that watches deadlines), `init` (the
-//! process that workloads are born from), `starter` (how the agent speaks to it). `console` is another process that
-//! outlives the agent.
+//! process that workloads are born from), `starter` (how the agent speaks to it). `console` and `relay` are other
+//! processes that outlive the agent.
 //! Absent: async code, threads, allocation once the loop runs, decisions about leases.
 
 pub mod cgroup;
@@ -14,6 +14,7 @@ mod init;
 pub mod network;
 pub mod nfs;
 pub mod record;
+pub mod relay;
 pub mod selftest;
 pub mod slot;
 pub mod starter;

@@ -5,7 +5,7 @@ use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
@@ -18,6 +18,12 @@ pub(crate) const TERMINAL: &str = "terminal";
 
 /// Socket in the bundle for viewers.
 pub const VIEWERS: &str = "console";
+
+/// Finds `quorate-console` in the folder of the agent's program. `None` if it is not installed; containers then write to
+/// their logs themselves.
+pub(crate) fn holder(agent: &Path) -> Option<PathBuf> {
+    Some(agent.with_file_name("quorate-console")).filter(|program| program.is_file())
+}
 
 /// Starts `holder`, in the group of this process, which ends with the container *(c19)*.
 pub(crate) fn open(holder: &Path, log: &Path) -> Result<(), StepError> {

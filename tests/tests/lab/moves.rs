@@ -79,6 +79,30 @@ fn a_connection_counts_on_through_moves_and_their_failures() {
 
 #[test]
 #[ignore = "tests/group lab-long"]
+fn output_reaches_the_log_after_live_migrations() {
+    tell("moves::output_reaches_the_log_after_live_migrations", |lab| {
+        disks::shell(lab);
+        for (name, rights) in
+            [("plain", "--privileges program"), ("mapped", "--user-namespace"), ("mighty", "--privileges system")]
+        {
+            let line =
+                format!("container run {name} --template shell --network lan --memory 64MiB {rights} -- sleep 9999");
+            lab.line(&line);
+            for number in 1..=3 {
+                if number > 1 {
+                    lab.line(&format!("container move {name} --live"));
+                }
+                lab.inside(name, &["sh", "-ec", &format!("echo {number} >/proc/1/fd/2")]).expect("it writes");
+                until_so("it is logged", || {
+                    lab.say(&["container", "logs", name]).is_ok_and(|it| it.lines().count() == number)
+                });
+            }
+        }
+    });
+}
+
+#[test]
+#[ignore = "tests/group lab-long"]
 fn a_hundred_moves_lose_no_byte() {
     tell("moves::a_hundred_moves_lose_no_byte", |lab| {
         let connection = Connection::open(lab, lab.run_counter("web", 10, ""), LOAD);

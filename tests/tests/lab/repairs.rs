@@ -116,3 +116,25 @@ fn a_program_has_its_user_and_its_signal_and_a_stop_can_be_forced() {
         lab.line("container stop app --force --wait --timeout 20s");
     });
 }
+
+#[test]
+fn output_stays_when_a_program_opens_it_again() {
+    with_vault("repairs::output_stays_when_a_program_opens_it_again", 64, |lab| {
+        let program = "echo 1; echo 2 >/dev/stderr; echo 3 >/proc/1/fd/1; until [ -e /data/go ]; do sleep 0.1; done; \
+                       echo 4 >/dev/stdout; exec sleep 9999";
+        for (name, rights) in
+            [("plain", "--user 33"), ("mapped", "--user-namespace --user 33"), ("mighty", "--privileges system")]
+        {
+            let line = format!(
+                "container run {name} --template shell --memory 32MiB --cpu 100m --preferred-owner node-1 {rights} -- sh -c"
+            );
+            lab.ctl(&line.split(' ').chain([program]).collect::<Vec<_>>());
+            let logs = || say(lab, &format!("container logs {name}")).unwrap_or_default();
+            until_so("it writes", || logs().contains('3'));
+            lab.dev("kill", &["node-1", "--service", "agent"]);
+            until_so("the agent is back", || lab.inside(name, &["sh", "-c", ": >/data/go"]).is_ok());
+            until_so("it writes on", || logs().contains('4'));
+            assert_eq!(logs(), "1\n2\n3\n4\n", "{name}");
+        }
+    });
+}

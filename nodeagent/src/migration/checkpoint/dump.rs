@@ -304,6 +304,10 @@ fn externals(plan: &DumpPlan, options: &mut Options) -> anyhow::Result<Externals
             externals.mounts.push((name, bound.map(|(_, destination)| destination.clone())));
         }
     }
+    if let Ok(pipe) = fs::read_to_string(plan.bundle.join(guard::relay::NOTE)) {
+        // CRIU saves one end of a pipe without being told.
+        return Ok(Externals { output: Some(pipe), ..externals });
+    }
     if let Ok(output) = fs::metadata(&plan.output) {
         let mounts = mountinfo::of(starter.trim())?;
         // The runtime's cover for our folder may have been propagated to these mounts.

@@ -44,7 +44,7 @@ pub(super) struct Externals {
     /// The options of each of these mounts, such as `rw,nosuid`, by its name.
     #[serde(default)]
     pub mount_options: BTreeMap<String, String>,
-    /// The file that takes the container's output.
+    /// The pipe or file that takes the container's output.
     pub output: Option<String>,
     #[serde(default)]
     pub users: Option<OwnUsers>,

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail, ensure};
+use guard::relay;
 use rustix::event::{PollFd, PollFlags};
 use rustix::process::{Pid, PidfdFlags, Signal};
 use serde::{Deserialize, Serialize};
@@ -82,6 +83,13 @@ pub fn run(plan: &RestorePlan) -> anyhow::Result<()> {
     let output = guard::nfs::append(&plan.output).context("open the log")?;
     let output = shifted_outputs(&config)?.iter().find_map(|(path, _)| append(path).ok()).unwrap_or(output);
     let placeholder = if plan.is_created { created(plan)? } else { create(plan)? };
+    let is_piped = externals.output.as_ref().is_some_and(|key| key.starts_with(relay::PIPE));
+    let output = match console::holder(&std::env::current_exe()?).filter(|_| is_piped) {
+        Some(holder) => {
+            OwnedFd::from(relay::start(&holder, output, &plan.bundle).context("start quorate-console")?).into()
+        }
+        None => output,
+    };
     let open_network = |pid: i32| File::open(format!("/proc/{pid}/ns/net")).context("open the network namespace");
     let mut network = open_network(placeholder)?;
     let groups = fs::read_to_string(format!("/proc/{placeholder}/cgroup")).context("read the cgroups")?;

@@ -4,7 +4,6 @@
 
 use std::io;
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use guard::console::received;
@@ -17,12 +16,6 @@ use crate::host::exec::{Console, Size};
 use crate::host::workload::Workload;
 
 const OPEN: Duration = Duration::from_secs(10);
-
-/// Finds the program that holds the console, in the folder of the agent's. `None` if it is not installed; systems
-/// then have only a log.
-pub(super) fn holder(agent: &Path) -> Option<PathBuf> {
-    Some(agent.with_file_name("quorate-console")).filter(|program| program.is_file())
-}
 
 /// Attaches to the console of the container at `place`.
 pub(super) fn attach(

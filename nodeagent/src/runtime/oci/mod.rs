@@ -29,7 +29,7 @@ use self::system::{INIT, Init, POWER_OFF};
 use super::check::RuntimeFault;
 use super::{Runtime, StartSpec, rescue};
 use crate::host::cgroups::Hierarchies;
-use crate::host::console::TERMINAL;
+use crate::host::console::{TERMINAL, holder};
 use crate::host::error::DriverError;
 use crate::host::exec::{Console, Inside, Program, Size};
 use crate::host::files::make_folder;
@@ -183,9 +183,9 @@ impl OciRuntime {
         let tools = spec.rescue.as_ref().map(rescue::mounts).transpose().map_err(std::io::Error::other);
         prepared.mounts.extend(tools.map_err(DriverError::io("describe", &place.bundle))?.into_iter().flatten());
         let user = users::prepare(&mut self.starter(client, workload, &label, place), spec)?;
-        // Without a group of its own, the process that holds the console would look like a rest of the container.
-        let can_have_console = init.is_some() && greeting.cgroup.is_some() && greeting.pid_namespace;
-        let console = can_have_console.then(|| console::holder(&self.agent)).flatten();
+        // Without a group of its own, the process that takes the output would look like a rest of the container.
+        let holder = holder(&self.agent).filter(|_| greeting.cgroup.is_some() && greeting.pid_namespace);
+        let (console, relay) = if init.is_some() { (holder, None) } else { (None, holder) };
         // A container with a user namespace got its identity together with its root file system.
         let lacks_identity = init.is_some() && prepared.users.is_none();
         let (root, identity) = (prepared.root.clone(), lacks_identity.then(|| Identity::of(spec, &prepared.root)));
@@ -246,6 +246,9 @@ impl OciRuntime {
             let plan = system::BootPlan { console, identity, root, config: place.config(), birth, getty };
             let around = system::around(&self.agent, &plan, argv);
             argv = around.map_err(|error| DriverError::io("describe", &place.bundle)(error.into()))?;
+        }
+        if let Some(relay) = relay {
+            argv.splice(..0, [relay.into(), guard::relay::EXECUTE.into(), place.bundle.clone().into()]);
         }
         let action = exec_in(folder, argv, &log);
         let start = Start {
@@ -529,8 +532,8 @@ fn log_of(spec: &StartSpec, volume: &Mounts) -> Result<PathBuf, DriverError> {
     if !spec.user_namespace {
         return Ok(log);
     }
-    // Opened in the way the container's users see it, because programs open their own output again. The node's root
-    // cannot make files there.
+    // Opened in the way the container's users see it, because programs without a relay open it again. The node's
+    // root cannot make files there.
     guard::nfs::append(&log).map_err(DriverError::io("create", &log))?;
     Ok(volume.notes.join(LOG))
 }

@@ -1,5 +1,5 @@
 //! Output of containers, in their volumes: read on request, and cut before it fills the storage.
-//! Shape: `output.log`, which the container's first program, or the process that holds its console, keeps open, and
+//! Shape: `output.log`, which `quorate-console`, or else the container's first program, keeps open, and
 //! `output.log.1`, the part that was last cut off its front. In: volumes. Out: bytes in their order, each once,
 //! even if the log is cut meanwhile. Only the node that runs a container cuts its log; other nodes that see the
 //! storage only read.
