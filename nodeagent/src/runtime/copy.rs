@@ -86,9 +86,8 @@ pub fn run(plan: &CopyPlan) -> Result<()> {
     entered?;
     if !plan.is_inward {
         let out = BufWriter::with_capacity(PIECE_BYTES, File::from(io::stdout().as_fd().try_clone_to_owned()?));
-        for path in template::copy::send(&plan.path, &HIDDEN.map(Path::new), out)? {
-            eprintln!("{} is left out: it is not a file, directory or link", path.display());
-        }
+        let left_out = template::copy::send(&plan.path, &HIDDEN.map(Path::new), out)?;
+        left_out.notes(plan.keeps_owners).for_each(|note| eprintln!("{note}"));
         return Ok(());
     }
     let nearest = plan.path.ancestors().find_map(|path| rustix::fs::statfs(path).ok());

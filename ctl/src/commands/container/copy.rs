@@ -30,7 +30,7 @@ const STANDARD_OUTPUT: [&str; 3] = ["-", "/dev/stdout", "/dev/fd/1"];
 #[derive(Args)]
 #[command(
     after_help = "If the target is a directory, the copy is put into it. A file is replaced only when its copy is \
-    complete, and keeps its owner. Modes and times are copied.\n\n\
+    complete, and keeps its owner. Modes and times are copied, but a file that was closed to its group or to others stays so.\n\n\
     Example: quoratectl container cp nginx.conf web:/etc/nginx/"
 )]
 pub struct Copy {
@@ -38,7 +38,7 @@ pub struct Copy {
     source: String,
     /// CONTAINER:PATH, a path on this machine, or - for standard output
     target: String,
-    /// Copy the owners too, by their numbers
+    /// Copy the owners too, by their numbers, and the exact modes
     #[arg(short, long)]
     archive: bool,
 }
@@ -91,7 +91,7 @@ async fn put_input(session: &Session, start: v1::CopyStart) -> Result<()> {
 
 async fn put(session: &Session, source: &Path, start: v1::CopyStart) -> Result<()> {
     fs::metadata(source)?;
-    let (container, source) = (start.container.clone(), source.to_owned());
+    let (container, source, keeps_owners) = (start.container.clone(), source.to_owned(), start.keeps_owners);
     let visit = async {
         let mut receiver = Program::start(session, start).await?;
         let input = BufWriter::with_capacity(PIECE_BYTES, Input(receiver.input.take().expect("it listens")));
@@ -99,9 +99,7 @@ async fn put(session: &Session, source: &Path, start: v1::CopyStart) -> Result<(
         let ended = receiver.end(io::sink()).await;
         match sending.await? {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
-            left_out => left_out?
-                .iter()
-                .for_each(|it| note(&format!("{} is left out: it is not a file, directory or link", it.display()))),
+            left_out => left_out?.notes(keeps_owners).for_each(|it| note(&it)),
         }
         succeeded(ended?)
     };

@@ -10,7 +10,7 @@ use std::io;
 use std::path::Path;
 
 pub use self::receive::{Links, Owners, Receiver};
-pub use self::send::{name_of, send};
+pub use self::send::{LeftOut, name_of, send};
 
 /// The name of an entry that has only content. It needs a file as its target, and leaves the mode of that.
 pub const UNNAMED: &str = ".quorate-input";

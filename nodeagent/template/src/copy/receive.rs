@@ -3,9 +3,10 @@
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata, Permissions};
-use std::io::{self, Read};
+use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::fs::{
-    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown, lchown, symlink,
+    DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown, lchown,
+    symlink,
 };
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -14,10 +15,12 @@ use rustix::fs::{OFlags, XattrFlags, fsetxattr, getxattr, listxattr};
 use tar::{EntryType, Header};
 
 use super::{UNNAMED, at};
+use crate::sparse::BLOCK;
 
 /// Number of links in a row that the kernel follows, and the largest extended attribute that it takes.
 const LINKS_MAX: usize = 40;
 const ATTRIBUTE_BYTES: usize = 64 << 10;
+const PIECE_BYTES: usize = 64 << 10;
 
 /// The existing links that are followed.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -145,8 +148,11 @@ impl Receiver<'_> {
         fresh: &Path,
         old: Option<(&Path, Metadata)>,
     ) -> io::Result<()> {
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(fresh)?;
-        write_all(entry, &mut file)?;
+        let file = File::options().write(true).create_new(true).mode(0o600).open(fresh)?;
+        let mut sparse = BufWriter::with_capacity(PIECE_BYTES, Sparse { file: &file, length: 0 });
+        write_all(entry, &mut sparse).and_then(|()| sparse.flush())?;
+        drop(sparse);
+        file.set_len(entry.size())?;
         old.iter().for_each(|(path, _)| copy_attributes(path, &file));
         let mut header = entry.header().clone();
         old.iter()
@@ -178,7 +184,11 @@ impl Receiver<'_> {
             .or_else(|error| if self.owners == Owners::OfTarget(None) { Ok(()) } else { Err(error) })?;
         // Set-id bits would give the rights of the new owner, or of a user of the operator's machine.
         let bits = if (self.owners, self.links) == (Owners::OfStream, Links::All) { 0o7777 } else { 0o1777 };
-        file.set_permissions(Permissions::from_mode(header.mode()? & bits))?;
+        // An edited copy of /etc/shadow must not open it to everybody.
+        let kept = old.filter(|_| self.owners != Owners::OfStream);
+        let closed: u32 =
+            [0o070, 0o007].into_iter().filter(|class| kept.is_some_and(|it| it.mode() & class == 0)).sum();
+        file.set_permissions(Permissions::from_mode(header.mode()? & bits & !closed))?;
         file.set_modified(UNIX_EPOCH.checked_add(Duration::from_secs(header.mtime()?)).unwrap_or(UNIX_EPOCH))
     }
 }
@@ -210,10 +220,34 @@ fn followed(path: &Path) -> io::Result<PathBuf> {
     Err(at(path)(rustix::io::Errno::LOOP.into()))
 }
 
-fn write_all(entry: &mut tar::Entry<impl Read>, file: &mut File) -> io::Result<()> {
+fn write_all(entry: &mut tar::Entry<impl Read>, file: &mut impl Write) -> io::Result<()> {
     match io::copy(entry, file)? == entry.size() {
         true => Ok(()),
         false => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the copy was cut off")),
+    }
+}
+
+/// Leaves holes in a new file for blocks of zeros, because the stream does not tell where the source has them.
+struct Sparse<'a> {
+    file: &'a File,
+    length: u64,
+}
+
+impl Write for Sparse<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let is_zero = |block: &[u8]| *block == [0; BLOCK as usize][..block.len()];
+        let (first, rest) = bytes.split_at(bytes.len().min((BLOCK - self.length % BLOCK) as usize));
+        let alike = rest.chunks(BLOCK as usize).take_while(|block| is_zero(block) == is_zero(first));
+        let length = first.len() + alike.map(<[u8]>::len).sum::<usize>();
+        if !is_zero(first) {
+            self.file.write_all_at(&bytes[..length], self.length)?;
+        }
+        self.length += length as u64;
+        Ok(length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

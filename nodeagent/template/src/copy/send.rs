@@ -6,7 +6,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::OFlags;
+use rustix::fs::{OFlags, fgetxattr};
 
 use super::at;
 
@@ -22,14 +22,32 @@ pub fn name_of(source: &Path) -> &Path {
         .map_or(Path::new("."), Path::new)
 }
 
-/// Sends `source`, or what it links to, without `hidden`. Returns the sockets, pipes and devices that it has left out.
-pub fn send(source: &Path, hidden: &[&Path], out: impl Write) -> io::Result<Vec<PathBuf>> {
+/// Sends `source`, or what it links to, without `hidden`.
+pub fn send(source: &Path, hidden: &[&Path], out: impl Write) -> io::Result<LeftOut> {
     // A builder that is dropped writes zeros, which would complete a file that was cut short.
     let mut out = Fuse { out, is_blown: false };
-    let mut sender = Sender { archive: tar::Builder::new(&mut out), linked: HashMap::new(), left_out: Vec::new() };
+    let mut sender =
+        Sender { archive: tar::Builder::new(&mut out), linked: HashMap::new(), left_out: LeftOut::default() };
     sender.walk(source, hidden).inspect_err(|_| sender.archive.get_mut().is_blown = true)?;
     sender.archive.into_inner()?.flush()?;
     Ok(sender.left_out)
+}
+
+#[derive(Default)]
+pub struct LeftOut {
+    /// Sockets, pipes and devices.
+    special: Vec<PathBuf>,
+    /// Files that were sent without their capabilities.
+    capable: Vec<PathBuf>,
+}
+
+impl LeftOut {
+    /// Returns a line for each. Only a copy that `keeps_owners` is expected to keep rights.
+    pub fn notes(&self, keeps_owners: bool) -> impl Iterator<Item = String> {
+        let special = |it: &PathBuf| format!("{} is left out: it is not a file, directory or link", it.display());
+        let capable = |it: &PathBuf| format!("{} is copied without its capabilities; `setcap` sets them", it.display());
+        self.special.iter().map(special).chain(self.capable.iter().filter(move |_| keeps_owners).map(capable))
+    }
 }
 
 struct Fuse<W> {
@@ -63,7 +81,7 @@ struct Sender<W: Write> {
     archive: tar::Builder<W>,
     /// The first name of each file with several, by device and inode.
     linked: HashMap<(u64, u64), PathBuf>,
-    left_out: Vec<PathBuf>,
+    left_out: LeftOut,
 }
 
 impl<W: Write> Sender<W> {
@@ -96,7 +114,7 @@ impl<W: Write> Sender<W> {
         } else if found.is_file() {
             self.add_file(path, name)?;
         } else {
-            self.left_out.push(path.to_owned());
+            self.left_out.special.push(path.to_owned());
         }
         Ok(Vec::new())
     }
@@ -113,6 +131,9 @@ impl<W: Write> Sender<W> {
             header.set_entry_type(tar::EntryType::Link);
             header.set_size(0);
             return self.archive.append_link(&mut header, name, first);
+        }
+        if fgetxattr(&file, "security.capability", &mut [0_u8; 0]).is_ok() {
+            self.left_out.capable.push(path.to_owned());
         }
         if found.len() > SMALL_BYTES {
             return self.archive.append_data(&mut header, name, Exactly(file.take(found.len())));

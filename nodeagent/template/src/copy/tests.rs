@@ -64,3 +64,29 @@ fn file_replaces_no_folder_and_a_folder_no_file() {
         assert_eq!(check(before, (source, "to"), INSIDE, "test -f to/d; ls to/f"), (false, "kept".into()));
     }
 }
+
+#[test]
+fn replaced_file_stays_closed_to_those_who_had_no_access() {
+    for (old, new, mode) in [(640, 644, "640"), (0, 644, "600"), (644, 755, "755"), (644, 600, "600")] {
+        let before = format!("touch old new; chmod {old} old; chmod {new} new");
+        assert_eq!(check(&before, ("new", "old"), INSIDE, "stat -c %a old"), (true, mode.into()));
+    }
+}
+
+#[test]
+fn holes_stay_holes() {
+    for before in ["truncate -s 9M a", "seq 9999 >a; truncate -s 9M a", "truncate -s 9000001 a; seq 99999 >>a"] {
+        let after = "cmp a b; test $(stat -c %b b) -lt 4096";
+        assert_eq!(check(before, ("a", "b"), INSIDE, after), (true, String::new()));
+    }
+}
+
+#[test]
+fn lost_capabilities_are_named_if_owners_are_kept() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let net_raw = [0x0200_0001_u32, 1 << 13, 0, 0, 0].map(u32::to_le_bytes).concat();
+    // Only root may set them.
+    let is_set = rustix::fs::fsetxattr(&file, "security.capability", &net_raw, rustix::fs::XattrFlags::empty()).is_ok();
+    let left_out = send(file.path(), &[], std::io::sink()).expect("it is sent");
+    assert_eq!([true, false].map(|keeps_owners| left_out.notes(keeps_owners).count()), [usize::from(is_set), 0]);
+}
