@@ -166,6 +166,8 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     (
         "report NEW",
         &[
+            "BackupService.Status",
+            "BackupTargetService.List",
             "BalanceService.List",
             "ClusterService.GetSettings",
             "ContainerService.List",
