@@ -27,7 +27,8 @@ export function leftoversCard(route) {
       nodes.map((name) => h('option', { key: name, selected: name === node }, name))));
     const reply = latest(`${node} ${storage.containers}`);
     if (!reply || reply instanceof Error) return card('Leftovers', choice, reply ? trouble(reply) : quiet('Loading…'));
-    const all = reply.leftovers.toSorted((one, other) => Number(other.deletedUnixMs) - Number(one.deletedUnixMs));
+    const disks = reply.removedDisks.map((it) => ({ ...it, name: 'Shared disk' }));
+    const all = [...reply.leftovers, ...disks].toSorted((one, other) => Number(other.deletedUnixMs) - Number(one.deletedUnixMs));
     const rows = all.slice(offsetOf(route), offsetOf(route) + PAGE_SIZE).map(row);
     return card('Leftovers', choice, table(['Name', 'Deleted', 'Account', 'Size', 'Actions'], rows, 'No deleted container has files here.'), pager(route, all.length),
       all.length > 0 && quiet(reply.more && 'There are more. ', prose('`quoratectl storage discard` removes leftovers permanently.')));

@@ -1,9 +1,9 @@
-//! Files of deleted containers on storages. A node lists and removes them; this module decides which ones belong to
-//! nobody. A deleted container can come back, so a discard goes into the log before any file is removed.
+//! Files of deleted containers and removed shared disks. A node lists and removes them; this module decides which belong
+//! to nobody. A deleted container can come back, so a discard goes into the log before any file is removed.
 
 use std::sync::Arc;
 
-use cluster::{ContainerId, Node, State, Storage};
+use cluster::{ContainerId, DiskId, Node, NodeId, State, Storage};
 use proto::convert::request;
 use proto::wire::agent_task::What;
 use proto::wire::task_report::Report;
@@ -27,27 +27,14 @@ pub async fn list(
     let path = methods::storage::LEFTOVERS;
     let looked = async |active: Arc<ActiveMember>, asked: v1::LeftoversRequest| {
         let place = ReadableStorage::of(&active, &asked.storage, &asked.node).await?;
-        let (node, all) = place.ask(&active, What::SurveyAreas, Vec::new()).await?;
-        let mut gone: Vec<u64> =
-            all.iter().map(|area| area.container).filter(|id| is_gone(&place.state, ContainerId(*id))).collect();
-        let more = gone.len() > MAX;
-        gone.truncate(MAX);
-        let found = match gone.is_empty() {
-            true => Vec::new(),
-            // Ask the same node again: a local storage differs between nodes.
-            false => {
-                ReadableStorage { nodes: vec![Arc::clone(&node)], ..place.clone() }
-                    .ask(&active, What::SurveyAreas, gone)
-                    .await?
-                    .1
-            }
-        };
-        // Another cluster that uses the same folder also numbers its containers from 1.
-        let found = found.into_iter().filter(|area| area.fault.is_empty());
+        let (place, all) = place.survey(&active).await?;
+        let (leftovers, more) = place.measure(&active, Owner::Container, &all).await?;
+        let (disks, _) = place.measure(&active, Owner::Disk, &place.disks(&active).await?).await?;
         Ok(v1::LeftoversReply {
-            leftovers: found.map(|it| shown(&place, it)).collect(),
-            node: node.name.to_string(),
+            leftovers,
+            node: place.nodes[0].name.to_string(),
             more,
+            removed_disks: disks,
             replaced: replaced(&place).take(MAX).collect(),
         })
     };
@@ -65,14 +52,33 @@ pub async fn discard(
     let discarded = async |active: Arc<ActiveMember>, asked: v1::DiscardRequest| {
         let place = ReadableStorage::of(&active, &asked.storage, &asked.node).await?;
         let gone = named(&place.state, &asked.containers)?;
-        place.note_discard(&active, &gone).await?;
-        let (node, found) = place.ask(&active, What::DiscardAreas, gone).await?;
-        Ok(v1::DiscardReply {
-            leftovers: found.into_iter().map(|it| v1::Leftover { can_undelete: false, ..shown(&place, it) }).collect(),
-            node: node.name.to_string(),
-        })
+        let of = |owner| gone.iter().filter(move |it| it.0 == owner).map(|it| it.1).collect::<Vec<u64>>();
+        let (containers, disks) = (of(Owner::Container), of(Owner::Disk));
+        // The survey comes first, so that containers can still be undeleted if no node could remove their files.
+        let (there, all) = place.survey(&active).await?;
+        let mut leftovers = Vec::new();
+        if !containers.is_empty() {
+            let node = Some(there.nodes[0].id).filter(|_| place.nodes.len() == 1);
+            place.note_discard(&active, node, &containers).await?;
+            let (_, found) = there.ask(&active, What::DiscardAreas, Owner::Container, containers).await?;
+            leftovers.extend(found.into_iter().map(|it| v1::Leftover {
+                can_undelete: false,
+                was_absent: !all.contains(&it.container),
+                ..shown(&place, it)
+            }));
+        }
+        if !disks.is_empty() {
+            leftovers.extend(there.discard_disks(&active, disks).await?);
+        }
+        Ok(v1::DiscardReply { leftovers, node: there.nodes[0].name.to_string() })
     };
     identity.said(gateway.on_leader(context, path, Repeat::Harmless, asked, discarded).await)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Owner {
+    Container,
+    Disk,
 }
 
 /// A storage, and the nodes that can read it.
@@ -102,13 +108,62 @@ impl ReadableStorage {
         Ok(ReadableStorage { state, storage, nodes })
     }
 
-    /// Ends the time in which these containers can be undeleted, unless no node could remove their files.
-    async fn note_discard(&self, active: &ActiveMember, containers: &[u64]) -> Result<(), Failure> {
+    /// Returns the ids of all volumes, and this storage with only the node that has answered: a local storage differs
+    /// between nodes.
+    async fn survey(&self, active: &ActiveMember) -> Result<(ReadableStorage, Vec<u64>), Failure> {
+        let (node, all) = self.ask(active, What::SurveyAreas, Owner::Container, Vec::new()).await?;
+        Ok((ReadableStorage { nodes: vec![node], ..self.clone() }, all.into_iter().map(|it| it.container).collect()))
+    }
+
+    /// Returns the ids of the shared disks that have a folder. An older agent knows of none.
+    async fn disks(&self, active: &ActiveMember) -> Result<Vec<u64>, Failure> {
+        if self.storage.kind.has_devices() {
+            return Ok(Vec::new());
+        }
+        let (_, all) = self.ask(active, What::SurveyAreas, Owner::Disk, Vec::new()).await?;
+        Ok(all.into_iter().filter(|it| it.is_disk).map(|it| it.container).collect())
+    }
+
+    /// Returns the leftovers among `all`, and whether there are more.
+    async fn measure(
+        &self,
+        active: &ActiveMember,
+        owner: Owner,
+        all: &[u64],
+    ) -> Result<(Vec<v1::Leftover>, bool), Failure> {
+        let mut gone = all.iter().copied().filter(|id| is_gone(&self.state, ContainerId(*id)));
+        let first: Vec<u64> = gone.by_ref().take(MAX).collect();
+        if first.is_empty() {
+            return Ok((Vec::new(), false));
+        }
+        let (_, found) = self.ask(active, What::SurveyAreas, owner, first).await?;
+        // Another cluster that uses the same folder also numbers its containers from 1.
+        let ours = found.into_iter().filter(|area| area.fault.is_empty());
+        Ok((ours.map(|it| shown(self, it)).collect(), gone.next().is_some()))
+    }
+
+    /// Orders only the removal of disks that the node lists, because an older agent would take the ids for containers.
+    async fn discard_disks(&self, active: &ActiveMember, disks: Vec<u64>) -> Result<Vec<v1::Leftover>, Failure> {
+        let all = self.disks(active).await?;
+        let (present, absent): (Vec<u64>, Vec<u64>) = disks.into_iter().partition(|id| all.contains(id));
+        let found = match present.is_empty() {
+            true => Vec::new(),
+            false => self.ask(active, What::DiscardAreas, Owner::Disk, present).await?.1,
+        };
+        let missing = |id| v1::Leftover { container: DiskId(id).to_string(), was_absent: true, ..Default::default() };
+        Ok(found.into_iter().map(|it| shown(self, it)).chain(absent.into_iter().map(missing)).collect())
+    }
+
+    /// Ends the time in which these containers can be undeleted.
+    async fn note_discard(
+        &self,
+        active: &ActiveMember,
+        node: Option<NodeId>,
+        containers: &[u64],
+    ) -> Result<(), Failure> {
         if !self.state.has_level(cluster::level::REPAIRS) {
             return Ok(());
         }
-        let (node, _) = self.ask(active, What::SurveyAreas, Vec::new()).await?;
-        let node = Some(node.id).filter(|_| self.nodes.len() == 1);
         let (storage, containers) = (self.storage.name.clone(), containers.iter().copied().map(ContainerId).collect());
         let command = cluster::Command::Repair(cluster::RepairCommand::Discard { storage, node, containers });
         let outcome = active.handle.propose(None, command).await?.outcome;
@@ -120,9 +175,15 @@ impl ReadableStorage {
         &self,
         active: &ActiveMember,
         what: fn(wire::AreaPlaces) -> What,
+        owner: Owner,
         containers: Vec<u64>,
     ) -> Result<(Arc<Node>, Vec<AreaFound>), Failure> {
-        let places = wire::AreaPlaces { storage: Some((&*self.storage).into()), containers, failed_move: 0 };
+        let places = wire::AreaPlaces {
+            storage: Some((&*self.storage).into()),
+            containers,
+            failed_move: 0,
+            of_disks: owner == Owner::Disk,
+        };
         match self.send(active, what(places)).await? {
             (node, Report::Areas(found)) => Ok((node, found.areas)),
             (node, _) => Err(tasks::off_topic(&node.name).into()),
@@ -161,8 +222,8 @@ fn is_gone(state: &State, container: ContainerId) -> bool {
     state.owner_of(container.into()).is_none() && container.0 < state.persistent().next_container
 }
 
-/// Reads the ids of deleted containers. Errs if one still exists, or while it is unknown what still runs.
-fn named(state: &State, containers: &[String]) -> Result<Vec<u64>, Problem> {
+/// Reads the ids of deleted containers and removed disks. Errs if one still exists, or while it is unknown what still runs.
+fn named(state: &State, containers: &[String]) -> Result<Vec<(Owner, u64)>, Problem> {
     let refused = |text: String| Problem::new(Code::FailedPrecondition, "in-use", text);
     if containers.is_empty() || containers.len() > MAX {
         return Err(Problem::invalid("containers", format!("has {} ids; give 1 to {MAX}", containers.len())));
@@ -174,13 +235,14 @@ fn named(state: &State, containers: &[String]) -> Result<Vec<u64>, Problem> {
     }
     let gone = containers.iter().enumerate().map(|(place, text)| {
         let field = format!("containers[{place}]");
-        let Some(id) = text.strip_prefix('c').and_then(|number| number.parse().ok()) else {
+        let owner = if text.starts_with('d') { Owner::Disk } else { Owner::Container };
+        let Some(id) = text.strip_prefix(['c', 'd']).and_then(|number| number.parse().ok()) else {
             return Err(Problem::invalid(field, format!("{text:?} is not a container id; an example is c12")));
         };
         match state.container(ContainerId(id)) {
             Some(container) => Err(refused(format!("{text} belongs to container {}", container.spec.name)).at(field)),
-            None if is_gone(state, ContainerId(id)) => Ok(id),
-            None if let Some(disk) = state.disk_with_id(cluster::DiskId(id)) => {
+            None if is_gone(state, ContainerId(id)) => Ok((owner, id)),
+            None if let Some(disk) = state.disk_with_id(DiskId(id)) => {
                 Err(refused(format!("{text} belongs to disk {}", disk.name)).at(field))
             }
             None => Err(Problem::invalid(field, format!("there has never been a container {text}"))),
@@ -212,10 +274,11 @@ fn replaced(ReadableStorage { state, storage, .. }: &ReadableStorage) -> impl It
 }
 
 fn shown(place: &ReadableStorage, found: AreaFound) -> v1::Leftover {
-    let AreaFound { container, bytes, changed_unix_ms, fault } = found;
+    let AreaFound { container, bytes, changed_unix_ms, fault, is_disk } = found;
     let deleted = place.state.deleted().get(&ContainerId(container));
     v1::Leftover {
-        container: ContainerId(container).to_string(),
+        container: if is_disk { DiskId(container).to_string() } else { ContainerId(container).to_string() },
+        was_absent: false,
         bytes,
         changed_unix_ms,
         fault,

@@ -98,8 +98,8 @@ pub enum Storage {
     },
     /// Takes over the containers that another cluster has left on a storage, and starts those that ran
     Adopt(super::backup::Adopt),
-    /// Lists the data and snapshots that deleted containers have left on a storage, and the files that restores have
-    /// replaced
+    /// Lists the data and snapshots that deleted containers have left on a storage, removed shared disks, and the files
+    /// that restores have replaced
     Leftovers {
         /// Name of the storage
         name: String,
@@ -107,14 +107,14 @@ pub enum Storage {
         #[arg(long, default_value = "", hide_default_value = true)]
         node: String,
     },
-    /// Deletes the data and snapshots of deleted containers permanently
+    /// Deletes the data and snapshots of deleted containers or removed shared disks permanently
     Discard {
         /// Name of the storage
         name: String,
-        /// Ids of the deleted containers, for example c12
+        /// Ids of the deleted containers or removed disks, for example c12 or d13
         #[arg(required_unless_present = "all")]
         containers: Vec<String>,
-        /// All that `quoratectl storage leftovers` lists
+        /// All in the table of `quoratectl storage leftovers`; disks with ids such as d13 must be named
         #[arg(long, conflicts_with = "containers")]
         all: bool,
         /// Node that deletes them [default: any that can use the storage; required for the kinds local and mirror]
@@ -256,8 +256,17 @@ pub async fn run(session: &Session, command: Storage) -> Result<()> {
         }
         Storage::Adopt(asked) => super::backup::adopt(session, asked).await,
         Storage::Leftovers { name, node } => {
+            let on = if node.is_empty() { String::new() } else { format!(" --node {node}") };
             let reply = leftovers(session, &name, node).await?;
             session.print("LeftoversReply", &reply, || left(&reply.leftovers, reply.more));
+            // These are not rows, because scripts that discard every row have never deleted such disks.
+            for disk in reply.removed_disks.iter().filter(|_| !session.format.is_for_programs()) {
+                let (id, size, changed) = (&disk.container, memory(disk.bytes), utc(disk.changed_unix_ms));
+                eprintln!(
+                    "note: a removed shared disk takes {size}, last changed {changed}; \
+                     `quoratectl storage discard {name} {id}{on}` deletes it"
+                );
+            }
             // Scripts pass the rows to `storage discard`, which does not take these.
             for kept in reply.replaced.iter().filter(|_| !session.format.is_for_programs()) {
                 let (kind, owner) =
@@ -282,13 +291,7 @@ pub async fn run(session: &Session, command: Storage) -> Result<()> {
                 }
             };
             let kept: Vec<_> = reply.leftovers.iter().filter(|it| !it.fault.is_empty()).collect();
-            let gone = reply.leftovers.len() - kept.len();
-            session.print("DiscardReply", &reply, || {
-                format!(
-                    "what {} left on {name} is deleted",
-                    count(u32::try_from(gone).unwrap_or(u32::MAX), "container")
-                )
-            });
+            session.print("DiscardReply", &reply, || discarded(&reply.leftovers, &name));
             match kept.first() {
                 None => Ok(()),
                 Some(first) => {
@@ -325,6 +328,21 @@ fn the_only(storages: &[v1::Storage]) -> Result<&str, CliError> {
 async fn leftovers(session: &Session, storage: &str, node: String) -> Result<v1::LeftoversReply> {
     let request = v1::LeftoversRequest { storage: storage.to_owned(), node };
     session.client.ask_slowly(request).await.with_context(|| format!("look for leftovers on {storage}"))
+}
+
+fn discarded(leftovers: &[v1::Leftover], storage: &str) -> String {
+    let (mut lines, mut containers) = (Vec::new(), 0);
+    for v1::Leftover { container: id, was_absent, .. } in leftovers.iter().filter(|it| it.fault.is_empty()) {
+        match (was_absent, id.starts_with('d')) {
+            (true, _) => lines.push(format!("{id} has no files on {storage}")),
+            (false, true) => lines.push(format!("the files of disk {id} on {storage} are deleted")),
+            (false, false) => containers += 1,
+        }
+    }
+    if containers > 0 || lines.is_empty() {
+        lines.push(format!("what {} left on {storage} is deleted", count(containers, "container")));
+    }
+    lines.join("\n")
 }
 
 fn left(leftovers: &[v1::Leftover], more: bool) -> String {

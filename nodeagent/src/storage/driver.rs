@@ -101,6 +101,15 @@ pub trait StorageDriver: Send + Sync {
     /// Removes the volumes of deleted containers with their snapshots, except those whose fault it returns.
     fn remove(&self, containers: &[u64]) -> Result<Vec<AreaFound>>;
 
+    /// As `list` and `remove`, for the shared disks that are not volumes like those of containers.
+    fn list_disks(&self, _disks: &[u64]) -> Result<Vec<AreaFound>> {
+        Ok(Vec::new())
+    }
+
+    fn remove_disks(&self, _disks: &[u64]) -> Result<Vec<AreaFound>> {
+        Ok(Vec::new())
+    }
+
     /// Returns the room for a copy beside the files of a volume.
     fn room(&self, _volume: VolumeId) -> Room {
         Room::default()

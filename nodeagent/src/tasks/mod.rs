@@ -222,17 +222,21 @@ impl SessionTasks {
                     Report::Tried(wire::StorageTried { fault })
                 });
             }
-            Some(agent_task::What::SurveyAreas(wire::AreaPlaces { storage, containers, .. })) => {
-                return self.tasks.on_storage(id, storage, reports, move |storage| areas(storage.list(&containers)));
+            Some(agent_task::What::SurveyAreas(wire::AreaPlaces { storage, containers, of_disks, .. })) => {
+                return self.tasks.on_storage(id, storage, reports, move |storage| {
+                    areas(if of_disks { storage.list_disks(&containers) } else { storage.list(&containers) })
+                });
             }
-            Some(agent_task::What::DiscardAreas(wire::AreaPlaces { storage, containers, failed_move })) => {
+            Some(agent_task::What::DiscardAreas(wire::AreaPlaces { storage, containers, failed_move, of_disks })) => {
                 let name = storage.as_ref().map(|storage| storage.name.clone()).unwrap_or_default();
                 return self.tasks.on_storage(id, storage, reports, move |storage| {
                     tracing::info!(
-                        storage = %name, ?containers, failed_move,
+                        storage = %name, ?containers, failed_move, of_disks,
                         "removing files that containers have left"
                     );
-                    areas(if failed_move == 0 {
+                    areas(if of_disks {
+                        storage.remove_disks(&containers)
+                    } else if failed_move == 0 {
                         storage.remove(&containers)
                     } else {
                         storage.undo_move(&containers, failed_move)

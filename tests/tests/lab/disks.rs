@@ -197,3 +197,26 @@ fn a_full_disk_raises_an_alarm() {
         until_so("the alarm ends", || !is_alarmed());
     });
 }
+
+#[test]
+#[ignore = "tests/group lab-long"]
+fn a_removed_disk_is_discarded_only_by_its_id() {
+    with_busybox("disks::a_removed_disk_is_discarded_only_by_its_id", |lab| {
+        member(lab, "a", "node-1", "--shared-disk data=/srv");
+        lab.await_holder("data", "a");
+        let folder = std::path::PathBuf::from(lab.disk("data")["folder"].as_str().expect("it has a folder"));
+        let id = format!("d{}", folder.file_name().expect("a number").display());
+        let removed = || lab.ctl(&["storage", "leftovers", "shared"])["removedDisks"][0]["container"] == *id;
+        refused(lab, &format!("storage discard shared {id}"), "belongs to disk data");
+        assert!(!removed());
+        for line in ["container delete a --wait", "disk remove data", "storage discard shared --all"] {
+            lab.line(line);
+        }
+        lab.line(&format!("storage discard shared {}", id.replace('d', "c")));
+        assert!(removed() && folder.join("disk.img").exists());
+        let discard = || lab.say(&["storage", "discard", "shared", &id]).expect("it is discarded");
+        assert!(discard().contains("are deleted") && !folder.exists());
+        until_so("it is gone", || !removed());
+        assert!(discard().contains("has no files"));
+    });
+}

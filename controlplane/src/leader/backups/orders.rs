@@ -95,6 +95,7 @@ pub(super) fn order(
                 storage: Some((&**state.storage(storage)?).into()),
                 containers: vec![container.0],
                 failed_move: *failed_move,
+                of_disks: false,
             };
             return Some((agent_task::What::DiscardAreas(places), end));
         }

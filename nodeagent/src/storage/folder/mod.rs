@@ -260,11 +260,21 @@ impl StorageDriver for Folder {
     }
 
     fn list(&self, containers: &[u64]) -> Result<Vec<AreaFound>> {
-        orphans::survey(self, containers)
+        Ok(orphans::survey(self, orphans::entries(self)?, containers))
     }
 
     fn remove(&self, containers: &[u64]) -> Result<Vec<AreaFound>> {
-        orphans::discard(self, containers)
+        Ok(orphans::discard(self, &orphans::entries(self)?, containers))
+    }
+
+    fn list_disks(&self, disks: &[u64]) -> Result<Vec<AreaFound>> {
+        let found = orphans::survey(self, orphans::disks(self)?, disks);
+        Ok(found.into_iter().map(|it| AreaFound { is_disk: true, ..it }).collect())
+    }
+
+    fn remove_disks(&self, disks: &[u64]) -> Result<Vec<AreaFound>> {
+        let found = orphans::discard(self, &orphans::disks(self)?, disks);
+        Ok(found.into_iter().map(|it| AreaFound { is_disk: true, ..it }).collect())
     }
 
     fn undo_move(&self, containers: &[u64], run: u64) -> Result<Vec<AreaFound>> {

@@ -1,5 +1,6 @@
 //! Finds, measures and removes files that deleted containers left on a storage.
-//! Shape: `containers/7` and beside it `7.snapshots`, `7.new`, `7.old`. What is being removed is called `7.gone-…`.
+//! Shape: `disks/8` for a removed shared disk; `containers/7` and beside it `7.snapshots`, `7.new`, `7.old`.
+//! What is being removed is called `7.gone-…`.
 //! In: a storage and the containers. Out: what is there of each.
 //! Absent: whether a container still exists. The leader knows that and asks only for deleted ones. The claim in a
 //! volume says whose it is: another cluster may share the folder and have containers with the same numbers.
@@ -11,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use cluster::ContainerId;
+use cluster::{ContainerId, DiskId};
 use proto::wire::AreaFound;
 
 use super::{Folder, marks};
@@ -27,12 +28,14 @@ const ADD_WITHIN: Duration = Duration::from_secs(1);
 /// Extension of the folder in which a move gathers files, before the number of the move.
 pub(super) const MOVING: &str = "moving-";
 
+/// Files and folders by the id of their container or disk.
+type Places = BTreeMap<u64, Vec<PathBuf>>;
+
 /// Lists what each container of `containers` has on a storage. An empty list means all, without sizes. A fault says
-/// that a volume is not ours. Fails if the storage cannot be read.
-pub(super) fn survey(folder: &Folder, containers: &[u64]) -> Result<Vec<AreaFound>> {
-    let found = entries(folder)?;
+/// that a volume is not ours.
+pub(super) fn survey(folder: &Folder, found: Places, containers: &[u64]) -> Vec<AreaFound> {
     if containers.is_empty() {
-        return Ok(found.into_keys().map(|container| AreaFound { container, ..AreaFound::default() }).collect());
+        return found.into_keys().map(|container| AreaFound { container, ..AreaFound::default() }).collect();
     }
     let until = Instant::now() + ADD_WITHIN;
     let look = |container: &u64| {
@@ -44,15 +47,15 @@ pub(super) fn survey(folder: &Folder, containers: &[u64]) -> Result<Vec<AreaFoun
             bytes: places.iter().map(|place| size_of(place, until)).sum::<io::Result<u64>>().unwrap_or_default(),
             changed_unix_ms: i64::try_from(changed.as_millis()).unwrap_or(i64::MAX),
             fault: is_ours(places, *container, folder).err().map(|error| chain(&error)).unwrap_or_default(),
+            is_disk: false,
         }
     };
-    Ok(containers.iter().map(look).collect())
+    containers.iter().map(look).collect()
 }
 
 /// Renames the files so that they are out of sight, then removes them. The result names what could not be renamed.
 /// Missing files are no error.
-pub(super) fn discard(folder: &Folder, containers: &[u64]) -> Result<Vec<AreaFound>> {
-    let found = entries(folder)?;
+pub(super) fn discard(folder: &Folder, found: &Places, containers: &[u64]) -> Vec<AreaFound> {
     let mut gone = Vec::new();
     let discarded = containers.iter().map(|container| {
         let places = found.get(container).map(Vec::as_slice).unwrap_or_default();
@@ -65,7 +68,7 @@ pub(super) fn discard(folder: &Folder, containers: &[u64]) -> Result<Vec<AreaFou
     });
     let discarded = discarded.collect();
     remove(gone);
-    Ok(discarded)
+    discarded
 }
 
 /// Returns the file which says that the move `run` has written `area`.
@@ -85,14 +88,23 @@ pub(super) fn undo_move(folder: &Folder, container: ContainerId, run: u64, kept:
 }
 
 /// Lists all files by container. Fails if something else is mounted than the storage that the cluster knows.
-pub(super) fn entries(folder: &Folder) -> Result<BTreeMap<u64, Vec<PathBuf>>> {
+pub(super) fn entries(folder: &Folder) -> Result<Places> {
+    entries_beside(folder, &folder.layout.area(ContainerId(0)))
+}
+
+/// As [`entries`], for shared disks.
+pub(super) fn disks(folder: &Folder) -> Result<Places> {
+    entries_beside(folder, folder.layout.disk(DiskId(0)).parent().expect("it is beneath the storage"))
+}
+
+fn entries_beside(folder: &Folder, place: &Path) -> Result<Places> {
     marks::check(folder.layout.path(), &folder.mark)?;
     folder.layout.check()?;
-    let listed = match fs::read_dir(folder.layout.area(ContainerId(0)).parent().expect("it is beneath the storage")) {
+    let listed = match fs::read_dir(place.parent().expect("it is beneath the storage")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
         listed => listed.step("list the volumes")?,
     };
-    let mut found: BTreeMap<u64, Vec<PathBuf>> = BTreeMap::new();
+    let mut found = Places::new();
     for entry in listed {
         let path = entry.step("list the volumes")?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
