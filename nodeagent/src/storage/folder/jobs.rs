@@ -394,16 +394,25 @@ fn same_device(from: &Path, to: &Path) -> bool {
     device(from) == to.parent().and_then(device)
 }
 
-/// Writes an archive of `area` and returns its size. Replaces an archive of the same name.
+/// Writes an archive of `area` and returns its size. An archive of the same name stays as `NAME.tar.zst.old`, because it
+/// may be all that is left of another container.
 fn pack(area: &Path, archive: &Path, room: &Room) -> Result<u64, AreaError> {
     let archives = archive.parent().expect("it is beneath the storage");
     make_folder(archives, 0o700).map_err(failed("create", archives))?;
-    let fresh = archive.with_extension("new");
+    let (fresh, old) = (archive.with_extension("new"), archive.with_extension("zst.old"));
+    // This comes first, so that a nightly export needs space for two archives and not for three.
+    let replaces = archive.try_exists().map_err(failed("check", archive))?;
+    if replaces {
+        missing_is_fine(fs::remove_file(&old)).map_err(failed("remove", &old))?;
+    }
     let mut command = tar("--create", &fresh, area);
     command.args(["--sparse", "--anchored"]);
     command.args(STAYS.map(|name| format!("--exclude=./{OWN}/{name}"))).arg(".");
     at_rest(area, |bytes| carry(command, area, bytes, &room.admit(archives, 0)?))?;
     sync(&fresh)?;
+    if replaces {
+        fs::hard_link(archive, &old).map_err(failed("keep", archive))?;
+    }
     rename(&fresh, archive)?;
     Ok(archive.metadata().map_err(failed("check", archive))?.len())
 }
