@@ -55,7 +55,7 @@ export function containerActions(it, rescue) {
     ['Release', isHeld, () => act(`Release ${container}`, () => ({ unhold: { container } }), 'The hold is removed, and the failure count is reset.')],
     ['Failover drill', runs, () => drill(container, it.assignment?.node ?? '', it.spec?.possibleOwners ?? [])],
     ['Protect', !it.spec?.protected, () => order(`Protect ${container}`, 'It cannot be deleted or restored over while it is protected.', protect)],
-    ['Unprotect', it.spec?.protected, () => order(`Unprotect ${container}`, 'It can be deleted again.', protect)],
+    ['Unprotect', it.spec?.protected, () => order(`Unprotect ${container}`, 'It can be deleted and restored over again.', protect)],
     ['Delete', !it.spec?.protected, () => act(`Delete ${container}`, () => ({ delete: { container: `@${it.id}` } }), undo, undefined, showLeftovers)],
   ]);
 }

@@ -13,9 +13,10 @@ const PATIENCE_MS = 120_000;
 
 /** @type {Record<string, string>} */
 const MEANINGS = {
-  all: 'The container must be stopped. Its current files are replaced and cannot be recovered. Its shared disks stay as they are.',
+  all: 'The container must be stopped. Its files are replaced, and kept as a snapshot for three days. Its shared disks stay as they are. A protected container is refused.',
   copy: 'A new, stopped container gets the files. It has its own addresses, and no ports, group, services, shared disks or writable folders.',
   file: 'The container may be running or stopped. The list of operations shows the result.',
+  replace: 'What is there is kept as a snapshot for three days, and excluded files stay in place. A protected container is refused.',
 };
 
 /** Lets the user choose one of this cluster's backups of a container.
@@ -28,8 +29,8 @@ export async function restoreBackup(target, container, clusterId) {
   // Another container may have had its name before. Agents of 0.4.0 do not tell.
   const backups = listed.backups.filter((it) => it.kind === 'BACKUP_KIND_CONTAINER' && (it.currentName === container || !it.subjectId));
   if (!backups.length) return dialog.show(quiet(`${container} has no backup.`), false, 'Close');
-  const labels = backups.map((it) => `${clock(it.takenUnixMs)}, ${bytes(it.bytes)}${it.smeared ? ', not crash-consistent' : ''}`);
-  const values = { index: '0', scope: 'all', name: `${container}-copy`, path: '', to: '', replace: '' };
+  const labels = backups.map((it) => `${clock(it.takenUnixMs)}, ${bytes(it.bytes)}${it.smeared ? ', not crash-consistent' : ''}${it.pinned ? ', pinned' : ''}`);
+  const values = { index: '0', scope: 'copy', name: `${container}-copy`, path: '', to: '', replace: '' };
   let [id, isBusy] = [requestId(), false];
 
   /** @param {keyof typeof values} key */
@@ -45,11 +46,11 @@ export async function restoreBackup(target, container, clusterId) {
   /** @param {Child} [remark] */
   function draw(remark) {
     dialog.show([h('div.form', {},
-      select('Backup', 'index', labels), select('What', 'scope', { all: 'all files, in place', copy: 'all files, as a copy', file: 'one file or directory' }),
+      select('Backup', 'index', labels), select('What', 'scope', { copy: 'all files, as a copy', file: 'one file or directory', all: 'all files, in place' }),
       values.scope === 'copy' && input('New name', 'name'),
       values.scope === 'file' && [input('Path', 'path', 'such as /etc/nginx'), input('Destination', 'to', 'the same path'),
         select('If it exists', 'replace', { '': 'keep it, and fail', yes: 'replace it' })]),
-    h('p', {}, MEANINGS[values.scope]), remark], !isBusy && confirm, 'Close');
+    h('p', {}, MEANINGS[values.scope], values.scope === 'file' && values.replace && ` ${MEANINGS.replace}`), remark], !isBusy && confirm, 'Close');
   }
 
   /** Returns the address of the view that shows the progress. */

@@ -102,6 +102,8 @@ describe('backups', { skip }, () => {
     await cluster.ctl('container', 'exec', 'db', '--', '/bin/sh', '-c', 'echo >/root/later');
     await row('Backups', /^vault/).getByRole('button', { name: 'Restore' }).click();
     const confirm = page.getByRole('dialog').getByRole('button', { name: 'Restore db from vault' });
+    assert.equal(await page.getByLabel('What').inputValue(), 'copy');
+    await page.getByLabel('What').selectOption('all');
     await confirm.click();
     await page.getByRole('dialog').getByRole('alert').getByText(/stop/).first().waitFor();
     await cluster.ctl('container', 'stop', 'db', '--wait');
@@ -110,6 +112,7 @@ describe('backups', { skip }, () => {
     await cluster.ctl('container', 'wait', 'db', '--for', 'stopped');
     await cluster.ctl('container', 'start', 'db', '--wait');
     assert.doesNotMatch(await cluster.ctl('container', 'exec', 'db', '--', '/bin/ls', '/root'), /later/);
+    await row('Snapshots', /^before-restore-\d+ Files from before a restore; expires/).waitFor();
   });
 
   test('a backup is restored as one file, and as a copy', async () => {
