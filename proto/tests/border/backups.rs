@@ -132,6 +132,22 @@ fn snapshot_holds_what_level_16_adds_to_a_record() {
 }
 
 #[test]
+fn snapshot_holds_pins_and_replaced_files() {
+    check_at(level::WAYS_BACK, |persistent, _| {
+        let pins = Arc::new([("1a2b3c4d".to_owned(), "note".to_owned())].into());
+        let (repository, schedule, maintenance) = (repository(), schedule(), Maintenance::default());
+        let target = BackupTarget { name: name("vault"), repository, schedule, maintenance, pins };
+        persistent.backups.targets.insert(name("vault"), Arc::new(target));
+        let record = Coverage { inconclusive: 2, ..Coverage::default() };
+        persistent.backups.coverage.insert((name("vault"), Subject::Cluster), Arc::new(record));
+    });
+    let replaced = Some(Replaced { expires: WallTime(9), is_confirmed: true, path: "/a".into() });
+    let (name, epoch, taken, templates) = (name("before-restore-7"), Epoch(2), WallTime(4), [].into());
+    let kept = Snapshot { name, epoch, taken, templates, bytes: 5, is_smeared: false, replaced };
+    check_at(level::WAYS_BACK, |_, container| container.snapshots = [kept].into());
+}
+
+#[test]
 fn manifest_has_no_part_that_the_level_of_its_cluster_cannot_read() {
     let has_settings = |feature_level| {
         let state = State::restore(PersistentState { feature_level, ..samples::state().persistent().clone() });

@@ -60,9 +60,18 @@ fn snapshot_holds_deleted_containers() {
         removed_templates: Vec::new(),
         removed_storage: None,
     };
-    persistent.deleted.insert(id, deleted.into());
-    let state = State::restore(persistent);
-    let read = snapshot::decode(&snapshot::encode(&state).flatten().collect::<Vec<u8>>()).expect("whole");
-    assert_eq!(read.persistent(), state.persistent());
-    assert_eq!(level::Level::level(read.persistent()), level::REPAIRS);
+    let removed_templates = persistent.templates.values().cloned().collect();
+    let removed_storage = persistent.storages.values().next().cloned();
+    let orphaned = DeletedContainer { removed_templates, removed_storage, ..deleted.clone() };
+    for (deleted, needed) in [(deleted, level::REPAIRS), (orphaned, level::WAYS_BACK)] {
+        // Only a cluster of that level keeps removed templates and storages.
+        if needed == level::WAYS_BACK {
+            persistent.feature_level = needed;
+        }
+        persistent.deleted.insert(id, deleted.into());
+        let state = State::restore(persistent.clone());
+        let read = snapshot::decode(&snapshot::encode(&state).flatten().collect::<Vec<u8>>()).expect("whole");
+        assert_eq!(read.persistent(), state.persistent());
+        assert_eq!(level::Level::level(read.persistent()), needed);
+    }
 }

@@ -420,6 +420,7 @@ fn entries_and_snapshots_ask_for_no_higher_level_than_they_need() {
                 cluster::level::EXTERNALS
             }
             _ if ["backup.10", "backup.11", "backup.12"].contains(&&*name) => cluster::level::BACKUP_RECORDS,
+            _ if (13..=16).any(|number| name == format!("backup.{number}")) => cluster::level::WAYS_BACK,
             cluster::Command::Backup(_) => cluster::level::BACKUPS,
             cluster::Command::RaiseLevel { level } => level,
             cluster::Command::Excuse { .. } => proto::level::BUDGETS,

@@ -63,12 +63,13 @@ fn what_a_container_has_is_kept_put_back_and_copied() {
     // A clone that cannot be made is refused with a reason, and its entry disappears.
     std::fs::remove_dir_all(area(&id).with_extension("snapshots")).expect("removed");
     let failed = ask(&["container", "restore", "web", "before"]);
-    assert!(failed.code != Some(0) && failed.err.contains("No such file"), "{failed:?}");
+    assert!(failed.code != Some(0) && failed.err.contains("the snapshot has no files"), "{failed:?}");
     assert_eq!(std::fs::read_to_string(&data).expect("there"), "first");
     let failed = ask(&["container", "clone", "web", "other", "--snapshot", "before"]);
     assert!(failed.code != Some(0) && failed.err.contains("other was deleted"), "{failed:?}");
     good(&["container", "remove-snapshot", "web", "before"]);
-    assert!(!good(&["container", "snapshots", "web"]).contains("before"));
+    let left = cluster.container("web")["snapshots"].take();
+    assert!(matches!(left.as_array().map(Vec::as_slice), Some([kept]) if kept["replaced"].is_object()), "{left}");
 }
 
 #[test]

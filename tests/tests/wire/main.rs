@@ -9,6 +9,7 @@
 #[path = "../../../proto/tests/border/samples/mod.rs"]
 mod samples;
 
+mod destructive;
 mod fields;
 
 use std::collections::{BTreeMap, BTreeSet};

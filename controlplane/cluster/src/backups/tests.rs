@@ -385,3 +385,35 @@ fn addresses_with_a_login_or_an_option_are_refused() {
     assert!(story.refused(target("/other", Schedule::default())).to_string().contains("never changes"));
     assert!(!format!("{:?}", story.state.backups()).contains("secret"));
 }
+
+#[test]
+fn pinned_backup_is_neither_forgotten_nor_left_without_its_target() {
+    let (mut story, _) = saved_cluster();
+    let id = "1a2b3c4d".repeat(8);
+    let pin = |backup: &str, note: Option<&str>| {
+        Command::Backup(BackupCommand::Pin { target: name("vault"), backup: backup.into(), note: note.map(Into::into) })
+    };
+    let forget = || ask(Work::Tidy { target: name("vault"), forget: ["1a2b3c4d".into()].into() });
+    for command in [pin(&id[..8], Some("")), pin(&id, Some("two\nlines")), pin(&id, None)] {
+        story.refused(command);
+    }
+    story.done(pin(&id, Some("before the upgrade")));
+    story.done(target("/mnt/backups", Schedule::default()));
+    for command in [forget(), Command::Backup(BackupCommand::RemoveTarget { name: name("vault") })] {
+        assert!(story.refused(command).to_string().contains("backup unpin"));
+    }
+    story.done(pin(&id[..8], None));
+    story.done(forget());
+    assert!(story.refused(pin(&id, Some(""))).to_string().contains("may be removing"));
+}
+
+#[test]
+fn verifications_without_a_verdict_raise_an_alarm_from_the_second_on() {
+    let (mut story, container) = saved_cluster();
+    let lacking = "not verified: the copy ran without disk data";
+    for (note, expected) in [(lacking, vec![]), (lacking, vec!["backup-not-verified/vault/web"]), ("", vec![])] {
+        let work = Work::Verify { target: name("vault"), container };
+        end_with(&mut story, work, RunEnd { note: note.into(), ..RunEnd::default() });
+        assert_eq!(alarms(&story.state, story.now).iter().map(|it| &it.id).collect::<Vec<_>>(), expected);
+    }
+}

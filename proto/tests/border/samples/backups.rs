@@ -157,3 +157,25 @@ pub fn commands_with_records() -> Vec<Command> {
     let set = BackupCommand::SetTarget { name: name("vault"), repository, schedule };
     [set, BackupCommand::End(Box::new(end)), BackupCommand::Create(Box::new(creation))].map(Command::Backup).into()
 }
+
+/// The commands with what level 17 has added.
+pub fn ways_back() -> Vec<Command> {
+    let pin = |note| BackupCommand::Pin { target: name("vault"), backup: "1a2b3c4d".into(), note };
+    let schedule = Schedule { keep_within: Some(Span::ZERO), ..schedule() };
+    let files = FileRestore {
+        target: None,
+        backup: Arc::default(),
+        container: ContainerId(3),
+        path: "/a".into(),
+        to: "/a".into(),
+        replaces: true,
+        snapshot: Some(Epoch(LIVE_SNAPSHOTS + 5)),
+    };
+    let all = [
+        pin(Some("".into())),
+        pin(None),
+        BackupCommand::SetTarget { name: name("vault"), repository: repository(), schedule },
+        BackupCommand::Ask { works: vec![Work::RestoreFiles(Arc::new(files))], is_scheduled: false },
+    ];
+    all.map(Command::Backup).into()
+}

@@ -398,7 +398,7 @@ pub fn commands() -> Vec<(String, Command)> {
         ("remove_network", vec![Command::RemoveNetwork { name: name("lan") }]),
         ("service", services::commands()),
         ("disk", disks::commands()),
-        ("backup", [backups::commands(), backups::commands_with_records()].concat()),
+        ("backup", [backups::commands(), backups::commands_with_records(), backups::ways_back()].concat()),
         ("mirror", [volumes::commands(), volumes::work_commands()].concat()),
         ("configure_storage", volumes::configurations()),
         ("notification", notifications::commands()),

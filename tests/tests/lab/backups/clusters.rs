@@ -198,7 +198,7 @@ fn settings_accounts_and_notifications_come_back_but_not_in_a_rehearsal() {
 
         let (lab, before) = (&lab.replace(), vault_files());
         add_vault(lab);
-        refused(lab, "backup restore-cluster --rehearsal", "did not come back: the files of cache");
+        assert!(said(lab, "backup restore-cluster --rehearsal").contains("created empty"));
         refused(lab, "backup now web", "read-only");
         assert_eq!(lab.line("notify list")["targets"], json!([]));
         assert_eq!(lab.line("folder list")["folders"][0]["readOnly"], true);
@@ -212,7 +212,7 @@ fn settings_accounts_and_notifications_come_back_but_not_in_a_rehearsal() {
         let lab = &lab.replace();
         add_vault(lab);
         lab.line("cluster secure");
-        refused(lab, "backup restore-cluster --old-cluster-is-off", "did not come back: the files of cache");
+        lab.line("backup restore-cluster --old-cluster-is-off");
         let templates = lab.line("template list")["templates"].take();
         let shell = templates.as_array().into_iter().flatten().find(|it| it["name"] == "shell").expect("it is back");
         assert_eq!(shell["missingOn"], json!([]), "every node can start its containers");

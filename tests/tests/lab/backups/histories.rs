@@ -46,7 +46,7 @@ fn value(lab: &Lab, container: &str, top: &str) -> u64 {
 fn comes_back(test: &str, seed: u64) {
     with_vault(&format!("backups::histories::{test}"), 256, |lab| {
         let mut history = History::new(seed);
-        lab.line("backup schedule --keep-last 1");
+        lab.line("backup schedule --keep-last 1 --keep-within 0");
         (0..STEPS).for_each(|_| play(lab, &history.step()));
         // Without a schedule the manifest follows the next backup.
         let last = *history.containers.keys().next().expect("this seed leaves a container");

@@ -5,11 +5,13 @@ mod failures;
 mod histories;
 mod moments;
 mod odd_files;
+mod only_copy;
 mod records;
 mod restores;
 mod schedules;
 mod storage_moves;
 mod targets;
+mod ways_back;
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};

@@ -59,7 +59,7 @@ fn running_container_is_saved_at_one_moment() {
         let short = back_up(lab, "images");
         assert!(short["made"]["smeared"] == true && number(&short["pauseMs"]) < 2_000, "{short}");
         assert!(said(lab, "backup list images").contains("not crash-consistent"));
-        assert!(said(lab, "container snapshot images short --pause-max 10ms").contains("not crash-consistent"));
+        refused(lab, "container snapshot images short --pause-max 10ms", "is kept, but is not crash-consistent");
     });
 }
 

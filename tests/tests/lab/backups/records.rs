@@ -159,7 +159,7 @@ fn torn_backup_raises_an_alarm_and_no_retention_takes_the_consistent_one_or_a_di
         follow_manual("Append-only targets");
         assert!([&torn, &consistent, &with_disk].iter().all(|id| kept().to_string().contains(&id.to_string())));
         assert_eq!(restic(&["snapshots", "--json", "--tag", "quorate-draft"]).trim(), "[]");
-        lab.line("backup schedule --keep-last 1");
+        lab.line("backup schedule --keep-last 1 --keep-within 0");
         lab.line("backup forget");
         assert_eq!(kept(), json!([torn, consistent, with_disk]));
         assert_eq!(backups_of(lab, "db")[0]["consistentId"], consistent);
@@ -220,7 +220,7 @@ fn snapshot_of_a_failed_run_neither_becomes_good_nor_pushes_out_the_good_one() {
         // A node that dies before it has voided its snapshot leaves this.
         let cluster = backups_of(lab, "web")[0]["clusterId"].as_str().expect("an id").to_owned();
         save_by_hand(lab, "web", &cluster);
-        lab.line("backup schedule --keep-last 1");
+        lab.line("backup schedule --keep-last 1 --keep-within 0");
         lab.line("backup forget");
         assert_eq!(status(lab, "web")["good"]["id"], good);
         let listed = backups_of(lab, "web");

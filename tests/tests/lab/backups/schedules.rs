@@ -10,7 +10,7 @@ fn coverage(lab: &Lab, name: &str) -> Value {
 #[ignore = "tests/group lab-long"]
 fn schedule_covers_new_containers_and_raises_an_alarm_when_it_cannot() {
     with_vault("backups::schedules::schedule_covers_new_containers_and_raises_an_alarm_when_it_cannot", 128, |lab| {
-        lab.line("backup schedule --every 20s --keep-last 1 --alarm-after 45s");
+        lab.line("backup schedule --every 20s --keep-last 1 --keep-within 0 --alarm-after 45s");
         run(lab, "web", "");
         run(lab, "cache", "--no-backup");
         let first = until("web is saved", || coverage(lab, "web")["good"]["id"].as_str().map(str::to_owned));
@@ -74,6 +74,8 @@ fn verification_reads_shared_disks_and_says_that_the_copy_lacks_them() {
         assert!(verified.contains("not verified: the copy ran without disk data (its backup was read"), "{verified}");
         assert_eq!(number(&coverage(lab, "db")["verifiedUnixMs"]), 0);
         assert!(!alarms(lab).contains("verification"), "{}", alarms(lab));
+        lab.line("backup verify db");
+        assert!(alarms(lab).contains("backup-not-verified/vault/db"), "{}", alarms(lab));
 
         let size = |pack: &&str| fs::metadata(pack).map_or(0, |found| found.len());
         let pack = vault_files().lines().max_by_key(size).expect("a pack").to_owned();

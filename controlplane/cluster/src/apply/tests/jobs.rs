@@ -67,6 +67,7 @@ fn is_wrong_state(refused: &Rejected) -> bool {
 #[test]
 fn snapshots_are_taken_restored_and_removed_by_a_node_under_an_epoch_of_their_own() {
     let (mut story, web) = rested(2);
+    super::replaced::agents_have(&mut story, crate::level::NEWEST);
     let (ran, home) = (story.container(web).epoch, story.container(web).home);
     story.done(take(web, "before"));
     work(&mut story, web, DONE);
@@ -79,7 +80,10 @@ fn snapshots_are_taken_restored_and_removed_by_a_node_under_an_epoch_of_their_ow
     story.done(restore(web, "before"));
     let job = AreaJob::of(&story.state, story.container(web)).expect("there is work");
     assert_eq!(job.operation, AreaOperation::Fill { from: web, snapshot: Some(ran.next()) });
-    assert_eq!(job.keep[..], [ran.next()]);
+    assert_eq!(job.keep[..], [ran.next(), job.keeps_as.expect("it keeps what it replaces")]);
+    work(&mut story, web, DONE);
+    let replaced = snapshots(&story, web)[1].to_owned();
+    story.done(remove(web, &replaced));
     work(&mut story, web, DONE);
     assert_eq!(snapshots(&story, web), ["before"]);
 

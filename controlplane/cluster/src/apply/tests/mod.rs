@@ -17,6 +17,8 @@ mod networks;
 mod pauses;
 mod random;
 mod jobs;
+mod replaced;
+mod removals;
 mod live;
 mod disks;
 mod repairs;

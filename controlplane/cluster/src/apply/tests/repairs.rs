@@ -60,8 +60,9 @@ fn undelete_and_discard_exclude_each_other_in_either_order() {
 }
 
 #[test]
-fn a_container_whose_template_is_gone_stays_deleted() {
+fn a_container_whose_template_was_removed_at_level_16_stays_deleted() {
     let (mut story, web) = deleted();
+    story.state.set_feature_level(level::REPAIRS);
     story.done(Command::RemoveTemplate { name: spec("web").template });
     assert!(story.refused(undelete(web, "web")).to_string().contains("import that again"));
 }
