@@ -261,7 +261,7 @@ impl Step<'_> {
         if files.snapshot.is_some() == files.target.is_some() || !files.snapshot.is_none_or(has) {
             return Err(invalid("backup", "name either a backup, or a snapshot that holds this path"));
         }
-        if files.replaces { self.may_replace(container) } else { Ok(()) }
+        if files.replaces { self.may_replace_path(container, &files.to) } else { Ok(()) }
     }
 
     fn ask(&mut self, mut work: Work, is_scheduled: bool) {

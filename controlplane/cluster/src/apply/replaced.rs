@@ -1,14 +1,15 @@
 //! Decides whether a restore may replace files, and keeps the record of the snapshot that holds them afterwards.
 //! Rule: a record is dropped only if no attempt of its restore can have replaced anything.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use super::{Rejected, Step, wrong_state};
 use crate::level::WAYS_BACK;
 use crate::model::backup::{Run, Work};
 use crate::model::container::Container;
-use crate::model::disk::{Disk, DiskSnapshot};
-use crate::model::ids::Epoch;
+use crate::model::disk::{Disk, DiskSnapshot, DiskUse};
+use crate::model::ids::{Epoch, Name};
 use crate::model::job::{SNAPSHOTS_MAX, Snapshot};
 use crate::model::replaced::Replaced;
 use crate::model::time::WallTime;
@@ -79,6 +80,18 @@ impl Step<'_> {
         check_count(container.spec.name.as_str(), container.snapshots.iter().filter(|it| it.replaced.is_some()).count())
     }
 
+    /// Errs unless `path` may be replaced. On a shared disk it belongs to the other members too.
+    pub(super) fn may_replace_path(&self, container: &Container, path: &str) -> Result<(), Rejected> {
+        self.may_replace(container)?;
+        let holds_it = |it: &&DiskUse| self.state.has_level(WAYS_BACK) && Path::new(path).starts_with(&*it.path);
+        container.spec.disks.iter().filter(holds_it).try_for_each(|it| self.check_members(&it.disk))
+    }
+
+    /// Errs if a member of the disk is protected.
+    fn check_members(&self, disk: &Name) -> Result<(), Rejected> {
+        self.state.disk_members(disk).try_for_each(|it| check_protection(it, &format!("its disk {disk}")))
+    }
+
     /// Gives a job that replaces the volume its snapshot. A container that never had an epoch has no files to keep.
     pub(super) fn keep_volume(&self, container: &mut Container) {
         if self.state.has_level(WAYS_BACK) && container.epoch > Epoch(0) {
@@ -125,15 +138,14 @@ impl Step<'_> {
         if !self.state.has_level(WAYS_BACK) {
             return Ok(());
         }
-        let called = format!("disk {}", disk.name);
-        self.state.disk_members(&disk.name).try_for_each(|it| check_protection(it, &format!("its {called}")))?;
+        self.check_members(&disk.name)?;
         if let Some(held) = member.assignment()
             && !crate::backups::keeps_files(self.state, held.node)
         {
             let node = self.state.node_name(held.node);
             return Err(wrong_state(format!("the agent of {node} would not keep the present files; upgrade it")));
         }
-        check_count(&called, disk.snapshots.iter().filter(|it| it.replaced.is_some()).count())
+        check_count(&format!("disk {}", disk.name), disk.snapshots.iter().filter(|it| it.replaced.is_some()).count())
     }
 
     /// Gives the job that restores the disk its snapshot, which has the number of the job.

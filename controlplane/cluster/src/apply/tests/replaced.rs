@@ -178,7 +178,7 @@ fn restore_in_the_log_of_an_older_level_does_what_it_did() {
 }
 
 fn restore_path(container: ContainerId, replaces: bool) -> Command {
-    let (target, backup, path) = (Some(name("vault")), "1a2b3c4d".into(), Arc::<str>::from("/srv"));
+    let (target, backup, path) = (Some(name("vault")), "1a2b3c4d".into(), Arc::<str>::from("/srv/app"));
     let files = FileRestore { target, backup, container, path: path.clone(), to: path, replaces, snapshot: None };
     Command::Backup(BackupCommand::Ask { works: vec![Work::RestoreFiles(files.into())], is_scheduled: false })
 }
@@ -280,7 +280,9 @@ fn disk_keeps_its_replaced_image_and_is_protected_by_any_member() {
     assert_eq!(states(&story), [None, Some(true), Some(false)], "a failure may have come after the rename");
 
     story.create(ContainerSpec { is_protected: true, ..member("b") });
-    assert!(story.refused(disk_job(DiskOperation::Restore)).to_string().contains("b is protected"));
+    for command in [disk_job(DiskOperation::Restore), restore_path(a, true)] {
+        assert!(story.refused(command).to_string().contains("b is protected"));
+    }
 
     story.pass(REPLACED_KEPT_FOR);
     for fault in [Some("I/O error"), None] {
