@@ -100,7 +100,7 @@ fn while_it_runs(trial: &mut Trial) {
 
     trial.refuses("Disk.Remove", "disk remove data", "in use by container db");
     trial.refuses("Disk.RemoveSnapshot", "disk remove-snapshot data all", "there is no snapshot all");
-    refused(lab, "disk add data --device /dev/disk/by-id/none --format", "taken");
+    refused(lab, "disk add data --device /dev/disk/by-id/none --format", "exists already");
     for (name, word, is_formatted) in [("used", "", false), ("new", "--format", true)] {
         lab.line(&format!("disk add {name} --device /dev/disk/by-id/{name} {word}"));
         assert_eq!(lab.disk(name)["untouched"], is_formatted);
@@ -128,7 +128,7 @@ fn of_backups(trial: &mut Trial, backup: &str) {
 /// This kernel may have no DRBD, so the container on the mirror never runs.
 fn of_mirrors(trial: &mut Trial) {
     let lab = trial.lab;
-    lab.line(&format!("storage add copies --mirror {}/copies", lab.dir.display()));
+    lab.line(&format!("storage register copies --mirror {}/copies", lab.dir.display()));
     lab.line(&format!("container create twice {USUAL} --storage copies --protected -- sleep 1"));
     trial.refuses_request("Storage.Promote", json!({ "container": "twice", "node": "node-1" }), "accept_data_loss");
     trial.refuses_request("Storage.Repair", json!({ "container": "twice" }), "keep");
@@ -165,7 +165,7 @@ fn while_it_is_stopped(trial: &mut Trial) {
 
     fs::create_dir(lab.dir.join("other")).expect("a folder");
     lab.line(&format!("storage add other --directory {}/other", lab.dir.display()));
-    refused(lab, "container set db --storage other", "its files lie on shared");
+    refused(lab, "container set db --storage other", "its volume is on shared");
     lab.line("container set db --template demo");
     lab.line("container set db --template shell");
     trial.tried("Container.Apply");

@@ -75,7 +75,7 @@ fn verification_reads_shared_disks_and_says_that_the_copy_lacks_them() {
         assert_eq!(number(&coverage(lab, "db")["verifiedUnixMs"]), 0);
         assert!(!alarms(lab).contains("verification"), "{}", alarms(lab));
         lab.line("backup verify db");
-        assert!(alarms(lab).contains("backup-not-verified/vault/db"), "{}", alarms(lab));
+        assert!(alarms(lab).contains("2 verifications of db on vault have proved nothing"), "{}", alarms(lab));
 
         let size = |pack: &&str| fs::metadata(pack).map_or(0, |found| found.len());
         let pack = vault_files().lines().max_by_key(size).expect("a pack").to_owned();
