@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster::backups::BackupCommand;
-use cluster::volumes::adoption::{self, FoundCopy};
+use cluster::volumes::adoption::{self, Doubt, FoundCopy};
 use cluster::{Command, ContainerId, Name, State, Storage};
 use proto::convert::request;
 use proto::wire::task_report::Report;
@@ -90,7 +90,8 @@ fn of_mirror(copies: &[(Name, FoundCopy)], asked: &v1::FindOrphansRequest) -> Re
         _ if !asked.node.is_empty() && own().next().is_none() => return Ok(None),
         Ok(place) => Ok(&copies[place]),
         Err(doubt) => {
-            let accepted = own().filter(|(_, copy)| asked.accept_data_loss && copy.is_complete);
+            let accepted =
+                own().filter(|(_, copy)| asked.accept_data_loss && copy.is_complete && doubt != Doubt::Taken);
             accepted.max_by_key(|(_, copy)| copy.born).ok_or(doubt)
         }
     };
@@ -104,7 +105,11 @@ fn of_mirror(copies: &[(Name, FoundCopy)], asked: &v1::FindOrphansRequest) -> Re
         }
         Err(doubt) => {
             let nodes: Vec<&str> = copies.iter().map(|(node, _)| node.as_str()).collect();
-            orphan.doubt = format!("{doubt} (found on {})", nodes.join(", "));
+            let remedy = match doubt {
+                Doubt::Taken => "if that has failed, discard what `quoratectl storage leftovers` lists of it",
+                _ => "add the node with the other disk, or give --node NODE --accept-data-loss",
+            };
+            orphan.doubt = format!("{doubt} (found on {}); {remedy}", nodes.join(", "));
         }
     }
     Ok(Some(orphan))

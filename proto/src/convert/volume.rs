@@ -29,11 +29,12 @@ same_fields! {
         node, born, is_current, is_blank, reported, state, address, is_sealed, usage with omit_default,
         disk with omit_default, was_stale, adopts,
     }
-    CopyDisk = wire::CopyDisk { mark, stamp }
+    CopyDisk = wire::CopyDisk { mark, stamp, is_outdated }
     MirrorDisk = wire::MirrorDisk { mark, stamps }
     ForeignCopy = wire::ForeignCopy { node, folder, bytes }
     FoundCopy = wire::FoundCopy {
         volume, born, folder, bytes, generations, is_complete, is_outdated, was_primary, disk, peer, definition,
+        has_bitmap, is_taken,
     }
     Peer = wire::found_copy::Peer { born, disk }
     CopyUsage = wire::CopyUsage { bytes, seconds_left }

@@ -392,6 +392,7 @@ fn entries_and_snapshots_ask_for_no_higher_level_than_they_need() {
     let level_of = |entry: &cluster::Entry| wire::LogEntry::from(entry).feature_level;
     for (name, mut entry) in samples::entries() {
         let since = match entry.command {
+            _ if name.starts_with("mirror_disk") => cluster::level::WAYS_BACK,
             _ if name.starts_with("network.") => cluster::level::MOVING_IN,
             _ if (8..=11).any(|number| name == format!("repair.{number}")) => cluster::level::SAFE_ACTIONS,
             _ if name.starts_with("repair") => cluster::level::REPAIRS,

@@ -305,8 +305,6 @@ impl Step<'_> {
     fn revive_mirror(&mut self, mut mirror: Mirror) {
         mirror_work::interrupt(&mut mirror);
         for copy in &mut mirror.copies {
-            // The stamps of a deleted container were not followed.
-            copy.disk = copy.disk.outdated();
             if matches!(std::mem::take(&mut copy.state), CopyState::Syncing(_)) {
                 mirror.work.verification.request();
             }

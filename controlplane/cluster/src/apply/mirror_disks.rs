@@ -74,6 +74,13 @@ impl Step<'_> {
                     self.state.put_mirror(mirror);
                 }
             }
+            for (deleted, mut mirror) in self.deleted_on_disk(storage, &finding.disk) {
+                let mut own = mirror.copies.iter_mut().filter(|copy| copy.node == node);
+                if let Some(copy) = own.find(|copy| copy.disk != finding.disk.record()) {
+                    follow_disk(copy, &finding.disk, false);
+                    self.put_deleted_mirror(&deleted, mirror);
+                }
+            }
         }
     }
 
@@ -112,21 +119,38 @@ impl Step<'_> {
             let text = format!("has come with the disk of {}", self.state.node_name(from));
             self.tell_of_copy(&mirror, MirrorNews::CopyAdded, node, &text);
             self.state.put_mirror(mirror);
-            self.take_deleted_copies(storage, (from, node), &disk);
         }
+        self.take_deleted_copies(storage, node, &disk);
         Ok(Done::Node(node))
     }
 
-    fn take_deleted_copies(&mut self, storage: &Name, (from, to): (NodeId, NodeId), disk: &MirrorDisk) {
-        for deleted in self.state.deleted().clone().values() {
-            let Some(mirror) = deleted.mirror.as_deref().filter(|it| it.storage == *storage) else { continue };
-            if mirror.copy_on(to).is_none() && mirror.copy_on(from).is_some_and(|copy| disk.has(copy.disk.outdated())) {
-                let mut mirror = mirror.clone();
+    fn take_deleted_copies(&mut self, storage: &Name, to: NodeId, disk: &MirrorDisk) {
+        for (deleted, mut mirror) in self.deleted_on_disk(storage, disk) {
+            let has_left = |copy: &&MirrorCopy| {
+                disk.has(copy.disk)
+                    && !volumes::disk_of(self.state, copy.node, storage).is_some_and(|it| it.has(copy.disk))
+            };
+            let Some(from) = mirror.copies.iter().find(has_left).map(|copy| copy.node) else { continue };
+            if mirror.copy_on(to).is_none() {
                 hand_over(&mut mirror, from, to);
-                let moved = DeletedContainer { mirror: Some(Arc::new(mirror)), ..(**deleted).clone() };
-                self.state.set_deleted(deleted.container.id, Some(moved));
+                mirror.copies.iter_mut().for_each(|copy| follow_disk(copy, disk, false));
+                self.put_deleted_mirror(&deleted, mirror);
             }
         }
+    }
+
+    /// Returns the deleted containers that have a copy on `disk`, with their mirrors.
+    fn deleted_on_disk(&self, storage: &Name, disk: &MirrorDisk) -> Vec<(Arc<DeletedContainer>, Mirror)> {
+        let is_on_disk = |it: &&Mirror| it.storage == *storage && it.copies.iter().any(|copy| disk.has(copy.disk));
+        let with_mirror = |it: &Arc<DeletedContainer>| {
+            it.mirror.as_deref().filter(is_on_disk).map(|mirror| (Arc::clone(it), mirror.clone()))
+        };
+        self.state.deleted().values().filter_map(with_mirror).collect()
+    }
+
+    fn put_deleted_mirror(&mut self, deleted: &DeletedContainer, mirror: Mirror) {
+        let changed = DeletedContainer { mirror: Some(Arc::new(mirror)), ..deleted.clone() };
+        self.state.set_deleted(deleted.container.id, Some(changed));
     }
 
     /// Errs unless `copy` can become the first copy of a volume on `storage`.

@@ -303,8 +303,13 @@ impl Step<'_> {
         }
         if let Some(born) = dropped.map(|place| mirror.dropped.remove(place).born).or(on_image) {
             // The bitmaps of the others count from their own sync, so neither can catch up with this copy.
+            let current: Vec<u64> = mirror.current().map(|copy| copy.born).collect();
             self.drop_copies(mirror, |_| true);
-            mirror.dropped.retain(|copy| on_image.is_none() || copy.node != node);
+            if on_image.is_some() {
+                mirror.dropped.retain(|copy| copy.node != node);
+                // Nothing has shown that the image is usable, so a current copy that comes back can still be promoted.
+                mirror.dropped.iter_mut().for_each(|copy| copy.is_complete |= current.contains(&copy.born));
+            }
             mirror.copies.push(MirrorCopy { node, born, ..MirrorCopy::default() });
         }
         (mirror.work.task, mirror.work.fault) = Default::default();

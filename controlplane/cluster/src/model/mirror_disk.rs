@@ -14,14 +14,12 @@ use crate::digest::StableHash;
 
 /// Number of stamps that a disk keeps. Its node may start this often before the log hears of it.
 pub const STAMPS_MAX: usize = 24;
-/// The lower half of a stamp is random, so that a disk and its image never draw the same. The upper half counts.
-const RANDOM: u64 = u32::MAX as u64;
 
 /// The disk of a mirror storage, as its node finds it. Without stamps it is not known.
 #[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct MirrorDisk {
     pub mark: u64,
-    /// Oldest first.
+    /// Oldest first. The upper half of each counts. The lower is random, so that a disk and its image draw different ones.
     pub stamps: Arc<[u64]>,
 }
 
@@ -30,6 +28,8 @@ pub struct MirrorDisk {
 pub struct CopyDisk {
     pub mark: u64,
     pub stamp: u64,
+    /// The disk may have got so many stamps since that this one has dropped out.
+    pub is_outdated: bool,
 }
 
 /// A copy that another cluster has left on a node's disk, and that becomes the first copy of a new volume.
@@ -47,23 +47,19 @@ impl MirrorDisk {
     pub fn stamped(&self, random: u32) -> MirrorDisk {
         let count = self.stamps.last().map_or(0, |last| last >> 32) + 1;
         let kept = &self.stamps[self.stamps.len().saturating_sub(STAMPS_MAX - 1)..];
-        MirrorDisk {
-            mark: self.mark,
-            stamps: kept.iter().copied().chain([count << 32 | u64::from(random.max(1))]).collect(),
-        }
+        MirrorDisk { mark: self.mark, stamps: kept.iter().copied().chain([count << 32 | u64::from(random)]).collect() }
     }
 
     /// Returns the record of a copy that is on this disk now.
     pub fn record(&self) -> CopyDisk {
-        self.stamps.last().map(|&stamp| CopyDisk { mark: self.mark, stamp }).unwrap_or_default()
+        self.stamps.last().map(|&stamp| CopyDisk { mark: self.mark, stamp, is_outdated: false }).unwrap_or_default()
     }
 
     /// Whether this is the disk of `copy`, and no older image of it.
     pub fn has(&self, copy: CopyDisk) -> bool {
-        let is_as_new = match copy.stamp & RANDOM {
-            0 => self.stamps.last().is_some_and(|last| *last > copy.stamp),
-            _ => self.stamps.contains(&copy.stamp),
-        };
+        let has_dropped_it =
+            copy.is_outdated && self.stamps.first().is_some_and(|first| first >> 32 > copy.stamp >> 32);
+        let is_as_new = self.stamps.contains(&copy.stamp) || has_dropped_it;
         copy.is_known() && self.mark == copy.mark && (is_as_new || planted!("image-of-a-disk-is-trusted"))
     }
 
@@ -78,9 +74,9 @@ impl CopyDisk {
         self.stamp != 0
     }
 
-    /// Returns the record for a copy whose disk may have got stamps that the log has missed. Only their count holds then.
+    /// Returns the record for a copy whose disk may have got stamps that the log has missed.
     pub fn outdated(self) -> CopyDisk {
-        CopyDisk { stamp: self.stamp & !RANDOM, ..self }
+        CopyDisk { is_outdated: self.is_known(), ..self }
     }
 }
 
@@ -98,6 +94,7 @@ mod tests {
 
         let much_later = (0..2 * STAMPS_MAX as u32).fold(original.clone(), |disk, random| disk.stamped(random));
         assert_eq!(much_later.stamps.len(), STAMPS_MAX);
-        assert!(much_later.has(original.record().outdated()) && !image.has(original.record().outdated()));
+        assert!(much_later.has(original.record().outdated()) && !rival.has(original.record().outdated()));
+        assert!(!much_later.has(original.record()));
     }
 }

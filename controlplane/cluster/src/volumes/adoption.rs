@@ -22,7 +22,11 @@ pub struct FoundCopy {
     /// No sync was writing to it.
     pub is_complete: bool,
     pub is_outdated: bool,
+    /// It has writes that its peer has not confirmed, also if that has taken its generation at the end of a sync.
+    pub has_bitmap: bool,
     pub was_primary: bool,
+    /// A volume of this cluster has its data.
+    pub is_taken: bool,
     /// The disk with the stamps of the lost cluster.
     pub disk: MirrorDisk,
     pub peer: Option<Peer>,
@@ -54,6 +58,8 @@ pub enum Doubt {
     PeerMissing,
     #[error("one of its disks is an older image of the real one")]
     Image,
+    #[error("this cluster has adopted it before")]
+    Taken,
 }
 
 impl FoundCopy {
@@ -71,11 +77,16 @@ impl FoundCopy {
 
 /// Returns the place of the current copy among `all` copies of one volume.
 pub fn current(all: &[&FoundCopy]) -> Result<usize, Doubt> {
+    if all.iter().any(|copy| copy.is_taken) {
+        return Err(Doubt::Taken);
+    }
     let real = || (0..).zip(all.iter().copied()).filter(|(_, copy)| !copy.is_image(all));
     let complete = || real().filter(|(_, copy)| copy.is_complete);
     let newest = complete().filter(|(_, copy)| complete().all(|(_, other)| copy.covers(other)));
     // A primary may have acknowledged writes that only its peer's disk took. Of a disk and its image, the later counts.
-    let best = newest.min_by_key(|(_, it)| (it.is_outdated, it.was_primary, std::cmp::Reverse(it.disk.record().stamp)));
+    let best = newest.min_by_key(|(_, it)| {
+        (it.is_outdated, !it.has_bitmap, it.was_primary, std::cmp::Reverse(it.disk.record().stamp))
+    });
     let has_image = real().count() < all.len();
     let (place, best) = best.ok_or(match complete().next() {
         Some(_) => Doubt::Diverged,
@@ -117,6 +128,9 @@ mod tests {
         assert_eq!([current(&[&behind, &ahead]), current(&[&ahead, &behind])], [Ok(1), Ok(0)]);
         let primary = FoundCopy { was_primary: true, ..copy(2, 1, &[11]) };
         assert_eq!(current(&[&primary, &behind]), Ok(1));
+        let missed_the_end_of_its_sync = FoundCopy { has_bitmap: true, ..primary };
+        assert_eq!(current(&[&missed_the_end_of_its_sync, &behind]), Ok(0));
+        assert_eq!(current(&[&behind, &FoundCopy { is_taken: true, ..ahead.clone() }]), Err(Doubt::Taken));
         let target = FoundCopy { is_complete: false, ..copy(1, 2, &[30]) };
         assert_eq!([current(&[&target, &ahead]), current(&[&target])], [Ok(1), Err(Doubt::Incomplete)]);
     }

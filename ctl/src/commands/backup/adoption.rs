@@ -98,7 +98,7 @@ pub async fn adopt(session: &Session, asked: Adopt) -> Result<()> {
     rebuild.notes = notes;
     if orphans.iter().any(|it| it.copy.is_some()) {
         rebuild.note(
-            "once `quoratectl status` is well, remove the old cluster's other copies; see \"Adopt\" in backups.md"
+            "once all is adopted and well, remove the old cluster's directory in `copies` on each node to free its space"
                 .to_owned(),
         );
     }
@@ -119,7 +119,9 @@ pub async fn adopt(session: &Session, asked: Adopt) -> Result<()> {
                     volumes.insert(storage.clone(), find(session, &storage, &asked, true).await?);
                 }
                 let is_own = |it: &&v1::Orphan| it.definition.is_none() && ids.get(&disk.name) == Some(&number(it));
-                if let Some(volume) = volumes[&storage].iter().find(is_own) {
+                if let Some(volume) =
+                    volumes[&storage].iter().find(is_own).filter(|_| rebuild.lacks_files_of(&disk.name))
+                {
                     ensure_current(volume).with_context(|| format!("disk {}", disk.name))?;
                     copies.extend(volume.copy.clone().map(|copy| (disk.name.clone(), copy)));
                 }
@@ -160,8 +162,7 @@ fn number(orphan: &v1::Orphan) -> u64 {
 }
 
 fn ensure_current(orphan: &v1::Orphan) -> Result<()> {
-    let doubt = &orphan.doubt;
-    ensure!(doubt.is_empty(), "{doubt}; add the node with the other disk, or give --node NODE --accept-data-loss");
+    ensure!(orphan.doubt.is_empty(), "{}", orphan.doubt);
     Ok(())
 }
 

@@ -183,8 +183,7 @@ impl<'s> Rebuild<'s> {
     /// Creates a disk, and gives it its files unless it has some. Until it has them, no member gets it.
     pub async fn disk(&mut self, saved: &v1::Manifest, disk: &v1::Disk, files: &Files<'_>) -> Result<()> {
         let name = &disk.name;
-        let own = self.here.disks.iter().find(|it| it.name == *name);
-        let (is_new, is_empty) = (own.is_none(), own.is_none_or(|own| own.untouched && !own.storage.is_empty()));
+        let (is_new, is_empty) = (!self.here.disks.iter().any(|it| it.name == *name), self.lacks_files_of(name));
         if is_new {
             let storage =
                 if disk.storage.is_empty() { String::new() } else { self.storage(saved, &disk.storage).await? };
@@ -201,6 +200,11 @@ impl<'s> Rebuild<'s> {
         self.here.disks.iter_mut().filter(|it| it.name == *name).for_each(|it| it.untouched = false);
         self.note(note);
         Ok(())
+    }
+
+    /// Whether this cluster has no such disk, or an empty image for it.
+    pub fn lacks_files_of(&self, disk: &str) -> bool {
+        self.here.disks.iter().find(|it| it.name == disk).is_none_or(|own| own.untouched && !own.storage.is_empty())
     }
 
     /// Gives an empty disk its files, and returns the result in words. `disk` may be older than its first files.

@@ -165,7 +165,7 @@ fn taken(path: &Path, link: &mut Link) -> Result<u64> {
 fn keep(place: &Place, link: &mut Link, (snapshot, room): (&Path, &Room), excluded: &[PathBuf]) -> Result<Option<u64>> {
     let archive = snapshot.join(ARCHIVE);
     if !archive.try_exists()? {
-        let Some(needed) = place.size(excluded) else { return Ok(None) };
+        let Some(needed) = place.size(excluded)? else { return Ok(None) };
         let mut pack = || {
             let reserve = room.admit(snapshot, needed)?;
             make_folder(snapshot, 0o700)?;

@@ -52,9 +52,22 @@ fn is_folder(path: &Path) -> bool {
     path.symlink_metadata().is_ok_and(|found| found.is_dir())
 }
 
-fn names(folder: &Path) -> BTreeSet<OsString> {
-    let entries = is_folder(folder).then(|| fs::read_dir(folder).ok()).flatten();
-    entries.into_iter().flatten().flatten().map(|entry| entry.file_name()).collect()
+/// Only a file that is not there counts as missing: after any other error its only copy would be replaced unseen.
+fn found(path: &Path) -> io::Result<Option<fs::Metadata>> {
+    match path.symlink_metadata() {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+fn names(folder: &Path) -> io::Result<BTreeSet<OsString>> {
+    if !found(folder)?.is_some_and(|found| found.is_dir()) {
+        return Ok(BTreeSet::new());
+    }
+    match fs::read_dir(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeSet::new()),
+        entries => entries?.map(|entry| Ok(entry?.file_name())).collect(),
+    }
 }
 
 /// Returns `top` with `below`, which may be empty. A slash at the end would follow a link.
@@ -72,24 +85,30 @@ impl Place {
     }
 
     /// Whether there are excluded files in the directory `below`.
-    fn holds_excluded(&self, excluded: &[PathBuf], below: &Path) -> bool {
-        let holds = |name: OsString| {
-            let below = below.join(name);
-            is_excluded(excluded, &below) || self.holds_excluded(excluded, &below)
-        };
-        excluded.iter().any(|pattern| excludes::agree(pattern, below)) && names(&self.old(below)).into_iter().any(holds)
+    fn holds_excluded(&self, excluded: &[PathBuf], below: &Path) -> io::Result<bool> {
+        if !excluded.iter().any(|pattern| excludes::agree(pattern, below)) {
+            return Ok(false);
+        }
+        for below in names(&self.old(below))?.into_iter().map(|name| below.join(name)) {
+            if is_excluded(excluded, &below) || self.holds_excluded(excluded, &below)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the space that the present files take, without the excluded ones; `None` if there are none.
-    pub fn size(&self, excluded: &[PathBuf]) -> Option<u64> {
-        self.old(Path::new("")).symlink_metadata().ok()?;
+    pub fn size(&self, excluded: &[PathBuf]) -> io::Result<Option<u64>> {
+        if found(&self.old(Path::new("")))?.is_none() {
+            return Ok(None);
+        }
         let (mut bytes, mut waiting) = (0, vec![PathBuf::new()]);
         while let Some(below) = waiting.pop() {
-            bytes += self.old(&below).symlink_metadata().map_or(0, |found| changes::share(&found));
-            let inside = names(&self.old(&below)).into_iter().map(|name| below.join(name));
+            bytes += found(&self.old(&below))?.map_or(0, |found| changes::share(&found));
+            let inside = names(&self.old(&below))?.into_iter().map(|name| below.join(name));
             waiting.extend(inside.filter(|below| !is_excluded(excluded, below)));
         }
-        Some(bytes)
+        Ok(Some(bytes))
     }
 
     /// Returns the steps that put `unpacked` at the path, which the container calls `to`.
@@ -99,10 +118,10 @@ impl Place {
         while let Some((below, is_in_new)) = waiting.pop() {
             let (old, new) = (self.old(&below), self.folder.join(at(unpacked, &below)));
             let (is_top, goes_to) = (below.as_os_str().is_empty(), at(self.name.as_ref(), &below));
-            if is_excluded(excluded, &below) && old.symlink_metadata().is_ok() {
+            if is_excluded(excluded, &below) && found(&old)?.is_some() {
                 continue;
             }
-            let is_merged = self.holds_excluded(excluded, &below);
+            let is_merged = self.holds_excluded(excluded, &below)?;
             if is_in_new && !is_folder(&new) && (is_merged || is_top && is_folder(&old)) {
                 let why = match is_top {
                     true => "is a directory, which a file cannot replace; end --to with a slash to restore into it",
@@ -111,8 +130,8 @@ impl Place {
                 return Err(BackupError::Path(at(to, &below), why));
             }
             if is_merged {
-                let coming = if is_in_new { names(&new) } else { BTreeSet::new() };
-                waiting.extend(names(&old).union(&coming).map(|name| (below.join(name), coming.contains(name))));
+                let coming = if is_in_new { names(&new)? } else { BTreeSet::new() };
+                waiting.extend(names(&old)?.union(&coming).map(|name| (below.join(name), coming.contains(name))));
                 swap.merged.extend(is_in_new.then_some(below));
             } else if is_in_new {
                 swap.entering.push((at(unpacked, &below), goes_to));

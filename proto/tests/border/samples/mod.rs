@@ -401,6 +401,7 @@ pub fn commands() -> Vec<(String, Command)> {
         ("backup", [backups::commands(), backups::commands_with_records(), backups::ways_back()].concat()),
         ("mirror", [volumes::commands(), volumes::work_commands()].concat()),
         ("configure_storage", volumes::configurations()),
+        ("mirror_disk", volumes::disk_commands()),
         ("notification", notifications::commands()),
         ("rebalance", updates::rebalancing()),
         ("update", updates::commands()),

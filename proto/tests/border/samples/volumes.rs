@@ -194,3 +194,19 @@ pub fn configurations() -> Vec<Command> {
         .map(|kind| Command::ConfigureStorage { name: name("own"), kind, settings })
         .into()
 }
+
+/// The commands with which level 17 keeps copies with their disks.
+pub fn disk_commands() -> Vec<Command> {
+    let (node, disk) = (NodeId(2), MirrorDisk { mark: 7, stamps: [1 << 32 | 5].into() });
+    let storages = Arc::new([(name("own"), StorageFinding { disk, ..StorageFinding::default() })].into());
+    let report = Arc::new(NodeReport { storages, ..NodeReport::default() });
+    let copy = Some(ForeignCopy { node, folder: "ab-own/3-4".into(), bytes: 4_096 });
+    let job = Job::Adopt { from: ContainerId(3) };
+    let (spec, annotations, note) = (Arc::new(super::spec()), Arc::default(), Arc::default());
+    let creation = backups::Creation { spec, annotations, job, home: None, run: None, note, copy };
+    vec![
+        Command::ReportNode { node, incarnation: Incarnation(9), report },
+        Command::Repair(RepairCommand::TakeCopies { storage: name("own"), node }),
+        Command::Backup(backups::BackupCommand::Create(Box::new(creation))),
+    ]
+}

@@ -64,6 +64,7 @@ pub fn disk_moves_into_a_spare_machine(lab: &Booted) {
 
 pub fn new_cluster_adopts_the_current_copies(lab: &Booted) {
     let [current, stale] = nodes(lab);
+    let old = current.run(&format!("ls -d {MIRROR}/copies/*/"));
     switch_off_and_await_records(lab, stale);
     lab.machines.iter().for_each(|machine| lab.reinstall(machine));
     lab.power_on(&lab.all());
@@ -89,9 +90,9 @@ pub fn new_cluster_adopts_the_current_copies(lab: &Booted) {
     lab.note(&stale.run(adopt));
     lab.await_well();
     starts(lab);
-    // The adopted copies have left the old cluster's folder, and the others wait for the operator.
-    let count = |machine: &Machine| machine.run(&format!("ls {MIRROR}/copies/*/*/data")).lines().count();
-    until("only the stale copies are left over", || ((count(current), count(stale)) == (2, 4)).then_some(()));
+    assert_says(&refusal(stale, adopt), "has a container of that name");
+    nodes(lab).iter().for_each(|machine| _ = machine.run(&format!("rm -r {old}")));
+    lab.ctl("container restart one --wait");
 }
 
 fn nodes(lab: &Booted) -> [&Machine; 2] {

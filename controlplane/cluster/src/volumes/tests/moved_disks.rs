@@ -76,6 +76,22 @@ fn node_that_returns_with_an_image_of_its_disk_starts_nothing_until_that_is_prom
 }
 
 #[test]
+fn copy_of_a_deleted_container_follows_its_disk() {
+    let (mut story, web, [disk, _]) = on_one_copy();
+    story.done(Command::SetDesired { container: web, desired: Desired::Deleted });
+    story.close(web, End::Stopped);
+    let later = disk.stamped(3);
+    has_disk(&mut story, N[1], &later);
+    story.lose(N[1]);
+    let home = |story: &TestCluster| story.state.deleted()[&web].mirror.as_ref().expect("it has one").copies[0].node;
+    for (disk, expected) in [(disk.stamped(4), N[1]), (later.stamped(5), N[3])] {
+        has_disk(&mut story, N[3], &disk);
+        story.done(take_copies(N[3]));
+        assert_eq!(home(&story), expected);
+    }
+}
+
+#[test]
 fn of_two_nodes_that_went_down_together_only_one_can_be_removed() {
     let mut story = cluster(&["", ""]);
     run_whole(&mut story, "web");

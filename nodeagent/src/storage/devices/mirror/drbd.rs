@@ -442,7 +442,10 @@ impl Resource {
         if let Some(old) = adopts {
             let data = orphans::top_of(&fresh).join(old).join("data");
             fs::hard_link(&data, fresh.join("data")).step(format_args!("adopt {}", data.display()))?;
-            fs::write(fresh.join(orphans::ADOPTED), old)?;
+            if data.metadata()?.nlink() != 2 {
+                fs::remove_file(fresh.join("data"))?;
+                return Err(StorageError::OwnCluster(data));
+            }
         }
         let files = [("data", self.order.bytes), ("metadata", METADATA_BYTES)];
         for (name, bytes) in files.into_iter().skip(usize::from(adopts.is_some())) {

@@ -80,6 +80,7 @@ pub fn superblock(metadata: &Path) -> Option<FoundCopy> {
         generations: generations.filter(|generation| *generation != 0).collect(),
         is_complete: flags & CONSISTENT != 0,
         is_outdated: flags & WAS_UP_TO_DATE == 0,
+        has_bitmap: block[16..24] != [0; 8],
         was_primary: flags & PRIMARY != 0,
         ..FoundCopy::default()
     })

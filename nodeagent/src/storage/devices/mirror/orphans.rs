@@ -19,8 +19,6 @@ use crate::storage::error::Result;
 
 const DEFINITION: &str = "definition";
 const PEER: &str = "peer";
-/// File with the folder of the copy that this one has adopted, until that is removed.
-pub const ADOPTED: &str = "adopted";
 /// Limits of one answer, so that it fits a message and comes within seconds.
 const ANSWER_BYTES: usize = 2 << 20;
 const ANSWER_COPIES: usize = 500;
@@ -39,7 +37,9 @@ fn update(file: &Path, text: &[u8]) -> io::Result<bool> {
 
 /// Notes the other copy beside the one with `data`. Returns whether that was news.
 pub fn note_peer(data: &Path, peer: Option<Peer>) -> io::Result<bool> {
-    update(&data.with_file_name(PEER), &serde_json::to_vec(&peer)?)
+    let file = data.with_file_name(PEER);
+    // Without a note an adoption asks, but it would believe an old one.
+    update(&file, &serde_json::to_vec(&peer)?).inspect_err(|_| _ = fs::remove_file(&file))
 }
 
 /// Writes each definition beside the copies of its container, or removes it if it is empty.
@@ -49,23 +49,11 @@ pub fn write_definitions(copies: &Path, definitions: &BTreeMap<u64, String>) -> 
         let written = match definitions.get(&id).map(String::as_str) {
             None => Ok(()),
             Some("") => missing_is_fine(fs::remove_file(&file)),
-            // Only a container whose adoption is complete gets a definition.
-            Some(text) => update(&file, text.as_bytes()).and_then(|_| end_adoption(&folder)),
+            Some(text) => update(&file, text.as_bytes()).map(drop),
         };
         written.step(format_args!("write {}", file.display()))?;
     }
     Ok(())
-}
-
-/// Removes the folder that the copy in `folder` has adopted. Its data are the same file.
-fn end_adoption(folder: &Path) -> io::Result<()> {
-    let Ok(old) = fs::read_to_string(folder.join(ADOPTED)) else { return Ok(()) };
-    let (old, inode) =
-        (top_of(folder).join(old), |folder: &Path| folder.join("data").metadata().map(|it| it.ino()).ok());
-    if inode(&old) == inode(folder) {
-        fs::remove_dir_all(old)?;
-    }
-    fs::remove_file(folder.join(ADOPTED))
 }
 
 /// Returns the folder `copies` above the folder of a copy.
@@ -99,11 +87,11 @@ pub fn find(own: &Path, cluster: &str, after: u64) -> Result<OrphansFound> {
     Ok(found)
 }
 
-/// Returns `None` for a copy that was never finished, or that a volume of this cluster has adopted.
+/// Returns `None` for a copy that was never finished.
 fn read(volume: u64, folder: &Path, top: &Path) -> Result<Option<FoundCopy>> {
     let name = folder.strip_prefix(top).unwrap_or(folder).to_string_lossy();
     let born = name.rsplit('-').next().and_then(|born| born.parse().ok());
-    let Some((born, data)) = born.zip(folder.join("data").metadata().ok()).filter(|(_, data)| data.nlink() == 1) else {
+    let Some((born, data)) = born.zip(folder.join("data").metadata().ok()) else {
         return Ok(None);
     };
     let text = |name| fs::read_to_string(folder.join(name)).unwrap_or_default();
@@ -112,6 +100,7 @@ fn read(volume: u64, folder: &Path, top: &Path) -> Result<Option<FoundCopy>> {
         born,
         folder: name.into(),
         bytes: data.len(),
+        is_taken: data.nlink() > 1,
         disk: stamps::read(folder.parent().unwrap_or(folder))?,
         peer: serde_json::from_str(&text(PEER)).unwrap_or_default(),
         definition: text(DEFINITION).into(),

@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use cluster::MirrorDisk;
@@ -21,9 +21,12 @@ use crate::storage::error::Result;
 const EVERY: Duration = Duration::from_secs(5 * 60);
 const SECTOR_BYTES: usize = 512;
 
-/// The last stamp that this agent has written for each folder of copies, and when.
+/// The last stamp that this agent has written, and when. It is locked while the disk is read and stamped.
+type Written = Mutex<Option<(u64, Instant)>>;
+
+/// By the folder of copies, so that a disk that hangs holds up no other.
 #[derive(Default)]
-pub struct Stamps(Mutex<BTreeMap<PathBuf, (u64, Instant)>>);
+pub struct Stamps(Mutex<BTreeMap<PathBuf, Arc<Written>>>);
 
 fn file_of(copies: &Path) -> PathBuf {
     copies.with_added_extension("stamps")
@@ -55,9 +58,11 @@ impl Stamps {
     /// Returns the disk, with a new stamp if this agent has not written its last one. `in_use` has the stamps that the log
     /// knows for the copies in use: further stamps wait for it, or the one that it knows would drop out.
     pub fn renew(&self, copies: &Path, in_use: &[u64]) -> Result<MirrorDisk> {
-        let written = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let slot =
+            Arc::clone(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(copies.to_owned()).or_default());
+        let mut written = slot.lock().unwrap_or_else(PoisonError::into_inner);
         let disk = read(copies)?;
-        let own = written().get(copies).copied().filter(|(stamp, _)| disk.stamps.last() == Some(stamp));
+        let own = written.filter(|(stamp, _)| disk.stamps.last() == Some(stamp));
         let is_due = own.is_none_or(|(stamp, at)| at.elapsed() >= EVERY && in_use.contains(&stamp));
         if !is_due || disk == MirrorDisk::default() {
             return Ok(disk);
@@ -66,9 +71,11 @@ impl Stamps {
         if let Err(error) = write(copies, &stamped) {
             // The copies on a full disk must go on. The next check tries again.
             tracing::debug!(%error, "the disk of a mirror cannot be stamped");
+            // The page cache may have the stamp, and the log must learn of none that a power cut can take.
+            let _ = write(copies, &disk);
             return Ok(disk);
         }
-        written().insert(copies.to_owned(), (stamped.record().stamp, Instant::now()));
+        *written = Some((stamped.record().stamp, Instant::now()));
         Ok(stamped)
     }
 }
