@@ -164,6 +164,8 @@ pub enum StorageError {
     NoMirrorAddress,
     #[error("this is not the disk that had the copy, or it is an older image of that disk; mount the right one")]
     NotItsDisk,
+    #[error("this disk has the copy of the other node; mount the right one, or see `quoratectl storage adopt`")]
+    PeersDisk,
     #[error("volumes on a storage of this kind cannot be adopted; restore the cluster from its backups")]
     NoAdoption,
 }

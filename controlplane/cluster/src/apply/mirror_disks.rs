@@ -43,17 +43,20 @@ fn obstacle(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> Option<String>
     }
 }
 
-/// Gives the copy on `from` to `to`. DRBD's metadata lie with it, so it goes on as after a reboot.
+/// Gives the copy on `from` to `to`, and one on `to` to `from`. DRBD's metadata lie with a copy, so it goes on as after
+/// a reboot.
 fn hand_over(mirror: &mut Mirror, from: NodeId, to: NodeId) {
-    for copy in mirror.copies.iter_mut().filter(|copy| copy.node == from) {
-        (copy.node, copy.reported, copy.state, copy.address) = (to, Default::default(), CopyState::Unknown, "".into());
+    let exchanged = |node| [(from, to), (to, from)].into_iter().find_map(|(old, new)| (old == node).then_some(new));
+    for copy in &mut mirror.copies {
+        let Some(node) = exchanged(copy.node) else { continue };
+        (copy.node, copy.reported, copy.state, copy.address) =
+            (node, Default::default(), CopyState::Unknown, "".into());
     }
     interrupt(mirror);
     let work = &mut mirror.work;
     let named = work.damage.blocks.iter_mut().map(|block| &mut block.node).chain(&mut work.damage.synced);
-    for node in named.chain(work.task.as_mut().map(|task| &mut Arc::make_mut(task).node)).filter(|node| **node == from)
-    {
-        *node = to;
+    for node in named.chain(work.task.as_mut().map(|task| &mut Arc::make_mut(task).node)) {
+        *node = exchanged(*node).unwrap_or(*node);
     }
     // A sync by bitmap would not notice a snapshot that was taken after the last stamp.
     work.verification.request();
@@ -95,12 +98,14 @@ impl Step<'_> {
         };
         let disk = volumes::disk_of(self.state, node, storage).ok_or_else(unknown)?.clone();
         let (mut moved, mut outdated) = (Vec::new(), None);
-        for mirror in self.state.mirrors().filter(|it| it.storage == *storage && it.copy_on(node).is_none()) {
-            let Some(copy) = mirror.copies.iter().find(|copy| copy.disk.is_known() && copy.disk.mark == disk.mark)
-            else {
+        for mirror in self.state.mirrors().filter(|it| it.storage == *storage) {
+            let own = mirror.copy_on(node);
+            if own.is_some_and(|own| disk.has(own.disk) || is_attached(volumes::state_of(self.state, own))) {
                 continue;
-            };
-            if let Some(obstacle) = obstacle(self.state, mirror, copy) {
+            }
+            let is_here = |copy: &&MirrorCopy| copy.node != node && copy.disk.is_known() && copy.disk.mark == disk.mark;
+            let Some(copy) = mirror.copies.iter().find(is_here) else { continue };
+            if let Some(obstacle) = [copy].into_iter().chain(own).find_map(|it| obstacle(self.state, mirror, it)) {
                 return Err(wrong_state(obstacle));
             }
             match disk.has(copy.disk) {

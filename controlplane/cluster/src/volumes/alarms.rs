@@ -149,7 +149,7 @@ fn new_home(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> Option<crate::
     if has_disk(&copy.node) {
         return None;
     }
-    state.nodes().map(|node| node.id).filter(|node| mirror.copy_on(*node).is_none()).find(has_disk)
+    state.nodes().map(|node| node.id).find(has_disk)
 }
 
 /// Returns the alarm for a mirror that lacks a copy.

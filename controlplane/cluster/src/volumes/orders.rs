@@ -62,6 +62,13 @@ pub struct MirrorOrder {
     pub copies_write_through: bool,
 }
 
+impl MirrorOrder {
+    /// Whether `disk` is that of the peer's copy, which a new copy would replace.
+    pub fn is_peers_disk(&self, disk: &crate::MirrorDisk) -> bool {
+        self.peer.as_ref().is_some_and(|peer| disk.has(peer.disk)) && !planted!("new-copy-replaces-a-moved-one")
+    }
+}
+
 /// Leave to open a volume without an epoch: for a backup, a clone or a log.
 #[derive(Clone, Debug, PartialEq, Eq, StableHash)]
 pub struct Loan {
@@ -128,10 +135,14 @@ fn order(state: &State, mirror: &Mirror, node: NodeId) -> MirrorOrder {
     };
     let awaits_source =
         is_fresh && matches!(work.step(), Some(CopyStep::PutBack | CopyStep::Seed)) && takes_tasks(state, mirror);
+    let finding = super::present_finding(state, node, &mirror.storage);
     // Otherwise an image from before this start would have the last stamp, and lack the writes that follow.
     let awaits_stamp = own.as_ref().is_some_and(|own| own.disk.is_known())
-        && super::present_finding(state, node, &mirror.storage).is_none()
+        && finding.is_none()
         && !planted!("copy-is-used-before-its-stamp");
+    // The disk of another node may have been moved here.
+    let may_have_copy = |copy: &MirrorCopy| finding.map_or(copy.disk.is_known(), |it| it.disk.has(copy.disk));
+    let is_dropped = mirror.dropped.iter().any(|copy| copy.node == node) && !mirror.copies.iter().any(may_have_copy);
     MirrorOrder {
         port: mirror.port,
         bytes: mirror.bytes,
@@ -145,7 +156,7 @@ fn order(state: &State, mirror: &Mirror, node: NodeId) -> MirrorOrder {
         peer_leaves: is_peer_leaving || is_peer_lost || is_swapped,
         is_held_elsewhere: holder(state, mirror).is_some_and(|holder| holder != node),
         // Until the new copy is complete, the files of the old one are all that a second failure would leave.
-        removes: mirror.is_whole() && !has_saved_blocks && mirror.dropped.iter().any(|copy| copy.node == node),
+        removes: mirror.is_whole() && !has_saved_blocks && is_dropped,
         can_seal: state.has_level(crate::level::SHUTDOWN),
         seals: state.shutdown().is_some() && holder(state, mirror).is_none(),
         is_peer_leaving,

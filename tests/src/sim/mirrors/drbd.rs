@@ -341,6 +341,9 @@ impl Drbd {
         } else if !side.disk.may_attach(order.own.as_ref().map(|own| own.disk).unwrap_or_default()) {
             return Err(MISSING);
         } else if side.files.as_ref().is_none_or(|files| files.born != born) {
+            if order.is_peers_disk(&side.disk) {
+                return Err("its disk has the other copy");
+            }
             let is_consistent = creates.ok_or(MISSING)? == Content::Zeros;
             let (writes, is_ahead, has_crashed, is_peer_outdated) = Default::default();
             side.files = Some(Files {

@@ -54,6 +54,20 @@ fn moved_disk_brings_its_copy_and_a_clone_or_an_image_does_not() {
 }
 
 #[test]
+fn disk_that_moves_into_the_node_of_the_stale_copy_is_not_overwritten() {
+    let (mut story, web, [disk, _]) = on_one_copy();
+    story.lose(N[1]);
+    let disk = disk.stamped(3);
+    has_disk(&mut story, N[2], &disk);
+    says(&mut story, web, N[2], CopyState::Failed("its files are missing".into()), None);
+    let order = watched(&story.state, N[2]).pop().and_then(|volume| volume.mirror).expect("it has a copy");
+    assert!(order.is_peers_disk(&disk));
+    story.done(take_copies(N[2]));
+    story.plan();
+    assert_eq!((story.on(web), current(&story, web)), (Some(N[2]), vec![N[2]]));
+}
+
+#[test]
 fn node_that_returns_with_an_image_of_its_disk_starts_nothing_until_that_is_promoted() {
     let (mut story, web, [disk, image]) = on_one_copy();
     let returns_with = |story: &mut TestCluster, boot, disk: &MirrorDisk| {

@@ -379,10 +379,14 @@ impl Resource {
         // The programs keep their locks there, and do not make it.
         let _ = make_folder(Path::new("/run/lock"), 0o755);
         let data = self.data();
-        if !stamps::read(&self.copies)?.may_attach(self.order.own.as_ref().map(|own| own.disk).unwrap_or_default()) {
+        let disk = stamps::read(&self.copies)?;
+        if !disk.may_attach(self.order.own.as_ref().map(|own| own.disk).unwrap_or_default()) {
             return Err(StorageError::NotItsDisk);
         }
         if !data.try_exists().step(format_args!("check {}", data.display()))? {
+            if self.order.is_peers_disk(&disk) {
+                return Err(StorageError::PeersDisk);
+            }
             self.create(creates.ok_or_else(|| StorageError::CopyMissing(data.clone()))?).step("create its files")?;
         }
         let metadata = data.with_file_name("metadata");
