@@ -148,6 +148,22 @@ fn snapshot_holds_pins_and_replaced_files() {
 }
 
 #[test]
+fn client_that_does_not_know_keep_within_leaves_it() {
+    use proto::convert::request::Mutation as _;
+    let (mut persistent, keep_within) = (samples::state().persistent().clone(), Some(Span::seconds(30 * 86_400)));
+    let (schedule, (maintenance, pins)) = (Schedule { keep_within, ..schedule() }, Default::default());
+    let target = BackupTarget { name: name("vault"), repository: repository(), schedule, maintenance, pins };
+    persistent.backups.targets.insert(name("vault"), Arc::new(target));
+    let target = Some(proto::v1::BackupTarget { name: "vault".into(), ..Default::default() });
+    let command =
+        proto::v1::ApplyBackupTargetRequest { target, ..Default::default() }.command(&State::restore(persistent));
+    let Ok(Command::Backup(backups::BackupCommand::SetTarget { schedule, .. })) = command else {
+        panic!("{command:?}")
+    };
+    assert_eq!(schedule.keep_within, keep_within);
+}
+
+#[test]
 fn manifest_has_no_part_that_the_level_of_its_cluster_cannot_read() {
     let has_settings = |feature_level| {
         let state = State::restore(PersistentState { feature_level, ..samples::state().persistent().clone() });

@@ -162,6 +162,9 @@ fn a_template_moves_with_its_container_and_goes_when_nobody_uses_it() {
     good(&cluster, &["container", "delete", "web"]);
     until("it is deleted", || (cluster.read("/v1/containers")["containers"] == json!([])).then_some(()));
     good(&cluster, &["template", "remove", "packed"]);
+    assert!(stamp.is_file(), "web can still be undeleted");
+    good(&cluster, &["storage", "discard", "shared", "--all"]);
+    good(&cluster, &["template", "discard", &digest]);
     let (left, templates) = all_there_is(&cluster);
     let templates_folder = cluster.share().join("templates");
     assert_eq!(left, [".lock", "origins"].map(|name| templates_folder.join(name)));

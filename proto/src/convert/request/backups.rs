@@ -69,7 +69,9 @@ pub(super) fn set_target(state: &State, said: v1::BackupTarget) -> Result<Comman
         ca_certificate: or(&lines(&ca_certificate), old.ca_certificate),
         is_read_only: said.read_only.unwrap_or(old.is_read_only),
     };
-    let schedule = schedule(said.schedule.unwrap_or_default()).map_err(|error| error.under("schedule"))?;
+    let mut schedule = schedule(said.schedule.unwrap_or_default()).map_err(|error| error.under("schedule"))?;
+    // A client of 0.5.0 does not know the field, and must not shorten the time.
+    schedule.keep_within = schedule.keep_within.or_else(|| state.backups().targets.get(&called)?.schedule.keep_within);
     Ok(Command::Backup(BackupCommand::SetTarget { name: called, repository: Arc::new(repository), schedule }))
 }
 

@@ -99,8 +99,8 @@ fn sample_has_every_field_and_every_choice_of_a_manifest() {
             }
         }
     }
-    // A backup target needs a node with restic. Each release knows all of its fields or none, but for `read_only`,
-    // which stays when it is left out. So only a new one matters.
+    // A backup target needs a node with restic. Each release knows all of its fields or none, but for `read_only`
+    // and `keep_within_ms`, which stay when they are left out. So only a new one matters.
     let of_target = |name: &String| {
         ["Manifest.backup_targets", "BackupTarget.", "BackupSchedule.", "BackupSecrets."]
             .iter()
@@ -108,5 +108,5 @@ fn sample_has_every_field_and_every_choice_of_a_manifest() {
     };
     let (targets, others): (Vec<_>, Vec<_>) =
         is_used.into_iter().filter(|(_, is_used)| !is_used).map(|(name, _)| name).partition(of_target);
-    assert_eq!((targets.len(), others), (22, Vec::new()), "add the new field to every_field.json: {targets:?}");
+    assert_eq!((targets.len(), others), (23, Vec::new()), "add the new field to every_field.json: {targets:?}");
 }
