@@ -145,7 +145,7 @@ fn assert_mounts_by_hand(lab: &Booted, machine: &Machine) {
     let mut counts = Vec::new();
     for copy in machine.run(&format!("ls -d {MIRROR}/copies/*/*/")).lines() {
         machine.run(&steps.replace("COPY/", copy));
-        let files = machine.run("find /mnt -path '*/data/file-*' ! -path '*/end/*'; umount /mnt; rm /var/tmp/copy");
+        let files = machine.run("ls /mnt/containers/*/file-*; umount /mnt; rm /var/tmp/copy");
         counts.extend(files.lines().filter_map(|file| file.rsplit('-').next()?.parse::<u64>().ok()).max());
     }
     let last = WRITERS.map(|name| lab.records.acks(name).last().expect("it has written").number);
