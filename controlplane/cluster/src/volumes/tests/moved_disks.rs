@@ -58,8 +58,8 @@ fn disk_that_moves_into_the_node_of_the_stale_copy_is_not_overwritten() {
     let (mut story, web, [disk, _]) = on_one_copy();
     story.lose(N[1]);
     let disk = disk.stamped(3);
-    has_disk(&mut story, N[2], &disk);
     says(&mut story, web, N[2], CopyState::Failed("its files are missing".into()), None);
+    has_disk(&mut story, N[2], &disk);
     let order = watched(&story.state, N[2]).pop().and_then(|volume| volume.mirror).expect("it has a copy");
     assert!(order.is_peers_disk(&disk));
     story.done(take_copies(N[2]));
