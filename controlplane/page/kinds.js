@@ -84,7 +84,8 @@ function targetState({ overdue, fault, failing, schedule }) {
 /** @param {string | undefined} ms */
 const period = (ms = '0') => ms !== '0' && span(ms);
 /** Returns the `keep` fields that are set, as `7 daily, 4 weekly`. @param {Api.BackupSchedule | undefined} schedule */
-const retention = (schedule) => Object.entries(schedule ?? {}).filter(([key, number]) => key.startsWith('keep') && number)
+const retention = (schedule) => Object.entries(schedule ?? {})
+  .filter(([key, number]) => key.startsWith('keep') && key !== 'keepWithinMs' && number)
   .map(([key, number]) => `${number} ${key === 'keepLast' ? 'newest' : key.slice(4).toLowerCase()}`).join(', ');
 
 /** @type {Record<string, Kind<any>>} */
