@@ -100,7 +100,8 @@ mod tests {
         fs::write(file_of(&copies), image).expect("written");
         assert!(!next_agent.renew(&copies, &[]).expect("stamped").has(second.record()));
 
-        let many = (0..100).map(|_| Stamps::default().renew(&copies, &[]).expect("stamped")).last();
-        assert_eq!((many, fs::read(file_of(&copies)).expect("there").len()), (read(&copies).ok(), SECTOR_BYTES));
+        let many: Vec<_> = (0..100).map(|_| Stamps::default().renew(&copies, &[]).expect("stamped")).collect();
+        assert_eq!(many.last(), read(&copies).ok().as_ref());
+        assert_eq!(fs::read(file_of(&copies)).expect("there").len(), SECTOR_BYTES);
     }
 }
