@@ -154,7 +154,6 @@ pub const TABLE: &[Bug] = &[
     bug("sealed-copy-connects", MIRROR, "a copy connects and takes writes while the log still has it as sealed"),
     bug("attached-copy-is-trusted", MIRROR, "a copy counts as proven as soon as it is attached"),
     bug("image-of-a-disk-is-trusted", MIRROR, "a disk counts as that of a copy by its mark alone"),
-    bug("copy-is-used-before-its-stamp", MIRROR, "a node attaches a copy before the log has the new stamp of its disk"),
     bug("new-copy-replaces-a-moved-one", MIRROR, "a node makes its copy on a disk that has come with the other one"),
     bug("deposed-primary-resumes", MIRROR, "a frozen primary that has lost its epoch acknowledges its writes"),
     bug("connects-while-closed", MIRROR, "the only current copy connects before the log knows"),

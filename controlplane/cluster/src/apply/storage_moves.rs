@@ -45,8 +45,8 @@ impl Step<'_> {
         let (name, is_replaced, snapshot) = (&container.spec.name, snapshot.replaced.is_some(), &snapshot.name);
         if is_replaced {
             return Err(wrong_state(format!(
-                "snapshot {snapshot} holds what a restore has replaced, and cannot move; wait until it expires, or run \
-                 `quoratectl container remove-snapshot {name} {snapshot}`"
+                "snapshot {snapshot} holds what a restore has replaced, and cannot move; wait until it expires, or give \
+                 those files up with `quoratectl container remove-snapshot {name} {snapshot}`"
             )));
         }
         Err(wrong_state(format!(

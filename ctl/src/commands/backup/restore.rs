@@ -177,6 +177,12 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
     } else if asked.options.restart {
         bail!(CliError::usage(format!("{name} would be a new container, and --restart is for one that exists")));
     } else if asked.options.plan {
+        if crate::commands::container::get(session, &name).await.is_ok() {
+            bail!(CliError::refused(format!("there is a container {name} already"), "give another name with --as"));
+        }
+        if let Some(storage) = asked.storage.clone() {
+            session.client.ask(v1::GetStorageRequest { storage, ..Default::default() }).await?;
+        }
         let storage = asked.storage.unwrap_or(opened(found.definition.as_ref())?.1.storage);
         let step = format!("{name} would be created on storage {storage} from {}, and stay stopped", called(&backup));
         replacing::print_plan(session, &[vec![step], notes].concat());

@@ -548,7 +548,7 @@ async fn annotate(session: &Session, container: String, annotations: Vec<Annotat
     session.change(request, &format!("annotate {container}"), &format!("{container} is annotated")).await
 }
 
-async fn get(session: &Session, container: &str) -> Result<v1::Container> {
+pub(super) async fn get(session: &Session, container: &str) -> Result<v1::Container> {
     let request = v1::GetContainerRequest { container: container.to_owned(), ..Default::default() };
     let reply = session.client.ask(request).await.with_context(|| format!("read {container}"))?;
     Ok(reply.container.unwrap_or_default())

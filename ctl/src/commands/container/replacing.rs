@@ -2,6 +2,7 @@
 
 use anyhow::{Result, bail};
 use clap::Args;
+use cluster::REPLACED_MAX;
 use proto::v1;
 use serde_json::json;
 
@@ -96,6 +97,17 @@ impl Restore<'_> {
         Ok(())
     }
 
+    /// Returns a warning if an earlier version of these files makes way for this one.
+    fn surplus(&self) -> Option<String> {
+        let is_version = |it: &&v1::Snapshot| {
+            it.replaced.as_ref().is_some_and(|kept| !kept.unconfirmed && kept.path == self.path.unwrap_or_default())
+        };
+        let versions: Vec<_> = self.container.snapshots.iter().filter(is_version).collect();
+        (self.replaces && versions.len() >= REPLACED_MAX).then(|| {
+            format!("this removes snapshot {}, because at most {REPLACED_MAX} replaced versions stay", versions[1].name)
+        })
+    }
+
     fn steps(&self, restarts: bool) -> Vec<String> {
         let (name, source) = (self.name(), self.source);
         let files = self.path.map_or(format!("all files of {name}"), |path| format!("{path} in {name}"));
@@ -103,6 +115,7 @@ impl Restore<'_> {
             restarts.then(|| format!("{name} would be stopped")),
             Some(format!("{files} would be restored from {source}")),
             (self.replaces && self.container.epoch > 0).then(|| keeping("what is there now")),
+            self.surplus(),
             restarts.then(|| format!("{name} would be started again")),
         ];
         steps.into_iter().flatten().collect()
@@ -124,6 +137,7 @@ impl Restore<'_> {
             print_plan(session, &[self.steps(restarts), notes.to_vec()].concat());
             return Ok(None);
         }
+        self.surplus().iter().for_each(|warning| eprintln!("note: {warning}"));
         if !restarts {
             return interruptible(&goes_on(name), restore).await.map(Some);
         }

@@ -332,9 +332,10 @@ async fn progress(session: &Session, reference: &str, now: &v1::Container) -> St
     format!("{}{}", state(now), copied.unwrap_or_default())
 }
 
-/// A container that is told to stop is busy until its work has ended.
+/// A container that is told to stop is busy until its work has ended. The job of a lost node goes on elsewhere.
 fn is_busy(container: &v1::Container) -> bool {
-    matches!(container.state(), v1::ContainerState::Busy | v1::ContainerState::Stopping)
+    use v1::ContainerState::{Busy, Recovering, Stopping, Unmonitored};
+    matches!(container.state(), Busy | Stopping | Unmonitored | Recovering)
 }
 
 /// Describes a snapshot that holds what a restore has replaced.

@@ -15,7 +15,7 @@ use rustix::mount::{MountFlags, mount};
 use serde::{Deserialize, Serialize};
 
 use super::link::{Link, within};
-use super::place::Place;
+use super::place::{Place, Swap};
 use super::restic::{Restic, Tools, remove};
 use super::restore::saved_manifest;
 use super::stage::{self, Stage};
@@ -35,6 +35,8 @@ pub(super) const LINKS_MAX: usize = 8;
 /// The files in a snapshot of a path: the archive, which gets its name last, and the paths that it leaves out.
 const ARCHIVE: &str = "files.tar";
 const EXCLUDED: &str = "excluded.json";
+/// Further archives in one file, with what the container has written while the first was made.
+const CHANGES: &str = "changes.tar";
 /// Folder for the files of running restores, and the beginning of its name once it is to be removed.
 const ROOMS: &str = "files";
 const DISCARDED: &str = "discarded-files-";
@@ -106,6 +108,8 @@ pub fn run(stage: &Stage, restic: Option<&Restic>, link: &mut Link, plan: &Files
         }
         cloned => cloned.step(format_args!("open the directory {folder:?} in the container"))?,
     };
+    // The attached mount is writable whatever this one is.
+    let is_read_only = rustix::fs::fstatvfs(&tree)?.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY);
     let (folder, users) = (stage.attach(&tree)?, container.own_users()?);
     let place =
         Place { folder, users, name: name.to_owned(), incoming: format!(".quorate-restore-{}", plan.run).into() };
@@ -118,6 +122,10 @@ pub fn run(stage: &Stage, restic: Option<&Restic>, link: &mut Link, plan: &Files
     let is_rescue = mountinfo::of(plan.pid)?.iter().any(|mount| mount.point == Path::new(RESCUE_FOLDER));
     if is_rescue && rustix::fs::statfs(&place.folder).is_ok_and(|it| it.f_type as u32 == libc::TMPFS_MAGIC as u32) {
         return Err(BackupError::Path(plan.to.clone(), "is not on the volume; start the container first"));
+    }
+    if is_read_only {
+        let why = "is read-only in the container; on a shared disk, give --into with its holder, or use `disk move`";
+        return Err(BackupError::Path(plan.to.clone(), why));
     }
     let fetched = match (&plan.snapshot, restic) {
         (Some(snapshot), _) => open_snapshot(snapshot)?,
@@ -140,6 +148,12 @@ fn put(place: &Place, link: &mut Link, plan: &FilesPlan, fetched: &Fetched) -> R
         Some(_) => place.unpack(&fetched.path, &mut within(&reserve, link))?,
         None => place.copy_in(&fetched.path, &mut within(&reserve, link))?,
     };
+    let began = place.began()?;
+    if let Some(changes) = plan.snapshot.as_ref().map(|snapshot| snapshot.join(CHANGES))
+        && changes.try_exists()?
+    {
+        place.unpack_changes(&changes, &mut within(&reserve, link))?;
+    }
     // This refuses a directory that a file cannot replace, while nothing is changed.
     place.plan_swap(&unpacked, &fetched.excluded, &plan.to)?;
     let kept = plan.keeps_in.as_ref().map(|snapshot| keep(place, link, (snapshot, &plan.room), &fetched.excluded));
@@ -147,6 +161,9 @@ fn put(place: &Place, link: &mut Link, plan: &FilesPlan, fetched: &Fetched) -> R
     let mut swap = || {
         let swap = place.plan_swap(&unpacked, &fetched.excluded, &plan.to)?;
         place.swap(&swap, plan.replaces, link).step(format_args!("put it at {:?}", plan.to))?;
+        if let Some(snapshot) = plan.keeps_in.as_ref().filter(|_| kept.is_some()) {
+            keep_changes(place, link, snapshot, &swap, began)?;
+        }
         Ok(rustix::fs::syncfs(File::open(&place.folder)?)?)
     };
     // After a plain failure the leader would drop the snapshot.
@@ -183,6 +200,22 @@ fn keep(place: &Place, link: &mut Link, (snapshot, room): (&Path, &Room), exclud
         })?;
     }
     Ok(Some(archive.metadata()?.len()))
+}
+
+/// Adds to `snapshot` what the container has written to the replaced files since the restore `began`.
+fn keep_changes(place: &Place, link: &mut Link, snapshot: &Path, swap: &Swap, began: i64) -> Result<()> {
+    let (changes, fresh) = (snapshot.join(CHANGES), snapshot.join(CHANGES).with_extension("new"));
+    let mut file = File::create(&fresh)?;
+    if changes.try_exists()? {
+        io::copy(&mut File::open(&changes)?, &mut file)?;
+    }
+    place.pack_changes(&file, swap, began, link)?;
+    if file.metadata()?.len() == 0 {
+        return Ok(fs::remove_file(fresh)?);
+    }
+    file.sync_all()?;
+    fs::rename(fresh, changes)?;
+    Ok(File::open(snapshot)?.sync_all()?)
 }
 
 fn open_snapshot(snapshot: &Path) -> Result<Fetched> {

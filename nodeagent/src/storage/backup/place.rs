@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -25,6 +26,8 @@ const TAR: [&str; 5] = ["--numeric-owner", "--acls", "--xattrs", "--xattrs-inclu
 const CHANGED: i32 = 1;
 /// The folder in [`Place::incoming`] that gets the new files. Replaced ones lie beside it.
 const NEW: &str = "new";
+/// The folder in [`Place::incoming`] in which replaced files get their old paths again.
+const OLD: &str = "old";
 /// Maximum number of directories in one command.
 const FOLDERS_MAX: usize = 200;
 
@@ -68,6 +71,20 @@ fn names(folder: &Path) -> io::Result<BTreeSet<OsString>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeSet::new()),
         entries => entries?.map(|entry| Ok(entry?.file_name())).collect(),
     }
+}
+
+/// Whether anything at or below `path` has changed since that second. A rename of `path` itself does not count.
+fn has_changed(path: &Path, since: i64, watcher: &mut dyn Watcher) -> Result<bool> {
+    let Some(top) = found(path)? else { return Ok(false) };
+    if top.mtime() >= since || !top.is_dir() {
+        return Ok(top.mtime() >= since);
+    }
+    for entry in changes::walk(&[path.to_owned()], watcher) {
+        if entry?.1.ctime() >= since {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns `top` with `below`, which may be empty. A slash at the end would follow a link.
@@ -241,6 +258,37 @@ impl Place {
         Process::start(extract.stdin(File::open(archive)?))?.wait("tar", &[], watcher).map(|()| unpacked)
     }
 
+    /// Unpacks the archives of [`Place::pack_changes`] over what [`Place::unpack`] has returned.
+    pub fn unpack_changes(&self, archives: &Path, watcher: &mut dyn Watcher) -> Result<()> {
+        let mut extract = self.extraction(&self.incoming.join(NEW))?;
+        Process::start(extract.arg("--ignore-zeros").stdin(File::open(archives)?))?.wait("tar", &[], watcher)
+    }
+
+    /// Returns the second in which the new files began to come, by the clock of their file system.
+    pub fn began(&self) -> io::Result<i64> {
+        Ok(self.folder.join(&self.incoming).metadata()?.mtime())
+    }
+
+    /// After `swap`: appends to `archives` what the container has written to the replaced files since that second.
+    pub fn pack_changes(&self, archives: &File, swap: &Swap, since: i64, watcher: &mut dyn Watcher) -> Result<()> {
+        let (old, paths) = (self.incoming.join(OLD), swap.entering.iter().map(|(_, to)| to).chain(&swap.leaving));
+        let aside = paths.enumerate().map(|(place, path)| (self.incoming.join(place.to_string()), path));
+        for (from, path) in swap.entering.iter().map(|(from, to)| (from.clone(), to)).chain(aside) {
+            if !has_changed(&self.folder.join(&from), since, watcher)? {
+                continue;
+            }
+            let (mut mkdir, mut mv, mut tar) = (self.command("mkdir")?, self.command("mv")?, self.command("tar")?);
+            mkdir.args(["--parents", "--"]).arg(old.join(path).with_file_name(""));
+            Process::start(&mut mkdir)?.wait("mkdir", &[], watcher)?;
+            mv.args(["--no-target-directory", "--"]).args([&from, &old.join(path)]);
+            Process::start(&mut mv)?.wait("mv", &[], watcher)?;
+            tar.args(["--create", "--sparse", "--no-unquote", &format!("--newer=@{}", since - 1)]).args(TAR);
+            tar.arg("--directory").arg(&old).arg(Path::new(".").join(path));
+            Process::start(tar.stdout(archives.try_clone()?))?.wait("tar", &[CHANGED], watcher)?;
+        }
+        Ok(())
+    }
+
     /// Writes the present files to `archive`, without the excluded ones.
     pub fn pack(&self, archive: File, excluded: &[PathBuf], watcher: &mut dyn Watcher) -> Result<()> {
         let (top, mut tar) = (Path::new(".").join(&self.name), self.command("tar")?);
@@ -272,7 +320,7 @@ fn rename(from: &CString, to: &CString, aside: &CString, replaces: bool) -> rust
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+    use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
 
@@ -322,6 +370,31 @@ mod tests {
         place.swap(&place.plan_swap(&unpacked, &excluded, &app).expect("a plan"), true, watcher).expect("swapped");
         assert_eq!(files(&app), before);
         assert_eq!(app.join("uploads").metadata().expect("there").ino(), inode);
+    }
+
+    #[test]
+    fn files_that_are_written_after_the_packing_are_kept_too() {
+        for excluded in [vec![], vec![PathBuf::from("logs/*.gz")]] {
+            let (top, watcher) = (tempfile::tempdir().expect("temporary folder"), &mut |_, _| Ok(()));
+            let [app, saved, archive, later] = ["app", "saved", "kept", "later"].map(|name| top.path().join(name));
+            plant(&app, &["index", "orders/1", "logs/a.gz"], "now");
+            plant(&saved, &["index", "orders/0"], "then");
+            let place = Place { folder: top.path().into(), users: None, name: "app".into(), incoming: ".in".into() };
+            let unpacked = place.copy_in(&saved, watcher).expect("copied");
+            let since = place.began().expect("it has begun");
+            place.pack(File::create(&archive).expect("a file"), &excluded, watcher).expect("packed");
+            plant(&app, &["index", "orders/2", "logs/b", "more/file"], "late");
+            let before = files(&app);
+
+            let swap = place.plan_swap(&unpacked, &excluded, &app).expect("a plan");
+            place.swap(&swap, true, watcher).expect("swapped");
+            place.pack_changes(&File::create(&later).expect("a file"), &swap, since, watcher).expect("packed");
+            place.clear().expect("cleared");
+            let unpacked = place.unpack(&archive, watcher).expect("unpacked");
+            place.unpack_changes(&later, watcher).expect("unpacked");
+            place.swap(&place.plan_swap(&unpacked, &excluded, &app).expect("a plan"), true, watcher).expect("swapped");
+            assert_eq!(files(&app), before);
+        }
     }
 
     #[test]

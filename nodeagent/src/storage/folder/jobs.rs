@@ -41,8 +41,7 @@ const SAID_MAX: usize = 500;
 const TELL_EVERY: Duration = Duration::from_millis(500);
 /// Interval of looks at the free space.
 const LOOK: Duration = Duration::from_millis(20);
-const KEEPS_BOTH: &str =
-    "; nothing was changed. A restore keeps the present files too, so free some space, or restore to another storage";
+const KEEPS_BOTH: &str = "; nothing was changed. A restore keeps the present files too, so free some space on the storage or in the container";
 
 /// Variable with the repository of a restore, as JSON. Every user of the node can read the arguments of a program.
 pub const REPOSITORY: &str = "QUORATE_REPOSITORY";

@@ -276,3 +276,26 @@ fn rehearsal_leaves_the_storage_and_the_templates_of_the_real_cluster_alone() {
         assert_eq!(templates().collect::<Vec<_>>(), before);
     });
 }
+
+#[test]
+#[ignore = "tests/group lab-features"]
+fn path_is_not_restored_beside_a_disk_that_another_member_holds() {
+    with_vault("backups::ways_back::path_is_not_restored_beside_a_disk_that_another_member_holds", 64, |lab| {
+        lab.line("disk add data --storage shared --size 64MiB");
+        run(lab, "first", "--shared-disk data=/srv");
+        lab.await_holder("data", "first");
+        run(lab, "second", "--shared-disk data=/srv");
+        script(lab, "first", "echo saved >/srv/file");
+        back_up(lab, "first");
+        lab.line("disk move data");
+        lab.await_holder("data", "second");
+        script(lab, "second", "echo today >/srv/file");
+
+        refused(lab, "backup restore first --path /srv/file --replace", "--into");
+        let restored = said(lab, "backup restore first --path /srv/file --replace --into second");
+        assert_eq!(script(lab, "second", "cat /srv/file"), "saved\n");
+        undo(lab, &restored, "");
+        assert_eq!(script(lab, "second", "cat /srv/file"), "today\n");
+        refused(lab, "backup restore first --as second --plan", "already");
+    });
+}

@@ -64,6 +64,12 @@ pub fn disk_moves_into_a_spare_machine(lab: &Booted) {
 
 pub fn new_cluster_adopts_the_current_copies(lab: &Booted) {
     let [current, stale] = nodes(lab);
+    lab.ctl("disk add data --storage mirrored --size 32MiB");
+    lab.run_writer("three", "--shared-disk data=/shared");
+    let in_three = |script: &str| format!("quoratectl container exec three -- /bin/sh -c '{script}'");
+    current.await_success(&in_three("/bin/busybox grep -q /shared /proc/mounts"));
+    current.run(&in_three("echo kept >/shared/file; /bin/busybox sync"));
+    lab.await_well();
     let old = current.run(&format!("ls -d {MIRROR}/copies/*/"));
     switch_off_and_await_records(lab, stale);
     lab.machines.iter().for_each(|machine| lab.reinstall(machine));
@@ -90,6 +96,7 @@ pub fn new_cluster_adopts_the_current_copies(lab: &Booted) {
     lab.note(&stale.run(adopt));
     lab.await_well();
     starts(lab);
+    assert_eq!(current.await_success(&in_three("/bin/busybox cat /shared/file")), "kept\n");
     assert_says(&refusal(stale, adopt), "has a container of that name");
     nodes(lab).iter().for_each(|machine| _ = machine.run(&format!("rm -r {old}")));
     lab.ctl("container restart one --wait");
