@@ -64,7 +64,7 @@ pub fn disk_moves_into_a_spare_machine(lab: &Booted) {
 
 pub fn new_cluster_adopts_the_current_copies(lab: &Booted) {
     let [current, stale] = nodes(lab);
-    lab.ctl("disk add data --storage mirrored --size 32MiB");
+    lab.ctl("disk add data --storage mirrored --size 64MiB");
     lab.run_writer("three", "--shared-disk data=/shared");
     let in_three = |script: &str| format!("quoratectl container exec three -- /bin/sh -c '{script}'");
     current.await_success(&in_three("/bin/busybox grep -q /shared /proc/mounts"));
