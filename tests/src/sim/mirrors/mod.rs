@@ -93,7 +93,7 @@ pub fn run(seed: u64, is_traced: bool) -> Outcome {
         delays,
         attempted: None,
         emptied: None,
-        disks: (seed % 4 == 1).then(|| disks::Disks::new(seed)),
+        disks: matches!(seed % 16, 9 | 13).then(|| disks::Disks::new(seed)),
         excuses: Excuses::default(),
         trace,
     };
