@@ -80,7 +80,7 @@ fn failed_move_leaves_the_container_whole() {
             );
         };
 
-        refused(lab, "container move web --storage small", "No space left");
+        refused(lab, "container move web --storage small", "no space for the copy");
         assert_eq!(left_on(lab, &small), [""; 0]);
         // All nodes of this lab have the same folder for their local storage.
         refused(lab, "container move web --storage local --to node-2", "both storages are the same directory");
