@@ -30,7 +30,7 @@ const ORIGIN_MAX: usize = 64;
 /// Highest id that another cluster can have given out.
 const ID_MAX: u64 = 1 << 60;
 
-/// What is known about the attempt of a run that ends.
+/// The known state of the attempt of a run that ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Attempts {
     Ended,

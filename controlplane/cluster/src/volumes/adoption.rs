@@ -34,7 +34,7 @@ pub struct FoundCopy {
     pub definition: Arc<str>,
 }
 
-/// What a copy last knew of the other one.
+/// A copy's last note of the other one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     pub born: u64,

@@ -1,6 +1,6 @@
 //! Puts one file or folder of a backup into a running container. It is restored on this node first, where an overlay merges
 //! the container's changes with its templates. Then it is unpacked beside its place as the container's root, and renamed.
-//! What it replaces is packed before, into a snapshot that can be put back in the same way.
+//! The replaced files are packed before, into a snapshot that can be put back in the same way.
 
 use std::ffi::CString;
 use std::fs::{self, File};

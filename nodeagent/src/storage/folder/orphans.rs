@@ -1,6 +1,6 @@
 //! Finds, measures and removes files that deleted containers left on a storage.
 //! Shape: `disks/8` for a removed shared disk; `containers/7` and beside it `7.snapshots`, `7.new`, `7.old`.
-//! What is being removed is called `7.gone-…`.
+//! A directory that is being removed is called `7.gone-…`.
 //! In: a storage and the containers. Out: what is there of each.
 //! Absent: whether a container still exists. The leader knows that and asks only for deleted ones. The claim in a
 //! volume says whose it is: another cluster may share the folder and have containers with the same numbers.
