@@ -347,7 +347,8 @@ fn runs_inside_for_real(node: &Node, runtime: &dyn Runtime, workload: &Workload)
     until("it runs", || living(&node.marker) == before + 1);
     (inside.guest.end)();
     assert_eq!(inside.guest.code.blocking_recv(), Ok(137));
-    assert_eq!(living(&node.marker), before);
+    // The exit code is that of the shell. A child that it has just forked dies of the same signal a moment later.
+    until("its process group is gone", || living(&node.marker) == before);
     let left = std::fs::read_dir(node.folder.join("run/exec")).expect("folder").count();
     assert_eq!(left, 0, "files of starts");
 
