@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -35,6 +35,8 @@ const CONTENT: [&str; 4] = ["upper", "rootfs", STORED, IMAGE];
 /// Files that stay with a volume when its content is replaced. They must stay the same files, because a delayed write
 /// of a former owner goes to the file that it had open.
 const STAYS: [&str; 2] = ["claim", LOG];
+/// A symbolic link in the agent's folder, whose text is the [`fingerprint`] of the last export.
+const EXPORTED: &str = "exported";
 /// Maximum length of the error text taken from a program.
 const SAID_MAX: usize = 500;
 /// Interval of progress reports.
@@ -258,7 +260,7 @@ impl JobPlan {
         let templates = self.templates.as_ref().unwrap_or(&self.storage);
         match &self.operation {
             Operation::Tidy => Ok(0),
-            Operation::Pack { archive } => pack(&area, &storage.archive(archive), room),
+            Operation::Pack { archive } => pack(&area, &storage.archive(archive), self.epoch, room),
             Operation::Unpack { archive } => self.replace(&storage, |to| {
                 let bytes = unpack(&storage.archive(archive), to, room)?;
                 self.fits(to, &storage.archive(archive))?;
@@ -395,25 +397,53 @@ fn same_device(from: &Path, to: &Path) -> bool {
 
 /// Writes an archive of `area` and returns its size. An archive of the same name stays as `NAME.tar.zst.old`, because it
 /// may be all that is left of another container.
-fn pack(area: &Path, archive: &Path, room: &Room) -> Result<u64, AreaError> {
+fn pack(area: &Path, archive: &Path, epoch: u64, room: &Room) -> Result<u64, AreaError> {
     let archives = archive.parent().expect("it is beneath the storage");
     make_folder(archives, 0o700).map_err(failed("create", archives))?;
     let (fresh, old) = (archive.with_extension("new"), archive.with_extension("zst.old"));
-    // This comes first, so that a nightly export needs space for two archives and not for three.
-    let replaces = archive.try_exists().map_err(failed("check", archive))?;
-    if replaces {
-        missing_is_fine(fs::remove_file(&old)).map_err(failed("remove", &old))?;
+    // An archive of this epoch or the last has the same files. It may be from an attempt whose node was lost, and must
+    // not push out the one that it has replaced.
+    let note = area.join(OWN).join(EXPORTED);
+    let is_own = |epoch| note.read_link().is_ok_and(|noted| fingerprint(archive, epoch).is_ok_and(|it| it == noted));
+    let is_repeated = is_own(epoch) || is_own(epoch.saturating_sub(1));
+    let replaces = archive.try_exists().map_err(failed("check", archive))? && !is_repeated;
+    let leave_note = |archive: &Path| {
+        remove(&note)?;
+        fingerprint(archive, epoch).and_then(|text| symlink(text, &note)).map_err(failed("write", &note))?;
+        File::open(area.join(OWN)).and_then(|folder| folder.sync_all()).map_err(failed("sync", &note))
+    };
+    if is_repeated {
+        leave_note(archive)?;
     }
-    let mut command = tar("--create", &fresh, area);
-    command.args(["--sparse", "--anchored"]);
-    command.args(STAYS.map(|name| format!("--exclude=./{OWN}/{name}"))).arg(".");
-    at_rest(area, |bytes| carry(command, area, bytes, &room.admit(archives, 0)?))?;
+    let write = || {
+        let mut command = tar("--create", &fresh, area);
+        command.args(["--sparse", "--anchored"]);
+        command.args(STAYS.map(|name| format!("--exclude=./{OWN}/{name}"))).arg(".");
+        at_rest(area, |bytes| carry(command, area, bytes, &room.admit(archives, 0)?))
+    };
+    match write() {
+        // A nightly export must go on where the storage has space for two archives but not for three.
+        Err(AreaError::NoRoom(_)) if replaces && old.exists() => {
+            remove(&fresh)?;
+            remove(&old)?;
+            write()?;
+        }
+        written => written?,
+    }
     sync(&fresh)?;
     if replaces {
+        missing_is_fine(fs::remove_file(&old)).map_err(failed("remove", &old))?;
         fs::hard_link(archive, &old).map_err(failed("keep", archive))?;
     }
+    leave_note(&fresh)?;
     rename(&fresh, archive)?;
     Ok(archive.metadata().map_err(failed("check", archive))?.len())
+}
+
+/// Returns a text that stands for this very file, as written in `epoch`.
+fn fingerprint(archive: &Path, epoch: u64) -> io::Result<PathBuf> {
+    let found = archive.metadata()?;
+    Ok(format!("{epoch}-{}-{}.{}", found.ino(), found.mtime(), found.mtime_nsec()).into())
 }
 
 /// Calls `read` with the size of the volume while nobody writes to it. The container has ended, but the kernel of its
@@ -672,7 +702,7 @@ pub fn progress(fixture: &Path) -> Option<(u64, u64)> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::{PermissionsExt, symlink};
+    use std::os::unix::fs::PermissionsExt;
 
     use super::*;
     use crate::storage::contract::has_zstd;
@@ -889,6 +919,30 @@ mod tests {
         let other = fixture.does(4, Operation::Unpack { archive: Name::new("other").expect("a good name") }, &[]);
         assert!(matches!(&other, Outcome::Failed(reason) if reason.contains("other.tar.zst")), "{other:?}");
         assert_eq!(fixture.read("data"), "first");
+    }
+
+    #[test]
+    fn replaced_archive_outlasts_repeated_and_failed_exports() {
+        if !has_zstd() {
+            return;
+        }
+        let (fixture, name) = (Fixture::new(), Name::new("monday").expect("a good name"));
+        let (archive, export) = (fixture.storage.archive(&name), || Operation::Pack { archive: name.clone() });
+        let kept = || fs::read(archive.with_extension("zst.old")).expect("it is kept");
+        fs::create_dir_all(archive.with_file_name("")).expect("a folder");
+        fs::write(&archive, "of another container").expect("write");
+        // A restarted agent repeats a job in its epoch, and another node in the next.
+        for epoch in [2, 2, 3, 4] {
+            fixture.done(epoch, export(), &[]);
+            assert_eq!(kept(), b"of another container", "epoch {epoch}");
+        }
+
+        symlink("/nowhere/file", archive.with_extension("new")).expect("a link");
+        assert!(matches!(fixture.does(6, export(), &[]), Outcome::Failed(_)));
+        assert_eq!(kept(), b"of another container");
+        let last = fs::read(&archive).expect("it is there");
+        fixture.done(7, export(), &[]);
+        assert_eq!(kept(), last);
     }
 
     #[test]
