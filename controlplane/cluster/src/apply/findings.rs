@@ -28,9 +28,10 @@ impl Step<'_> {
         self.note_stalls(&node, &before, report);
         self.note_lost_states(id, &before, report);
         self.mark_storages(&node, report);
+        let is_same_incarnation = self.state.node_report(id).is_some_and(|kept| kept.incarnation == incarnation);
         let kept = KeptReport { incarnation, since: self.index, report: Arc::clone(report) };
         self.state.put_node_report(id, kept);
-        self.follow_disks(id, report);
+        self.follow_disks(id, is_same_incarnation.then_some(&before), report);
         Ok(Done::Node(id))
     }
 

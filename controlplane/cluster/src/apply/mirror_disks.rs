@@ -65,13 +65,20 @@ fn hand_over(mirror: &mut Mirror, from: NodeId, to: NodeId) {
 }
 
 impl Step<'_> {
-    pub(super) fn follow_disks(&mut self, node: NodeId, report: &NodeReport) {
+    /// `earlier` is the last report of the same incarnation.
+    pub(super) fn follow_disks(&mut self, node: NodeId, earlier: Option<&NodeReport>, report: &NodeReport) {
         for (storage, finding) in report.storages.iter().filter(|(_, finding)| !finding.disk.stamps.is_empty()) {
+            let earlier = earlier.and_then(|report| report.storages.get(storage)).map(|finding| &finding.disk);
+            let same_disk = earlier.filter(|disk| disk.mark == finding.disk.mark);
             for before in self.state.mirrors_on(node, storage).cloned().collect::<Vec<_>>() {
                 let mut mirror = Mirror::clone(&before);
                 for copy in mirror.copies.iter_mut().filter(|copy| copy.node == node) {
                     let is_attached = is_attached(volumes::state_of(self.state, copy));
                     follow_disk(copy, &finding.disk, is_attached);
+                    // A disk cannot be exchanged beneath an attached copy, so only its file of stamps was lost.
+                    if is_attached && same_disk.is_some_and(|disk| disk.has(copy.disk)) {
+                        copy.disk = finding.disk.record();
+                    }
                 }
                 if mirror != *before {
                     self.state.put_mirror(mirror);

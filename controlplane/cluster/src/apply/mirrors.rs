@@ -403,10 +403,15 @@ impl Step<'_> {
     /// Errs if `node` has the only current copy of a mirror.
     pub(super) fn has_no_only_copy(&self, node: NodeId) -> Result<(), Rejected> {
         let is_strict = self.state.has_level(crate::level::WAYS_BACK);
-        let remains = |copy: &MirrorCopy| {
-            copy.node != node && !(is_strict && (copy.was_stale || self.state.node(copy.node).is_none()))
+        let is_doubtful = |mirror: &Mirror, copy: &MirrorCopy| {
+            let is_lost = self.state.node(copy.node).is_none() || volumes::has_other_disk(self.state, mirror, copy);
+            is_lost || copy.was_stale || matches!(copy.state, CopyState::Failed(_))
         };
-        let is_last = |it: &&Arc<Mirror>| it.current().any(|copy| copy.node == node) && !it.current().any(remains);
+        let remains =
+            |mirror: &Mirror, copy: &MirrorCopy| copy.node != node && !(is_strict && is_doubtful(mirror, copy));
+        let is_last = |it: &&Arc<Mirror>| {
+            it.current().any(|copy| copy.node == node) && !it.current().any(|copy| remains(it, copy))
+        };
         let Some(mirror) = self.state.mirrors().find(is_last) else { return Ok(()) };
         let (name, node) = (self.state.volume_name(mirror.volume), self.state.node_name(node));
         Err(wrong_state(format!(

@@ -54,7 +54,7 @@ pub enum Doubt {
     Incomplete,
     #[error("its copies were written separately")]
     Diverged,
-    #[error("its other copy was not found, and may be newer")]
+    #[error("its other copy was not found or cannot be read, and may be newer")]
     PeerMissing,
     #[error("one of its disks is an older image of the real one")]
     Image,
@@ -94,7 +94,8 @@ pub fn current(all: &[&FoundCopy]) -> Result<usize, Doubt> {
         None => Doubt::Incomplete,
     })?;
     let peer = best.peer.and_then(|peer| real().find(|(_, copy)| copy.born == peer.born));
-    match peer {
+    // Nothing is known about a copy whose metadata cannot be read.
+    match peer.filter(|(_, peer)| !peer.generations.is_empty()) {
         // A copy that was replaced has missed all that its peer has written since, with the third.
         Some((_, peer)) if !best.is_outdated && peer.peer.is_none_or(|it| it.born <= best.born) => Ok(place),
         None if has_image => Err(Doubt::Image),
@@ -140,6 +141,8 @@ mod tests {
         let (one, other) = (copy(1, 2, &[10]), copy(2, 1, &[10]));
         assert_eq!(current(&[&one]), Err(Doubt::PeerMissing));
         assert_eq!(current(&[&one, &one]), Err(Doubt::PeerMissing));
+        let unreadable = FoundCopy { is_complete: false, ..copy(2, 1, &[]) };
+        assert_eq!(current(&[&one, &unreadable]), Err(Doubt::PeerMissing));
         assert_eq!(current(&[&copy(1, 2, &[20, 10]), &copy(2, 1, &[30, 10])]), Err(Doubt::Diverged));
         assert_eq!(
             current(&[&one, &copy(2, 3, &[10])]),

@@ -139,7 +139,8 @@ fn order(state: &State, mirror: &Mirror, node: NodeId) -> MirrorOrder {
     // Otherwise an image from before this start would have the last stamp, and lack the writes that follow.
     let awaits_stamp = own.as_ref().is_some_and(|own| own.disk.is_known()) && finding.is_none();
     // The disk of another node may have been moved here.
-    let may_have_copy = |copy: &MirrorCopy| finding.map_or(copy.disk.is_known(), |it| it.disk.has(copy.disk));
+    let examined = finding.filter(|it| it.is_usable() || !it.disk.stamps.is_empty());
+    let may_have_copy = |copy: &MirrorCopy| examined.map_or(copy.disk.is_known(), |it| it.disk.has(copy.disk));
     let is_dropped = mirror.dropped.iter().any(|copy| copy.node == node) && !mirror.copies.iter().any(may_have_copy);
     MirrorOrder {
         port: mirror.port,

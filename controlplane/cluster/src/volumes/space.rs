@@ -69,6 +69,9 @@ pub fn lack_of_room(state: &State, node: NodeId, storage: &Storage, volume: Volu
         return None;
     } else if is_nearly_full(state, node, name) {
         return Some(format!("its disk for storage {name} is too full for another copy"));
+    } else if has_copy_of_another(state, node, name) {
+        // A copy in use gets the disk new stamps, which push out the one that proves the other copy.
+        return Some(format!("its disk has copies of another node; see `quoratectl storage show {name}`"));
     }
     let content = mirror.map_or(0, |it| it.content_bytes());
     let coming = || state.mirrors_on(node, name).filter(|it| it.volume != volume).map(|it| lacking(it, node)).sum();
@@ -80,6 +83,13 @@ pub fn lack_of_room(state: &State, node: NodeId, storage: &Storage, volume: Volu
     }
     let is_refused = storage.refuses_overcommit() && promised_on(state, node, storage, Some(volume))?.exceeds(size);
     is_refused.then(|| format!("its disk for storage {name} would be overcommitted"))
+}
+
+/// Whether a current copy has come to `node` with its disk, and waits for `storage adopt`.
+fn has_copy_of_another(state: &State, node: NodeId, storage: &Name) -> bool {
+    let Some(disk) = super::disk_of(state, node, storage) else { return false };
+    let mut current = state.mirrors().filter(|it| it.storage == *storage).flat_map(|it| it.current());
+    current.any(|copy| copy.node != node && disk.has(copy.disk))
 }
 
 /// The sizes of the volumes on a disk or in a pool, and the space that it has for them.

@@ -28,7 +28,7 @@ pub struct Adopt {
     /// Confirm that no machine of the old cluster runs, or will run again
     #[arg(long)]
     old_cluster_is_off: bool,
-    /// On a mirror, take the copies on --node even if they are not known to be current. Writes that they lack are lost
+    /// On a mirror, take the copy on --node where no copy is known to be current. Writes that it lacks are lost
     #[arg(long, requires = "node")]
     accept_data_loss: bool,
     /// Leave all containers stopped
@@ -42,11 +42,19 @@ pub struct Adopt {
 pub async fn adopt(session: &Session, asked: Adopt) -> Result<()> {
     // Uses up `--request-id`, because a repetition begins with another change.
     let request_id = session.client.request_id();
-    let is_move = !asked.node.is_empty() && asked.containers.is_empty() && !asked.old_cluster_is_off && !asked.plan;
-    if is_move && !asked.accept_data_loss && take_copies(session, &asked, request_id).await? {
+    let names_only_node = !asked.node.is_empty() && asked.containers.is_empty() && !asked.accept_data_loss;
+    let is_move = names_only_node && !asked.old_cluster_is_off && is_mirror(session, &asked.name).await?;
+    if is_move && !asked.plan && take_copies(session, &asked, request_id).await? {
         return Ok(());
     }
     let (mut orphans, mut notes) = (find(session, &asked.name, &asked, asked.old_cluster_is_off).await?, Vec::new());
+    if is_move && asked.plan {
+        let Adopt { name, node, .. } = &asked;
+        notes.push(format!(
+            "if the disk of {node} comes from another node of this cluster, {node} would take over its copies; \
+             `quoratectl storage show {name}` lists them"
+        ));
+    }
     // On a mirror each shared disk is a volume of its own.
     let disks: BTreeSet<u64> =
         orphans.iter().flat_map(|it| &it.definition).flat_map(|it| it.disk_ids.values()).copied().collect();
@@ -139,13 +147,14 @@ pub async fn adopt(session: &Session, asked: Adopt) -> Result<()> {
     finish(session, &items, &rebuild)
 }
 
-/// Gives a node the copies on its disk that other nodes of this cluster had. Returns false if there are none.
-async fn take_copies(session: &Session, Adopt { name, node, .. }: &Adopt, request_id: String) -> Result<bool> {
+async fn is_mirror(session: &Session, name: &str) -> Result<bool> {
     let storages =
         session.client.ask_all(v1::ListStoragesRequest::default()).await.context("list the storages")?.storages;
-    if !storages.iter().any(|it| it.name == *name && matches!(it.kind, Some(v1::storage::Kind::Mirror(_)))) {
-        return Ok(false);
-    }
+    Ok(storages.iter().any(|it| it.name == name && matches!(it.kind, Some(v1::storage::Kind::Mirror(_)))))
+}
+
+/// Gives a node the copies on its disk that other nodes of this cluster had. Returns false if there are none.
+async fn take_copies(session: &Session, Adopt { name, node, .. }: &Adopt, request_id: String) -> Result<bool> {
     let request = v1::TakeCopiesRequest { request_id, storage: name.clone(), node: node.clone() };
     let change = session.order(request, &format!("take over the disk in {node}")).await?;
     if change.changed != Some(false) {

@@ -116,6 +116,49 @@ fn of_two_nodes_that_went_down_together_only_one_can_be_removed() {
 }
 
 #[test]
+fn node_is_not_removed_while_the_other_current_copy_has_lost_its_disk() {
+    for has_other_disk in [true, false] {
+        let mut story = cluster(&["", ""]);
+        let web = run_whole(&mut story, "web");
+        has_disk(&mut story, N[1], &MirrorDisk { mark: 7, ..MirrorDisk::default() }.stamped(1));
+        story.lose(N[1]);
+        story.lose(N[2]);
+        story.register(N[1], 20, true, crate::test_cluster::facts(8)).expect("it registers");
+        match has_other_disk {
+            true => has_disk(&mut story, N[1], &MirrorDisk { mark: 8, ..MirrorDisk::default() }.stamped(1)),
+            false => says(&mut story, web, N[1], CopyState::Failed("its files are missing".into()), None),
+        }
+        assert!(story.refused(Command::RemoveNode { node: N[2] }).to_string().contains("only current copy"));
+    }
+}
+
+#[test]
+fn moved_disk_gets_no_new_copy_before_it_is_adopted() {
+    let (mut story, _, [disk, _]) = on_one_copy();
+    story.lose(N[1]);
+    has_disk(&mut story, N[3], &disk.stamped(3));
+    let lack = |story: &TestCluster| {
+        let storage = story.state.storage(&name("own")).expect("it is there");
+        space::lack_of_room(&story.state, N[3], storage, VolumeId(999), GIB)
+    };
+    assert!(lack(&story).is_some_and(|why| why.contains("copies of another node")));
+    story.done(take_copies(N[3]));
+    assert_eq!(lack(&story), None);
+}
+
+#[test]
+fn attached_copy_outlives_the_loss_of_its_stamps() {
+    let (mut story, web, _) = on_one_copy();
+    let afresh = MirrorDisk { mark: 7, ..MirrorDisk::default() }.stamped(9);
+    has_disk(&mut story, N[1], &afresh);
+    story.lose(N[1]);
+    story.register(N[1], 20, true, crate::test_cluster::facts(8)).expect("it registers");
+    has_disk(&mut story, N[1], &afresh.stamped(10));
+    story.plan();
+    assert_eq!(story.on(web), Some(N[1]));
+}
+
+#[test]
 fn recovery_remembers_which_copy_was_stale() {
     let (mut story, web, _) = on_one_copy();
     story.lose(N[1]);

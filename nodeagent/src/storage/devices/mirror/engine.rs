@@ -28,8 +28,9 @@ const SETTLED_WITHIN: Duration = Duration::from_secs(10);
 /// The room of a copy is reported again when it has changed by this part and by that many bytes.
 const USAGE_PART: u64 = 32;
 const USAGE_BYTES: u64 = 16 << 20;
-/// Maximum number of notes that one check writes, each with two syncs.
-const NOTES_AT_ONCE: usize = 10;
+/// Time after which a check leaves further notes to the next one. Each takes two syncs, and a check that takes long makes
+/// the storage count as stalled.
+const NOTES_WITHIN: Duration = Duration::from_millis(100);
 
 /// One storage of kind mirror.
 pub struct Mirrored {
@@ -71,9 +72,17 @@ impl Mirrored {
             }
         }
         drop(shared);
-        // A check must end soon, and a note that cannot be written only makes an adoption ask.
-        let written = peers.into_iter().filter(|(data, peer)| orphans::note_peer(data, *peer).unwrap_or(true));
-        written.take(NOTES_AT_ONCE).for_each(drop);
+        let mut spent = Duration::ZERO;
+        for (data, peer) in peers {
+            let began = Instant::now();
+            // A note that cannot be written only makes an adoption ask.
+            if orphans::note_peer(&data, peer).unwrap_or(true) {
+                spent += began.elapsed();
+            }
+            if spent >= NOTES_WITHIN {
+                break;
+            }
+        }
         self.storages.mirrors.stamps.renew(&self.copies(), &in_use)
     }
 
