@@ -83,9 +83,14 @@ fn remedy_for_name(active: &ActiveMember, asked: &JoinRequest) -> String {
         (true, false) => format!("first {remove_member}"),
         (_, true) => {
             let first = if has_member { format!("{remove_member}, and ") } else { String::new() };
-            let members = if asked.member.is_some() { " --members 1" } else { "" };
+            let admits_members = view.state.iter().any(|state| state.has_level(cluster::level::WAYS_BACK));
+            let (only, members) = match (asked.member.is_some(), admits_members) {
+                (false, _) => ("", ""),
+                (true, true) => ("", " --members 1"),
+                (true, false) => ("`--only node` and ", ""),
+            };
             format!(
-                "{first}join with a token from `quoratectl cluster join-token --for {name}{members}`, which keeps its data"
+                "{first}join with {only}a token from `quoratectl cluster join-token --for {name}{members}`, which keeps its data"
             )
         }
     };

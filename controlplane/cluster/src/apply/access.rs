@@ -195,14 +195,11 @@ impl Step<'_> {
                 return Err(invalid("name", format!("must be {}, for which the token was made", node.name)));
             }
             _ => {
-                return Err(invalid(
-                    "member",
-                    format!(
-                        "must be absent: the token only renews the secret of {}; join with `--only node`, or make one \
-                         with `--members 1`",
-                        node.name
-                    ),
-                ));
+                let or = if self.state.has_level(level::WAYS_BACK) { ", or make one with `--members 1`" } else { "" };
+                let name = &node.name;
+                let why =
+                    format!("must be absent: the token only renews the secret of {name}; join with `--only node`{or}");
+                return Err(invalid("member", why));
             }
         };
         let (id, name) = (node.id, node.name.clone());
