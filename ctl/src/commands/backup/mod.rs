@@ -81,9 +81,9 @@ pub enum Backup {
     Pin {
         /// Id of the backup, as `quoratectl backup list` prints it
         backup: String,
-        /// Why it is kept; `backup list` shows this
-        #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
-        note: String,
+        /// Why it is kept; `backup list` shows this. Without it, a pinned backup keeps its note
+        #[arg(long, value_name = "TEXT")]
+        note: Option<String>,
         #[command(flatten)]
         on: On,
     },
@@ -257,6 +257,7 @@ pub async fn run(session: &Session, command: Backup) -> Result<()> {
             }
             let backup = found.backup.unwrap_or_default();
             let done = format!("{} is pinned", called(&backup));
+            let note = note.unwrap_or(backup.pin_note);
             session
                 .change(v1::PinBackupRequest { request_id, target, backup: backup.id, note }, "pin a backup", &done)
                 .await
