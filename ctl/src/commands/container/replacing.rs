@@ -1,5 +1,7 @@
 //! The steps around a restore that replaces a container's files: `--plan`, `--restart`, Ctrl-C, and the way back.
 
+use std::path::Path;
+
 use anyhow::{Result, bail};
 use clap::Args;
 use cluster::REPLACED_MAX;
@@ -84,12 +86,22 @@ impl Restore<'_> {
         self.container.desired() == v1::DesiredState::Running
     }
 
+    /// Returns the shared disk or the node's folder that the path lies in.
+    fn mount_point(&self) -> Option<&String> {
+        let (path, spec) = (Path::new(self.path?), self.container.spec.as_ref()?);
+        let mut points = spec.disks.iter().map(|it| &it.path).chain(spec.folders.iter().map(|it| &it.path));
+        points.find(|point| path.starts_with(point))
+    }
+
     /// Makes the cluster's refusals that can be foreseen, so that no container is stopped in vain.
     fn check(&self, options: Options) -> Result<()> {
         let name = self.name();
         if self.replaces && self.container.epoch > 0 && self.container.spec.as_ref().is_some_and(|it| it.protected()) {
             let next = format!("restore into a copy, or run `quoratectl container set {name} --protected=false`");
             bail!(CliError::refused(format!("{name} is protected, and this would overwrite its files"), next));
+        }
+        if let Some(point) = self.mount_point().filter(|_| options.restart && self.runs()) {
+            bail!(CliError::refused(format!("{point} is mounted only while {name} runs"), "leave out --restart"));
         }
         if self.path.is_none() && self.runs() && !options.restart {
             bail!(CliError::refused(format!("{name} is wanted running"), "stop it first, or give --restart"));

@@ -17,7 +17,7 @@ use crate::client::Failure;
 use crate::commands::backup::runs;
 use crate::errors::CliError;
 use crate::output::{memory, part, table, utc};
-use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus};
+use crate::session::{Awaited, PATIENCE, Session, UNLIMITED, Wait, WaitStatus};
 
 #[derive(Args)]
 pub struct Target {
@@ -179,7 +179,9 @@ async fn restore(session: &Session, container: String, name: String, options: re
     let (source, doing) = (format!("snapshot {name}"), format!("restoring snapshot {name}"));
     let asked = v1::RestoreSnapshotRequest { request_id, container: container.clone(), name: name.clone() };
     let work = async {
-        let worked = carry_out(session, asked, &container, options.wait, &doing).await;
+        // Only this program starts the container again, so it must not give up before the copy has ended.
+        let patience = if options.restart { UNLIMITED } else { PATIENCE };
+        let worked = carry_out(session, asked, &container, (options.wait, patience), &doing).await;
         if path.is_some() && options.wait.or(true) {
             rescue::until_closed(session, &container).await;
         }
@@ -201,7 +203,9 @@ async fn work<R: Ask<Reply = v1::Change>>(
     wait: Wait,
     (doing, done): (String, String),
 ) -> Result<()> {
-    let Some((over, run)) = carry_out(session, asked, container, wait, &doing).await? else { return Ok(()) };
+    let Some((over, run)) = carry_out(session, asked, container, (wait, PATIENCE), &doing).await? else {
+        return Ok(());
+    };
     session.print("Container", &over, || done + &run.as_ref().map(runs::pause_of).unwrap_or_default());
     // `snapshot && upgrade` must not go on without a way back.
     ensure!(
@@ -216,7 +220,7 @@ async fn carry_out<R: Ask<Reply = v1::Change>>(
     session: &Session,
     asked: R,
     container: &str,
-    wait: Wait,
+    (wait, patience): (Wait, Duration),
     doing: &str,
 ) -> Result<Option<(v1::Container, Option<v1::Run>)>> {
     let change = session.order(asked, &format!("{container}: {doing}")).await?;
@@ -229,7 +233,7 @@ async fn carry_out<R: Ask<Reply = v1::Change>>(
             runs::ensure_done(std::slice::from_ref(run))?;
             get(session, container).await?
         }
-        None => until_done(session, container, doing, change.revision, PATIENCE).await?,
+        None => until_done(session, container, doing, change.revision, patience).await?,
     };
     Ok(Some((over, run)))
 }
