@@ -14,6 +14,7 @@ mod pre_copy;
 mod setup;
 mod imports;
 mod volumes;
+mod ways_back;
 
 use std::time::Instant;
 

@@ -19,7 +19,7 @@ fn with_own(storages: Storages, story: impl FnOnce(&VmLab)) {
     with_lab(&Options { storages, ..Options::default() }, story);
 }
 
-fn inside(lab: &VmLab, container: &str, script: &str) -> String {
+pub fn inside(lab: &VmLab, container: &str, script: &str) -> String {
     let done = lab.try_words(&["container", "exec", container, "--", "/bin/sh", "-c", script]);
     done.unwrap_or_else(|error| panic!("{script}: {error}"))
 }
