@@ -120,6 +120,12 @@ impl Reserve {
         Ok(())
     }
 
+    /// Returns the reserve for a copy that must respect `other` too.
+    pub fn and(mut self, other: Reserve) -> Reserve {
+        self.limits.extend(other.limits);
+        self
+    }
+
     /// Errs if the copy has to stop.
     pub fn check(&self) -> Result<(), NoRoom> {
         self.admit(0)

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use cluster::agent::WantedSpec;
+use cluster::disks::{self, WantedDisk};
 use cluster::volumes::Loan;
 use cluster::{BACKUP_PAUSE_MAX, DiskFill, DiskId, DiskSource, Epoch, FileRestore, Repository, Storage};
 use prost::Message as _;
@@ -21,8 +22,8 @@ use crate::containers::backups::{Beside, Control};
 use crate::containers::files::{self, Arrival};
 use crate::storage::backup::link::{Cause, Failure};
 use crate::storage::backup::{
-    BackupPlan, BrowsePlan, DiskPlan, Excludes, FilesPlan, Filter, Listed, Operation, Outcome, Previous, SavePlan,
-    SnapshotPlan, Source, TidyPlan,
+    Backing, BackupPlan, BrowsePlan, DiskPlan, Excludes, FilesPlan, Filter, Listed, Operation, Outcome, Previous,
+    SavePlan, SharedDisk, SnapshotPlan, Source, TidyPlan,
 };
 use crate::storage::room::Room;
 use crate::storage::{Borrowed, StorageError};
@@ -231,6 +232,20 @@ fn beside(spec: &WantedSpec, epoch: u64, pause_max_ns: u64) -> Beside {
     Beside { key: (spec.container, Epoch(epoch)), hooks: spec.spec.backup.clone(), pause_max }
 }
 
+fn held_disks(containers: &Containers, spec: &WantedSpec, protected: &[u64]) -> Vec<SharedDisk> {
+    let backing = |disk: &WantedDisk| {
+        let disks::Source::Image { storage, .. } = &disk.source else { return None };
+        let driver = containers.storages().driver(storage);
+        Some(Backing { folder: driver.disk_source(disk.id).ok()?.folder, room: driver.room(disk.id.into()) })
+    };
+    let held = spec.disks.iter().filter(|disk| disk.mount.is_some()).map(|disk| SharedDisk {
+        path: (*disk.part.path).into(),
+        is_protected: protected.contains(&disk.id.0),
+        backing: backing(disk),
+    });
+    held.collect()
+}
+
 /// Mounts the volume of a loan, if there is one. May block with its storage.
 pub(super) fn borrow(
     containers: &Containers,
@@ -314,11 +329,13 @@ fn plan(containers: &Containers, task: wire::BackupTask) -> Result<(BackupPlan, 
             let beside = beside(&spec, order.epoch, 0);
             let driver = containers.storages().driver(&spec.storage);
             let (_, snapshots) = driver.source(spec.container)?;
+            // The volume grows for the replaced files only afterwards.
+            let room = Room { has_grown: false, ..driver.room(spec.container.into()) };
             let plan = FilesPlan {
                 snapshot: files.snapshot.map(|epoch| snapshots.join(epoch.0.to_string())),
                 keeps_in: order.keeps_as.map(|number| snapshots.join(number.to_string())),
-                // The volume grows for the replaced files only afterwards.
-                room: Room { has_grown: false, ..driver.room(spec.container.into()) },
+                volume: Backing { folder: snapshots, room },
+                disks: held_disks(containers, &spec, &order.protected_disks),
                 run: task.run,
                 backup: files.backup.to_string(),
                 path: (*files.path).into(),

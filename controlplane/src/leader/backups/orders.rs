@@ -76,6 +76,7 @@ pub(super) fn order(
                 epoch: attempt.epoch.0,
                 files: Some((&**files).into()),
                 keeps_as: container.snapshots.iter().map(|it| it.epoch.0).find(|it| *it == run.snapshot().0),
+                protected_disks: protected_disks(state, container),
             })
         }
         Work::FillDisk(fill) => {
@@ -122,6 +123,12 @@ pub(super) fn expectation(state: &State, run: &Run) -> Option<(NodeId, wire::Exp
 
 fn wanted(state: &State, container: &Container) -> Option<wire::WantedSpec> {
     Some((&WantedSpec::of(state, container, Claim::Owner)?).into())
+}
+
+/// Returns the ids of the container's shared disks that have a protected member.
+fn protected_disks(state: &State, container: &Container) -> Vec<u64> {
+    let disks = container.spec_in_force().disks.iter().filter_map(|part| state.disk(&part.disk));
+    disks.filter(|disk| state.disk_members(&disk.name).any(|it| it.spec.is_protected)).map(|disk| disk.id.0).collect()
 }
 
 /// Returns `span`, or `default` if that is zero.

@@ -1,10 +1,11 @@
 //! Puts one file or folder of a backup into a running container. It is restored on this node first, where an overlay merges
 //! the container's changes with its templates. Then it is unpacked beside its place as the container's root, and renamed.
-//! The replaced files are packed before, into a snapshot that can be put back in the same way.
+//! The replaced files are packed afterwards, into a snapshot that can be put back in the same way.
 
 use std::ffi::CString;
 use std::fs::{self, File};
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 use std::thread::JoinHandle;
@@ -15,7 +16,7 @@ use rustix::mount::{MountFlags, mount};
 use serde::{Deserialize, Serialize};
 
 use super::link::{Link, within};
-use super::place::{Place, Swap};
+use super::place::{Place, Progress};
 use super::restic::{Restic, Tools, remove};
 use super::restore::saved_manifest;
 use super::stage::{self, Stage};
@@ -24,9 +25,8 @@ use crate::host::error::Step as _;
 use crate::host::files::make_folder;
 use crate::host::mountinfo;
 use crate::host::programs::RESCUE_FOLDER;
-use crate::storage::StorageError;
 use crate::storage::disks::namespace::Container;
-use crate::storage::room::Room;
+use crate::storage::room::{Reserve, Room};
 use crate::storage::volume::shifted::{STORED, STORES};
 use crate::storage::volume::{COPY, DATA, UPPER};
 
@@ -35,8 +35,6 @@ pub(super) const LINKS_MAX: usize = 8;
 /// The files in a snapshot of a path: the archive, which gets its name last, and the paths that it leaves out.
 const ARCHIVE: &str = "files.tar";
 const EXCLUDED: &str = "excluded.json";
-/// Further archives in one file, with what the container has written while the first was made.
-const CHANGES: &str = "changes.tar";
 /// Folder for the files of running restores, and the beginning of its name once it is to be removed.
 const ROOMS: &str = "files";
 const DISCARDED: &str = "discarded-files-";
@@ -57,7 +55,34 @@ pub struct FilesPlan {
     #[serde(default)]
     pub keeps_in: Option<PathBuf>,
     #[serde(default)]
+    pub volume: Backing,
+    #[serde(default)]
+    pub disks: Vec<SharedDisk>,
+}
+
+/// The storage beneath a file system of the container, which may be a sparse image.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Backing {
+    pub folder: PathBuf,
     pub room: Room,
+}
+
+/// A shared disk that the container holds.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SharedDisk {
+    pub path: PathBuf,
+    /// One of its members is protected.
+    pub is_protected: bool,
+    /// `None` for a device.
+    pub backing: Option<Backing>,
+}
+
+/// The place that gets the files.
+struct Target<'p> {
+    place: Place,
+    /// The container's path of its folder, without links.
+    real: PathBuf,
+    backing: Option<&'p Backing>,
 }
 
 /// New files that are ready to be unpacked.
@@ -72,6 +97,10 @@ struct Fetched {
 impl FilesPlan {
     fn room(&self, tools: &Tools) -> PathBuf {
         tools.folder.join(ROOMS).join(self.run.to_string())
+    }
+
+    fn has_in_snapshot(&self, file: &str) -> io::Result<bool> {
+        self.keeps_in.as_ref().map_or(Ok(false), |snapshot| snapshot.join(file).try_exists())
     }
 
     /// Removes the files from the node. The agent does that, because the program may be killed with the container.
@@ -96,6 +125,47 @@ impl FilesPlan {
 
 /// The outcome has the size of the snapshot, if anything was replaced.
 pub fn run(stage: &Stage, restic: Option<&Restic>, link: &mut Link, plan: &FilesPlan) -> Result<Outcome> {
+    let Target { place, real, backing } =
+        target(stage, plan).map_err(|error| match plan.has_in_snapshot(EXCLUDED) {
+            Ok(true) => BackupError::NotResumed(plan.run, Box::new(error)),
+            _ => error,
+        })?;
+    let mut note = String::new();
+    let mut restore = || {
+        // One reserve serves the new files and the archive, because a pool's free space is asked for only once.
+        let volume = plan.volume.room.admit(&plan.volume.folder, 0)?;
+        // A second swap would drop what the container has written since the first.
+        if !has_swapped(&place, plan)? {
+            let fetched = match (&plan.snapshot, restic) {
+                (Some(snapshot), _) => open_snapshot(snapshot, &plan.to)?,
+                (None, Some(restic)) => fetch_from_backup((stage, restic), link, plan)?,
+                (None, None) => return Err(BackupError::NoRestic),
+            };
+            // An attempt that the agent has given up may have gone on meanwhile.
+            if !has_swapped(&place, plan)? {
+                put(&place, link, (plan, backing, &volume), &fetched)?;
+            }
+            note = fetched.note;
+        }
+        if !plan.has_in_snapshot(ARCHIVE)? {
+            place.restore_modes()?;
+        }
+        rustix::fs::syncfs(File::open(&place.folder)?)?;
+        plan.keeps_in.as_ref().map_or(Ok(None), |snapshot| keep(&place, link, snapshot, &volume))
+    };
+    let kept = match restore() {
+        // The files that were moved aside are the only copy, so they stay for the next attempt or for the operator.
+        Err(error) if plan.keeps_in.is_some() && !matches!(place.progress(), Ok(Progress::Untouched)) => {
+            return Err(BackupError::Unfinished(real.join(place.aside()), Box::new(error)));
+        }
+        kept => kept,
+    };
+    let _ = place.clear();
+    Ok(Outcome { made: kept?.map(|bytes| Made { bytes, ..Made::default() }), note, ..Outcome::default() })
+}
+
+/// Finds the place of the path in the container. Errs if it must not be written.
+fn target<'p>(stage: &Stage, plan: &'p FilesPlan) -> Result<Target<'p>> {
     let container = Container::of(plan.pid)?;
     let (folder, name) =
         plan.to.parent().zip(plan.to.file_name()).ok_or(BackupError::Path(plan.to.clone(), "has no name"))?;
@@ -108,6 +178,12 @@ pub fn run(stage: &Stage, restic: Option<&Restic>, link: &mut Link, plan: &Files
         }
         cloned => cloned.step(format_args!("open the directory {folder:?} in the container"))?,
     };
+    let disk = shared_disk(&container, &tree, plan)?;
+    // The leader sees only the path as it was typed, and not where its links lead.
+    if plan.replaces && disk.is_some_and(|disk| disk.is_protected) {
+        let why = "is on a shared disk that has a protected member; restore it beside the present files, with --to";
+        return Err(BackupError::Path(plan.to.clone(), why));
+    }
     // The attached mount is writable whatever this one is.
     let is_read_only = rustix::fs::fstatvfs(&tree)?.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY);
     let (folder, users) = (stage.attach(&tree)?, container.own_users()?);
@@ -127,48 +203,57 @@ pub fn run(stage: &Stage, restic: Option<&Restic>, link: &mut Link, plan: &Files
         let why = "is read-only in the container; on a shared disk, give --into with its holder, or use `disk move`";
         return Err(BackupError::Path(plan.to.clone(), why));
     }
-    let fetched = match (&plan.snapshot, restic) {
-        (Some(snapshot), _) => open_snapshot(snapshot)?,
-        (None, Some(restic)) => fetch_from_backup((stage, restic), link, plan)?,
-        (None, None) => return Err(BackupError::NoRestic),
-    };
-    let restored = put(&place, link, plan, &fetched);
-    let _ = place.clear();
-    let made = restored?.map(|bytes| Made { bytes, ..Made::default() });
-    Ok(Outcome { made, note: fetched.note, ..Outcome::default() })
+    Ok(Target { place, real, backing: disk.map_or(Some(&plan.volume), |disk| disk.backing.as_ref()) })
 }
 
-/// Returns the size of the snapshot, if there is one.
-fn put(place: &Place, link: &mut Link, plan: &FilesPlan, fetched: &Fetched) -> Result<Option<u64>> {
-    // The container's own file system needs no reserve, but its storage does.
-    let storage = plan.keeps_in.as_deref().unwrap_or(&place.folder);
-    let reserve = plan.room.admit(storage, taken(&fetched.path, link)?)?;
+/// Returns the shared disk that `tree` lies on.
+fn shared_disk<'p>(container: &Container, tree: &OwnedFd, plan: &'p FilesPlan) -> Result<Option<&'p SharedDisk>> {
+    for disk in &plan.disks {
+        let (top, _) = match container.clone_tree(&disk.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            cloned => cloned.step(format_args!("open the shared disk at {:?}", disk.path))?,
+        };
+        if rustix::fs::fstat(top)?.st_dev == rustix::fs::fstat(tree)?.st_dev {
+            return Ok(Some(disk));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether an earlier attempt has put the new files in place.
+fn has_swapped(place: &Place, plan: &FilesPlan) -> Result<bool> {
+    match place.progress()? {
+        _ if plan.keeps_in.is_none() => Ok(false),
+        _ if plan.has_in_snapshot(ARCHIVE)? => Ok(true),
+        Progress::Untouched => Ok(false),
+        // Without that file the marks are those of another cluster's run with the same number.
+        Progress::Swapped if plan.has_in_snapshot(EXCLUDED)? => Ok(true),
+        _ => Err(BackupError::Path(plan.to.clone(), "may be replaced only in part; restore it again")),
+    }
+}
+
+/// Replaces the files at the place, if there is space for the new ones and for an archive of the old ones.
+fn put(
+    place: &Place,
+    link: &mut Link,
+    (plan, backing, volume): (&FilesPlan, Option<&Backing>, &Reserve),
+    fetched: &Fetched,
+) -> Result<()> {
     place.clear()?;
+    let needed = taken(&fetched.path, link)?;
+    let mut reserve = Room::default().admit(&place.folder, needed)?;
+    if let Some(Backing { folder, room }) = backing {
+        reserve = reserve.and(room.admit(folder, needed)?);
+    }
     let unpacked = match plan.snapshot {
         Some(_) => place.unpack(&fetched.path, &mut within(&reserve, link))?,
         None => place.copy_in(&fetched.path, &mut within(&reserve, link))?,
     };
-    let began = place.began()?;
-    if let Some(changes) = plan.snapshot.as_ref().map(|snapshot| snapshot.join(CHANGES))
-        && changes.try_exists()?
-    {
-        place.unpack_changes(&changes, &mut within(&reserve, link))?;
+    if let Some(snapshot) = &plan.keeps_in {
+        let prepared = prepare_snapshot(place, snapshot, volume, &fetched.excluded);
+        prepared.map_err(|error| BackupError::NotKept(Box::new(error)))?;
     }
-    // This refuses a directory that a file cannot replace, while nothing is changed.
-    place.plan_swap(&unpacked, &fetched.excluded, &plan.to)?;
-    let kept = plan.keeps_in.as_ref().map(|snapshot| keep(place, link, (snapshot, &plan.room), &fetched.excluded));
-    let kept = kept.transpose()?.flatten();
-    let mut swap = || {
-        let swap = place.plan_swap(&unpacked, &fetched.excluded, &plan.to)?;
-        place.swap(&swap, plan.replaces, link).step(format_args!("put it at {:?}", plan.to))?;
-        if let Some(snapshot) = plan.keeps_in.as_ref().filter(|_| kept.is_some()) {
-            keep_changes(place, link, snapshot, &swap, began)?;
-        }
-        Ok(rustix::fs::syncfs(File::open(&place.folder)?)?)
-    };
-    // After a plain failure the leader would drop the snapshot.
-    let unfinished = |error| if kept.is_some() { BackupError::Unfinished(Box::new(error)) } else { error };
-    swap().map(|()| kept).map_err(unfinished)
+    place.swap(&place.plan_swap(&unpacked, &fetched.excluded, &plan.to)?, plan.replaces, link)
 }
 
 /// Returns the space that a file or folder takes.
@@ -177,52 +262,43 @@ fn taken(path: &Path, link: &mut Link) -> Result<u64> {
     Ok(if found.is_dir() { changes::size(&[path.to_owned()], link)? } else { changes::share(&found) })
 }
 
-/// Packs what lies at the place into `snapshot`, and returns the size. Keeps the archive of an earlier attempt, which
-/// may have replaced the files already.
-fn keep(place: &Place, link: &mut Link, (snapshot, room): (&Path, &Room), excluded: &[PathBuf]) -> Result<Option<u64>> {
-    let archive = snapshot.join(ARCHIVE);
+/// Errs unless the present files fit into `snapshot`. Notes there which of them stay in place.
+fn prepare_snapshot(place: &Place, snapshot: &Path, reserve: &Reserve, excluded: &[PathBuf]) -> Result<()> {
+    // The storage beneath an image does not count the new files before they are written.
+    rustix::fs::syncfs(File::open(&place.folder)?)?;
+    reserve.admit(place.archive_size(excluded)?)?;
+    make_folder(snapshot, 0o700)?;
+    let mut list = File::create(snapshot.join(EXCLUDED))?;
+    serde_json::to_writer(&mut list, excluded).map_err(io::Error::from)?;
+    Ok(rustix::fs::syncfs(list)?)
+}
+
+/// Packs the replaced files into `snapshot`, and returns the size; `None` if nothing was replaced.
+fn keep(place: &Place, link: &mut Link, snapshot: &Path, reserve: &Reserve) -> Result<Option<u64>> {
+    let (archive, fresh) = (snapshot.join(ARCHIVE), snapshot.join(ARCHIVE).with_extension("new"));
     if !archive.try_exists()? {
-        let Some(needed) = place.size(excluded)? else { return Ok(None) };
+        if !place.has_replaced()? {
+            return Ok(None);
+        }
         let mut pack = || {
-            let reserve = room.admit(snapshot, needed)?;
-            make_folder(snapshot, 0o700)?;
-            let mut list = File::create(snapshot.join(EXCLUDED))?;
-            serde_json::to_writer(&mut list, excluded).map_err(io::Error::from)?;
-            let fresh = archive.with_extension("new");
-            place.pack(File::create(&fresh)?, excluded, &mut within(&reserve, link))?;
-            rustix::fs::syncfs(list)?;
-            fs::rename(fresh, &archive)?;
-            Ok(File::open(snapshot)?.sync_all()?)
+            let file = File::create(&fresh)?;
+            place.pack(file.try_clone()?, &mut within(reserve, link))?;
+            file.sync_all()?;
+            Ok(fs::rename(&fresh, &archive)?)
         };
-        pack().map_err(|error| match (remove(snapshot), error) {
-            (_, BackupError::Cancelled) => BackupError::Cancelled,
-            (_, error) => BackupError::NotKept(Box::new(error)),
-        })?;
+        pack().inspect_err(|_: &BackupError| drop(fs::remove_file(&fresh)))?;
     }
+    File::open(snapshot)?.sync_all()?;
     Ok(Some(archive.metadata()?.len()))
 }
 
-/// Adds to `snapshot` what the container has written to the replaced files since the restore `began`.
-fn keep_changes(place: &Place, link: &mut Link, snapshot: &Path, swap: &Swap, began: i64) -> Result<()> {
-    let (changes, fresh) = (snapshot.join(CHANGES), snapshot.join(CHANGES).with_extension("new"));
-    let mut file = File::create(&fresh)?;
-    if changes.try_exists()? {
-        io::copy(&mut File::open(&changes)?, &mut file)?;
-    }
-    place.pack_changes(&file, swap, began, link)?;
-    if file.metadata()?.len() == 0 {
-        return Ok(fs::remove_file(fresh)?);
-    }
-    file.sync_all()?;
-    fs::rename(fresh, changes)?;
-    Ok(File::open(snapshot)?.sync_all()?)
-}
-
-fn open_snapshot(snapshot: &Path) -> Result<Fetched> {
+fn open_snapshot(snapshot: &Path, to: &Path) -> Result<Fetched> {
     crate::storage::folder::layout::refresh(&snapshot.with_file_name(""));
     let path = snapshot.join(ARCHIVE);
     if !path.try_exists()? {
-        return Err(StorageError::NothingKept.into());
+        let why = "is not in this snapshot, whose restore was interrupted; what that has replaced, if anything, lies \
+                   beside the path in .quorate-restore-N/old";
+        return Err(BackupError::Path(to.to_owned(), why));
     }
     let excluded = serde_json::from_slice(&fs::read(snapshot.join(EXCLUDED))?).map_err(io::Error::from)?;
     Ok(Fetched { path, excluded, note: String::new() })

@@ -36,7 +36,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::browse::BrowsePlan;
 pub use self::excludes::Excludes;
-pub use self::files::FilesPlan;
+pub use self::files::{Backing, FilesPlan, SharedDisk};
 use self::link::{Cause, Failure, Link, Request};
 pub use self::repository::{Filter, Listed, TidyPlan};
 use self::restic::Restic;
@@ -174,8 +174,12 @@ pub enum BackupError {
     NoRoomOnNode(PathBuf),
     #[error("nothing was changed, because the present files cannot be kept")]
     NotKept(#[source] Box<BackupError>),
-    #[error("a part of the files may be replaced")]
-    Unfinished(#[source] Box<BackupError>),
+    #[error("the replaced files are not in a snapshot, but in {0:?} in the container")]
+    Unfinished(PathBuf, #[source] Box<BackupError>),
+    #[error(
+        "an earlier attempt may have replaced the path, and left its old files beside it in .quorate-restore-{0}/old"
+    )]
+    NotResumed(u64, #[source] Box<BackupError>),
 }
 
 impl From<rustix::io::Errno> for BackupError {
@@ -210,7 +214,7 @@ pub fn run(socket: &Path) -> io::Result<()> {
         Ok(outcome) => Request::Done(Box::new(outcome)),
         Err(error) => {
             let cause = match error {
-                BackupError::Cancelled | BackupError::Claimed | BackupError::Unfinished(_) => Cause::Interrupted,
+                BackupError::Cancelled | BackupError::Claimed | BackupError::Unfinished(..) => Cause::Interrupted,
                 BackupError::NoBackup | BackupError::NoFile(_) => Cause::NoBackup,
                 BackupError::WrongPassword => Cause::WrongPassword,
                 _ => Cause::Other,

@@ -1,8 +1,9 @@
 //! Unpacks, packs and renames files at one path of a running container, as that container's root. Excluded files are
 //! never moved: a directory that holds some is replaced entry by entry, and any other in one step.
+//! Replaced files are moved aside first and packed afterwards, so that no write of the container falls between the two.
 
 use std::collections::BTreeSet;
-use std::ffi::{CString, OsStr, OsString};
+use std::ffi::{CStr, CString, OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsFd as _;
@@ -12,22 +13,29 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use rustix::fs::{CWD, RenameFlags, renameat, renameat_with};
+use rustix::fs::{
+    AtFlags, CWD, FileType, Mode, RenameFlags, linkat, mkdirat, renameat, renameat_with, statat, unlinkat,
+};
 use rustix::io::Errno;
 use rustix::process::{Gid, Uid};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space, set_thread_gid, set_thread_groups, set_thread_uid};
 
 use super::link::Watcher;
 use super::restic::{Process, tool};
-use super::{BackupError, Result, changes, excludes};
+use super::{BackupError, Result, excludes};
+use crate::host::error::Step as _;
 
 const TAR: [&str; 5] = ["--numeric-owner", "--acls", "--xattrs", "--xattrs-include=*", "--xattrs-exclude=trusted.*"];
 /// Exit code of tar for files that changed while it read them.
 const CHANGED: i32 = 1;
-/// The folder in [`Place::incoming`] that gets the new files. Replaced ones lie beside it.
+/// The folders in [`Place::incoming`] for the new files and for the replaced ones.
 const NEW: &str = "new";
-/// The folder in [`Place::incoming`] in which replaced files get their old paths again.
 const OLD: &str = "old";
+/// Empty folders in [`Place::incoming`] that tell a later attempt how far the replacement has come.
+const BEGUN: &str = "begun";
+const SWAPPED: &str = "swapped";
+/// Space for one entry in an archive beside its content: two headers, its attributes, and the padding.
+const HEADER_BYTES: u64 = 2 << 10;
 /// Maximum number of directories in one command.
 const FOLDERS_MAX: usize = 200;
 
@@ -40,15 +48,24 @@ pub struct Place {
     pub incoming: PathBuf,
 }
 
-/// The steps of a replacement. Paths of renames are relative to [`Place::folder`].
+/// The steps of a replacement. All paths but `unpacked` are relative to the replaced path.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Swap {
-    /// New files, each with the path that it gets.
-    entering: Vec<(PathBuf, PathBuf)>,
-    leaving: Vec<PathBuf>,
-    /// The directories that stay and get the owner and mode of the new ones, relative to the replaced path.
+    /// The entries that are replaced, added or taken away, each in one step.
+    entries: Vec<PathBuf>,
+    /// The directories that stay, because they hold excluded files. Parents come first.
     merged: Vec<PathBuf>,
     unpacked: PathBuf,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// No file has left the path.
+    Untouched,
+    /// Some entries may be replaced, and nothing tells which.
+    Begun,
+    /// All replaced files are in [`Place::aside`].
+    Swapped,
 }
 
 fn is_folder(path: &Path) -> bool {
@@ -71,20 +88,6 @@ fn names(folder: &Path) -> io::Result<BTreeSet<OsString>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeSet::new()),
         entries => entries?.map(|entry| Ok(entry?.file_name())).collect(),
     }
-}
-
-/// Whether anything at or below `path` has changed since that second. A rename of `path` itself does not count.
-fn has_changed(path: &Path, since: i64, watcher: &mut dyn Watcher) -> Result<bool> {
-    let Some(top) = found(path)? else { return Ok(false) };
-    if top.mtime() >= since || !top.is_dir() {
-        return Ok(top.mtime() >= since);
-    }
-    for entry in changes::walk(&[path.to_owned()], watcher) {
-        if entry?.1.ctime() >= since {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// Returns `top` with `below`, which may be empty. A slash at the end would follow a link.
@@ -114,18 +117,17 @@ impl Place {
         Ok(false)
     }
 
-    /// Returns the space that the present files take, without the excluded ones; `None` if there are none.
-    pub fn size(&self, excluded: &[PathBuf]) -> io::Result<Option<u64>> {
-        if found(&self.old(Path::new("")))?.is_none() {
-            return Ok(None);
-        }
-        let (mut bytes, mut waiting) = (0, vec![PathBuf::new()]);
+    /// Returns the size of an archive of the present files, without the excluded ones.
+    pub fn archive_size(&self, excluded: &[PathBuf]) -> io::Result<u64> {
+        let (mut bytes, mut linked, mut waiting) = (0, BTreeSet::new(), vec![PathBuf::new()]);
         while let Some(below) = waiting.pop() {
-            bytes += found(&self.old(&below))?.map_or(0, |found| changes::share(&found));
+            let Some(found) = found(&self.old(&below))? else { continue };
+            let has_content = found.is_file() && (found.nlink() == 1 || linked.insert(found.ino()));
+            bytes += HEADER_BYTES + if has_content { found.len().min(found.blocks() * 512) } else { 0 };
             let inside = names(&self.old(&below))?.into_iter().map(|name| below.join(name));
             waiting.extend(inside.filter(|below| !is_excluded(excluded, below)));
         }
-        Ok(Some(bytes))
+        Ok(bytes)
     }
 
     /// Returns the steps that put `unpacked` at the path, which the container calls `to`.
@@ -134,7 +136,7 @@ impl Place {
         let mut waiting = vec![(PathBuf::new(), true)];
         while let Some((below, is_in_new)) = waiting.pop() {
             let (old, new) = (self.old(&below), self.folder.join(at(unpacked, &below)));
-            let (is_top, goes_to) = (below.as_os_str().is_empty(), at(self.name.as_ref(), &below));
+            let is_top = below.as_os_str().is_empty();
             if is_excluded(excluded, &below) && found(&old)?.is_some() {
                 continue;
             }
@@ -149,54 +151,77 @@ impl Place {
             if is_merged {
                 let coming = if is_in_new { names(&new)? } else { BTreeSet::new() };
                 waiting.extend(names(&old)?.union(&coming).map(|name| (below.join(name), coming.contains(name))));
-                swap.merged.extend(is_in_new.then_some(below));
-            } else if is_in_new {
-                swap.entering.push((at(unpacked, &below), goes_to));
+                swap.merged.push(below);
             } else {
-                swap.leaving.push(goes_to);
+                swap.entries.push(below);
             }
         }
         Ok(swap)
     }
 
-    /// Carries out `swap`. What was there lies in [`Place::incoming`] afterwards.
-    pub fn swap(&self, swap: &Swap, replaces: bool, watcher: &mut dyn Watcher) -> io::Result<()> {
-        let text = |path: &Path| CString::new(path.as_os_str().as_bytes());
-        let aside = |place: usize| text(&self.incoming.join(place.to_string()));
-        let mut entering = Vec::new();
-        for (place, (from, to)) in swap.entering.iter().enumerate() {
-            entering.push([text(from)?, text(to)?, aside(place)?]);
+    /// Returns the folder in [`Place::folder`] that gets the replaced files.
+    pub fn aside(&self) -> PathBuf {
+        self.incoming.join(OLD)
+    }
+
+    pub fn progress(&self) -> io::Result<Progress> {
+        let has = |mark: &str| found(&self.folder.join(&self.incoming).join(mark)).map(|found| found.is_some());
+        Ok(match (has(BEGUN)?, has(SWAPPED)?) {
+            (_, true) => Progress::Swapped,
+            (true, false) => Progress::Begun,
+            (false, false) => Progress::Untouched,
+        })
+    }
+
+    /// Carries out `swap`. If one entry fails, the others are put back.
+    pub fn swap(&self, swap: &Swap, replaces: bool, watcher: &mut dyn Watcher) -> Result<()> {
+        let (top, old) = (Path::new(&self.name), self.aside().join(&self.name));
+        let with_name: Vec<_> = swap.merged.iter().map(|below| at(top, below)).collect();
+        self.copy_folders(Path::new("."), &with_name, &self.aside())?;
+        // A later attempt takes the new files for whole, also after a power cut.
+        rustix::fs::syncfs(File::open(&self.folder)?)?;
+        // That may have taken long, and this is the last moment at which a cancel changes nothing.
+        watcher.goes_on(0, 0)?;
+
+        let text = |path: PathBuf| CString::new(path.as_os_str().as_bytes()).map_err(io::Error::from);
+        let mut entries = Vec::new();
+        for below in &swap.entries {
+            entries.push([text(at(&swap.unpacked, below))?, text(at(top, below))?, text(at(&old, below))?]);
         }
-        let mut leaving = Vec::new();
-        for (place, path) in swap.leaving.iter().enumerate() {
-            leaving.push([text(path)?, aside(entering.len() + place)?]);
-        }
-        let rename_all = move || {
-            for [from, to, aside] in &entering {
-                rename(from, to, aside, replaces)?;
-            }
-            for [path, aside] in &leaving {
-                renameat(CWD, path, CWD, aside)
-                    .or_else(|error| if error == Errno::NOENT { Ok(()) } else { Err(error) })?;
-            }
-            Ok(())
-        };
-        let mut command = self.command("true").map_err(io::Error::other)?;
+        let marks = [text(self.incoming.join(BEGUN))?, text(self.incoming.join(SWAPPED))?];
+        let mut command = self.command("true")?;
         // SAFETY: it only calls the kernel, and allocates nothing.
-        unsafe { command.pre_exec(rename_all) };
-        command.status()?;
-        for folders in swap.merged.chunks(FOLDERS_MAX) {
-            self.copy_modes(&swap.unpacked, folders, watcher).map_err(io::Error::other)?;
-        }
+        unsafe { command.pre_exec(move || Ok(rotate_all(&entries, &marks, replaces)?)) };
+        command.status().step(format_args!("put the new files at {:?}", self.name))?;
         Ok(())
     }
 
-    /// Gives the directories `folders` of the path the owners, modes and attributes that they have in `unpacked`.
-    fn copy_modes(&self, unpacked: &Path, folders: &[PathBuf], watcher: &mut dyn Watcher) -> Result<()> {
-        let mut create = self.command("tar")?;
-        create.args(["--create", "--no-recursion", "--no-unquote"]).args(TAR).arg("--directory").arg(unpacked);
-        create.args(folders.iter().map(|folder| at(Path::new("."), folder)));
-        self.pipe(create, &Path::new(".").join(&self.name), watcher)
+    /// After `swap`: gives the directories that have stayed the owners and modes of the new ones. The swap has left just
+    /// these among both the new and the replaced files.
+    pub fn restore_modes(&self) -> Result<()> {
+        let Some(name) = names(&self.folder.join(&self.incoming).join(NEW))?.pop_first() else { return Ok(()) };
+        let (unpacked, old) = (self.incoming.join(NEW).join(name), self.aside().join(&self.name));
+        let (mut merged, mut waiting) = (Vec::new(), vec![PathBuf::new()]);
+        while let Some(below) = waiting.pop() {
+            let new = self.folder.join(at(&unpacked, &below));
+            if is_folder(&new) && is_folder(&self.folder.join(at(&old, &below))) {
+                waiting.extend(names(&new)?.into_iter().map(|name| below.join(name)));
+                merged.push(below);
+            }
+        }
+        self.copy_folders(&unpacked, &merged, &Path::new(".").join(&self.name))
+    }
+
+    /// Gives the directories `folders` of `into` the owners, modes and attributes that they have in `from`. Creates those
+    /// that are missing.
+    fn copy_folders(&self, from: &Path, folders: &[PathBuf], into: &Path) -> Result<()> {
+        for folders in folders.chunks(FOLDERS_MAX) {
+            let mut create = self.command("tar")?;
+            create.args(["--create", "--no-recursion", "--no-unquote"]).args(TAR).arg("--directory").arg(from);
+            create.args(folders.iter().map(|folder| at(Path::new("."), folder)));
+            self.pipe(create, into, &mut |_, _| Ok(()))?;
+        }
+        Ok(())
     }
 
     /// Returns the command that runs a program of this node in the folder, as the container's root.
@@ -220,10 +245,11 @@ impl Place {
         Process::start(&mut rm)?.wait("rm", &[], &mut |_, _| Ok(()))
     }
 
-    /// Creates the folder for the new files, and returns the path that `name` has in it.
+    /// Creates the folders for the new and the replaced files, and returns the path that `name` has among the new ones.
     fn prepare(&self, name: &OsStr, watcher: &mut dyn Watcher) -> Result<PathBuf> {
         let (mut mkdir, new) = (self.command("mkdir")?, self.incoming.join(NEW));
-        Process::start(mkdir.args(["--mode=700", "--"]).args([&self.incoming, &new]))?.wait("mkdir", &[], watcher)?;
+        mkdir.args(["--mode=700", "--"]).args([&self.incoming, &new, &self.aside()]);
+        Process::start(&mut mkdir)?.wait("mkdir", &[], watcher)?;
         Ok(new.join(name))
     }
 
@@ -234,13 +260,13 @@ impl Place {
         Ok(tar)
     }
 
-    /// Unpacks the output of `create` in the folder `into`.
+    /// Unpacks the output of `create` in the folder `into`. A directory of the container may change while it is read.
     fn pipe(&self, mut create: Command, into: &Path, watcher: &mut dyn Watcher) -> Result<()> {
         let ((reader, writer), mut extract) = (io::pipe()?, self.extraction(into)?);
         let mut creating = Process::start(create.stdout(writer))?;
         let mut extracting = Process::start(extract.stdin(reader))?;
         drop((create, extract));
-        extracting.wait("tar", &[], watcher).and_then(|()| creating.wait("tar", &[], watcher))
+        extracting.wait("tar", &[], watcher).and_then(|()| creating.wait("tar", &[CHANGED], watcher))
     }
 
     /// Copies a file or folder of this node beside the path, and returns the copy.
@@ -258,64 +284,73 @@ impl Place {
         Process::start(extract.stdin(File::open(archive)?))?.wait("tar", &[], watcher).map(|()| unpacked)
     }
 
-    /// Unpacks the archives of [`Place::pack_changes`] over what [`Place::unpack`] has returned.
-    pub fn unpack_changes(&self, archives: &Path, watcher: &mut dyn Watcher) -> Result<()> {
-        let mut extract = self.extraction(&self.incoming.join(NEW))?;
-        Process::start(extract.arg("--ignore-zeros").stdin(File::open(archives)?))?.wait("tar", &[], watcher)
+    /// After `swap`: whether anything was at the path.
+    pub fn has_replaced(&self) -> io::Result<bool> {
+        found(&self.folder.join(self.aside()).join(&self.name)).map(|found| found.is_some())
     }
 
-    /// Returns the second in which the new files began to come, by the clock of their file system.
-    pub fn began(&self) -> io::Result<i64> {
-        Ok(self.folder.join(&self.incoming).metadata()?.mtime())
-    }
-
-    /// After `swap`: appends to `archives` what the container has written to the replaced files since that second.
-    pub fn pack_changes(&self, archives: &File, swap: &Swap, since: i64, watcher: &mut dyn Watcher) -> Result<()> {
-        let (old, paths) = (self.incoming.join(OLD), swap.entering.iter().map(|(_, to)| to).chain(&swap.leaving));
-        let aside = paths.enumerate().map(|(place, path)| (self.incoming.join(place.to_string()), path));
-        for (from, path) in swap.entering.iter().map(|(from, to)| (from.clone(), to)).chain(aside) {
-            if !has_changed(&self.folder.join(&from), since, watcher)? {
-                continue;
-            }
-            let (mut mkdir, mut mv, mut tar) = (self.command("mkdir")?, self.command("mv")?, self.command("tar")?);
-            mkdir.args(["--parents", "--"]).arg(old.join(path).with_file_name(""));
-            Process::start(&mut mkdir)?.wait("mkdir", &[], watcher)?;
-            mv.args(["--no-target-directory", "--"]).args([&from, &old.join(path)]);
-            Process::start(&mut mv)?.wait("mv", &[], watcher)?;
-            tar.args(["--create", "--sparse", "--no-unquote", &format!("--newer=@{}", since - 1)]).args(TAR);
-            tar.arg("--directory").arg(&old).arg(Path::new(".").join(path));
-            Process::start(tar.stdout(archives.try_clone()?))?.wait("tar", &[CHANGED], watcher)?;
-        }
-        Ok(())
-    }
-
-    /// Writes the present files to `archive`, without the excluded ones.
-    pub fn pack(&self, archive: File, excluded: &[PathBuf], watcher: &mut dyn Watcher) -> Result<()> {
-        let (top, mut tar) = (Path::new(".").join(&self.name), self.command("tar")?);
-        tar.args(["--create", "--sparse", "--no-unquote", "--anchored", "--no-wildcards-match-slash"]).args(TAR);
-        for pattern in excluded {
-            let mut option = OsString::from("--exclude=");
-            option.extend([&*excludes::escaped(&top, b""), "/".as_ref(), &*excludes::escaped(pattern, b"*")]);
-            tar.arg(option);
-        }
-        Process::start(tar.arg(top).stdout(archive))?.wait("tar", &[CHANGED], watcher)
+    /// After `swap`: writes the replaced files to `archive`. A program that has one of them open may still write to it.
+    pub fn pack(&self, archive: File, watcher: &mut dyn Watcher) -> Result<()> {
+        let mut tar = self.command("tar")?;
+        tar.args(["--create", "--sparse", "--no-unquote"]).args(TAR).arg("--directory").arg(self.aside());
+        Process::start(tar.arg(Path::new(".").join(&self.name)).stdout(archive))?.wait("tar", &[CHANGED], watcher)
     }
 }
 
-/// Gives `from` the name `to`. What was there is at `from` or at `aside` afterwards.
-fn rename(from: &CString, to: &CString, aside: &CString, replaces: bool) -> rustix::io::Result<()> {
-    let plain = |from: &CString, to: &CString| renameat(CWD, from, CWD, to);
-    match renameat_with(CWD, from, CWD, to, if replaces { RenameFlags::EXCHANGE } else { RenameFlags::NOREPLACE }) {
-        Err(Errno::NOENT) if replaces => plain(from, to),
-        // NFS knows no flags. A file is still replaced in one step, and a folder in two.
-        Err(Errno::INVAL) => plain(from, to).or_else(|error| match replaces {
-            true => {
-                plain(to, aside).and_then(|()| plain(from, to).inspect_err(|_| plain(aside, to).unwrap_or_default()))
-            }
-            false => Err(error),
-        }),
+/// Rotates the new, present and old path of each entry, or of none. Leaves the mark that says which.
+fn rotate_all(entries: &[[CString; 3]], [begun, swapped]: &[CString; 2], replaces: bool) -> rustix::io::Result<()> {
+    mkdirat(CWD, begun, Mode::RWXU)?;
+    for (done, [new, path, old]) in entries.iter().enumerate() {
+        let had_new = kind(new)?.is_some();
+        let Err(error) = (if replaces { rotate(new, path, old) } else { add(new, path) }) else { continue };
+        let is_undone = entries[..done].iter().all(|[new, path, old]| rotate(old, path, new).is_ok());
+        // The entry that has failed has put its own files back, unless that has failed too.
+        if is_undone && kind(new)?.is_some() == had_new && kind(old)?.is_none() {
+            unlinkat(CWD, begun, AtFlags::REMOVEDIR)?;
+        }
+        return Err(error);
+    }
+    rename(begun, swapped)
+}
+
+fn kind(path: &CStr) -> rustix::io::Result<Option<FileType>> {
+    match statat(CWD, path, AtFlags::SYMLINK_NOFOLLOW) {
+        Err(Errno::NOENT | Errno::NOTDIR) => Ok(None),
+        found => found.map(|found| Some(FileType::from_raw_mode(found.st_mode))),
+    }
+}
+
+fn rename(from: &CStr, to: &CStr) -> rustix::io::Result<()> {
+    renameat(CWD, from, CWD, to)
+}
+
+/// Renames `from`, unless `to` exists. NFS knows no flags, and cannot check that.
+fn add(from: &CStr, to: &CStr) -> rustix::io::Result<()> {
+    match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+        Err(Errno::INVAL) => rename(from, to),
         renamed => renamed,
     }
+}
+
+/// Moves what is at `path` to `outgoing`, and what is at `incoming` to `path`. Either may be missing.
+fn rotate(incoming: &CStr, path: &CStr, outgoing: &CStr) -> rustix::io::Result<()> {
+    let kinds = match (kind(incoming)?, kind(path)?) {
+        (None, None) => return Ok(()),
+        (None, Some(_)) => return rename(path, outgoing),
+        (Some(_), None) => return add(incoming, path),
+        (Some(new), Some(present)) => [new, present],
+    };
+    rename(incoming, outgoing)?;
+    let Err(error) = renameat_with(CWD, outgoing, CWD, path, RenameFlags::EXCHANGE) else { return Ok(()) };
+    rename(outgoing, incoming)?;
+    if error != Errno::INVAL {
+        return Err(error);
+    }
+    // NFS knows no exchange. A file is still replaced in one step, and a folder in two.
+    if kinds.contains(&FileType::Directory) || linkat(CWD, path, CWD, outgoing, AtFlags::empty()).is_err() {
+        rename(path, outgoing)?;
+    }
+    rename(incoming, path).inspect_err(|_| _ = rename(outgoing, path))
 }
 
 #[cfg(test)]
@@ -323,6 +358,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
+    use crate::storage::backup::changes;
 
     fn plant(top: &Path, files: &[&str], text: &str) {
         for file in files {
@@ -356,45 +392,88 @@ mod tests {
         let excluded = ["uploads", "logs/*.gz", "gone/*/e.gz"].map(PathBuf::from);
         let place = Place { folder: top.path().into(), users: None, name: "a[p]p".into(), incoming: ".in".into() };
         let (before, inode) = (files(&app), app.join("uploads").metadata().expect("there").ino());
+        let mode = |path: &str| app.join(path).metadata().expect("there").mode() & 0o777;
+        let old_mode = mode("logs");
 
-        place.pack(File::create(&archive).expect("a file"), &excluded, watcher).expect("packed");
         let unpacked = place.copy_in(&saved, watcher).expect("copied");
         place.swap(&place.plan_swap(&unpacked, &excluded, &app).expect("a plan"), true, watcher).expect("swapped");
+        place.restore_modes().expect("restored");
+        place.pack(File::create(&archive).expect("a file"), watcher).expect("packed");
         let restored = "gone/d/e.gz=now index=then logs/a.gz=now logs/old.txt=then more/file=then uploads/photo=now";
         assert_eq!(files(&app).join(" "), restored);
-        assert_eq!(app.join("logs").metadata().expect("there").mode() & 0o777, 0o711);
+        assert_eq!(mode("logs"), 0o711);
 
         place.clear().expect("cleared");
         let unpacked = place.unpack(&archive, watcher).expect("unpacked");
         assert_eq!(files(&top.path().join(&unpacked)).join(" "), "extra=now index=now logs/b.txt=now logs/x/c.gz=now");
         place.swap(&place.plan_swap(&unpacked, &excluded, &app).expect("a plan"), true, watcher).expect("swapped");
-        assert_eq!(files(&app), before);
+        place.restore_modes().expect("restored");
+        assert_eq!((files(&app), mode("logs")), (before, old_mode));
         assert_eq!(app.join("uploads").metadata().expect("there").ino(), inode);
     }
 
     #[test]
-    fn files_that_are_written_after_the_packing_are_kept_too() {
+    fn way_back_has_the_files_of_the_moment_of_the_swap() {
         for excluded in [vec![], vec![PathBuf::from("logs/*.gz")]] {
             let (top, watcher) = (tempfile::tempdir().expect("temporary folder"), &mut |_, _| Ok(()));
-            let [app, saved, archive, later] = ["app", "saved", "kept", "later"].map(|name| top.path().join(name));
-            plant(&app, &["index", "orders/1", "logs/a.gz"], "now");
+            let [app, saved, archive] = ["app", "saved", "kept"].map(|name| top.path().join(name));
+            plant(&app, &["index", "gone", "orders/1", "current/file", "logs/a.gz"], "now");
             plant(&saved, &["index", "orders/0"], "then");
             let place = Place { folder: top.path().into(), users: None, name: "app".into(), incoming: ".in".into() };
             let unpacked = place.copy_in(&saved, watcher).expect("copied");
-            let since = place.began().expect("it has begun");
-            place.pack(File::create(&archive).expect("a file"), &excluded, watcher).expect("packed");
-            plant(&app, &["index", "orders/2", "logs/b", "more/file"], "late");
+            plant(&app, &["index", "orders/2", "logs/b"], "late");
+            fs::remove_file(app.join("gone")).expect("removed");
+            fs::rename(app.join("current"), app.join("first")).expect("renamed");
+            std::os::unix::fs::symlink("first", app.join("current")).expect("a link");
             let before = files(&app);
 
-            let swap = place.plan_swap(&unpacked, &excluded, &app).expect("a plan");
-            place.swap(&swap, true, watcher).expect("swapped");
-            place.pack_changes(&File::create(&later).expect("a file"), &swap, since, watcher).expect("packed");
+            assert_eq!(place.progress().expect("known"), Progress::Untouched);
+            place.swap(&place.plan_swap(&unpacked, &excluded, &app).expect("a plan"), true, watcher).expect("swapped");
+            place.restore_modes().expect("restored");
+            assert_eq!(place.progress().expect("known"), Progress::Swapped);
+            place.pack(File::create(&archive).expect("a file"), watcher).expect("packed");
             place.clear().expect("cleared");
             let unpacked = place.unpack(&archive, watcher).expect("unpacked");
-            place.unpack_changes(&later, watcher).expect("unpacked");
             place.swap(&place.plan_swap(&unpacked, &excluded, &app).expect("a plan"), true, watcher).expect("swapped");
+            place.restore_modes().expect("restored");
             assert_eq!(files(&app), before);
+            assert!(app.join("current").is_symlink());
         }
+    }
+
+    #[test]
+    fn entry_that_cannot_be_replaced_leaves_all_others_as_they_were() {
+        let (top, watcher) = (tempfile::tempdir().expect("temporary folder"), &mut |_, _| Ok(()));
+        let [app, saved] = ["app", "saved"].map(|name| top.path().join(name));
+        plant(&app, &["changed", "extra", "folder/file", "keep.gz"], "now");
+        plant(&saved, &["changed", "added", "folder/other", "sub/file"], "then");
+        let place = Place { folder: top.path().into(), users: None, name: "app".into(), incoming: ".in".into() };
+        let (before, unpacked) = (files(&app), place.copy_in(&saved, watcher).expect("copied"));
+        let mut swap = place.plan_swap(&unpacked, &["*.gz".into()], &app).expect("a plan");
+        // The last entry has no directory to go to.
+        swap.entries.retain(|entry| entry != Path::new("sub"));
+        swap.entries.push("sub/file".into());
+        place.swap(&swap, true, &mut |_, _| Err(BackupError::Cancelled)).expect_err("it is cancelled");
+        place.swap(&swap, true, watcher).expect_err("it fails");
+        assert_eq!((files(&app), place.progress().expect("known")), (before, Progress::Untouched));
+    }
+
+    #[test]
+    fn size_of_the_archive_is_known_beforehand() {
+        let (top, watcher) = (tempfile::tempdir().expect("temporary folder"), &mut |_, _| Ok(()));
+        let [app, saved, archive] = ["app", "saved", "kept"].map(|name| top.path().join(name));
+        for (number, size) in (0..300).zip([0, 4_000, 4_097].into_iter().cycle()) {
+            plant(&app, &[&number.to_string()], &"x".repeat(size));
+        }
+        plant(top.path(), &["outside", "saved/file"], &"x".repeat(1 << 20));
+        fs::hard_link(top.path().join("outside"), app.join("linked")).expect("a link");
+        let place = Place { folder: top.path().into(), users: None, name: "app".into(), incoming: ".in".into() };
+        let (expected, unpacked) =
+            (place.archive_size(&[]).expect("known"), place.copy_in(&saved, watcher).expect("copied"));
+        place.swap(&place.plan_swap(&unpacked, &[], &app).expect("a plan"), true, watcher).expect("swapped");
+        place.pack(File::create(&archive).expect("a file"), watcher).expect("packed");
+        let size = archive.metadata().expect("there").len();
+        assert!((size..size + size / 4).contains(&expected), "{expected} for {size}");
     }
 
     #[test]

@@ -87,6 +87,51 @@ fn replaced_path_keeps_its_excluded_files_and_is_undone() {
 
 #[test]
 #[ignore = "tests/group lab-features"]
+fn path_restore_that_fails_after_its_swap_is_finished_and_loses_no_write() {
+    with_vault(
+        "backups::ways_back::path_restore_that_fails_after_its_swap_is_finished_and_loses_no_write",
+        64,
+        |lab| {
+            run(lab, "web", "--possible-owner node-1");
+            script(lab, "web", "mkdir /data/app; echo saved >/data/app/file");
+            back_up(lab, "web");
+            let restore = "backup restore web --path /data/app --replace";
+            said(lab, restore);
+            script(lab, "web", "echo today >/data/app/file");
+
+            // A pipe in place of the archive holds the next restore up after its swap, and then makes it fail once.
+            let snapshots =
+                lab.dir.join(format!("shared/containers/{}.snapshots", lab.containers(&["web".into()])[0].id));
+            let first = fs::read_dir(&snapshots).expect("a folder").flatten().next().expect("a snapshot").file_name();
+            let first: u64 = first.to_string_lossy().parse().expect("a number");
+            let candidates = [1, 2, 3, 4].map(|later| snapshots.join((first + later).to_string()));
+            for folder in &candidates {
+                fs::create_dir(folder).expect("a folder");
+                rustix::fs::mkfifoat(rustix::fs::CWD, folder.join("files.new"), rustix::fs::Mode::RWXU)
+                    .expect("a pipe");
+            }
+            let words: Vec<&str> = restore.split(' ').collect();
+            let client = lab.client(&words).stdout(Stdio::piped()).spawn().expect("it runs");
+            until_so("the path is replaced", || script(lab, "web", "cat /data/app/file") == "saved\n");
+            script(lab, "web", "echo later >/data/app/later");
+            let snapshot =
+                candidates.iter().find(|folder| folder.join("excluded.json").exists()).expect("it is in use");
+            candidates.iter().filter(|it| *it != snapshot).for_each(|it| fs::remove_dir_all(it).expect("removed"));
+            drop(fs::File::open(snapshot.join("files.new")).expect("the pipe opens"));
+
+            let ended = client.wait_with_output().expect("it ends");
+            assert!(ended.status.success());
+            let events = said(lab, "events --container web");
+            assert!(events.contains("begins again: the replaced files are not in a snapshot, but in"), "{events}");
+            assert_eq!(script(lab, "web", "cat /data/app/*; find /data -name '.quorate-restore-*'"), "saved\nlater\n");
+            undo(lab, &String::from_utf8_lossy(&ended.stdout), "");
+            assert_eq!(script(lab, "web", "cat /data/app/*"), "today\n");
+        },
+    );
+}
+
+#[test]
+#[ignore = "tests/group lab-features"]
 fn interrupted_client_says_that_the_restore_goes_on() {
     with_vault("backups::ways_back::interrupted_client_says_that_the_restore_goes_on", 64, |lab| {
         run(lab, "web", "--possible-owner node-1");
@@ -193,6 +238,7 @@ fn sound_backup_outlives_later_ones_and_is_chosen_by_its_time() {
         let manifest = backups_of(lab, "manifest").pop().expect("the first manifest")["id"].take();
         lab.line(&format!("backup pin {}", manifest.as_str().expect("an id")));
         lab.line(&format!("backup pin {} --note audit", &sound[..8]));
+        lab.line(&format!("backup pin {}", &sound[..8]));
         lab.line("backup schedule --keep-within 0");
         lab.line("backup forget");
         let list = said(lab, "backup list web");
@@ -229,6 +275,7 @@ fn copy_that_does_not_fit_is_not_begun() {
             for line in [
                 "container snapshot NAME first",
                 "backup restore NAME --path /data/big --replace",
+                "backup restore NAME --path /data/big --to /data/second",
                 "backup restore NAME --as copy",
                 "backup restore NAME --restart",
             ] {
@@ -292,10 +339,23 @@ fn path_is_not_restored_beside_a_disk_that_another_member_holds() {
         script(lab, "second", "echo today >/srv/file");
 
         refused(lab, "backup restore first --path /srv/file --replace", "--into");
+        refused(lab, "backup restore first --path /srv/file --replace --into second --restart", "leave out --restart");
         let restored = said(lab, "backup restore first --path /srv/file --replace --into second");
         assert_eq!(script(lab, "second", "cat /srv/file"), "saved\n");
         undo(lab, &restored, "");
         assert_eq!(script(lab, "second", "cat /srv/file"), "today\n");
+
+        lab.line("container set first --protected");
+        script(lab, "second", "ln -s /srv /absolute; ln -s ../srv /etc/deep");
+        for to in ["/srv/file", "/absolute/file", "/etc/deep/file"] {
+            refused(
+                lab,
+                &format!("backup restore first --path /srv/file --replace --into second --to {to}"),
+                "protected",
+            );
+        }
+        said(lab, "backup restore first --path /srv/file --replace --into second --to /etc/file");
+        assert_eq!(script(lab, "second", "cat /srv/file /etc/file"), "today\nsaved\n");
         refused(lab, "backup restore first --as second --plan", "already");
     });
 }
