@@ -18,7 +18,7 @@ pub struct Ceph {
     root: PathBuf,
     /// Has the configuration, the keys and the data. The programs see it as /srv.
     folder: PathBuf,
-    /// The monitor, and the OSDs.
+    /// The monitor, the OSDs, and perhaps a manager.
     servers: Mutex<Vec<Child>>,
 }
 
@@ -61,6 +61,14 @@ impl Ceph {
         }
         ceph.run(&format!("ceph osd pool create {POOL} 8; rbd pool init {POOL}"));
         ceph
+    }
+
+    /// Starts a manager. Without one, Ceph tells nobody how full a pool is.
+    pub fn start_manager(&self) {
+        self.run(
+            "mkdir /srv/mgr; ceph auth get-or-create mgr.a mon 'allow profile mgr' osd 'allow *' >/srv/mgr/keyring",
+        );
+        self.serve("ceph-mgr -f -i a --mgr-data /srv/mgr --keyring /srv/mgr/keyring");
     }
 
     /// Returns the configuration of a node.

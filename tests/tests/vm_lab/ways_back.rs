@@ -1,5 +1,6 @@
 //! Restores can be undone, and a copy that does not fit is not begun, on NFS, a mirror and Ceph alike.
 
+use serde_json::Value;
 use tests::processes::number;
 use tests::vm_lab::ceph::POOL;
 use tests::vm_lab::volumes::OWN;
@@ -16,15 +17,15 @@ fn storage(lab: &VmLab) -> String {
     if lab.storages == Storages::Nfs { vm_lab::storage("4.2") } else { OWN.to_owned() }
 }
 
-/// Returns the free space of the storage, as node-1 has reported it.
-fn free_bytes(lab: &VmLab) -> u64 {
-    let node = lab.json("node show node-1");
-    let mut storages = node["node"]["report"]["storages"].as_array().into_iter().flatten();
-    number(&storages.find(|it| it["name"] == storage(lab)).expect("it reports the storage")["bytesFree"])
+/// Whether every node has found that the storage has less free space than the large file takes.
+fn is_nearly_full(lab: &VmLab) -> bool {
+    let findings = lab.json(&format!("storage show {}", storage(lab)))["storage"]["findings"].take();
+    let has_little = |it: &Value| number(&it["bytesTotal"]) > 0 && number(&it["bytesFree"]) < BIG_MIB << 20;
+    findings.as_array().expect("the nodes have looked").iter().all(has_little)
 }
 
 /// Returns the name of the newest snapshot with replaced files.
-fn newest_kept(owner: &serde_json::Value) -> String {
+fn newest_kept(owner: &Value) -> String {
     let snapshots = owner["snapshots"].as_array().expect("it has snapshots");
     let kept = snapshots.iter().rfind(|it| it["replaced"].is_object()).expect("replaced files are kept");
     kept["name"].as_str().expect("a name").to_owned()
@@ -60,8 +61,10 @@ fn volume_and_path_come_back(lab: &VmLab) {
 fn shared_disk_comes_back(lab: &VmLab) {
     lab.ctl(&format!("disk add shared --storage {} --size 64MiB", storage(lab)));
     lab.run_records("member", &storage(lab), "--shared-disk shared=/shared");
+    within(PATIENCE, "the member holds the disk", || lab.events("disk-held").pop());
+    lab.ctl("disk free shared");
     let with_disk = |script: &str| {
-        within(PATIENCE, "the member holds the disk", || lab.try_ctl("disk move shared").ok());
+        lab.ctl("disk move shared");
         let output = inside(lab, "member", script);
         lab.ctl("disk free shared");
         output
@@ -81,7 +84,7 @@ fn copy_waits_for_space(lab: &VmLab, fill: impl FnOnce(), free: impl FnOnce()) {
     lab.ctl("backup now box");
     inside(lab, "box", "echo later >/etc/note");
     fill();
-    within(PATIENCE, "the cluster knows how full it is", || (free_bytes(lab) < BIG_MIB << 20).then_some(()));
+    within(PATIENCE, "the cluster knows how full it is", || is_nearly_full(lab).then_some(()));
     for line in ["container snapshot box more", "backup restore box --restart", "backup restore box --as copy"] {
         assert_says(&lab.try_ctl(line).expect_err(line), "no space for the copy");
     }
@@ -114,11 +117,14 @@ fn restores_on_rbd_are_undone_and_wait_for_space() {
     with_ways_back(Storages::Rbd, |lab| {
         let ceph = lab.ceph.as_ref().expect("it has one");
         let set_quota = |bytes: u64| drop(ceph.run(&format!("ceph osd pool set-quota {POOL} max_bytes {bytes}")));
-        let fill = || {
-            let usage: serde_json::Value = serde_json::from_str(&ceph.run("ceph df -f json")).expect("JSON");
-            let pool = usage["pools"].as_array().into_iter().flatten().find(|it| it["name"] == POOL).expect("the pool");
-            set_quota(pool["stats"]["stored"].as_u64().expect("a number") + LEFT_FREE_BYTES);
+        // The figures of a pool lag behind its writes.
+        let stored_bytes = || {
+            let usage: Value = serde_json::from_str(&ceph.run("ceph df -f json")).expect("JSON");
+            let pool = usage["pools"].as_array()?.iter().find(|it| it["name"] == POOL)?;
+            pool["stats"]["stored"].as_u64().filter(|bytes| *bytes > BIG_MIB << 20)
         };
+        let fill = || set_quota(within(PATIENCE, "Ceph counts the large file", stored_bytes) + LEFT_FREE_BYTES);
+        ceph.start_manager();
         copy_waits_for_space(lab, fill, || set_quota(0));
     });
 }
