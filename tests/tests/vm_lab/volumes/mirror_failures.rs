@@ -138,7 +138,7 @@ fn copies_follow_a_move_and_are_made_anew_for_a_node_that_is_gone() {
         lab.ctl(&format!("container move web --to {THIRD} --wait"));
         assert_eq!(lab.usable_copies("web"), ["node-1", THIRD]);
         within(PATIENCE, "the old copy is removed", || {
-            lab.node("node-2").run("ls /srv/own/copies/*").is_empty().then_some(())
+            lab.node("node-2").run("ls /srv/own/copies/*/").is_empty().then_some(())
         });
 
         let epoch = lab.records.more("web", 5).epoch;
