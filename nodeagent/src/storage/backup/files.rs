@@ -3,7 +3,7 @@
 //! The replaced files are packed afterwards, into a snapshot that can be put back in the same way.
 
 use std::ffi::CString;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
@@ -15,9 +15,9 @@ use rustix::fs::lgetxattr;
 use rustix::mount::{MountFlags, mount};
 use serde::{Deserialize, Serialize};
 
-use super::link::{Link, within};
-use super::place::{Place, Progress};
-use super::restic::{Restic, Tools, remove};
+use super::link::{Link, Watcher, within};
+use super::place::{Packed, Place, Progress};
+use super::restic::{LOOK, Restic, Tools, remove};
 use super::restore::saved_manifest;
 use super::stage::{self, Stage};
 use super::{BASE, BackupError, DISKS, Made, Outcome, Result, changes, excludes, extract, repository};
@@ -38,6 +38,8 @@ const EXCLUDED: &str = "excluded.json";
 /// Folder for the files of running restores, and the beginning of its name once it is to be removed.
 const ROOMS: &str = "files";
 const DISCARDED: &str = "discarded-files-";
+const STILL_IN_USE: &str = "a program still uses the replaced files, and their snapshot may lack what it has changed; \
+                            restart that program";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FilesPlan {
@@ -125,12 +127,13 @@ impl FilesPlan {
 
 /// The outcome has the size of the snapshot, if anything was replaced.
 pub fn run(stage: &Stage, restic: Option<&Restic>, link: &mut Link, plan: &FilesPlan) -> Result<Outcome> {
+    let _turn = await_turn(plan.pid, link)?;
     let Target { place, real, backing } =
         target(stage, plan).map_err(|error| match plan.has_in_snapshot(EXCLUDED) {
             Ok(true) => BackupError::NotResumed(plan.run, Box::new(error)),
             _ => error,
         })?;
-    let mut note = String::new();
+    let mut notes = Vec::new();
     let mut restore = || {
         // One reserve serves the new files and the archive, because a pool's free space is asked for only once.
         let volume = plan.volume.room.admit(&plan.volume.folder, 0)?;
@@ -141,17 +144,14 @@ pub fn run(stage: &Stage, restic: Option<&Restic>, link: &mut Link, plan: &Files
                 (None, Some(restic)) => fetch_from_backup((stage, restic), link, plan)?,
                 (None, None) => return Err(BackupError::NoRestic),
             };
-            // An attempt that the agent has given up may have gone on meanwhile.
-            if !has_swapped(&place, plan)? {
-                put(&place, link, (plan, backing, &volume), &fetched)?;
-            }
-            note = fetched.note;
+            put(&place, link, (plan, backing, &volume), &fetched)?;
+            notes.push(fetched.note);
         }
         if !plan.has_in_snapshot(ARCHIVE)? {
             place.restore_modes()?;
         }
         rustix::fs::syncfs(File::open(&place.folder)?)?;
-        plan.keeps_in.as_ref().map_or(Ok(None), |snapshot| keep(&place, link, snapshot, &volume))
+        plan.keeps_in.as_ref().map_or(Ok(None), |snapshot| keep(&place, link, snapshot, &volume, &mut notes))
     };
     let kept = match restore() {
         // The files that were moved aside are the only copy, so they stay for the next attempt or for the operator.
@@ -161,7 +161,24 @@ pub fn run(stage: &Stage, restic: Option<&Restic>, link: &mut Link, plan: &Files
         kept => kept,
     };
     let _ = place.clear();
-    Ok(Outcome { made: kept?.map(|bytes| Made { bytes, ..Made::default() }), note, ..Outcome::default() })
+    let made = kept?.map(|bytes| Made { bytes, ..Made::default() });
+    notes.retain(|note| !note.is_empty());
+    Ok(Outcome { made, note: notes.join("; "), ..Outcome::default() })
+}
+
+/// Waits until no other restore works in the container of `pid`, and returns the lock. An attempt that the agent has given
+/// up may still hang in a sync, and would then remove the replaced files while the next attempt packs them.
+fn await_turn(pid: i32, watcher: &mut dyn Watcher) -> Result<File> {
+    // The namespace lasts as long as such an attempt can, and its lock needs no storage, which may be full or hang.
+    let namespace = File::open(format!("/proc/{pid}/ns/mnt")).step("the container has ended")?;
+    loop {
+        match namespace.try_lock() {
+            Ok(()) => return Ok(namespace),
+            Err(TryLockError::WouldBlock) => watcher.goes_on(0, 0)?,
+            Err(TryLockError::Error(error)) => return Err(error.into()),
+        }
+        std::thread::sleep(LOOK);
+    }
 }
 
 /// Finds the place of the path in the container. Errs if it must not be written.
@@ -274,7 +291,13 @@ fn prepare_snapshot(place: &Place, snapshot: &Path, reserve: &Reserve, excluded:
 }
 
 /// Packs the replaced files into `snapshot`, and returns the size; `None` if nothing was replaced.
-fn keep(place: &Place, link: &mut Link, snapshot: &Path, reserve: &Reserve) -> Result<Option<u64>> {
+fn keep(
+    place: &Place,
+    link: &mut Link,
+    snapshot: &Path,
+    reserve: &Reserve,
+    notes: &mut Vec<String>,
+) -> Result<Option<u64>> {
     let (archive, fresh) = (snapshot.join(ARCHIVE), snapshot.join(ARCHIVE).with_extension("new"));
     if !archive.try_exists()? {
         if !place.has_replaced()? {
@@ -282,7 +305,9 @@ fn keep(place: &Place, link: &mut Link, snapshot: &Path, reserve: &Reserve) -> R
         }
         let mut pack = || {
             let file = File::create(&fresh)?;
-            place.pack(file.try_clone()?, &mut within(reserve, link))?;
+            if place.pack(file.try_clone()?, &mut within(reserve, link))? == Packed::WhileChanging {
+                notes.push(STILL_IN_USE.to_owned());
+            }
             file.sync_all()?;
             Ok(fs::rename(&fresh, &archive)?)
         };
@@ -488,6 +513,20 @@ mod tests {
         let are_there = ["files/1/old", "files/1/new", "caches/1"].map(|path| top.path().join(path).exists());
         assert_eq!(are_there, [false, true, true]);
         assert_eq!(fs::read_dir(top.path()).expect("it is there").count(), 2);
+    }
+
+    #[test]
+    fn second_attempt_waits_for_the_first_and_can_be_cancelled_meanwhile() {
+        let pid = rustix::process::getpid().as_raw_pid();
+        let mut first = Some(await_turn(pid, &mut |_, _| Ok(())).expect("it is free"));
+        let cancelled = await_turn(pid, &mut |_, _| Err(BackupError::Cancelled));
+        assert!(matches!(cancelled, Err(BackupError::Cancelled)), "{cancelled:?}");
+        let mut end_first = |_, _| {
+            first = None;
+            Ok(())
+        };
+        await_turn(pid, &mut end_first).expect("it is free again");
+        assert!(first.is_none());
     }
 
     #[test]
