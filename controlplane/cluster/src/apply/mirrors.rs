@@ -33,8 +33,12 @@ pub(crate) fn check_ask(
     reported: &CopyState,
 ) -> Result<(), &'static str> {
     let is_proven = *reported == CopyState::Ready || !mirror.is_open || planted!("unproven-copy-goes-on-alone");
+    let has_source = || mirror.copies.iter().any(|it| volumes::reach(state, mirror, it.node) == Reach::Here);
     match ask {
         MirrorAsk::Renew if copy.is_current || mirror.is_open => Err("its copy may be in use"),
+        MirrorAsk::Renew if is_on_image(state, mirror, copy) && !has_source() => {
+            Err("its image may be all that is left to promote")
+        }
         MirrorAsk::Renew => Ok(()),
         _ if !copy.is_current && !planted!("stale-copy-is-promoted") => Err("its copy is stale"),
         MirrorAsk::Alone if volumes::holder(state, mirror).is_some_and(|it| it != copy.node) => {
@@ -49,6 +53,12 @@ pub(crate) fn check_ask(
         MirrorAsk::Rejoined if !mirror.is_open || mirror.is_whole() => Err("no copy is catching up"),
         MirrorAsk::Alone | MirrorAsk::Seal | MirrorAsk::Open | MirrorAsk::Rejoined => Ok(()),
     }
+}
+
+/// Whether the node of `copy` has an older image in place of its disk.
+fn is_on_image(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> bool {
+    volumes::disk_of(state, copy.node, &mirror.storage).is_some_and(|disk| disk.mark == copy.disk.mark)
+        && volumes::has_other_disk(state, mirror, copy)
 }
 
 pub fn check_mirror_finding(finding: &MirrorFinding) -> Result<(), Rejected> {
@@ -277,11 +287,7 @@ impl Step<'_> {
             return Err(invalid("node", format!("{called} has no copy of {name}")));
         }
         // It may be an image of the lost disk, which is better than nothing. Its node attaches only files that are there.
-        let is_on_image = |copy: &&MirrorCopy| {
-            volumes::disk_of(self.state, node, &mirror.storage).is_some_and(|disk| disk.mark == copy.disk.mark)
-                && volumes::has_other_disk(self.state, mirror, copy)
-        };
-        let on_image = copy.filter(is_on_image).map(|copy| copy.born);
+        let on_image = copy.filter(|copy| is_on_image(self.state, mirror, copy)).map(|copy| copy.born);
         let is_complete = |copy: &MirrorCopy| {
             on_image.is_some() || matches!(volumes::state_of(self.state, copy), CopyState::Unproven | CopyState::Ready)
         };
@@ -405,7 +411,9 @@ impl Step<'_> {
         let is_strict = self.state.has_level(crate::level::WAYS_BACK);
         let is_doubtful = |mirror: &Mirror, copy: &MirrorCopy| {
             let is_lost = self.state.node(copy.node).is_none() || volumes::has_other_disk(self.state, mirror, copy);
-            is_lost || copy.was_stale || matches!(copy.state, CopyState::Failed(_))
+            // The target of a sync reports `Unknown` once its source is gone.
+            let is_incomplete = matches!(copy.state, CopyState::Unknown | CopyState::Syncing(_) | CopyState::Failed(_));
+            is_lost || copy.was_stale || is_incomplete
         };
         let remains =
             |mirror: &Mirror, copy: &MirrorCopy| copy.node != node && !(is_strict && is_doubtful(mirror, copy));

@@ -85,11 +85,12 @@ pub fn lack_of_room(state: &State, node: NodeId, storage: &Storage, volume: Volu
     is_refused.then(|| format!("its disk for storage {name} would be overcommitted"))
 }
 
-/// Whether a current copy has come to `node` with its disk, and waits for `storage adopt`.
+/// Whether a copy has come to `node` with its disk, and waits for `storage adopt`.
 fn has_copy_of_another(state: &State, node: NodeId, storage: &Name) -> bool {
     let Some(disk) = super::disk_of(state, node, storage) else { return false };
-    let mut current = state.mirrors().filter(|it| it.storage == *storage).flat_map(|it| it.current());
-    current.any(|copy| copy.node != node && disk.has(copy.disk))
+    let is_at_home = |copy: &MirrorCopy| super::disk_of(state, copy.node, storage).is_some_and(|it| it.has(copy.disk));
+    let mut copies = state.mirrors().filter(|it| it.storage == *storage).flat_map(|it| &it.copies);
+    copies.any(|copy| disk.has(copy.disk) && !is_at_home(copy))
 }
 
 /// The sizes of the volumes on a disk or in a pool, and the space that it has for them.

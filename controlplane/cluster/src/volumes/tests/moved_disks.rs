@@ -146,6 +146,75 @@ fn moved_disk_gets_no_new_copy_before_it_is_adopted() {
     assert_eq!(lack(&story), None);
 }
 
+/// Returns a container with its only current copy on node-1, and the disk of the stale copy on node-2 with an older image.
+fn with_stale_disk() -> (TestCluster, ContainerId, [MirrorDisk; 2]) {
+    let (mut story, web, _) = on_one_copy();
+    let image = MirrorDisk { mark: 8, ..MirrorDisk::default() }.stamped(1);
+    let disk = image.stamped(2);
+    has_disk(&mut story, N[2], &image);
+    has_disk(&mut story, N[2], &disk);
+    (story, web, [disk, image])
+}
+
+#[test]
+fn moved_disk_keeps_its_stale_copy_for_the_adoption() {
+    let (mut story, web, [disk, _]) = with_stale_disk();
+    let born = mirror(&story, web).copy_on(N[2]).expect("it has a copy").born;
+    story.lose(N[2]);
+    has_disk(&mut story, N[3], &disk.stamped(3));
+    story.done(Command::RemoveNode { node: N[2] });
+    story.plan();
+    assert!(mirror(&story, web).copy_on(N[3]).is_none());
+    assert_alarm(&story, "storage adopt own --node node-3");
+    story.done(take_copies(N[3]));
+    assert_eq!(mirror(&story, web).copy_on(N[3]).map(|copy| copy.born), Some(born));
+}
+
+#[test]
+fn clone_of_a_disk_that_is_still_in_its_node_takes_new_copies() {
+    let (mut story, _, [disk, _]) = with_stale_disk();
+    for disk in [disk, disk_of(&story.state, N[1], &name("own")).expect("it has one").clone()] {
+        has_disk(&mut story, N[3], &disk.stamped(3));
+        let storage = story.state.storage(&name("own")).expect("it is there");
+        assert_eq!(space::lack_of_room(&story.state, N[3], storage, VolumeId(999), GIB), None);
+    }
+}
+
+#[test]
+fn image_of_a_stale_copy_is_rebuilt_only_while_there_is_a_source() {
+    for has_source in [true, false] {
+        let (mut story, web, [_, image]) = with_stale_disk();
+        let born = |story: &TestCluster| mirror(story, web).copy_on(N[2]).expect("it has a copy").born;
+        let before = born(&story);
+        story.lose(N[2]);
+        if !has_source {
+            story.lose(N[1]);
+        }
+        story.register(N[2], 20, true, crate::test_cluster::facts(8)).expect("it registers");
+        has_disk(&mut story, N[2], &image.stamped(3));
+        says(&mut story, web, N[2], CopyState::Failed("it is another disk".into()), Some(MirrorAsk::Renew));
+        assert_eq!(born(&story) != before, has_source);
+        if !has_source {
+            let command = MirrorCommand::AcceptLoss { node: N[2] };
+            story.done(Command::Mirror { volume: web.into(), storage: name("own"), command });
+            assert_eq!((current(&story, web), born(&story)), (vec![N[2]], before));
+        }
+    }
+}
+
+#[test]
+fn source_of_an_unfinished_sync_is_not_removed() {
+    for state in [CopyState::Syncing(50), CopyState::Unknown] {
+        let mut story = cluster(&["", ""]);
+        let web = run_whole(&mut story, "web");
+        says(&mut story, web, N[2], state, None);
+        story.lose(N[1]);
+        assert!(story.refused(Command::RemoveNode { node: N[1] }).to_string().contains("only current copy"));
+        says(&mut story, web, N[2], CopyState::Ready, None);
+        story.done(Command::RemoveNode { node: N[1] });
+    }
+}
+
 #[test]
 fn attached_copy_outlives_the_loss_of_its_stamps() {
     let (mut story, web, _) = on_one_copy();
