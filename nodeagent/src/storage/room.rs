@@ -112,9 +112,11 @@ impl Reserve {
     pub fn admit(&self, needed: u64) -> Result<(), NoRoom> {
         let cached = self.image.as_ref().map_or(0, Image::cached_bytes);
         for &Limit { ref folder, least_free, free, reserve } in &self.limits {
-            if Space::of(folder).is_some_and(|now| now.free < least_free.saturating_add(needed).saturating_add(cached))
-            {
-                return Err(NoRoom { needed, free, reserve });
+            let Some(now) = Space::of(folder) else { continue };
+            if now.free < least_free.saturating_add(needed).saturating_add(cached) {
+                // A later part of the work must fit into what the earlier parts have left.
+                let left = now.free.saturating_add(reserve).saturating_sub(least_free.saturating_add(cached));
+                return Err(NoRoom { needed, free: if needed == 0 { free } else { left }, reserve });
             }
         }
         Ok(())
@@ -159,6 +161,16 @@ mod tests {
         let reserve = |free, total| Space { free: free * MIB, total: total * MIB }.reserve() / MIB;
         assert_eq!([reserve(500, 1_000), reserve(50_000, 100_000)], [50, 1_024]);
         assert_eq!([reserve(100, 100_000), reserve(8, 1_000), reserve(0, 1_000)], [84, 6, 0]);
+    }
+
+    #[test]
+    fn refusal_names_the_space_that_is_left_now() {
+        let folder = tempfile::tempdir().expect("temporary folder");
+        let now = Space::of(folder.path()).expect("it has a size").free;
+        // The copy began with 1 TiB more than there is now.
+        let limit = Limit { folder: folder.path().into(), least_free: MIB, free: now + (MIB << 20), reserve: MIB };
+        let refusal = Reserve { limits: vec![limit], image: None }.admit(2 * now).expect_err("it does not fit");
+        assert!(refusal.free < now + (MIB << 19), "{refusal}");
     }
 
     #[test]
