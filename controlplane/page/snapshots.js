@@ -21,7 +21,8 @@ export function snapshotsCard(it, called) {
     (value, onchange) => h('label', {}, 'Name', h('input', { value, onchange, maxlength: 63 })),
     `at-${new Date().toISOString().slice(0, 19).replace(/\D/g, '-')}`);
   const row = (/** @type {Api.Snapshot} */ { name, smeared, replaced, takenUnixMs, bytes: size }) => [
-    [name, smeared && [' ', smearedBadge()], replaced && quiet(described(replaced))], clock(takenUnixMs), bytes(size),
+    [name, smeared && [' ', smearedBadge()], replaced && quiet(described(replaced))], clock(takenUnixMs),
+    replaced?.unconfirmed ? 'unknown' : bytes(size),
     buttons([
       ['Restore', !isProtected && (isStopped || replaced?.path), () => order(`Restore ${called} to ${name}`,
         `${replaced?.path ? `${replaced.path} is` : 'Its files are'} replaced, and kept as another snapshot for three days.`,

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{Rejected, Step, wrong_state};
+use super::{Rejected, Step, valid, wrong_state};
 use crate::level::WAYS_BACK;
 use crate::model::backup::{Run, Work};
 use crate::model::container::Container;
@@ -128,7 +128,15 @@ impl Step<'_> {
                 run.note = if run.note.is_empty() { kept.into() } else { format!("{}; {kept}", run.note).into() };
             }
             None if run.fault.is_empty() || is_untouched && run.losses == 0 => container.drop_snapshot(run.snapshot()),
-            None => return,
+            None => {
+                let folder = Replaced::folder(run.number);
+                let doubt = format!(
+                    "the path may be replaced already; its old files are then beside it in {folder}/old, or else in \
+                     snapshot {name}"
+                );
+                run.fault = valid::fault(&format!("{}; {doubt}", run.fault));
+                return;
+            }
         }
         self.put(container);
     }

@@ -37,6 +37,11 @@ impl Replaced {
         (number..).map(name).find(|name| !is_taken(name)).expect("only a few names are taken")
     }
 
+    /// Returns the name of the directory beside a path in which the restore `run` works.
+    pub fn folder(run: u64) -> String {
+        format!(".quorate-restore-{run}")
+    }
+
     /// Confirms the one at `place` of `all`, which has the oldest first. If that makes too many of its path, the middle
     /// ones expire: the oldest may be the only one from before a series of attempts.
     pub fn confirm(mut all: Vec<&mut Replaced>, place: usize, now: WallTime) {

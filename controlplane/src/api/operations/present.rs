@@ -124,7 +124,11 @@ impl Source<'_> {
             percent,
             on_cancel: String::new(),
         };
-        cancelled_by(operation, Command::Backup(BackupCommand::Cancel { run: run.number }), "it ends without a result")
+        let outcome = match &run.work {
+            cluster::Work::RestoreFiles(files) if files.replaces => "it ends, and may have replaced the path already",
+            _ => "it ends without a result",
+        };
+        cancelled_by(operation, Command::Backup(BackupCommand::Cancel { run: run.number }), outcome)
     }
 
     fn drain(&self, node: &cluster::Node) -> Option<Known> {

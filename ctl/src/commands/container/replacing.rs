@@ -116,15 +116,20 @@ impl Restore<'_> {
         };
         let versions: Vec<_> = self.container.snapshots.iter().filter(is_version).collect();
         (self.replaces && versions.len() >= REPLACED_MAX).then(|| {
-            format!("this removes snapshot {}, because at most {REPLACED_MAX} replaced versions stay", versions[1].name)
+            let name = &versions[1].name;
+            format!(
+                "if this succeeds, it removes snapshot {name}, because at most {REPLACED_MAX} replaced versions stay"
+            )
         })
     }
 
     fn steps(&self, restarts: bool) -> Vec<String> {
         let (name, source) = (self.name(), self.source);
         let files = self.path.map_or(format!("all files of {name}"), |path| format!("{path} in {name}"));
+        let is_in_group = self.container.spec.as_ref().is_some_and(|spec| !spec.group.is_empty());
+        let others = if is_in_group { ", and so would the members of its group that need it" } else { "" };
         let steps = [
-            restarts.then(|| format!("{name} would be stopped")),
+            restarts.then(|| format!("{name} would be stopped{others}")),
             Some(format!("{files} would be restored from {source}")),
             (self.replaces && self.container.epoch > 0).then(|| keeping("what is there now")),
             self.surplus(),

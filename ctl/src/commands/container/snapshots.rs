@@ -352,7 +352,9 @@ pub fn replaced(files: &v1::ReplacedFiles) -> String {
 pub(super) fn listed(snapshots: &[v1::Snapshot]) -> String {
     let takes = |it: &v1::Snapshot| {
         let remark = it.replaced.as_ref().map(replaced).or(it.smeared.then(|| "not crash-consistent".to_owned()));
-        memory(it.bytes) + &remark.map(|remark| format!(" ({remark})")).unwrap_or_default()
+        let is_measured = it.replaced.as_ref().is_none_or(|files| !files.unconfirmed);
+        let size = if is_measured { memory(it.bytes) } else { "unknown".to_owned() };
+        size + &remark.map(|remark| format!(" ({remark})")).unwrap_or_default()
     };
     let rows = snapshots.iter().map(|it| vec![it.name.clone(), utc(it.taken_unix_ms), takes(it)]);
     table(&["snapshot", "taken", "takes"], rows)

@@ -10,13 +10,14 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 use std::thread::JoinHandle;
 
+use cluster::Replaced;
 use proto::v1;
 use rustix::fs::lgetxattr;
 use rustix::mount::{MountFlags, mount};
 use serde::{Deserialize, Serialize};
 
 use super::link::{Link, Watcher, within};
-use super::place::{Packed, Place, Progress};
+use super::place::{Place, Progress};
 use super::restic::{LOOK, Restic, Tools, remove};
 use super::restore::saved_manifest;
 use super::stage::{self, Stage};
@@ -32,14 +33,14 @@ use crate::storage::volume::{COPY, DATA, UPPER};
 
 /// Maximum number of symbolic links on the way to a path.
 pub(super) const LINKS_MAX: usize = 8;
+/// Maximum number of programs that a warning names.
+const USERS_MAX: usize = 5;
 /// The files in a snapshot of a path: the archive, which gets its name last, and the paths that it leaves out.
 const ARCHIVE: &str = "files.tar";
 const EXCLUDED: &str = "excluded.json";
 /// Folder for the files of running restores, and the beginning of its name once it is to be removed.
 const ROOMS: &str = "files";
 const DISCARDED: &str = "discarded-files-";
-const STILL_IN_USE: &str = "a program still uses the replaced files, and their snapshot may lack what it has changed; \
-                            restart that program";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FilesPlan {
@@ -147,11 +148,13 @@ pub fn run(stage: &Stage, restic: Option<&Restic>, link: &mut Link, plan: &Files
             put(&place, link, (plan, backing, &volume), &fetched)?;
             notes.push(fetched.note);
         }
+        // What a program has written and closed by now gets into the archive.
+        notes.extend(warning_of_users(&place)?);
         if !plan.has_in_snapshot(ARCHIVE)? {
             place.restore_modes()?;
         }
         rustix::fs::syncfs(File::open(&place.folder)?)?;
-        plan.keeps_in.as_ref().map_or(Ok(None), |snapshot| keep(&place, link, snapshot, &volume, &mut notes))
+        plan.keeps_in.as_ref().map_or(Ok(None), |snapshot| keep(&place, link, snapshot, &volume))
     };
     let kept = match restore() {
         // The files that were moved aside are the only copy, so they stay for the next attempt or for the operator.
@@ -181,6 +184,14 @@ fn await_turn(pid: i32, watcher: &mut dyn Watcher) -> Result<File> {
     }
 }
 
+/// Returns a warning if programs go on with replaced files, which no snapshot can follow.
+fn warning_of_users(place: &Place) -> Result<Option<String>> {
+    let users: Vec<_> = place.users_of_replaced()?.iter().take(USERS_MAX).map(|name| format!("{name:?}")).collect();
+    let named = users.join(", ");
+    let warning = format!("replaced files are still open in {named}; restart that, or its writes to them are lost");
+    Ok(Some(warning).filter(|_| !users.is_empty()))
+}
+
 /// Finds the place of the path in the container. Errs if it must not be written.
 fn target<'p>(stage: &Stage, plan: &'p FilesPlan) -> Result<Target<'p>> {
     let container = Container::of(plan.pid)?;
@@ -204,8 +215,7 @@ fn target<'p>(stage: &Stage, plan: &'p FilesPlan) -> Result<Target<'p>> {
     // The attached mount is writable whatever this one is.
     let is_read_only = rustix::fs::fstatvfs(&tree)?.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY);
     let (folder, users) = (stage.attach(&tree)?, container.own_users()?);
-    let place =
-        Place { folder, users, name: name.to_owned(), incoming: format!(".quorate-restore-{}", plan.run).into() };
+    let place = Place { folder, users, name: name.to_owned(), incoming: Replaced::folder(plan.run).into() };
     if place.folder.join(name).symlink_metadata().is_ok() && !plan.replaces {
         return Err(BackupError::Path(plan.to.clone(), "exists; give --replace, or another path with --to"));
     }
@@ -291,13 +301,7 @@ fn prepare_snapshot(place: &Place, snapshot: &Path, reserve: &Reserve, excluded:
 }
 
 /// Packs the replaced files into `snapshot`, and returns the size; `None` if nothing was replaced.
-fn keep(
-    place: &Place,
-    link: &mut Link,
-    snapshot: &Path,
-    reserve: &Reserve,
-    notes: &mut Vec<String>,
-) -> Result<Option<u64>> {
+fn keep(place: &Place, link: &mut Link, snapshot: &Path, reserve: &Reserve) -> Result<Option<u64>> {
     let (archive, fresh) = (snapshot.join(ARCHIVE), snapshot.join(ARCHIVE).with_extension("new"));
     if !archive.try_exists()? {
         if !place.has_replaced()? {
@@ -305,9 +309,7 @@ fn keep(
         }
         let mut pack = || {
             let file = File::create(&fresh)?;
-            if place.pack(file.try_clone()?, &mut within(reserve, link))? == Packed::WhileChanging {
-                notes.push(STILL_IN_USE.to_owned());
-            }
+            place.pack(file.try_clone()?, &mut within(reserve, link))?;
             file.sync_all()?;
             Ok(fs::rename(&fresh, &archive)?)
         };
@@ -322,7 +324,7 @@ fn open_snapshot(snapshot: &Path, to: &Path) -> Result<Fetched> {
     let path = snapshot.join(ARCHIVE);
     if !path.try_exists()? {
         let why = "is not in this snapshot, whose restore was interrupted; what that has replaced, if anything, lies \
-                   beside the path in .quorate-restore-N/old";
+                   beside the path in .quorate-restore-*/old";
         return Err(BackupError::Path(to.to_owned(), why));
     }
     let excluded = serde_json::from_slice(&fs::read(snapshot.join(EXCLUDED))?).map_err(io::Error::from)?;

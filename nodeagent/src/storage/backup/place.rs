@@ -68,13 +68,6 @@ pub enum Progress {
     Swapped,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Packed {
-    AtRest,
-    /// A program has written, renamed or removed files while they were read.
-    WhileChanging,
-}
-
 fn is_folder(path: &Path) -> bool {
     path.symlink_metadata().is_ok_and(|found| found.is_dir())
 }
@@ -302,13 +295,25 @@ impl Place {
         found(&self.folder.join(self.aside()).join(&self.name)).map(|found| found.is_some())
     }
 
+    /// After `swap`: returns the names of the programs that have a replaced file or directory open.
+    pub fn users_of_replaced(&self) -> io::Result<BTreeSet<String>> {
+        let aside = self.aside();
+        // The kernel shows a path as the process sees it, so only this part is known.
+        let is_replaced = |path: PathBuf| path.ancestors().any(|above| above.ends_with(&aside));
+        let uses_replaced = |process: &PathBuf| {
+            let open = fs::read_dir(process.join("fd")).into_iter().flatten().flatten().map(|entry| entry.path());
+            open.chain([process.join("cwd")]).filter_map(|link| link.read_link().ok()).any(is_replaced)
+        };
+        let users = fs::read_dir("/proc")?.flatten().map(|entry| entry.path()).filter(uses_replaced);
+        let names = users.filter_map(|process| fs::read(process.join("comm")).ok());
+        Ok(names.map(|name| String::from_utf8_lossy(&name).trim_end().to_owned()).collect())
+    }
+
     /// After `swap`: writes the replaced files to `archive`. A program that has one of them open may still change it.
-    pub fn pack(&self, archive: File, watcher: &mut dyn Watcher) -> Result<Packed> {
+    pub fn pack(&self, archive: File, watcher: &mut dyn Watcher) -> Result<()> {
         let mut tar = self.command("tar")?;
         tar.args(["--create", "--sparse", "--no-unquote"]).args(TAR).arg("--directory").arg(self.aside());
-        let mut packing = Process::start(tar.arg(Path::new(".").join(&self.name)).stdout(archive))?;
-        packing.wait("tar", &[CHANGED], watcher)?;
-        Ok(if packing.has_succeeded() { Packed::AtRest } else { Packed::WhileChanging })
+        Process::start(tar.arg(Path::new(".").join(&self.name)).stdout(archive))?.wait("tar", &[CHANGED], watcher)
     }
 }
 
@@ -370,8 +375,6 @@ fn rotate(incoming: &CStr, path: &CStr, outgoing: &CStr) -> rustix::io::Result<(
 
 #[cfg(test)]
 mod tests {
-    use std::io::{Read as _, Write as _};
-    use std::os::fd::OwnedFd;
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
@@ -473,28 +476,6 @@ mod tests {
         place.swap(&swap, true, &mut |_, _| Err(BackupError::Cancelled)).expect_err("it is cancelled");
         place.swap(&swap, true, watcher).expect_err("it fails");
         assert_eq!((files(&app), place.progress().expect("known")), (before, Progress::Untouched));
-    }
-
-    #[test]
-    fn packing_tells_whether_a_program_has_changed_the_replaced_files() {
-        let (top, watcher) = (tempfile::tempdir().expect("temporary folder"), &mut |_, _| Ok(()));
-        // More than a pipe holds, so that tar is still reading it when its first byte arrives.
-        plant(top.path(), &["app/log", "saved/log"], &"x".repeat(4 << 20));
-        let mut log = File::options().append(true).open(top.path().join("app/log")).expect("opened");
-        let place = Place { folder: top.path().into(), users: None, name: "app".into(), incoming: ".in".into() };
-        let unpacked = place.copy_in(&top.path().join("saved"), watcher).expect("copied");
-        place.swap(&place.plan_swap(&unpacked, &[], "/app".as_ref()).expect("a plan"), true, watcher).expect("swapped");
-        let archive = File::create(top.path().join("kept")).expect("a file");
-        assert_eq!(place.pack(archive, watcher).expect("packed"), Packed::AtRest);
-
-        let (mut reader, writer) = io::pipe().expect("a pipe");
-        let program = std::thread::spawn(move || {
-            reader.read_exact(&mut [0])?;
-            log.write_all(b"late")?;
-            io::copy(&mut reader, &mut io::sink())
-        });
-        assert_eq!(place.pack(OwnedFd::from(writer).into(), watcher).expect("packed"), Packed::WhileChanging);
-        program.join().expect("no panic").expect("written");
     }
 
     #[test]

@@ -248,10 +248,6 @@ impl Process {
         }
     }
 
-    pub fn has_succeeded(&mut self) -> bool {
-        matches!(self.child.try_wait(), Ok(Some(status)) if status.success())
-    }
-
     pub fn interrupt(&mut self) {
         if self.ends_by.is_none() && matches!(self.child.try_wait(), Ok(None)) {
             self.ends_by = Some(Instant::now() + ENDS_WITHIN);

@@ -87,6 +87,30 @@ fn replaced_path_keeps_its_excluded_files_and_is_undone() {
 
 #[test]
 #[ignore = "tests/group lab-features"]
+fn path_restore_names_the_programs_that_go_on_with_replaced_files() {
+    with_vault("backups::ways_back::path_restore_names_the_programs_that_go_on_with_replaced_files", 64, |lab| {
+        add_storages(lab);
+        for (name, more) in [("a", "--storage shared"), ("b", "--storage images --privileges system")] {
+            run(lab, name, more);
+            script(lab, name, "cd /data; mkdir db cwd idle; touch db/log; mkdir -p /opt; touch /opt/log");
+            back_up(lab, name);
+            let holder = "cd /data/cwd; exec 3>>/data/db/log 4>>/opt/log; touch /data/ready; exec sleep 600";
+            let mut holder =
+                lab.client(&["container", "exec", name, "--", "/bin/sh", "-c", holder]).spawn().expect("it runs");
+            until_so("it has them open", || script(lab, name, "ls /data").contains("ready"));
+            for (path, is_open) in [("/data/db", true), ("/data/cwd", true), ("/opt/log", true), ("/data/idle", false)]
+            {
+                let restored = said(lab, &format!("backup restore {name} --path {path} --replace"));
+                assert_eq!(restored.contains("replaced files are still open in"), is_open, "{path}: {restored}");
+            }
+            holder.kill().expect("it ends");
+            holder.wait().expect("it has ended");
+        }
+    });
+}
+
+#[test]
+#[ignore = "tests/group lab-features"]
 fn path_restore_that_fails_after_its_swap_is_finished_and_loses_no_write() {
     with_vault(
         "backups::ways_back::path_restore_that_fails_after_its_swap_is_finished_and_loses_no_write",

@@ -220,6 +220,8 @@ fn record_of_a_path_stays_unless_its_node_says_that_nothing_was_replaced() {
         }
         story.done(ending(&run));
         assert_eq!(confirmed(&story, web), expected, "row {row}");
+        let told = story.state.backups().history.values().any(|run| run.fault.contains(&Replaced::folder(run.number)));
+        assert_eq!(told, expected == [false], "row {row}");
     }
 }
 
