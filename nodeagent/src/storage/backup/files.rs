@@ -148,7 +148,7 @@ pub fn run(stage: &Stage, restic: Option<&Restic>, link: &mut Link, plan: &Files
             put(&place, link, (plan, backing, &volume), &fetched)?;
             notes.push(fetched.note);
         }
-        // What a program has written and closed by now gets into the archive.
+        // The archive is made after this check, so it has the writes to files that are closed by now.
         notes.extend(warning_of_users(&place)?);
         if !plan.has_in_snapshot(ARCHIVE)? {
             place.restore_modes()?;
