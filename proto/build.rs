@@ -28,7 +28,7 @@ const PUBLIC: [&str; 23] = [
     "backups",
     "notifications",
 ];
-const WIRE: [&str; 14] = [
+const WIRE: [&str; 15] = [
     "model",
     "services",
     "disks",
@@ -36,6 +36,7 @@ const WIRE: [&str; 14] = [
     "volumes",
     "notifications",
     "shutdown",
+    "site",
     "rebalancing_and_updates",
     "repairs",
     "log",

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use cluster::NodeId;
+use cluster::{ClockReading, NodeId};
 use proto::wire::task_report::Report;
 use proto::wire::{self, agent_task, to_agent};
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -45,6 +45,7 @@ struct Open {
     level: u32,
     /// Name under which the agent reached this member; `None` without encryption.
     server_name: Option<Arc<str>>,
+    clock: Option<ClockReading>,
     asks: mpsc::Sender<to_agent::Message>,
     agent_tasks: BTreeMap<u64, mpsc::Sender<Report>>,
     /// Tasks for which the agent has yet to open a separate stream.
@@ -70,6 +71,11 @@ pub enum DispatchError {
 impl Sessions {
     pub fn has(&self, node: NodeId) -> bool {
         self.table().open.contains_key(&node)
+    }
+
+    /// Returns the wall clock of each node that has sent it.
+    pub fn clocks(&self) -> BTreeMap<NodeId, ClockReading> {
+        self.table().open.iter().filter_map(|(node, open)| Some((*node, open.clock?))).collect()
     }
 
     /// Returns when one of `nodes` has a session here.
@@ -170,7 +176,8 @@ impl Sessions {
     /// Registers a new session of `node`. It gets no tasks before the agent has sent a message.
     pub fn enter(&self, node: NodeId, level: u32, server_name: Option<Arc<str>>) -> Entered {
         let (asks, receiver) = mpsc::channel(ASKS_MAX);
-        let open = Open { number: 0, level, server_name, asks, agent_tasks: BTreeMap::new(), talks: BTreeMap::new() };
+        let (agent_tasks, talks) = Default::default();
+        let open = Open { number: 0, level, server_name, clock: None, asks, agent_tasks, talks };
         Entered { sessions: self.clone(), node, number: 0, asks: receiver, silent: Some(open) }
     }
 
@@ -201,6 +208,12 @@ impl Entered {
         drop(table);
         self.sessions.0.opened.notify_waiters();
         self.number = number;
+    }
+
+    pub fn note_clock(&self, reading: ClockReading) {
+        if let Some(open) = self.sessions.table().open.get_mut(&self.node).filter(|open| open.number == self.number) {
+            open.clock = Some(reading);
+        }
     }
 
     /// Passes on a message about a task. Nobody may be waiting for it.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use cluster::placement::NoStandby;
 use cluster::{
     Alarm, AlarmKind, Brake, ContainerId, Event, FenceCause, Health, Intent, Node, NodeId, Order, Proof, Span, State,
     Trigger, WallTime,
@@ -22,11 +23,13 @@ const NAMED_MAX: usize = 100;
 /// Time for which the alarm of a lost node tells of its failover. A node that is back keeps it for as long, so that a
 /// short loss is notified too.
 const FAILOVER_TOLD: Span = Span::seconds(20);
+/// Largest error of a machine's wall clock that raises no alarm.
+const CLOCK_ERROR_MAX: Span = Span::seconds(60);
 
 /// Returns every alarm, worst first.
 pub fn all(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     let mut alarms = of_status(active, state);
-    let failovers = failovers(&active.handle.events.since(clock::cluster_time(state), FAILOVER_TOLD));
+    let failovers = failovers(&active.handle.events.since(clock::date(state), FAILOVER_TOLD));
     let expected = || state.nodes().filter(|node| !matches!(node.intent, Intent::Maintenance { .. }));
     alarms.extend(named(AlarmKind::NODE_DOWN, expected().filter_map(|it| lost(state, it, failovers.get(&it.id)))));
     let off = expected().filter(|node| has_left(node));
@@ -86,6 +89,14 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     let dhcp = dhcp.into_iter().filter_map(|(id, fault)| Some((state.container(id)?.spec.name.to_string(), fault)));
     alarms.extend(named(AlarmKind::DHCP_FAILED, dhcp));
     alarms.extend(named(AlarmKind::INTERFACE_DOWN, interfaces_down(state)));
+    alarms.extend(named(AlarmKind::ADDRESS_MISSING, cluster::evidence::addresses_missing(state)));
+    alarms.extend(named(AlarmKind::NETWORK_OUTDATED, cluster::evidence::outdated_networks(state)));
+    alarms.extend(named(AlarmKind::WRONG_CLOCK, wrong_clocks(active, state).into_iter()));
+    let standby = active.handle.without_standby();
+    let unprotected = standby.iter().filter(|it| it.is_fault).map(|NoStandby { container, reason, .. }| {
+        (container.to_string(), format!("{container} cannot fail over: {reason}"))
+    });
+    alarms.extend(named(AlarmKind::NO_STANDBY, unprotected));
     let blocked =
         state.handovers().filter(|it| it.assignment().is_some_and(|held| matches!(held.order, Order::Blocked { .. })));
     let stuck = blocked.map(|it| &it.spec.name);
@@ -114,6 +125,24 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     alarms.extend(cluster::shutdown::alarm(state));
     alarms.retain(|alarm| !cluster::shutdown::explains(state, alarm.kind));
     alarms
+}
+
+/// Returns the text of an alarm for each machine whose wall clock is far from the majority's, by its name.
+fn wrong_clocks(active: &ActiveMember, state: &State) -> BTreeMap<String, String> {
+    let (status, now) = (active.handle.status(), clock::lease_clock());
+    let Some(date) = status.agreed_date.map(|reading| reading.at(now)) else { return BTreeMap::new() };
+    let members = status.clocks.iter().filter_map(|(id, reading)| Some((&state.member(*id)?.name, *reading)));
+    let nodes = active.sessions.clocks().into_iter().filter_map(|(id, reading)| Some((&state.node(id)?.name, reading)));
+    let wrong = members.chain(nodes).filter_map(|(name, reading)| {
+        let time = reading.at(now);
+        let (error, side) = if time > date { (time.since(date), "ahead of") } else { (date.since(time), "behind") };
+        let text = || {
+            let error = cluster::volumes::time_text(error.as_millis() / 1_000);
+            format!("the clock of {name} is {error} {side} the cluster's date; run `timedatectl set-ntp true` there")
+        };
+        (error > CLOCK_ERROR_MAX).then(|| (name.to_string(), text()))
+    });
+    wrong.collect()
 }
 
 /// Returns the alarms about full file systems and about OOM kills.

@@ -17,6 +17,9 @@ use crate::member::ActiveMember;
 /// Interval at which the certificate for browsers is signed again, or read again if it comes from elsewhere.
 const RENEW: Duration = Duration::from_secs(86_400);
 
+/// Interval of looks at whether the cluster's date has been corrected.
+const LOOK: Duration = Duration::from_secs(20);
+
 /// Pause before other members are asked for a key again, and the time for each of them.
 const ASK: Duration = Duration::from_secs(1);
 
@@ -51,11 +54,14 @@ pub async fn run(active: Arc<ActiveMember>) {
                 Err(error) => warn!(error = %chain(&error), "could not save the CA key"),
             }
         }
+        if let Some(date) = active.handle.status().agreed_date {
+            encryption.follow_date(date);
+        }
         if renewed.elapsed() >= RENEW {
             renewed = Instant::now();
             encryption.renew();
         }
-        let pause = if lacks.is_some() { ASK } else { RENEW };
+        let pause = if lacks.is_some() { ASK } else { LOOK };
         match tokio::time::timeout(pause, views.changed()).await {
             Ok(Err(_)) => return,
             // Every applied entry wakes this task; looking at most once a second is enough.

@@ -46,14 +46,19 @@ pub fn set_cluster_time(time: WallTime, at: Moment) {
     CLUSTER_OFFSET_MS.store(time.0.saturating_sub(Span(at.0).as_millis()), Ordering::Relaxed);
 }
 
-/// Reads the clock that stamps the entries of the log. It is the only one to compare with a time in `state`: after a
-/// leader's wall clock was ahead, it stays ahead.
+/// Reads the clock that stamps the entries of the log. It is the only one to compare with a time in `state`: it never
+/// goes back, so it may be ahead of the date.
 pub fn cluster_time(state: &State) -> WallTime {
     let time = match CLUSTER_OFFSET_MS.load(Ordering::Relaxed) {
-        0 => wall(),
+        0 => wall() + Span::millis(state.site().clock_ahead_ms),
         offset => WallTime(offset) + Span(lease_clock().0),
     };
     time.max(state.clock())
+}
+
+/// Returns the present date by the clocks of most members. Events and usage have such dates.
+pub fn date(state: &State) -> WallTime {
+    state.date(cluster_time(state))
 }
 
 /// Reads this machine's wall clock, for times that never meet one of the state.

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use cluster::{Authorities, Member, Revision, State, addresses};
+use cluster::{Authorities, ClockReading, Member, Revision, Span, State, addresses};
 use proto::chain;
 use tls::{Authority, AuthorityError, Certificates, Connector, PublicKey, Trust};
 use tracing::warn;
@@ -19,6 +19,8 @@ use crate::private_file::{self, NotReplaced};
 
 /// Time for another member to accept a connection.
 pub const CONNECT: Duration = Duration::from_millis(500);
+/// Error of the date after which the certificate for browsers is signed again. It is valid from a day before its date.
+const DATE_ERROR_MAX: Span = Span::seconds(3_600);
 const KEYS: &str = "ca.key";
 const CERTIFICATES: &str = "ca.crt";
 /// Lines before the certificates.
@@ -75,6 +77,8 @@ pub(crate) struct Held {
     pub keys: BTreeMap<PublicKey, Authority>,
     /// Hosts of this member's addresses in the state. `join --address` names them after the process has started.
     known_as: Vec<String>,
+    /// The date for the certificate, with the moment of that reading; `None` until a majority has agreed on one.
+    date: Option<ClockReading>,
     /// The last certificate from elsewhere that could be read.
     given: Option<tls::CertifiedKey>,
 }
@@ -153,6 +157,17 @@ impl Encryption {
         self.show()
     }
 
+    /// Signs the certificate for browsers again if it was signed by a clock that was far from `date`.
+    pub(crate) fn follow_date(&self, date: ClockReading) {
+        let mut held = self.held();
+        let signed = held.date.map(|signed| signed.at(date.taken).0.abs_diff(date.time.0));
+        if signed.is_none_or(|error| error > DATE_ERROR_MAX.as_millis()) {
+            held.date = Some(date);
+            drop(held);
+            self.renew();
+        }
+    }
+
     /// Whether the cluster of this member has a CA.
     pub fn is_on(&self) -> bool {
         !self.held().authorities.is_empty()
@@ -226,7 +241,9 @@ impl Encryption {
             Some(given) => Ok(given.clone()),
             None => {
                 let names: BTreeSet<&String> = self.0.host.names.iter().chain(&held.known_as).collect();
-                newest.sign_host(&names.into_iter().cloned().collect::<Vec<_>>(), SystemTime::now()).map(tls::certified)
+                let agreed = held.date.map(|date| Duration::from_millis(date.at(crate::clock::lease_clock()).0));
+                let now = agreed.map_or_else(SystemTime::now, |since| SystemTime::UNIX_EPOCH + since);
+                newest.sign_host(&names.into_iter().cloned().collect::<Vec<_>>(), now).map(tls::certified)
             }
         });
         let internal = own.iter().map(|authority| (authority.key().id().server_name(), authority.sign_internal()));

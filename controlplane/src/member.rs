@@ -155,6 +155,10 @@ pub enum Order {
         authorities: Vec<Arc<[u8]>>,
         reply: oneshot::Sender<Result<MemberId, Problem>>,
     },
+    Reconnect {
+        asked: v1::ReconnectRequest,
+        reply: oneshot::Sender<Result<v1::ReconnectReply, Problem>>,
+    },
     Rejoin {
         via: String,
         reply: oneshot::Sender<Result<v1::RejoinReply, Problem>>,
@@ -163,16 +167,18 @@ pub enum Order {
 
 impl ActiveMember {
     /// Says so if this member has no majority, and its machine lacks the address at which the others look for it. With a
-    /// majority that is no fault: the address may be forwarded.
+    /// majority that is no fault: the address may be forwarded. Also says so if the machine seems to be a clone.
     pub fn lost_address(&self) -> Option<String> {
+        if self.credentials.is_copy.load(std::sync::atomic::Ordering::Relaxed) {
+            return Some(tls::Fingerprint::OF_A_COPY.to_owned());
+        }
         let view = self.handle.view();
         let own = view.state.as_ref().filter(|_| view.has_lost_majority)?.member(self.handle.id)?;
         let present: Vec<IpAddr> = if_addrs::get_if_addrs().ok()?.iter().map(if_addrs::Interface::ip).collect();
         lacks_all(&own.peer_address, &present).then(|| {
             format!(
-                "the machine of member {0} lacks its registered address {1}: give that address back; or run `quoratectl \
-                 cluster remove-member {0}` on another member, restart `quorated` with an empty data directory, \
-                 and join again",
+                "the machine of member {} lacks its registered address {}: if the site has new addresses, run \
+                 `quoratectl reconnect ADDRESS…` with those of the members, as root on each machine",
                 own.name, own.peer_address
             )
         })
@@ -180,7 +186,7 @@ impl ActiveMember {
 }
 
 /// Whether none of the `registered` addresses is among `present`. A host name may lead anywhere, so it counts as present.
-fn lacks_all(registered: &str, present: &[IpAddr]) -> bool {
+pub(crate) fn lacks_all(registered: &str, present: &[IpAddr]) -> bool {
     hosts_of(registered).all(|host| host.parse().is_ok_and(|ip: IpAddr| !ip.is_loopback() && !present.contains(&ip)))
 }
 

@@ -236,9 +236,10 @@ pub fn attachment(text: &str) -> Result<v1::NetworkAttachment, String> {
             Some(("interface", name)) => name.clone_into(&mut options.interface),
             Some(("gateway", gateway)) => options.gateway = canonical::<cluster::Gateway>(gateway)?,
             Some(("client-id", id)) => options.client_id = canonical::<cluster::ClientId>(id)?,
+            Some(("name-server", server)) => options.name_servers.push(server.to_owned()),
             _ => {
                 return Err(format!(
-                    "has an unknown option {option:?}; there are mac=, interface=, gateway= and client-id="
+                    "has an unknown option {option:?}; there are mac=, interface=, gateway=, name-server= and client-id="
                 ));
             }
         }

@@ -51,6 +51,8 @@ struct Cli {
 enum Command {
     /// Makes this machine a member and a node of a cluster
     Join(join::Join),
+    /// Brings this machine back into its cluster after the members' addresses have changed
+    Reconnect(commands::reconnect::Reconnect),
     /// Logs in to a cluster on this machine, with the token of an account
     Login(account::Login),
     /// Forgets the last login on this machine
@@ -163,6 +165,7 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
     let uses_login = !matches!(
         cli.command,
         Command::Join(_)
+            | Command::Reconnect(_)
             | Command::Login(_)
             | Command::Logout(_)
             | Command::Schema
@@ -173,6 +176,7 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
     );
     let done = match cli.command {
         Command::Join(asked) => join::run(&session, asked).await,
+        Command::Reconnect(asked) => commands::reconnect::run(&session, asked).await,
         Command::Login(asked) => account::login(&session, asked).await,
         Command::Logout(asked) => account::logout(&session, &asked),
         Command::Whoami => account::who_am_i(&session).await,

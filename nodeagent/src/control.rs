@@ -1,4 +1,4 @@
-//! Control socket of the agent in the run folder, for `quorate-agent status` and `leave`.
+//! Control socket of the agent in the run folder, for `quorate-agent status` and `leave`, and `quoratectl reconnect`.
 //! In: one request a line. Out: the status as JSON, or `left` when nothing runs here any more. Everybody who may open
 //! the run folder may use it.
 
@@ -17,6 +17,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::guarding::GUARD_PID;
+use crate::identity::check_address;
 
 const SOCKET: &str = "agent.sock";
 /// File that exists from the moment at which the node has left until the next agent starts.
@@ -82,6 +83,12 @@ pub enum Request {
     /// Tells the leader, and answers with its feature level. The sender is dropped if there is no leader that understands this.
     ShuttingDown(proto::wire::ShuttingDown, oneshot::Sender<u32>),
     Prospect(oneshot::Sender<Prospect>),
+    /// The members are at these addresses now. The answer is false on a machine that seems to be a copy.
+    Reconnect {
+        addresses: Vec<String>,
+        is_new_hardware: bool,
+        answer: oneshot::Sender<bool>,
+    },
 }
 
 /// Whether a node whose machine goes down can count on a leader.
@@ -174,6 +181,14 @@ async fn serve(
                 };
                 writer.write_all(format!("{answer}\n").as_bytes()).await?;
                 return Ok(());
+            }
+            _ if let Some(words) = line.strip_prefix("reconnect") => {
+                let is_new_hardware = words.split_whitespace().any(|word| word == "new-hardware");
+                let addresses = words.split_whitespace().filter(|word| check_address(word).is_ok());
+                let (addresses, (answer, is_done)) = (addresses.map(str::to_owned).collect(), oneshot::channel());
+                let _ = requests.send(Request::Reconnect { addresses, is_new_hardware, answer });
+                let Ok(is_done) = is_done.await else { return Ok(()) };
+                writer.write_all(if is_done { b"done\n" } else { b"copy\n" }).await?;
             }
             other => writer.write_all(format!("error: unknown request {other:?}\n").as_bytes()).await?,
         }

@@ -12,8 +12,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cluster::agent::MembershipIdentity;
-use cluster::{ClusterId, Generation, NodeId, addresses};
+use cluster::{ClusterId, Generation, NodeId};
 use serde::{Deserialize, Serialize};
 use tls::PublicKey;
 
@@ -188,9 +187,8 @@ pub fn known_members(state_dir: &Path) -> Vec<String> {
     text.lines().filter(|line| check_address(line).is_ok()).map(str::to_owned).collect()
 }
 
-pub fn remember_members(state_dir: &Path, membership: &MembershipIdentity) -> io::Result<()> {
-    let addresses = membership.addresses.iter().flat_map(|(_, address)| addresses(address));
-    let lines: String = addresses.map(|address| format!("{address}\n")).collect();
+pub fn remember_members(state_dir: &Path, addresses: &[String]) -> io::Result<()> {
+    let lines: String = addresses.iter().map(|address| format!("{address}\n")).collect();
     durable::replace(&state_dir.join("members"), lines.as_bytes())
 }
 

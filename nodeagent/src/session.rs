@@ -39,6 +39,8 @@ const KEEP_ALIVE_EVERY: Duration = Duration::from_millis(1_000);
 const KEEP_ALIVE_WITHIN: Duration = Duration::from_millis(1_500);
 /// Messages that may wait to be sent. A leader that takes none is treated as lost.
 const WORDS_MAX: usize = 64;
+/// Shortest interval at which the leader is told the wall clock of this machine.
+const CLOCK_EVERY: Duration = Duration::from_secs(10);
 /// Largest message: a desired set with all specs, 10,000 containers of 4 KiB.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
@@ -177,6 +179,7 @@ async fn hold(
     let others = search.seek_beside(session.address.clone());
     tokio::pin!(others);
     let mut in_doubt = false;
+    let mut clock_due = Instant::now();
     let own = session.address.clone();
     let moved = search.credentials.move_on(&search.credentials.to_leader, &own);
     tokio::pin!(moved);
@@ -213,6 +216,10 @@ async fn hold(
                     if session.outbox.try_send(*message).is_err() {
                         break LinkError::Silent { address: session.address };
                     }
+                    if session.level >= cluster::level::SITE && Instant::now() >= clock_due {
+                        clock_due = Instant::now() + CLOCK_EVERY;
+                        let _ = session.outbox.try_send(wall_clock());
+                    }
                 }
             },
             // The session is opened anew after the heartbeats: they hold the lease.
@@ -223,6 +230,11 @@ async fn hold(
     };
     tracing::warn!(member = %session.member, error = %crate::chain(&error), "the connection to the leader has ended");
     Next::Seek
+}
+
+fn wall_clock() -> wire::FromAgent {
+    let unix_ms = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+    wire::FromAgent { message: Some(from_agent::Message::WallUnixMs(u64::try_from(unix_ms).unwrap_or(u64::MAX))) }
 }
 
 /// The lowest feature level that reads a message.
@@ -288,6 +300,7 @@ impl LeaderSearch {
         let mut pause = Backoff::default();
         let mut said = String::new();
         loop {
+            self.credentials.hardware.until_own().await;
             let asked = self.candidates.borrow().clone();
             let why = match self.ask(asked, None).await {
                 Ok(session) => return session,

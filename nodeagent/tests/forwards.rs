@@ -21,7 +21,7 @@ use cluster::{
     PortRule, Protocol, RuleMode, ServiceId,
 };
 use nodeagent::network::balance::member::Member;
-use nodeagent::network::{self, Firewall, forwards};
+use nodeagent::network::{Firewall, forwards};
 use rustix::thread::UnshareFlags;
 
 /// Time to answer. A kernel whose firewall checks bridged packets loses the first one to an unknown neighbour.
@@ -459,12 +459,9 @@ fn drops_are_told_with_the_command_that_ends_them(networks: &[WatchedNetwork]) {
     let found = || {
         let mut firewall = Firewall::default();
         firewall.refresh();
-        let why = network::faults(networks, &firewall).remove(&networks[0].name).expect("looked for").why;
-        (forwards::found(networks, &firewall).v4, why)
+        forwards::found(networks, &firewall).v4
     };
-    let (ports, why) = found();
-    let sees_bridged = fs::read_to_string("/proc/sys/net/bridge/bridge-nf-call-iptables").is_ok_and(|it| it == "1\n");
-    assert_eq!(&*why, if sees_bridged { &*ports } else { "" });
+    let ports = found();
     assert!(ports.contains("its firewall drops packets to containers on br0"), "{ports}");
     assert!(run(ports.split('`').nth(1).expect("a command")), "{ports}");
     assert_eq!(found(), Default::default());

@@ -108,7 +108,7 @@ fn a_node_says_why_a_network_is_of_no_use_to_it() {
                 (watched("k", "10.8.0.0/24", None, None), "loose has no carrier"),
             ];
             let (networks, said): (Vec<_>, Vec<_>) = table.into_iter().unzip();
-            let found = network::faults(&networks, &network::Firewall::default());
+            let found = network::faults(&networks, &mut network::TestFrames::new(Path::new("/run/one")));
             assert_eq!(found.values().map(|fault| &*fault.why).collect::<Vec<_>>(), said);
             let lost: Vec<&str> =
                 found.iter().filter(|(_, it)| it.is_loss).map(|(network, _)| network.as_str()).collect();
@@ -117,11 +117,79 @@ fn a_node_says_why_a_network_is_of_no_use_to_it() {
     );
 }
 
+#[test]
+fn test_frame_finds_every_kind_of_firewall_and_stays_on_the_node() {
+    apart(
+        "link add br0 up type bridge
+        link add uplink up master br0 type veth peer name switch
+        link set switch up",
+        || {
+            let run = |line: &str| Command::new("sh").args(["-c", line]).status().is_ok_and(|status| status.success());
+            let hook = |family: &str, rule: &str| {
+                format!(
+                    "nft 'add table {family} own; add chain {family} own f {{ type filter hook forward priority 0; {rule} }}'"
+                )
+            };
+            if !run(&hook("inet", "")) {
+                return not_run::not_run("", "there is no nft");
+            }
+            let sees_bridged =
+                run("for f in /proc/sys/net/bridge/bridge-nf-call-ip*tables; do echo 1 >$f; done 2>/dev/null");
+            let networks = [("four", "10.1.0.0/24"), ("six", "fd00::/64")].map(|(name, subnet)| WatchedNetwork {
+                name: Name::new(name).expect("a name"),
+                subnet: subnet.parse().expect("a subnet"),
+                mtu: None,
+                bridge: Some("br0".into()),
+                vlan: 0,
+            });
+            let mut frames = network::TestFrames::new(Path::new("/run/one"));
+            let mut expect = |wanted: [bool; 2], after: &str| {
+                let began = Instant::now();
+                loop {
+                    let faults: Vec<_> = network::faults(&networks, &mut frames).into_values().collect();
+                    if faults
+                        .iter()
+                        .zip(wanted)
+                        .all(|(it, passes)| it.test_frame == Some(passes) && it.is_loss != passes)
+                    {
+                        return;
+                    }
+                    assert!(began.elapsed() < Duration::from_secs(20), "after {after}: {faults:?}");
+                }
+            };
+            assert!(run(
+                "nft 'add table netdev seen; add chain netdev seen c { type filter hook ingress device switch priority 0; \
+                ether saddr 02:51:74:65:73:00/40 counter; }'"
+            ));
+            expect([true, true], "nothing");
+            let rules = [
+                ("policy drop;", [false, false]),
+                ("meta nfproto ipv6 drop;", [true, false]),
+                ("ct state invalid drop;", [true, true]),
+            ];
+            for (rule, wanted) in rules.into_iter().filter(|_| sees_bridged) {
+                assert!(run(&format!("nft delete table inet own; {}", hook("inet", rule))));
+                (0..3).for_each(|_| expect(wanted, rule));
+            }
+            assert!(run("nft delete table inet own"));
+            assert!(run("nft list table netdev seen | grep -q 'packets 0 '"), "a frame has left the node");
+
+            assert!(ip("link set uplink mtu 9000"));
+            expect([true, true], "a new MTU");
+            assert!(run("ip link show br0 | grep -q 'mtu 9000'"), "the ports hold the bridge's MTU down");
+            assert!(ip("link delete br0") && ip("link add br0 up type bridge"));
+            expect([true, true], "a restart of the host's networking");
+            drop(frames);
+            assert!(!run("ip link | grep -q quorate"));
+        },
+    );
+}
+
 /// Returns the fault of a network on br0, and checks that it counts as a loss, also for members of services.
 fn loss_of_br0() -> String {
     let (name, subnet) = (Name::new("lan").expect("a name"), "10.1.0.0/24".parse().expect("a subnet"));
     let lan = WatchedNetwork { name: name.clone(), subnet, mtu: None, bridge: Some("br0".into()), vlan: 0 };
-    let fault = &network::faults(&[lan], &network::Firewall::default())[&name];
+    let fault = &network::faults(&[lan], &mut network::TestFrames::new(Path::new("/run/one")))[&name];
     assert_eq!(fault.is_loss, !fault.why.is_empty(), "{fault:?}");
     assert_eq!(network::Bridges::open().expect("netlink").loss("br0").unwrap_or_default(), &*fault.why);
     fault.why.to_string()

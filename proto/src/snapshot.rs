@@ -135,6 +135,7 @@ fn header(persistent: &PersistentState) -> wire::SnapshotHeader {
         rebalancing: _,
         externals: _,
         power: _,
+        site,
         deleted: _,
         leases: _,
         updates: _,
@@ -154,6 +155,7 @@ fn header(persistent: &PersistentState) -> wire::SnapshotHeader {
     wire::SnapshotHeader {
         feature_level: persistent.level(),
         cluster_level: *feature_level,
+        site: (*site != cluster::Site::default()).then(|| site.into()),
         cluster: wide_bytes(cluster.0),
         generation: generation.number,
         generation_id: generation_id(*generation),
@@ -441,6 +443,7 @@ impl Reader {
             rebalancing: Default::default(),
             externals: Default::default(),
             power: Default::default(),
+            site: header.site.map(TryInto::try_into).transpose()?.unwrap_or_default(),
             deleted: Default::default(),
             leases: Default::default(),
             updates: Default::default(),

@@ -5,6 +5,7 @@
 //! - `vm_lab`: the same on separate kernels, with a real NFS server;
 //! - `nemesis`: the lab under random faults;
 //! - `history`: the judge of what clients saw, used by all of them;
+//! - `outside_judge`: compares `status` with the outages that clients saw;
 //! - `backup_histories`: seeded lives of containers and disks, with what a restore must bring back;
 //! - `figures`: the measurements of `docs/reference/performance.md`.
 
@@ -12,6 +13,7 @@ pub mod backup_histories;
 #[cfg(feature = "live")]
 pub mod figures;
 pub mod history;
+pub mod outside_judge;
 // The build with planted bugs is for the simulator alone.
 #[cfg(not(quorate_mutants))]
 pub mod lab;

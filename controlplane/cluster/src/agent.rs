@@ -6,7 +6,6 @@ use std::sync::Arc;
 use crate::command::{Registration, Report};
 use crate::digest::{StableHash, Stream};
 use crate::disks::{WantedDisk, WatchedDevice, wanted_disks, watched_devices};
-pub use crate::interface::Interface;
 use crate::model::backup::Repository;
 use crate::model::catalogue_and_folders::Folder;
 use crate::model::container::{Container, ContainerSpec, OnQuorumLoss, Order, added};
@@ -14,6 +13,7 @@ use crate::model::disk::DiskFinding;
 use crate::model::fence::{FencingClass, Proof};
 use crate::model::health::Probing;
 use crate::model::ids::{BootId, ContainerId, Epoch, Generation, Incarnation, MemberId, Name, NodeId, Revision};
+pub use crate::model::interface::Interface;
 use crate::model::job::Job;
 use crate::model::lease::LeaseTerms;
 use crate::model::live::{LiveOrder, LiveStage, Moves};
@@ -80,6 +80,8 @@ pub struct MembershipIdentity {
     pub outgoing: Arc<[MemberId]>,
     /// Where each voter of either set is reached, by id.
     pub addresses: Arc<[(MemberId, Arc<str>)]>,
+    /// [`Site::readdressed`](crate::Site::readdressed), by which an agent knows the newer addresses.
+    pub readdressed: Revision,
 }
 
 /// From an agent to the leader.
@@ -465,7 +467,10 @@ impl WantedSpec {
             storage: state.storage(&spec.storage)?.clone(),
             applications,
             health: None,
-            interfaces: Interface::all_of(state, container, &spec)?,
+            interfaces: match claim {
+                Claim::Owner => Interface::in_force(state, container)?,
+                Claim::Target => Interface::all_of(state, container, &spec)?,
+            },
             folders: spec.folders.iter().map(|it| state.externals().mounted(it)).collect::<Option<_>>()?,
             job: AreaJob::of(state, container).map(Arc::new),
             live: live_order(state, container, claim).map(Arc::new),

@@ -1,56 +1,34 @@
-//! The settings that an agent needs to connect a container to one of its networks.
+//! Works out the interfaces of a container from its networks and leases.
 
 use std::sync::Arc;
 
-use crate::digest::StableHash;
 use crate::model::container::{AddressedLink, Container, ContainerSpec};
-use crate::model::dhcp::LeasedRouting;
-use crate::model::ids::Name;
-use crate::model::link_options::LinkOptions;
-use crate::model::network::{Address, HardwareAddress, NameService};
+use crate::model::interface::Interface;
 use crate::state::State;
-
-/// One address of a container, with its interface.
-#[derive(Clone, Debug, PartialEq, Eq, StableHash)]
-pub struct Interface {
-    pub network: Name,
-    pub bridge: Arc<str>,
-    pub address: Address,
-    /// Length of the network prefix in bits.
-    pub prefix: u8,
-    /// The gateway of the network. `options` may choose another.
-    pub gateway: Option<Address>,
-    pub hardware: HardwareAddress,
-    #[added(8)]
-    pub names: NameService,
-    /// Its network is [strict](crate::Access::strict).
-    #[added(230)]
-    pub strict: bool,
-    /// Unless this is 0, the node makes `bridge` for that VLAN: see [`vlan_bridge`](crate::vlan_bridge).
-    #[added(231)]
-    pub vlan: u16,
-    #[added(232)]
-    pub options: LinkOptions,
-    #[added(233)]
-    pub routing: LeasedRouting,
-}
 
 impl Interface {
     /// Returns the interfaces of `container` under `spec`, which is its own or that of its epoch; `None` if a network is no
     /// longer registered.
     pub fn all_of(state: &State, container: &Container, spec: &ContainerSpec) -> Option<Arc<[Interface]>> {
-        let interface = |AddressedLink { network, address, hardware, options }| {
-            let plan = &state.network(&network)?.plan;
-            let access = plan.access()?;
+        let has_own_servers = spec.networks.iter().any(|it| !it.options.name_servers.is_empty());
+        let interface = |AddressedLink { network: name, address, hardware, options }| {
+            let network = state.network(&name)?;
+            let (access, follows) = (network.plan.access()?, network.follows);
             let grant = state.leases().get(&address).filter(|it| it.container == container.id).map(|it| &it.grant);
+            let router = grant.and_then(|grant| grant.router).filter(|_| follows.gateway);
+            let mut names =
+                grant.map_or_else(|| access.names.clone(), |grant| grant.names_with(&access.names, follows));
+            if has_own_servers {
+                names.servers = Arc::clone(&options.name_servers);
+            }
             Some(Interface {
-                network,
+                network: name,
                 bridge: access.bridge_of_containers(),
                 address,
-                prefix: plan.subnet.prefix(),
-                gateway: access.gateway,
+                prefix: network.plan.subnet.prefix(),
+                gateway: router.or(access.gateway),
                 hardware,
-                names: grant.map_or_else(|| access.names.clone(), |grant| grant.names_with(&access.names)),
+                names,
                 strict: access.strict,
                 vlan: access.vlan,
                 options,
@@ -58,5 +36,11 @@ impl Interface {
             })
         };
         container.links(state.cluster(), spec).into_iter().map(interface).collect()
+    }
+
+    /// Returns the interfaces of the current epoch of `container`.
+    pub fn in_force(state: &State, container: &Container) -> Option<Arc<[Interface]>> {
+        let outdated = container.outdated_interfaces().cloned();
+        outdated.or_else(|| Interface::all_of(state, container, container.spec_in_force()))
     }
 }

@@ -199,6 +199,9 @@ fn live_pause(state: &State, container: &Container, target: Option<NodeId>) -> R
     if container.begun_as.is_some() && !planted!("live-epoch-takes-the-new-spec") {
         return Err("a change of its definition waits for a start".into());
     }
+    if container.outdated_interfaces().is_some() {
+        return Err("a change of its network waits for a start".into());
+    }
     if loss(state, container).is_some() {
         return Err("its node has lost a storage or network that it needs".into());
     }

@@ -117,6 +117,7 @@ pub fn recover(state: &State, recovery: &Recovery) -> Result<State, CannotRecove
         // These were planned for machines as they were then.
         rebalancing: Default::default(),
         power: Default::default(),
+        site: persistent.site,
         updates: Default::default(),
         // Snapshots are named by the numbers of runs.
         backups: match persistent.backups.last_run {

@@ -194,7 +194,7 @@ pub(crate) fn is_over(state: &State, shutdown: &Shutdown) -> bool {
 
 /// Whether `alarm` only tells of machines that are meant to go off.
 pub fn explains(state: &State, alarm: AlarmKind) -> bool {
-    const OF_MACHINES: [AlarmKind; 11] = [
+    const OF_MACHINES: [AlarmKind; 12] = [
         AlarmKind::NO_MAJORITY,
         AlarmKind::NODE_DOWN,
         AlarmKind::NODE_OFF,
@@ -206,6 +206,7 @@ pub fn explains(state: &State, alarm: AlarmKind) -> bool {
         AlarmKind::CONTAINER_DOWN,
         AlarmKind::MEMBER_UNREACHABLE,
         AlarmKind::NO_RESERVE,
+        AlarmKind::NO_STANDBY,
     ];
     // An operator who powers off one machine may not know that the cluster goes with it.
     state.shutdown().is_some_and(|it| it.cause == ShutdownCause::Operator) && OF_MACHINES.contains(&alarm)

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use cluster::command::{Command, Entry};
-use cluster::{Applied, Event, Rejected, Revision, State, WallTime};
+use cluster::{Applied, Event, Rejected, Revision, Span, WallTime};
 use record::LogPoint;
 
 use crate::log::EntryPayload;
@@ -66,10 +66,11 @@ impl Replica {
             }
         }
         self.notice_role();
-        if self.leading && term == self.consensus.term() {
+        if self.leading && term == self.consensus.term() && !self.leadership.is_settled() {
             self.leadership.settle();
+            self.advance_cluster_time(Span::ZERO);
         }
-        let at = self.state().map(State::clock).unwrap_or_default();
+        let at = self.state().map(|state| state.date(state.clock())).unwrap_or_default();
         let events = std::mem::take(&mut applied.events);
         let place = self.effects.len();
         if self.leading {

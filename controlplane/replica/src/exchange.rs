@@ -196,6 +196,7 @@ pub enum Effect {
     Applied {
         revision: Revision,
         events: Vec<Event>,
+        /// Their date.
         at: WallTime,
         /// The account that asked for the change.
         actor: Option<Arc<str>>,
@@ -208,7 +209,7 @@ pub enum Effect {
     Plan {
         state: Box<State>,
         observed: Observed,
-        /// Wall clock, as entries proposed now would have it.
+        /// The cluster's time, as entries proposed now would have it.
         now: WallTime,
     },
     /// Start fence methods for this incarnation; its `Fencing` is committed *(12)*.
@@ -305,6 +306,10 @@ pub struct Status {
     pub overdue_stops: Vec<cluster::ContainerId>,
     /// Its machine goes off, and nobody needs it any longer.
     pub may_end: bool,
+    /// The wall clocks of the members that were heard lately.
+    pub clocks: BTreeMap<MemberId, cluster::ClockReading>,
+    /// The date by the clocks of a majority; `None` while too few are known.
+    pub agreed_date: Option<cluster::ClockReading>,
 }
 
 impl Halt {

@@ -124,6 +124,7 @@ impl Leases {
             identity.term == membership.term
                 && identity.index == membership.index
                 && identity.voters == membership.voters
+                && identity.readdressed == state.site().readdressed
                 && identity.addresses.iter().all(|(_, address)| !address.is_empty())
         };
         if let Some(identity) = self.identity.as_ref().filter(current) {
@@ -136,6 +137,7 @@ impl Leases {
             voters: membership.voters.clone(),
             outgoing: membership.outgoing.clone(),
             addresses: membership.all_voters().iter().map(|id| (*id, address(id))).collect(),
+            readdressed: state.site().readdressed,
         });
         self.identity = Some(identity.clone());
         identity

@@ -24,6 +24,7 @@ mod freshness;
 mod snapshots;
 mod leaving;
 mod tick;
+mod cluster_time;
 pub mod recovery;
 
 use std::collections::BTreeMap;
@@ -54,6 +55,7 @@ pub struct Replica {
     id: MemberId,
     now: Moment,
     wall: WallTime,
+    time: cluster_time::ClusterTime,
     clock: TickClock,
     consensus: Consensus,
     machine: Machine,
@@ -110,6 +112,7 @@ impl Replica {
             id: config.id,
             now,
             wall: WallTime(0),
+            time: cluster_time::ClusterTime::default(),
             clock: TickClock::new(now),
             consensus,
             machine,
@@ -186,6 +189,8 @@ impl Replica {
             transitions: self.leadership.transitions(),
             overdue_stops: self.leadership.overdue_stops(),
             may_end: self.may_end(),
+            clocks: self.clocks().collect(),
+            agreed_date: self.agreed_date(),
         }
     }
 
@@ -370,6 +375,7 @@ impl Replica {
         self.forget_hearing();
         self.leaving.listens_since = self.now;
         self.leading = leads;
+        self.advance_cluster_time(Span::ZERO);
         let term = self.consensus.term();
         self.say(Level::Info, if leads { format!("leads term {term}") } else { format!("follows in term {term}") });
         if leads {

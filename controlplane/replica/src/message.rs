@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use cluster::{Incarnation, MemberId, NodeId, Revision, Span, StateHash};
+use cluster::{Incarnation, MemberId, NodeId, Revision, Span, StateHash, WallTime};
 use record::{Entry, LogPoint, SnapshotMeta};
 
 #[derive(Clone, Debug, PartialEq)]
@@ -13,6 +13,8 @@ pub enum PeerMessage {
     /// answers `YouLostData`, instead of letting it vote or panic.
     Hello {
         durable: LogPoint,
+        /// The sender's wall clock; 0 if it does not say.
+        wall: WallTime,
     },
     YouLostData {
         had: u64,
@@ -45,10 +47,11 @@ pub enum PeerMessage {
         fencing: LogPoint,
         remaining: Span,
     },
-    /// Tells the others the state hash after the entry at `revision`.
+    /// Tells the others the state hash after the entry at `revision`, and the sender's wall clock.
     StateHash {
         revision: Revision,
         hash: StateHash,
+        wall: WallTime,
     },
     /// To the leader: what the machine of the sender is about to do; `None` if it stays.
     Leaves {

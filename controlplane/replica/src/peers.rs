@@ -21,14 +21,17 @@ impl Replica {
         self.leaving.heard.insert(from, self.now);
         match message {
             PeerMessage::Raft(message) => self.raft_message(from, *message),
-            PeerMessage::Hello { durable } => self.hello(from, durable),
+            PeerMessage::Hello { durable, wall } => {
+                self.note_clock(from, wall);
+                self.hello(from, durable);
+            }
             PeerMessage::YouLostData { had, .. } => {
                 let have = self.consensus.tail().held().index;
                 if have < had {
                     self.halt(Halt::LostData { had, have });
                 } else {
-                    let durable = self.consensus.tail().held();
-                    self.effects.push(Effect::Send { to: from, message: PeerMessage::Hello { durable } });
+                    let (durable, wall) = (self.consensus.tail().held(), self.own_clock());
+                    self.effects.push(Effect::Send { to: from, message: PeerMessage::Hello { durable, wall } });
                 }
             }
             PeerMessage::AskAges { round, nodes } => {
@@ -58,7 +61,8 @@ impl Replica {
                 self.leadership.remaining(self.now, from, of, remaining, drift);
             }
             PeerMessage::Leaves { action } => self.note_member(from, action),
-            PeerMessage::StateHash { revision, hash } => {
+            PeerMessage::StateHash { revision, hash, wall } => {
+                self.note_clock(from, wall);
                 let tail = self.consensus.tail();
                 if let Some(reason) = self.comparison.heard(from, revision, hash, &self.machine, tail) {
                     self.halt(reason);

@@ -29,8 +29,6 @@ pub struct TickClock {
     leaderless: usize,
     /// When the last state hash was sent, and of which revision.
     gossiped: (Moment, Revision),
-    /// The cluster's time that no correction of this machine's wall clock takes back.
-    reached: WallTime,
 }
 
 impl TickClock {
@@ -41,7 +39,6 @@ impl TickClock {
             owed: Span::ZERO,
             stalled: false,
             leaderless: 0,
-            reached: WallTime(0),
             gossiped: (now, Revision(0)),
         }
     }
@@ -58,7 +55,8 @@ impl Replica {
     pub(crate) fn tick(&mut self, monotonic: Moment, wall: WallTime) {
         let every = self.tick_every();
         let gap = self.now.since(self.clock.last);
-        self.advance_cluster_time(wall, gap);
+        self.note_clock(self.id, wall);
+        self.advance_cluster_time(gap);
         let awake = self.clock.monotonic.map_or(gap, |before| monotonic.since(before));
         self.clock.last = self.now;
         self.clock.monotonic = Some(monotonic);
@@ -82,6 +80,7 @@ impl Replica {
         self.reads.tick(self.now, &mut self.effects);
         self.listen_to_majority();
         self.duty(Leadership::tick);
+        self.correct_dates();
         self.move_for_disk();
         self.tell_leaving();
         let (told_at, told) = self.clock.gossiped;
@@ -112,24 +111,6 @@ impl Replica {
         self.consensus.leader().is_none() && self.clock.leaderless >= MAJORITY_LOST_TICKS
     }
 
-    /// Returns the cluster's time as of the last tick. It stamps the entries of this member.
-    pub fn cluster_time(&self) -> WallTime {
-        self.wall
-    }
-
-    /// The cluster's wall clock never goes back and never stands still. If a leader's clock was ahead once, time goes
-    /// on from there. Otherwise no budget would be renewed and no failure forgotten until all clocks had caught up.
-    /// A follower's clock has stamped nothing, so its error ends when it is corrected.
-    fn advance_cluster_time(&mut self, wall: WallTime, since_before: Span) {
-        let reached = self.clock.reached.max(self.state().map(State::clock).unwrap_or_default());
-        self.wall = if wall >= reached || planted::planted!("leader-compares-with-its-wall-clock") {
-            wall
-        } else {
-            reached + since_before
-        };
-        self.clock.reached = if self.is_leader() { self.wall } else { self.wall.min(reached + since_before) };
-    }
-
     /// The first input after a gap notices it, so that no answer counts the time slept through as time in which this
     /// member listened.
     pub(crate) fn notice_gap(&mut self) {
@@ -155,7 +136,7 @@ impl Replica {
     fn gossip(&mut self) {
         let Some(state) = self.machine.state() else { return };
         self.clock.gossiped = (self.now, state.revision());
-        let message = PeerMessage::StateHash { revision: state.revision(), hash: state.hash() };
+        let message = PeerMessage::StateHash { revision: state.revision(), hash: state.hash(), wall: self.own_clock() };
         let peers = self.consensus.tail().membership.all_voters().into_iter().filter(|peer| *peer != self.id);
         self.effects.extend(peers.map(|to| Effect::Send { to, message: message.clone() }));
     }

@@ -1,6 +1,5 @@
 //! Admits a machine that shows a join token. The machine draws its own secrets and sends their hashes, so that it can
 //! ask again, and any leader gives the same answer.
-#![expect(clippy::disallowed_methods, reason = "it compares the wall clocks of machines")]
 
 use std::net::IpAddr;
 
@@ -28,9 +27,10 @@ pub async fn enter(active: &ActiveMember, asked: wire::Entering) -> Result<wire:
     if join_request.member.is_none() && join_request.node.is_none() {
         return Err(Failure::Final(Problem::invalid("join", "asks for neither a member nor a node")));
     }
-    if join_request.member.is_some() && asked.clock_ms > 0 {
-        clock_of_new_member(WallTime(asked.clock_ms), clock::wall()).map_err(|apart| {
-            let text = format!("the clock of this machine is {apart} that of the cluster's leader");
+    let date = active.handle.status().agreed_date.map(|reading| reading.at(clock::lease_clock()));
+    if let Some(date) = date.filter(|_| join_request.member.is_some() && asked.clock_ms > 0) {
+        clock_of_new_member(WallTime(asked.clock_ms), date).map_err(|apart| {
+            let text = format!("the clock of this machine is {apart} that of the cluster");
             Problem::new(Code::FailedPrecondition, "wrong-clock", text).hint(
                 "correct the wrong clock, for example with `timedatectl set-ntp true`, or join anyway with --force",
             )

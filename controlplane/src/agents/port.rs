@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use cluster::agent::{Heartbeat, HeartbeatReply, ToAgent, ToLeader};
-use cluster::{Authorities, NodeId, addresses};
+use cluster::{Authorities, ClockReading, NodeId, WallTime, addresses};
 use proto::convert::{generation, generation_id};
 use proto::wire::agents_server::Agents;
 use proto::wire::{self, from_agent, from_inside, heartbeat_down, heartbeat_up, to_agent};
@@ -336,6 +336,10 @@ impl Session {
         self.entered.spoke();
         if let Some(from_agent::Message::Task(report)) = message.message {
             self.entered.deliver(report);
+            return Ok(());
+        }
+        if let Some(from_agent::Message::WallUnixMs(time)) = message.message {
+            self.entered.note_clock(ClockReading { time: WallTime(time), taken: crate::clock::lease_clock() });
             return Ok(());
         }
         if let Some(from_agent::Message::ShuttingDown(asked)) = message.message {

@@ -95,7 +95,7 @@ impl AccessService for AccessApi {
     ) -> Result<Response<v1::ListAccountsReply>, Status> {
         self.0
             .look(call, methods::access::LIST_ACCOUNTS, |_, state, _| {
-                let accounts = state.accounts().map(|account| shown(account)).collect();
+                let accounts = state.accounts().map(|account| shown(state, account)).collect();
                 Ok(v1::ListAccountsReply { accounts, revision: state.revision().0, no_majority: None })
             })
             .await
@@ -221,7 +221,7 @@ impl AccessService for AccessApi {
                     id: token_id(token.secret),
                     members: token.members,
                     nodes: token.nodes,
-                    expires_unix_ms: unix_ms(token.expires),
+                    expires_unix_ms: state.unix_ms(token.expires),
                     for_node: token
                         .for_node
                         .and_then(|id| state.node(id))
@@ -308,16 +308,12 @@ fn after(state: &State, within: Duration) -> WallTime {
     WallTime(clock::cluster_time(state).0.saturating_add(u64::try_from(within.as_millis()).unwrap_or(u64::MAX)))
 }
 
-fn unix_ms(time: WallTime) -> i64 {
-    i64::try_from(time.0).unwrap_or(i64::MAX)
-}
-
-fn shown(account: &Account) -> v1::Account {
+fn shown(state: &State, account: &Account) -> v1::Account {
     let token = |token: &AccountToken| v1::AccountToken {
         id: token_id(token.secret),
         label: token.label.to_string(),
-        created_unix_ms: unix_ms(token.created),
-        expires_unix_ms: token.expires.map_or(0, unix_ms),
+        created_unix_ms: state.unix_ms(token.created),
+        expires_unix_ms: token.expires.map_or(0, |time| state.unix_ms(time)),
     };
     v1::Account {
         name: account.name.to_string(),

@@ -144,23 +144,23 @@ struct OfTarget {
 }
 
 /// Name, help and value of a metric.
-type Metric = (&'static str, &'static str, fn(&cluster::Coverage, bool) -> u64);
+type Metric = (&'static str, &'static str, fn(&State, &cluster::Coverage, bool) -> u64);
 
 const METRICS: [Metric; 6] = [
-    ("backup_last_good_timestamp_seconds", "when the last good backup began; 0 if there is none", |it, _| {
-        it.good.as_ref().map_or(0, |good| good.at.0 / 1_000)
+    ("backup_last_good_timestamp_seconds", "when the last good backup began; 0 if there is none", |state, it, _| {
+        it.good.as_ref().map_or(0, |good| state.date(good.at).0 / 1_000)
     }),
-    ("backup_overdue", "1 while the last good backup is older than the schedule allows", |_, is_overdue| {
+    ("backup_overdue", "1 while the last good backup is older than the schedule allows", |_, _, is_overdue| {
         is_overdue.into()
     }),
-    ("backup_failures", "backups that have failed since the last good one", |it, _| it.failures.into()),
-    ("backup_size_bytes", "size of the files in the last good backup", |it, _| {
+    ("backup_failures", "backups that have failed since the last good one", |_, it, _| it.failures.into()),
+    ("backup_size_bytes", "size of the files in the last good backup", |_, it, _| {
         it.good.as_ref().map_or(0, |good| good.bytes)
     }),
-    ("backup_smeared", "1 if the last good backup is not crash-consistent", |it, _| {
+    ("backup_smeared", "1 if the last good backup is not crash-consistent", |_, it, _| {
         it.good.as_ref().is_some_and(|good| good.is_smeared).into()
     }),
-    ("backup_verify_failed", "1 if the last verification has failed", |it, _| (!it.verify_fault.is_empty()).into()),
+    ("backup_verify_failed", "1 if the last verification has failed", |_, it, _| (!it.verify_fault.is_empty()).into()),
 ];
 
 pub(crate) fn register(registry: &mut Registry, state: &State) {
@@ -175,7 +175,7 @@ pub(crate) fn register(registry: &mut Registry, state: &State) {
             let (labels, is_overdue) =
                 (OfSubject { target: target.name.to_string(), kind, name }, is_overdue(state, target, subject, now));
             for (family, (_, _, value)) in families.iter().zip(METRICS) {
-                family.get_or_create(&labels).set(value(coverage, is_overdue) as i64);
+                family.get_or_create(&labels).set(value(state, coverage, is_overdue) as i64);
             }
         }
     }

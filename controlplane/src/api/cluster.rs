@@ -241,6 +241,11 @@ impl ClusterService for ClusterApi {
             .await
     }
 
+    async fn reconnect(&self, call: Request<v1::ReconnectRequest>) -> Result<Response<v1::ReconnectReply>, Status> {
+        let asked = call.into_inner();
+        self.0.order(|reply| Order::Reconnect { asked, reply }).await.map(Response::new).map_err(status)
+    }
+
     async fn rejoin(&self, call: Request<v1::RejoinRequest>) -> Result<Response<v1::RejoinReply>, Status> {
         let via = call.into_inner().via;
         self.0.order(|reply| Order::Rejoin { via, reply }).await.map(Response::new).map_err(status)

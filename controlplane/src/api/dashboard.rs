@@ -1,6 +1,6 @@
 //! The calls that a web page needs beyond those of each object. Their answers stay small in a large cluster.
 
-use cluster::{Node, State};
+use cluster::{Node, State, evidence};
 use proto::convert::request;
 use proto::convert::view::briefs::{Glance, natural, node_brief};
 use proto::v1::dashboard_service_server::DashboardService;
@@ -8,6 +8,7 @@ use proto::{Problem, methods, v1};
 use tonic::{Request, Response, Status};
 
 use super::terminals::Terminals;
+use super::verdict::Evidence;
 use super::{login, quorum};
 use crate::agents::tasks::Replies;
 use crate::leader::usage_sampling;
@@ -109,7 +110,13 @@ fn overview(active: &ActiveMember, state: &State) -> v1::OverviewReply {
 fn judge(active: &ActiveMember, state: &State, overview: &mut v1::OverviewReply) {
     let mut alarms = crate::alarms::of_status(active, state);
     alarms.extend(active.lost_address().map(|text| cluster::AlarmKind::NO_MAJORITY.in_general(text)));
-    overview.verdict = Some(super::verdict::judge(overview, &alarms));
+    let missing =
+        |it: &std::sync::Arc<cluster::Container>| Some((it.spec.name.to_string(), evidence::missing(state, it)?));
+    let evidence = Evidence {
+        missing: state.containers().filter_map(missing).collect(),
+        without_standby: active.handle.without_standby(),
+    };
+    overview.verdict = Some(super::verdict::judge(overview, &alarms, &evidence));
 }
 
 /// Returns the use of a container, if it runs.
@@ -201,7 +208,7 @@ fn history(active: &ActiveMember, asked: &v1::HistoryRequest) -> Result<v1::Hist
         Ok(given) if given <= LONG_SPANS_MS[1] => given,
         _ => return Err(Problem::invalid("since_ms", "is more than the 35 days that are kept")),
     };
-    let now_ms = crate::clock::cluster_time(state).0 as i64;
+    let now_ms = state.unix_ms(crate::clock::cluster_time(state));
     let of = |id: String| Vec::from_iter(active.usage.of(&id, span_ms, now_ms));
     let series = match (asked.container.as_str(), asked.node.as_str()) {
         ("", "") if asked.since_ms == 0 => active.usage.newest(),

@@ -253,8 +253,8 @@ fn named(state: &State, containers: &[String]) -> Result<Vec<(Owner, u64)>, Prob
 
 /// Returns the snapshots on the storage that hold what restores have replaced.
 fn replaced(ReadableStorage { state, storage, .. }: &ReadableStorage) -> impl Iterator<Item = v1::ReplacedLeftover> {
-    let entry = |snapshot: &cluster::Name, replaced: &Option<cluster::Replaced>| {
-        let files = Some(replaced.as_ref()?.into());
+    let entry = move |snapshot: &cluster::Name, replaced: &Option<cluster::Replaced>| {
+        let files = Some(proto::convert::view::replaced_files(state, replaced.as_ref()?));
         Some(v1::ReplacedLeftover { snapshot: snapshot.to_string(), files, ..Default::default() })
     };
     let of_containers = state.containers().filter(|it| it.spec.storage == storage.name).flat_map(move |owner| {
@@ -283,7 +283,7 @@ fn shown(place: &ReadableStorage, found: AreaFound) -> v1::Leftover {
         changed_unix_ms,
         fault,
         name: deleted.map(|it| it.container.spec.name.to_string()).unwrap_or_default(),
-        deleted_unix_ms: deleted.map_or(0, |it| it.at.0 as i64),
+        deleted_unix_ms: deleted.map_or(0, |it| place.state.unix_ms(it.at)),
         deleted_by: deleted.and_then(|it| it.container.deleted_by.as_deref()).unwrap_or_default().to_owned(),
         can_undelete: deleted
             .is_some_and(|it| it.discarded_on.is_empty() && it.container.spec.storage == place.storage.name),

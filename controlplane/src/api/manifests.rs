@@ -160,11 +160,9 @@ fn plan(active: &ActiveMember, state: &State, asked: &v1::PlanManifestRequest) -
             v1::RegisterTemplateRequest { template: Some(template), ..v1::RegisterTemplateRequest::default() };
         changes.push(if asked.delete { gone(change, there) } else { registered(&mut scratch, change, request) });
     }
-    for (place, network) in networks.into_iter().enumerate() {
-        let change = named("networks", place, &network.name);
-        let there = Name::new(&network.name).ok().and_then(|name| state.network(&name)).is_some();
-        let request = v1::RegisterNetworkRequest { network: Some(network), ..v1::RegisterNetworkRequest::default() };
-        changes.push(if asked.delete { gone(change, there) } else { registered(&mut scratch, change, request) });
+    for (place, spec) in networks.into_iter().enumerate() {
+        let change = named("networks", place, &spec.name);
+        changes.push(network(&mut scratch, change, spec, asked.delete));
     }
     for (place, folder) in folders.into_iter().enumerate() {
         let change = named("folders", place, &folder.name);
@@ -307,8 +305,22 @@ fn is_done(state: &State, command: &Command) -> bool {
         Command::Externals(::cluster::ExternalsCommand::RegisterFolder(folder)) => {
             state.externals().folder(&folder.name) == Some(folder)
         }
-        Command::RegisterNetwork { name, plan } => state.network(name).is_some_and(|it| it.plan == *plan),
         _ => false,
+    }
+}
+
+/// Plans a network, and applies the change to `scratch`.
+fn network(scratch: &mut State, change: v1::PlannedChange, spec: v1::Network, delete: bool) -> v1::PlannedChange {
+    let (name, before) = (Name::new(&spec.name).ok(), scratch.clone());
+    let defined = |state: &State| {
+        let shown = view::network(state, state.network(name.as_ref()?)?);
+        Some(v1::Network { addresses: 0, findings: Vec::new(), members: Vec::new(), ..shown })
+    };
+    let request = v1::RegisterNetworkRequest { network: Some(spec), replace: true, ..Default::default() };
+    let change = redefined(scratch, change, ("quorate.v1.Network", defined), (!delete).then_some(request));
+    match name.filter(|_| change.kind() == v1::ChangeKind::Update) {
+        Some(name) => v1::PlannedChange { affected: view::affected(&before, scratch, &name), ..change },
+        None => change,
     }
 }
 

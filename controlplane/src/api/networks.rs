@@ -1,5 +1,7 @@
 //! Networks, in which containers have addresses of their own.
 
+use std::collections::BTreeSet;
+
 use proto::convert::{request, view};
 use proto::v1::network_service_server::NetworkService;
 use proto::{methods, v1};
@@ -54,8 +56,16 @@ impl NetworkService for Networks {
         self.0
             .look(call, methods::network::GET, |_, state, asked| {
                 let network = request::network(state, "network", &asked.network)?;
-                let network = Some(view::network(state, network));
-                Ok(v1::GetNetworkReply { network, revision: state.revision().0, no_majority: None })
+                let grants = || state.leases().values().filter(|it| it.network == network.name).map(|it| &it.grant);
+                let gateways: BTreeSet<_> = grants().filter_map(|grant| grant.router).collect();
+                let servers: BTreeSet<_> = grants().flat_map(|grant| grant.names.servers.iter()).collect();
+                Ok(v1::GetNetworkReply {
+                    network: Some(view::network(state, network)),
+                    leased_gateways: gateways.iter().map(ToString::to_string).collect(),
+                    leased_name_servers: servers.iter().map(ToString::to_string).collect(),
+                    revision: state.revision().0,
+                    no_majority: None,
+                })
             })
             .await
     }

@@ -3,6 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "it compares the wall clocks of machines")]
 
 use std::pin::Pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
 use cluster::{MemberId, State};
@@ -46,8 +47,12 @@ impl PeerApi {
 
 /// Checks the hello of a member and notes whether it wants to vote.
 fn check(active: &ActiveMember, hello: &wire::PeerHello) -> Result<Hello, HandshakeError> {
+    if active.credentials.is_copy.load(Ordering::Relaxed) {
+        return Err(HandshakeError::Copy);
+    }
     let view = active.handle.view();
     let who = active.credentials.check(hello, view.state.as_ref(), active.handle.status().leader)?;
+    active.credentials.note_address(hello, view.state.as_ref(), None);
     active.handle.levels().heard(who.member, hello.feature_level);
     if view.state.as_ref().is_none_or(|state| state.member(who.member).is_none()) {
         active.handle.addresses().heard(who.member, &hello.address);
@@ -92,7 +97,8 @@ impl Peers for PeerApi {
         }));
         if carries_raft {
             // Report this only for the Raft stream, where no acknowledgement can have overtaken the hello.
-            active.handle.tell(Input::Peer { from: who.member, message: PeerMessage::Hello { durable: who.durable } });
+            let message = PeerMessage::Hello { durable: who.durable, wall: who.wall };
+            active.handle.tell(Input::Peer { from: who.member, message });
         }
         tokio::spawn(listen(active, who, incoming, out));
         Ok(Response::new(Box::pin(ReceiverStream::new(answers))))

@@ -1,5 +1,9 @@
 //! Judges the cluster in one sentence, and lists what is wrong, worst first. `quoratectl status` and the page only show this.
 
+use std::sync::Arc;
+
+use cluster::evidence::Missing;
+use cluster::placement::NoStandby;
 use cluster::{Alarm, AlarmKind, Severity};
 use proto::v1::{self, ContainerState, NodeHealth, NodeIntent};
 
@@ -30,10 +34,25 @@ impl Finding {
     }
 }
 
+/// What keeps a cluster without any known fault from being well.
+#[derive(Default)]
+pub struct Evidence {
+    /// The names of the containers that are not known to work.
+    pub missing: Vec<(String, Missing)>,
+    pub without_standby: Arc<[NoStandby]>,
+}
+
 /// `alarms` are those of the overview's status.
-pub fn judge(overview: &v1::OverviewReply, alarms: &[Alarm]) -> v1::Verdict {
-    let findings = findings(overview, alarms);
-    let (tone, headline) = headline(overview, alarms, findings.first());
+pub fn judge(overview: &v1::OverviewReply, alarms: &[Alarm], evidence: &Evidence) -> v1::Verdict {
+    let mut findings = findings(overview, alarms);
+    let (mut tone, mut headline) = headline(overview, alarms, findings.first());
+    if overview.no_majority.is_none() && alarms.iter().all(|alarm| alarm.kind != AlarmKind::SHUT_DOWN) {
+        if tone == Tone::Good {
+            (tone, headline) = headline_without_faults(evidence);
+        }
+        findings.extend(of_evidence(overview, evidence));
+        findings.sort_by_key(|it| it.tone);
+    }
     let containers = overview.status.as_ref().and_then(|it| it.containers).unwrap_or_default();
     let up = overview.nodes.iter().filter(|node| node.health() == NodeHealth::Up).count();
     let detail = format!(
@@ -85,8 +104,37 @@ fn headline(overview: &v1::OverviewReply, alarms: &[Alarm], worst: Option<&Findi
             (Tone::Warn, format!("All containers run, but {}", worst.title))
         }
         (_, Some(worst)) => (Tone::Warn, worst.title.clone()),
-        (_, None) => (Tone::Good, "Everything is well".into()),
+        (_, None) => (Tone::Good, String::new()),
     }
+}
+
+fn headline_without_faults(evidence: &Evidence) -> (Tone, String) {
+    match (&evidence.missing[..], &evidence.without_standby[..]) {
+        ([(only, _)], _) => (Tone::Busy, format!("{only} is not known to work yet")),
+        (all @ [_, ..], _) => (Tone::Busy, format!("{} containers are not known to work yet", all.len())),
+        (_, [only]) => (Tone::Idle, format!("All containers work, but {} cannot fail over", only.container)),
+        (_, all @ [_, ..]) => (Tone::Idle, format!("All containers work, but {} cannot fail over", all.len())),
+        ([], []) => (Tone::Good, "Everything is well".into()),
+    }
+}
+
+/// Gives containers that lack the same thing one line, unless another line tells of their trouble.
+fn of_evidence(overview: &v1::OverviewReply, evidence: &Evidence) -> Vec<Finding> {
+    let is_told = |name: &String, missing: &Missing| {
+        overview.troubled.iter().any(|it| it.name == *name) || *missing == Missing::Start && overview.troubled_count > 0
+    };
+    let missing = evidence.missing.iter().filter(|(name, missing)| !is_told(name, missing));
+    let unknown = grouped(missing.map(|(name, missing)| (missing, name))).into_iter().map(|(missing, names)| {
+        let title = format!("{}: not known to work", some(names.iter().copied()));
+        finding(Tone::Busy, title, &missing.to_string()).about("containers", &names)
+    });
+    let by_choice = evidence.without_standby.iter().filter(|it| !it.is_fault);
+    let by_choice: Vec<(&String, String)> = by_choice.map(|it| (&it.reason, it.container.to_string())).collect();
+    let alone = grouped(by_choice.iter().map(|(reason, name)| (*reason, name))).into_iter().map(|(reason, names)| {
+        let title = format!("{} cannot fail over", some(names.iter().copied()));
+        finding(Tone::Idle, title, reason).about("containers", &names)
+    });
+    unknown.take(LINES).chain(alone.take(LINES)).collect()
 }
 
 fn findings(overview: &v1::OverviewReply, alarms: &[Alarm]) -> Vec<Finding> {
@@ -133,6 +181,8 @@ fn findings(overview: &v1::OverviewReply, alarms: &[Alarm]) -> Vec<Finding> {
 }
 
 fn of_alarm(Alarm { kind, id, text }: &Alarm) -> Finding {
+    const OF_CONTAINERS: [AlarmKind; 3] =
+        [AlarmKind::NO_STANDBY, AlarmKind::ADDRESS_MISSING, AlarmKind::NETWORK_OUTDATED];
     // The states of copies stand in brackets, and have colons of their own.
     let at = [" (on ", ": ", "; "].iter().filter_map(|mark| text.find(mark)).min().unwrap_or(text.len());
     let tone = match kind.severity {
@@ -145,6 +195,7 @@ fn of_alarm(Alarm { kind, id, text }: &Alarm) -> Finding {
         (_, [.., container]) if [AlarmKind::MIGRATION_LOSS, AlarmKind::VOLUME_STALLED].contains(kind) => {
             ("containers", *container)
         }
+        (_, [container]) if OF_CONTAINERS.contains(kind) => ("containers", *container),
         ("backup", _) => ("backups", ""),
         (_, [storage, ..]) if kind.name.starts_with("storage") || *kind == AlarmKind::MIRROR_DISK_FULL => {
             ("storages", *storage)
@@ -258,6 +309,10 @@ mod tests {
 
     /// Returns tone, headline and titles for a cluster of one node and one container, after `change`.
     fn check(alarms: &[Alarm], change: impl FnOnce(&mut v1::OverviewReply)) -> String {
+        check_with(alarms, &Evidence::default(), change)
+    }
+
+    fn check_with(alarms: &[Alarm], evidence: &Evidence, change: impl FnOnce(&mut v1::OverviewReply)) -> String {
         let node = v1::NodeBrief {
             name: "n1".into(),
             health: NodeHealth::Up.into(),
@@ -268,7 +323,7 @@ mod tests {
         let status = Some(v1::StatusReply { containers, ..Default::default() });
         let mut overview = v1::OverviewReply { nodes: vec![node], status, ..Default::default() };
         change(&mut overview);
-        let v1::Verdict { tone, headline, findings, .. } = judge(&overview, alarms);
+        let v1::Verdict { tone, headline, findings, .. } = judge(&overview, alarms, evidence);
         [tone, headline].into_iter().chain(findings.into_iter().map(|it| it.title)).collect::<Vec<_>>().join(" | ")
     }
 
@@ -280,6 +335,19 @@ mod tests {
         });
         assert_eq!(maintained, "good | Everything is well | n1 is in maintenance");
         assert_eq!(check(&[], |it| it.on_hold.push("db".into())), "good | Everything is well | db: on hold");
+    }
+
+    #[test]
+    fn a_cluster_without_faults_is_not_well_while_evidence_is_missing() {
+        let unchecked = Evidence { missing: vec![("db".into(), Missing::NodeReport)], ..Evidence::default() };
+        assert_eq!(check_with(&[], &unchecked, |_| {}), "busy | db is not known to work yet | db: not known to work");
+        let container = cluster::Name::new("db").expect("a name");
+        let alone = NoStandby { container, is_fault: false, reason: "the cluster has no other node".into() };
+        let alone = Evidence { without_standby: [alone].into(), ..Evidence::default() };
+        assert_eq!(
+            check_with(&[], &alone, |_| {}),
+            "idle | All containers work, but db cannot fail over | db cannot fail over"
+        );
     }
 
     #[test]

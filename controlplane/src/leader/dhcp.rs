@@ -53,7 +53,8 @@ pub async fn lease(active: &ActiveMember, state: &State, request: &LeaseRequest)
         return Err(format!("a DHCP server refuses it, and offers {address}"));
     }
     let grant = answer.grant.map(DhcpGrant::try_from).transpose().map_err(|error| error.to_string())?;
-    Ok(Reply::Lease(grant.unwrap_or_else(|| DhcpGrant::new(address, None, Span::seconds(answer.lease_seconds.into())))))
+    let grant = grant.unwrap_or_else(|| DhcpGrant::new(address, None, Span::seconds(answer.lease_seconds.into())));
+    Ok(Reply::Lease(DhcpGrant { router: answer.gateway.parse().ok().map(Address), ..grant }))
 }
 
 async fn ask(

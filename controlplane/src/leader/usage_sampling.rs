@@ -51,7 +51,7 @@ pub async fn record(gateway: Gateway) {
         let Ok(active) = gateway.active() else { continue };
         let view = active.handle.view();
         let Some(state) = &view.state else { continue };
-        let now_ms = i64::try_from(clock::cluster_time(state).0).unwrap_or(i64::MAX);
+        let now_ms = state.unix_ms(clock::cluster_time(state));
         active.usage.forget_outdated(&active.handle.events);
         let series = if view.leads {
             let apart = std::mem::replace(&mut measured, Instant::now()).elapsed();
@@ -69,8 +69,9 @@ pub async fn record(gateway: Gateway) {
             series
         };
         let deleted = |id: &str| state.deleted().get(&cluster::ContainerId(id.strip_prefix('c')?.parse().ok()?));
-        let may_return =
-            |id: &str| deleted(id).is_some_and(|it| now_ms - (it.at.0 as i64) < crate::usage_history::LONG_SPANS_MS[0]);
+        let may_return = |id: &str| {
+            deleted(id).is_some_and(|it| now_ms - state.unix_ms(it.at) < crate::usage_history::LONG_SPANS_MS[0])
+        };
         active.usage.add(series, now_ms, |id| name_of(state, id).is_some() || may_return(id));
         active.handle.loads.measure(&active.usage, state, now_ms);
         // After a shutdown of the cluster, the power may be cut without a stop of this member.

@@ -117,7 +117,9 @@ pub fn no_state() -> Problem {
 pub fn handshake_failed(error: HandshakeError) -> Problem {
     let code = match error {
         HandshakeError::NotAHello => Code::InvalidArgument,
-        HandshakeError::OtherCluster | HandshakeError::OtherGeneration => Code::FailedPrecondition,
+        HandshakeError::OtherCluster | HandshakeError::OtherGeneration | HandshakeError::Copy => {
+            Code::FailedPrecondition
+        }
         HandshakeError::UnknownMember | HandshakeError::WrongSecret => Code::Unauthenticated,
     };
     Problem::new(code, error.reason(), error.to_string())

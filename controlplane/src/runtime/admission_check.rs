@@ -1,7 +1,7 @@
 //! Checks commands that need room against the reserve for failed nodes, on a thread of its own. Each command gets a
 //! reservation, or the gap that it would open. Commands that arrive during a check are checked together in the next
 //! one: thousands at once cost a few checks of the whole cluster, and none waits long behind slow ones. The thread also
-//! looks for the gap that alarms report.
+//! looks for what alarms report: the gap, and containers that no other node could take.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -11,6 +11,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use cluster::placement::{NoStandby, without_standby};
 use cluster::planner::{Gap, gap, weigh};
 use cluster::{Command, Revision};
 use tokio::sync::{oneshot, watch};
@@ -28,7 +29,14 @@ const TOGETHER: usize = 8;
 pub struct AdmissionCheck {
     jobs: Sender<Job>,
     last: Arc<AtomicU64>,
-    gap: watch::Receiver<Option<Gap>>,
+    cover: watch::Receiver<Cover>,
+}
+
+/// The result of the last look at what the loss of a node would leave without a place.
+#[derive(Default)]
+struct Cover {
+    gap: Option<Gap>,
+    without_standby: Arc<[NoStandby]>,
 }
 
 enum Job {
@@ -58,7 +66,7 @@ impl Drop for CapacityHold {
 impl AdmissionCheck {
     /// Starts the thread; it ends when the last copy of the returned value is dropped.
     pub fn start(view: watch::Receiver<Arc<View>>) -> AdmissionCheck {
-        let ((jobs, queue), (told, gap)) = (channel(), watch::channel(None));
+        let ((jobs, queue), (told, cover)) = (channel(), watch::channel(Cover::default()));
         let mut thread = Weighing {
             view,
             queue,
@@ -66,12 +74,12 @@ impl AdmissionCheck {
             waiting: VecDeque::new(),
             together: TOGETHER,
             under_way: BTreeMap::new(),
-            looked: (Instant::now(), Revision(0)),
+            looked: (Instant::now(), None),
         };
         // A panic in one check must not end all checks. The commands of that check are let through.
         let run = move || while catch_unwind(AssertUnwindSafe(|| thread.turn())).unwrap_or(true) {};
         thread::Builder::new().name("admission".into()).spawn(run).expect("a thread can be started at start-up");
-        AdmissionCheck { jobs, last: Arc::default(), gap }
+        AdmissionCheck { jobs, last: Arc::default(), cover }
     }
 
     /// Reserves room for `command`. Errs with the gap that it would open. Returns `None` if nobody could check.
@@ -84,22 +92,26 @@ impl AdmissionCheck {
 
     /// Returns the gap found by the last check.
     pub fn gap(&self) -> Option<Gap> {
-        self.gap.borrow().clone()
+        self.cover.borrow().gap.clone()
+    }
+
+    pub fn without_standby(&self) -> Arc<[NoStandby]> {
+        Arc::clone(&self.cover.borrow().without_standby)
     }
 }
 
 struct Weighing {
     view: watch::Receiver<Arc<View>>,
     queue: Receiver<Job>,
-    told: watch::Sender<Option<Gap>>,
+    told: watch::Sender<Cover>,
     /// Commands in the order in which they arrived.
     waiting: VecDeque<Asking>,
     /// Number of commands in the next check: doubled after a check shorter than [`MOMENT`], halved after a longer one.
     together: usize,
     /// Commands with a reservation, in the order in which they arrived.
     under_way: BTreeMap<u64, Command>,
-    /// Time and revision of the last search for a gap.
-    looked: (Instant, Revision),
+    /// When the next look may begin; the revision of the last one, and whether this member led then.
+    looked: (Instant, Option<(Revision, bool)>),
 }
 
 impl Weighing {
@@ -155,13 +167,18 @@ impl Weighing {
     }
 
     fn look(&mut self) {
-        let (at, revision) = self.looked;
+        let ((due, seen), began) = (self.looked, Instant::now());
         let view = Arc::clone(&self.view.borrow());
-        let Some(state) = view.state.as_ref().filter(|state| state.revision() != revision) else { return };
-        if at.elapsed() >= LOOK_EVERY {
-            // Only the leader raises the alarm.
-            self.told.send_replace(if view.leads { gap(state) } else { None });
-            self.looked = (Instant::now(), state.revision());
+        let Some(state) = view.state.as_ref().filter(|state| seen != Some((state.revision(), view.leads))) else {
+            return;
+        };
+        if began < due {
+            return;
         }
+        // Only the leader raises the alarms.
+        let cover = view.leads.then(|| Cover { gap: gap(state), without_standby: without_standby(state).into() });
+        self.told.send_replace(cover.unwrap_or_default());
+        // In a large cluster the looks take at most a fifth of this thread.
+        self.looked = (began + LOOK_EVERY.max(began.elapsed() * 5), Some((state.revision(), view.leads)));
     }
 }

@@ -337,6 +337,11 @@ impl Handle {
         self.admission_check.gap()
     }
 
+    /// Returns the guaranteed containers that no other node could take at the last check.
+    pub fn without_standby(&self) -> Arc<[cluster::placement::NoStandby]> {
+        self.admission_check.without_standby()
+    }
+
     /// As `propose`, without waiting: the answer arrives on `answers` under `number`. `place` is the room reserved for
     /// the command, if it needs any.
     pub fn submit(

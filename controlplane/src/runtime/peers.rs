@@ -2,6 +2,7 @@
 //! a hello in both directions. Queues are bounded: a message that does not fit is dropped and reported as lost, and
 //! Raft sends it again. A peer with several addresses is reached by one at a time and by the next after each failure,
 //! because messages on two streams could overtake each other.
+#![expect(clippy::disallowed_methods, reason = "a hello has the wall clock of this machine")]
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::{ClusterId, Generation, Member, MemberId, Revision, State, addresses};
+use cluster::{ClusterId, Generation, Member, MemberId, Revision, State, WallTime, addresses};
 use proto::chain;
 use proto::wire::peers_client::PeersClient;
 use proto::wire::{self, peer_message::Message as Wire, snapshot_chunk::Message as Chunk};
@@ -19,10 +20,11 @@ use tls::Connector;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status};
+use tonic::{Request, Status, Streaming};
 use tracing::{info, warn};
 
 use super::handle::Handle;
+use super::new_addresses::NewAddresses;
 use super::snapshots::OutgoingSnapshot;
 use super::wire::{into_wire, meta_into_wire, point, point_into_wire, raft_into_wire, wide};
 use crate::encryption::{CONNECT, Encryption};
@@ -44,6 +46,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(400);
 
 /// Interval at which a stream is checked for whether it should move to a newer CA.
 const LOOK: Duration = Duration::from_secs(2);
+/// Time for whoever is at an address to say who it is.
+const IDENTIFY_WITHIN: Duration = Duration::from_secs(3);
 
 /// Credentials of this member.
 #[derive(Clone, Debug)]
@@ -55,6 +59,11 @@ pub struct Credentials {
     /// The member follows the log and does not want to vote.
     pub learner: bool,
     pub encryption: Encryption,
+    /// Drawn by this process. A copy of this machine has the same secret, but another number.
+    pub run: u64,
+    pub new_addresses: NewAddresses,
+    /// This machine seems to be a copy of the member's, so it neither calls nor answers other members.
+    pub is_copy: Arc<AtomicBool>,
 }
 
 /// The member that opened a stream, after its secret was checked.
@@ -62,6 +71,7 @@ pub struct Credentials {
 pub struct Hello {
     pub member: MemberId,
     pub durable: LogPoint,
+    pub wall: WallTime,
 }
 
 /// Reasons to refuse a stream.
@@ -77,6 +87,8 @@ pub enum HandshakeError {
     UnknownMember,
     #[error("the secret is wrong")]
     WrongSecret,
+    #[error("this machine seems to be a clone of a member")]
+    Copy,
 }
 
 impl HandshakeError {
@@ -88,6 +100,7 @@ impl HandshakeError {
             HandshakeError::OtherGeneration => "other-generation",
             HandshakeError::UnknownMember => "unknown-member",
             HandshakeError::WrongSecret => "wrong-secret",
+            HandshakeError::Copy => "cloned-machine",
         }
     }
 }
@@ -97,7 +110,12 @@ impl Credentials {
     pub fn hello(&self, durable: LogPoint, state: Option<&State>, to: Option<MemberId>) -> wire::PeerHello {
         let receiver = to.and_then(|to| state?.member(to));
         let own = state.and_then(|state| state.member(self.member));
+        let moved = own.and_then(|own| self.new_addresses.of(own));
         wire::PeerHello {
+            wall_unix_ms: crate::clock::wall().0,
+            new_peer_address: moved.as_ref().map(|it| it.peer.to_string()).unwrap_or_default(),
+            new_api_address: moved.and_then(|it| it.api).as_deref().unwrap_or_default().to_owned(),
+            run: self.run,
             cluster: Bytes::copy_from_slice(&self.cluster.0.to_be_bytes()),
             generation: self.generation.number,
             generation_id: proto::convert::generation_id(self.generation),
@@ -139,7 +157,15 @@ impl Credentials {
         } else if self.encryption.is_on() && hello.receiver[..] != self.secret.hash().0.to_be_bytes() {
             return Err(HandshakeError::WrongSecret);
         }
-        Ok(Hello { member, durable: point(hello.durable).map_err(|_| HandshakeError::NotAHello)? })
+        let durable = point(hello.durable).map_err(|_| HandshakeError::NotAHello)?;
+        Ok(Hello { member, durable, wall: WallTime(hello.wall_unix_ms) })
+    }
+
+    /// Notes where the other member that sent the checked `hello` is. See [`NewAddresses::heard`].
+    pub fn note_address(&self, hello: &wire::PeerHello, state: Option<&State>, dialled: Option<&str>) {
+        if let Some(member) = state.and_then(|it| it.member(MemberId(hello.member))).filter(|it| it.id != self.member) {
+            self.new_addresses.heard(member, hello, dialled);
+        }
     }
 
     /// Whether `member` may be newer than `state`, the state of a learner. Voters cannot lag behind the member list.
@@ -256,7 +282,7 @@ impl SnapshotSender {
 
 /// Reasons for the end of a stream to a peer.
 #[derive(Debug, thiserror::Error)]
-enum LinkError {
+pub enum LinkError {
     #[error("the address of the member is unknown")]
     NoAddress,
     #[error("cannot connect to {address}")]
@@ -330,28 +356,19 @@ impl Shared {
         up: &AtomicBool,
         connector: &Connector,
     ) -> Result<std::convert::Infallible, LinkError> {
-        let (mut client, address) = self.connect(peer, turn, connector).await?;
+        let (client, address) = self.connect(peer, turn, connector).await?;
         // Read this before anything is acknowledged on this stream: later values can only be higher.
         let durable = self.handle.durable().await.ok_or(LinkError::Ending)?;
-        let (out, stream) = mpsc::channel(64);
-        let hello = wire::PeerMessage { message: Some(Wire::Hello(self.hello(durable, peer))) };
-        out.try_send(hello).expect("a new channel has room");
-        let mut request = Request::new(ReceiverStream::new(stream));
-        let name = if kind == Kind::Raft { "raft" } else { "lease" };
-        request.metadata_mut().insert(STREAM, name.parse().expect("a plain word"));
-        let mut answers = client.exchange(request).await?.into_inner();
-        let first = answers.message().await?.and_then(|first| first.message);
-        let who = match first {
-            Some(Wire::Hello(hello)) => {
-                let view = self.handle.view();
-                self.credentials.check(&hello, view.state.as_ref(), self.handle.status().leader)?
-            }
-            Some(Wire::Refused(refused)) => return Err(LinkError::Refused(refused.text)),
-            Some(_) | None => return Err(HandshakeError::NotAHello.into()),
-        };
+        let own = self.hello(durable, peer);
+        let reported = own.new_peer_address.clone();
+        let Greeted { hello, out, mut answers } = greet(client, kind, own).await?;
+        let view = self.handle.view();
+        let who = self.credentials.check(&hello, view.state.as_ref(), self.handle.status().leader)?;
         if who.member != peer {
             return Err(LinkError::OtherMember(who.member, peer));
         }
+        self.credentials.note_address(&hello, view.state.as_ref(), Some(&address));
+        drop(view);
         up.store(true, Ordering::Release);
         if kind == Kind::Raft {
             info!(replica = %self.credentials.member, %peer, "connected to peer");
@@ -361,7 +378,15 @@ impl Shared {
         let mut look = tokio::time::interval(every);
         loop {
             tokio::select! {
-                _ = look.tick() => if connector.is_behind(&address) { return Err(LinkError::Moves) },
+                _ = look.tick() => {
+                    if connector.is_behind(&address) {
+                        return Err(LinkError::Moves);
+                    }
+                    // The stream for leases carries the news, so that Raft's is not interrupted.
+                    if kind == Kind::Lease && self.hello(durable, peer).new_peer_address != reported {
+                        return Err(LinkError::HelloOutdated);
+                    }
+                }
                 message = messages.recv() => {
                     let message = message.ok_or(LinkError::Ending)?;
                     // A peer takes a hello only at the start of a stream.
@@ -386,23 +411,15 @@ impl Shared {
         turn: usize,
         connector: &Connector,
     ) -> Result<(PeersClient<Channel>, Arc<str>), LinkError> {
-        let all = self.handle.addresses().of(peer).ok_or(LinkError::NoAddress)?;
-        let all: Vec<&str> = addresses(&all).collect();
+        if self.credentials.is_copy.load(Ordering::Relaxed) {
+            return Err(LinkError::Refused(tls::Fingerprint::OF_A_COPY.to_owned()));
+        }
+        let registered = self.handle.addresses().of(peer).ok_or(LinkError::NoAddress)?;
+        let member = self.handle.view().state.as_ref().and_then(|state| state.member(peer).cloned());
+        let new = member.and_then(|member| self.credentials.new_addresses.of(&member));
+        let all: Vec<&str> = addresses(&registered).chain(new.iter().flat_map(|new| addresses(&new.peer))).collect();
         let address: Arc<str> = all[turn % all.len()].into();
-        let failed = |source| LinkError::Connect { address: Arc::clone(&address), source };
-        let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(failed)?;
-        let channel = endpoint
-            .connect_timeout(CONNECT + tls::HANDSHAKE)
-            .http2_keep_alive_interval(Duration::from_secs(2))
-            .keep_alive_timeout(Duration::from_secs(2))
-            .keep_alive_while_idle(true)
-            .initial_stream_window_size(4 << 20)
-            .initial_connection_window_size(8 << 20)
-            .connect_with_connector(connector.clone())
-            .await
-            .map_err(failed)?;
-        let client = PeersClient::new(channel);
-        Ok((client.max_decoding_message_size(FRAME_BYTES).max_encoding_message_size(FRAME_BYTES), address))
+        Ok((dial(&address, connector).await?, address))
     }
 
     async fn send_snapshot(&self, parcel: OutgoingSnapshot) -> Result<(), LinkError> {
@@ -420,5 +437,54 @@ impl Shared {
         let chunks = chunks.map(|chunk| wire::SnapshotChunk { message: Some(chunk) });
         client.send_snapshot(tokio_stream::iter(chunks)).await?;
         Ok(())
+    }
+}
+
+/// Returns the proven hello of the member that answers at `address`, which may be this one.
+pub async fn identify(credentials: &Credentials, handle: &Handle, address: &str) -> Result<wire::PeerHello, LinkError> {
+    let view = handle.view();
+    let greeting = async {
+        let client = dial(address, credentials.encryption.connector()).await?;
+        greet(client, Kind::Lease, credentials.hello(LogPoint::default(), view.state.as_ref(), None)).await
+    };
+    let hello = tokio::time::timeout(IDENTIFY_WITHIN, greeting).await.map_err(|_| LinkError::Closed)??.hello;
+    credentials.check(&hello, view.state.as_ref(), handle.status().leader)?;
+    Ok(hello)
+}
+
+async fn dial(address: &str, connector: &Connector) -> Result<PeersClient<Channel>, LinkError> {
+    let failed = |source| LinkError::Connect { address: address.into(), source };
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(failed)?;
+    let channel = endpoint
+        .connect_timeout(CONNECT + tls::HANDSHAKE)
+        .http2_keep_alive_interval(Duration::from_secs(2))
+        .keep_alive_timeout(Duration::from_secs(2))
+        .keep_alive_while_idle(true)
+        .initial_stream_window_size(4 << 20)
+        .initial_connection_window_size(8 << 20)
+        .connect_with_connector(connector.clone())
+        .await
+        .map_err(failed)?;
+    Ok(PeersClient::new(channel).max_decoding_message_size(FRAME_BYTES).max_encoding_message_size(FRAME_BYTES))
+}
+
+/// A stream on which hellos have been exchanged. The peer's is not checked yet.
+struct Greeted {
+    hello: wire::PeerHello,
+    out: mpsc::Sender<wire::PeerMessage>,
+    answers: Streaming<wire::PeerMessage>,
+}
+
+async fn greet(mut client: PeersClient<Channel>, kind: Kind, own: wire::PeerHello) -> Result<Greeted, LinkError> {
+    let (out, stream) = mpsc::channel(64);
+    out.try_send(wire::PeerMessage { message: Some(Wire::Hello(own)) }).expect("a new channel has room");
+    let mut request = Request::new(ReceiverStream::new(stream));
+    let name = if kind == Kind::Raft { "raft" } else { "lease" };
+    request.metadata_mut().insert(STREAM, name.parse().expect("a plain word"));
+    let mut answers = client.exchange(request).await?.into_inner();
+    match answers.message().await?.and_then(|first| first.message) {
+        Some(Wire::Hello(hello)) => Ok(Greeted { hello, out, answers }),
+        Some(Wire::Refused(refused)) => Err(LinkError::Refused(refused.text)),
+        Some(_) | None => Err(HandshakeError::NotAHello.into()),
     }
 }

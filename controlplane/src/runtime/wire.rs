@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cluster::{Incarnation, MemberId, NodeId, Revision, Span, StateHash};
+use cluster::{Incarnation, MemberId, NodeId, Revision, Span, StateHash, WallTime};
 use proto::convert::{ConvertError, shutdown};
 use proto::wire::{self, peer_message::Message as Wire};
 use record::{Entry, LogPoint, SnapshotMeta};
@@ -15,7 +15,7 @@ type Result<T> = std::result::Result<T, ConvertError>;
 pub fn into_wire(message: PeerMessage) -> wire::PeerMessage {
     let message = match message {
         PeerMessage::Raft(message) => Wire::Raft(raft_into_wire(*message)),
-        PeerMessage::Hello { durable } => {
+        PeerMessage::Hello { durable, wall: _ } => {
             Wire::Hello(wire::PeerHello { durable: Some(point_into_wire(durable)), ..wire::PeerHello::default() })
         }
         PeerMessage::YouLostData { had, have } => Wire::YouLostData(wire::YouLostData { had, have }),
@@ -46,7 +46,8 @@ pub fn into_wire(message: PeerMessage) -> wire::PeerMessage {
             remaining_ns: remaining.0,
         }),
         PeerMessage::Leaves { action } => Wire::Leaves(shutdown::write_action(action)),
-        PeerMessage::StateHash { revision, hash } => Wire::StateHash(wire::StateHash {
+        PeerMessage::StateHash { revision, hash, wall } => Wire::StateHash(wire::StateHash {
+            wall_unix_ms: wall.0,
             revision: revision.0,
             hash: Bytes::copy_from_slice(&hash.0.to_be_bytes()),
         }),
@@ -90,8 +91,9 @@ pub fn from_wire(from: MemberId, message: wire::PeerMessage) -> Result<PeerMessa
                 remaining: Span(remaining_ns),
             }
         }
-        Wire::StateHash(wire::StateHash { revision, hash }) => {
-            PeerMessage::StateHash { revision: Revision(revision), hash: StateHash(wide("state_hash.hash", &hash)?) }
+        Wire::StateHash(wire::StateHash { revision, hash, wall_unix_ms }) => {
+            let hash = StateHash(wide("state_hash.hash", &hash)?);
+            PeerMessage::StateHash { revision: Revision(revision), hash, wall: WallTime(wall_unix_ms) }
         }
         Wire::Leaves(action) => PeerMessage::Leaves { action: shutdown::read_action(action)? },
         Wire::Hello(_) => return Err(ConvertError::invalid("hello", "was sent twice")),
@@ -269,7 +271,7 @@ mod tests {
                 fencing,
                 remaining: Span(6),
             },
-            PeerMessage::StateHash { revision: Revision(3), hash: StateHash(u128::MAX - 1) },
+            PeerMessage::StateHash { revision: Revision(3), hash: StateHash(u128::MAX - 1), wall: WallTime(4) },
             PeerMessage::Leaves { action: Some(cluster::PowerAction::PowerOff) },
             PeerMessage::Leaves { action: None },
         ];

@@ -46,6 +46,21 @@ fn only_address() -> Option<IpAddr> {
     }
 }
 
+/// Returns the address that `interface` has in place of `former`, if there is no choice. An address without a subnet is
+/// that of a service, which may move on.
+pub(super) fn successor(interface: &str, former: IpAddr) -> Option<IpAddr> {
+    let has_subnet = |it: &if_addrs::Interface| match &it.addr {
+        if_addrs::IfAddr::V4(v4) => v4.prefixlen < 32,
+        if_addrs::IfAddr::V6(v6) => v6.prefixlen < 128,
+    };
+    let interfaces = if_addrs::get_if_addrs().ok()?;
+    let there = interfaces.iter().filter(|it| it.name == interface && !it.is_link_local());
+    let there: Vec<_> = there.filter(|it| it.ip().is_ipv4() == former.is_ipv4()).collect();
+    let routed = on_default_route().filter(|own| there.iter().any(|it| it.ip() == *own));
+    let only = if let [only] = there[..] { has_subnet(only).then(|| only.ip()) } else { None };
+    routed.or(only)
+}
+
 /// Returns `address` with another host, if `host` is not empty.
 pub(super) fn at(host: &str, address: String) -> String {
     match address.rsplit_once(':') {

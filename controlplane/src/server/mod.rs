@@ -7,6 +7,7 @@ mod address;
 mod creation;
 pub mod leaving;
 mod ports;
+mod readdressing;
 mod rejoining;
 
 use std::collections::BTreeSet;
@@ -26,6 +27,7 @@ use tonic_health::server::HealthReporter;
 use tracing::{error, info, warn};
 
 use self::ports::{bind, describing, http, incoming, said_end};
+use self::readdressing::Readdressing;
 use crate::clock;
 use crate::config::Config;
 use crate::encryption::{Encryption, EncryptionError, HostNames};
@@ -344,6 +346,14 @@ impl Server {
                 answer(reply, outcome.as_ref().map(|()| member).map_err(broken))?;
                 outcome
             }
+            Order::Reconnect { asked, reply } => match role {
+                MemberRole::Member(active) => {
+                    let readdressing = Readdressing::new(active, &self.config);
+                    tokio::spawn(async move { reply.send(readdressing.reconnect(asked).await) });
+                    Ok(())
+                }
+                other => answer(reply, Err(other.problem())),
+            },
             Order::Rejoin { via, reply } => match role {
                 MemberRole::Quarantined(quarantined) => {
                     let outcome = self.rejoin(&quarantined, &via).await;
@@ -376,6 +386,7 @@ impl Server {
         if let Some(other) = state.as_ref().map(State::generation).filter(|other| *other != admission.generation) {
             return Err(ServerError::OtherGeneration { admission: admission.generation, store: other });
         }
+        let is_copy = cold && tls::Fingerprint::read(&self.config.data_dir).is_some_and(|it| it.shows_copy());
         let credentials = Credentials {
             cluster: admission.cluster,
             generation: admission.generation,
@@ -383,6 +394,9 @@ impl Server {
             secret: admission.secret.clone(),
             learner: admission.learner,
             encryption: self.encryption.clone(),
+            run: uuid::Uuid::new_v4().as_u64_pair().0,
+            new_addresses: Default::default(),
+            is_copy: Arc::new(is_copy.into()),
         };
         let meter = StoreMeter::default();
         let history = self.config.data_dir.join(format!("history/{}", admission.cluster));
@@ -432,6 +446,7 @@ impl Server {
             self.streams.spawn(crate::loops::run(Arc::clone(&active))),
             self.streams.spawn(crate::notify::report_outages(Arc::clone(&active))),
             tokio::spawn(crate::ca_sync::run(Arc::clone(&active))),
+            tokio::spawn(Readdressing::new(Arc::clone(&active), &self.config).run()),
             tokio::spawn(keep_identity_current(Arc::clone(&active), self.config.data_dir.clone())),
         ];
         self.running = Some(Running { runtime, tasks });

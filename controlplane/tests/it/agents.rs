@@ -242,10 +242,7 @@ async fn a_stranger_among_members_is_refused() {
         secret: vec![9; 16].into(),
         feature_level: proto::FEATURE_LEVEL,
         durable: Some(wire::LogPoint { term: 1, index: 1 }),
-        learner: false,
-        generation_id: Default::default(),
-        address: String::new(),
-        receiver: Default::default(),
+        ..wire::PeerHello::default()
     };
     let cases = [
         (hello.clone(), "wrong-secret"),

@@ -6,6 +6,7 @@ mod bad_input;
 mod followers;
 mod one;
 mod quarantine;
+mod readdressing;
 mod secure;
 mod support;
 mod three;

@@ -91,7 +91,11 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("status", &["DashboardService.Overview"]),
     ("network show n", &["NetworkService.Get"]),
     ("network set n --default", &["NetworkService.SetDefault"]),
-    ("network set n --name-server 10.0.0.2", &["NetworkService.Get", "NetworkService.SetNameServers"]),
+    (
+        "network set n --name-server 10.0.0.2",
+        &["NetworkService.Get", "ManifestService.Plan", "NetworkService.SetNameServers"],
+    ),
+    ("network set n --mtu 9000", &["NetworkService.Get", "ManifestService.Plan", "NetworkService.Register"]),
     ("network list", &["NetworkService.List"]),
     ("network remove n", &["NetworkService.Remove"]),
     ("service add s --address n --port 80", &["BalanceService.Create", "BalanceService.Get", WATCH]),
@@ -272,8 +276,13 @@ const LOGS: &str = "ContainerService.Logs";
 
 /// Methods that the recorder of the test never sees: one is for the cluster of a token alone, and the others follow only
 /// an answer that is not empty.
-const UNRECORDED: [&str; 4] =
-    ["AccessService.ReplaceToken", "BackupService.Adopt", "ContainerService.Rescue", "StorageService.TakeCopies"];
+const UNRECORDED: [&str; 5] = [
+    "AccessService.ReplaceToken",
+    "BackupService.Adopt",
+    "ClusterService.Reconnect",
+    "ContainerService.Rescue",
+    "StorageService.TakeCopies",
+];
 
 /// Returns all methods that commands call, as `NodeService.Drain`, sorted.
 pub fn methods() -> Vec<&'static str> {
@@ -312,8 +321,8 @@ mod tests {
     use crate::{Cli, mock};
 
     /// Commands that call no API, or only that of a playground.
-    const ASK_NOBODY: [&str; 9] =
-        ["node bridge", "dev", "completion", "manual", "schema", "verbs", "join", "login", "logout"];
+    const ASK_NOBODY: [&str; 10] =
+        ["node bridge", "dev", "completion", "manual", "schema", "verbs", "join", "reconnect", "login", "logout"];
 
     type Seen = watch::Sender<BTreeSet<String>>;
 

@@ -12,6 +12,7 @@ pub mod events;
 pub mod group;
 pub mod health;
 pub mod join;
+pub mod reconnect;
 pub mod member;
 pub mod network;
 pub mod node;

@@ -34,7 +34,7 @@ pub struct Options {
     /// Storage for its data [default: the only shared one]
     #[arg(long, value_name = "NAME")]
     storage: Option<String>,
-    /// Network to attach it to, optionally with a fixed address and with mac=, interface=, gateway= or client-id=, for
+    /// Network to attach it to, optionally with a fixed address and with mac=, interface=, gateway=, name-server= or client-id=, for
     /// example lan, lan=10.0.0.5 or six,interface=eth0; may be repeated [default: the default network, if there is one]
     #[arg(long = "network", value_name = "NAME[=ADDRESS]", value_parser = args::attachment)]
     networks: Vec<v1::NetworkAttachment>,

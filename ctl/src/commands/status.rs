@@ -34,6 +34,7 @@ impl Monitoring {
 pub async fn run(session: &Session) -> Result<v1::Severity> {
     let overview =
         session.client.ask(v1::OverviewRequest::default()).await.context("read the status of the cluster")?;
+    let has_alarms = overview.status.as_ref().is_some_and(|status| !status.alarms.is_empty());
     let v1::Verdict { tone, headline, detail, findings } =
         overview.verdict.clone().unwrap_or_else(|| of_older_member(overview));
     let programs = || {
@@ -48,8 +49,10 @@ pub async fn run(session: &Session) -> Result<v1::Severity> {
         };
         format!("{headline}\n{detail}{}", findings.iter().map(line).collect::<String>())
     });
-    // A container that starts has the headline for a moment, and must not clear a monitor's warning.
-    Ok(findings.iter().map(|it| severity(&it.tone)).fold(severity(&tone), Ord::max))
+    // A container that starts has the headline for a moment, and must not clear a monitor's warning. A shutdown has a calm
+    // tone, but is an alarm.
+    let least = if has_alarms { v1::Severity::Warning } else { v1::Severity::Unspecified };
+    Ok(findings.iter().map(|it| severity(&it.tone)).fold(severity(&tone).max(least), Ord::max))
 }
 
 fn severity(tone: &str) -> v1::Severity {

@@ -108,6 +108,6 @@ impl Agent {
 }
 
 /// Orders memberships by term and index: one of a later term replaces those that a deposed leader had appended.
-fn order(identity: &cluster::agent::MembershipIdentity) -> (u64, u64) {
-    (identity.term, identity.index)
+fn order(identity: &cluster::agent::MembershipIdentity) -> (u64, u64, cluster::Revision) {
+    (identity.term, identity.index, identity.readdressed)
 }

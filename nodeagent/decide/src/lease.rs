@@ -159,6 +159,7 @@ mod tests {
             voters: ids(voters),
             outgoing: ids(outgoing),
             addresses: [].into(),
+            readdressed: Default::default(),
         })
     }
 

@@ -166,6 +166,9 @@ async fn live(
                     agent.leader.announce(asked, sent);
                 }
                 Request::Prospect(answer) => drop(answer.send(agent.prospect())),
+                Request::Reconnect { addresses, is_new_hardware, answer } => {
+                    let _ = answer.send(agent.reconnect(addresses, is_new_hardware));
+                }
             },
             () = sleep_until(next) => agent.take_time(),
             () = sleep_until(leave_by.unwrap_or(next)), if leave_by.is_some() => {
@@ -204,6 +207,7 @@ struct AgentLoop {
     core: decide::Agent,
     guarding: Guarding,
     journal: Writer,
+    credentials: Credentials,
     members: Members,
     leader: Leader,
     containers: Arc<Containers>,
@@ -269,7 +273,7 @@ impl AgentLoop {
         let seeds: Vec<String> =
             [identity::known_members(&config.state_dir), config.members.clone(), identity.members.clone()].concat();
         let (heartbeat_age, paths) = (HeartbeatAge::default(), PathHealth::default());
-        let credentials = Credentials::new(&identity, config.identity.clone());
+        let credentials = Credentials::new(&identity, config.identity.clone(), &config.state_dir);
         let members = Members::new(credentials.clone(), &seeds, inputs.clone(), heartbeat_age.clone(), paths.clone());
         let runs_systems = crate::runtime::check::runs_systems(config.runtime);
         let leader = {
@@ -283,7 +287,7 @@ impl AgentLoop {
             let updater =
                 config.update_program.clone().map(|program| Updater::new(program, &config.state_dir, config.boot));
             let tasks = tasks.with_balancer(balancer.clone()).with_updater(updater);
-            Leader::start(credentials, seeds, inputs.clone(), heartbeat_age, tasks)
+            Leader::start(credentials.clone(), seeds, inputs.clone(), heartbeat_age, tasks)
         };
         let host_checks = HostChecks::start(
             kept.clone(),
@@ -320,6 +324,7 @@ impl AgentLoop {
             core,
             guarding,
             journal,
+            credentials,
             members,
             leader,
             containers: kept,
@@ -380,7 +385,9 @@ impl AgentLoop {
                 self.session = Some(member);
                 self.heard = Instant::now();
                 if let Some(address) = self.leader.address() {
-                    self.members.also(address);
+                    self.members.also(address.clone());
+                    let hardware = self.credentials.hardware.clone();
+                    self.threads.spawn_blocking(move || hardware.save(&address));
                 }
                 if let Some(asked) = self.shutdown {
                     self.leader.announce(asked, oneshot::channel().0);
@@ -499,11 +506,28 @@ impl AgentLoop {
 
     fn follow(&mut self, membership: Arc<MembershipIdentity>) {
         self.members.follow(&membership);
-        self.leader
-            .candidates(membership.addresses.iter().flat_map(|(_, address)| addresses(address)).map(str::to_owned));
+        let all = membership.addresses.iter().flat_map(|(_, address)| addresses(address));
+        self.remember(all.map(str::to_owned).collect());
+    }
+
+    /// Returns false, and does nothing, on a machine that seems to be a copy.
+    fn reconnect(&mut self, addresses: Vec<String>, is_new_hardware: bool) -> bool {
+        if is_new_hardware {
+            self.credentials.hardware.accept();
+        }
+        if self.credentials.hardware.is_copy() {
+            return false;
+        }
+        self.remember([addresses.clone(), self.leader.asked()].concat());
+        self.members.reconnect(addresses);
+        true
+    }
+
+    fn remember(&mut self, members: Vec<String>) {
+        self.leader.candidates(members.iter().cloned());
         let state_dir = self.state_dir.clone();
         self.threads.spawn_blocking(move || {
-            if let Err(error) = identity::remember_members(&state_dir, &membership) {
+            if let Err(error) = identity::remember_members(&state_dir, &members) {
                 tracing::warn!(error = %chain(&error), "cannot save the addresses of the members");
             }
         });

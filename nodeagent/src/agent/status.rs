@@ -12,14 +12,17 @@ const SILENCE_SAID_AFTER: Duration = Duration::from_secs(15);
 impl AgentLoop {
     /// A problem that needs a person, with what to do.
     fn trouble(&self) -> Option<String> {
+        if self.credentials.hardware.is_copy() {
+            return Some(tls::Fingerprint::OF_A_COPY.to_owned());
+        }
         let silence = self.heard.elapsed();
         if self.session.is_some() || silence < SILENCE_SAID_AFTER {
             return None;
         }
         Some(format!(
-            "no member has answered for {} at any of {}; if none of them is a member any more, start the agent \
-             again with `--member HOST:PORT` of a current member (`peer` in `quoratectl cluster status`); this does \
-             not affect its containers",
+            "no member has answered for {} at any of {}; if the members have other addresses now, run \
+             `quoratectl reconnect ADDRESS…` here (`peer` in `quoratectl cluster status`); this does not affect its \
+             containers",
             cluster::Span::seconds(silence.as_secs()),
             self.leader.asked().join(", "),
         ))

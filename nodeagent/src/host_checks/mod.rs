@@ -63,6 +63,7 @@ impl HostChecks {
         let draft = Draft { report: nothing, held: FirstReport::hold(&containers), rechecked: Default::default() };
         let findings = Findings { report: Arc::new(Mutex::new(draft)), inputs };
         let drivers = containers.storages().clone();
+        let mut frames = network::TestFrames::new(containers.run_dir());
         threads.spawn(machine::monitor(findings.clone(), own, Arc::clone(&containers)));
         let look: storages::CheckFn = Arc::new(move |storage, areas| {
             let root = containers.newest_root();
@@ -85,7 +86,7 @@ impl HostChecks {
                 firewall.refresh();
             }
             let addresses = network::own_addresses(networks).unwrap_or_default();
-            (network::faults(networks, &firewall), network::forwards::found(networks, &firewall), addresses)
+            (network::faults(networks, &mut frames), network::forwards::found(networks, &firewall), addresses)
         };
         threads.spawn(networks::monitor(watched.clone(), findings.clone(), look, NETWORKS_PACE, networks::LOST_AFTER));
         let seen = inventory.clone();

@@ -1,6 +1,6 @@
 //! Watches the mounts of containers: tells the core of a file system that has failed, reports starts that wait or have
 //! repaired something, has abandoned containers cleared away, and volumes grown. It also reports interfaces
-//! that systems have left down.
+//! that systems have left down, and addresses that they lack.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -45,9 +45,9 @@ pub fn monitor(findings: &Findings, containers: &Arc<Containers>, mut throttle: 
         }
         findings.note(|report| report.starts = Arc::new(starts));
         if round % ROUNDS_PER_CHECK == 0
-            && let Ok(down) = carriers.check(containers.run_dir())
+            && let Ok((down, missing)) = carriers.check(containers.run_dir())
         {
-            findings.note(|report| report.interfaces_down = Arc::new(down));
+            findings.note(|report| (report.interfaces_down, report.addresses_missing) = (down.into(), missing.into()));
         }
         checks.retain(|_, check| !check.is_finished());
         for ((container, epoch), note) in

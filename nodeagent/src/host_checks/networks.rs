@@ -40,6 +40,7 @@ pub async fn monitor(
 ) {
     let mut suspicions: BTreeMap<Name, Suspicion> = BTreeMap::new();
     let mut said: BTreeMap<Name, Arc<str>> = BTreeMap::new();
+    let mut test_frames: BTreeMap<Name, bool> = BTreeMap::new();
     let mut due = Instant::now();
     loop {
         tokio::select! {
@@ -52,7 +53,8 @@ pub async fn monitor(
         suspicions.retain(|network, _| looked.contains_key(network));
         let (mut networks, mut lost) = (BTreeMap::new(), BTreeSet::new());
         let mut after = Some(watched.recheck);
-        for (network, Fault { mut why, is_loss }) in looked {
+        let frames_before = std::mem::take(&mut test_frames);
+        for (network, Fault { mut why, is_loss, mut test_frame }) in looked {
             let suspicion = suspicions.entry(network.clone()).or_default();
             let is_lost = suspicion.lost.is_over(!is_loss, lost_after) && is_loss;
             if !suspicion.of_no_use.is_over(why.is_empty(), pace.again) {
@@ -61,18 +63,20 @@ pub async fn monitor(
                 // to leave.
                 if said.get(&network).is_some_and(|fault| fault.is_empty()) {
                     tracing::warn!(%network, %why, "network: usable -> in doubt");
-                    (why, after) = (Arc::default(), None);
+                    (why, after, test_frame) = (Arc::default(), None, frames_before.get(&network).copied());
                 }
             }
             if is_lost && !why.is_empty() {
                 lost.insert(network.clone());
             }
+            test_frames.extend(test_frame.map(|has_passed| (network.clone(), has_passed)));
             networks.insert(network, why);
         }
         said.clone_from(&networks);
         findings.note_check(Check::Networks, after, |report| {
             report.networks = Arc::new(networks);
             report.networks_lost = Arc::new(lost);
+            report.test_frames = Arc::new(test_frames.clone());
             report.forwarding = forwarding;
             report.addresses = addresses;
         });
@@ -101,7 +105,7 @@ mod tests {
             let mut finds = finds.lock().expect("one look at a time");
             let why = if finds.len() > 1 { finds.pop_front() } else { finds.front().copied() }.unwrap_or_default();
             (
-                BTreeMap::from([(name.clone(), Fault { why: why.into(), is_loss: !why.is_empty() })]),
+                BTreeMap::from([(name.clone(), Fault { why: why.into(), is_loss: !why.is_empty(), test_frame: None })]),
                 Forwarding::default(),
                 Arc::default(),
             )

@@ -1,7 +1,7 @@
 //! What this node shows to members, and how it recognizes them. The leader announces new certificate authorities; the
 //! connections then move to them one after another, so that the lease is never without a majority.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use proto::wire;
 use tls::{Connector, PublicKey, Trust};
 use tokio::sync::{Mutex as Turn, MutexGuard};
 
+use super::hardware::Hardware;
 use super::{CONNECT_WITHIN, hello};
 use crate::host::clock::next_round;
 use crate::identity::Identity;
@@ -24,6 +25,7 @@ pub struct Credentials {
     pub connector: Connector,
     /// For the session with the leader.
     pub to_leader: Connector,
+    pub hardware: Hardware,
     turn: Arc<Turn<()>>,
     kept: Arc<Mutex<Kept>>,
 }
@@ -35,13 +37,14 @@ struct Kept {
 
 impl Credentials {
     /// `path` is the identity file, which is written again when the authorities change.
-    pub fn new(identity: &Identity, path: PathBuf) -> Credentials {
+    pub fn new(identity: &Identity, path: PathBuf, state_dir: &Path) -> Credentials {
         let connector = Connector::new(Trust::of(identity.authorities.clone())).reach_within(CONNECT_WITHIN);
         let kept = Kept { identity: identity.clone(), path };
         Credentials {
             hello: hello(identity),
             to_leader: connector.apart(),
             connector,
+            hardware: Hardware::new(state_dir),
             turn: Arc::default(),
             kept: Arc::new(Mutex::new(kept)),
         }

@@ -27,6 +27,9 @@ const ANSWER_WITHIN: Duration = Duration::from_millis(1_000);
 /// The smallest window that HTTP/2 allows. A heartbeat and its answer are much smaller.
 const WINDOW_BYTES: u32 = 65_535;
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
+/// Time for which an operator's addresses are used beside those of the membership. Members answer with their old
+/// addresses until a majority has registered the new ones.
+const GIVEN_LAST: Duration = Duration::from_secs(600);
 
 /// The connections to the members.
 pub struct Members {
@@ -37,6 +40,8 @@ pub struct Members {
     /// Connections by address.
     connections: BTreeMap<String, Connection>,
     answered: Arc<Mutex<Answered>>,
+    /// Addresses from an operator, and when they were given.
+    given: Option<(Vec<String>, Instant)>,
 }
 
 /// Addresses of each member. Before the first membership only addresses are known, and their answers tell whose they
@@ -70,6 +75,7 @@ impl Members {
             paths,
             connections: BTreeMap::new(),
             answered: Arc::default(),
+            given: None,
         };
         members.reach(seeds.iter().cloned());
         members
@@ -83,7 +89,8 @@ impl Members {
         let all = |address: &Arc<str>| addresses(address).map(str::to_owned).collect::<BTreeSet<_>>();
         let known: Answered = membership.addresses.iter().map(|(member, address)| (*member, all(address))).collect();
         self.paths.follow(membership);
-        self.reach(known.values().flatten().cloned());
+        let given = self.given.clone().filter(|(_, at)| at.elapsed() < GIVEN_LAST).map(|(addresses, _)| addresses);
+        self.reach(known.values().flatten().cloned().chain(given.unwrap_or_default()));
         *self.answered() = known;
     }
 
@@ -94,6 +101,12 @@ impl Members {
             let connection = self.begin(address.clone());
             self.connections.insert(address, connection);
         }
+    }
+
+    /// Connects to `addresses` too, at which an operator says that the members are now.
+    pub fn reconnect(&mut self, addresses: Vec<String>) {
+        addresses.iter().for_each(|address| self.also(address.clone()));
+        self.given = Some((addresses, Instant::now()));
     }
 
     /// Gives the heartbeat to the connections. Never blocks.
@@ -162,6 +175,7 @@ impl Conversation {
         let address = self.address.clone();
         let mut pause = Backoff::default();
         let mut said = String::new();
+        credentials.hardware.until_own().await;
         loop {
             let mut turn = None;
             let held = loop {

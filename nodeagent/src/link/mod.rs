@@ -5,6 +5,7 @@
 
 pub mod members;
 mod credentials;
+mod hardware;
 pub mod path_health;
 
 use std::collections::BTreeMap;

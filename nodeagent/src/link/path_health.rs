@@ -121,7 +121,14 @@ mod tests {
     fn membership(addresses: &[(u64, &str)]) -> MembershipIdentity {
         let of = |(member, address): &(u64, &str)| (MemberId(*member), Arc::from(*address));
         let addresses = addresses.iter().map(of).collect();
-        MembershipIdentity { term: 1, index: 1, voters: [].into(), outgoing: [].into(), addresses }
+        MembershipIdentity {
+            term: 1,
+            index: 1,
+            voters: [].into(),
+            outgoing: [].into(),
+            addresses,
+            readdressed: Default::default(),
+        }
     }
 
     #[test]

@@ -1,6 +1,5 @@
-//! Whether the node's own firewall drops what goes to containers. Docker and ufw set the policy of the chain FORWARD to DROP,
-//! which also drops frames between two ports of a bridge where the kernel has `br_netfilter`: containers then answer ARP, and
-//! no IP packet reaches them. An accept in another table does not help, so the operator must allow it in that chain.
+//! Whether the node's own firewall drops what goes to published ports. Docker and ufw set the policy of the chain FORWARD to
+//! DROP. An accept in another table does not help, so the operator must allow it in that chain.
 //! In: what `iptables -S` lists. Out: what is dropped, with the command that ends it.
 //! Absent: rules made with `nft` alone. A rule that cannot be judged counts as one that lets packets pass.
 
@@ -31,8 +30,6 @@ pub struct Firewall {
 struct Family {
     program: &'static str,
     rules: Rules,
-    /// Packets between two ports of one bridge are forwarded ones for this firewall.
-    sees_bridged: bool,
     /// The interface of the default route, where others' packets arrive.
     uplink: Option<String>,
 }
@@ -49,8 +46,6 @@ struct Rules {
 struct PacketPath<'a> {
     from: &'a str,
     to: &'a str,
-    /// Between two ports of one bridge, and not sent to a published port.
-    bridged: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,21 +74,18 @@ impl Firewall {
         self.v6.refresh("ip6tables", "ip6_tables_names", "ipv6_route");
     }
 
-    /// Why containers on `bridge` reach nobody by IPv4, or IPv6, and what ends that.
-    pub(super) fn between_ports(&self, bridge: &str, is_v4: bool) -> Result<(), Dropped> {
-        let family = self.family(is_v4);
-        if family.passes_bridged(bridge) { Ok(()) } else { Err(Dropped { advice: family.advice(bridge) }) }
-    }
-
     /// Why nothing gets from ports of this node to containers on `bridge`, and what ends that.
     pub(super) fn to_published_ports(&self, bridge: &str, is_v4: bool) -> Result<(), Dropped> {
-        let family = self.family(is_v4);
-        let passes = family.passes_bridged(bridge) && family.passes_published(bridge);
-        if passes { Ok(()) } else { Err(Dropped { advice: family.advice(bridge) }) }
-    }
-
-    fn family(&self, is_v4: bool) -> &Family {
-        if is_v4 { &self.v4 } else { &self.v6 }
+        let family = if is_v4 { &self.v4 } else { &self.v6 };
+        if family.rules.pass(PacketPath { from: family.uplink.as_deref().unwrap_or(bridge), to: bridge }) {
+            return Ok(());
+        }
+        let advice = format!(
+            "its firewall drops packets to containers on {bridge} (chain FORWARD, as Docker and ufw set it); `{} -I FORWARD \
+             -m conntrack --ctstate DNAT -j ACCEPT` lets them pass until the firewall is loaded again",
+            family.program
+        );
+        Err(Dropped { advice })
     }
 }
 
@@ -101,7 +93,6 @@ impl Family {
     fn refresh(&mut self, program: &'static str, tables: &str, routes: &str) {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
         self.program = program;
-        self.sees_bridged = text(&format!("/proc/sys/net/bridge/bridge-nf-call-{program}")).trim() == "1";
         self.uplink = uplink(&text(&format!("/proc/thread-self/net/{routes}")));
         let Some(path) = programs::find(program) else {
             self.rules = Rules::default();
@@ -116,27 +107,6 @@ impl Family {
         if let Some(listed) = list(&path) {
             self.rules = Rules::parse(&listed);
         }
-    }
-
-    fn passes_bridged(&self, bridge: &str) -> bool {
-        !self.sees_bridged || self.rules.pass(PacketPath { from: bridge, to: bridge, bridged: true })
-    }
-
-    fn passes_published(&self, bridge: &str) -> bool {
-        self.rules.pass(PacketPath { from: self.uplink.as_deref().unwrap_or(bridge), to: bridge, bridged: false })
-    }
-
-    /// Names one command that allows what is dropped.
-    fn advice(&self, bridge: &str) -> String {
-        let allow = |what: &str| format!("{} -I FORWARD {what} -j ACCEPT", self.program);
-        let bridged = (!self.passes_bridged(bridge)).then(|| allow(&format!("-i {bridge} -o {bridge}")));
-        let published = (!self.passes_published(bridge)).then(|| allow("-m conntrack --ctstate DNAT"));
-        let commands: Vec<String> = bridged.into_iter().chain(published).collect();
-        format!(
-            "its firewall drops packets to containers on {bridge} (chain FORWARD, as Docker and ufw set it); `{}` lets them pass \
-             until the firewall is loaded again",
-            commands.join(" && ")
-        )
     }
 }
 
@@ -227,12 +197,12 @@ impl PacketPath<'_> {
                 }
                 "-i" => Some(is_interface(words.next(), self.from)),
                 "-o" => Some(is_interface(words.next(), self.to)),
-                "--physdev-is-bridged" => Some(self.bridged),
+                "--physdev-is-bridged" => Some(false),
                 // Pings alone are of no use.
                 "-p" => words.next().is_some_and(|protocol| protocol.contains("icmp")).then_some(false),
                 "--ctstate" | "--state" => {
                     let mut states = words.next().unwrap_or_default().split(',');
-                    Some(states.any(|state| state == "NEW" || state == "DNAT" && !self.bridged))
+                    Some(states.any(|state| state == "NEW" || state == "DNAT"))
                 }
                 // Values of options that are not judged.
                 value if !value.starts_with('-') => continue,
@@ -300,49 +270,38 @@ mod tests {
         -A ufw-before-forward -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT\n\
         -A ufw-before-forward -p icmp -m icmp --icmp-type 8 -j ACCEPT\n-A ufw-before-forward -j ufw-user-forward\n";
 
-    fn passes(rules: &str) -> (bool, bool) {
-        let rules = Rules::parse(rules);
-        let way = |from, bridged| PacketPath { from, to: "br0", bridged };
-        (rules.pass(way("br0", true)), rules.pass(way("eth0", false)))
+    fn passes(rules: &str) -> bool {
+        Rules::parse(rules).pass(PacketPath { from: "eth0", to: "br0" })
     }
 
     #[test]
     fn firewalls_that_drop_what_is_forwarded_are_known() {
-        assert_eq!(passes(""), (true, true));
+        assert!(passes(""));
         for rules in [DOCKER, UFW] {
-            assert_eq!(passes(rules), (false, false), "{rules}");
+            assert!(!passes(rules), "{rules}");
             let with = |rule: &str| passes(&format!("{}{rule}\n{rules}", "-P FORWARD ACCEPT\n"));
-            assert_eq!(with("-A FORWARD -i br0 -o br0 -j ACCEPT"), (true, false));
-            assert_eq!(with("-A FORWARD -m physdev --physdev-is-bridged -j ACCEPT"), (true, false));
-            assert_eq!(with("-A FORWARD -m conntrack --ctstate DNAT -j ACCEPT"), (false, true));
-            assert_eq!(with("-A FORWARD -o br+ -j ACCEPT"), (true, true));
-            assert_eq!(with("-A FORWARD -d 10.1.0.0/24 -j ACCEPT"), (true, true), "it may be enough");
-            assert_eq!(with("-A FORWARD -m comment --comment \"say \\\"-j ACCEPT\" -j LOG"), (false, false));
+            assert!(!with("-A FORWARD -i br0 -o br0 -j ACCEPT"));
+            assert!(!with("-A FORWARD -m physdev --physdev-is-bridged -j ACCEPT"));
+            assert!(with("-A FORWARD -m conntrack --ctstate DNAT -j ACCEPT"));
+            assert!(with("-A FORWARD -o br+ -j ACCEPT"));
+            assert!(with("-A FORWARD -d 10.1.0.0/24 -j ACCEPT"), "it may be enough");
+            assert!(!with("-A FORWARD -m comment --comment \"say \\\"-j ACCEPT\" -j LOG"));
         }
         // Rules of the service `iptables` on RHEL.
         let reject = "-P FORWARD ACCEPT\n-A FORWARD -j REJECT --reject-with icmp-host-prohibited\n";
-        assert_eq!(passes(reject), (false, false));
-        assert_eq!(passes(&reject.replace("-j REJECT", "-s 10.9.0.0/16 -j REJECT")), (true, true));
+        assert!(!passes(reject));
+        assert!(passes(&reject.replace("-j REJECT", "-s 10.9.0.0/16 -j REJECT")));
         let allowed_before = "-P FORWARD ACCEPT\n-A FORWARD -j LAN\n-A LAN -s 10.0.0.0/8 -j RETURN\n-A LAN -j DROP\n";
-        assert_eq!(passes(allowed_before), (true, true), "packets may return before the last rule");
+        assert!(passes(allowed_before), "packets may return before the last rule");
     }
 
     #[test]
     fn what_is_dropped_is_told_with_the_command_that_ends_it() {
-        let family = |sees_bridged| Family {
-            program: "iptables",
-            rules: Rules::parse(DOCKER),
-            sees_bridged,
-            uplink: Some("eth0".to_owned()),
-        };
-        let firewall = |sees_bridged| Firewall { v4: family(sees_bridged), ..Firewall::default() };
-        let said = firewall(true).between_ports("br0", true).expect_err("dropped");
-        let both = "`iptables -I FORWARD -i br0 -o br0 -j ACCEPT && iptables -I FORWARD -m conntrack --ctstate DNAT -j ACCEPT`";
-        assert!(said.advice.contains(both), "{said}");
-        assert_eq!(firewall(true).to_published_ports("br0", true), Err(said));
-        assert_eq!(firewall(false).between_ports("br0", true), Ok(()), "the kernel does not ask for bridged frames");
-        assert!(firewall(false).to_published_ports("br0", true).is_err());
-        assert_eq!(firewall(true).between_ports("br0", false), Ok(()), "IPv6 has rules of its own");
+        let v4 = Family { program: "iptables", rules: Rules::parse(DOCKER), uplink: Some("eth0".to_owned()) };
+        let firewall = Firewall { v4, ..Firewall::default() };
+        let said = firewall.to_published_ports("br0", true).expect_err("dropped");
+        assert!(said.advice.contains("`iptables -I FORWARD -m conntrack --ctstate DNAT -j ACCEPT`"), "{said}");
+        assert_eq!(firewall.to_published_ports("br0", false), Ok(()), "IPv6 has rules of its own");
     }
 
     #[test]

@@ -21,6 +21,9 @@ pub struct Card {
     pub mtu: Option<u32>,
     /// It is in an IPv6 network without a gateway, so only routers can give it a default route.
     pub takes_router_routes: bool,
+    /// The system is a copy, so every other fixed address in its files is that of its original.
+    #[serde(skip)]
+    pub drops_other_addresses: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +81,8 @@ fn default_gateway(ends: &[End], is_v4: bool) -> Option<(&End, IpAddr)> {
         Gateway::OfNetwork => Some((end, end.gateway?)),
         Gateway::None => None,
     });
+    // A container that is the gateway of one network needs the gateway of another.
+    let offers = offers.filter(|(_, gateway)| ends.iter().all(|end| end.address != *gateway));
     offers.min_by_key(|(end, _)| end.options.gateway == Gateway::OfNetwork)
 }
 

@@ -8,10 +8,11 @@
 //! `settings` has its sysctls; `uplinks` checks that a bridge leads anywhere;
 //! `address_prober` finds out who uses an address, with frames from `arp` and `ndp`; `conflicts` asks that about the node's own;
 //! `pause` takes a container out of its bridges for a live migration;
-//! `forwards` leads ports of the node to a container; `firewall` reads the host's own rules;
+//! `forwards` leads ports of the node to a container; `firewall` reads the host's own rules for them;
+//! `test_frames` tries whether a bridge passes packets;
 //! `balance` is the packet path of services; `filter` drops what a system forges;
 //! `vlans` makes the bridges of VLANs; `dhcp` asks for addresses; `layout` works out interfaces and routes;
-//! `carriers` finds interfaces that are down;
+//! `carriers` finds interfaces that are down, and addresses that are missing;
 //! `netlink`, `flows` and `tables` speak to the kernel.
 
 pub mod plug;
@@ -34,6 +35,7 @@ mod tables;
 pub mod forwards;
 pub mod balance;
 mod firewall;
+mod test_frames;
 mod netlink;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,6 +56,7 @@ pub use self::conflicts::conflict;
 pub use self::firewall::Firewall;
 use self::netlink::{Bridge, Link, Netlink};
 use self::plug::{End, PlugPlan};
+pub use self::test_frames::TestFrames;
 pub use self::uplinks::Bridges;
 use crate::host::error::DriverError;
 use crate::host::starters::{Own, leaf_of};
@@ -229,20 +232,40 @@ pub struct Fault {
     pub why: Arc<str>,
     /// Containers that are connected reach nobody either: the bridge is missing, down or cut off.
     pub is_loss: bool,
+    /// Whether a test frame has passed through its bridge; `None` if none was sent.
+    pub test_frame: Option<bool>,
 }
 
 /// Checks each network on this node.
-pub fn faults(networks: &[WatchedNetwork], firewall: &Firewall) -> BTreeMap<Name, Fault> {
+pub fn faults(networks: &[WatchedNetwork], frames: &mut TestFrames) -> BTreeMap<Name, Fault> {
     let bridges: Vec<&str> = networks.iter().filter_map(|it| it.bridge.as_deref()).collect();
     let fault = |network: &WatchedNetwork| {
         let looked = match network.bridge.as_deref() {
-            Some(bridge) => public(network, bridge, firewall),
+            Some(bridge) => public(network, bridge),
             None => private(network, &bridges).map_err(|error| (error, false)),
         };
-        let fault = looked.err().map(|(error, is_loss)| Fault { why: error.to_string().into(), is_loss });
+        let fault =
+            looked.err().map(|(error, is_loss)| Fault { why: error.to_string().into(), is_loss, test_frame: None });
         (network.name.clone(), fault.unwrap_or_default())
     };
-    networks.iter().map(fault).collect()
+    let mut faults: BTreeMap<Name, Fault> = networks.iter().map(fault).collect();
+    let usable: Vec<&WatchedNetwork> = networks.iter().filter(|it| faults[&it.name].why.is_empty()).collect();
+    let results = frames.send(&usable);
+    for (network, has_passed) in usable.into_iter().filter_map(|it| Some((it, *results.get(&it.name)?))) {
+        let why = if has_passed { Arc::default() } else { dropped(network).into() };
+        faults.insert(network.name.clone(), Fault { why, is_loss: !has_passed, test_frame: Some(has_passed) });
+    }
+    faults
+}
+
+/// Says why a test frame has not passed, and what ends that.
+fn dropped(network: &WatchedNetwork) -> String {
+    let bridge = network.bridge.as_deref().unwrap_or_default();
+    let program = if network.subnet.base().0.is_ipv4() { "iptables" } else { "ip6tables" };
+    format!(
+        "its firewall drops a test frame (UDP port 9) between two ports of {bridge}; allow that in each chain that forwards, \
+         as `{program} -I FORWARD -i {bridge} -o {bridge} -j ACCEPT` does after Docker or ufw"
+    )
 }
 
 /// Returns the addresses of this node that a system elsewhere could take from it: those in one of the networks, and those
@@ -262,7 +285,7 @@ pub fn own_addresses(networks: &[WatchedNetwork]) -> io::Result<Arc<[Address]>> 
 }
 
 /// Fails with the reason, and whether connected containers have lost the network.
-fn public(network: &WatchedNetwork, bridge: &str, firewall: &Firewall) -> Result<(), (io::Error, bool)> {
+fn public(network: &WatchedNetwork, bridge: &str) -> Result<(), (io::Error, bool)> {
     let other = |error| (error, false);
     if !rustix::process::geteuid().is_root() {
         return Err(other(io::Error::other("its agent does not run as root, which networks for containers need")));
@@ -276,9 +299,7 @@ fn public(network: &WatchedNetwork, bridge: &str, firewall: &Firewall) -> Result
     vlans::ensure(bridge, network.vlan).map_err(answer)?;
     uplinks::check(&mut netlink, bridge).map_err(answer)?;
     let found = netlink.bridge(bridge).map_err(answer)?;
-    carries(bridge, found.mtu, network.mtu).map_err(other)?;
-    let is_v4 = network.subnet.base().0.is_ipv4();
-    firewall.between_ports(bridge, is_v4).map_err(|fault| other(io::Error::other(fault)))
+    carries(bridge, found.mtu, network.mtu).map_err(other)
 }
 
 /// Containers that fill a shared interface would also block the messages between nodes.

@@ -7,7 +7,7 @@ use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::netlink::{Link, Netlink};
-use super::{short_hash, uplinks};
+use super::{short_hash, test_frames, uplinks};
 
 /// Alias of the bridges that are made here, before the name of the trunk.
 const MARK: &str = "Quorate's VLAN of ";
@@ -34,7 +34,8 @@ pub fn remove_unused(bridge: &str) -> io::Result<()> {
     let Some(own) = links.iter().find(|link| link.name == bridge && link.alias.starts_with(MARK)) else {
         return Ok(());
     };
-    if links.iter().all(|link| link.controller != own.index || link.name == uplink) {
+    if links.iter().all(|link| link.controller != own.index || link.name == uplink || link.alias == test_frames::ALIAS)
+    {
         netlink.remove(&uplink)?;
         netlink.remove(bridge)?;
     }

@@ -48,7 +48,7 @@ fn node_whose_voters_were_all_replaced_finds_back_by_an_address_it_was_given() {
     drop(old);
     shared.change(|shared_state| (shared_state.leader, shared_state.membership) = (0, None));
     let trouble = || machine.status().and_then(|status| status.trouble).unwrap_or_default();
-    until("it says what to do", || trouble().contains("--member HOST:PORT"));
+    until("it says what to do", || trouble().contains("quoratectl reconnect"));
     assert!(trouble().contains(&given.to_string()), "and whom it asks: {}", trouble());
 
     let mut new = vec![Member::start(4, &shared, given)];

@@ -289,7 +289,8 @@ pub fn agree_later(shared: &Shared, members: &[&Member]) {
 fn agree_at(shared: &Shared, members: &[&Member], index: u64) {
     let voters: Arc<[MemberId]> = members.iter().map(|member| MemberId(member.id)).collect();
     let addresses = members.iter().map(|member| (MemberId(member.id), member.address.to_string().into())).collect();
-    let identity = MembershipIdentity { term: 1, index, voters, outgoing: [].into(), addresses };
+    let identity =
+        MembershipIdentity { term: 1, index, voters, outgoing: [].into(), addresses, readdressed: Default::default() };
     shared.shared_state().membership = Some(Arc::new(identity));
 }
 
@@ -398,6 +399,7 @@ impl Agents for Service {
             loop {
                 let words = tokio::select! {
                     said = incoming.message() => match said {
+                        Ok(Some(wire::FromAgent { message: Some(from_agent::Message::WallUnixMs(_)) })) => continue,
                         Ok(Some(said)) => {
                             let said = ToLeader::try_from(said).expect("whole words");
                             shared.shared_state().hear(said)

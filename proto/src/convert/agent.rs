@@ -65,7 +65,7 @@ impl TryFrom<wire::Heartbeat> for Heartbeat {
 
 impl From<&MembershipIdentity> for wire::MembershipIdentity {
     fn from(identity: &MembershipIdentity) -> wire::MembershipIdentity {
-        let MembershipIdentity { term, index, voters, outgoing, addresses } = identity;
+        let MembershipIdentity { term, index, voters, outgoing, addresses, readdressed } = identity;
         let address = |(member, address): &(MemberId, Arc<str>)| wire::MemberAddress {
             member: member.0,
             peer_address: text(address),
@@ -76,6 +76,7 @@ impl From<&MembershipIdentity> for wire::MembershipIdentity {
             voters: voters.iter().map(|id| id.0).collect(),
             outgoing: outgoing.iter().map(|id| id.0).collect(),
             addresses: addresses.iter().map(address).collect(),
+            readdressed: readdressed.0,
         }
     }
 }
@@ -95,6 +96,7 @@ impl TryFrom<wire::MembershipIdentity> for MembershipIdentity {
             voters,
             outgoing: ascending("outgoing", identity.outgoing)?,
             addresses: addresses.collect(),
+            readdressed: Revision(identity.readdressed),
         })
     }
 }
@@ -151,6 +153,9 @@ same_oneof! {
         }
         from_agent::Message::Hello(_) => {
             return Err(ConvertError::invalid("hello", "comes first on a stream, and only once"));
+        }
+        from_agent::Message::WallUnixMs(_) => {
+            return Err(ConvertError::invalid("wall_unix_ms", "is not for the replica"));
         }
         from_agent::Message::ShuttingDown(_) => {
             return Err(ConvertError::invalid("shutting_down", "is for the connection, not for the leader's core"));

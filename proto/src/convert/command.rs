@@ -130,6 +130,7 @@ same_oneof! {
 
         Network(command),
         Power(command),
+        Site(command),
         Repair(command),
         Externals(command),
         Notification(command),

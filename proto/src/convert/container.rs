@@ -83,7 +83,7 @@ same_fields! {
         node, epoch, observed, since, started: started_unix_ms, unready with empty_is_none,
         ready_since: ready_since_unix_ms,
     }
-    Assignment = wire::Assignment { node, incarnation, epoch, on_quorum_loss, order, since, live, last_pause, recheck }
+    Assignment = wire::Assignment { node, incarnation, epoch, on_quorum_loss, order, since, live, last_pause, recheck, outdated_interfaces }
     NodeHistory = wire::NodeHistory { requested, planned, failures, frozen }
     FrozenEpoch = wire::FrozenEpoch { assignment, name }
     NodeFailure = wire::NodeFailure { node, boot, at: at_unix_ms, has_run, reason }

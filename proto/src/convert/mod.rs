@@ -32,6 +32,7 @@ mod outcome;
 mod drains_and_groups;
 pub mod groups;
 pub mod shutdown;
+mod site;
 pub mod repairs;
 pub mod signals;
 pub mod rebalancing_and_updates;

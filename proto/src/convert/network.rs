@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use cluster::agent::{Interface, WatchedNetwork};
 use cluster::{
-    Access, Address, Attachment, ClientId, DhcpGrant, DhcpLease, Gateway, HardwareAddress, LeasedRoute, LeasedRouting,
-    LinkOptions, NameService, Network, NetworkCommand, NetworkPlan, NetworkRole, NodePort, Pool, PortForward, Protocol,
-    Subnet,
+    Access, Address, Attachment, ClientId, DhcpGrant, DhcpLease, FollowsLeases, Gateway, HardwareAddress, LeasedRoute,
+    LeasedRouting, LinkOptions, NameService, Network, NetworkCommand, NetworkPlan, NetworkRole, NodePort, Pool,
+    PortForward, Protocol, Subnet,
 };
 
 use super::fields::{empty_is_none, field_types, nested, number, omit_default, same_fields};
@@ -55,7 +55,7 @@ same_fields! {
     Attachment = wire::Attachment {
         network, address with empty_is_none, hardware with empty_is_none, options with omit_default
     }
-    LinkOptions = wire::LinkOptions { interface, gateway, client_id }
+    LinkOptions = wire::LinkOptions { interface, gateway, client_id, name_servers }
     Interface = wire::Interface {
         network, bridge, address, prefix, gateway with empty_is_none, hardware, vlan with number,
         names with omit_default, strict, options with omit_default, routing with omit_default
@@ -63,14 +63,16 @@ same_fields! {
     DhcpLease = wire::DhcpLease { container, epoch, network, hardware, client_id, since: since_unix_ms, grant }
     DhcpGrant = wire::DhcpGrant {
         address, server with empty_is_none, renew_after: renew_after_ns, rebind_after: rebind_after_ns,
-        length: length_ns, next_hop with empty_is_none, names with omit_default, routing with omit_default
+        length: length_ns, next_hop with empty_is_none, names with omit_default, routing with omit_default,
+        router with empty_is_none
     }
+    FollowsLeases = wire::FollowsLeases { gateway, name_servers }
     LeasedRouting = wire::LeasedRouting { mtu with empty_is_none, routes }
     LeasedRoute = wire::LeasedRoute { to, via with empty_is_none }
     NodePort = wire::NodePort { protocol, port }
     PortForward = wire::PortForward { from, to }
     NameService = wire::NameService { servers, search }
-    Network = wire::Network { name, plan, registered, newest with empty_is_none }
+    Network = wire::Network { name, plan, registered, newest with empty_is_none, follows with omit_default }
     WatchedNetwork = wire::WatchedNetwork { name, subnet, mtu with empty_is_none, bridge with empty_is_none, vlan with number }
 }
 
@@ -161,5 +163,6 @@ same_oneof! {
         SetNameService { network, names } in network_command::SetNameService,
         StoreLease { lease, former } in network_command::StoreLease,
         ForgetLease { container, address } in network_command::ForgetLease,
+        Update { network, plan } in network_command::Update,
     }
 }

@@ -43,6 +43,8 @@ impl From<&NodeReport> for wire::NodeReport {
             rechecked,
             interfaces_down,
             stalls,
+            test_frames,
+            addresses_missing,
         } = report;
         let path = |(address, path): (&Arc<str>, &PathFinding)| {
             let PathFinding { member, works } = *path;
@@ -111,6 +113,8 @@ impl From<&NodeReport> for wire::NodeReport {
             rechecked: rechecked.0,
             interfaces_down: interfaces_down.iter().map(|(id, name)| (id.0, text(name))).collect(),
             stalls: stalls.iter().map(|(id, epoch)| (id.0, epoch.0)).collect(),
+            test_frames: test_frames.iter().map(|(network, has_passed)| (network.to_string(), *has_passed)).collect(),
+            addresses_missing: addresses_missing.iter().map(|(id, address)| (id.0, address.to_string())).collect(),
         }
     }
 }
@@ -146,6 +150,8 @@ impl TryFrom<wire::NodeReport> for NodeReport {
             rechecked,
             interfaces_down,
             stalls,
+            test_frames,
+            addresses_missing,
         } = report;
         let path =
             |it: wire::PathFinding| (it.address.into(), PathFinding { member: MemberId(it.member), works: it.works });
@@ -203,6 +209,15 @@ impl TryFrom<wire::NodeReport> for NodeReport {
                 interfaces_down.into_iter().map(|(id, name)| (cluster::ContainerId(id), name.into())).collect(),
             ),
             stalls: Arc::new(stalls.into_iter().map(|(id, epoch)| (ContainerId(id), Epoch(epoch))).collect()),
+            test_frames: Arc::new(
+                (test_frames.into_iter().map(|(network, has_passed)| Ok((name("test_frames", &network)?, has_passed))))
+                    .collect::<Result<_>>()?,
+            ),
+            addresses_missing: Arc::new(
+                (addresses_missing.into_iter())
+                    .map(|(id, text)| Ok((ContainerId(id), super::network::address("addresses_missing", &text)?)))
+                    .collect::<Result<_>>()?,
+            ),
         })
     }
 }

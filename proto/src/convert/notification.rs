@@ -141,7 +141,7 @@ pub fn list(state: &State, now: WallTime) -> v1::ListNotificationsReply {
     };
     let message = |it: &Arc<Notification>| v1::Notification {
         number: it.number,
-        at_unix_ms: it.at.0,
+        at_unix_ms: state.date(it.at).0,
         incident: it.incident,
         severity: shown(it.severity),
         title: it.title.to_string(),

@@ -96,7 +96,7 @@ pub fn update(state: &State, waits_for: String) -> v1::GetUpdateReply {
     };
     v1::GetUpdateReply {
         status: v1::UpdateStatus::from(update.status).into(),
-        begun_unix_ms: update.begun_at.0,
+        begun_unix_ms: state.date(update.begun_at).0,
         nodes: nodes.into_iter().map(node).collect(),
         fault: text(&update.fault),
         ..reply

@@ -147,7 +147,7 @@ pub fn corrections(state: &State, target: &BackupTarget, listed: &[Backup]) -> V
     let (histories, ids): (_, BTreeSet<&str>) = (Histories::of(listed), listed.iter().map(|it| &*it.id).collect());
     let record = |backup: &Backup| cluster::Backup {
         id: backup.id.as_str().into(),
-        at: WallTime(backup.taken_unix_ms.unsigned_abs()),
+        at: state.time_of(WallTime(backup.taken_unix_ms.unsigned_abs())),
         bytes: backup.bytes,
         added_bytes: backup.added_bytes,
         is_smeared: backup.smeared,

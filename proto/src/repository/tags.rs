@@ -1,6 +1,6 @@
 //! Writes and reads the tags of restic snapshots. Every backup has [`BACKUP`], the word of its kind, and [`CLUSTER`]
-//! with the cluster's id. No tag differs from one backup to the next, so that `restic forget --group-by paths,tags` is
-//! safe.
+//! with the cluster's id. Tags seldom differ from one backup to the next, so that `restic forget --group-by paths,tags`
+//! is safe.
 
 use cluster::{ClusterId, Disk, Subject};
 
@@ -18,6 +18,8 @@ pub const DISK: &str = "disk=";
 const DISK_ID: &str = "disk-id=";
 /// Before the path of a file that was left out.
 pub const LEFT_OUT: &str = "left-out=";
+/// Before the milliseconds by which the cluster's time was ahead of the backup's date. Absent for 0.
+pub const CLOCK_AHEAD: &str = "clock-ahead-ms=";
 /// `restic repair snapshots` adds this tag, but not with `--forget`. Nodes add it when they list a rewritten snapshot.
 pub const REPAIRED: &str = "repaired";
 
@@ -28,6 +30,10 @@ pub fn of((cluster, cluster_name): (ClusterId, &str), subject: Subject, disks: &
     let own = [kind_tag(kind_of(subject)).to_owned(), format!("{CLUSTER}{cluster}"), name];
     let disks = disks.iter().flat_map(|it| [format!("{DISK}{}", it.name), format!("{DISK_ID}{}:{}", it.name, it.id.0)]);
     own.into_iter().chain(disks).collect()
+}
+
+pub fn of_clock(ahead_ms: u64) -> Option<String> {
+    (ahead_ms > 0).then(|| format!("{CLOCK_AHEAD}{ahead_ms}"))
 }
 
 /// Returns what the tags of a snapshot say.

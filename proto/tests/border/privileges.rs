@@ -74,7 +74,10 @@ fn older_members_get_a_report_without_addresses() {
 fn strict_network_is_stored_for_newer_members_only() {
     use cluster::level::Level as _;
     let register = |network| {
-        proposal(v1::RegisterNetworkRequest { request_id: ID.into(), network: Some(network) }, &samples::state())
+        proposal(
+            v1::RegisterNetworkRequest { request_id: ID.into(), network: Some(network), replace: Default::default() },
+            &samples::state(),
+        )
     };
     let bare = v1::Network { name: "lan".into(), subnet: "10.0.0.0/24".into(), strict: true, ..Default::default() };
     let public = v1::Network { bridge: "br0".into(), pool: "10.0.0.2-10.0.0.9".into(), ..bare.clone() };

@@ -55,7 +55,11 @@ fn no_command_is_without_frozen_bytes() {
     assert!(fields.len() >= 30, "{fields:?}");
     for field in fields {
         // The bytes of a sample depend on its name, so that stays when a field is renamed.
-        let field = if field == "externals" { "site" } else { field };
+        let field = match field {
+            "externals" => "site",
+            "site" => "site_change",
+            field => field,
+        };
         let found = frozen().keys().any(|name| name.split('.').next() == Some(field));
         assert!(found, "{field} has no line in tests/border/frozen/log.txt");
     }
@@ -393,6 +397,9 @@ fn entries_and_snapshots_ask_for_no_higher_level_than_they_need() {
     for (name, mut entry) in samples::entries() {
         let since = match entry.command {
             _ if name.starts_with("mirror_disk") => cluster::level::WAYS_BACK,
+            _ if name.starts_with("site_change") || (5..=8).any(|number| name == format!("network.{number}")) => {
+                cluster::level::SITE
+            }
             _ if name.starts_with("network.") => cluster::level::MOVING_IN,
             _ if (8..=11).any(|number| name == format!("repair.{number}")) => cluster::level::SAFE_ACTIONS,
             _ if name.starts_with("repair") => cluster::level::REPAIRS,

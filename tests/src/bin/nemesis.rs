@@ -20,6 +20,7 @@ usage: tests/nemesis [--minutes N] [--seed K] [--only TEXT] [--profile NAME] [--
   --profile NAME  use the lease profile fast, default or relaxed (default)
   --runtime NAME  run containers by crun, runc or process (the best that is installed)
   --secure        begin `cluster secure` just before the first fault; everybody must have moved at the end
+  --hold SECONDS  let each fault last so long; from 60 on, `status` is judged by the outages
   --doubt         cause no fault but overload the machine: every fenced node is a mistake
   --json          print the report as JSON
   --keep          keep the logs and records, even if everything was as promised
@@ -40,6 +41,7 @@ fn options() -> Result<(Options, Option<String>), String> {
             "--only" => options.only = Some(value()?),
             "--profile" => options.profile = value()?,
             "--runtime" => runtime = Some(value()?),
+            "--hold" => options.hold = Some(number(value()?)?),
             "--secure" => options.secure = true,
             "--doubt" => options.doubt = true,
             "--json" => options.json = true,

@@ -14,6 +14,7 @@ mod moves;
 pub mod net;
 pub mod observer;
 pub mod report;
+mod status;
 mod verdict;
 pub mod recorder;
 pub mod world;
@@ -62,12 +63,15 @@ pub struct Options {
     pub doubt: bool,
     /// Move members and nodes to encryption during the faults. Clients stay plain, so the move is not finished.
     pub secure: bool,
+    /// Seconds for which a fault lasts [default: a little longer than a lease].
+    pub hold: Option<f64>,
 }
 
 struct Nemesis {
     hosts: Hosts,
     observer: Observer,
     clients: Clients,
+    status: status::StatusWatch,
     containers: Vec<String>,
     /// Containers whose volume has the observer's socket.
     plugged: BTreeSet<String>,
@@ -90,11 +94,12 @@ pub fn run(dir: &Path, runtime: &'static str, options: &Options) -> io::Result<b
         hosts: Hosts::new(lab),
         observer,
         clients: Clients::new(apis()),
+        status: status::StatusWatch::start(),
         containers: (1..=RECORDERS).map(|at| format!("w-{at}")).collect(),
         plugged: BTreeSet::new(),
         exposures: Vec::new(),
         degraded: BTreeSet::new(),
-        hold: hold(&options.profile),
+        hold: options.hold.map_or_else(|| hold(&options.profile), Duration::from_secs_f64),
         each: EACH,
         report: Report {
             seed: options.seed,

@@ -50,6 +50,8 @@ pub struct Report {
     pub degraded: Vec<String>,
     /// Accepted moves that the cluster then gave up, in its words.
     pub moves_given_up: Vec<String>,
+    /// Outages of a container that lasted for a minute, by which `status` was judged.
+    pub long_outages: usize,
     pub compared: usize,
     pub seconds: u64,
 }
@@ -104,7 +106,8 @@ impl Report {
              {} histories of {} operations, {} anomalies, {} undecided; {} calls repeated under their request id\n\
              {} stale reads where asked for, {} of them told their age, {} too low (by {} ms at most)\n\
              {} lines of recorders, {} seen by the observer; members compared {} times; {} quarantined\n\
-             {} incarnations below class F1, whose power cuts an operator confirmed; {} moves given up aloud\n",
+             {} incarnations below class F1, whose power cuts an operator confirmed; {} moves given up aloud\n\
+             status was judged by {} outages of a minute\n",
             self.done.len(),
             self.seconds,
             self.profile,
@@ -129,6 +132,7 @@ impl Report {
             self.quarantined,
             self.degraded.len(),
             self.moves_given_up.len(),
+            self.long_outages,
         );
         for what in &self.broken {
             let _ = writeln!(text, "BROKEN: {what}");
@@ -166,7 +170,7 @@ impl Report {
             "stale_reads": self.stale_reads.0, "stale_reads_with_age": self.stale_reads.1,
             "stale_ages_too_low": self.flattering_ms.len(), "too_low_by_max_ms": self.flattering_ms.iter().max(),
             "recorder_lines": self.recorder_lines, "observer_lines": self.observer_lines,
-            "members_compared": self.compared, "quarantined": self.quarantined,
+            "long_outages": self.long_outages, "members_compared": self.compared, "quarantined": self.quarantined,
             "below_f1": self.degraded, "moves_given_up": self.moves_given_up,
             "broken": self.broken,
         })

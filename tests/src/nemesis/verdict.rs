@@ -49,9 +49,12 @@ impl Nemesis {
         let mut broken = self.observer.broken();
         let mut storage = Judge::new(Record::Storage);
         let areas = self.hosts.lab.dir.join("shared/containers");
+        let well = self.status.well();
         for area in fs::read_dir(&areas)?.flatten() {
             if let Ok(text) = fs::read(area.path().join(RECORD)) {
-                storage.take_all(&String::from_utf8_lossy(&text));
+                let text = String::from_utf8_lossy(&text);
+                storage.take_all(&text);
+                self.judge_status(&text, &well);
             }
         }
         let (mut violations, _) = checker::judge(storage.broken(), &self.exposures);
@@ -79,6 +82,18 @@ impl Nemesis {
             }
         }
         Ok(())
+    }
+
+    /// Judges the times at which `status` was `well` by the gaps in the record of one container.
+    fn judge_status(&mut self, record: &str, well: &[Duration]) {
+        let lines: Vec<Value> = record.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+        let mut writes: Vec<Duration> =
+            lines.iter().filter_map(|it| it["at_ns"].as_u64().map(Duration::from_nanos)).collect();
+        writes.sort();
+        let container = lines.first().and_then(|line| line["container"].as_str()).unwrap_or_default();
+        let verdict = crate::outside_judge::judge(container, &writes, well);
+        self.report.long_outages += verdict.outages;
+        self.report.broken.extend(verdict.faults);
     }
 
     /// Writes the cluster's events to the evidence.

@@ -224,7 +224,8 @@ impl World {
                     if let Some(process) = self.process_mut(id) {
                         process.streams.insert(from, stream);
                     }
-                    self.input(id, Input::Peer { from, message: PeerMessage::Hello { durable: hello } });
+                    let wall = self.wall_at(self.member_site(from));
+                    self.input(id, Input::Peer { from, message: PeerMessage::Hello { durable: hello, wall } });
                 }
                 self.input(id, Input::Peer { from, message });
             }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::{PATIENCE, within};
 
@@ -17,7 +17,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
 pub struct Writer {
     server: Ipv4Addr,
-    committed: Arc<Mutex<Vec<u64>>>,
+    committed: Arc<Mutex<Vec<(u64, Instant)>>>,
 }
 
 impl Writer {
@@ -34,6 +34,11 @@ impl Writer {
         self.committed().len()
     }
 
+    /// Returns when each row was committed.
+    pub fn times(&self) -> Vec<Instant> {
+        self.committed().iter().map(|(_, at)| *at).collect()
+    }
+
     /// Waits until `count` more rows are committed.
     #[track_caller]
     pub fn await_more(&self, count: usize) {
@@ -45,7 +50,7 @@ impl Writer {
     pub fn lost(&self) -> Vec<u64> {
         let committed = self.committed().clone();
         let stored: BTreeSet<String> = self.ask("select number from acknowledged").into_iter().collect();
-        committed.into_iter().filter(|number| !stored.contains(&number.to_string())).collect()
+        committed.into_iter().map(|(number, _)| number).filter(|number| !stored.contains(&number.to_string())).collect()
     }
 
     #[track_caller]
@@ -53,7 +58,7 @@ impl Writer {
         ask(self.server, statement)
     }
 
-    fn committed(&self) -> MutexGuard<'_, Vec<u64>> {
+    fn committed(&self) -> MutexGuard<'_, Vec<(u64, Instant)>> {
         self.committed.lock().expect("nobody panics with it")
     }
 }
@@ -64,14 +69,14 @@ pub fn ask(server: Ipv4Addr, statement: &str) -> Vec<String> {
     within(PATIENCE, statement, || connect(server).and_then(|mut it| query(&mut it, statement)).ok())
 }
 
-fn insert_all(server: Ipv4Addr, pause: Duration, committed: &Weak<Mutex<Vec<u64>>>) {
+fn insert_all(server: Ipv4Addr, pause: Duration, committed: &Weak<Mutex<Vec<(u64, Instant)>>>) {
     let mut connection = None;
     for number in 0.. {
         std::thread::sleep(pause);
         let Some(committed) = committed.upgrade() else { return };
         let Ok(mut stream) = connection.take().map_or_else(|| connect(server), Ok) else { continue };
         if query(&mut stream, &format!("insert into acknowledged values ({number})")).is_ok() {
-            committed.lock().expect("nobody panics with it").push(number);
+            committed.lock().expect("nobody panics with it").push((number, Instant::now()));
             connection = Some(stream);
         }
     }

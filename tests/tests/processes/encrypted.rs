@@ -14,8 +14,9 @@ use tests::nemesis::hosts::Clock;
 use tests::processes::{Cluster, Ended, Folder, Machine, Member, not_run, run, until, until_so};
 
 /// Commands that need an encrypted cluster. `formats` leaves them to the tests here.
-pub const COMMANDS: [&str; 10] = [
+pub const COMMANDS: [&str; 11] = [
     "join",
+    "reconnect",
     "login",
     "logout",
     "account create",
@@ -317,6 +318,9 @@ fn people_and_programs_use_tokens_that_end_when_they_are_removed() {
     let events = good(&host.root(&["events", "-o", "json"]));
     let removed = events["events"].as_array().expect("events").iter().find(|it| it["kind"] == "account-removed");
     assert_eq!(removed.expect("there")["actor"], "root@m1");
+
+    let reconnected = good(&host.root(&["reconnect", "127.0.0.1:1", "--agent-socket", "/nonexistent", "-o", "json"]));
+    assert_eq!((&reconnected["member"], &reconnected["answers"][0]["member"]), (&json!("m1"), &json!("")));
 
     let other = good(&host.root(&["cluster", "join-token", "-o", "json"]));
     for token in good(&host.root(&["cluster", "join-tokens", "-o", "json"]))["tokens"].as_array().expect("tokens") {

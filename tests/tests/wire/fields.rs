@@ -14,7 +14,7 @@ const PUBLIC: &[(&str, &str)] = protos!("v1": "common" "dashboard" "access" "clu
     "services" "disks" "events" "manifests" "validation" "plans" "groups" "backups" "backup_targets" "notifications" "folders"
     "upkeep" "shutdown" "operations");
 const INNER: &[(&str, &str)] = protos!("wire/v1": "model" "services" "disks" "backups" "volumes" "notifications" "log" "snapshot" "agent" "peer" "transfer"
-    "rebalancing_and_updates" "shutdown" "repairs");
+    "rebalancing_and_updates" "shutdown" "repairs" "site");
 
 pub fn source(file: &str) -> &'static str {
     INNER.iter().find(|(name, _)| *name == file).expect("a proto").1

@@ -67,9 +67,7 @@ fn peer_hello() -> wire::PeerHello {
         feature_level: 1,
         durable: Some(point()),
         learner: true,
-        generation_id: Default::default(),
-        address: Default::default(),
-        receiver: Default::default(),
+        ..wire::PeerHello::default()
     }
 }
 
@@ -125,6 +123,7 @@ fn beats_down() -> Vec<heartbeat_down::Message> {
 fn agent_says() -> Vec<from_agent::Message> {
     let mut all = vec![from_agent::Message::Hello(agent_hello())];
     all.push(from_agent::Message::ShuttingDown(wire::ShuttingDown { back_within_ms: 300, ..Default::default() }));
+    all.push(from_agent::Message::WallUnixMs(1_000));
     all.extend(samples::to_leader().iter().filter_map(|said| wire::FromAgent::from(said).message));
     let word = |word| from_agent::Message::Task(wire::TaskReport { task: 7, report: Some(word) });
     let progress =
@@ -298,10 +297,18 @@ fn peers_say() -> Vec<peer_message::Message> {
             fencing: Some(point()),
             remaining_ns: 3_000_000_019,
         }),
-        Peer::StateHash(wire::StateHash { revision: 300, hash: of(&[0x4a; 16]) }),
+        Peer::StateHash(wire::StateHash { revision: 300, hash: of(&[0x4a; 16]), wall_unix_ms: 0 }),
         Peer::Leaves(wire::PowerAction::PowerOff.into()),
         Peer::Refused(refused()),
         Peer::Hello(wire::PeerHello { generation: 2, generation_id: drawn(), ..peer_hello() }),
+        Peer::StateHash(wire::StateHash { revision: 300, hash: of(&[0x4a; 16]), wall_unix_ms: 1_000 }),
+        Peer::Hello(wire::PeerHello {
+            wall_unix_ms: 1_000,
+            new_peer_address: "10.5.0.1:7441".into(),
+            new_api_address: "10.5.0.1:7440".into(),
+            run: 9,
+            ..peer_hello()
+        }),
     ]
 }
 
@@ -339,7 +346,7 @@ kinds! {
     from_agent::Message {
         Hello => "hello", Serves => "serves", Mirrors => "mirrors", Register => "register", Report => "report", Ended => "ended", TermsInForce => "terms_in_force",
         Holding => "holding", Finds => "finds", ClassChanged => "class_changed", Task => "task", ShuttingDown => "shutting_down",
-        Disks => "disks",
+        Disks => "disks", WallUnixMs => "wall_unix_ms",
     }
     to_agent::Message {
         Welcome => "welcome", Registered => "registered", NotRegistered => "not_registered", Desired => "desired",

@@ -28,7 +28,7 @@ pub(super) fn changes_manifest(command: &Command) -> bool {
         UpdateSettings { .. } | SetAccount { .. } | RemoveAccount { .. } | SetNodeRole { .. } | Externals(_) => true,
         RegisterTemplate { .. } | RemoveTemplate { .. } | RegisterStorage { .. } | RemoveStorage { .. } => true,
         ConfigureStorage { .. } | RegisterNetwork { .. } | RemoveNetwork { .. } | LeaseAddress { .. } => true,
-        Network(command) => matches!(command, crate::NetworkCommand::SetNameService { .. }),
+        Network(crate::NetworkCommand::SetNameService { .. } | crate::NetworkCommand::Update { .. }) => true,
         Service { command, .. } => {
             matches!(command, ServiceCommand::Create(_) | ServiceCommand::Apply(_) | ServiceCommand::Remove)
         }
@@ -127,7 +127,8 @@ impl Step<'_> {
             return;
         };
         // A prune that went on without its lock would remove data that newer backups rely on.
-        let is_due = |target: &Arc<BackupTarget>| backups::is_prune_due(target, !run.is_scheduled, attempt.begun);
+        let is_due =
+            |target: &Arc<BackupTarget>| backups::is_prune_due(self.state, target, !run.is_scheduled, attempt.begun);
         let prunes = matches!(run.work, Work::Tidy { .. }) && self.target(target).is_ok_and(is_due);
         let now = self.state.clock();
         self.change_maintenance(target, |maintenance| {

@@ -479,6 +479,7 @@ impl Step<'_> {
             live: None,
             last_pause: None,
             recheck: crate::Revision(0),
+            outdated_interfaces: Arc::default(),
         });
         let (id, name) = (container.id, container.spec.name.clone());
         self.follow_member(&container, node, &trigger);

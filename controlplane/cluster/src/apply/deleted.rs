@@ -255,7 +255,11 @@ impl Step<'_> {
                 Some(link.address).filter(|it| *it != Address::PENDING && (wish.address.is_some() || !access.dhcp));
             let mut link =
                 Attachment { network: link.network, address, hardware: Some(link.hardware), options: link.options };
-            if let Some(address) = link.address.take_if(|it| self.may_have(network, access, *it).is_err()) {
+            let may_be_gateway = wish.address.is_some() && self.state.has_level(crate::level::SITE);
+            let is_free = |address: Address| {
+                self.may_have(network, address).is_ok() && (may_be_gateway || access.gateway != Some(address))
+            };
+            if let Some(address) = link.address.take_if(|it| !is_free(*it)) {
                 lost.push(format!("its address {address}"));
                 wish.address = None;
             }

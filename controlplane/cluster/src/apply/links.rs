@@ -36,7 +36,8 @@ impl Step<'_> {
     }
 
     fn check_options(&self, attachment: &Attachment) -> Result<(), Rejected> {
-        let LinkOptions { interface, gateway, client_id: _ } = &attachment.options;
+        let LinkOptions { interface, gateway, client_id: _, name_servers } = &attachment.options;
+        super::networks::name_servers(FIELD, name_servers)?;
         let (network, _) = self.access_of(attachment)?;
         let is_plain = interface.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
         let is_reserved = interface.starts_with('-') || ["lo", "all", "default"].contains(&&**interface);
@@ -196,8 +197,16 @@ impl Step<'_> {
         if !is_renewal {
             self.lease_address(lease.container, lease.hardware, lease.grant.address)?;
         }
-        self.state.set_lease(lease.grant.address, Some(lease.clone()));
-        Ok(Done::Nothing)
+        if !self.state.has_level(level::SITE) {
+            self.state.set_lease(lease.grant.address, Some(lease.clone()));
+            return Ok(Done::Nothing);
+        }
+        // A container with a new address is restarted anyway.
+        let users = if is_renewal { vec![lease.container] } else { Vec::new() };
+        self.keeping_interfaces(&lease.network, &users, |step| {
+            step.follow_lease(lease);
+            step.state.set_lease(lease.grant.address, Some(lease.clone()));
+        })
     }
 
     pub(super) fn lease_address(&mut self, id: ContainerId, hardware: HardwareAddress, address: Address) -> Outcome {
@@ -212,8 +221,9 @@ impl Step<'_> {
         if former == address {
             return Ok(Done::Container(id));
         }
-        let (network, access) = self.access_of(&container.spec.networks[place])?;
-        self.may_have(network, access, address)?;
+        let (network, _) = self.access_of(&container.spec.networks[place])?;
+        super::networks::is_no_gateway(network, address)?;
+        self.may_have(network, address)?;
         let network = network.name.clone();
 
         let in_force = container.links(cluster, container.spec_in_force());
@@ -260,7 +270,7 @@ fn matched(wanted: &[Attachment], mut present: Vec<AddressedLink>) -> Vec<Option
     kept
 }
 
-fn written_out(links: Vec<AddressedLink>) -> Arc<[Attachment]> {
+pub(super) fn written_out(links: Vec<AddressedLink>) -> Arc<[Attachment]> {
     let attachment = |AddressedLink { network, address, hardware, options }| Attachment {
         network,
         address: Some(address),

@@ -4,11 +4,14 @@
 
 mod valid;
 mod members;
+mod site;
 mod access;
 mod settings;
 mod objects;
 mod networks;
 mod links;
+mod renumbering;
+mod network_updates;
 mod catalogue_and_folders;
 mod shutdown;
 mod services;
@@ -501,6 +504,7 @@ impl<'a> Step<'a> {
             Group(command) => self.group_command(command),
             Rebalance(command) => self.rebalance(command),
             Power(command) => self.change_power(command),
+            Site(command) => self.change_site(command),
             Repair(command) => self.carry_out_repair(command),
             Update(command) => self.update(command),
 

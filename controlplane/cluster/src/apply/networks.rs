@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, objects, valid};
 use crate::event::{Event, ExternalsEvent};
+use crate::level::SITE;
 use crate::model::ids::{ContainerId, Name};
 use crate::model::network::{
     ATTACHMENTS_MAX, Access, Address, Attachment, NAME_SERVERS_MAX, NameService, Network, NetworkCommand, NetworkPlan,
@@ -24,10 +25,7 @@ impl Step<'_> {
             let holder = network.plan.subnet.to_string().into();
             return Err(Rejected::NameTaken { kind: Kind::Network, name: name.as_str().into(), holder });
         }
-        if let Some(other) = self.state.networks().find(|other| other.plan.subnet.overlaps(plan.subnet)) {
-            let problem = format!("{} overlaps {}, which is network {}", plan.subnet, other.plan.subnet, other.name);
-            return Err(invalid("subnet", problem));
-        }
+        self.check_overlap(name, plan.subnet)?;
         // Each node reports on every network.
         if self.state.networks().count() >= valid::ITEMS_MAX {
             return Err(invalid(
@@ -36,14 +34,31 @@ impl Step<'_> {
             ));
         }
         let (registered, plan) = (self.index, Arc::clone(plan));
-        self.state.put_network(Network { name: name.clone(), plan, registered, newest: None });
+        self.state.put_network(Network {
+            name: name.clone(),
+            plan,
+            registered,
+            newest: None,
+            follows: Default::default(),
+        });
         self.events.push(Event::NetworkRegistered { name: name.clone() });
         Ok(Done::Nothing)
+    }
+
+    pub(super) fn check_overlap(&self, name: &Name, subnet: Subnet) -> Result<(), Rejected> {
+        match self.state.networks().find(|other| other.name != *name && other.plan.subnet.overlaps(subnet)) {
+            Some(other) => {
+                let problem = format!("{subnet} overlaps {}, which is network {}", other.plan.subnet, other.name);
+                Err(invalid("subnet", problem))
+            }
+            None => Ok(()),
+        }
     }
 
     pub(super) fn change_network(&mut self, command: &NetworkCommand) -> Outcome {
         match command {
             NetworkCommand::SetNameService { network, names } => self.set_name_service(network, names),
+            NetworkCommand::Update { network, plan } => self.update_network(network, plan),
             NetworkCommand::StoreLease { lease, former } => self.store_lease(lease, *former),
             NetworkCommand::ForgetLease { container, address } => {
                 if self.state.leases().get(address).is_some_and(|lease| lease.container == *container) {
@@ -61,8 +76,12 @@ impl Step<'_> {
         name_service(names)?;
         if access.names != *names {
             let role = NetworkRole::Public(Access { names: names.clone(), ..access.clone() });
-            let network = Network { plan: Arc::new(NetworkPlan { role, ..*network.plan }), ..Network::clone(network) };
-            self.state.put_network(network);
+            let plan = Arc::new(NetworkPlan { role, ..*network.plan });
+            if self.state.has_level(SITE) {
+                self.replace_plan(name, &plan)?;
+            } else {
+                self.state.put_network(Network { plan, ..Network::clone(network) });
+            }
             self.events.push(Event::Externals(ExternalsEvent::NameServiceSet { network: name.clone() }));
         }
         Ok(Done::Nothing)
@@ -90,9 +109,12 @@ impl Step<'_> {
         check_count(attachments)?;
         let mut given = BTreeSet::new();
         for attachment in attachments {
-            let (network, access) = self.access_of(attachment)?;
+            let (network, _) = self.access_of(attachment)?;
             let Some(address) = attachment.address else { continue };
-            self.may_have(network, access, address)?;
+            if !self.state.has_level(SITE) {
+                is_no_gateway(network, address)?;
+            }
+            self.may_have(network, address)?;
             if !given.insert(address) {
                 return Err(invalid("networks", format!("{address} is named twice")));
             }
@@ -129,13 +151,10 @@ impl Step<'_> {
         Ok((network, access))
     }
 
-    pub(super) fn may_have(&self, network: &Network, access: &Access, address: Address) -> Result<(), Rejected> {
+    pub(super) fn may_have(&self, network: &Network, address: Address) -> Result<(), Rejected> {
         let subnet = network.plan.subnet;
         if !subnet.usable().contains(address) {
             return Err(invalid("networks", format!("{address} is no address of {} ({subnet})", network.name)));
-        }
-        if access.gateway == Some(address) {
-            return Err(invalid("networks", format!("{address} is the gateway of {}", network.name)));
         }
         if let Some(service) = self.state.services().find(|it| it.addresses.iter().any(|it| it.address == address)) {
             let (what, by) = (address.to_string().into(), format!("service {}", service.name).into());
@@ -166,10 +185,22 @@ impl Step<'_> {
         let within = |pool: Pool| taken.range(pool.first..=pool.last).map(|(address, _)| *address);
         pool.free(network.newest, within).ok_or_else(|| {
             let name = &network.name;
-            let problem =
-                format!("every address of {name}'s pool {pool} is taken; delete containers, or name one outside");
-            invalid("networks", problem)
+            let remedy = match self.state.has_level(SITE) {
+                true => format!("enlarge it with `quoratectl network set {name} --pool FIRST-LAST`"),
+                false => "delete containers, or name one outside".to_owned(),
+            };
+            invalid("networks", format!("every address of {name}'s pool {pool} is taken; {remedy}"))
         })
+    }
+}
+
+/// Only a container that asks for the address by name may be the gateway. A gateway outside the subnet is refused as
+/// no address of it.
+pub(super) fn is_no_gateway(network: &Network, address: Address) -> Result<(), Rejected> {
+    let is_gateway = network.plan.access().is_some_and(|access| access.gateway == Some(address));
+    match is_gateway && network.plan.subnet.usable().contains(address) {
+        true => Err(invalid("networks", format!("{address} is the gateway of {}", network.name))),
+        false => Ok(()),
     }
 }
 
@@ -190,7 +221,7 @@ pub(super) fn can_be_gateway(subnet: Subnet, gateway: Address) -> bool {
 }
 
 /// Checks a network without looking at others. Before `is_upgraded`, a gateway lies inside a subnet of four addresses or more.
-fn sound(plan: &NetworkPlan, is_upgraded: bool) -> Result<(), Rejected> {
+pub(super) fn sound(plan: &NetworkPlan, is_upgraded: bool) -> Result<(), Rejected> {
     let (subnet, hosts) = (plan.subnet, plan.subnet.usable());
     if subnet.hosts().is_none() && !(is_upgraded && subnet.base().is_unicast()) {
         return Err(invalid("subnet", format!("{subnet} has no room for two machines")));
@@ -235,24 +266,28 @@ fn sound(plan: &NetworkPlan, is_upgraded: bool) -> Result<(), Rejected> {
 }
 
 fn name_service(NameService { servers, search }: &NameService) -> Result<(), Rejected> {
-    const FIELD: &str = "name_servers";
+    name_servers("name_servers", servers)?;
+    if !search.is_empty() && !is_domain(search) {
+        return Err(invalid("search_domain", format!("{search:?} is no domain; one looks like example.org")));
+    }
+    Ok(())
+}
+
+pub(super) fn name_servers(field: &'static str, servers: &[Address]) -> Result<(), Rejected> {
     if servers.len() > NAME_SERVERS_MAX {
         let problem = format!("{} servers; resolvers ask the first {NAME_SERVERS_MAX}", servers.len());
-        return Err(invalid(FIELD, problem));
+        return Err(invalid(field, problem));
     }
-    for (place, Address(server)) in servers.iter().enumerate() {
-        if !Address(*server).is_unicast() {
+    for (place, server) in servers.iter().enumerate() {
+        if !server.is_unicast() {
             return Err(invalid(
-                FIELD,
+                field,
                 format!("nobody answers containers at {server}; give an address they can reach"),
             ));
         }
-        if servers[..place].contains(&Address(*server)) {
-            return Err(invalid(FIELD, format!("{server} is named twice")));
+        if servers[..place].contains(server) {
+            return Err(invalid(field, format!("{server} is named twice")));
         }
-    }
-    if !search.is_empty() && !is_domain(search) {
-        return Err(invalid("search_domain", format!("{search:?} is no domain; one looks like example.org")));
     }
     Ok(())
 }

@@ -72,7 +72,13 @@ impl Step<'_> {
         if self.state.services().count() >= SERVICES_MAX {
             return Err(invalid("name", format!("there are {SERVICES_MAX} services, the most there can be")));
         }
-        let addresses = self.addresses_for(&spec.addresses).map_err(|refusal| match refusal {
+        let addresses = self.addresses_for(&spec.addresses).and_then(|addresses| {
+            for (attachment, address) in spec.addresses.iter().zip(addresses.iter()) {
+                super::networks::is_no_gateway(self.access_of(attachment)?.0, *address)?;
+            }
+            Ok(addresses)
+        });
+        let addresses = addresses.map_err(|refusal| match refusal {
             Rejected::Invalid { problem, .. } => Rejected::Invalid { field: "addresses", problem },
             refusal => refusal,
         })?;

@@ -101,23 +101,28 @@ fn saves(state: &State, target: &BackupTarget, now: WallTime) -> Vec<Subject> {
         Subject::Disk(id) => state.disk_with_id(*id).and_then(|disk| disk.writer()).is_some_and(|(holder, _)| {
             // A holder that got the disk after its own backup has not saved it.
             state.container(holder).is_some_and(|it| !it.spec.backup.is_off)
-                && is_due(target, state.coverage(&target.name, Subject::Container(holder)), now)
+                && is_due(state, target, state.coverage(&target.name, Subject::Container(holder)), now)
         }),
         Subject::Container(_) => false,
         Subject::Cluster => true,
     };
     let mut due: Vec<_> = (subjects(state).filter(|subject| !is_saved_by_holder(subject)))
         .map(|subject| (subject, state.coverage(&target.name, subject)))
-        .filter(|(_, coverage)| is_due(target, *coverage, now) && may_retry(target, *coverage, now))
+        .filter(|(_, coverage)| is_due(state, target, *coverage, now) && may_retry(target, *coverage, now))
         .map(|(subject, coverage)| (coverage.map(|it| it.tried), subject))
         .collect();
     due.sort();
     due.into_iter().map(|(_, subject)| subject).collect()
 }
 
-fn is_due(target: &BackupTarget, coverage: Option<&Coverage>, now: WallTime) -> bool {
+/// Periods begin at a time of day, so they count by dates.
+fn has_passed(state: &State, target: &BackupTarget, every: Span, then: WallTime, now: WallTime) -> bool {
+    target.schedule.has_passed(every, state.date(then), state.date(now))
+}
+
+fn is_due(state: &State, target: &BackupTarget, coverage: Option<&Coverage>, now: WallTime) -> bool {
     let good = coverage.and_then(|coverage| coverage.good.as_ref());
-    target.schedule.is_on() && good.is_none_or(|good| target.schedule.has_passed(target.schedule.every, good.at, now))
+    target.schedule.is_on() && good.is_none_or(|good| has_passed(state, target, target.schedule.every, good.at, now))
 }
 
 fn may_retry(target: &BackupTarget, coverage: Option<&Coverage>, now: WallTime) -> bool {
@@ -134,7 +139,7 @@ fn is_manifest_due(state: &State, target: &BackupTarget, now: WallTime) -> bool 
     let is_newer = |(subject, other): (Subject, &Coverage)| {
         subject != Subject::Cluster && other.good.is_some() && saved.is_none_or(|saved| other.since > saved)
     };
-    (is_due(target, own, now) || records(state, target).any(is_newer)) && may_retry(target, own, now)
+    (is_due(state, target, own, now) || records(state, target).any(is_newer)) && may_retry(target, own, now)
 }
 
 /// A change of a definition is saved at once. Without a schedule it is saved after the next backup.
@@ -156,7 +161,7 @@ fn is_tidy_due(state: &State, target: &BackupTarget, now: WallTime) -> bool {
         return now >= maintenance.unlock_at.max(maintenance.held_until);
     }
     let saved = || records(state, target).filter_map(|(_, it)| Some(it.good.as_ref()?.at));
-    let is_next_period = schedule.is_on() && schedule.has_passed(schedule.every, maintenance.tidied, now);
+    let is_next_period = schedule.is_on() && has_passed(state, target, schedule.every, maintenance.tidied, now);
     // Others can remove backups too, so the records are compared with the repository once a day.
     let is_unconfirmed = now.since(maintenance.tidied) >= DAY && state.has_level(BACKUP_RECORDS);
     is_next_period && saved().any(|at| at > maintenance.tidied)
@@ -164,24 +169,24 @@ fn is_tidy_due(state: &State, target: &BackupTarget, now: WallTime) -> bool {
 }
 
 /// Whether the next maintenance run also frees the room of removed backups.
-pub fn is_prune_due(target: &BackupTarget, is_asked: bool, now: WallTime) -> bool {
+pub fn is_prune_due(state: &State, target: &BackupTarget, is_asked: bool, now: WallTime) -> bool {
     let is_due =
-        target.schedule.keep != Default::default() && target.schedule.has_passed(DAY, target.maintenance.pruned, now);
+        target.schedule.keep != Default::default() && has_passed(state, target, DAY, target.maintenance.pruned, now);
     (is_asked || is_due) && now.since(target.maintenance.lost) > LOST_RUN_ENDS
 }
 
 /// Whether the next maintenance run also checks that the repository has all files that its backups need. Otherwise new backups
 /// would go on relying on a file that was lost.
-pub fn is_index_check_due(target: &BackupTarget, is_asked: bool, now: WallTime) -> bool {
+pub fn is_index_check_due(state: &State, target: &BackupTarget, is_asked: bool, now: WallTime) -> bool {
     let maintenance = &target.maintenance;
     let has_failed = !maintenance.fault.is_empty() || maintenance.busy_since != WallTime(0);
-    is_asked || has_failed || target.schedule.has_passed(DAY, maintenance.tidied, now)
+    is_asked || has_failed || has_passed(state, target, DAY, maintenance.tidied, now)
 }
 
 /// Whether the next maintenance run also reads a part of the repository.
-pub fn is_check_due(target: &BackupTarget, now: WallTime) -> bool {
+pub fn is_check_due(state: &State, target: &BackupTarget, now: WallTime) -> bool {
     let every = target.schedule.verify_every;
-    every != Span::ZERO && target.schedule.has_passed(every, target.maintenance.checked, now)
+    every != Span::ZERO && has_passed(state, target, every, target.maintenance.checked, now)
 }
 
 /// Returns the verification that has waited longest. One that has failed is repeated with the next backup.
@@ -191,7 +196,7 @@ fn verification(state: &State, target: &BackupTarget, now: WallTime) -> Option<W
         let Subject::Container(id) = subject else { return None };
         let (container, good) = (state.container(id)?, coverage.good.as_ref()?);
         let has_failed = !coverage.verify_fault.is_empty() && good.at > coverage.verified;
-        let is_due = has_failed || target.schedule.has_passed(every, coverage.verified, now);
+        let is_due = has_failed || has_passed(state, target, every, coverage.verified, now);
         (is_due && container.desired == Desired::Running && !container.spec.backup.is_off)
             .then_some((coverage.verified, id))
     });

@@ -165,7 +165,10 @@ fn locks_are_removed_only_while_nothing_else_runs_and_nothing_is_pruned_after_a_
     assert_eq!(lead(&mut story).iter().map(|run| &*run.text).collect::<Vec<_>>(), ["upkeep of vault"]);
 
     let target = &story.state.backups().targets[&name("vault")];
-    assert!(!is_prune_due(target, true, story.now) && is_prune_due(target, true, story.now + HOUR));
+    assert!(
+        !is_prune_due(&story.state, target, true, story.now)
+            && is_prune_due(&story.state, target, true, story.now + HOUR)
+    );
 }
 
 #[test]

@@ -38,7 +38,7 @@ pub const TARGET_WAS_LATE: &str = "the target node was not ready in time";
 /// One normal entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Wall clock of the leader that proposed it. In the state time never goes back.
+    /// The cluster's time on the leader that proposed it. In the state time never goes back.
     pub at: WallTime,
     /// Remembered with the outcome, so that a repeated request has no second effect.
     pub request: Option<RequestId>,
@@ -299,6 +299,7 @@ pub enum Command {
     /// Changes the catalogue or a folder.
     Externals(crate::ExternalsCommand),
     Power(crate::PowerCommand),
+    Site(crate::SiteCommand),
     Repair(crate::RepairCommand),
     /// Changes a balanced service.
     Service {

@@ -84,6 +84,8 @@ pub(crate) enum Table {
     Power,
     Deleted,
     Lease,
+    /// Absent while it has its default.
+    Site,
 }
 
 /// The fields that exist once.

@@ -6,6 +6,7 @@ mod text;
 mod drains_and_groups;
 mod shutdown;
 mod repairs;
+mod site;
 mod catalogue_and_folders;
 
 use std::sync::Arc;
@@ -26,6 +27,7 @@ pub use catalogue_and_folders::ExternalsEvent;
 pub use drains_and_groups::PlannedEvent;
 pub use repairs::{RepairEvent, RepairNews};
 pub use shutdown::ShutdownEvent;
+pub use site::SiteEvent;
 pub use text::confirm_down;
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
@@ -470,4 +472,6 @@ pub enum Event {
         name: Name,
     },
     Repair(RepairEvent),
+    #[serde(rename = "SiteChange")] // `Externals` has the name `Site`
+    Site(SiteEvent),
 }

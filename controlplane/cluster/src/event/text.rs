@@ -63,6 +63,7 @@ impl Tell for Event {
             Planned(event) => event.tell(names, f),
             Externals(event) => write!(f, "{event}"),
             Shutdown(event) => write!(f, "{event}"),
+            Site(event) => write!(f, "{event}"),
             NodeJoined { node, name, role } => write!(f, "{name} (@{node}) joined as {role}"),
             NodeRegistered { name, .. } if !names.shows_epochs() => write!(f, "{name} is up"),
             NodeRegistered { name, incarnation, .. } => write!(f, "{name} is up, as incarnation {}", incarnation.0),

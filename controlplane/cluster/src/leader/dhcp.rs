@@ -22,6 +22,8 @@ const EVERY: Span = Span::millis(250);
 const AT_ONCE: usize = 16;
 const RETRY: Span = Span::seconds(5);
 const RETRY_MAX: Span = Span::seconds(60);
+/// Pause before a container without an address asks again. RFC 2131, 3.1, wants this after a DHCPDECLINE.
+const ACQUIRE_AGAIN: Span = Span::seconds(10);
 /// Longest time between two renewals, so that a server that has lost its leases learns of them again.
 const RENEW_MAX: Span = Span::seconds(3_600);
 /// Time for which a renewal waits for a container that is between two nodes.
@@ -56,7 +58,7 @@ impl Loop for Leases {
 
     fn retry_after(&self, subject: &Subject, failures: u32) -> Span {
         match subject {
-            Subject::Lease(.., address) if *address == Address::PENDING => RETRY,
+            Subject::Lease(.., address) if *address == Address::PENDING => ACQUIRE_AGAIN,
             _ => doubling(RETRY, RETRY_MAX, failures),
         }
     }
@@ -121,7 +123,15 @@ impl Loop for Leases {
         let is_of_service = state.services().flat_map(|it| &it.addresses).any(|it| it.address == address);
         let is_taken = is_of_service || state.owner(address).is_some_and(|owner| owner.id != container);
         attempt.taken = is_taken.then_some(address);
-        let lease = Arc::new(granted(container, request, grant));
+        if let Some(network) = state.network(&request.link.network).filter(|it| !it.plan.subnet.contains(address)) {
+            let (name, subnet) = (&network.name, network.plan.subnet);
+            attempt.fault = Some(format!(
+                "the DHCP server gives {address}, which is no address of {name} ({subnet}); if the site has a new subnet, \
+                 run `quoratectl network set {name} --subnet SUBNET --gateway ADDRESS`"
+            ));
+        }
+        let router = grant.router.filter(|_| state.has_level(level::SITE));
+        let lease = Arc::new(granted(container, request, &DhcpGrant { router, ..grant.clone() }));
         if state.has_level(level::MOVING_IN) {
             return Some(Command::Network(NetworkCommand::StoreLease { lease, former }));
         }

@@ -116,7 +116,8 @@ impl Delivery {
                 turn.start(subject, Task::Deliver { channel, message: None, may_skip: false });
             }
         } else if let Some(message) = waiting.next() {
-            let (message, may_skip) = (Some(Arc::clone(message)), waiting.next().is_some());
+            let dated = crate::Notification { at: state.date(message.at), ..(**message).clone() };
+            let (message, may_skip) = (Some(Arc::new(dated)), waiting.next().is_some());
             turn.start(subject, Task::Deliver { channel, message, may_skip });
         } else {
             self.fault = Some("".into());

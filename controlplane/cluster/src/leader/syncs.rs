@@ -7,11 +7,12 @@ use crate::model::time::Span;
 use crate::state::State;
 use crate::volumes;
 
-/// Interval of steps while a copy waits to be replaced. A new copy that does not connect loses its place by time alone.
+/// Interval of steps while a copy waits to be replaced or to connect. One that does not connect loses its place by time
+/// alone.
 const WAITING_EVERY: Span = Span::seconds(5);
 
 #[derive(Default)]
-pub(super) struct Syncs;
+pub(super) struct Syncs(volumes::FailingSyncs);
 
 impl Loop for Syncs {
     fn interval(&self, state: &State) -> Span {
@@ -20,7 +21,10 @@ impl Loop for Syncs {
 
     fn step(&mut self, turn: &mut Turn<'_>) {
         let state = turn.state;
-        for (mirror, command) in volumes::due_work(state, turn.now) {
+        if self.0.observe(state, turn.now) {
+            turn.again_in(WAITING_EVERY);
+        }
+        for (mirror, command) in volumes::due_work(state, turn.now, &self.0) {
             let (volume, storage) = (mirror.volume, mirror.storage.clone());
             turn.propose(Subject::Mirror(volume, storage.clone()), Command::Mirror { volume, storage, command });
         }

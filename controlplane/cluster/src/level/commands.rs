@@ -7,6 +7,7 @@ use super::{
 use crate::command::{Command, GroupCommand};
 use crate::model::catalogue_and_folders::ExternalsCommand;
 use crate::model::mirror::{CopyState, MirrorAsk};
+use crate::model::network::NetworkCommand;
 use crate::model::repairs::RepairCommand;
 use crate::model::template::TemplateDefaults;
 use crate::volumes::MirrorCommand;
@@ -46,6 +47,8 @@ impl Level for Command {
             | Command::RenameContainer { container: _, name: _ } => super::REVISIONS,
             Command::LeaseAddress { container: _, hardware: _, address: _ } => super::NETWORK_CHANGES,
             Command::Power(_) | Command::Externals(ExternalsCommand::SetDefaultNetwork { name: _ }) => super::SHUTDOWN,
+            Command::Site(_) | Command::Network(NetworkCommand::Update { .. }) => super::SITE,
+            Command::Network(NetworkCommand::StoreLease { lease, .. }) => lease.level(),
             Command::Network(_) => super::MOVING_IN,
             Command::Externals(_) => super::EXTERNALS,
             Command::MoveIn { spec, annotations: _, node: _, upload: _ } => spec.level().max(super::EXTERNALS),
@@ -139,5 +142,17 @@ impl Level for Command {
             Command::Excuse { container: _, node: _ } => BUDGETS,
             Command::MoveBy { container: _, target: _, method } => method.level(),
         }
+    }
+}
+
+impl Level for crate::DhcpLease {
+    fn level(&self) -> u32 {
+        if self.grant.router.is_some() { super::SITE } else { super::MOVING_IN }
+    }
+}
+
+impl Level for crate::LinkOptions {
+    fn level(&self) -> u32 {
+        if self.name_servers.is_empty() { super::FIRST } else { super::SITE }
     }
 }

@@ -132,6 +132,10 @@ pub const AVAILABILITY: u32 = 17;
 /// templates and storages, and the copies of mirrors follow their disk.
 pub const WAYS_BACK: u32 = 17;
 
+/// Dates are corrected, members get other addresses, and networks change while in use. Nodes test their bridges with a
+/// frame, and report addresses that systems lack.
+pub const SITE: u32 = 17;
+
 /// The highest level that this build reads.
 pub const NEWEST: u32 = 17;
 
@@ -192,12 +196,18 @@ pub(crate) fn of_agent(state: &State, spec: &ContainerSpec) -> u32 {
             || attachment.hardware.is_some_and(|hardware| hardware.0[0] == 0xfe)
             || state.network(&attachment.network).is_some_and(|network| network.plan.has_gateway_outside())
     };
+    // An older agent could give it a default route to itself.
+    let is_gateway = |attachment: &Attachment| {
+        let gateway = || state.network(&attachment.network)?.plan.access()?.gateway;
+        attachment.address.is_some() && attachment.address == gateway()
+    };
     let is_filtered = spec.privileges == Privileges::System && spec.networks.iter().any(strict);
     let own = newest([
         (PORTS_AND_USERS, image() || spec.networks.iter().any(named)),
         (FILTERS, is_filtered),
         (MOVING_IN, spec.networks.iter().any(is_unusual)),
         (BACKUPS, spec.backup.is_drill),
+        (SITE, spec.networks.iter().any(|it| is_gateway(it) || !it.options.name_servers.is_empty())),
         (VOLUMES, crate::volumes::volumes_of(state, crate::ContainerId(0), spec).next().is_some()),
     ]);
     spec.agent_level().max(own)

@@ -39,6 +39,14 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
         return report;
     }
     let mut kept = (*report).clone();
+    if level < super::SITE {
+        // These members would start no container on a node whose firewall drops only the test frame.
+        for (network, _) in std::mem::take(&mut kept.test_frames).iter().filter(|(_, has_passed)| !**has_passed) {
+            Arc::make_mut(&mut kept.networks).insert(network.clone(), Arc::default());
+            Arc::make_mut(&mut kept.networks_lost).remove(network);
+        }
+        kept.addresses_missing = Arc::default();
+    }
     if level < super::WAYS_BACK {
         Arc::make_mut(&mut kept.storages).values_mut().for_each(|finding| finding.disk = Default::default());
     }

@@ -72,6 +72,10 @@ kinds! {
     NODE_OFF: "node-off", Warning, 900;
     SHUT_DOWN: "cluster-shut-down", Warning, 900;
     NO_RESERVE: "no-reserve", Warning, 300;
+    NO_STANDBY: "no-standby", Warning, 300;
+    WRONG_CLOCK: "wrong-clock", Warning, 60;
+    NETWORK_OUTDATED: "network-outdated", Warning, 300;
+    ADDRESS_MISSING: "address-missing", Warning, 60;
     MISPLACED: "misplaced", Warning, 3600;
     UPDATE_FAILED: "update-failed", Warning, 10;
     DHCP_FAILED: "dhcp-failed", Warning, 60;

@@ -341,7 +341,7 @@ impl Schedule {
         self.every != Span::ZERO
     }
 
-    /// Whether `now` lies in a later period of length `every` than `then`.
+    /// Whether the date `now` lies in a later period of length `every` than the date `then`.
     pub fn has_passed(&self, every: Span, then: WallTime, now: WallTime) -> bool {
         let every = every.as_millis().max(1);
         let period = |time: WallTime| time.0.saturating_sub(self.at.as_millis() % every) / every;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::container::AddressedLink;
 use super::ids::{ContainerId, Epoch, Name};
 use super::link_options::ClientId;
-use super::network::{Address, HardwareAddress, NameService, Subnet};
+use super::network::{Address, FollowsLeases, HardwareAddress, NameService, Subnet};
 use super::time::{Span, WallTime};
 use crate::digest::StableHash;
 
@@ -46,12 +46,15 @@ pub struct DhcpGrant {
     /// Spaces separate its search domains.
     pub names: NameService,
     pub routing: LeasedRouting,
+    /// The default gateway; `None` also below [`SITE`](crate::level::SITE).
+    #[added(9)]
+    pub router: Option<Address>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct LeasedRouting {
     pub mtu: Option<u32>,
-    /// The default route is not among them, because the network has the gateway.
+    /// The default route is not among them.
     pub routes: Arc<[LeasedRoute]>,
 }
 
@@ -82,14 +85,16 @@ impl DhcpGrant {
     pub fn new(address: Address, server: Option<Address>, length: Span) -> DhcpGrant {
         let (renew_after, rebind_after) = (Span(length.0 / 2), Span(length.0 / 8 * 7));
         let (names, routing) = Default::default();
-        DhcpGrant { address, server, next_hop: None, renew_after, rebind_after, length, names, routing }
+        DhcpGrant { address, server, next_hop: None, renew_after, rebind_after, length, names, routing, router: None }
     }
 
-    /// Returns the network's DNS servers, or those of the lease if it has none, and the search domains of both.
-    pub fn names_with(&self, network: &NameService) -> NameService {
+    /// Returns the DNS servers of the network, or those of the lease if the network has none or `follows` it, and the
+    /// search domains of both.
+    pub fn names_with(&self, network: &NameService, follows: FollowsLeases) -> NameService {
         let more = self.names.search.split_whitespace().filter(|domain| **domain != *network.search);
         let search: Vec<&str> = network.search.split_whitespace().chain(more).collect();
-        let servers = if network.servers.is_empty() { &self.names.servers } else { &network.servers };
+        let is_leased = network.servers.is_empty() || follows.name_servers && !self.names.servers.is_empty();
+        let servers = if is_leased { &self.names.servers } else { &network.servers };
         NameService { servers: Arc::clone(servers), search: search.join(" ").into() }
     }
 }

@@ -15,6 +15,10 @@ pub struct LinkOptions {
     pub interface: Arc<str>,
     pub gateway: Gateway,
     pub client_id: ClientId,
+    /// DNS servers of this container, in place of those of all its networks.
+    #[serde(default)]
+    #[added(4)]
+    pub name_servers: Arc<[Address]>,
 }
 
 /// The gateway that one network of a container offers for its default route.

@@ -30,6 +30,18 @@ pub struct Network {
     /// The address that was assigned last. The search for the next one begins behind it, so that other machines have
     /// time to forget who had an address before.
     pub newest: Option<Address>,
+    #[serde(default)]
+    #[added(5)]
+    #[level(SITE)]
+    pub follows: FollowsLeases,
+}
+
+/// The settings of a DHCP network that a lease has confirmed. They are the server's and not an operator's choice, so
+/// each container takes them from its own lease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+pub struct FollowsLeases {
+    pub gateway: bool,
+    pub name_servers: bool,
 }
 
 /// The definition of a network.
@@ -116,6 +128,8 @@ pub enum NetworkCommand {
     StoreLease { lease: Arc<DhcpLease>, former: Address },
     /// Removes the lease of an address, unless it is another container's by now.
     ForgetLease { container: ContainerId, address: Address },
+    /// Replaces the definition. Addresses outside a new subnet are renumbered. Containers follow at their next start.
+    Update { network: Name, plan: Arc<NetworkPlan> },
 }
 
 /// A range of addresses, both ends included.
@@ -139,7 +153,7 @@ pub struct Attachment {
     pub hardware: Option<HardwareAddress>,
     #[serde(default)]
     #[added(4)]
-    #[level(MOVING_IN)]
+    #[level(MOVING_IN, inside)]
     pub options: LinkOptions,
 }
 
@@ -256,6 +270,13 @@ impl Subnet {
         let hosts = hosts(self.base, self.prefix);
         let at = |host| self.base.numbered(self.base.number() | host);
         (hosts > 1).then(|| Pool { first: at(1), last: at(hosts - 1) })
+    }
+
+    /// Returns the address that has the same place in `other` as `address` has here, if `other` has that place.
+    pub fn translate(self, address: Address, other: Subnet) -> Option<Address> {
+        let host = address.number() & hosts(self.base, self.prefix);
+        let fits = self.contains(address) && host <= hosts(other.base, other.prefix);
+        Some(other.base.numbered(other.base.number() | host)).filter(|new| fits && other.usable().contains(*new))
     }
 
     /// Returns the [`Subnet::hosts`], or all addresses of a subnet of one or two (RFC 3021).

@@ -102,6 +102,16 @@ pub struct NodeReport {
     #[added(247)]
     #[level(SAFE_ACTIONS)]
     pub stalls: Arc<BTreeMap<ContainerId, Epoch>>,
+    /// Whether a test frame has passed through the bridge of each network. A network is absent if none could be sent.
+    #[serde(default)]
+    #[added(248)]
+    #[level(SITE)]
+    pub test_frames: Arc<BTreeMap<Name, bool>>,
+    /// An address that a system has lacked for a while; for at most [`NodeReport::STARTS_MAX`] systems.
+    #[serde(default)]
+    #[added(249)]
+    #[level(SITE)]
+    pub addresses_missing: Arc<BTreeMap<ContainerId, Address>>,
 }
 
 /// News of one start, which includes the mounts of shared disks.

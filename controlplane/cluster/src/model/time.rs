@@ -17,11 +17,25 @@ pub struct Moment(pub u64);
 #[serde(transparent)]
 pub struct Span(pub u64);
 
-/// Milliseconds since 1970 by the leader's wall clock. In the state it never goes back. For display and for budgets of
-/// minutes; leases and fencing never use it.
+/// Milliseconds since 1970. The state has the *cluster's time*, which never goes back and measures budgets and the lives
+/// of tokens. [`State::date`](crate::State::date) turns it into a date. Leases and fencing use neither.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, StableHash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct WallTime(pub u64);
+
+/// What a wall clock showed at a moment of the own lease clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClockReading {
+    pub time: WallTime,
+    pub taken: Moment,
+}
+
+impl ClockReading {
+    /// Returns what the clock shows at `now`, unless somebody has set it.
+    pub fn at(self, now: Moment) -> WallTime {
+        self.time + now.since(self.taken)
+    }
+}
 
 impl Span {
     pub const ZERO: Span = Span(0);

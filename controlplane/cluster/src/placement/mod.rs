@@ -8,6 +8,7 @@ mod common_failure;
 mod remedy;
 mod explanations;
 mod groups;
+mod standby;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,6 +21,7 @@ pub use explanations::after_return;
 pub use groups::{Piece, feasible_with_group};
 pub use ranking::{NodeLoad, Ranking, Unplaceable};
 pub use score::Score;
+pub use standby::{NoStandby, without_standby};
 
 use crate::digest::StableHash;
 use crate::model::container::{Container, StartFailure};

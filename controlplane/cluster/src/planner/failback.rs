@@ -95,7 +95,7 @@ fn obstacle_in_time(state: &State, group: &Group, now: WallTime) -> Option<Strin
             group.name
         ),
         _ if !has_settled(group, now) => format!("{home} has not yet been well for {}", group.failback_after()),
-        Failback::Window(window) if !window.is_open(now) => "its window is closed".to_owned(),
+        Failback::Window(window) if !window.is_open(state.date(now)) => "its window is closed".to_owned(),
         Failback::Idle if !group.idle_at.is_some_and(|at| at.is_within(IDLE_FOR, now)) => {
             format!("it was not measured to use less than {IDLE_PERCENT} % of its CPU")
         }

@@ -274,6 +274,7 @@ impl<'a> Rehearsal<'a> {
         let is_deliberate = decision.is_some_and(|it| it.trigger == Trigger::Moved { by_request: true });
         let (epoch, since) = (container.epoch.next(), container.decision.unwrap_or(held.since));
         let arrived = Assignment {
+            outdated_interfaces: Default::default(),
             node: target,
             incarnation,
             epoch,

@@ -163,6 +163,7 @@ impl State {
             rebalancing: Rebalancing::default(),
             externals: crate::Externals::default(),
             power: crate::Power::default(),
+            site: crate::Site::default(),
             updates: Updates::default(),
             mirrors: OrdMap::new(),
             accounts: OrdMap::new(),
@@ -200,6 +201,25 @@ impl State {
 
     pub fn clock(&self) -> WallTime {
         self.persistent.clock
+    }
+
+    pub fn site(&self) -> crate::Site {
+        self.persistent.site
+    }
+
+    /// Returns the date of one of the cluster's times, for people and for schedules. 0 stays 0, which means never.
+    pub fn date(&self, time: WallTime) -> WallTime {
+        WallTime(time.0.saturating_sub(self.site().clock_ahead_ms).max(time.0.min(1)))
+    }
+
+    /// Returns the cluster's time of a past date.
+    pub fn time_of(&self, date: WallTime) -> WallTime {
+        WallTime(date.0.saturating_add(self.site().clock_ahead_ms)).min(self.clock().max(date))
+    }
+
+    /// Returns [`State::date`] as the API has it.
+    pub fn unix_ms(&self, time: WallTime) -> i64 {
+        i64::try_from(self.date(time).0).unwrap_or(i64::MAX)
     }
 
     /// Returns the state hash, which covers everything in `persistent` and is the same on every member at the same revision.

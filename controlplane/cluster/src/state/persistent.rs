@@ -58,7 +58,7 @@ pub struct PersistentState {
     pub statuses: OrdMap<ContainerId, Arc<Status>>,
     #[level(REPAIRS)]
     pub deleted: OrdMap<ContainerId, Arc<crate::DeletedContainer>>,
-    #[level(MOVING_IN)]
+    #[level(MOVING_IN, inside)]
     pub leases: OrdMap<crate::Address, Arc<crate::DhcpLease>>,
     #[level(inside)]
     pub templates: OrdMap<Name, Arc<Template>>,
@@ -82,6 +82,8 @@ pub struct PersistentState {
     pub externals: crate::Externals,
     #[level(SHUTDOWN)]
     pub power: crate::Power,
+    #[level(SITE)]
+    pub site: crate::Site,
     #[level(UPDATES)]
     pub updates: Updates,
     /// By volume and storage.

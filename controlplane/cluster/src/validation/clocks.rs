@@ -45,8 +45,8 @@ pub fn clocks(subject: &str, us: &str, samples: &[ClockSample]) -> Vec<Check> {
     vec![offset(subject, us, samples), rate(subject, us, samples), round_trip(&format!("{us} – {subject}"), &trips)]
 }
 
-/// Errs, saying by how much, if the wall clock of a new member is far from that of the leader. The clock of the cluster
-/// never goes back, so a member that leads once with a clock far ahead would end every token that has an end.
+/// Errs, saying by how much, if the wall clock of a new member is far from the cluster's date. In a small cluster it
+/// would soon be part of a majority.
 pub fn clock_of_new_member(own: WallTime, leader: WallTime) -> Result<(), String> {
     let apart = own.0.abs_diff(leader.0);
     if apart <= MEMBER_OFFSET_MAX_MS {

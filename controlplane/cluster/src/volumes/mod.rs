@@ -9,6 +9,7 @@ pub mod adoption;
 mod damage;
 pub mod fill;
 mod orders;
+mod failing;
 mod queue;
 mod reach;
 pub mod space;
@@ -26,6 +27,7 @@ pub use self::alarms::{
     trouble_seen,
 };
 pub use self::damage::{damage_text, verification_text};
+pub use self::failing::FailingSyncs;
 pub use self::orders::{Loan, MirrorOrder, WatchedVolume, is_news, loan, watched};
 pub use self::queue::{due_work, move_obstacle, next_verification};
 pub use self::reach::{Reach, awaited_copies, reach, state_of, wanted_node};

@@ -1,11 +1,11 @@
 //! Decides which syncs and verifications run now. Each node takes part in a few at a time, the most important volume first.
-//! One whose node is away or whose task fails holds up no other.
+//! One whose node is away, whose task fails or that fails again and again holds up no other.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::damage::option_for;
-use super::{MirrorCommand, Reach, offers, reach, space, state_of, takes_tasks, users, wanted_node};
+use super::{FailingSyncs, MirrorCommand, Reach, offers, reach, space, state_of, takes_tasks, users, wanted_node};
 use crate::model::container::{Class, Container};
 use crate::model::ids::NodeId;
 use crate::model::mirror::{CopyState, Mirror};
@@ -39,11 +39,14 @@ impl Load {
         nodes(mirror, queue).for_each(|node| *self.0.entry((node, queue)).or_default() += 1);
     }
 
+    fn has_place(&self, mirror: &Mirror, queue: Queue) -> bool {
+        let most = if queue == Queue::Verifications { 1 } else { 2 };
+        nodes(mirror, queue).all(|node| self.0.get(&(node, queue)).is_none_or(|count| *count < most))
+    }
+
     /// Counts the mirror if both of its nodes have a free place, and returns whether they had.
     fn admit(&mut self, mirror: &Mirror, queue: Queue) -> bool {
-        let most = if queue == Queue::Verifications { 1 } else { 2 };
-        let is_free = nodes(mirror, queue).all(|node| self.0.get(&(node, queue)).is_none_or(|count| *count < most));
-        is_free.then(|| self.add(mirror, queue)).is_some()
+        self.has_place(mirror, queue).then(|| self.add(mirror, queue)).is_some()
     }
 }
 
@@ -144,11 +147,12 @@ pub fn next_verification(state: &State, mirror: &Mirror) -> Option<WallTime> {
 }
 
 /// Returns the commands that start the syncs and verifications whose turn has come.
-pub fn due_work(state: &State, now: WallTime) -> Vec<(&Mirror, MirrorCommand)> {
+pub fn due_work<'s>(state: &'s State, now: WallTime, failing: &FailingSyncs) -> Vec<(&'s Mirror, MirrorCommand)> {
     let (mut load, mut due) = (Load::default(), Vec::new());
     let mut syncs: Vec<&Mirror> =
         state.mirrors().map(|it| &**it).filter(|it| !it.is_whole() || it.swap.is_some()).collect();
     syncs.retain(|it| can_sync(state, it) && (it.work.fault.is_empty() || it.is_whole()));
+    let (failing, mut syncs): (Vec<&Mirror>, Vec<&Mirror>) = syncs.into_iter().partition(|it| failing.has(it));
     syncs.iter().filter(|it| it.work.sync == SyncStage::Running).for_each(|it| load.add(it, queue_of(it)));
     // A whole mirror gives up a copy only after those that lack one have had their turn.
     syncs.sort_by_cached_key(|it| (it.is_whole(), it.work.sync != SyncStage::Queued, rank(state, it), it.behind_since));
@@ -163,6 +167,10 @@ pub fn due_work(state: &State, now: WallTime) -> Vec<(&Mirror, MirrorCommand)> {
             _ => {}
         }
     }
+    let may_try = |it: &&Mirror| {
+        it.work.sync == SyncStage::Queued && hindrance(state, it).is_none() && load.has_place(it, queue_of(it))
+    };
+    due.extend(failing.into_iter().filter(may_try).map(|it| (it, MirrorCommand::StartSync)));
     if !state.is_going_off() {
         due.extend(due_verifications(state, now, load).into_iter().map(|it| (it, MirrorCommand::VerifyNextPart)));
     }

@@ -137,6 +137,7 @@ impl Sessions {
                 | Event::TemplateRemoved { .. }
                 | Event::Externals(ExternalsEvent::FolderRegistered { .. } | ExternalsEvent::FolderRemoved { .. })
                 | Event::NetworkRegistered { .. }
+                | Event::Site(cluster::SiteEvent::NetworkChanged { .. })
                 | Event::NetworkRemoved { .. } => self.all_dirty(),
                 _ => {}
             }

@@ -69,7 +69,10 @@ fn what_was_acknowledged_beneath_a_snapshot_is_not_denied() {
         let had = harness.members[&leader].status().matched[&lagging];
         let durable = harness.members[&lagging].status().durable;
         assert!(durable.index >= had, "the leader was told of {had}, and now it is {}", durable.index);
-        harness.input(leader, Input::Peer { from: lagging, message: PeerMessage::Hello { durable } });
+        harness.input(
+            leader,
+            Input::Peer { from: lagging, message: PeerMessage::Hello { durable, wall: cluster::WallTime(0) } },
+        );
     }
     harness.heal_disk(lagging);
     assert!(harness.halted.is_empty());
@@ -276,7 +279,8 @@ fn a_peer_that_lost_data_is_told_until_it_stops() {
     let (leader, peer) = (harness.leader(), follower(&mut harness));
     let durable = LogPoint { index: 3, term: 1 };
     harness.cut.insert(peer);
-    harness.input(leader, Input::Peer { from: peer, message: PeerMessage::Hello { durable } });
+    harness
+        .input(leader, Input::Peer { from: peer, message: PeerMessage::Hello { durable, wall: cluster::WallTime(0) } });
     harness.cut.clear();
     harness.sent.clear();
     harness.run(Span::seconds(1));

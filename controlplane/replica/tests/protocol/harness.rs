@@ -16,6 +16,8 @@ pub struct Harness {
     pub now: Moment,
     pub members: BTreeMap<MemberId, Replica>,
     pub cut: BTreeSet<MemberId>,
+    /// Milliseconds by which wall clocks are ahead.
+    pub clocks_ahead: BTreeMap<MemberId, u64>,
     pub snapshots: BTreeMap<MemberId, (SnapshotMeta, State)>,
     pub answers: BTreeMap<Ticket, Answer>,
     pub to_agents: Vec<(MemberId, Link, ToAgent)>,
@@ -64,6 +66,7 @@ impl Harness {
             now: Moment(1_000_000_000),
             members: BTreeMap::new(),
             cut: BTreeSet::new(),
+            clocks_ahead: BTreeMap::new(),
             snapshots: BTreeMap::new(),
             answers: BTreeMap::new(),
             to_agents: Vec::new(),
@@ -117,7 +120,8 @@ impl Harness {
         while self.now < until {
             self.now = self.now + Span::millis(25);
             for id in self.members.keys().copied().collect::<Vec<_>>() {
-                let tick = Input::Tick { monotonic: self.now, wall: WallTime(self.now.0 / 1_000_000) };
+                let ahead = self.clocks_ahead.get(&id).copied().unwrap_or(0);
+                let tick = Input::Tick { monotonic: self.now, wall: WallTime(self.now.0 / 1_000_000 + ahead) };
                 self.input(id, tick);
             }
         }

@@ -85,31 +85,6 @@ fn a_follower_that_was_stopped_knows_how_old_its_knowledge_is() {
     assert!(age(&harness) <= Span::millis(200), "{}", age(&harness));
 }
 
-/// Budgets of minutes depend on this clock. One member that led with a clock ten years ahead would stop them for ten
-/// years.
-#[test]
-fn time_goes_on_where_a_clock_was_ahead() {
-    let mut harness = Harness::new(&[1, 2, 3]);
-    let leader = harness.leader();
-    let far = WallTime(harness.now.0 / 1_000_000 + 315_576_000_000);
-    harness.input(leader, Input::Tick { monotonic: harness.now, wall: far });
-    harness.propose(Command::Settle);
-    let clock = |harness: &mut Harness| {
-        harness.propose(Command::Settle);
-        let leader = harness.leader();
-        harness.members[&leader].state().expect("it leads").clock().0
-    };
-    assert!(clock(&mut harness) >= far.0);
-    for next in [1, 2, 3].map(MemberId) {
-        let leads = harness.leader();
-        harness.input(leads, Input::TransferLeader { ticket: Ticket(7_000 + next.0), to: Some(next) });
-        let before = clock(&mut harness);
-        harness.run(Span::seconds(10));
-        let passed = clock(&mut harness) - before;
-        assert!((9_000..=11_000).contains(&passed), "{passed} ms in ten seconds");
-    }
-}
-
 /// A member also ignores the order to take over until it has applied its own promotion.
 #[test]
 fn transfer_whose_first_order_is_lost_is_tried_again_in_every_profile() {

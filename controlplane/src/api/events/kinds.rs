@@ -12,23 +12,24 @@ const KINDS: &str = "\
     container-given-up container-health-changed container-held container-on-hold container-out-of-memory \
     container-policy-changed container-ready container-renamed container-running container-starting \
     container-stop-ordered container-stopping container-thawed container-undeleted container-unheld \
-    container-unplaceable container-unready default-network-set disk-added disk-blocked disk-changed disk-failed \
-    disk-given-up disk-granted disk-held disk-job-begun disk-job-done disk-job-failed disk-kept-free disk-released \
-    disk-releasing disk-removed drain-begun drain-overdue encryption-changed feature-level-raised \
+    container-unplaceable container-unready dates-corrected default-network-set disk-added disk-blocked disk-changed \
+    disk-failed disk-given-up disk-granted disk-held disk-job-begun disk-job-done disk-job-failed disk-kept-free \
+    disk-released disk-releasing disk-removed drain-begun drain-overdue encryption-changed feature-level-raised \
     fencing-awaits-operator fencing-begun file-system-repaired folder-registered folder-removed group-changed \
     group-member-ready group-placed group-removed handoff-begun handover-aborted handover-begun handover-blocked \
     handover-ready incident-begun incident-ended job-begun job-done job-failed join-token-added join-token-removed \
-    leftover-discarded live-move-begun member-added member-removed membership-changed memory-lost memory-resumed \
-    mirror-copy-added mirror-copy-failed mirror-damaged mirror-degraded mirror-loss-accepted mirror-repair-begun \
-    mirror-verified mirror-whole moves-by-restart name-servers-set network-back network-lost network-registered \
-    network-removed network-state-lost node-class-changed node-drained node-fenced node-intent-changed node-joined \
-    node-registered node-removed node-role-changed node-secret-renewed notification-target-changed \
-    notification-target-removed path-back path-lost rebalance-begun rebalance-ended reboot-expected reboot-overdue \
-    rehearsal-begun rehearsal-passed requested run-begun run-done run-failed run-interrupted service-added \
-    service-changed service-member-changed service-member-in service-member-out service-removed settings-changed \
-    shutdown-begun shutdown-done storage-back storage-changed storage-lost storage-marked storage-registered \
-    storage-removed template-brought template-not-brought template-registered template-removed token-added \
-    token-removed update-changed update-failed update-step volume-back volume-stalled";
+    leftover-discarded live-move-begun member-added member-readdressed member-removed membership-changed memory-lost \
+    memory-resumed mirror-copy-added mirror-copy-failed mirror-damaged mirror-degraded mirror-loss-accepted \
+    mirror-repair-begun mirror-verified mirror-whole moves-by-restart name-servers-set network-back network-changed \
+    network-lost network-registered network-removed network-state-lost node-class-changed node-drained node-fenced \
+    node-intent-changed node-joined node-registered node-removed node-role-changed node-secret-renewed \
+    notification-target-changed notification-target-removed path-back path-lost rebalance-begun rebalance-ended \
+    reboot-expected reboot-overdue rehearsal-begun rehearsal-passed requested restart-needed run-begun run-done \
+    run-failed run-interrupted service-added service-changed service-member-changed service-member-in \
+    service-member-out service-removed settings-changed shutdown-begun shutdown-done storage-back storage-changed \
+    storage-lost storage-marked storage-registered storage-removed template-brought template-not-brought \
+    template-registered template-removed token-added token-removed update-changed update-failed update-step \
+    volume-back volume-stalled";
 
 /// Returns the kinds that `asked` names. Each entry may name several, separated by commas.
 pub(super) fn checked(asked: &[String]) -> Result<Vec<&'static str>, Problem> {

@@ -61,7 +61,7 @@ impl EventService for EventApi {
 
 fn list(active: &ActiveMember, state: &State, asked: &v1::ListEventsRequest) -> Result<v1::ListEventsReply, Problem> {
     let page = Page::of(asked.page.as_ref(), &format!("events {} {:?}", asked.from_revision, asked.filter))?;
-    let now = crate::clock::cluster_time(state);
+    let now = crate::clock::date(state);
     let since = WallTime(if asked.since_ms == 0 { 0 } else { now.0.saturating_sub(asked.since_ms) });
     let filter = Filter { since, ..filter(active, asked.filter.clone())? };
     let events = &active.handle.events;

@@ -177,8 +177,8 @@ impl Source<'_> {
             container: String::new(),
             node,
             actor: self.actor_of(update.begun),
-            begun_unix_ms: update.begun_at.0 as i64,
-            ended_unix_ms: if update.status.is_active() { 0 } else { update.since.0 as i64 },
+            begun_unix_ms: self.state.unix_ms(update.begun_at),
+            ended_unix_ms: if update.status.is_active() { 0 } else { self.state.unix_ms(update.since) },
             percent: percent(done as u64, nodes.len() as u64),
             on_cancel: if update.status.is_open() { "no further node is updated" } else { "" }.to_owned(),
         };

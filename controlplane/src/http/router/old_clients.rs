@@ -5,7 +5,7 @@
 //! They do not name their version, and are recognized by the user agent of their library. The first has no encryption.
 //! The functions below name what each release had, so a new field of these messages is kept without a change here.
 //! 0.4.0 names its version, and lacks two wishes for backups and the options of interfaces.
-//! Neither it nor 0.5.0 can read `moves: restart` back.
+//! Neither it nor 0.5.0 can read `moves: restart` back. 0.5.0 lacks the DNS servers of a container.
 
 use std::convert::Infallible;
 
@@ -154,6 +154,7 @@ async fn complete_network(api: Grpc, head: &Parts, network: &mut v1::Network) ->
 async fn container(api: Grpc, head: &Parts, spec: v1::ContainerSpec) -> Result<v1::ContainerSpec, Status> {
     let releases = [
         (is_third(&head.headers) && (spec.backup.is_some() || !spec.networks.is_empty()), of_third as fn(_, _) -> _),
+        (names_its_version(&head.headers) && !spec.networks.is_empty(), of_fourth),
         (!names_its_version(&head.headers) && is_plain(&head.extensions), of_first),
         (head.headers[header::USER_AGENT] == RELEASED_AGENT, of_second),
     ];
@@ -175,6 +176,15 @@ async fn container(api: Grpc, head: &Parts, spec: v1::ContainerSpec) -> Result<v
         spec.set_moves(v1::Moves::Restart);
     }
     Ok(spec)
+}
+
+/// Returns `spec` with the DNS servers that `stored` has.
+fn of_fourth(mut spec: v1::ContainerSpec, mut stored: v1::ContainerSpec) -> v1::ContainerSpec {
+    for attachment in &mut spec.networks {
+        let place = stored.networks.iter().position(|known| known.network == attachment.network);
+        attachment.name_servers = place.map(|place| stored.networks.remove(place).name_servers).unwrap_or_default();
+    }
+    spec
 }
 
 /// Returns `spec` with the excluded paths, the pause of backups and the options of interfaces that `stored` has.

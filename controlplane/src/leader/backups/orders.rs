@@ -48,7 +48,7 @@ pub(super) fn order(
             // The time of its beginning gives every leader the same order.
             let now = attempt.begun;
             (end.has_pruned, end.has_checked) =
-                (is_prune_due(target, !run.is_scheduled, now), is_check_due(target, now));
+                (is_prune_due(state, target, !run.is_scheduled, now), is_check_due(state, target, now));
             let check =
                 end.has_checked.then(|| format!("{}/{CHECK_PARTS}", target.maintenance.checks % CHECK_PARTS + 1));
             // An older agent would remove the backups of the last days. Without a schedule only a request removes any.
@@ -61,10 +61,11 @@ pub(super) fn order(
                 keep: Some((&keep).into()),
                 prunes: end.has_pruned,
                 check: check.unwrap_or_default(),
-                checks_index: is_index_check_due(target, !run.is_scheduled, now),
+                checks_index: is_index_check_due(state, target, !run.is_scheduled, now),
                 lists: state.has_level(BACKUP_RECORDS),
                 good: good.chain(target.pins.keys().cloned()).collect(),
-                keep_since_unix_ms: (keep_within != Span::ZERO).then(|| now.0.saturating_sub(keep_within.as_millis())),
+                keep_since_unix_ms: (keep_within != Span::ZERO)
+                    .then(|| state.date(now).0.saturating_sub(keep_within.as_millis())),
             })
         }
         Work::Snapshot { container, pause_max, .. } => What::Snapshot(snapshot(container, *pause_max)?),
@@ -153,14 +154,15 @@ fn save(
     attempt: Attempt,
 ) -> Option<wire::SaveFiles> {
     let pause_max = |container: &Container| or(container.spec.backup.pause_max, target.schedule.pause_max()).0;
+    let before = state.coverage(&target.name, subject).and_then(|it| it.good.as_ref());
     let mut order = wire::SaveFiles {
         epoch: attempt.epoch.0,
         host: name_of(state, subject),
         series: id_of(subject),
         // The clocks of nodes differ, and must not decide which backup is the newest.
-        at_unix_ms: attempt.begun.0,
+        at_unix_ms: state.date(attempt.begun).0,
         may_leave_out: state.has_level(BACKUP_RECORDS),
-        before: state.coverage(&target.name, subject).and_then(|it| it.good.as_ref()).map(Into::into),
+        before: before.map(|good| (&cluster::Backup { at: state.date(good.at), ..good.clone() }).into()),
         ..wire::SaveFiles::default()
     };
     let (disks, definition): (Vec<&Disk>, _) = match subject {
@@ -190,6 +192,7 @@ fn save(
         Subject::Cluster => (Vec::new(), definitions::of_cluster(state)),
     };
     order.tags = tags::of((state.cluster(), cluster_name), subject, &disks);
+    order.tags.extend(tags::of_clock(state.site().clock_ahead_ms));
     for disk in disks {
         let storage = disk.storage().and_then(|name| state.storage(name)).map(|storage| (&**storage).into());
         order.disks.push(wire::SavedDisk { id: disk.id.0, name: disk.name.to_string(), storage });
@@ -206,6 +209,11 @@ pub fn text_of(definition: &v1::SavedDefinition) -> String {
         for object in objects.filter_map(|it| it.pointer_mut(parent)?.as_object_mut()) {
             object.retain(|name, value| name != key || *value != json!([]) && *value != json!(false));
         }
+    }
+    let containers = json["manifest"]["containers"].as_array_mut().into_iter().flatten();
+    let attachments = containers.filter_map(|it| it.get_mut("networks")?.as_array_mut()).flatten();
+    for attachment in attachments.filter_map(|it| it.as_object_mut()) {
+        attachment.retain(|name, value| name != "nameServers" || *value != json!([]));
     }
     format!("{json:#}\n")
 }

@@ -20,7 +20,7 @@ use tonic::Code;
 pub use self::containers::ensure_new;
 pub use self::get::{Get, current, get};
 use crate::client::Failure;
-
+use crate::commands::network;
 use crate::errors::{CliError, Exited};
 use crate::manifest::{self, Object, What};
 use crate::output::{self, Format, count};
@@ -100,10 +100,18 @@ pub async fn apply(session: &Session, asked: Apply) -> Result<()> {
                 |place, change| differs(place, change, layer),
                 |place| {
                     let what = objects[place].what.clone();
-                    make(session, what, desired, asked.restart)
+                    async move {
+                        match what {
+                            What::Network(network) => network::replace(session, network).await,
+                            what => make(session, what, desired, asked.restart).await,
+                        }
+                    }
                 },
             )
             .await;
+        }
+        if asked.restart {
+            network::restart_affected(session, &changes).await?;
         }
     }
     let differs = changes.iter().any(|change| change.kind() != v1::ChangeKind::None);
@@ -127,7 +135,7 @@ pub(super) async fn make(session: &Session, what: What, desired: i32, restart: b
             session.client.ask(request).await.map(|it| it.revision)
         }
         What::Network(network) => {
-            let request = v1::RegisterNetworkRequest { request_id, network: Some(network) };
+            let request = v1::RegisterNetworkRequest { request_id, network: Some(network), replace: false };
             session.client.ask(request).await.map(|it| it.revision)
         }
         What::Folder(folder) => session
@@ -434,6 +442,7 @@ fn differences(objects: &[Object], changes: &[v1::PlannedChange], how: How) -> S
             };
             lines.push(format!("    {}{when}", manifest::difference(object.what.message(), field, before, after)));
         }
+        lines.extend(change.affected.iter().map(|it| format!("    {}", network::affected(it, how.restart))));
     }
     lines.join("\n")
 }

@@ -6,7 +6,10 @@ use proto::v1::NetworkAttachment;
 /// Fills in the options that `given` omits, for each network that stays in its place.
 pub(super) fn keep_options(given: &mut [NetworkAttachment], before: &[NetworkAttachment]) {
     for (new, old) in given.iter_mut().zip(before).filter(|(new, old)| new.network == old.network) {
-        let NetworkAttachment { network: _, address: _, mac, interface, gateway, client_id } = new;
+        let NetworkAttachment { network: _, address: _, mac, interface, gateway, client_id, name_servers } = new;
+        if name_servers.is_empty() {
+            name_servers.clone_from(&old.name_servers);
+        }
         let options =
             [(mac, &old.mac), (interface, &old.interface), (gateway, &old.gateway), (client_id, &old.client_id)];
         for (option, former) in options.into_iter().filter(|(option, _)| option.is_empty()) {

@@ -41,6 +41,7 @@ pub fn membership(index: u64, voters: &[u64]) -> Arc<MembershipIdentity> {
         voters: voters.iter().copied().map(MemberId).collect(),
         outgoing: [].into(),
         addresses: [].into(),
+        readdressed: Default::default(),
     })
 }
 

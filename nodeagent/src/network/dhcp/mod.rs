@@ -15,7 +15,8 @@ use proto::wire::{AskDhcp, DhcpAnswer, LeasePurpose};
 use self::socket::{Peer, Socket};
 
 const NONE: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
-const RESEND_EVERY: Duration = Duration::from_secs(1);
+/// First pause before a message is sent again. RFC 2131, 4.1, lets a fast network have less than 4 s.
+const RESEND_AFTER: Duration = Duration::from_secs(1);
 /// Time for an offer. dnsmasq first pings the address for three seconds.
 const OFFER_WITHIN: Duration = Duration::from_secs(6);
 const ACK_WITHIN: Duration = Duration::from_secs(2);
@@ -183,10 +184,14 @@ impl Client<'_> {
         counts: impl Fn(&Message) -> bool,
     ) -> io::Result<Answer> {
         let (began, mut request, mut outcome) = (Instant::now(), request.clone(), Answer::Silence);
+        let mut pause = RESEND_AFTER;
         while matches!(outcome, Answer::Silence) && began.elapsed() < within {
             // The second server of a failover pair answers only clients that have waited.
             self.socket.send(request.set_secs(began.elapsed().as_secs() as u16), to)?;
-            let resend = Instant::now() + RESEND_EVERY;
+            // The transaction's number is random, so that clients which began together do not repeat together.
+            let jittered = pause.mul_f64(0.75 + f64::from(request.xid() % 512) / 1_024.0);
+            let resend = (Instant::now() + jittered).min(began + within);
+            pause *= 2;
             while let Some(reply) = self.socket.receive(request.xid(), resend)? {
                 let is_ours =
                     reply.opcode() == Opcode::BootReply && reply.hlen() == 6 && reply.chaddr() == self.hardware;

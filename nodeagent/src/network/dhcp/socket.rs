@@ -3,16 +3,16 @@
 use std::cell::Cell;
 use std::io;
 use std::net::Ipv4Addr;
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
-use dhcproto::v4::{DhcpOption, Message};
+use dhcproto::v4::{DhcpOption, Message, OptionCode};
 use dhcproto::{Decodable as _, Decoder, Encodable as _};
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
 
 use crate::network::address_prober::AddressProber;
-use crate::network::link_layer::LinkLayer;
+use crate::network::link_layer::{self, interface};
 use crate::network::netlink::{Bridge, Netlink};
 
 const IPV4: u16 = 0x0800;
@@ -22,6 +22,8 @@ const FRAME_MAX: usize = 1_600;
 const MESSAGE_MIN: usize = 300;
 /// Bytes of a message before its options.
 const HEADER: usize = 240;
+const SERVER_NAME: std::ops::Range<usize> = 44..108;
+const FILE: std::ops::Range<usize> = 108..236;
 const PROBES: u32 = 3;
 const WAIT: Duration = Duration::from_millis(100);
 
@@ -100,59 +102,58 @@ impl Socket {
     }
 }
 
-fn interface(index: u32, protocol: u16) -> LinkLayer {
-    let family = AddressFamily::PACKET.as_raw();
-    LinkLayer { family, protocol: protocol.to_be(), index, kind: 0, packet_kind: 0, length: 0, address: [0; 8] }
-}
-
-/// Wraps a message in UDP, IP and Ethernet. UDP needs no checksum.
+/// Wraps a message in UDP, IP and Ethernet.
 fn frame(from: Peer, to: Peer, message: &[u8]) -> Vec<u8> {
-    let length = |headers: usize| ((headers + message.len()) as u16).to_be_bytes();
-    let (source, destination) = (from.address.octets(), to.address.octets());
-    let mut ip = [&[0x45, 0][..], &length(28), &[0, 0, 0, 0, 64, 17, 0, 0], &source, &destination].concat();
-    let sum: u32 = ip.chunks(2).map(|word| u32::from(word[0]) << 8 | u32::from(word[1])).sum();
-    ip.splice(10..12, (!((sum % 0xffff) as u16)).to_be_bytes());
-    [&to.hardware[..], &from.hardware, &IPV4.to_be_bytes(), &ip, &[0, 68, 0, 67], &length(8), &[0, 0], message].concat()
+    let packet = link_layer::udp_packet((from.address.into(), 68), (to.address.into(), 67), message);
+    [&to.hardware[..], &from.hardware, &packet].concat()
 }
 
 fn message_in(frame: &[u8], transaction: u32) -> Option<Message> {
     let message = frame.get(14 + usize::from(frame.get(14)? & 0xf) * 4 + 8..)?;
     let (header, options) = message.split_at_checked(HEADER)?;
-    let mut message = Message::from_bytes(header).ok().filter(|message| message.xid() == transaction)?;
-    // The library would stop at an option that it cannot read, such as a domain in Latin-1.
+    let mut fixed = header.to_vec();
+    fixed[SERVER_NAME.start..FILE.end].fill(0);
+    let mut message = Message::from_bytes(&fixed).ok().filter(|message| message.xid() == transaction)?;
+    read_options(options, &mut message);
+    // With option 52 the fields `file` and `sname` have further options, in this order (RFC 2131, 4.1).
+    if let Some(&DhcpOption::OptionOverload(fields)) = message.opts().get(OptionCode::OptionOverload) {
+        for (_, field) in [(1, FILE), (2, SERVER_NAME)].into_iter().filter(|(bit, _)| fields & bit != 0) {
+            read_options(&header[field], &mut message);
+        }
+    }
+    Some(message)
+}
+
+/// The library would stop at an option that it cannot read, such as a domain in Latin-1.
+fn read_options(options: &[u8], message: &mut Message) {
     let mut options = Decoder::new(options);
     loop {
         let before = options.buffer().len();
         match DhcpOption::decode(&mut options) {
-            Ok(DhcpOption::End) => return Some(message),
+            Ok(DhcpOption::End) => return,
             Ok(option) => drop(message.opts_mut().insert(option)),
             Err(_) if options.buffer().len() < before => {}
-            Err(_) => return Some(message),
+            Err(_) => return,
         }
     }
 }
 
 /// Keeps the node's own traffic from filling the socket: only UDP over IPv4 to the port of clients passes.
 fn hear_only_answers(socket: &OwnedFd) -> io::Result<()> {
-    let steps = [
-        (0x28, 0, 0, 12),
-        (0x15, 0, 6, u32::from(IPV4)),
-        (0x30, 0, 0, 23),
-        (0x15, 0, 4, 17),
-        (0xb1, 0, 0, 14),
-        (0x48, 0, 0, 16),
-        (0x15, 0, 1, 68),
-        (0x06, 0, 0, FRAME_MAX as u32),
-        (0x06, 0, 0, 0),
-    ];
-    let mut steps = steps.map(|(code, jt, jf, k)| libc::sock_filter { code, jt, jf, k });
-    let program = libc::sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };
-    let (value, size) = ((&raw const program).cast(), size_of_val(&program) as libc::socklen_t);
-    // SAFETY: the program and its steps live across the call, which copies them.
-    match unsafe { libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, value, size) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
+    link_layer::attach_filter(
+        socket,
+        &[
+            (0x28, 0, 0, 12),
+            (0x15, 0, 6, u32::from(IPV4)),
+            (0x30, 0, 0, 23),
+            (0x15, 0, 4, 17),
+            (0xb1, 0, 0, 14),
+            (0x48, 0, 0, 16),
+            (0x15, 0, 1, 68),
+            (0x06, 0, 0, FRAME_MAX as u32),
+            (0x06, 0, 0, 0),
+        ],
+    )
 }
 
 #[cfg(test)]
@@ -165,6 +166,17 @@ mod tests {
         let bytes = [message.to_vec().expect("it is encoded"), vec![15, 2, b'b', 0xfc, 0, 54, 4, 10, 0, 0, 1, 3, 9, 1]];
         let read = message_in(&frame(Peer::ALL, Peer::ALL, &bytes.concat()), message.xid()).expect("it is read");
         assert_eq!(super::super::options::server(&read), Some([10, 0, 0, 1].into()));
+    }
+
+    #[test]
+    fn options_in_the_fields_for_names_are_read() {
+        let message = Message::default();
+        let mut bytes = [message.to_vec().expect("it is encoded"), vec![52, 1, 3, 255]].concat();
+        bytes[FILE][..7].copy_from_slice(&[54, 4, 10, 0, 0, 1, 255]);
+        bytes[SERVER_NAME][..7].copy_from_slice(&[3, 4, 10, 0, 0, 254, 255]);
+        let read = message_in(&frame(Peer::ALL, Peer::ALL, &bytes), message.xid()).expect("it is read");
+        assert_eq!(super::super::options::server(&read), Some([10, 0, 0, 1].into()));
+        assert_eq!(super::super::options::answer(&read, [0; 6], 1_500).gateway, "10.0.0.254");
     }
 
     #[test]

@@ -17,6 +17,7 @@ const IFLA_LINK: u16 = 5;
 const IFLA_MASTER: u16 = 10;
 const IFLA_LINKINFO: u16 = 18;
 const IFLA_IFALIAS: u16 = 20;
+const IFLA_LINK_NETNSID: u16 = 37;
 const IFLA_INFO_KIND: u16 = 1;
 const IFLA_INFO_DATA: u16 = 2;
 const IFLA_VLAN_ID: u16 = 1;
@@ -75,6 +76,7 @@ fn parse(payload: &[u8]) -> Option<Link> {
             IFLA_MTU => link.mtu = number(value)?,
             IFLA_MASTER => link.controller = number(value)?,
             IFLA_LINK => link.parent = number(value)?,
+            IFLA_LINK_NETNSID => link.peer_namespace = Some(number(value)?),
             IFLA_LINKINFO => match find(value, IFLA_INFO_KIND).and_then(text) {
                 Some("veth") => link.kind = LinkKind::Veth,
                 Some("tun" | "dummy") => link.kind = LinkKind::Local,

@@ -65,6 +65,8 @@ pub struct Link {
     pub vlan: u16,
     /// Index of the interface that it is made on; 0 if there is none.
     pub parent: u32,
+    /// The kernel's id for the network namespace of the other end of its cable, if that is another.
+    pub peer_namespace: Option<u32>,
     /// Text that an agent or a person has noted at the interface; empty without one.
     pub alias: String,
 }
@@ -188,7 +190,23 @@ impl Netlink {
 
     /// Lists the addresses of all interfaces, each with the interface's index.
     pub fn addresses(&mut self) -> io::Result<Vec<(u32, IpAddr)>> {
-        let replies = self.ask(RouteNetlinkMessage::GetAddress(AddressMessage::default()), NLM_F_DUMP)?;
+        self.list_addresses(AddressMessage::default())
+    }
+
+    /// Lists the addresses in another network namespace, given by [`Link::peer_namespace`].
+    pub fn addresses_in(namespace: u32) -> io::Result<Vec<(u32, IpAddr)>> {
+        /// Source: linux/if_addr.h.
+        const IFA_TARGET_NETNSID: u16 = 10;
+        let (mut netlink, mut request) = (Netlink::open()?, AddressMessage::default());
+        // Without this option the kernel ignores the attribute.
+        netlink.socket.set_netlink_get_strict_chk(true)?;
+        let target = netlink_packet_core::DefaultNla::new(IFA_TARGET_NETNSID, namespace.to_ne_bytes().to_vec());
+        request.attributes.push(AddressAttribute::Other(target));
+        netlink.list_addresses(request)
+    }
+
+    fn list_addresses(&mut self, request: AddressMessage) -> io::Result<Vec<(u32, IpAddr)>> {
+        let replies = self.ask(RouteNetlinkMessage::GetAddress(request), NLM_F_DUMP)?;
         let address = |reply| {
             let RouteNetlinkMessage::NewAddress(found) = reply else { return None };
             let own = |it: &AddressAttribute| match it {

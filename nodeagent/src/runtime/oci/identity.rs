@@ -140,7 +140,7 @@ impl Identity {
         if let Some(addresses) = &self.addresses {
             // Before the machine id, by which it is known that a copy has its own.
             complain("the SSH host keys", self.renew_host_keys(is_copy));
-            complain("the network configuration", addresses.write(&self.root, &self.layers));
+            complain("the network configuration", addresses.write(&self.root, &self.layers, is_copy));
             complain("the settings for live migrations", self.allow_live_moves());
             complain("the settings of Podman", self.allow_podman());
             if self.first_start.is_some() && has(&self.root, "etc/systemd") {

@@ -78,6 +78,8 @@ pub struct Listed {
     original: String,
     /// Not from restic: if it is not of one moment, the id of the newest older backup that is.
     consistent: String,
+    /// Not from restic: the date in place of `time`, if that came from a clock that was ahead.
+    corrected_unix_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -91,7 +93,16 @@ impl Listed {
     /// Returns its time in milliseconds since 1970. Quorate's snapshots have it in UTC.
     fn unix_ms(&self) -> u64 {
         let time = humantime::parse_rfc3339(&self.time).ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-        time.map_or(0, |time| time.as_millis() as u64)
+        self.corrected_unix_ms.unwrap_or(time.map_or(0, |time| time.as_millis() as u64))
+    }
+
+    fn value(&self, tag: &str) -> Option<&str> {
+        self.tags.iter().find_map(|it| it.strip_prefix(tag))
+    }
+
+    /// Returns the time of its cluster, which never goes back.
+    fn cluster_time(&self) -> u64 {
+        self.unix_ms().saturating_add(self.value(tags::CLOCK_AHEAD).and_then(|ms| ms.parse().ok()).unwrap_or(0))
     }
 
     pub fn message(&self) -> wire::ListedBackup {
@@ -161,8 +172,24 @@ fn snapshots(restic: &Restic, link: &mut Link, options: &[&str]) -> Result<(Vec<
         snapshot.tags.retain(|tag| tag != tags::BACKUP);
         snapshot.tags.push(tags::DRAFT.to_owned());
     }
-    all.sort_by_cached_key(|it| std::cmp::Reverse(it.unix_ms()));
+    sort_newest_first(&mut all);
     Ok((all, listed.unreadable.into_iter().take(IDS_MAX).collect()))
+}
+
+/// Sorts by date. A backup whose date is later than that of the next one of its cluster was made while the cluster's
+/// dates were ahead. It gets the date at which it was really made, so that it pushes out no newer one.
+fn sort_newest_first(all: &mut [Listed]) {
+    all.sort_by_cached_key(|it| std::cmp::Reverse(it.cluster_time()));
+    // By cluster: the date and the cluster's time of the next backup.
+    let mut next = std::collections::BTreeMap::<String, (u64, u64)>::new();
+    for snapshot in all.iter_mut().filter(|it| it.has(tags::BACKUP)) {
+        let (cluster, time) = (snapshot.value(tags::CLUSTER).unwrap_or_default().to_owned(), snapshot.cluster_time());
+        if let Some((date, later)) = next.get(&cluster).filter(|(date, _)| snapshot.unix_ms() > *date) {
+            snapshot.corrected_unix_ms = Some(date.saturating_sub(later - time));
+        }
+        next.insert(cluster, (snapshot.unix_ms(), time));
+    }
+    all.sort_by_cached_key(|it| std::cmp::Reverse(it.unix_ms()));
 }
 
 /// Returns the backups among `snapshots`, and what their tags say.
@@ -329,4 +356,29 @@ fn unlock(restic: &Restic, link: &mut Link) -> Result<()> {
         restic.run(command, link).map(drop)
     };
     std::thread::scope(|scope| scope.spawn(run).join().expect("it does not panic"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backups_with_dates_in_the_future_come_behind_newer_ones() {
+        const YEAR_MS: u64 = 365 * 86_400_000;
+        let backup = |id: &str, time: &str, cluster: &str, ahead_ms| {
+            let own = [tags::BACKUP.to_owned(), format!("{}{cluster}", tags::CLUSTER)];
+            let tags = own.into_iter().chain(tags::of_clock(ahead_ms)).collect();
+            Listed { id: id.into(), time: format!("{time}T00:00:00Z"), tags, ..Listed::default() }
+        };
+        let mut all = [
+            backup("before", "2026-03-01", "a", 0),
+            backup("future-1", "2027-03-02", "a", 0),
+            backup("future-2", "2027-03-03", "a", 0),
+            backup("corrected", "2026-03-05", "a", YEAR_MS),
+            backup("foreign", "2026-03-04", "b", 0),
+        ];
+        sort_newest_first(&mut all);
+        assert_eq!(all.each_ref().map(|it| &*it.id), ["corrected", "foreign", "future-2", "future-1", "before"]);
+        assert_eq!(all[2].unix_ms(), backup("", "2026-03-03", "a", 0).unix_ms());
+    }
 }

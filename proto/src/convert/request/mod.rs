@@ -435,9 +435,9 @@ mutations! {
     VerifyCopiesRequest, said, state => storages::verify(said, state);
     RepairCopiesRequest, said, state => storages::repair(said, state);
     RemoveStorageRequest, said, _state => Ok(Command::RemoveStorage { name: name("storage", &said.storage)? });
-    RegisterNetworkRequest "network", said, _state => {
+    RegisterNetworkRequest "network", said, state => {
         let network = required("network", said.network)?;
-        networks::register(network).map_err(|error| error.under("network"))
+        networks::register(state, network, said.replace).map_err(|error| error.under("network"))
     };
     RemoveNetworkRequest, said, _state => Ok(Command::RemoveNetwork { name: name("network", &said.network)? });
 

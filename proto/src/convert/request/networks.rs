@@ -12,7 +12,7 @@ use crate::convert::network::{address, addresses, maybe_address, mtu, parsed, po
 use crate::convert::{ConvertError, Result, name};
 use crate::v1;
 
-pub(super) fn register(network: v1::Network) -> Result<Command> {
+pub(super) fn register(state: &State, network: v1::Network, replaces: bool) -> Result<Command> {
     let role = match v1::NetworkRole::try_from(network.role) {
         Ok(v1::NetworkRole::Unspecified | v1::NetworkRole::Public) => NetworkRole::Public(access(&network)?),
         Ok(v1::NetworkRole::Private) => {
@@ -39,7 +39,11 @@ pub(super) fn register(network: v1::Network) -> Result<Command> {
         Err(_) => return Err(ConvertError::invalid("role", format!("value {} is not known here", network.role))),
     };
     let plan = NetworkPlan { subnet: subnet("subnet", &network.subnet)?, mtu: mtu(network.mtu), role };
-    Ok(Command::RegisterNetwork { name: name("name", &network.name)?, plan: Arc::new(plan) })
+    let (name, plan) = (name("name", &network.name)?, Arc::new(plan));
+    if !replaces || state.network(&name).is_none_or(|there| there.plan == plan) {
+        return Ok(Command::RegisterNetwork { name, plan });
+    }
+    Ok(Command::Network(NetworkCommand::Update { network: name, plan }))
 }
 
 pub(super) fn set_name_servers(state: &State, request: &v1::SetNameServersRequest) -> Result<Command> {
@@ -87,6 +91,7 @@ pub(in crate::convert) fn attachments(state: &State, said: &[v1::NetworkAttachme
             interface: it.interface.trim().into(),
             gateway: parsed(&format!("networks[{place}].gateway"), &it.gateway)?,
             client_id: parsed(&format!("networks[{place}].client_id"), &it.client_id)?,
+            name_servers: addresses(&format!("networks[{place}].name_servers"), &it.name_servers)?,
         };
         Ok(Attachment { network, address, hardware, options })
     };

@@ -39,8 +39,10 @@ pub(super) fn define(
 
 fn spec(state: &State, said: &v1::Service) -> Result<ServiceSpec> {
     let address = |(place, it): (usize, &v1::NetworkAttachment)| {
-        if [&it.interface, &it.gateway, &it.client_id].iter().any(|option| !option.is_empty()) {
-            let problem = "only containers choose an interface, a gateway or a client id";
+        if [&it.interface, &it.gateway, &it.client_id].iter().any(|option| !option.is_empty())
+            || !it.name_servers.is_empty()
+        {
+            let problem = "only containers choose an interface, a gateway, a client id or DNS servers";
             return Err(ConvertError::invalid(format!("addresses[{place}]"), problem));
         }
         if !it.mac.is_empty() {

@@ -44,10 +44,6 @@ pub fn name_of(state: &State, subject: Subject) -> String {
     }
 }
 
-fn unix_ms(time: WallTime) -> i64 {
-    i64::try_from(time.0).unwrap_or(i64::MAX)
-}
-
 pub(in crate::convert) fn wishes(spec: &BackupSpec) -> Option<v1::BackupSpec> {
     let shown = v1::BackupSpec {
         off: spec.is_off,
@@ -121,7 +117,11 @@ pub fn coverage(
         pause_ms: coverage.good.as_ref().map_or(0, |good| good.pause.as_millis()),
         overdue: !is_off && is_overdue(state, target, subject, now),
         fault: coverage.fault.to_string(),
-        verified_unix_ms: if coverage.verify_note.starts_with(NOT_VERIFIED) { 0 } else { unix_ms(coverage.verified) },
+        verified_unix_ms: if coverage.verify_note.starts_with(NOT_VERIFIED) {
+            0
+        } else {
+            state.unix_ms(coverage.verified)
+        },
         verify_fault: coverage.verify_fault.to_string(),
         off: is_off,
         verify_note: coverage.verify_note.to_string(),
@@ -136,7 +136,7 @@ fn made(state: &State, subject: Subject, backup: &Backup) -> v1::Backup {
         id: backup.id.to_string(),
         kind: kind_of(subject).into(),
         name: name_of(state, subject),
-        taken_unix_ms: unix_ms(backup.at),
+        taken_unix_ms: state.unix_ms(backup.at),
         bytes: backup.bytes,
         added_bytes: backup.added_bytes,
         smeared: backup.is_smeared,
@@ -170,8 +170,8 @@ pub fn run(state: &State, run: &Run) -> v1::Run {
         node: run.attempt.map_or_else(String::new, |attempt| state.node_name(attempt.node)),
         bytes,
         bytes_total: bytes,
-        begun_unix_ms: run.attempt.map_or(0, |attempt| unix_ms(attempt.begun)),
-        ended_unix_ms: unix_ms(run.ended),
+        begun_unix_ms: run.attempt.map_or(0, |attempt| state.unix_ms(attempt.begun)),
+        ended_unix_ms: state.unix_ms(run.ended),
         made: run.made.as_ref().zip(subject).map(|(backup, subject)| made(state, subject, backup)),
         pause_ms: run.made.as_ref().map_or(0, |made| made.pause.as_millis()),
         interruptions: run.losses,

@@ -15,8 +15,8 @@ pub fn disk(state: &State, disk: &Disk) -> v1::Disk {
     members.sort_by(|one, other| one.container.cmp(&other.container));
     let snapshot = |it: &cluster::DiskSnapshot| v1::DiskSnapshot {
         name: it.name.to_string(),
-        taken_ms: it.taken.0,
-        replaced: it.replaced.as_ref().map(Into::into),
+        taken_ms: state.date(it.taken).0,
+        replaced: it.replaced.as_ref().map(|it| super::replaced_files(state, it)),
     };
     let folder = |it: &cluster::Storage| {
         it.kind.has_shared_folder().then(|| format!("{}/disks/{}", it.kind.folder().trim_end_matches('/'), disk.id.0))

@@ -1,16 +1,12 @@
 //! Shows how far a drain has come, when it will end, and what blocks it.
 
 use cluster::planner::{Blocker, drain_blockers};
-use cluster::{Claim, Intent, Node, State, WallTime};
+use cluster::{Claim, Intent, Node, State};
 
 use crate::v1;
 
 /// Maximum number of blockers that are listed.
 const LISTED: usize = 100;
-
-pub(super) fn unix_ms(time: WallTime) -> i64 {
-    i64::try_from(time.0).unwrap_or(i64::MAX)
-}
 
 /// Returns `None` unless the node is draining, or its drain is paused.
 pub(super) fn progress(state: &State, node: &Node) -> Option<v1::DrainProgress> {
@@ -33,7 +29,7 @@ pub(super) fn progress(state: &State, node: &Node) -> Option<v1::DrainProgress> 
         blocked,
         paused,
         remaining_ms: elapsed.and_then(|elapsed| elapsed.saturating_mul(to_move).checked_div(moved)),
-        deadline_unix_ms: drain.and_then(|drain| drain.deadline()).map_or(0, unix_ms),
+        deadline_unix_ms: drain.and_then(|drain| drain.deadline()).map_or(0, |time| state.unix_ms(time)),
         at_deadline: v1::AtDeadline::from(options.at_deadline).into(),
         live_only: options.live_only,
     })

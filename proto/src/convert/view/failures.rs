@@ -23,7 +23,7 @@ pub(super) fn failure_history(state: &State, container: &Container, status: Opti
         failed_on: failed_on(state, container).map(|node| state.node_name(node)).collect(),
         allowed: Some(shown(Some(container.spec.class), &allowed)),
         cannot_start: cannot_start(state, container).unwrap_or_default(),
-        checks_held_until_unix_ms: container.checks_hold.as_ref().map_or(0, |hold| super::drain::unix_ms(hold.until)),
+        checks_held_until_unix_ms: container.checks_hold.as_ref().map_or(0, |hold| state.unix_ms(hold.until)),
         checks_hold: container.checks_hold.as_ref().map_or_else(String::new, |hold| hold.reason.to_string()),
         migration_loss: container.migration_loss().unwrap_or_default(),
     }

@@ -28,7 +28,8 @@ pub use super::settings::{brake, lease_terms, shown as settings};
 pub use super::spec::shown as spec;
 pub use disks::disk;
 pub use events::event;
-pub use networks::network;
+pub use jobs::replaced_files;
+pub use networks::{affected, network};
 pub use services::service;
 pub use storages::{
     containers_bound, mirror, node_report, storage, storage_finding, storage_findings, storage_outages,
@@ -88,7 +89,7 @@ pub fn node(state: &State, node: &Node, sight: Sight) -> v1::Node {
         runtimes: facts.map_or_else(Vec::new, |facts| lines(&facts.runtimes)),
         runtimes_refused: facts.map_or_else(Vec::new, |facts| lines(&facts.runtimes_refused)),
         drain: drain::progress(state, node),
-        reboot_until_unix_ms: node.work.reboot_until.map_or(0, drain::unix_ms),
+        reboot_until_unix_ms: node.work.reboot_until.map_or(0, |time| state.unix_ms(time)),
         receipt: match &node.health {
             Health::Fenced { receipt: held } => Some(receipt(held)),
             _ => None,
@@ -218,7 +219,7 @@ pub fn container(state: &State, container: &Container, suspect: impl Fn(NodeId) 
         is_in_rescue: state.open_rescue(container).is_some(),
         addresses: networks::addresses(state, container),
         upkeep: Some(failures::failure_history(state, container, status)),
-        snapshots: container.snapshots.iter().map(jobs::snapshot).collect(),
+        snapshots: container.snapshots.iter().map(|it| jobs::snapshot(state, it)).collect(),
         move_outlook: container.assignment().map(|_| (&cluster::moves::outlook(state, container)).into()),
     }
 }

@@ -37,6 +37,32 @@ pub fn network(state: &State, network: &Network) -> v1::Network {
     }
 }
 
+/// Returns the containers and services that differ in their addresses between two states, or need a restart `after`.
+pub fn affected(before: &State, after: &State, network: &cluster::Name) -> Vec<v1::AffectedObject> {
+    fn texts(addresses: impl Iterator<Item = Address>) -> Vec<String> {
+        addresses.filter(|it| *it != Address::PENDING).map(|it| it.to_string()).collect()
+    }
+    let users = after.containers().filter(|it| it.spec.networks.iter().any(|it| it.network == *network));
+    let containers = users.filter_map(|new| {
+        Some(v1::AffectedObject {
+            container: new.spec.name.to_string(),
+            addresses: texts(before.container(new.id)?.addresses.iter().copied()),
+            new_addresses: texts(new.addresses.iter().copied()),
+            needs_restart: new.outdated_interfaces().is_some(),
+            ..v1::AffectedObject::default()
+        })
+    });
+    let services = after.services().filter_map(|new| {
+        Some(v1::AffectedObject {
+            service: new.name.to_string(),
+            addresses: texts(before.service(&new.name)?.addresses.iter().map(|it| it.address)),
+            new_addresses: texts(new.addresses.iter().map(|it| it.address)),
+            ..v1::AffectedObject::default()
+        })
+    });
+    containers.chain(services).filter(|it| it.needs_restart || it.addresses != it.new_addresses).collect()
+}
+
 /// Whether one of its addresses is in the subnet. A host name says nothing about that.
 fn is_in(member: &Member, subnet: Subnet) -> bool {
     let addresses = cluster::addresses(&member.peer_address).filter_map(|it| it.parse::<SocketAddr>().ok());
@@ -54,7 +80,7 @@ pub(super) fn addresses(state: &State, container: &Container) -> Vec<v1::Contain
             hardware: link.hardware.to_string(),
             interface,
             lease_server: lease.and_then(|it| it.grant.server).map(|it| it.to_string()).unwrap_or_default(),
-            lease_ends_unix_ms: lease.map_or(0, |lease| lease.ends().0),
+            lease_ends_unix_ms: lease.map_or(0, |lease| state.date(lease.ends()).0),
         }
     };
     container.links(state.cluster(), &container.spec).into_iter().zip(names).map(shown).collect()
@@ -68,6 +94,7 @@ pub(in crate::convert) fn attachments(spec: &cluster::ContainerSpec) -> Vec<v1::
         interface: it.options.interface.to_string(),
         gateway: it.options.gateway.to_string(),
         client_id: it.options.client_id.to_string(),
+        name_servers: it.options.name_servers.iter().map(ToString::to_string).collect(),
     };
     spec.networks.iter().map(shown).collect()
 }

@@ -270,7 +270,7 @@ pub fn mirror(state: &State, mirror: &cluster::Mirror, is_silent: volumes::IsSil
         port: mirror.port,
         size_bytes: mirror.bytes & !cluster::Mirror::EXTRA_BYTES,
         used_bytes: mirror.content_bytes(),
-        verified_unix_ms: mirror.work.verification.ended.map_or(0, |at| at.0 as i64),
+        verified_unix_ms: mirror.work.verification.ended.map_or(0, |at| state.unix_ms(at)),
         verifying: volumes::verification_text(state, mirror).unwrap_or_default(),
         damage: volumes::damage_text(state, mirror).unwrap_or_default(),
         copies: mirror.copies.iter().map(copy).collect(),

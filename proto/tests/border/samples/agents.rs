@@ -21,6 +21,7 @@ pub fn heartbeat_replies() -> Vec<HeartbeatReply> {
         voters: [MemberId(1), MemberId(2)].into(),
         outgoing: [MemberId(3)].into(),
         addresses: [(MemberId(1), Arc::from("10.0.0.1:7441"))].into(),
+        readdressed: Default::default(),
     };
     let refusals =
         [Refusal::NotCurrent, Refusal::UnknownTerms, Refusal::Fencing, Refusal::OtherGeneration, Refusal::NotVoter];

@@ -38,7 +38,12 @@ pub fn stored_lease(container: ContainerId) -> DhcpLease {
 pub fn interfaces(node: NodeId, container: ContainerId) -> Vec<Command> {
     let lease = Arc::new(stored_lease(container));
     let attachment = |gateway| {
-        let options = LinkOptions { interface: "lan0".into(), gateway, client_id: lease.client_id.clone() };
+        let options = LinkOptions {
+            interface: "lan0".into(),
+            gateway,
+            client_id: lease.client_id.clone(),
+            name_servers: Default::default(),
+        };
         Attachment { network: name("lan"), address: None, hardware: None, options }
     };
     let networks = [Gateway::OfNetwork, Gateway::None, Gateway::Own(lease.grant.address)].map(attachment).into();

@@ -9,6 +9,7 @@ pub mod backups;
 pub mod notifications;
 pub mod updates;
 mod shutdown;
+mod site;
 mod repairs;
 pub mod catalogue_and_folders;
 pub mod volumes;
@@ -411,7 +412,8 @@ pub fn commands() -> Vec<(String, Command)> {
         ("move_in", vec![catalogue_and_folders::move_in(node)]),
         ("power", shutdown::commands(node, container)),
         ("repair", repairs::commands(node, container)),
-        ("network", catalogue_and_folders::interfaces(node, container)),
+        ("network", [catalogue_and_folders::interfaces(node, container), site::networks(node, container)].concat()),
+        ("site_change", site::commands()),
         (
             "note_template_brought",
             [None, Some("no room".into())]
@@ -591,5 +593,11 @@ pub fn network() -> Network {
     };
     let subnet = Subnet::new(address(0), 24).expect("a subnet");
     let plan = NetworkPlan { subnet, mtu: Some(9_000), role: NetworkRole::Public(access) };
-    Network { name: name("lan"), plan: Arc::new(plan), registered: Revision(30), newest: Some(address(101)) }
+    Network {
+        name: name("lan"),
+        plan: Arc::new(plan),
+        registered: Revision(30),
+        newest: Some(address(101)),
+        follows: Default::default(),
+    }
 }

@@ -54,6 +54,7 @@ fn placements() -> Vec<Placement> {
             live: None,
             last_pause: Default::default(),
             recheck: Default::default(),
+            outdated_interfaces: Default::default(),
         })
     });
     unplaced.chain(assigned).collect()
@@ -248,6 +249,7 @@ pub fn state() -> State {
         updates: Default::default(),
         externals: Default::default(),
         power: Default::default(),
+        site: Default::default(),
     })
 }
 

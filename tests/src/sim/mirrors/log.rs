@@ -91,7 +91,8 @@ impl Log {
     pub fn plan(&mut self) {
         let about =
             |(it, command): (&Mirror, _)| Command::Mirror { volume: it.volume, storage: it.storage.clone(), command };
-        for command in cluster::volumes::due_work(&self.state, self.now).into_iter().map(about).collect::<Vec<_>>() {
+        let due = cluster::volumes::due_work(&self.state, self.now, &Default::default());
+        for command in due.into_iter().map(about).collect::<Vec<_>>() {
             let _ = self.commit(command);
         }
         for command in planner::plan(&self.state, &planner::Observed::default(), self.now).commands {

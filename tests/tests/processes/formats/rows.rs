@@ -148,6 +148,8 @@ pub const ROWS: &[Row] = &[
     row("storage adopt shared --plan", Own(&["containers", "notes"])),
     row("network set w --default", CHANGE),
     row("network set w --name-server 10.0.0.2", CHANGE),
+    row("network set w --gateway 10.99.0.1 --plan", Message("PlanManifestReply")),
+    row("network set w --gateway 10.99.0.1", CHANGE),
     row("network show w", Message("GetNetworkReply")),
     row("network list", Message("ListNetworksReply")),
     row("network remove w", CHANGE),

@@ -225,10 +225,7 @@ pub fn stranger_among_members(systems: &Systems) {
         secret: vec![9; 16].into(),
         feature_level: proto::FEATURE_LEVEL,
         durable: Some(wire::LogPoint { term: 1, index: 1 }),
-        learner: false,
-        generation_id: Default::default(),
-        address: String::new(),
-        receiver: Default::default(),
+        ..wire::PeerHello::default()
     };
     for (hello, reason) in [
         (wire::PeerHello { member: 77, ..hello.clone() }, "unknown-member"),

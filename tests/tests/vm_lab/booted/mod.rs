@@ -8,6 +8,7 @@ mod reinstalling;
 mod trouble;
 mod repairs;
 mod switching_off;
+mod site;
 mod update;
 mod planned;
 mod year;
@@ -55,7 +56,8 @@ fn nodes_leave_and_are_repaired() {
         leaving::machine_without_carrier_is_fenced_and_comes_back,
         repairs::mirror_disk_that_is_not_mounted_is_not_replaced_by_the_root_disk,
         repairs::member_on_a_full_disk_starts_and_is_whole_once_there_is_room,
-        repairs::member_with_another_address_joins_again,
+        site::machine_with_another_address_is_found_again,
+        site::clone_stays_out_until_it_is_called_new_hardware,
         leaving::removed_package_leaves_nothing_in_the_kernel,
     ];
     tell(Third::Node, stories);

@@ -7,10 +7,22 @@ use super::*;
 const PAGE: &str = "docs/operate/disaster-recovery.md";
 
 pub fn add_disks(lab: &Booted) {
-    for machine in nodes(lab) {
-        machine.run("mkfs.ext4 -q /dev/vdb");
-        mount_disk(machine);
-    }
+    nodes(lab).into_iter().for_each(add_empty_disk);
+}
+
+pub fn add_empty_disk(machine: &Machine) {
+    machine.run("mkfs.ext4 -qF /dev/vdb");
+    mount_disk(machine);
+}
+
+/// Gives a node that is off a new root disk, and brings it back with the copies on its other disk.
+pub fn replace_root_disk(lab: &Booted, machine: &Machine) {
+    lab.reinstall(machine);
+    lab.power_on(&[machine]);
+    mount_disk(machine);
+    update::set_up_program(machine);
+    await_down(lab, machine);
+    follow(lab, "Reinstall a machine", machine, |_| true);
 }
 
 pub fn machine_with_the_only_current_copies_is_reinstalled(lab: &Booted) {

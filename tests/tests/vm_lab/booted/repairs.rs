@@ -44,25 +44,6 @@ fn assert_refuses_its_folder(lab: &Booted, machine: &Machine) {
     assert!(has_alarm());
 }
 
-pub fn member_with_another_address_joins_again(lab: &Booted) {
-    let (other, machine) = (lab.machine("m1"), lab.machine("m2"));
-    machine.run("sed -i s,10.9.1.2/,10.9.1.22/, /etc/network/interfaces");
-    machine.reboot();
-    machine.await_success("journalctl -b -u quorated | grep -Fw 10.9.1.2 | grep -i address");
-    let (epochs, mut output) = (starts(lab), String::new());
-    let steps = code_blocks("docs/operate/security.md", "Let a member join again").concat().replace("node-2", "m2");
-    for line in steps.lines() {
-        if line.contains("quoratectl cluster") {
-            output = other.run(line);
-        } else {
-            machine.run(&line.replace("qj1_…", &join_token(&output)));
-        }
-    }
-    lab.await_well();
-    assert_says(&lab.json("cluster status")["members"].to_string(), "10.9.1.22:");
-    assert_eq!(starts(lab), epochs);
-}
-
 /// Root fills the disk twice: the second time it takes the member's reserve too.
 pub fn member_on_a_full_disk_starts_and_is_whole_once_there_is_room(lab: &Booted) {
     let (machine, epochs) = (lab.peer_of("one"), starts(lab));

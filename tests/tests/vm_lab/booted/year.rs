@@ -1,13 +1,16 @@
 //! A year in an evening: two nodes and a witness keep PostgreSQL on a mirror, a service and scheduled backups through
 //! `QUORATE_EVENTS` events, in the order of `QUORATE_SEED`. After each, no acknowledged row is lost, nothing has restarted
-//! without need, and no alarm is left.
+//! without need, and no alarm is left. `status` must not be well while a client fails. `QUORATE_STORY` chooses events by
+//! their names, with commas between them.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
 
+use tests::outside_judge::{self, NOTICED_WITHIN};
 use tests::processes::number;
 use tests::sim::random::Chance;
-use tests::vm_lab::booted::clock::hold;
+use tests::vm_lab::booted::clock::{between, hold};
 use tests::vm_lab::booted::lan::{FILES, Server};
 use tests::vm_lab::postgres::{Writer, ask};
 use tests::vm_lab::{at_once, roots, shell};
@@ -40,10 +43,16 @@ enum Event {
     Rename,
     RestoreAsCopy,
     SwitchReboot,
+    HostName,
+    Renumbering,
+    WrongClock,
+    Firewall,
+    StalledDisk,
+    LostRootDisk,
 }
 
 impl Event {
-    const ALL: [Event; 12] = [
+    const ALL: [Event; 18] = [
         Event::Reboot,
         Event::Poweroff,
         Event::PowerCut,
@@ -56,12 +65,24 @@ impl Event {
         Event::Rename,
         Event::RestoreAsCopy,
         Event::SwitchReboot,
+        Event::HostName,
+        Event::Renumbering,
+        Event::WrongClock,
+        Event::Firewall,
+        Event::StalledDisk,
+        Event::LostRootDisk,
     ];
+
+    fn is_wanted(&self) -> bool {
+        let names = std::env::var("QUORATE_STORY").unwrap_or_default();
+        names.is_empty() || names.split(',').any(|name| name.eq_ignore_ascii_case(&format!("{self:?}")))
+    }
 }
 
 struct Site<'a> {
     lab: &'a Booted,
-    writer: Writer,
+    writer: &'a Writer,
+    renumberings: u8,
     /// The present names of the database and of the two backends, which write records as [`WRITERS`].
     names: [String; 3],
     _vault: Server,
@@ -76,18 +97,23 @@ fn year_in_an_evening() {
         roots::postgres();
     }
     with_machines(3, Installed::Today, |lab| {
-        let (mut site, mut random, mut left) = (Site::set_up(lab), Chance::new(seed, "year"), Vec::new());
+        let writer = start_database(lab);
+        let (mut site, mut random, mut left) = (Site::set_up(lab, &writer), Chance::new(seed, "year"), Vec::new());
         let mut faults = Vec::new();
         for count in 1..=events {
             // Each kind happens once before any happens again.
             if left.is_empty() {
-                left.extend(Event::ALL);
+                left.extend(Event::ALL.into_iter().filter(Event::is_wanted));
             }
             let (event, place) = (left.swap_remove(random.below(left.len() as u64) as usize), random.below(3) as usize);
             lab.note(&format!("event {count} of seed {seed}: {event:?}, {}", place + 1));
             let before = site.starts();
-            let may_restart = site.undergo(event, place);
-            site.assert_well();
+            let (may_restart, untrue) = judge_status(lab, &writer, || {
+                let may_restart = site.undergo(event, place);
+                site.assert_well();
+                may_restart
+            });
+            faults.extend(untrue.iter().map(|fault| format!("event {count}: {fault}")));
             for ((name, before), after) in site.names.iter().zip(before).zip(site.starts()) {
                 if before != after && !may_restart.contains(name) {
                     faults.push(format!("event {count}: {name} has restarted without need"));
@@ -101,20 +127,63 @@ fn year_in_an_evening() {
     });
 }
 
-impl Site<'_> {
-    fn set_up(lab: &Booted) -> Site<'_> {
-        at_once(&lab.machines, update::set_up_program);
-        lab.form_cluster(Third::Witness);
-        // A year's power cuts come within minutes, and no container is to blame for them.
-        lab.ctl("cluster settings --carrier-guard off");
-        shell(lab.folder(), PACK_POSTGRES, &[roots::postgres().as_os_str()]);
-        lab.ctl(&format!("template import postgres --plain-http --from {FILES}/postgres.tar"));
-        lab.ctl(&format!(
-            "container run db --template postgres --network lan=10.9.1.50 --cpu 0.1 --memory 256MiB --disk 256MiB \
+/// Returns the result of `event`, and the outages of clients during which `status` was well. Each question costs the machines
+/// time, so `status` is asked only while a client fails.
+fn judge_status<T>(lab: &Booted, writer: &Writer, event: impl FnOnce() -> T) -> (T, Vec<String>) {
+    let successes = || {
+        let [one, two] = WRITERS.map(|name| (name, lab.records.acks(name).iter().map(|ack| ack.at).collect()));
+        [("db", writer.times()), one, two]
+    };
+    let began = successes().iter().filter_map(|(_, times)| times.last().copied()).min().expect("they have run");
+    let (is_over, wait) = channel::<()>();
+    let ask_while_failing = move || {
+        let mut well = Vec::new();
+        while wait.recv_timeout(Duration::from_secs(8)) == Err(RecvTimeoutError::Timeout) {
+            let asked = Instant::now();
+            let fails = |times: &[Instant]| times.last().is_some_and(|last| between(*last, asked) >= NOTICED_WITHIN);
+            if !successes().iter().any(|(_, times)| fails(times)) {
+                continue;
+            }
+            let mut machines = lab.machines.iter().filter(|machine| machine.vm.is_on());
+            let status = machines.find_map(|machine| machine.ask("quoratectl --timeout 5s status").ok());
+            well.extend(
+                status.filter(|text| text.starts_with("Everything is well")).map(|_| between(began, Instant::now())),
+            );
+        }
+        well
+    };
+    let (result, well) = std::thread::scope(|scope| {
+        let (asking, is_over) = (scope.spawn(ask_while_failing), is_over);
+        let result = event();
+        drop(is_over);
+        (result, asking.join().expect("it does not panic"))
+    });
+    let verdicts = successes().map(|(name, times)| {
+        let times: Vec<Duration> = times.iter().filter(|at| **at >= began).map(|at| between(began, *at)).collect();
+        outside_judge::judge(name, &times, &well)
+    });
+    lab.note(&format!("{} outages of a minute", verdicts.iter().map(|it| it.outages).sum::<usize>()));
+    (result, verdicts.into_iter().flat_map(|verdict| verdict.faults).collect())
+}
+
+fn start_database(lab: &Booted) -> Writer {
+    at_once(&lab.machines, update::set_up_program);
+    reinstalling::add_disks(lab);
+    lab.form_cluster(Third::Witness);
+    // A year's power cuts come within minutes, and no container is to blame for them.
+    lab.ctl("cluster settings --carrier-guard off");
+    shell(lab.folder(), PACK_POSTGRES, &[roots::postgres().as_os_str()]);
+    lab.ctl(&format!("template import postgres --plain-http --from {FILES}/postgres.tar"));
+    lab.ctl(&format!(
+        "container run db --template postgres --network lan=10.9.1.50 --cpu 0.1 --memory 256MiB --disk 256MiB \
             --privileges system --stop-grace 5s -- /bin/sh -c '{}'",
-            postgres::BARE
-        ));
-        let writer = Writer::start([10, 9, 1, 50].into(), Duration::from_secs(1));
+        postgres::BARE
+    ));
+    Writer::start([10, 9, 1, 50].into(), Duration::from_secs(1))
+}
+
+impl Site<'_> {
+    fn set_up<'a>(lab: &'a Booted, writer: &'a Writer) -> Site<'a> {
         lab.ctl(&format!("service add web --address lan={SERVICE} --port 8080 --drain 2s"));
         for name in WRITERS {
             let command = format!("busybox httpd -p 8080 -h /etc; exec records {name} /data 3");
@@ -123,7 +192,13 @@ impl Site<'_> {
         let vault = Server::start(lab.folder(), "vault", "rclone serve restic vault --addr 10.9.1.254:8000");
         lab.ctl("backup target add vault rest:http://10.9.1.254:8000/site");
         lab.ctl("backup schedule --every 10m --keep-last 3 --keep-within 0 --alarm-after 1h --pause-max 1m");
-        let site = Site { lab, writer, names: ["db", WRITERS[0], WRITERS[1]].map(str::to_owned), _vault: vault };
+        let site = Site {
+            lab,
+            writer,
+            renumberings: 0,
+            names: ["db", WRITERS[0], WRITERS[1]].map(str::to_owned),
+            _vault: vault,
+        };
         site.await_scheduled_backups();
         site.assert_well();
         site.separate_backends();
@@ -133,6 +208,8 @@ impl Site<'_> {
     /// Lets an event happen, to the machine or container at `place` if it hits one. Returns the containers that may restart.
     fn undergo(&mut self, event: Event, place: usize) -> Vec<String> {
         let (lab, machine) = (self.lab, &self.lab.machines[place]);
+        // The third machine is the witness.
+        let node = &lab.machines[place % 2];
         match event {
             Event::Reboot => {
                 let drained = self.running_on(machine, self.backends());
@@ -157,6 +234,9 @@ impl Site<'_> {
                 lab.reinstall(machine);
                 lab.power_on(&[machine]);
                 update::set_up_program(machine);
+                if machine.name != WITNESS {
+                    reinstalling::add_empty_disk(machine);
+                }
                 machine.run(&format!(
                     "quoratectl join {token} {}",
                     if machine.name == WITNESS { "--only member" } else { "" }
@@ -187,6 +267,39 @@ impl Site<'_> {
             Event::SwitchReboot => {
                 planned::reboot_switch(lab);
                 Vec::new()
+            }
+            Event::HostName => {
+                site::rename_host(node, &format!("host-{}", lab.revision()));
+                Vec::new()
+            }
+            Event::Renumbering => {
+                self.renumberings += 1;
+                site::renumber(lab, 1 + self.renumberings % 4);
+                self.names.to_vec()
+            }
+            Event::WrongClock => {
+                site::set_wrong_clock(lab, machine);
+                Vec::new()
+            }
+            // With a firewall on both nodes there is no better place.
+            Event::Firewall if machine.name == WITNESS => {
+                site::load_firewall(lab, &lab.all_but(machine), || {});
+                self.names.to_vec()
+            }
+            Event::Firewall => {
+                let hit = self.running_on(node, &self.names);
+                site::load_firewall(lab, &[node], || self.await_work());
+                hit
+            }
+            Event::StalledDisk => {
+                let hit = self.running_on(node, &self.names);
+                site::stall_disk(node);
+                hit
+            }
+            Event::LostRootDisk => {
+                let hit = self.cut_power(node);
+                reinstalling::replace_root_disk(lab, node);
+                hit
             }
             Event::Rename => vec![self.rename(place)],
             Event::RestoreAsCopy => {

@@ -14,6 +14,7 @@ mod availability;
 mod findings;
 mod inventory;
 mod networks;
+mod site;
 mod pauses;
 mod random;
 mod jobs;

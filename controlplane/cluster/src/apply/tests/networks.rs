@@ -51,7 +51,7 @@ fn story() -> TestCluster {
 }
 
 /// Adds a node with a runtime that can connect containers to networks.
-fn plugged(story: &mut TestCluster) -> NodeId {
+pub(super) fn plugged(story: &mut TestCluster) -> NodeId {
     let node = story.node(crate::Role::Active, 8);
     let facts = NodeFacts { runtimes: Arc::new(["crun".into()]), ..facts(8) };
     story.lose(node);
@@ -120,7 +120,6 @@ fn what_is_taken_or_lies_elsewhere_is_refused_by_name() {
         (&[("lan", Some("10.0.0.9"))][..], "address 10.0.0.9 is in use by container one"),
         (&[("lan", Some("10.0.1.9"))], "networks: 10.0.1.9 is not an address of lan (10.0.0.0/24)"),
         (&[("lan", Some("10.0.0.255"))], "networks: 10.0.0.255 is not an address of lan (10.0.0.0/24)"),
-        (&[("lan", Some("10.0.0.1"))], "networks: 10.0.0.1 is the gateway of lan"),
         (&[("lan", Some("10.0.0.8")), ("lan", Some("10.0.0.8"))], "networks: 10.0.0.8 is named twice"),
         (&[("wan", None)], "there is no network wan"),
         (&[("lan", None); 17], "networks: 17 networks; at most 16 are allowed"),

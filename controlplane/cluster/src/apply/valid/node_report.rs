@@ -61,7 +61,15 @@ pub(in crate::apply) fn report(report: &NodeReport) -> Result<(), Rejected> {
         interfaces_down,
         folders,
         stalls,
+        test_frames,
+        addresses_missing,
     } = report;
+    if test_frames.len() > networks.len() {
+        return Err(invalid("report.test_frames", "there are more than there are networks"));
+    }
+    if addresses_missing.len() > NodeReport::STARTS_MAX {
+        return Err(invalid("report.addresses_missing", format!("at most {} are allowed", NodeReport::STARTS_MAX)));
+    }
     if stalls.len() > NodeReport::STALLS_MAX {
         return Err(invalid("report.stalls", format!("at most {} are allowed", NodeReport::STALLS_MAX)));
     }

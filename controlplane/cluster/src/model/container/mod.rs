@@ -149,6 +149,11 @@ pub struct Assignment {
     #[added(243)]
     #[level(READINESS)]
     pub recheck: Revision,
+    /// The interfaces that the epoch was started with, if their network or lease has changed since; else empty.
+    #[serde(default)]
+    #[added(244)]
+    #[level(SITE)]
+    pub outdated_interfaces: Arc<[super::interface::Interface]>,
 }
 
 /// The last time that an epoch was frozen because its node had no lease.
@@ -333,6 +338,11 @@ impl Container {
             || self.assignment().is_some_and(|assignment| {
                 assignment.order != Order::Job && assignment.on_quorum_loss != self.spec.on_quorum_loss
             })
+    }
+
+    /// Returns [`Assignment::outdated_interfaces`], if there are any.
+    pub fn outdated_interfaces(&self) -> Option<&Arc<[super::interface::Interface]>> {
+        self.assignment().map(|held| &held.outdated_interfaces).filter(|interfaces| !interfaces.is_empty())
     }
 
     /// Returns the ports that its node publishes under `spec`: none while there is work on its volume.

@@ -53,6 +53,8 @@ pub(super) struct PlacementRequest<'a> {
     agent_level: u32,
     /// Containers of its groups per failure domain. Computed only if scores are compared.
     near: OnceCell<BTreeMap<Arc<str>, u32>>,
+    /// No node whose bridges pass the test frame can take it. Computed only for a node whose bridge does not.
+    has_no_open_bridge: OnceCell<bool>,
     /// It has room reserved somewhere, which counts as free for it.
     may_claim: bool,
     /// Its resource group, whose owners count for it.
@@ -83,6 +85,7 @@ impl<'a> PlacementRequest<'a> {
             storage: state.storage(&spec.storage).map(|storage| &**storage),
             agent_level: level::of_agent(state, spec).max(of_job.unwrap_or(level::FIRST)),
             near: OnceCell::new(),
+            has_no_open_bridge: OnceCell::new(),
             may_claim: container.assignment().is_some(),
             group: state.group_of(container).map(|group| &**group),
             follows_group: state.shared_group_of(container).is_some(),

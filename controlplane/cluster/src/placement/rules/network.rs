@@ -4,6 +4,7 @@
 use super::Case;
 use crate::level::BACKUP_RECORDS;
 use crate::model::job::Job;
+use crate::model::node::Node;
 use crate::placement::Rejection;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
@@ -26,10 +27,26 @@ pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
         let mut reports = state.nodes().filter(|it| it.up().is_some()).filter_map(|it| case.request.report_of(it.id));
         reports.all(|report| report.networks.get(network).is_some_and(|fault| !fault.is_empty()))
     };
-    let is_waived =
-        |network| case.container.is_in_rescue() || is_restore && state.has_level(BACKUP_RECORDS) && is_nowhere(network);
+    let is_waived = |network| {
+        case.container.is_in_rescue()
+            || is_restore && state.has_level(BACKUP_RECORDS) && is_nowhere(network)
+            || report.test_frames.get(network) == Some(&false) && is_last_resort(case)
+    };
     match networks.iter().find_map(|it| Some((&it.network, fault(&it.network).filter(|_| !is_waived(&it.network))?))) {
         Some((network, fault)) => missing(network, fault),
         None => Ok(()),
     }
+}
+
+/// Whether the container is down, and only nodes that drop a test frame could take it. A firewall may drop that frame
+/// and still pass the container's own packets.
+fn is_last_resort(case: &Case) -> bool {
+    let (request, state) = (case.request, case.request.state);
+    let drops_frames = |node: &Node| {
+        let results = request.report_of(node.id).map(|report| &report.test_frames);
+        case.container.spec.networks.iter().any(|it| results.and_then(|all| all.get(&it.network)) == Some(&false))
+    };
+    let can_take = |node: &Node| !drops_frames(node) && request.at(node, state.used(node.id)).judge().is_ok();
+    case.container.assignment().is_none()
+        && *request.has_no_open_bridge.get_or_init(|| !state.nodes().any(|it| can_take(it)))
 }

@@ -32,7 +32,7 @@ fn configure(story: &mut TestCluster, settings: StorageSettings) {
 
 /// Does what the leader's loop does, and returns the volumes whose turn has come.
 fn start_due(story: &mut TestCluster) -> Vec<ContainerId> {
-    let due = due_work(&story.state, story.now);
+    let due = due_work(&story.state, story.now, &Default::default());
     let due: Vec<_> = due.into_iter().map(|(mirror, command)| (ContainerId(mirror.volume.0), command)).collect();
     due.iter().for_each(|(id, command)| _ = story.done(about(*id, command.clone())));
     due.into_iter().map(|(id, _)| id).collect()
@@ -88,6 +88,24 @@ fn two_syncs_run_at_a_time_and_the_lowest_priority_waits() {
     work_off(&mut story, high, false);
     sync(&mut story, high);
     assert_eq!(start_due(&mut story), [low]);
+}
+
+#[test]
+fn syncs_that_never_connect_give_up_their_places() {
+    let mut story = recent_cluster(2);
+    let all = [("low", 1), ("high", 900), ("middle", 500)];
+    let [low, high, middle] = all.map(|(text, priority)| story.run(ContainerSpec { priority, ..mirrored(text) }));
+    [low, high, middle].into_iter().for_each(|id| queue_sync(&mut story, id));
+    start_due(&mut story).into_iter().for_each(|id| work_off(&mut story, id, false));
+    let mut failing = FailingSyncs::default();
+    let due_after_15_s = |_| {
+        failing.observe(&story.state, story.now);
+        let due = due_work(&story.state, story.now, &failing);
+        let due: Vec<ContainerId> = due.iter().map(|(mirror, _)| ContainerId(mirror.volume.0)).collect();
+        story.pass(Span::seconds(15));
+        due
+    };
+    assert_eq!([0, 1, 2, 3].map(due_after_15_s), [vec![], vec![], vec![], vec![low]]);
 }
 
 #[test]

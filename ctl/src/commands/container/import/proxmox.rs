@@ -162,5 +162,9 @@ fn interface(key: &str, value: &str, original: &mut Original) -> Interface {
             _ => original.lose(Weight::Minor, &setting, value, NO_COUNTERPART),
         }
     }
+    if parts(value).into_iter().all(|(option, _)| option != "ip6") {
+        let after = "it no longer gets an IPv6 address by SLAAC; give it one in an IPv6 network";
+        original.lose(Weight::Minor, &format!("{key} ip6"), "not set", after);
+    }
     Interface { addressing, ..interface }
 }

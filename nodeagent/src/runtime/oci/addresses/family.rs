@@ -54,9 +54,9 @@ pub(super) fn parse(text: &str) -> Option<(IpAddr, u8)> {
     Some((address, prefix.parse().unwrap_or(Family::of(address).choose(32, 128))))
 }
 
-/// Whether `text` is an address of a family that the interface is given.
+/// Whether `text` is an address of a family that the interface is given, or any address in a copy.
 pub(super) fn replaces_address(card: &Card, text: &str) -> bool {
-    parse(text).is_some_and(|(address, _)| Family::of(address).is_given(card))
+    parse(text).is_some_and(|(address, _)| card.drops_other_addresses || Family::of(address).is_given(card))
 }
 
 /// Whether a route of the main table must go: the default route of a given family, or one that is given too.

@@ -117,6 +117,12 @@ impl<'a> Files<'a> {
         }
     }
 
+    /// Removes a file of the system, and keeps it under [`ORIGINALS`].
+    pub fn remove(&self, path: &str) {
+        let ((folder, name), old) = (split(path), read_bytes(self.root, path).unwrap_or_default());
+        self.note(path, self.keep_original(path, 0o644, &old).and_then(|()| remove(self.root, folder, name)));
+    }
+
     /// Removes the marked files that match `pattern`, except those in `wanted`.
     pub fn remove_others(&self, pattern: &str, wanted: &[String]) {
         for path in self.glob(pattern).iter().filter(|path| !wanted.contains(path) && self.is_marked(path)) {

@@ -201,18 +201,21 @@ impl Editor<'_, '_> {
             return is_unused.then(|| header(name, family, "manual") + &body);
         };
         let mut lines = logical_lines(&body);
-        let has_given_address = |line: &String| matches!(words(line)[..], ["address", it] if is_given(card, it));
+        let has_given_address = |line: &String| matches!(words(line)[..], ["address", it, ..] if is_given(card, it));
         let is_alias = parent != name;
         if is_alias && !lines.iter().any(has_given_address) {
             return None;
         }
         // Templates ask DHCP in both families, but a container takes no addresses beside its own.
-        let is_ours = family.is_given(card) || has_our_lines || (is_of_template && method != "static");
+        let is_of_original = card.drops_other_addresses && lines.iter().any(has_given_address);
+        let is_ours =
+            family.is_given(card) || has_our_lines || is_of_original || (is_of_template && method != "static");
         lines.retain(|line| !is_replaced(card, line, is_ours));
         lines.iter_mut().for_each(|line| disarm_hook(card, line));
         let inherits = stanza.header.find(" inherits ").map(|start| &stanza.header[start..]);
         let has_options = inherits.is_some() || lines.iter().any(|line| !words(line).is_empty());
-        let is_bare = !has_options && (is_of_template || method == "manual");
+        let is_emptied = is_of_original && (is_alias || !family.is_given(card));
+        let is_bare = !has_options && (is_of_template || is_emptied || method == "manual");
         if !is_bare {
             self.claimed.push(&card.name);
         }
@@ -287,8 +290,10 @@ fn header(name: &str, family: Family, method: &str) -> String {
     format!("iface {name} {} {method}\n", family.choose("inet", "inet6"))
 }
 
+/// In a copy every address counts as given, so that it is removed.
 fn is_given(card: &Card, address: &str) -> bool {
-    family::parse(address).is_some_and(|(address, _)| card.addresses.iter().any(|(given, _)| *given == address))
+    let is_listed = |address| card.addresses.iter().any(|(given, _)| *given == address);
+    family::parse(address).is_some_and(|(address, _)| card.drops_other_addresses || is_listed(address))
 }
 
 /// Whether our settings replace an option. `is_ours` tells whether we set the family of its stanza.
@@ -342,6 +347,9 @@ fn is_replaced_command(card: &Card, command: &[&str]) -> bool {
             family::replaces_route(card, destination, if is_v6 { Family::V6 } else { Family::V4 })
         }
         ("ip", ["address" | "addr" | "a", _, address, ..]) => is_given(card, address),
+        ("ifconfig", [name, rest @ ..]) if card.drops_other_addresses && name.split(':').next() == Some(&card.name) => {
+            rest.iter().any(|word| is_given(card, word))
+        }
         ("ifconfig", [name, "add" | "del", address] | [name, address]) if *name == card.name => {
             is_given(card, address) || ["0", "127.0.0.2"].contains(address)
         }

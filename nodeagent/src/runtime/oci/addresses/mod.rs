@@ -1,7 +1,7 @@
 //! Writes the network configuration of a system at each start. The kernel has its addresses before it boots, but its
 //! network manager would replace them by older ones or ask DHCP.
 //! Only addresses, gateways, DHCP clients and DNS servers change, and only for the interfaces and address families in
-//! which the container has an address. Each module serves one manager, and does nothing in a system without it.
+//! which the container has an address. A copy also loses all further addresses of its original. Each module serves one manager, and does nothing in a system without it.
 
 mod files;
 mod family;
@@ -33,6 +33,8 @@ use crate::network::layout::{Card, Route, cards};
 
 /// This file in /etc says that the settings of an import have not been replaced yet.
 const PENDING: &str = ".quorate-imported";
+/// Its content in a copy of another system, which also loses the further addresses of its original.
+const OF_COPY: &str = "copy\n";
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Addresses {
@@ -77,21 +79,27 @@ impl Addresses {
     }
 
     /// Writes all files that it can, and returns the first error.
-    pub fn write(&self, root: &Path, layers: &[PathBuf]) -> io::Result<()> {
-        let takes_over = self.takes_over || identity::has(root, &format!("etc/{PENDING}"));
-        let outcome = self.write_to(Files::new(root, layers, takes_over));
+    pub fn write(&self, root: &Path, layers: &[PathBuf], is_new_copy: bool) -> io::Result<()> {
+        let pending = identity::read(root, &format!("etc/{PENDING}"), 16);
+        let is_copy = is_new_copy || pending.as_deref() == Some(OF_COPY);
+        let takes_over = self.takes_over || is_copy || pending.is_some();
+        let outcome = self.write_to(Files::new(root, layers, takes_over), is_copy);
         if !takes_over {
             outcome
         } else if outcome.is_err() || self.cards.is_empty() && self.links.is_empty() {
-            outcome.and(identity::write(root, "etc", PENDING, 0o644, ""))
+            outcome.and(identity::write(root, "etc", PENDING, 0o644, if is_copy { OF_COPY } else { "" }))
         } else {
             identity::remove(root, "etc", PENDING)
         }
     }
 
-    fn write_to(&self, files: Files<'_>) -> io::Result<()> {
-        let cards: Vec<Card> =
+    fn write_to(&self, files: Files<'_>, is_copy: bool) -> io::Result<()> {
+        let mut cards: Vec<Card> =
             if self.cards.is_empty() { self.links.iter().map(Link::card).collect() } else { self.cards.clone() };
+        if is_copy {
+            cards.iter_mut().for_each(|card| card.drops_other_addresses = true);
+            networkd::Networks::read(&files, &cards, &self.macs).drop_addresses();
+        }
         let servers = resolver::values(&self.resolver, "nameserver");
         resolver::write(&files, &self.resolver);
 

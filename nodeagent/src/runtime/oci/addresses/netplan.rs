@@ -73,6 +73,7 @@ fn keep(card: &Card, key: &str, value: &mut Node) -> bool {
         ("gateway4" | "gateway6", gateway) => !family::replaces_address(card, gateway.text()),
         ("addresses", Node::List(addresses)) => {
             addresses.retain(|address| match address.entries() {
+                _ if card.drops_other_addresses => false,
                 [(address, options)] => options.get("label").is_some() || !family::replaces_address(card, address),
                 _ => !family::replaces_address(card, address.text()),
             });

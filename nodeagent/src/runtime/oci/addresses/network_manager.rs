@@ -122,6 +122,10 @@ fn render(card: &Card, text: &str, new_id: Option<&str>) -> String {
 fn render_family(card: &Card, family: Family, section: &Section) -> String {
     if !family.is_given(card) {
         let method = family.choose("method=disabled\n", "method=ignore\n");
+        let is_address = |line: &str| ini::setting(line).0.starts_with("address");
+        if card.drops_other_addresses && section.body.lines().any(is_address) {
+            return method.to_owned();
+        }
         let was_given = section.body.contains(BEGIN);
         return block(if was_given { method } else { "" }) + &own_lines(&section.body, |_| true);
     }

@@ -1,5 +1,6 @@
 //! Writes a file for each interface for systemd-networkd, which uses only the first file that matches. So ours repeats
-//! the other settings of the file that it hides, with those of its drop-ins. The system's files do not change.
+//! the other settings of the file that it hides, with those of its drop-ins. The system's files change only in
+//! a copy, which loses their addresses.
 
 use std::collections::BTreeMap;
 
@@ -38,6 +39,25 @@ impl<'a> Networks<'a> {
             }
         }
         Networks { files, cards, hidden }
+    }
+
+    /// Removes the fixed addresses from the system's files, from which each start would copy the further ones.
+    pub fn drop_addresses(&self) {
+        for Network { path, .. } in self.hidden.values() {
+            for part in [vec![path.clone()], self.files.glob(&format!("{path}.d/*.conf"))].concat() {
+                let mut sections = ini::parse(&self.files.read(&part).unwrap_or_default());
+                let has_address =
+                    |it: &Section| ["Network", "Address"].contains(&&*it.name) && it.value("Address").is_some();
+                if !sections.iter().any(has_address) {
+                    continue;
+                }
+                sections.retain(|section| section.name != "Address");
+                for section in sections.iter_mut().filter(|section| section.name == "Network") {
+                    section.body = own_lines(&section.body, |line| ini::setting(line).0 != "Address");
+                }
+                self.files.overwrite(&part, 0o644, &sections.iter().map(Section::text).collect::<String>());
+            }
+        }
     }
 
     /// Returns the interfaces for which the system has settings of its own.

@@ -14,13 +14,19 @@ pub(super) fn write<'a>(files: &Files<'_>, cards: &'a [Card]) -> Vec<&'a str> {
     let mut claimed = Vec::new();
     for (card, folder) in cards.iter().flat_map(|card| [(card, RED_HAT), (card, SUSE)]) {
         let path = format!("{folder}/ifcfg-{}", card.name);
+        if card.drops_other_addresses {
+            let aliases = [format!("{path}:*"), format!("{path}-range*")].map(|pattern| files.glob(&pattern));
+            aliases.iter().flatten().for_each(|alias| files.remove(alias));
+        }
         let Some(text) = files.read(&path).filter(|_| files.may_change(&path)) else { continue };
         // Templates ask DHCP in both families, but a container takes no addresses beside its own.
         let families: Vec<Family> = match files.template_has(&path) {
             true => Family::BOTH.into(),
             false => {
                 claimed.push(&*card.name);
-                Family::given(card).collect()
+                let has_own = |family: &Family| text.contains(family.choose("IPADDR", "IPV6ADDR"));
+                let is_replaced = |it: &Family| it.is_given(card) || card.drops_other_addresses && has_own(it);
+                Family::BOTH.into_iter().filter(is_replaced).collect()
             }
         };
         if folder == RED_HAT {

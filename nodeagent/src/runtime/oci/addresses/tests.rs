@@ -17,11 +17,16 @@ const HOSTED: &str = "eth0 203.0.113.7/32 2001:db8::7/64 198.51.100.1> 0.0.0.0/0
 struct System {
     directory: tempfile::TempDir,
     is_just_imported: bool,
+    is_new_copy: bool,
 }
 
 impl System {
     fn imported(files: &[(&str, &str)]) -> System {
-        let system = System { directory: tempfile::tempdir().expect("temporary folder"), is_just_imported: true };
+        let system = System {
+            directory: tempfile::tempdir().expect("temporary folder"),
+            is_just_imported: true,
+            is_new_copy: false,
+        };
         for folder in ["etc/systemd", "etc/NetworkManager"] {
             fs::create_dir_all(system.path(folder)).expect("folder");
         }
@@ -58,8 +63,8 @@ impl System {
                 resolver: "nameserver 10.0.0.2\n".to_owned(),
                 ..Addresses::default()
             };
-            let root = self.path("");
-            addresses.taking_over(takes_over).write(&root, &[self.path("../template")]).expect("written");
+            let (root, is_copy) = (self.path(""), std::mem::take(&mut self.is_new_copy));
+            addresses.taking_over(takes_over).write(&root, &[self.path("../template")], is_copy).expect("written");
             let paths = (1..8).flat_map(|depth| Files::new(&root, &[], false).glob(&vec!["*"; depth].join("/")));
             paths.map(|path| (self.text(&path), path)).collect::<Vec<_>>()
         });
@@ -124,7 +129,7 @@ fn plans_and_files_of_earlier_versions_are_understood() {
     system.put(INTERFACES, format!("{MARK}{stanza}\n{}", stanza.replace("eth0", "eth1")));
     let plan = r#"{"links": [{"name": "eth0", "address": "10.0.0.8", "prefix": 24, "gateway": "10.0.0.1"}],
                    "resolver": ""}"#;
-    serde_json::from_str::<Addresses>(plan).expect("a plan").write(&system.path(""), &[]).expect("written");
+    serde_json::from_str::<Addresses>(plan).expect("a plan").write(&system.path(""), &[], false).expect("written");
     system.check(INTERFACES, &["inet manual", "10.0.0.8/24", "via 10.0.0.1"], &["10.9.", "auto eth1"]);
     system.check(NETWORK, &["Address=10.0.0.8/24", "Gateway=10.0.0.1"], &[]);
 }
@@ -194,7 +199,7 @@ fn edited_file_keeps_its_mode_and_encoding() {
 fn file_stays_if_its_original_cannot_be_kept() {
     let system = System::imported(&[(INTERFACES, "iface eth0 inet dhcp\n"), ("etc/quorate", "no folder")]);
     let addresses = Addresses { cards: vec![card(LAN)], takes_over: true, ..Addresses::default() };
-    assert!(addresses.write(&system.path(""), &[]).is_err());
+    assert!(addresses.write(&system.path(""), &[], false).is_err());
     assert_eq!(system.text(INTERFACES), "iface eth0 inet dhcp\n");
 }
 
@@ -351,5 +356,44 @@ fn netplan_files_change_only_after_an_import() {
         system.put(path, text);
         system.start(&[LAN]);
         assert_eq!(system.text(path), text);
+    }
+}
+
+#[test]
+fn copy_keeps_no_address_of_its_original() {
+    const IFCFG: &str = "etc/sysconfig/network-scripts/ifcfg-eth0";
+    let ifupdown = "auto eth0 eth0:1\niface eth0 inet static\n address 10.0.0.8/24\n up ip addr add 10.0.0.31/24 dev eth0\n \
+        up ifconfig eth0:2 10.0.0.31 netmask 255.255.255.0\niface eth0:1 inet static\n address 10.0.0.31\n netmask 255.0.0.0\n\
+        iface eth0 inet6 static\n address fd00::31/64\n";
+    let networkd =
+        "[Match]\nName=eth0\n[Network]\nAddress=fd00::31/64\n[Address]\nAddress=10.0.0.31/24\nLabel=eth0:1\n";
+    let netplan = "network:\n  ethernets:\n    eth0:\n      addresses:\n        - 10.0.0.31/24:\n            label: eth0:1\n        \
+        - \"fd00::31/64\"\n";
+    let profile = "[connection]\ntype=ethernet\ninterface-name=eth0\n[ipv6]\nmethod=manual\naddress1=fd00::31/64\n";
+    let alias = format!("{IFCFG}:1");
+    let systems: [&[(&str, &str)]; 5] = [
+        &[(INTERFACES, ifupdown)],
+        &[("etc/systemd/network/20-lan.network", networkd)],
+        &[("usr/sbin/netplan", ""), ("etc/netplan/lan.yaml", netplan)],
+        &[("etc/NetworkManager/system-connections/lan.nmconnection", profile)],
+        &[(IFCFG, "IPADDR=10.0.0.8\nIPV6ADDR=fd00::31/64\n"), (&alias, "IPADDR=10.0.0.31\n")],
+    ];
+    for files in systems {
+        let mut system = System::imported(files);
+        let further = |system: &System| {
+            let root = system.path("");
+            let paths = (1..8).flat_map(|depth| Files::new(&root, &[], false).glob(&vec!["*"; depth].join("/")));
+            let paths = paths.filter(|path| !path.contains(ORIGINALS));
+            paths
+                .filter(|path| ["10.0.0.31", "fd00::31"].iter().any(|it| system.text(path).contains(it)))
+                .collect::<Vec<_>>()
+        };
+        system.start(&[LAN]);
+        assert_ne!(further(&system), [""; 0], "the original keeps them");
+        // A clone gets its network later.
+        system.is_new_copy = true;
+        system.start(&[]);
+        system.start(&["eth0 10.0.0.9/24 0.0.0.0/0>10.0.0.1"]);
+        assert_eq!(further(&system), [""; 0], "{}", system.text(files[0].0));
     }
 }

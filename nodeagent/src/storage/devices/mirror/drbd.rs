@@ -30,6 +30,10 @@ const PACKAGE: &str = "drbd-utils";
 const STATE: &str = "/proc/drbd";
 /// File in the directory of a copy with the path and the inode of the data that is attached.
 const ATTACHED: &str = "attached";
+const CONFIG: &str = "drbd.conf";
+/// drbdadm takes this for the local host, whatever its name is when the kernel calls a handler. Source:
+/// `set_me_in_resource` in drbdadm_parser.c.
+const THIS_HOST: &str = "_this_host";
 const WITHIN: Duration = Duration::from_secs(120);
 const PROBE_WITHIN: Duration = Duration::from_secs(2);
 /// Time for a request that DRBD has let pass to show up at its loop device.
@@ -53,6 +57,15 @@ pub fn check() -> Result<()> {
     load("drbd")?;
     let version = fs::read_to_string("/sys/module/drbd/version").unwrap_or_default();
     if version.starts_with("8.4.") { Ok(()) } else { Err(StorageError::DrbdVersion(version.trim().to_owned())) }
+}
+
+/// Takes the host name out of the configuration that an agent before 0.6.0 has written into the `directory` of a copy.
+pub fn forget_host_name(directory: &Path) -> io::Result<()> {
+    let text = fs::read_to_string(directory.join(CONFIG))?;
+    let host = text.split_once("\n  on \"").and_then(|(_, rest)| rest.split_once("\" {")).map(|(host, _)| host);
+    let Some(host) = host.filter(|host| *host != THIS_HOST) else { return Ok(()) };
+    let text = text.replacen(&format!("on \"{host}\""), &format!("on \"{THIS_HOST}\""), 1);
+    crate::host::durable::replace(&directory.join(CONFIG), text.as_bytes())
 }
 
 pub fn device_of(minor: u32) -> PathBuf {
@@ -405,18 +418,17 @@ impl Resource {
         )?;
         // The kernel calls drbdadm, which must find the resource. It gets its addresses when it connects. The handler leaves
         // writes frozen: the agent lets them go on, once the log allows that.
-        let (name, minor, host) = (self.name(), self.minor, rustix::system::uname());
+        let (name, minor) = (self.name(), self.minor);
         let sync = self.sync_options().map(|(name, value)| format!("{name} {value};")).join(" ");
         let config = format!(
             "global {{ usage-count no; disable-ip-verification; }}\n\
              resource {name} {{\n  device minor {minor}; disk {}; meta-disk {};\n  disk {{ {DISK} {sync} }}\n  \
-             handlers {{ fence-peer \"exit 1\"; }}\n  on \"{}\" {{ address 127.0.0.1:{minor}; }}\n  \
+             handlers {{ fence-peer \"exit 1\"; }}\n  on \"{THIS_HOST}\" {{ address 127.0.0.1:{minor}; }}\n  \
              on quorate-peer {{ address 127.0.0.2:{minor}; }}\n}}\n",
             data_device.display(),
             metadata_device.display(),
-            host.nodename().to_string_lossy(),
         );
-        let file = self.directory.join("drbd.conf");
+        let file = self.directory.join(CONFIG);
         fs::write(&file, config)?;
         let file = file.to_string_lossy();
         let step = |verb| run("drbdadm", PACKAGE, &["--config-file", &file, verb, &name], WITHIN).map(drop);
@@ -498,6 +510,16 @@ fn attach(path: &Path) -> Result<(File, PathBuf)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn configuration_of_an_older_agent_loses_its_host_name() {
+        let directory = tempfile::tempdir().expect("temporary folder");
+        let config =
+            |host| format!("resource q1 {{\n  on \"{host}\" {{ address 127.0.0.1:1; }}\n  on quorate-peer {{ }}\n}}\n");
+        fs::write(directory.path().join(CONFIG), config("pine")).expect("written");
+        (0..2).for_each(|_| forget_host_name(directory.path()).expect("changed"));
+        assert_eq!(fs::read_to_string(directory.path().join(CONFIG)).expect("read"), config(THIS_HOST));
+    }
 
     #[test]
     fn secondary_that_is_still_frozen_can_prepare_its_sync() {

@@ -347,6 +347,9 @@ fn hung_workloads(storages: &Storages, shared: &Shared) -> BTreeMap<(ContainerId
 fn adopted(storages: &Storages) -> BTreeMap<u32, Kept> {
     let read = |entry: fs::DirEntry| {
         let mut saved: Saved = serde_json::from_slice(&fs::read(entry.path().join("notes")).ok()?).ok()?;
+        if let Err(error) = crate::host::files::missing_is_fine(drbd::forget_host_name(&entry.path())) {
+            tracing::warn!(%error, "this copy will not sync after a change of the host name");
+        }
         let kept = Some(saved.notes.clone());
         // The log of another generation may not know that this copy has fallen behind.
         saved.notes.is_proven &= saved.generation == storages.generation;

@@ -203,9 +203,15 @@ impl Comparison<'_> {
 
     pub fn name_servers(&mut self, before: &[String]) {
         let links = &self.plan.links;
-        let servers = links.iter().flat_map(|link| &link.network.name_servers).collect();
+        let own: Vec<&String> = links.iter().flat_map(|link| &link.attachment.name_servers).collect();
+        let servers = if own.is_empty() { links.iter().flat_map(|it| &it.network.name_servers).collect() } else { own };
         let fallback = if links.iter().any(Link::asks_dhcp) { "those from DHCP" } else { "those of the node, if any" };
-        self.resolver_list(("DNS servers", "--name-server"), before, servers, fallback);
+        self.resolver_list(
+            ("DNS servers", "`--network NETWORK,name-server=ADDRESS` gives it its own"),
+            before,
+            servers,
+            fallback,
+        );
     }
 
     /// The agent keeps the list in the system's resolv.conf, unless a network, DHCP or the node's file has one.
@@ -224,13 +230,18 @@ impl Comparison<'_> {
             }
             "none".to_owned()
         };
-        self.resolver_list(("search domains", "--search-domain"), before, domains, &fallback);
+        self.resolver_list(
+            ("search domains", "`quoratectl network set` has --search-domain"),
+            before,
+            domains,
+            &fallback,
+        );
     }
 
     /// `fallback` says what the container gets if `after` is empty.
     fn resolver_list(
         &mut self,
-        (name, option): (&str, &str),
+        (name, remedy): (&str, &str),
         before: &[String],
         mut after: Vec<&String>,
         fallback: &str,
@@ -240,11 +251,7 @@ impl Comparison<'_> {
         if !before.is_empty() && distinct != BTreeSet::from_iter(before) {
             let list = after.into_iter().cloned().collect::<Vec<_>>().join(" ");
             let list = if list.is_empty() { fallback } else { &list };
-            self.add(
-                Changes,
-                format!("{name}: {}", before.join(" ")),
-                format!("it gets {list}; `quoratectl network set` has {option}"),
-            );
+            self.add(Changes, format!("{name}: {}", before.join(" ")), format!("it gets {list}; {remedy}"));
         }
     }
 

@@ -27,7 +27,7 @@ impl Outcome {
 
     /// Returns the fields of each attachment that are set.
     fn networks(&self) -> Vec<String> {
-        let text = |v1::NetworkAttachment { network, address, mac, interface, gateway, client_id }| {
+        let text = |v1::NetworkAttachment { network, address, mac, interface, gateway, client_id, name_servers: _ }| {
             [network, address, mac, interface, gateway, client_id]
                 .into_iter()
                 .filter(|it| !it.is_empty())

@@ -1,9 +1,12 @@
 //! `network`: manages the networks of containers, and those for the cluster's own traffic.
 
+mod change;
+
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use proto::v1;
 
+pub use self::change::{affected, replace, restart_affected};
 use crate::errors::CliError;
 use crate::output::{dash, facts, table, word};
 use crate::session::{Awaited, PATIENCE, Session, WaitStatus};
@@ -21,27 +24,8 @@ pub enum Network {
         #[command(flatten)]
         plan: NetworkOptions,
     },
-    /// Changes the DNS servers of a network, or whether it is the default
-    #[command(group = clap::ArgGroup::new("changes").required(true).multiple(true))]
-    Set {
-        /// Name of the network
-        name: String,
-        /// Give it to new containers that name no network, in place of the earlier default
-        #[arg(long, group = "changes", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
-        default: Option<bool>,
-        /// DNS servers that its containers get at their next start; '' for those of the DHCP server or the node
-        #[arg(
-            long = "name-server",
-            group = "changes",
-            conflicts_with = "default",
-            value_name = "ADDRESS,…",
-            value_delimiter = ','
-        )]
-        name_servers: Option<Vec<String>>,
-        /// DNS search domain that its containers get at their next start; '' for that of the DHCP server or the node
-        #[arg(long, group = "changes", conflicts_with = "default", value_name = "DOMAIN")]
-        search_domain: Option<String>,
-    },
+    /// Changes a network, and names the containers that need a restart for it
+    Set(change::Set),
     /// Shows a network, and what each node reports about it
     Show {
         /// Name of the network
@@ -131,15 +115,12 @@ impl NetworkOptions {
 pub async fn run(session: &Session, command: Network) -> Result<()> {
     match command {
         Network::Add { name, plan } => add(session, &name, plan).await,
-        Network::Set { name, default: Some(default), .. } => set_default(session, &name, default).await,
-        Network::Set { name, default: None, name_servers, search_domain } => {
-            set_name_servers(session, &name, name_servers, search_domain).await
-        }
+        Network::Set(asked) => change::set(session, asked).await,
         Network::Show { name, stale } => {
             let request = v1::GetNetworkRequest { network: name.clone(), stale, ..Default::default() };
             let reply = session.client.ask(request).await.with_context(|| format!("show network {name}"))?;
             let network = reply.network.clone().unwrap_or_default();
-            session.print("GetNetworkReply", &reply, || shown(&network));
+            session.print("GetNetworkReply", &reply, || shown_with(&network, &reply));
             Ok(())
         }
         Network::List { stale } => {
@@ -153,27 +134,6 @@ pub async fn run(session: &Session, command: Network) -> Result<()> {
             session.change(request, &format!("remove network {name}"), &format!("network {name} is removed")).await
         }
     }
-}
-
-async fn set_name_servers(
-    session: &Session,
-    name: &str,
-    servers: Option<Vec<String>>,
-    domain: Option<String>,
-) -> Result<()> {
-    let doing = format!("change network {name}");
-    let request = v1::GetNetworkRequest { network: name.to_owned(), ..Default::default() };
-    let network = session.client.ask(request).await.context(doing.clone())?.network.unwrap_or_default();
-    let servers = servers.unwrap_or(network.name_servers);
-    let request = v1::SetNameServersRequest {
-        request_id: String::new(),
-        network: name.to_owned(),
-        name_servers: servers.iter().map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()).collect(),
-        search_domain: domain.unwrap_or(network.search_domain),
-    };
-    session
-        .change(request, &doing, &format!("network {name} is changed; its containers follow at their next start"))
-        .await
 }
 
 async fn set_default(session: &Session, name: &str, is_default: bool) -> Result<()> {
@@ -270,7 +230,7 @@ async fn add(session: &Session, name: &str, plan: NetworkOptions) -> Result<()> 
             network.name_servers = offered.name_servers;
         }
     }
-    let request = v1::RegisterNetworkRequest { request_id, network: Some(network) };
+    let request = v1::RegisterNetworkRequest { request_id, network: Some(network), replace: false };
     let change = session.order(request, &format!("register network {name}")).await?;
     if is_default {
         let request = v1::SetDefaultNetworkRequest { request_id: String::new(), network: name.to_owned() };
@@ -360,6 +320,10 @@ fn role(network: &v1::Network) -> String {
 }
 
 fn shown(network: &v1::Network) -> String {
+    shown_with(network, &v1::GetNetworkReply::default())
+}
+
+fn shown_with(network: &v1::Network, leases: &v1::GetNetworkReply) -> String {
     let node = |found: &v1::NetworkFinding| match found.fault.as_str() {
         "" => format!("{}: has it", found.node),
         fault => format!("{}: {fault}", found.node),
@@ -375,6 +339,8 @@ fn shown(network: &v1::Network) -> String {
         ("pool", pool(network)),
         ("name servers", network.name_servers.join(", ")),
         ("search domain", network.search_domain.clone()),
+        ("leased gateway", leases.leased_gateways.join(", ")),
+        ("leased name servers", leases.leased_name_servers.join(", ")),
         ("strict", if network.strict { "systems use only assigned addresses".to_owned() } else { String::new() }),
         ("MTU", if network.mtu == 0 { "that of each node's bridge".to_owned() } else { network.mtu.to_string() }),
         ("addresses", format!("{} used by containers", network.addresses)),
