@@ -206,7 +206,7 @@ fn interfaces_down(state: &State) -> impl Iterator<Item = (String, String)> {
             let container = state.container(*id)?;
             container.assignment().filter(|held| held.node == node && held.order == Order::Run)?;
             let name = &container.spec.name;
-            let next = format!("check its network settings with `quoratectl container exec {name}`");
+            let next = format!("check its network settings with `quoratectl container exec {name}`, or restart it");
             Some((name.to_string(), format!("{name} runs, but its interface {interface} is down; {next}")))
         })
     })

@@ -83,12 +83,20 @@ pub enum Request {
     /// Tells the leader, and answers with its feature level. The sender is dropped if there is no leader that understands this.
     ShuttingDown(proto::wire::ShuttingDown, oneshot::Sender<u32>),
     Prospect(oneshot::Sender<Prospect>),
-    /// The members are at these addresses now. The answer is false on a machine that seems to be a copy.
+    /// The members are at these addresses now.
     Reconnect {
         addresses: Vec<String>,
         is_new_hardware: bool,
-        answer: oneshot::Sender<bool>,
+        answer: oneshot::Sender<Reconnected>,
     },
+}
+
+pub enum Reconnected {
+    Done,
+    /// The agent uses the addresses, but will not know them after a restart.
+    NotSaved,
+    /// The machine seems to be a copy, and nothing was done.
+    Refused,
 }
 
 /// Whether a node whose machine goes down can count on a leader.
@@ -187,8 +195,13 @@ async fn serve(
                 let addresses = words.split_whitespace().filter(|word| check_address(word).is_ok());
                 let (addresses, (answer, is_done)) = (addresses.map(str::to_owned).collect(), oneshot::channel());
                 let _ = requests.send(Request::Reconnect { addresses, is_new_hardware, answer });
-                let Ok(is_done) = is_done.await else { return Ok(()) };
-                writer.write_all(if is_done { b"done\n" } else { b"copy\n" }).await?;
+                let answer = match is_done.await {
+                    Ok(Reconnected::Done) => "done\n",
+                    Ok(Reconnected::NotSaved) => "not-saved\n",
+                    Ok(Reconnected::Refused) => "copy\n",
+                    Err(_) => return Ok(()),
+                };
+                writer.write_all(answer.as_bytes()).await?;
             }
             other => writer.write_all(format!("error: unknown request {other:?}\n").as_bytes()).await?,
         }

@@ -18,6 +18,8 @@ const TOLERANCE: Span = Span::seconds(5);
 /// Time for which the dates must be ahead before they are set back. A message that was delayed looks like a clock that
 /// is behind, until the next one arrives.
 const AHEAD_FOR: Span = Span::seconds(10);
+/// Amount by which the cluster's time may have run ahead of the true date while no clock was right.
+const DRIFT_MAX: Span = Span::seconds(60);
 /// Pause between two proposals of a correction.
 const CORRECT_EVERY: Span = Span::seconds(1);
 /// A time that is slightly ahead of the majority's clocks runs slower by one part in this many.
@@ -88,6 +90,8 @@ impl Replica {
         let by_clocks = match agreement {
             // From now on a clock that is set forward changes only the dates, for as long as they are behind this time.
             Some(it) if self.leading && (self.time.has_caught_up || !self.is_leader()) => it.earliest,
+            // These clocks were behind, and are right again. Adding the old correction would end every token early.
+            Some(it) if it.earliest + DRIFT_MAX >= logged => it.earliest,
             Some(it) => it.earliest + ahead,
             None if self.leading && is_upgraded => WallTime(0),
             // Older members send no clocks. A follower stamps nothing, so its error ends when its clock is corrected.

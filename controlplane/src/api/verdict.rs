@@ -100,7 +100,7 @@ fn headline(overview: &v1::OverviewReply, alarms: &[Alarm], worst: Option<&Findi
         (_, None) if containers.starting > 1 => {
             (Tone::Busy, format!("{} containers are starting", containers.starting))
         }
-        (_, Some(worst)) if containers.wanted > 0 && containers.starting == 0 => {
+        (_, Some(worst)) if containers.wanted > 0 && containers.running >= containers.wanted => {
             (Tone::Warn, format!("All containers run, but {}", worst.title))
         }
         (_, Some(worst)) => (Tone::Warn, worst.title.clone()),

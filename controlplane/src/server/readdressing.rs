@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster::{Command, Member, MemberId, SiteCommand, State, addresses};
+use cluster::{Command, Member, MemberId, Revision, SiteCommand, State, addresses};
 use futures_util::future::join_all;
 use proto::{Problem, chain, v1};
 use tls::Fingerprint;
@@ -55,14 +55,15 @@ impl Readdressing {
             let view = self.active.handle.view();
             let state = view.state.as_ref().filter(|_| view.has_replayed && !is_copy);
             if let Some((state, own)) = state.and_then(|state| Some((state, state.member(credentials.member)?))) {
-                let present = self.present_address(own, fingerprint.as_ref());
+                let present = self.present_address(own, state.revision(), fingerprint.as_ref());
                 // An address from `reconnect` stays until this machine's own view changes.
-                if present != reported {
-                    credentials.new_addresses.set(own, present.clone());
-                    reported = present;
+                let change = present.clone().map(|new| (Arc::clone(&own.peer_address), new));
+                if change != reported {
+                    credentials.new_addresses.set(own, present);
+                    reported = change;
                 }
                 if view.leader.is_some() && credentials.new_addresses.of(own).is_none() {
-                    self.save_fingerprint(own, &mut saved).await;
+                    self.save_fingerprint(own, state.revision(), &mut saved).await;
                 }
                 if view.leads {
                     join_all(state.members().map(|member| self.register(member))).await;
@@ -74,13 +75,17 @@ impl Readdressing {
     }
 
     /// Returns the address that this machine has in place of the registered one, if that is beyond doubt.
-    fn present_address(&self, own: &Member, before: Option<&Fingerprint>) -> Option<NewAddress> {
+    fn present_address(&self, own: &Member, revision: Revision, before: Option<&Fingerprint>) -> Option<NewAddress> {
         if let Some(peer) = &self.advertise_peer {
             return (**peer != *own.peer_address).then(|| self.moved_to(own, peer.clone()));
         }
+        let before = before.filter(|it| !it.has_address())?;
+        // After a restart the state may lack its newest entries, and the last change of address with them.
+        let was_registered = is_registered_at(own, before.address) || before.registered_at > revision.0;
         // An address that this machine never had is forwarded to it. Several addresses are an operator's choice.
-        let before =
-            before.filter(|it| hosts_of(&own.peer_address).eq([it.address.to_string()]) && !it.has_address())?;
+        if !was_registered {
+            return None;
+        }
         let host = address::successor(&before.interface, before.address)?;
         Some(self.moved_to(own, address::at(&host.to_string(), own.peer_address.to_string())))
     }
@@ -94,7 +99,7 @@ impl Readdressing {
     }
 
     /// Saves the fingerprint once for each address and interface. `saved` is the last one.
-    async fn save_fingerprint(&self, own: &Member, saved: &mut Option<(IpAddr, String)>) {
+    async fn save_fingerprint(&self, own: &Member, revision: Revision, saved: &mut Option<(IpAddr, String, bool)>) {
         let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
         let registered = hosts_of(&own.peer_address).find_map(|host| host.parse::<IpAddr>().ok());
         let local = |address: IpAddr| interfaces.iter().find(|it| it.ip() == address);
@@ -105,12 +110,14 @@ impl Readdressing {
             None if let Some(interface) = address::own_address().and_then(local) => interface,
             None => return,
         };
-        let present = Some((interface.ip(), interface.name.clone()));
+        let is_registered = is_registered_at(own, interface.ip());
+        let present = Some((interface.ip(), interface.name.clone(), is_registered));
         if *saved == present {
             return;
         }
         *saved = present;
-        let (folder, new) = (self.data_dir.clone(), Fingerprint::of_this_machine(interface.ip(), &interface.name));
+        let (folder, mut new) = (self.data_dir.clone(), Fingerprint::of_this_machine(interface.ip(), &interface.name));
+        new.registered_at = if is_registered { revision.0 } else { 0 };
         let write = move || match Fingerprint::read(&folder) {
             Some(old) if old == new => Ok(()),
             _ => private_file::replace(&folder.join(Fingerprint::FILE), new.to_string().as_bytes()),
@@ -221,4 +228,9 @@ impl Readdressing {
             Err(error) => v1::AddressAnswer { fault: chain(&error), ..answer },
         }
     }
+}
+
+/// Whether `address` is the only host under which `member` is registered.
+fn is_registered_at(member: &Member, address: IpAddr) -> bool {
+    hosts_of(&member.peer_address).eq([address.to_string()])
 }

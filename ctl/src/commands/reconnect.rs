@@ -54,14 +54,17 @@ pub async fn run(session: &Session, asked: Reconnect) -> Result<()> {
     }
     let reply = reply.unwrap_or_default();
     session.print("ReconnectReply", &reply, || {
-        let own = (!reply.member.is_empty()).then(|| format!("member {} is at {}", reply.member, reply.peer_address));
+        let own = match &*reply.member {
+            "" => "no member runs on this machine; if it has one, start `quorated` and run this again".to_owned(),
+            member => format!("member {member} is at {}", reply.peer_address),
+        };
         let others = reply.answers.iter().filter(|it| it.member != reply.member).map(|it| match &*it.fault {
             "" => format!("found member {} at {}", it.member, it.address),
-            fault => format!("no member answers at {} yet ({fault}); run this command there too", it.address),
+            fault => format!("no member answers at {} yet ({fault}); run this command there too, and give the port for members, not that of the API", it.address),
         });
         let agent = has_agent.then(|| "the agent looks for the members at these addresses".to_owned());
         let next = "`quoratectl status` shows when the cluster is back".to_owned();
-        own.into_iter().chain(others).chain(agent).chain([next]).collect::<Vec<_>>().join("\n")
+        [own].into_iter().chain(others).chain(agent).chain([next]).collect::<Vec<_>>().join("\n")
     });
     Ok(())
 }
@@ -96,6 +99,10 @@ fn tell_agent(socket: &Path, addresses: &[&str], is_new_hardware: bool) -> Resul
         .context("reconnect the agent on this machine")?;
     match answer.trim() {
         "done" => Ok(true),
+        "not-saved" => {
+            let problem = "the agent uses the addresses, but cannot save them for its next start";
+            Err(CliError::refused(problem, "free some space in /var/lib/quorate, and run this command again").into())
+        }
         "copy" => Err(CliError::refused(tls::Fingerprint::OF_A_COPY, "a clone needs an empty /var/lib/quorate").into()),
         _ => {
             let next = "restart it with `systemctl restart quorate-agent`; its containers keep running";

@@ -25,7 +25,7 @@ use crate::containers::balancer::Balancer;
 use crate::containers::disk_steps::Disks;
 use crate::containers::health_probes::Prober;
 use crate::containers::{Containers, exits};
-use crate::control::{Control, Request};
+use crate::control::{Control, Reconnected, Request};
 use crate::guarding::{Guarding, GuardingError};
 use crate::host::clock;
 use crate::host_checks::HostChecks;
@@ -167,7 +167,7 @@ async fn live(
                 }
                 Request::Prospect(answer) => drop(answer.send(agent.prospect())),
                 Request::Reconnect { addresses, is_new_hardware, answer } => {
-                    let _ = answer.send(agent.reconnect(addresses, is_new_hardware));
+                    agent.reconnect(addresses, is_new_hardware, answer);
                 }
             },
             () = sleep_until(next) => agent.take_time(),
@@ -507,29 +507,33 @@ impl AgentLoop {
     fn follow(&mut self, membership: Arc<MembershipIdentity>) {
         self.members.follow(&membership);
         let all = membership.addresses.iter().flat_map(|(_, address)| addresses(address));
-        self.remember(all.map(str::to_owned).collect());
+        self.remember(all.map(str::to_owned).collect(), |_| {});
     }
 
-    /// Returns false, and does nothing, on a machine that seems to be a copy.
-    fn reconnect(&mut self, addresses: Vec<String>, is_new_hardware: bool) -> bool {
+    fn reconnect(&mut self, addresses: Vec<String>, is_new_hardware: bool, answer: oneshot::Sender<Reconnected>) {
         if is_new_hardware {
             self.credentials.hardware.accept();
         }
         if self.credentials.hardware.is_copy() {
-            return false;
+            let _ = answer.send(Reconnected::Refused);
+            return;
         }
-        self.remember([addresses.clone(), self.leader.asked()].concat());
+        self.remember([addresses.clone(), self.leader.asked()].concat(), move |is_saved| {
+            let _ = answer.send(if is_saved { Reconnected::Done } else { Reconnected::NotSaved });
+        });
         self.members.reconnect(addresses);
-        true
     }
 
-    fn remember(&mut self, members: Vec<String>) {
+    /// Calls `then` with whether the addresses are on the disk.
+    fn remember(&mut self, members: Vec<String>, then: impl FnOnce(bool) + Send + 'static) {
         self.leader.candidates(members.iter().cloned());
         let state_dir = self.state_dir.clone();
         self.threads.spawn_blocking(move || {
-            if let Err(error) = identity::remember_members(&state_dir, &members) {
-                tracing::warn!(error = %chain(&error), "cannot save the addresses of the members");
+            let saved = identity::remember_members(&state_dir, &members);
+            if let Err(error) = &saved {
+                tracing::warn!(error = %chain(error), "cannot save the addresses of the members");
             }
+            then(saved.is_ok());
         });
     }
 

@@ -126,8 +126,11 @@ impl Moves {
             let socket = UdpSocket::bind(if member.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
             socket.connect(member).and_then(|()| socket.local_addr()).ok().map(|own| own.ip())
         };
-        let members = identity::known_members(&self.state_dir).into_iter().chain(self.seeds.iter().cloned());
-        members.filter_map(towards).min_by_key(IpAddr::is_loopback)
+        self.members().into_iter().filter_map(towards).min_by_key(IpAddr::is_loopback)
+    }
+
+    pub fn members(&self) -> Vec<String> {
+        [identity::known_members(&self.state_dir), self.seeds.to_vec()].concat()
     }
 
     /// Removes images that no move needs: all that are old, and younger ones until `bytes` are free.

@@ -26,6 +26,10 @@ impl MirrorHost for ForMirrors {
         self.address.or_else(|| self.containers.upgrade()?.moves.own_address())
     }
 
+    fn members(&self) -> Vec<String> {
+        self.containers.upgrade().map(|containers| containers.moves.members()).unwrap_or_default()
+    }
+
     fn kill(&self, leaf: &str) -> std::io::Result<()> {
         let containers = self.containers.upgrade().ok_or(std::io::ErrorKind::Interrupted)?;
         key_of(leaf).map_or(Ok(()), |key| containers.starters.kill(key).map(drop).map_err(std::io::Error::other))

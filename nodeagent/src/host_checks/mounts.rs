@@ -45,7 +45,7 @@ pub fn monitor(findings: &Findings, containers: &Arc<Containers>, mut throttle: 
         }
         findings.note(|report| report.starts = Arc::new(starts));
         if round % ROUNDS_PER_CHECK == 0
-            && let Ok((down, missing)) = carriers.check(containers.run_dir())
+            && let Ok((down, missing)) = carriers.check(containers.run_dir(), |leaf| containers.is_frozen(leaf))
         {
             findings.note(|report| (report.interfaces_down, report.addresses_missing) = (down.into(), missing.into()));
         }

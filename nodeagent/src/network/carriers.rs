@@ -1,5 +1,5 @@
 //! Finds systems that have set an interface down or removed an address, as a network manager does that fails at boot.
-//! The node's end of an interface that is down is up, but has no carrier.
+//! If either end of an interface is down, the node's end has no carrier.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,6 +18,9 @@ const TOLERATED: Duration = Duration::from_secs(10);
 /// Interval of looks at addresses, which cost a request for each interface.
 const ADDRESSES_EVERY: Duration = Duration::from_secs(5);
 
+/// Index of the loopback interface in every namespace.
+const LOOPBACK: u32 = 1;
+
 /// An interface of each system that has left one down for too long, and an address of each that lacks one.
 type Findings = (BTreeMap<ContainerId, Arc<str>>, BTreeMap<ContainerId, Address>);
 
@@ -31,8 +34,10 @@ pub struct Carriers {
 }
 
 impl Carriers {
-    pub fn check(&mut self, run_dir: &Path) -> io::Result<Findings> {
-        let links = Netlink::open()?.links()?;
+    /// The guard itself sets the interfaces of a frozen workload down.
+    pub fn check(&mut self, run_dir: &Path, is_frozen: impl Fn(&str) -> bool) -> io::Result<Findings> {
+        let mut links = Netlink::open()?.links()?;
+        links.retain(|link| noted(run_dir, &link.alias).is_some_and(|(leaf, _)| !is_frozen(leaf)));
         if self.addresses_read.is_none_or(|at| at.elapsed() >= ADDRESSES_EVERY) {
             self.addresses_read = Some(Instant::now());
             let missing = links.iter().filter_map(|link| missing_address(run_dir, link));
@@ -47,7 +52,7 @@ impl Carriers {
     }
 
     fn interfaces_down(&mut self, run_dir: &Path, mut links: Vec<Link>) -> BTreeMap<ContainerId, Arc<str>> {
-        links.retain(|link| link.is_up && !link.has_carrier);
+        links.retain(|link| !link.has_carrier);
         let since = |name: &String| self.down.get(name).copied().unwrap_or_else(Instant::now);
         self.down = links.iter().map(|link| (link.name.clone(), since(&link.name))).collect();
         let down = links.iter().filter(|link| self.down[&link.name].elapsed() >= TOLERATED).filter_map(|link| {
@@ -60,12 +65,19 @@ impl Carriers {
     }
 }
 
-/// Returns an address that the system behind the node's end `link` should have, and has on none of its interfaces. Other
-/// containers cannot change theirs.
+/// Returns an address that the system behind the node's end `link` should have, and has on none of its interfaces but the
+/// loopback. Other containers cannot change theirs.
 fn missing_address(run_dir: &Path, link: &Link) -> Option<(ContainerId, Address)> {
     let (leaf, _) = noted(run_dir, &link.alias)?;
     let ends = filter::noted(&run_dir.join("bundles").join(leaf))?;
-    let present = Netlink::addresses_in(link.peer_namespace?).ok()?;
-    let missing = ends.iter().find(|end| end.host == link.name && present.iter().all(|(_, it)| *it != end.address))?;
+    let present = Netlink::addresses_in(link.peer_namespace?).inspect_err(|error| {
+        // The kernel answers so for the namespace of a container that has just ended.
+        if error.raw_os_error() != Some(libc::EINVAL) {
+            tracing::warn!(%error, interface = link.name, "cannot read the addresses of a container");
+        }
+    });
+    let present = present.ok()?;
+    let has = |address| present.iter().any(|(index, it)| *index != LOOPBACK && *it == address);
+    let missing = ends.iter().find(|end| end.host == link.name && !has(end.address))?;
     Some((key_of(leaf)?.0, Address(missing.address)))
 }

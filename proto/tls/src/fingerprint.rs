@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs;
-use std::net::{IpAddr, UdpSocket};
+use std::net::IpAddr;
 use std::path::Path;
 
 const INTERFACES: &str = "/sys/class/net";
@@ -15,6 +15,8 @@ pub struct Fingerprint {
     pub address: IpAddr,
     /// The interface with that address; may be empty.
     pub interface: String,
+    /// A revision at which its member was registered under that address alone; 0 if it was not.
+    pub registered_at: u64,
     /// The MAC addresses of its network cards.
     cards: BTreeSet<String>,
 }
@@ -27,7 +29,7 @@ impl Fingerprint {
         clone, and stays out of the cluster; if the original is gone for good, run `quoratectl reconnect --new-hardware`";
 
     pub fn of_this_machine(address: IpAddr, interface: &str) -> Fingerprint {
-        Fingerprint { address, interface: interface.to_owned(), cards: cards(Path::new(INTERFACES)) }
+        Fingerprint { address, interface: interface.to_owned(), registered_at: 0, cards: cards(Path::new(INTERFACES)) }
     }
 
     /// Reads the file in `folder`; `None` if it is missing or damaged.
@@ -37,13 +39,14 @@ impl Fingerprint {
         Some(Fingerprint {
             address: values("address ").next()?.parse().ok()?,
             interface: values("interface ").next().unwrap_or_default().to_owned(),
+            registered_at: values("registered-at ").next().and_then(|it| it.parse().ok()).unwrap_or(0),
             cards: values("card ").map(str::to_owned).collect(),
         })
     }
 
     /// Whether this machine has the address now.
     pub fn has_address(&self) -> bool {
-        UdpSocket::bind((self.address, 0)).is_ok()
+        crate::is_own_address(self.address)
     }
 
     /// Whether this machine is a copy of the one that left the fingerprint.
@@ -59,7 +62,7 @@ impl Fingerprint {
 
 impl fmt::Display for Fingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "address {}\ninterface {}", self.address, self.interface)?;
+        writeln!(f, "address {}\ninterface {}\nregistered-at {}", self.address, self.interface, self.registered_at)?;
         self.cards.iter().try_for_each(|card| writeln!(f, "card {card}"))
     }
 }
@@ -92,7 +95,7 @@ mod tests {
     #[test]
     fn only_a_machine_without_any_of_the_cards_may_be_a_copy() {
         let cards = machine(&[("eth0", "52:54:00:00:00:01", true), ("eth1", "52:54:00:00:00:02", true)]);
-        let original = Fingerprint { address: [192, 0, 2, 1].into(), interface: "br0".into(), cards };
+        let original = Fingerprint { address: [192, 0, 2, 1].into(), interface: "br0".into(), registered_at: 7, cards };
         let folder = tempfile::tempdir().expect("a folder");
         fs::write(folder.path().join(Fingerprint::FILE), original.to_string()).expect("written");
         assert_eq!(Fingerprint::read(folder.path()).as_ref(), Some(&original));

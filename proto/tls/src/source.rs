@@ -14,6 +14,13 @@ pub fn source_address(other: SocketAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip()).filter(|own| !own.is_unspecified())
 }
 
+/// Whether an interface of this machine has `address`; `true` if that cannot be found out. `bind` does not tell: with
+/// the setting `ip_nonlocal_bind`, which is common beside keepalived, it takes any address.
+pub fn is_own_address(address: IpAddr) -> bool {
+    let Ok(interfaces) = if_addrs::get_if_addrs() else { return true };
+    address.is_loopback() || interfaces.iter().any(|interface| interface.ip() == address.to_canonical())
+}
+
 /// Keeps the kernel from choosing a temporary address (RFC 8981), which ends within days. Source: RFC 5014. If the kernel
 /// refuses, its usual choice is the best there is.
 fn prefer_public_address(socket: &UdpSocket) {

@@ -201,10 +201,14 @@ impl Step<'_> {
             self.state.set_lease(lease.grant.address, Some(lease.clone()));
             return Ok(Done::Nothing);
         }
+        let followed = self.network_that_follows(lease);
+        let mut users = if followed.is_some() { self.users_of(&lease.network) } else { vec![lease.container] };
         // A container with a new address is restarted anyway.
-        let users = if is_renewal { vec![lease.container] } else { Vec::new() };
+        users.retain(|id| is_renewal || *id != lease.container);
         self.keeping_interfaces(&lease.network, &users, |step| {
-            step.follow_lease(lease);
+            if let Some(network) = followed {
+                step.state.put_network(network);
+            }
             step.state.set_lease(lease.grant.address, Some(lease.clone()));
         })
     }

@@ -60,9 +60,7 @@ impl Step<'_> {
         let (from, to) = (network.plan.subnet, plan.subnet);
         let addresses = renumbering::new_addresses(self.state, name, from, plan)?;
         let renumbering = Renumbering { network: name, from, to, addresses };
-        let uses = |spec: &ContainerSpec| spec.networks.iter().any(|it| it.network == *name);
-        let users = self.state.containers().filter(|it| uses(&it.spec) || uses(it.spec_in_force()));
-        let users: Vec<ContainerId> = users.map(|it| it.id).collect();
+        let users = self.users_of(name);
         // A value that an operator has changed is a choice, until a lease confirms it.
         let follows = match network.plan.access().zip(plan.access()) {
             Some((old, new)) if new.dhcp => FollowsLeases {
@@ -82,17 +80,21 @@ impl Step<'_> {
         })
     }
 
-    /// Notes which settings of its network `lease` confirms.
-    pub(super) fn follow_lease(&mut self, lease: &DhcpLease) {
-        let Some(network) = self.state.network(&lease.network) else { return };
-        let Some(access) = network.plan.access() else { return };
+    pub(super) fn users_of(&self, network: &Name) -> Vec<ContainerId> {
+        let uses = |spec: &ContainerSpec| spec.networks.iter().any(|it| it.network == *network);
+        let users = self.state.containers().filter(|it| uses(&it.spec) || uses(it.spec_in_force()));
+        users.map(|it| it.id).collect()
+    }
+
+    /// Returns the network of `lease` with the settings that the lease confirms; `None` if it confirms nothing new.
+    pub(super) fn network_that_follows(&self, lease: &DhcpLease) -> Option<Network> {
+        let network = self.state.network(&lease.network)?;
+        let access = network.plan.access()?;
         let (mut follows, grant) = (network.follows, &lease.grant);
         let servers = &access.names.servers;
         follows.gateway |= access.gateway.is_some() && access.gateway == grant.router;
         follows.name_servers |= !servers.is_empty() && *servers == grant.names.servers;
-        if follows != network.follows {
-            self.state.put_network(Network { follows, ..Network::clone(network) });
-        }
+        (follows != network.follows).then(|| Network { follows, ..Network::clone(network) })
     }
 
     /// Makes a `change` of `network`, and lets those of its `users` that run keep their interfaces. Errs, without any
@@ -174,15 +176,21 @@ impl Renumbering<'_> {
         self.addresses.get(&address).copied().unwrap_or(address)
     }
 
-    /// Also moves a gateway of their own that lies in the old subnet only.
+    /// Returns the same place in the new subnet, for an address that lies in the old one only.
+    fn place_of(&self, address: Address) -> Address {
+        let moved = self.from.translate(address, self.to).filter(|_| !self.to.contains(address));
+        moved.unwrap_or(address)
+    }
+
+    /// Also moves their own gateway and DNS servers.
     fn attachments(&self, attachments: &[Attachment]) -> Arc<[Attachment]> {
         let renumbered = |attachment: &Attachment| {
             let mut new = Attachment { address: attachment.address.map(|it| self.address(it)), ..attachment.clone() };
-            if let Gateway::Own(gateway) = &mut new.options.gateway
-                && attachment.network == *self.network
-                && !self.to.contains(*gateway)
-            {
-                *gateway = self.from.translate(*gateway, self.to).unwrap_or(*gateway);
+            if attachment.network == *self.network {
+                if let Gateway::Own(gateway) = &mut new.options.gateway {
+                    *gateway = self.place_of(*gateway);
+                }
+                new.options.name_servers = new.options.name_servers.iter().map(|it| self.place_of(*it)).collect();
             }
             new
         };

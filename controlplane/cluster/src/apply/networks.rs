@@ -51,8 +51,21 @@ impl Step<'_> {
                 let problem = format!("{subnet} overlaps {}, which is network {}", other.plan.subnet, other.name);
                 Err(invalid("subnet", problem))
             }
-            None => Ok(()),
+            None => self.check_former_addresses(name, subnet),
         }
+    }
+
+    /// Errs if a container still runs with an address in `subnet` from another network, which has been renumbered since.
+    fn check_former_addresses(&self, name: &Name, subnet: Subnet) -> Result<(), Rejected> {
+        for container in self.state.containers() {
+            let mut interfaces = container.outdated_interfaces().into_iter().flat_map(|all| all.iter());
+            if let Some(it) = interfaces.find(|it| it.network != *name && subnet.contains(it.address)) {
+                let problem =
+                    format!("{} still runs with the address {}; restart it first", container.spec.name, it.address);
+                return Err(invalid("subnet", problem));
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn change_network(&mut self, command: &NetworkCommand) -> Outcome {

@@ -255,8 +255,7 @@ fn leased(state: &State, container: &Container) -> Vec<AddressedLink> {
 fn any_node(turn: &Turn<'_>, network: &Name, level: u32, failures: u32) -> Option<NodeId> {
     let fits = |id: &NodeId| {
         let report = turn.state.node_report(*id).map(|kept| &kept.report).filter(|it| it.feature_level >= level);
-        turn.seen.is_connected(*id)
-            && report.and_then(|it| it.networks.get(network)).is_some_and(|fault| fault.is_empty())
+        turn.seen.is_connected(*id) && report.is_some_and(|it| it.has_network(network))
     };
     let nodes = turn.state.nodes().filter(|node| node.up().is_some()).map(|node| node.id).filter(fits);
     let nodes: Vec<NodeId> = nodes.take(failures as usize + 1).collect();

@@ -40,9 +40,8 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
     }
     let mut kept = (*report).clone();
     if level < super::SITE {
-        // These members would start no container on a node whose firewall drops only the test frame.
+        // These members know no last resort: a container that they stop on such a node might start nowhere.
         for (network, _) in std::mem::take(&mut kept.test_frames).iter().filter(|(_, has_passed)| !**has_passed) {
-            Arc::make_mut(&mut kept.networks).insert(network.clone(), Arc::default());
             Arc::make_mut(&mut kept.networks_lost).remove(network);
         }
         kept.addresses_missing = Arc::default();

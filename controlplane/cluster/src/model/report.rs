@@ -133,6 +133,16 @@ impl NodeReport {
     pub const STALL: Span = Span::seconds(30);
     /// Keeps a report small when all volumes of a node stall. Further ones follow when these have left.
     pub const STALLS_MAX: usize = 1_024;
+
+    /// Whether the node has `network`, but its firewall drops the test frame. Other packets may still pass.
+    pub fn drops_test_frame(&self, network: &Name) -> bool {
+        self.test_frames.get(network) == Some(&false)
+    }
+
+    /// Whether the node has checked `network`, and found no fault other than a dropped test frame.
+    pub fn has_network(&self, network: &Name) -> bool {
+        self.networks.get(network).is_some_and(|fault| fault.is_empty()) || self.drops_test_frame(network)
+    }
 }
 
 /// Unlike `added`, this hashes the number of the field without its value.

@@ -25,6 +25,7 @@ pub struct NoStandby {
 enum Obstacle {
     Definition,
     Closed,
+    /// Other containers are in the way.
     Full,
     Fault,
 }
@@ -92,7 +93,7 @@ fn refusal(state: &State, requests: &[PlacementRequest], node: &Node) -> Option<
     let obstacle = match rejection {
         NotUp | NotSchedulable if request.at(node, used).lasting_rejection().is_some() => Obstacle::Definition,
         NotPossibleOwner | AreaElsewhere { .. } | WrongArchitecture { .. } => Obstacle::Definition,
-        TooClose { .. } | DiskMemberThere { .. } | PortTaken { .. } => Obstacle::Definition,
+        TooClose { .. } | DiskMemberThere { .. } | PortTaken { .. } => Obstacle::Full,
         NotUp | NotSchedulable | NoCopy { .. } => Obstacle::Closed,
         MemoryShort { .. } | CpuShort { .. } => Obstacle::Full,
         _ => Obstacle::Fault,

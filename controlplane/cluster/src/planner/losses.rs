@@ -13,7 +13,7 @@ use crate::command::Command;
 use crate::level::{BUDGETS, LATE_WRITES};
 use crate::model::container::Container;
 use crate::model::decision::Trigger;
-use crate::model::ids::NodeId;
+use crate::model::ids::{Name, NodeId};
 use crate::model::report::NodeReport;
 use crate::placement;
 use crate::state::State;
@@ -121,9 +121,19 @@ fn losses_on<'s>(
     let uses_networks = !is_restore || !state.has_level(crate::level::BACKUP_RECORDS);
     storages.chain(container.spec_in_force().networks.iter().filter(move |_| uses_networks).filter_map(move |at| {
         let report = report.filter(|report| report.networks_lost.contains(&at.network))?;
+        if is_on_former_bridge(state, container, &at.network) {
+            return None;
+        }
         let fault = report.networks.get(&at.network).filter(|fault| !fault.is_empty())?;
         Some((Trigger::NetworkLost { from, network: at.network.clone() }, Arc::clone(fault)))
     }))
+}
+
+/// A node checks only the present bridge of a network. That says nothing about a container that runs on the former one.
+fn is_on_former_bridge(state: &State, container: &Container, network: &Name) -> bool {
+    let present = state.network(network).and_then(|it| it.plan.access()).map(|it| it.bridge_of_containers());
+    let mut interfaces = container.outdated_interfaces().into_iter().flat_map(|all| all.iter());
+    interfaces.any(|it| it.network == *network && Some(&it.bridge) != present.as_ref())
 }
 
 fn lacks_something(report: &NodeReport) -> bool {

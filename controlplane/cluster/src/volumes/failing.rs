@@ -1,4 +1,4 @@
-//! Notices syncs that fail again and again. Such a sync goes on trying, but holds no place in the queue.
+//! Notices syncs that fail again and again. Such a sync goes on trying, but holds a place in the queue only while it sends.
 //! Only the leader knows this, and a new one learns it anew.
 
 use std::collections::BTreeMap;
@@ -46,7 +46,8 @@ impl FailingSyncs {
     }
 
     pub(super) fn has(&self, mirror: &Mirror) -> bool {
-        self.0.get(&(mirror.volume, mirror.storage.clone())).is_some_and(|it| it.failures >= FAILURES_MAX)
+        let attempts = self.0.get(&(mirror.volume, mirror.storage.clone()));
+        attempts.is_some_and(|it| it.failures >= FAILURES_MAX && !matches!(it.stage, Stage::Sending { .. }))
     }
 }
 

@@ -68,3 +68,15 @@ fn majority_that_was_behind_for_a_while_ends_no_token() {
     set_clocks(&mut harness, &ALL, TEN_YEARS_MS);
     assert_eq!(ahead(&mut harness), right);
 }
+
+#[test]
+fn clocks_that_were_behind_and_are_corrected_while_the_cluster_is_off_end_no_token() {
+    let mut harness = Harness::new(&[1, 2, 3]);
+    set_clocks(&mut harness, &ALL, TEN_YEARS_MS);
+    let right = ahead(&mut harness);
+    set_clocks(&mut harness, &[], 0);
+    harness.clocks_ahead = ALL.into_iter().map(|id| (id, TEN_YEARS_MS)).collect();
+    ALL.into_iter().for_each(|id| harness.restart(id));
+    harness.run(Span::seconds(20));
+    assert_eq!(ahead(&mut harness), right);
+}

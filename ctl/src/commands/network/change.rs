@@ -1,5 +1,7 @@
 //! `network set`: changes a network that may be in use, and tells which containers that concerns.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result};
 use clap::{ArgAction, ArgGroup, Args, builder::BoolishValueParser};
 use cluster::{Address, Subnet};
@@ -10,6 +12,9 @@ use crate::client::Failure;
 use crate::errors::CliError;
 use crate::output::count;
 use crate::session::Session;
+
+/// Time that a node needs to report a fault: it looks at once, and confirms it a second later.
+const CHECKED_WITHIN: Duration = Duration::from_secs(4);
 
 #[derive(Args)]
 #[command(group = ArgGroup::new("changes").required(true).multiple(true))]
@@ -97,7 +102,37 @@ pub async fn set(session: &Session, Set { name, default, definition, plan, resta
         let request = v1::RegisterNetworkRequest { request_id: String::new(), network: Some(after), replace: true };
         session.change(request, &doing, &done).await?;
     }
-    if restart { restart_affected(session, &planned.changes).await } else { Ok(()) }
+    if restart {
+        restart_affected(session, &planned.changes).await
+    } else {
+        check_nodes(session, &planned.changes).await
+    }
+}
+
+/// Waits until the nodes have checked each new bridge, VLAN or MTU, and names their faults. Errs if no node can use one.
+async fn check_nodes(session: &Session, changes: &[v1::PlannedChange]) -> Result<()> {
+    let concerns_nodes = |field: &v1::FieldChange| ["bridge", "vlan", "mtu"].contains(&&*field.field);
+    let is_network = |change: &&v1::PlannedChange| change.object.starts_with("networks[") && change.problem.is_none();
+    let updated = changes.iter().filter(is_network).filter(|change| change.kind() == v1::ChangeKind::Update);
+    let names: Vec<&String> = updated.filter(|it| it.fields.iter().any(concerns_nodes)).map(|it| &it.name).collect();
+    if !names.is_empty() {
+        tokio::time::sleep(CHECKED_WITHIN).await;
+    }
+    for name in names {
+        let request = v1::GetNetworkRequest { network: name.clone(), ..Default::default() };
+        let reply = session.client.ask(request).await.with_context(|| format!("show network {name}"))?;
+        let findings = reply.network.unwrap_or_default().findings;
+        let faults: Vec<_> = findings.iter().filter(|it| !it.fault.is_empty()).collect();
+        for v1::NetworkFinding { node, fault } in &faults {
+            eprintln!("warning: {node} cannot use network {name}: {fault}");
+        }
+        if !faults.is_empty() && faults.len() == findings.len() {
+            let problem =
+                format!("network {name} is changed, but no node can use it now; nothing was restarted for it");
+            return Err(CliError::refused(problem, "prepare the nodes, or change the network back").into());
+        }
+    }
+    Ok(())
 }
 
 impl Definition {
@@ -154,6 +189,7 @@ pub fn affected(object: &v1::AffectedObject, restarts: bool) -> String {
 
 /// Restarts each container that a changed network names, once. One that `changes` restart anyway is left out.
 pub async fn restart_affected(session: &Session, changes: &[v1::PlannedChange]) -> Result<()> {
+    check_nodes(session, changes).await?;
     let done = || changes.iter().filter(|change| change.problem.is_none());
     let needs = done().flat_map(|change| &change.affected).filter(|it| it.needs_restart);
     let mut names: std::collections::BTreeSet<&String> = needs.map(|it| &it.container).collect();

@@ -176,18 +176,28 @@ fn snapshots(restic: &Restic, link: &mut Link, options: &[&str]) -> Result<(Vec<
     Ok((all, listed.unreadable.into_iter().take(IDS_MAX).collect()))
 }
 
-/// Sorts by date. A backup whose date is later than that of the next one of its cluster was made while the cluster's
-/// dates were ahead. It gets the date at which it was really made, so that it pushes out no newer one.
+/// Sorts by date. A backup that was made while the dates of its cluster were wrong gets the date at which it was really
+/// made. So one from the future pushes out no newer one, and one from the past does not age those before it.
 fn sort_newest_first(all: &mut [Listed]) {
+    /// What is known of a backup's successor in the same cluster.
+    struct Next {
+        date: u64,
+        time: u64,
+        least_ahead_ms: u64,
+    }
     all.sort_by_cached_key(|it| std::cmp::Reverse(it.cluster_time()));
-    // By cluster: the date and the cluster's time of the next backup.
-    let mut next = std::collections::BTreeMap::<String, (u64, u64)>::new();
+    let mut successors = std::collections::BTreeMap::<String, Next>::new();
     for snapshot in all.iter_mut().filter(|it| it.has(tags::BACKUP)) {
         let (cluster, time) = (snapshot.value(tags::CLUSTER).unwrap_or_default().to_owned(), snapshot.cluster_time());
-        if let Some((date, later)) = next.get(&cluster).filter(|(date, _)| snapshot.unix_ms() > *date) {
-            snapshot.corrected_unix_ms = Some(date.saturating_sub(later - time));
+        let next = successors.get(&cluster);
+        // A correction that was later taken back came from clocks that were behind.
+        let least_ahead_ms = (time - snapshot.unix_ms()).min(next.map_or(u64::MAX, |next| next.least_ahead_ms));
+        let mut date = time - least_ahead_ms;
+        if let Some(next) = next.filter(|next| date > next.date) {
+            date = next.date.saturating_sub(next.time - time);
         }
-        next.insert(cluster, (snapshot.unix_ms(), time));
+        snapshot.corrected_unix_ms = Some(date);
+        successors.insert(cluster, Next { date, time, least_ahead_ms });
     }
     all.sort_by_cached_key(|it| std::cmp::Reverse(it.unix_ms()));
 }
@@ -362,14 +372,25 @@ fn unlock(restic: &Restic, link: &mut Link) -> Result<()> {
 mod tests {
     use super::*;
 
+    const YEAR_MS: u64 = 365 * 86_400_000;
+
+    fn backup(id: &str, time: &str, cluster: &str, ahead_ms: u64) -> Listed {
+        let own = [tags::BACKUP.to_owned(), format!("{}{cluster}", tags::CLUSTER)];
+        let tags = own.into_iter().chain(tags::of_clock(ahead_ms)).collect();
+        Listed { id: id.into(), time: format!("{time}T00:00:00Z"), tags, ..Listed::default() }
+    }
+
+    #[test]
+    fn backup_with_a_date_in_the_past_changes_no_other() {
+        let days = ["2026-03-03", "2026-03-02", "2026-03-01"];
+        let mut all =
+            [backup("", days[2], "a", 0), backup("", "2025-03-02", "a", YEAR_MS), backup("", days[0], "a", 0)];
+        sort_newest_first(&mut all);
+        assert_eq!(all.map(|it| it.unix_ms()), days.map(|day| backup("", day, "a", 0).unix_ms()));
+    }
+
     #[test]
     fn backups_with_dates_in_the_future_come_behind_newer_ones() {
-        const YEAR_MS: u64 = 365 * 86_400_000;
-        let backup = |id: &str, time: &str, cluster: &str, ahead_ms| {
-            let own = [tags::BACKUP.to_owned(), format!("{}{cluster}", tags::CLUSTER)];
-            let tags = own.into_iter().chain(tags::of_clock(ahead_ms)).collect();
-            Listed { id: id.into(), time: format!("{time}T00:00:00Z"), tags, ..Listed::default() }
-        };
         let mut all = [
             backup("before", "2026-03-01", "a", 0),
             backup("future-1", "2027-03-02", "a", 0),

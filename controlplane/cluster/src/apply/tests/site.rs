@@ -86,6 +86,8 @@ fn new_subnet_renumbers_and_a_running_container_follows_at_its_next_start() {
     assert_eq!((told(&story, web), story.container(web).epoch), ("10.0.0.100 via 10.0.0.1".into(), epoch));
     assert_eq!(story.container(db).spec.networks[0].address, Some(address("10.5.0.7")));
     assert_eq!(outdated(&story), ["web", "db"]);
+    let reuse = story.refused(network("old", "10.0.0.0/24", ("10.0.0.100", "10.0.0.110"))).to_string();
+    assert!(reuse.contains("web still runs with the address 10.0.0.100"), "{reuse}");
     fail_over(&mut story, web);
     assert_eq!(told(&story, web), "10.5.0.100 via 10.5.0.1");
     assert!(!outdated(&story).contains(&"web".into()));
@@ -131,23 +133,54 @@ fn container_that_names_the_address_may_be_the_gateway() {
     assert_eq!(told(&story, router), "10.0.0.1 via 10.0.0.1");
 }
 
-#[test]
-fn dhcp_network_follows_the_router_of_its_leases() {
+/// Stores a lease of `leased` for the first interface of the container.
+fn lease(story: &mut TestCluster, id: ContainerId, leased: &str, router: &str) {
+    let container = story.container(id);
+    let link = container.links(story.state.cluster(), &container.spec).remove(0);
+    let grant = DhcpGrant::new(address(leased), None, Span::seconds(600));
+    let grant = DhcpGrant { router: Some(address(router)), ..grant };
+    let (epoch, network, hardware, client_id) = (container.epoch, link.network, link.hardware, link.options.client_id);
+    let lease = DhcpLease { container: id, epoch, network, hardware, client_id, since: story.now, grant };
+    story.done(Command::Network(NetworkCommand::StoreLease { lease: Arc::new(lease), former: link.address }));
+}
+
+fn site_with_dhcp() -> TestCluster {
     let mut story = site();
     story.done(update(&story, |subnet, access| (access.dhcp, access.pool) = (true, subnet.usable())));
-    let (web, leased) = (story.create(at("web", &[("lan", None)])), address("10.0.0.50"));
-    let lease = |story: &mut TestCluster, former, router| {
-        let container = story.container(web);
-        let link = container.links(story.state.cluster(), &container.spec).remove(0);
-        let grant = DhcpGrant { router: Some(address(router)), ..DhcpGrant::new(leased, None, Span::seconds(600)) };
-        let (epoch, network, hardware, client_id) =
-            (container.epoch, link.network, link.hardware, link.options.client_id);
-        let lease = DhcpLease { container: web, epoch, network, hardware, client_id, since: story.now, grant };
-        story.done(Command::Network(NetworkCommand::StoreLease { lease: Arc::new(lease), former }));
-    };
-    lease(&mut story, Address::PENDING, "10.0.0.1");
+    story
+}
+
+#[test]
+fn lease_that_confirms_the_gateway_changes_no_other_running_container() {
+    let mut story = site_with_dhcp();
+    let [web, db] = ["web", "db"].map(|called| story.create(at(called, &[("lan", None)])));
+    lease(&mut story, web, "10.0.0.50", "10.0.0.2");
     story.plan();
-    lease(&mut story, leased, "10.0.0.2");
+    lease(&mut story, db, "10.0.0.51", "10.0.0.1");
+    assert_eq!((told(&story, web), outdated(&story)), ("10.0.0.50 via 10.0.0.1".into(), vec!["web".into()]));
+}
+
+#[test]
+fn new_bridge_that_a_node_lacks_stops_no_container_on_the_old_one() {
+    let mut story = site();
+    let web = story.run(at("web", &[("lan", None)]));
+    let (own, epoch) = (story.on(web).expect("it runs"), story.container(web).epoch);
+    story.done(update(&story, |_, access| access.bridge = "br1".into()));
+    reports(&mut story, own, |report| {
+        report.networks = Arc::new([(name("lan"), "there is no bridge br1".into())].into());
+        (report.networks_lost, report.test_frames) = (Arc::new([name("lan")].into()), Arc::default());
+    });
+    story.plan();
+    assert_eq!((story.on(web), story.container(web).epoch, story.order(web)), (Some(own), epoch, Order::Run));
+}
+
+#[test]
+fn dhcp_network_follows_the_router_of_its_leases() {
+    let mut story = site_with_dhcp();
+    let web = story.create(at("web", &[("lan", None)]));
+    lease(&mut story, web, "10.0.0.50", "10.0.0.1");
+    story.plan();
+    lease(&mut story, web, "10.0.0.50", "10.0.0.2");
     assert_eq!((told(&story, web), outdated(&story)), ("10.0.0.50 via 10.0.0.1".into(), vec!["web".into()]));
     fail_over(&mut story, web);
     assert_eq!((told(&story, web), outdated(&story)), ("10.0.0.50 via 10.0.0.2".into(), vec![]));

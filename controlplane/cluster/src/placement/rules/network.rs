@@ -30,7 +30,7 @@ pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     let is_waived = |network| {
         case.container.is_in_rescue()
             || is_restore && state.has_level(BACKUP_RECORDS) && is_nowhere(network)
-            || report.test_frames.get(network) == Some(&false) && is_last_resort(case)
+            || report.drops_test_frame(network) && is_last_resort(case)
     };
     match networks.iter().find_map(|it| Some((&it.network, fault(&it.network).filter(|_| !is_waived(&it.network))?))) {
         Some((network, fault)) => missing(network, fault),
@@ -43,8 +43,8 @@ pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
 fn is_last_resort(case: &Case) -> bool {
     let (request, state) = (case.request, case.request.state);
     let drops_frames = |node: &Node| {
-        let results = request.report_of(node.id).map(|report| &report.test_frames);
-        case.container.spec.networks.iter().any(|it| results.and_then(|all| all.get(&it.network)) == Some(&false))
+        let report = request.report_of(node.id);
+        report.is_some_and(|report| case.container.spec.networks.iter().any(|it| report.drops_test_frame(&it.network)))
     };
     let can_take = |node: &Node| !drops_frames(node) && request.at(node, state.used(node.id)).judge().is_ok();
     case.container.assignment().is_none()

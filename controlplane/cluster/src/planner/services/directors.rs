@@ -3,6 +3,7 @@
 
 use super::super::{Draft, Observed};
 use crate::level::BALANCE;
+use crate::model::ids::Name;
 use crate::model::node::{Intent, Node};
 use crate::model::service::Service;
 use crate::model::time::Span;
@@ -21,7 +22,9 @@ pub(super) fn place_directors(draft: &mut Draft, service: &Service) {
             |node: &Node| address.director.is_none_or(|it| it.node != node.id || node.up() != Some(it.incarnation));
         let able = state.nodes().filter(|node| is_new(node) && may_direct(state, service, usize::from(place), node));
         let heard = able.filter(|node| !observed.suspects.contains(&node.id));
-        let node = heard.min_by_key(|node| rank(state, observed, node)).map(|node| node.id);
+        let network = &service.spec.addresses[usize::from(place)].network;
+        let best = heard.min_by_key(|node| (drops_test_frame(state, node, network), rank(state, observed, node)));
+        let node = best.map(|node| node.id);
         // A director that is up is better than none.
         let is_over =
             address.director.is_some_and(|it| state.node(it.node).and_then(|node| node.up()) != Some(it.incarnation));
@@ -44,13 +47,19 @@ fn reason_to_move(draft: &Draft, service: &Service, place: usize) -> Option<Stri
     };
     let network = &service.spec.addresses[place].network;
     let fault = service.director_finding(place).and_then(|found| found.fault.as_ref());
+    // If all nodes drop the test frame, the address would go from one to the next without end.
+    let is_better = |other: &Node| {
+        may_direct(state, service, place, other)
+            && !drops_test_frame(state, other, network)
+            && !draft.observed.suspects.contains(&other.id)
+    };
+    let is_last_resort = drops_test_frame(state, node, network) && !state.nodes().any(|other| is_better(other));
+    let lack = state.node_report(node.id).and_then(|kept| kept.report.networks.get(network));
     if draft.observed.is_silent(node.id) {
         Some(format!("a majority of the members does not hear {name}"))
     } else if is_leaving(node) {
         Some(format!("{name} is {}", node.intent))
-    } else if let Some(lack) =
-        state.node_report(node.id).and_then(|kept| kept.report.networks.get(network)).filter(|it| !it.is_empty())
-    {
+    } else if let Some(lack) = lack.filter(|lack| !lack.is_empty() && !is_last_resort) {
         Some(format!("{name} has no network {network}: {lack}"))
     } else {
         fault.filter(|_| !director.since.is_within(FAULT_BORNE_FOR, draft.now)).map(|fault| format!("{name}: {fault}"))
@@ -65,11 +74,15 @@ pub fn may_direct(state: &State, service: &Service, place: usize, node: &Node) -
     let found = service.findings.get(&node.id).filter(|found| found.incarnation == kept.incarnation);
     let mut tried = found.into_iter().flat_map(|found| &found.directors);
     let has_failed = tried.any(|it| usize::from(it.place) == place && it.fault.is_some());
-    let has_network = kept.report.networks.get(&service.spec.addresses[place].network).is_some_and(|it| it.is_empty());
+    let has_network = kept.report.has_network(&service.spec.addresses[place].network);
     let is_outside =
         state.network(&service.spec.addresses[place].network).is_some_and(|it| it.plan.has_gateway_outside());
     let level = if is_outside { crate::level::MOVING_IN } else { BALANCE };
     kept.report.feature_level >= level && has_network && !has_failed && !is_leaving(node)
+}
+
+fn drops_test_frame(state: &State, node: &Node, network: &Name) -> bool {
+    state.node_report(node.id).is_some_and(|kept| kept.report.drops_test_frame(network))
 }
 
 fn is_leaving(node: &Node) -> bool {

@@ -376,3 +376,30 @@ fn clone_of_a_member_is_no_member() {
     story.done(Command::CloneContainer { source, snapshot: None, name: name("trial") });
     assert_eq!(story.state.service_members(&name("web")).map(|it| it.id).collect::<Vec<_>>(), [source]);
 }
+
+#[test]
+fn node_that_drops_the_test_frame_is_the_last_resort_of_an_address() {
+    let (mut fixture, _) = Fixture::with_members(RuleMode::Spread);
+    let firewall = |fixture: &mut Fixture, node, passes: bool| {
+        let fault = if passes { "" } else { "its firewall drops a test frame" };
+        let report = Arc::new(NodeReport {
+            networks: Arc::new([(name("lan"), fault.into())].into()),
+            test_frames: Arc::new([(name("lan"), passes)].into()),
+            feature_level: level::SITE,
+            ..NodeReport::default()
+        });
+        fixture.story.done(Command::ReportNode { node, incarnation: fixture.story.incarnation(node), report });
+    };
+    let first = fixture.director().expect("it has one");
+    NODES.into_iter().for_each(|node| firewall(&mut fixture, node, false));
+    fixture.settle();
+    assert_eq!(fixture.director(), Some(first));
+
+    fixture.story.lose(first);
+    fixture.story.plan();
+    let second = fixture.director().expect("another node takes it");
+    let third = NODES.into_iter().find(|node| ![first, second].contains(node)).expect("there are three");
+    firewall(&mut fixture, third, true);
+    fixture.story.plan();
+    assert_eq!(fixture.director(), Some(third));
+}

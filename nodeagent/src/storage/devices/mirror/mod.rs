@@ -14,7 +14,7 @@ mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::net::{IpAddr, UdpSocket};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -66,6 +66,9 @@ type Id = (VolumeId, Name);
 pub trait Host: Send + Sync {
     /// Returns the address at which other nodes reach this one.
     fn address(&self) -> Option<IpAddr>;
+
+    /// Returns the addresses of the members, from which `address` follows.
+    fn members(&self) -> Vec<String>;
 
     /// Sends SIGKILL to the workload with that cgroup.
     fn kill(&self, leaf: &str) -> std::io::Result<()>;
@@ -271,7 +274,7 @@ impl Mirrors {
     pub fn monitor(&self, storages: &Storages, host: &Arc<dyn Host>, report: impl Fn(Input) -> bool) {
         self.lock().copies = adopted(storages);
         let (mut own, mut reported, mut report_at) = (None, Vec::new(), Instant::now());
-        let (mut seen, mut looked) = (String::new(), Instant::now());
+        let (mut seen, mut looked, mut members) = (String::new(), Instant::now(), Vec::new());
         loop {
             let is_idle = self.lock().copies.is_empty();
             let is_unused = is_idle && self.lock().orders.as_ref().is_none_or(BTreeMap::is_empty);
@@ -289,7 +292,12 @@ impl Mirrors {
             );
             let has_orders = self.lock().orders.as_ref().is_some_and(|orders| !orders.is_empty());
             if has_orders && (own.is_none() || report_at <= Instant::now()) {
-                let is_still_own = |it: &IpAddr| !it.is_loopback() && UdpSocket::bind((*it, 0)).is_ok();
+                // While the members' addresses are outdated, the route to them may lead through another network.
+                let members_before = std::mem::replace(&mut members, host.members());
+                if members != members_before {
+                    own = host.address().or(own);
+                }
+                let is_still_own = |it: &IpAddr| !it.is_loopback() && tls::is_own_address(*it);
                 own = own.filter(is_still_own).or_else(|| host.address());
             }
             let mut shared = self.lock();
