@@ -19,6 +19,12 @@ pub fn machine_with_another_address_is_found_again(lab: &Booted) {
     machine.reboot();
     await_registered(lab, &address_of(machine, 3));
     lab.await_well();
+    // A member that is killed starts without the newest entries, and so with its address before last.
+    machine.run("systemctl kill --signal KILL quorated; systemctl stop quorated");
+    let address = change_address(machine, 1);
+    machine.run("systemctl start quorated");
+    await_registered(lab, &address);
+    lab.await_well();
     assert_eq!(starts(lab)[0], epochs[0]);
 }
 

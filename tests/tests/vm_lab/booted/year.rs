@@ -384,7 +384,12 @@ impl Site<'_> {
     fn separate_backends(&self) {
         if self.lab.json("cluster status")["alarms"].to_string().contains(REBALANCE) {
             let before = self.starts();
-            self.lab.ctl(&format!("{REBALANCE} --wait"));
+            // Rebalancing sends nothing to a node that has failed three times within an hour.
+            if items(&self.lab.json("node list")["nodes"]).iter().any(|node| node["flapping"] == true) {
+                self.lab.ctl(&format!("container move {} --wait", self.names[1]));
+            } else {
+                self.lab.ctl(&format!("{REBALANCE} --wait"));
+            }
             self.lab.await_well();
             self.await_work();
             let after = self.starts();
