@@ -1,9 +1,9 @@
 //! The site changes: machines get other names and addresses, a clock goes wrong, a firewall is loaded, a disk stalls.
 
 use tests::processes::number;
+use tests::vm_lab::at_once;
 use tests::vm_lab::booted::clock::hold;
 use tests::vm_lab::booted::{CARD, MIRROR};
-use tests::vm_lab::{Network, at_once};
 
 use super::*;
 
@@ -57,12 +57,14 @@ pub fn renumber(lab: &Booted, block: u8) {
     addresses.iter().for_each(|address| await_registered(lab, address));
 }
 
-/// The short loss of the link makes its copies sync under the new name.
+/// The short loss of their ports makes its copies sync under the new name.
 pub fn rename_host(machine: &Machine, name: &str) {
     machine.run(&format!("hostname {name}; echo {name} >/etc/hostname; echo 127.0.1.1 {name} >>/etc/hosts"));
-    machine.vm.unplug(Network::Heartbeats);
-    hold(3);
-    machine.vm.plug(Network::Heartbeats);
+    let chain = "add table inet own; add chain inet own input { type filter hook input priority 0; }";
+    let drop = |side| format!("add rule inet own input tcp {side} 20000-20099 drop");
+    machine.run(&format!("nft '{chain}; {}; {}'", drop("sport"), drop("dport")));
+    hold(10);
+    machine.run("nft delete table inet own");
     hold(10);
 }
 
