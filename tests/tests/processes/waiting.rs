@@ -21,7 +21,7 @@ fn an_address_finds_its_network_and_a_service_does_not_wait_for_a_missing_bridge
     refused(&ask(&cluster, "service add www --address 10.78.0.50 --port 80"), 5, "no node has network lan (node-1: ");
     let attached = |address: &str| {
         let attachment = json!({ "network": "lan", "address": address, "mac": "", "interface": "", "gateway": "",
-            "clientId": "" });
+            "clientId": "", "nameServers": [] });
         json!([attachment])
     };
     assert_eq!(cluster.read("/v1/services/www")["service"]["addresses"], attached("10.78.0.50"));

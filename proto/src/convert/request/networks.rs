@@ -40,7 +40,7 @@ pub(super) fn register(state: &State, network: v1::Network, replaces: bool) -> R
     };
     let plan = NetworkPlan { subnet: subnet("subnet", &network.subnet)?, mtu: mtu(network.mtu), role };
     let (name, plan) = (name("name", &network.name)?, Arc::new(plan));
-    if !replaces || state.network(&name).is_none_or(|there| there.plan == plan) {
+    if !replaces || state.network(&name).is_none() {
         return Ok(Command::RegisterNetwork { name, plan });
     }
     Ok(Command::Network(NetworkCommand::Update { network: name, plan }))

@@ -24,9 +24,7 @@ pub(super) fn write<'a>(files: &Files<'_>, cards: &'a [Card]) -> Vec<&'a str> {
             true => Family::BOTH.into(),
             false => {
                 claimed.push(&*card.name);
-                let has_own = |family: &Family| text.contains(family.choose("IPADDR", "IPV6ADDR"));
-                let is_replaced = |it: &Family| it.is_given(card) || card.drops_other_addresses && has_own(it);
-                Family::BOTH.into_iter().filter(is_replaced).collect()
+                Family::BOTH.into_iter().filter(|it| it.is_given(card)).collect()
             }
         };
         if folder == RED_HAT {
@@ -43,6 +41,9 @@ pub(super) fn write<'a>(files: &Files<'_>, cards: &'a [Card]) -> Vec<&'a str> {
 fn network_scripts(card: &Card, families: &[Family], text: &str) -> String {
     // A clone has another MAC address, and ifup would write the old DNS servers into resolv.conf.
     let mut replaced = vec!["DEVICE", "HWADDR", "MACADDR", "DNS[0-9]"];
+    if card.drops_other_addresses {
+        replaced.extend(["IPADDR*", "IPV6ADDR*"]);
+    }
     let mut ours = format!("DEVICE={}\n", card.name);
     if families.contains(&Family::V4) {
         replaced.extend([
