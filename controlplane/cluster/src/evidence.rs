@@ -78,7 +78,7 @@ pub fn addresses_missing(state: &State) -> impl Iterator<Item = (String, String)
             container.assignment().filter(|held| held.node == node && held.order == crate::Order::Run)?;
             let name = &container.spec.name;
             let next = format!("check its network settings with `quoratectl container exec {name}`, or restart it");
-            Some((name.to_string(), format!("{name} runs, but lacks its address {address}; {next}")))
+            Some((name.to_string(), format!("{name} lacks its address {address}; {next}")))
         })
     })
 }

@@ -41,6 +41,7 @@ pub async fn monitor(
     let mut suspicions: BTreeMap<Name, Suspicion> = BTreeMap::new();
     let mut said: BTreeMap<Name, Arc<str>> = BTreeMap::new();
     let mut test_frames: BTreeMap<Name, bool> = BTreeMap::new();
+    let mut last_watched = Arc::clone(&watch.borrow());
     let mut due = Instant::now();
     loop {
         tokio::select! {
@@ -50,7 +51,12 @@ pub async fn monitor(
         let watched = watch.borrow_and_update().clone();
         let (looked, forwarding, addresses) = look(&watched.networks);
         due = next_round(pace.every);
-        suspicions.retain(|network, _| looked.contains_key(network));
+        // The time for which a former bridge was missing does not count against a new one.
+        let before = std::mem::replace(&mut last_watched, Arc::clone(&watched));
+        let bridge = |watch: &Watch, name: &Name| {
+            watch.networks.iter().find(|it| it.name == *name).map(|it| (it.bridge.clone(), it.vlan))
+        };
+        suspicions.retain(|name, _| looked.contains_key(name) && bridge(&before, name) == bridge(&watched, name));
         let (mut networks, mut lost) = (BTreeMap::new(), BTreeSet::new());
         let mut after = Some(watched.recheck);
         let frames_before = std::mem::take(&mut test_frames);

@@ -34,8 +34,23 @@ impl Step<'_> {
         self.check_kind(name, &before, plan)?;
         let place = self.events.len();
         self.replace_plan(name, plan)?;
+        let bridge = |plan: &NetworkPlan| plan.access().map(|access| access.bridge_of_containers());
+        if bridge(&before) != bridge(plan) {
+            self.forget_losses(name);
+        }
         self.events.insert(place, Event::Site(SiteEvent::NetworkChanged { network: name.clone() }));
         Ok(Done::Nothing)
+    }
+
+    /// The nodes have lost the former bridge. Without this, changing a wrong bridge back would move every container.
+    fn forget_losses(&mut self, network: &Name) {
+        let reports = self.state.nodes().filter_map(|node| Some((node.id, self.state.node_report(node.id)?.clone())));
+        let with_loss: Vec<_> = reports.filter(|(_, kept)| kept.report.networks_lost.contains(network)).collect();
+        for (node, kept) in with_loss {
+            let mut kept = Arc::unwrap_or_clone(kept);
+            Arc::make_mut(&mut Arc::make_mut(&mut kept.report).networks_lost).remove(network);
+            self.state.put_node_report(node, kept);
+        }
     }
 
     /// Errs if the addresses in use would lose their meaning.

@@ -172,6 +172,9 @@ fn new_bridge_that_a_node_lacks_stops_no_container_on_the_old_one() {
     });
     story.plan();
     assert_eq!((story.on(web), story.container(web).epoch, story.order(web)), (Some(own), epoch, Order::Run));
+    story.done(update(&story, |_, access| access.bridge = "br0".into()));
+    story.plan();
+    assert_eq!((outdated(&story), story.container(web).epoch, story.order(web)), (vec![], epoch, Order::Run));
 }
 
 #[test]
