@@ -33,6 +33,8 @@ const EXPERIMENTAL: u16 = 0x88b5;
 const ALL_PROTOCOLS: u16 = 3;
 /// Time for the frames of one bridge. One that comes later counts in the next round.
 const WITHIN: Duration = Duration::from_millis(20);
+/// The same for new ports, which have no frame of an earlier round under way.
+const FIRST_WITHIN: Duration = Duration::from_millis(500);
 
 pub struct TestFrames {
     run_dir: PathBuf,
@@ -48,6 +50,9 @@ struct Ports {
     indexes: [u32; 2],
     /// It is in the network namespace of the far ends, and keeps that alive.
     socket: OwnedFd,
+    /// Speaks about the far ends.
+    far: Netlink,
+    has_sent: bool,
 }
 
 impl TestFrames {
@@ -90,8 +95,11 @@ impl TestFrames {
         };
         let ports = self.by_bridge.entry(bridge.to_owned()).or_insert(ports);
         follow_mtu(&mut netlink, &links)?;
-        if !(netlink.forwards(&ports.names[0])? && netlink.forwards(&ports.names[1])?) {
-            return Ok(Vec::new());
+        for name in &ports.names {
+            // A frame that a new port drops would be blamed on the firewall.
+            if !(netlink.forwards(name)? && ports.far.is_running(name)?) {
+                return Ok(Vec::new());
+            }
         }
         ports.exchange(networks)
     }
@@ -106,18 +114,18 @@ fn follow_mtu(netlink: &mut Netlink, ports: &[Link]) -> io::Result<()> {
 
 impl Ports {
     fn plug(node: &mut Netlink, name: &str, run_dir: &Path) -> io::Result<Ports> {
-        let (bridge, (netns, mut own, socket)) = (node.bridge(name)?, new_namespace()?);
+        let (bridge, (netns, far, socket)) = (node.bridge(name)?, new_namespace()?);
         let names = [0, 1].map(|place| format!("f{}", short_hash(&format!("{name} {place} {}", run_dir.display()))));
-        let mut ports = Ports { names, indexes: [0; 2], socket };
+        let mut ports = Ports { names, indexes: [0; 2], socket, far, has_sent: false };
         for (place, hardware) in [SENDER, RECEIVER].into_iter().enumerate() {
             let near = &ports.names[place];
             // The kernel may not have removed the port of the last agent yet.
             node.remove(near)?;
             node.make_pair(&Pair { near, far: near, netns: netns.as_fd(), hardware, mtu: bridge.mtu, group: 0 })?;
-            let (port, far) = (node.index(near)?, own.index(near)?);
+            let (port, far) = (node.index(near)?, ports.far.index(near)?);
             node.note(port, ALIAS)?;
-            own.set_mtu(far, FAR_MTU)?;
-            own.switch_on(far)?;
+            ports.far.set_mtu(far, FAR_MTU)?;
+            ports.far.switch_on(far)?;
             super::plug_into(node, port, bridge)?;
             ports.indexes[place] = far;
         }
@@ -129,7 +137,9 @@ impl Ports {
         Ok(ports)
     }
 
-    fn exchange(&self, networks: &[&WatchedNetwork]) -> io::Result<Vec<(Name, bool)>> {
+    fn exchange(&mut self, networks: &[&WatchedNetwork]) -> io::Result<Vec<(Name, bool)>> {
+        let within = if self.has_sent { WITHIN } else { FIRST_WITHIN };
+        self.has_sent = true;
         let send = |place: usize, frame: &[u8]| {
             rustix::net::sendto(&self.socket, frame, SendFlags::empty(), &interface(self.indexes[place], 0))
         };
@@ -142,7 +152,7 @@ impl Ports {
             send(0, &[&RECEIVER[..], &SENDER, &packet].concat())?;
             awaited.insert((mark, &network.name));
         }
-        let (until, mut frame) = (Instant::now() + WITHIN, [0; FAR_MTU as usize]);
+        let (until, mut frame) = (Instant::now() + within, [0; FAR_MTU as usize]);
         loop {
             while let Ok((length, _)) = rustix::net::recv(&self.socket, &mut frame[..], RecvFlags::empty()) {
                 awaited.retain(|(mark, _)| !frame[..length].ends_with(mark.as_bytes()));

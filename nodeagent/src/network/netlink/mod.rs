@@ -162,6 +162,12 @@ impl Netlink {
         Ok(self.link(name)?.header.index)
     }
 
+    /// Whether the interface `name` sends frames. The kernel starts its queue a moment after it has got its carrier, and
+    /// drops frames without an error until then.
+    pub fn is_running(&mut self, name: &str) -> io::Result<bool> {
+        Ok(self.link(name)?.header.flags.contains(LinkFlags::Running))
+    }
+
     /// Whether the port `name` of a bridge forwards frames.
     pub fn forwards(&mut self, name: &str) -> io::Result<bool> {
         let link = self.link(name)?;
