@@ -115,7 +115,8 @@ impl Machine {
         let built = self.programs();
         self.user = Some(user);
         for (from, to) in built.iter().zip(self.programs()) {
-            fs::copy(from, to).expect("a copy of the program");
+            // A child of another test would inherit a file that this process writes, and the program could not start.
+            assert!(std::process::Command::new("cp").arg(from).arg(to).status().expect("cp runs").success());
         }
         let folder = self.folder.path();
         for path in [folder, &self.share(), &self.state_dir(), &self.state_dir().join("identity.json")] {

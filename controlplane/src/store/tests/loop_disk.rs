@@ -48,7 +48,8 @@ impl LoopDisk {
         let mut file = File::create(&ballast).expect("a name");
         while file.write_all(&[0x5a; 4 << 10]).is_ok() {}
         let done = work();
-        std::fs::remove_file(&ballast).expect("it is there");
+        // Removing it would free nothing while a child of another test, between fork and exec, has it open.
+        file.set_len(0).expect("it is ours");
         done
     }
 

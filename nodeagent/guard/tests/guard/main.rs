@@ -560,7 +560,7 @@ fn user_namespace_that_permits_nothing_does_not_count() {
     let folder = std::env::temp_dir().join(format!("quorate-guard-restricted-{}", std::process::id()));
     std::fs::create_dir_all(&folder).expect("folder");
     let guard = folder.join("quorate-guard");
-    std::fs::copy(env!("CARGO_BIN_EXE_quorate-guard"), &guard).expect("a copy that every user can reach");
+    rig::copy_program(&guard);
     let findings = |before: &str| {
         let script =
             format!("{before} exec setpriv --reuid 65534 --regid 65534 --clear-groups {} --self-test", guard.display());

@@ -194,12 +194,19 @@ pub fn can_freeze() -> bool {
     root() && Path::new(FREEZER).join("cgroup.procs").exists()
 }
 
+/// Copies the guard in a process of its own. A child of another test would inherit a file that this process writes, and
+/// the kernel starts no program that is open for writing.
+pub fn copy_program(to: &Path) {
+    let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_quorate-guard")).arg(to).status();
+    assert!(copied.expect("cp runs").success());
+}
+
 pub fn launch(folder: &Path, user: Option<u32>, options: &[&str]) -> (Child, Slot) {
     let built = Path::new(env!("CARGO_BIN_EXE_quorate-guard"));
     // Another user may have no access to the build folder.
     let near = folder.join("quorate-guard");
     if user.is_some() && !near.exists() {
-        std::fs::copy(built, &near).expect("a copy of the program");
+        copy_program(&near);
     }
     let mut command = Command::new(if user.is_some() { &near } else { built });
     command.arg("--slot").arg(folder.join("slot"));
