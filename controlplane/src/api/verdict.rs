@@ -34,7 +34,7 @@ impl Finding {
     }
 }
 
-/// What keeps a cluster without any known fault from being well.
+/// Missing evidence, which keeps a cluster without any known fault from being well.
 #[derive(Default)]
 pub struct Evidence {
     /// The names of the containers that are not known to work.

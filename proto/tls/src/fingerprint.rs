@@ -9,7 +9,7 @@ use std::path::Path;
 
 const INTERFACES: &str = "/sys/class/net";
 
-/// What a machine looked like when it last reached its cluster.
+/// The marks of a machine at the time when it last reached its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fingerprint {
     pub address: IpAddr,
@@ -24,7 +24,7 @@ pub struct Fingerprint {
 impl Fingerprint {
     /// Name of its file in a data directory.
     pub const FILE: &str = "hardware";
-    /// What a copy says in place of joining its cluster.
+    /// The message that a copy gives in place of joining its cluster.
     pub const OF_A_COPY: &str = "this machine has other network cards and another address than the one that joined, so it may be a \
         clone, and stays out of the cluster; if the original is gone for good, run `quoratectl reconnect --new-hardware`";
 

@@ -1,4 +1,4 @@
-//! What the cluster has learned about changes of its site: the true date, and new addresses of members.
+//! Changes of the site that the cluster has recorded: the true date, and new addresses of members.
 
 use std::sync::Arc;
 

@@ -23,7 +23,7 @@ pub struct Span(pub u64);
 #[serde(transparent)]
 pub struct WallTime(pub u64);
 
-/// What a wall clock showed at a moment of the own lease clock.
+/// A reading of a wall clock, with the moment of the own lease clock at which it was taken.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockReading {
     pub time: WallTime,

@@ -179,7 +179,7 @@ fn snapshots(restic: &Restic, link: &mut Link, options: &[&str]) -> Result<(Vec<
 /// Sorts by date. A backup that was made while the dates of its cluster were wrong gets the date at which it was really
 /// made. So one from the future pushes out no newer one, and one from the past does not age those before it.
 fn sort_newest_first(all: &mut [Listed]) {
-    /// What is known of a backup's successor in the same cluster.
+    /// Facts about a backup's successor in the same cluster.
     struct Next {
         date: u64,
         time: u64,
