@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use cluster::placement::NoStandby;
+use cluster::query::placement::NoStandby;
 use cluster::{
     Alarm, AlarmKind, Brake, ContainerId, Event, FenceCause, Health, Intent, Node, NodeId, Order, Proof, Span, State,
     Trigger, WallTime,
@@ -52,7 +52,7 @@ pub fn all(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     let away = state.members().filter(|member| !active.handle.reaches(member.id));
     let away = away.map(|it| (it.name.to_string(), format!("member {} cannot be reached", it.name)));
     alarms.extend(named(AlarmKind::MEMBER_UNREACHABLE, away));
-    alarms.retain(|alarm| !cluster::shutdown::explains(state, alarm.kind));
+    alarms.retain(|alarm| !cluster::query::shutdown::explains(state, alarm.kind));
     alarms.sort_by_key(|alarm| alarm.kind.rank());
     alarms
 }
@@ -75,22 +75,22 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     }
     alarms.extend(waiting_for_you(state));
     alarms.extend(view::storage_outages(state));
-    alarms.extend(cluster::volumes::alarms(state, &|node| status.nodes.get(&node).is_some_and(|it| it.suspect)));
-    alarms.extend(named(AlarmKind::VOLUME_STALLED, cluster::volumes::stalls::alarms(state)));
-    alarms.extend(named(AlarmKind::TEMPLATE_MISSING, cluster::volumes::templates::missing(state)));
+    alarms.extend(cluster::query::volumes::alarms(state, &|node| status.nodes.get(&node).is_some_and(|it| it.suspect)));
+    alarms.extend(named(AlarmKind::VOLUME_STALLED, cluster::query::volumes::stalls::alarms(state)));
+    alarms.extend(named(AlarmKind::TEMPLATE_MISSING, cluster::query::volumes::templates::missing(state)));
     alarms.extend(of_migrations(state));
-    alarms.extend(cluster::backups::alarms(state, clock::cluster_time(state)));
-    alarms.extend(cluster::notifications::alarms(state));
+    alarms.extend(cluster::query::backups::alarms(state, clock::cluster_time(state)));
+    alarms.extend(cluster::query::notifications::alarms(state));
     alarms.extend(inside_containers(active, state));
-    alarms.extend(cluster::updates::alarm(state));
+    alarms.extend(cluster::query::updates::alarm(state));
     alarms.extend(cluster::planner::misplaced(state));
     alarms.extend(cluster::leader::alarms(state, &active.hindrances.all()));
     let dhcp = active.hindrances.of_leases();
     let dhcp = dhcp.into_iter().filter_map(|(id, fault)| Some((state.container(id)?.spec.name.to_string(), fault)));
     alarms.extend(named(AlarmKind::DHCP_FAILED, dhcp));
     alarms.extend(named(AlarmKind::INTERFACE_DOWN, interfaces_down(state)));
-    alarms.extend(named(AlarmKind::ADDRESS_MISSING, cluster::evidence::addresses_missing(state)));
-    alarms.extend(named(AlarmKind::NETWORK_OUTDATED, cluster::evidence::outdated_networks(state)));
+    alarms.extend(named(AlarmKind::ADDRESS_MISSING, cluster::query::evidence::addresses_missing(state)));
+    alarms.extend(named(AlarmKind::NETWORK_OUTDATED, cluster::query::evidence::outdated_networks(state)));
     alarms.extend(named(AlarmKind::WRONG_CLOCK, wrong_clocks(active, state).into_iter()));
     let standby = active.handle.without_standby();
     let unprotected = standby.iter().filter(|it| it.is_fault).map(|NoStandby { container, reason, .. }| {
@@ -122,8 +122,8 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     }));
     let no_room = |gap| format!("there is not enough failover capacity for the loss of a node: {gap}");
     alarms.extend(active.handle.gap().map(|gap| AlarmKind::NO_RESERVE.in_general(no_room(gap))));
-    alarms.extend(cluster::shutdown::alarm(state));
-    alarms.retain(|alarm| !cluster::shutdown::explains(state, alarm.kind));
+    alarms.extend(cluster::query::shutdown::alarm(state));
+    alarms.retain(|alarm| !cluster::query::shutdown::explains(state, alarm.kind));
     alarms
 }
 
@@ -137,7 +137,7 @@ fn wrong_clocks(active: &ActiveMember, state: &State) -> BTreeMap<String, String
         let time = reading.at(now);
         let (error, side) = if time > date { (time.since(date), "ahead of") } else { (date.since(time), "behind") };
         let text = || {
-            let error = cluster::volumes::time_text(error.as_millis() / 1_000);
+            let error = cluster::query::volumes::time_text(error.as_millis() / 1_000);
             format!("the clock of {name} is {error} {side} the cluster's date; run `timedatectl set-ntp true` there")
         };
         (error > CLOCK_ERROR_MAX).then(|| (name.to_string(), text()))
@@ -147,11 +147,11 @@ fn wrong_clocks(active: &ActiveMember, state: &State) -> BTreeMap<String, String
 
 /// Returns the alarms about full file systems and about OOM kills.
 fn inside_containers(active: &ActiveMember, state: &State) -> Vec<Alarm> {
-    let mut alarms = cluster::volumes::fill::alarms(state, &active.usage.low_on_room(&active.handle.events));
+    let mut alarms = cluster::query::volumes::fill::alarms(state, &active.usage.low_on_room(&active.handle.events));
     // A disk that is only read cannot run out of space.
     alarms.extend(state.disks().filter(|disk| disk.writer().is_some()).filter_map(|disk| {
         let (usage, is_low) = active.usage.of_disk(disk)?;
-        is_low.then(|| cluster::volumes::fill::of_disk(disk, &(&usage).into()))
+        is_low.then(|| cluster::query::volumes::fill::of_disk(disk, &(&usage).into()))
     }));
     alarms.sort_by_key(|alarm| alarm.kind.rank());
     if let Some(kind) = alarms.get(NAMED_MAX).map(|alarm| alarm.kind) {
@@ -174,7 +174,7 @@ fn inside_containers(active: &ActiveMember, state: &State) -> Vec<Alarm> {
 /// Returns the alarms about what live migrations have lost, and about nodes on which CRIU does not work.
 fn of_migrations(state: &State) -> Vec<Alarm> {
     let losses = state.containers().filter_map(|container| {
-        let (name, text) = (&container.spec.name, cluster::moves::loss_text(container)?);
+        let (name, text) = (&container.spec.name, cluster::query::moves::loss_text(container)?);
         Some((name.to_string(), format!("{name} has not migrated unharmed: {text}")))
     });
     let broken = state.nodes().filter(|node| node.up().is_some()).filter_map(|node| {

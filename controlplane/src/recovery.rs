@@ -1,14 +1,14 @@
 //! Recovery of a cluster that lost a majority of its members for good: `quorated recover plan` and `recover apply`.
 //! Reads the data folders of stopped members and writes a plan with a digest, which a person has to type. One survivor
 //! then begins a new generation alone; the other stores are never started again. What the logs say together is decided
-//! in `replica::recovery`, what the new state is in `cluster::recovery`.
+//! in `replica::recovery`, what the new state is in `cluster::apply::recovery`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use cluster::recovery::LAST;
+use cluster::apply::recovery::LAST;
 use cluster::{Generation, LogsRead, MemberId, Revision, State};
 use record::{Group, HardState, Loaded, RaftDisk, SnapshotMeta, StoreError};
 use replica::recovery::{Reading, Unread, next_generation, read_through, survey};

@@ -15,7 +15,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
 use cluster::agent::{Interface, WatchedNetwork};
-use cluster::services::{Endpoint, WantedAddress, WantedMember, WantedService};
+use cluster::query::services::{Endpoint, WantedAddress, WantedMember, WantedService};
 use cluster::{
     Address, Affinity, ContainerId, Epoch, Forwarding, HardwareAddress, Name, NameService, NodePort, PortForward,
     PortRule, Protocol, RuleMode, ServiceId,

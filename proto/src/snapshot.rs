@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use cluster::level::Level;
-use cluster::sessions::{Remembered, Session, Sessions};
+use cluster::state::sessions::{Remembered, Session, Sessions};
 use cluster::{
     Authorities, Brake, ClusterId, ContainerId, Decision, Incarnation, KeptReport, NodeId, PersistentState, Revision,
     SessionId, State, StateHash, Status, WallTime,

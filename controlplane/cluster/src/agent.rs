@@ -4,11 +4,10 @@
 use std::sync::Arc;
 
 use crate::command::{Registration, Report};
-use crate::digest::{StableHash, Stream};
-use crate::disks::{WantedDisk, WatchedDevice, wanted_disks, watched_devices};
 use crate::model::backup::Repository;
 use crate::model::catalogue_and_folders::Folder;
 use crate::model::container::{Container, ContainerSpec, OnQuorumLoss, Order, added};
+use crate::model::digest::{StableHash, Stream};
 use crate::model::disk::DiskFinding;
 use crate::model::fence::{FencingClass, Proof};
 use crate::model::health::Probing;
@@ -23,9 +22,10 @@ use crate::model::service::ServiceFinding;
 use crate::model::storage::Storage;
 use crate::model::template::Template;
 use crate::model::time::{Moment, Span};
-use crate::services::WantedService;
+use crate::query::disks::{WantedDisk, WatchedDevice, wanted_disks, watched_devices};
+use crate::query::services::WantedService;
+use crate::query::volumes::{self, Loan, Owner, WatchedVolume};
 use crate::state::{Claim, State};
-use crate::volumes::{self, Loan, Owner, WatchedVolume};
 
 /// Sent to every voter each `terms.heartbeat`. Never enters the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, StableHash)]
@@ -517,8 +517,9 @@ fn live_order(state: &State, container: &Container, claim: Claim) -> Option<Live
     match (assignment.stage(), claim, &assignment.order) {
         (LiveStage::Leaving { attempt, .. }, Claim::Target, _) => Some(LiveOrder::Receive { attempt: *attempt }),
         (LiveStage::Leaving { attempt, receiver, .. }, Claim::Owner, Order::Handoff { .. }) => {
-            let (receiver, pause_max) = (receiver.clone()?, crate::moves::pause_max(state, container));
-            let (pre_copy_max, rehearses) = (crate::moves::pre_copy_max(state, container), assignment.rehearses());
+            let (receiver, pause_max) = (receiver.clone()?, crate::query::moves::pause_max(state, container));
+            let (pre_copy_max, rehearses) =
+                (crate::query::moves::pre_copy_max(state, container), assignment.rehearses());
             Some(LiveOrder::Send { attempt: *attempt, receiver, pause_max, pre_copy_max, rehearses })
         }
         (LiveStage::Arriving { attempt, .. }, Claim::Owner, _) => Some(LiveOrder::Resume { attempt: *attempt }),
@@ -528,6 +529,6 @@ fn live_order(state: &State, container: &Container, claim: Claim) -> Option<Live
 
 impl SpecDigest {
     pub fn of(spec: &WantedSpec) -> SpecDigest {
-        SpecDigest(crate::digest::of(spec))
+        SpecDigest(crate::model::digest::of(spec))
     }
 }

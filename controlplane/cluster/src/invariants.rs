@@ -8,17 +8,17 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
-use crate::digest::{StateHash, Table};
 use crate::model::container::{
     AfterStop, Assignment, Container, ContainerSpec, Desired, Observed, OnQuorumLoss, Order, Placement, Unplaced,
 };
 use crate::model::decision::{Decision, Trigger};
+use crate::model::digest::{StateHash, Table};
 use crate::model::fence::ReceiptScope;
 use crate::model::ids::{Epoch, Incarnation, Revision};
 use crate::model::job::SNAPSHOTS_MAX;
 use crate::model::node::{Health, Node};
 use crate::model::planned_work::REPORT_AWAITED;
-use crate::sessions::{SESSIONS, WINDOW};
+use crate::state::sessions::{SESSIONS, WINDOW};
 use crate::state::{DECISIONS, Derived, State};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

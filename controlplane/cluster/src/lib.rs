@@ -6,46 +6,22 @@
 //! ends only by a closed epoch or by a receipt that covers it. `invariants::check` proves that after every step of every
 //! test.
 
-pub mod model;
-
-pub mod command;
-pub mod event;
-pub mod digest;
 pub mod level;
-mod results;
-pub mod sessions;
-pub mod shareable;
-pub mod state;
-pub mod names;
-pub mod groups;
-mod writers;
-mod interface;
+pub mod model;
+pub mod event;
+pub mod command;
 pub mod agent;
-pub mod readiness;
-pub mod services;
-pub mod disks;
-pub mod backups;
-pub mod volumes;
-pub mod notifications;
-pub mod pauses;
-pub mod shutdown;
-pub mod placement;
-pub mod moves;
+pub mod state;
+pub mod query;
 pub mod apply;
 pub mod planner;
-pub mod evidence;
-pub mod updates;
 pub mod leader;
-pub mod recovery;
-pub mod validation;
-mod instructions;
 pub mod invariants;
 #[cfg(test)]
 mod test_cluster;
 
 pub use apply::{Applied, Outcome, Rejected, apply, apply_membership};
 pub use command::{Brought, ChangeOfSpec, Command, Entry, IntentOrder, Registration, Report, Reported, SettingsChange};
-pub use digest::StateHash;
 pub use event::{Event, ExternalsEvent, SiteEvent};
 pub use model::access::*;
 pub use model::alarm::*;
@@ -54,6 +30,7 @@ pub use model::catalogue_and_folders::*;
 pub use model::container::*;
 pub use model::decision::*;
 pub use model::dhcp::*;
+pub use model::digest::StateHash;
 pub use model::disk::*;
 pub use model::failback::Failback;
 pub use model::failures::*;
@@ -71,6 +48,7 @@ pub use model::member::*;
 pub use model::mirror::*;
 pub use model::mirror_disk::*;
 pub use model::mirror_work::*;
+pub use model::names::{Names, Tell};
 pub use model::network::*;
 pub use model::node::*;
 pub use model::node_history::*;
@@ -92,5 +70,4 @@ pub use model::storage::*;
 pub use model::template::*;
 pub use model::time::*;
 pub use model::update::*;
-pub use names::{Names, Tell};
 pub use state::{Bootstrap, Brake, Claim, PersistentState, State};

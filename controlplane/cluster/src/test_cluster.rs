@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use crate::apply::{Applied, Done, Outcome, Rejected, apply};
 use crate::command::{Command, Entry, Registration, Report, Reported};
-use crate::digest::StateHash;
 use crate::event::Event;
 use crate::model::container::*;
 use crate::model::decision::{Decision, Trigger};
+use crate::model::digest::StateHash;
 use crate::model::fence::{FenceCause, FencingClass, Proof};
 use crate::model::ids::*;
 use crate::model::inventory::{Inventory, StorageTemplates};

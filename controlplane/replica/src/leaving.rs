@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use cluster::level::SHUTDOWN;
-use cluster::{Command, MemberId, Moment, PowerAction, PowerCommand, Span, shutdown};
+use cluster::query::shutdown;
+use cluster::{Command, MemberId, Moment, PowerAction, PowerCommand, Span};
 
 use crate::message::PeerMessage;
 use crate::proposals::{Origin, Proposal};

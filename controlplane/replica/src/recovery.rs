@@ -1,11 +1,11 @@
 //! Recovery after the loss of a majority: compares the stores of stopped members, and builds the state that a new
 //! generation begins with.
-//! Returns a survey for the operator who decides. The new id is chosen elsewhere, and `cluster::recovery` makes the new
+//! Returns a survey for the operator who decides. The new id is chosen elsewhere, and `cluster::apply::recovery` makes the new
 //! state. See docs/operate/disaster-recovery.md *(8, a5)*.
 
 use std::sync::Arc;
 
-use cluster::recovery::{CannotRecover, Recovery};
+use cluster::apply::recovery::{CannotRecover, Recovery};
 use cluster::{
     Command, Entry, Generation, LogsRead, Member, MemberId, Membership, Revision, State, WallTime, apply,
     apply_membership,
@@ -149,7 +149,8 @@ pub fn next_generation(
 ) -> Result<(State, LogPoint), Unread> {
     let last = tell(reading)?.last;
     let term = last.term.max(reading.start.hard_state.term) + 1;
-    let state = cluster::recovery::recover(&read_through(reading)?, &Recovery { generation, survivor, term, logs })?;
+    let state =
+        cluster::apply::recovery::recover(&read_through(reading)?, &Recovery { generation, survivor, term, logs })?;
     let index = state.revision().0;
     Ok((state, LogPoint { index, term }))
 }

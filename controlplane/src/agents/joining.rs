@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use cluster::apply::Done;
-use cluster::validation::clock_of_new_member;
+use cluster::query::validation::clock_of_new_member;
 use cluster::{Command, Generation, JoinRequest, RequestId, WallTime, addresses};
 use proto::convert::generation_id;
 use proto::convert::request::{join_node, said_as};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cluster::backups::subjects;
+use cluster::query::backups::subjects;
 use cluster::{AccountRole, BackupTarget, Desired, State, Subject};
 use futures_util::future::OptionFuture;
 use prost::Message as _;

@@ -285,14 +285,15 @@ impl ContainerService for Containers {
 /// Returns the lines about its OOM kills and about its file system, if that is nearly full.
 fn trouble_inside(active: &ActiveMember, state: &cluster::State, container: &cluster::Container) -> Vec<String> {
     let kills = container.oom_kills.iter().map(|kills| {
-        let ago = cluster::volumes::time_text(crate::clock::cluster_time(state).since(kills.at).as_millis() / 1_000);
+        let ago =
+            cluster::query::volumes::time_text(crate::clock::cluster_time(state).since(kills.at).as_millis() / 1_000);
         format!("it ran out of memory {ago} ago: {}", kills.text())
     });
     let room = active.usage.low_on_room(&active.handle.events).remove(&container.id).map(|fill| match fill.is_shared {
         true => {
             format!("its storage {} is {} % full", container.spec.storage, fill.bytes_percent.max(fill.inodes_percent))
         }
-        false => cluster::volumes::fill::of_volume(container, &fill).text,
+        false => cluster::query::volumes::fill::of_volume(container, &fill).text,
     });
     kills.chain(room).collect()
 }

@@ -1,6 +1,7 @@
 //! The calls that a web page needs beyond those of each object. Their answers stay small in a large cluster.
 
-use cluster::{Node, State, evidence};
+use cluster::query::evidence;
+use cluster::{Node, State};
 use proto::convert::request;
 use proto::convert::view::briefs::{Glance, natural, node_brief};
 use proto::v1::dashboard_service_server::DashboardService;

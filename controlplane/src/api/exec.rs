@@ -3,14 +3,13 @@
 
 use std::sync::Arc;
 
-use cluster::volumes::{self, Owner};
+use cluster::query::volumes::{self, Owner};
 use cluster::{Container, Epoch, Name, Node, Order, Placement, State};
-use proto::Problem;
 use proto::convert::{exec, request};
-use proto::methods;
 use proto::v1::{self, exec_reply, exec_request};
 use proto::wire::task_report::Report;
 use proto::wire::{self, agent_task, from_inside, to_inside};
+use proto::{Problem, methods};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{Duration, Instant, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;

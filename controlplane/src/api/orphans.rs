@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::backups::BackupCommand;
-use cluster::volumes::adoption::{self, Doubt, FoundCopy};
+use cluster::query::backups::BackupCommand;
+use cluster::query::volumes::adoption::{self, Doubt, FoundCopy};
 use cluster::{Command, ContainerId, Name, State, Storage};
 use proto::convert::request;
 use proto::wire::task_report::Report;
@@ -65,7 +65,7 @@ fn nodes(state: &State, storage: &Storage, named: &str) -> Result<Vec<String>, P
     if !named.is_empty() {
         request::node(state, "node", named)?;
     }
-    let nodes = state.nodes().filter(|node| cluster::volumes::offers(state, node, &storage.name));
+    let nodes = state.nodes().filter(|node| cluster::query::volumes::offers(state, node, &storage.name));
     let names: Vec<String> = nodes.map(|node| node.name.to_string()).collect();
     if names.is_empty() {
         let problem = Problem::new(Code::FailedPrecondition, "no-node", "no running node can use this storage");

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::services::nodes_of;
+use cluster::query::services::nodes_of;
 use cluster::{Name, Node, Service, State};
 use futures_util::future::join_all;
 use proto::convert::{request, view};

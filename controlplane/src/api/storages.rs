@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::{Command, Name, Node, Revision, Storage, validation};
+use cluster::query::validation;
+use cluster::{Command, Name, Node, Revision, Storage};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use proto::Problem;
-use proto::convert::request::Mutation as _;
+use proto::convert::request::{self, Mutation as _};
 use proto::convert::validation::checks;
-use proto::convert::{request, view};
+use proto::convert::view;
 use proto::v1::storage_service_server::StorageService;
 use proto::wire::agent_task;
 use proto::wire::task_report::Report;
-use proto::{methods, v1};
+use proto::{Problem, methods, v1};
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};
 

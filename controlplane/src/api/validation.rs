@@ -1,12 +1,12 @@
 //! Measures members and nodes for `quoratectl validate`. The leader asks all of them at the same time, for ten seconds.
-//! `cluster::validation` judges what they answer.
+//! `cluster::query::validation` judges what they answer.
 #![expect(clippy::disallowed_methods, reason = "it compares the wall clocks of machines")]
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::planner::capacity;
-use cluster::validation::{self, Check, ClockSample, Link};
+use cluster::query::validation::{self, Check, ClockSample, Link};
 use cluster::{Member, MemberId, Moment, Names as _, Node, Span, State, Storage, WallTime, addresses};
 use futures_util::future::join_all;
 use proto::convert::validation::checks;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use cluster::evidence::Missing;
-use cluster::placement::NoStandby;
+use cluster::query::evidence::Missing;
+use cluster::query::placement::NoStandby;
 use cluster::{Alarm, AlarmKind, Severity};
 use proto::v1::{self, ContainerState, NodeHealth, NodeIntent};
 

@@ -90,8 +90,9 @@ pub async fn wait(
 /// Returns the container if the state calls it ready, but the leader does not hear its node. After a cold start, or just
 /// after a crash, that state describes the past.
 fn out_of_contact(active: &ActiveMember, state: &State, reference: &str) -> Option<v1::Container> {
-    let container =
-        request::container(state, "container", reference).ok().filter(|it| cluster::readiness::is_ready(state, it))?;
+    let container = request::container(state, "container", reference)
+        .ok()
+        .filter(|it| cluster::query::readiness::is_ready(state, it))?;
     let node = container.assignment()?.node;
     let is_silent =
         !active.sessions.has(node) || active.handle.status().nodes.get(&node).is_some_and(|seen| seen.suspect);

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use cluster::notifications::{DELIVERY_ENDS, RETRY_MAX, RETRY_MIN, announcement};
+use cluster::query::notifications::{DELIVERY_ENDS, RETRY_MAX, RETRY_MIN, announcement};
 use cluster::{AlarmKind, Channel, Incident, Moment, Names as _, Notification, State};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -32,7 +32,7 @@ impl Outage {
         let Some(state) = view.state.as_ref().filter(|_| view.has_lost_majority && self.lasts.is_none()) else {
             return;
         };
-        if cluster::shutdown::explains(state, AlarmKind::NO_MAJORITY) {
+        if cluster::query::shutdown::explains(state, AlarmKind::NO_MAJORITY) {
             return;
         }
         if self.since.is_none()

@@ -11,8 +11,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cluster::placement::{NoStandby, without_standby};
 use cluster::planner::{Gap, gap, weigh};
+use cluster::query::placement::{NoStandby, without_standby};
 use cluster::{Command, Revision};
 use tokio::sync::{oneshot, watch};
 

@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use cluster::{Span, validation};
+use cluster::Span;
+use cluster::query::validation;
 use prometheus_client::metrics::histogram::Histogram;
 use record::{Group, RaftDisk, SnapshotMeta, Stats, StoreError};
 use replica::{Input, Write};

@@ -338,7 +338,7 @@ impl Handle {
     }
 
     /// Returns the guaranteed containers that no other node could take at the last check.
-    pub fn without_standby(&self) -> Arc<[cluster::placement::NoStandby]> {
+    pub fn without_standby(&self) -> Arc<[cluster::query::placement::NoStandby]> {
         self.admission_check.without_standby()
     }
 

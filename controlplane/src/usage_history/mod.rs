@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cluster::volumes::fill::Fill;
+use cluster::query::volumes::fill::Fill;
 use cluster::{ContainerId, Disk, Event, Job, Revision};
 use prost::Message;
 use proto::v1;

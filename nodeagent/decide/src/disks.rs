@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster::agent::ToLeader;
-use cluster::disks::{MountOrder, WantedDisk};
+use cluster::query::disks::{MountOrder, WantedDisk};
 use cluster::{DiskAsk, DiskClaim, DiskFinding, DiskId, End, Moment, MountState, Name, Span, Urgency};
 use planted::planted;
 

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use cluster::volumes::space::floor;
+use cluster::query::volumes::space::floor;
 use cluster::{Moment, Span};
 
 /// Room that each volume may take of the floor, so that its container starts and its small writes go on. The smaller

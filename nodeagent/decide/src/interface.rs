@@ -345,7 +345,7 @@ pub enum Effect {
     Disk {
         container: ContainerId,
         epoch: Epoch,
-        disk: Arc<cluster::disks::WantedDisk>,
+        disk: Arc<cluster::query::disks::WantedDisk>,
         step: crate::DiskStep,
     },
     /// The node leaves, and its copies of mirrors enter this stage.

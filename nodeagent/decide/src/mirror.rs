@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use cluster::volumes::MirrorOrder;
+use cluster::query::volumes::MirrorOrder;
 use cluster::{CopyState, MirrorAsk, MirrorCopy, Moment, Span};
 use planted::planted;
 use serde::{Deserialize, Serialize};

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster::agent::WantedSpec;
-use cluster::disks::{Source, WantedDisk};
+use cluster::query::disks::{Source, WantedDisk};
 use cluster::{LateWrites, Moment, Name, Span};
 
 use crate::actual::{Key, Phase};

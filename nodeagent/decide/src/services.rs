@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster::agent::ToLeader;
-use cluster::services::WantedService;
+use cluster::query::services::WantedService;
 use cluster::{
     ContainerId, DirectorFinding, Epoch, Incarnation, MemberFinding, Moment, Name, ServiceFinding, ServiceId, Span,
 };

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster::agent::WantedSpec;
-use cluster::volumes::Loan;
+use cluster::query::volumes::Loan;
 use cluster::{Epoch, Incarnation, Privileges, Receiver};
 
 use super::Containers;

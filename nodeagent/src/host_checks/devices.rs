@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cluster::Name;
 use cluster::agent::Watch;
-use cluster::disks::WatchedDevice;
+use cluster::query::disks::WatchedDevice;
 use tokio::sync::watch;
 
 use super::{Findings, MissingSince};

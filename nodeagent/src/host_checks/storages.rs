@@ -332,7 +332,7 @@ mod tests {
             watch.send_replace(Arc::new(Watch { storages: vec![storage("shared")], ..Watch::default() }));
             let report = until(&mut heard, |report| usable(report, "shared").is_some()).await;
             let found = report.storages.values().next().expect("one storage");
-            assert_eq!((found.bytes_total, cluster::volumes::fill::used_percent(found)), (bytes_total, percent));
+            assert_eq!((found.bytes_total, cluster::query::volumes::fill::used_percent(found)), (bytes_total, percent));
         }
     }
 

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use cluster::agent::{AreaJob, AreaOperation};
-use cluster::disks::JobOrder;
-use cluster::volumes::{Loan, WatchedVolume};
+use cluster::query::disks::JobOrder;
+use cluster::query::volumes::{Loan, WatchedVolume};
 use cluster::{
     AreaMethod, BootId, ClusterId, ContainerId, DiskId, DiskOperation, Epoch, Generation, Incarnation, Name, NodeId,
     Revision, Storage, StorageKind, VolumeId,

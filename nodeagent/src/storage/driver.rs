@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::VolumeId;
 use cluster::agent::{AreaJob, Watch};
-use cluster::disks::JobOrder;
-use cluster::volumes::Loan;
+use cluster::query::disks::JobOrder;
+use cluster::query::volumes::Loan;
 use cluster::{
     AreaMethod, ClusterId, ContainerId, DiskId, Generation, LateWrites, NfsMount, NodeId, Storage, StorageKind,
+    VolumeId,
 };
 use guard::containment::Writes;
 use proto::wire::{AreaFound, OrphansFound};

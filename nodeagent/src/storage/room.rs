@@ -4,7 +4,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use cluster::volumes::size_text;
+use cluster::query::volumes::size_text;
 use serde::{Deserialize, Serialize};
 
 /// A copy may always take this much, or a quarter of what is free, so that a file can be repaired on a full storage.
@@ -99,7 +99,8 @@ impl Room {
         if let Some(folder) = &self.disk
             && let Some(disk) = Space::of(folder)
         {
-            let usable = Space { free: disk.free.saturating_sub(cluster::volumes::space::floor(disk.total)), ..disk };
+            let usable =
+                Space { free: disk.free.saturating_sub(cluster::query::volumes::space::floor(disk.total)), ..disk };
             add(folder, disk, usable, usable.reserve());
         }
         let reserve = Reserve { limits, image: None };

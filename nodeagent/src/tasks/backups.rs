@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use cluster::agent::WantedSpec;
-use cluster::disks::{self, WantedDisk};
-use cluster::volumes::Loan;
+use cluster::query::disks::{self, WantedDisk};
+use cluster::query::volumes::Loan;
 use cluster::{BACKUP_PAUSE_MAX, DiskFill, DiskId, DiskSource, Epoch, FileRestore, Repository, Storage};
 use prost::Message as _;
 use proto::convert::ConvertError;

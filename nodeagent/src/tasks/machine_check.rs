@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use cluster::{Span, validation};
+use cluster::Span;
+use cluster::query::validation;
 use futures_util::future::join_all;
 use proto::wire::agents_client::AgentsClient;
 use proto::wire::{self, ConnectionFault as Fault};

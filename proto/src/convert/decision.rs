@@ -1,6 +1,6 @@
 //! Decisions of the planner, with their reasons.
 
-use cluster::placement::{Rejection, Score};
+use cluster::query::placement::{Rejection, Score};
 use cluster::{Decision, NodeId, RejectionCount, Trigger};
 
 use super::fields::{field_types, same_fields};

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use cluster::groups::{Members, is_optional, needs, runs_on};
 use cluster::planner::why_no_failback;
-use cluster::readiness::is_ready;
-use cluster::volumes::{awaited_copies, move_obstacle};
+use cluster::query::groups::{Members, is_optional, needs, runs_on};
+use cluster::query::readiness::is_ready;
+use cluster::query::volumes::{awaited_copies, move_obstacle};
 use cluster::{
     Container, Desired, Failback, Group, GroupMember, GroupSpec, Name, Names as _, NodeId, Placement, Span, State,
     Tell as _, Unplaced, WallTime,

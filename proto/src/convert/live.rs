@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster::moves::Method;
+use cluster::query::moves::Method;
 use cluster::{
     ContainerId, Epoch, FailedMigration, Incarnation, LastMigration, Live, LiveFinding, LiveOrder, LiveReport,
     LiveStage, MoveMethod, Moves, NodeId, Receiver, Revision, Span,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster::notifications::{NotificationCommand, undelivered};
+use cluster::query::notifications::{NotificationCommand, undelivered};
 use cluster::{Alarm, Channel, Command, Incident, Notification, NotificationTarget, Severity, State, WallTime};
 use serde_json::Value;
 

@@ -71,9 +71,9 @@ pub(super) fn undelete(request: &v1::UndeleteContainerRequest, state: &State) ->
     Ok(Command::Repair(RepairCommand::Undelete { container: deleted.container.id, name }))
 }
 
-impl From<&v1::VolumeUsage> for cluster::volumes::fill::Fill {
+impl From<&v1::VolumeUsage> for cluster::query::volumes::fill::Fill {
     fn from(volume: &v1::VolumeUsage) -> Self {
-        use cluster::volumes::fill::percent;
+        use cluster::query::volumes::fill::percent;
         Self {
             bytes_percent: percent(volume.used_bytes, volume.free_bytes),
             inodes_percent: percent(volume.used_inodes, volume.inodes.saturating_sub(volume.used_inodes)),
@@ -97,7 +97,7 @@ impl v1::ContainerUsage {
 impl v1::VolumeUsage {
     /// Returns how full it is, in bytes or in inodes; `None` for a file system that others use too.
     pub fn own_percent(&self) -> Option<u64> {
-        let fill = cluster::volumes::fill::Fill::from(self);
+        let fill = cluster::query::volumes::fill::Fill::from(self);
         (!self.is_shared).then_some(fill.bytes_percent.max(fill.inodes_percent))
     }
 }

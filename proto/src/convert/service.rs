@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster::services::{Endpoint, Routing, ServiceCommand, WantedAddress, WantedMember, WantedService};
+use cluster::query::services::{Endpoint, Routing, ServiceCommand, WantedAddress, WantedMember, WantedService};
 use cluster::{
     Affinity, BUCKETS, Backend, Bucket, BucketTable, Command, ContainerId, Director, DirectorFinding, Epoch,
     HardwareAddress, HeldBuckets, Incarnation, MemberFinding, MemberOf, Name, NodeId, PortRule, RuleMode, Service,

@@ -1,8 +1,9 @@
 //! The shutdown of the cluster: its state and commands, and what users are shown.
 
+use cluster::query::shutdown;
 use cluster::{
     ContainerId, LeavingMember, LeavingNode, Names as _, Power, PowerAction, PowerCommand, Shutdown, ShutdownCause,
-    Span, State, WallTime, shutdown,
+    Span, State, WallTime,
 };
 
 use super::fields::{empty_is_none, same_fields, under};

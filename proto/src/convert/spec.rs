@@ -239,7 +239,9 @@ fn policy_of_new(state: &State, spec: &ContainerSpec) -> OnQuorumLoss {
     match member.map(|member| member.spec.on_quorum_loss) {
         Some(OnQuorumLoss::Pause) => OnQuorumLoss::Pause,
         _ if state.membership().voters.len() < 3 => OnQuorumLoss::Keep,
-        None if state.has_level(cluster::level::PAUSES) && cluster::pauses::is_possible_everywhere(state, spec) => {
+        None if state.has_level(cluster::level::PAUSES)
+            && cluster::query::pauses::is_possible_everywhere(state, spec) =>
+        {
             OnQuorumLoss::Pause
         }
         _ => OnQuorumLoss::Stop,

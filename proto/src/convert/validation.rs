@@ -1,6 +1,6 @@
 //! Shows results of checks.
 
-use cluster::validation::{Check, Verdict};
+use cluster::query::validation::{Check, Verdict};
 
 use crate::v1;
 

@@ -1,13 +1,12 @@
 //! Mirrors as they are stored, and the orders and reports about volumes.
 
-use cluster::volumes::adoption::{FoundCopy, Peer};
-use cluster::volumes::{Loan, MirrorCommand, MirrorOrder, WatchedVolume};
+use cluster::query::volumes::adoption::{FoundCopy, Peer};
+use cluster::query::volumes::{Loan, MirrorCommand, MirrorOrder, WatchedVolume};
 use cluster::{
-    BlockVersion, Command, CopyState, CopyStep, CopyTask, CopyTaskResult, CopyUsage, Damage, DroppedCopy, Extent,
-    Mirror, MirrorAsk, MirrorCopy, MirrorFinding, MirrorVerification, MirrorWork, Name, Seed, Swap, SyncStage,
-    VolumeId,
+    BlockVersion, Command, CopyDisk, CopyState, CopyStep, CopyTask, CopyTaskResult, CopyUsage, Damage, DroppedCopy,
+    Extent, ForeignCopy, Mirror, MirrorAsk, MirrorCopy, MirrorDisk, MirrorFinding, MirrorVerification, MirrorWork,
+    Name, Seed, Swap, SyncStage, VolumeId,
 };
-use cluster::{CopyDisk, ForeignCopy, MirrorDisk};
 
 use super::fields::{empty_is_none, omit_default, same_fields};
 use super::oneof::same_oneof;

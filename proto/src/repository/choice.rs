@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
-use cluster::backups::records;
 use cluster::level::BACKUP_RECORDS;
+use cluster::query::backups::records;
 use cluster::{BackupTarget, Desired, Name, State, Subject};
 use tonic::Code;
 

@@ -13,7 +13,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster::backups::{Correction, records};
+use cluster::query::backups::{Correction, records};
 use cluster::{BackupTarget, DiskId, State, Subject, WallTime};
 
 use crate::convert::view::backups::{id_of, kind_of, name_of};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cluster::agent::{DesiredSet, ToAgent, WantedSpec, Watch};
-use cluster::disks::{JobOrder, MountOrder, Source, WantedDisk, WatchedDevice};
+use cluster::query::disks::{JobOrder, MountOrder, Source, WantedDisk, WatchedDevice};
 use cluster::*;
 use proto::{snapshot, wire};
 

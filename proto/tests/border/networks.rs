@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cluster::agent::{Interface, ToAgent, Watch, WatchedNetwork};
 use cluster::command::{ChangeOfSpec, Report, Reported};
-use cluster::placement::Rejection;
+use cluster::query::placement::Rejection;
 use cluster::{
     Attachment, Command, ContainerId, End, Entry, Exit, Forwarding, HardwareAddress, MemberId, NameService, NodePort,
     NodeReport, Observed, PathFinding, PortForward, Protocol, RejectionCount, State,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cluster::agent::{DesiredSet, ToAgent};
-use cluster::services::{Endpoint, Routing, WantedAddress, WantedMember, WantedService};
+use cluster::query::services::{Endpoint, Routing, WantedAddress, WantedMember, WantedService};
 use cluster::*;
 use proto::{snapshot, wire};
 

@@ -4,9 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cluster::{
-    Command, Container, Entry, NodeId, Placement, Revision, State, Trigger, Unplaced, UpdateCommand, placement,
-};
+use cluster::query::placement;
+use cluster::{Command, Container, Entry, NodeId, Placement, Revision, State, Trigger, Unplaced, UpdateCommand};
 
 use super::clock::SECOND;
 use super::harm::node_for;

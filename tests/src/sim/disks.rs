@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use cluster::disks::{DiskCommand, DiskEligibility, WantedDisk, eligibility, summary};
+use cluster::query::disks::{DiskCommand, DiskEligibility, WantedDisk, eligibility, summary};
 use cluster::{
     Backing, Command, ContainerId, DiskAsk, DiskClaim, DiskId, DiskMode, DiskOperation, DiskSpec, DiskUse, Epoch, Name,
     NodeId, OnQuorumLoss, ReservationStage,

@@ -5,8 +5,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use cluster::command::{GroupCommand, WorkCommand};
-use cluster::groups::Members;
-use cluster::readiness::is_ready;
+use cluster::query::groups::Members;
+use cluster::query::readiness::is_ready;
 use cluster::{
     AtDeadline, Command, ContainerSpec, Desired, DrainOptions, GroupMember, GroupSpec, MoveMethod, Name, OnQuorumLoss,
     Span, State,

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster::groups::{Members, runs_on};
-use cluster::placement::{self, NodeLoad};
 use cluster::planner::{Observed, Question, drain_blockers, foresee};
-use cluster::services::{BackendStatus, backend_status};
+use cluster::query::groups::{Members, runs_on};
+use cluster::query::placement::{self, NodeLoad};
+use cluster::query::services::{BackendStatus, backend_status};
 use cluster::{
     Command, Container, ContainerId, Event, Intent, IntentOrder, MemberId, Name, Node, NodeId, Proof, State, Trigger,
 };
@@ -270,7 +270,7 @@ fn without_cause(episode: &Episode, was_all_away: bool, container: &Container) -
         && before.spec.possible_owners.len() == 1
         && before.assignment().is_some_and(|held| {
             held.on_quorum_loss == cluster::OnQuorumLoss::Pause
-                && cluster::pauses::fallback(&episode.before, &before.spec, held).is_none()
+                && cluster::query::pauses::fallback(&episode.before, &before.spec, held).is_none()
         });
     let what = match runs_on(container) {
         to if was_all_away && !may_fail_back && to != Some(from) => {

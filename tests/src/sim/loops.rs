@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::backups::{BackupCommand, Creation, RunEnd, drill_note, drill_spec};
 use cluster::leader::{Failure, Loops, Observations, Order, Reply, Subject, Task, TaskResult, Ticket};
+use cluster::query::backups::{BackupCommand, Creation, RunEnd, drill_note, drill_spec};
 use cluster::{
     Address, Alarm, AlarmKind, Backup, Command, Job, MemberId, NodeId, PowerAction, Run, Span, State, Work, planner,
 };
@@ -71,7 +71,7 @@ impl Observations for Seen<'_> {
     fn alarms(&self, state: &State) -> Vec<Alarm> {
         let down = state.nodes().filter(|node| node.up().is_none());
         let down = down.map(|node| AlarmKind::NODE_DOWN.about(&node.name, format!("{} is down", node.name)));
-        down.chain(cluster::updates::alarm(state)).collect()
+        down.chain(cluster::query::updates::alarm(state)).collect()
     }
 }
 

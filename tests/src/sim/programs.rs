@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster::updates::ProgramEnd;
+use cluster::query::updates::ProgramEnd;
 use cluster::{Container, ContainerId, Epoch, NodeId, ProbeKind, UpdateStep};
 use serde::{Deserialize, Serialize};
 

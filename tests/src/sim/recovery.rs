@@ -213,7 +213,7 @@ impl World {
     /// Returns a node for which the operator can confirm that nothing of the previous generation runs there, if there
     /// is one. It was told to serve this generation, so it never returns to the previous one.
     pub(crate) fn may_be_vouched_for(&self) -> Option<NodeId> {
-        let begun = cluster::recovery::first_revision(self.generation());
+        let begun = cluster::apply::recovery::first_revision(self.generation());
         let serves_no_more = |id: NodeId| {
             let runs = |runner: &crate::sim::checks::Runner| runner.node == id && runner.incarnation.0 < begun.0;
             self.has_crossed(id) && !self.checks.running().any(|(_, runner)| runs(runner))

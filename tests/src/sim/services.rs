@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use cluster::services::{
+use cluster::query::services::{
     BackendStatus, Routing, ServiceCommand, WantedMember, WantedService, backend_status, is_draining,
 };
 use cluster::{

@@ -21,8 +21,8 @@ pub fn derive(DeriveInput { ident: name, generics, data, .. }: DeriveInput) -> T
     };
     let (parameters, arguments, bounds) = generics.split_for_impl();
     let implementation = quote! {
-        impl #parameters crate::digest::StableHash for #name #arguments #bounds {
-            fn feed(&self, stream: &mut crate::digest::Stream) {
+        impl #parameters crate::model::digest::StableHash for #name #arguments #bounds {
+            fn feed(&self, stream: &mut crate::model::digest::Stream) {
                 match self { #(#arms)* }
             }
         }
@@ -41,12 +41,12 @@ fn arm<P: ToTokens>(path: P, place: Option<u64>, fields: &Fields) -> impl ToToke
             let function: syn::Path = hashed_by.parse_args().expect("`hashed_by` takes a function");
             quote!(#function(#value, stream);)
         } else {
-            quote!(crate::digest::StableHash::feed(#value, stream);)
+            quote!(crate::model::digest::StableHash::feed(#value, stream);)
         }
     });
     quote! {
         #path { #(#members: #values),* } => {
-            #(crate::digest::StableHash::feed(&#place, stream);)*
+            #(crate::model::digest::StableHash::feed(&#place, stream);)*
             #(#feeds)*
         }
     }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use super::backup_records::ATTEMPT_ENDS;
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, valid, wrong_state};
-use crate::backups::{self, BackupCommand, BackupEvent, BackupNews, Creation, RunEnd};
 use crate::event::Event;
 use crate::level::{BACKUP_RECORDS, WAYS_BACK};
 use crate::model::backup::{
@@ -18,9 +17,10 @@ use crate::model::decision::Trigger;
 use crate::model::disk::{Disk, DiskSnapshot};
 use crate::model::ids::{ContainerId, Name};
 use crate::model::job::{Job, SNAPSHOTS_MAX, Snapshot};
+use crate::model::names::Names as _;
 use crate::model::time::{Span, WallTime};
-use crate::names::Names as _;
-use crate::placement;
+use crate::query::backups::{self, BackupCommand, BackupEvent, BackupNews, Creation, RunEnd};
+use crate::query::placement;
 
 /// Number of lost attempts after which a run has failed.
 const LOSSES_MAX: u32 = 5;
@@ -61,7 +61,7 @@ impl Step<'_> {
                 if let Some(container) = run.work.container().filter(|_| !matches!(run.work, Work::Verify { .. })) {
                     self.forget_frozen(container);
                 }
-                let owner = crate::volumes::opened_by(self.state, &run.work);
+                let owner = crate::query::volumes::opened_by(self.state, &run.work);
                 if let Some((volume, storage)) =
                     owner.and_then(|it| Some((it.volume(), it.storage(self.state)?.clone())))
                 {

@@ -13,9 +13,9 @@ use crate::model::container::{AfterStop, Container, ContainerSpec, Desired, Orde
 use crate::model::decision::Trigger;
 use crate::model::failures::BudgetSettings;
 use crate::model::ids::{ContainerId, Epoch, Name, NodeId, Revision};
+use crate::model::names::Names as _;
 use crate::model::resources::Resources;
-use crate::names::Names as _;
-use crate::placement::{self, Unplaceable};
+use crate::query::placement::{self, Unplaceable};
 
 impl Step<'_> {
     pub(super) fn apply_container(

@@ -15,11 +15,10 @@ use crate::model::container::{
 use crate::model::decision::{Decision, Trigger};
 use crate::model::ids::{ContainerId, Epoch, Incarnation, NodeId};
 use crate::model::live::MoveMethod;
+use crate::model::names::{Names as _, Tell as _};
 use crate::model::time::WallTime;
-use crate::moves;
-use crate::names::Names as _;
-use crate::names::Tell as _;
-use crate::placement::{self, Rejection, Unplaceable};
+use crate::query::moves;
+use crate::query::placement::{self, Rejection, Unplaceable};
 
 impl Step<'_> {
     pub(super) fn create_container(

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, valid, wrong_state};
-use crate::disks::{DiskCommand, DiskEvent, MemberEvent, best_member};
 use crate::event::Event;
 use crate::model::container::ContainerSpec;
 use crate::model::disk::{
@@ -13,7 +12,8 @@ use crate::model::disk::{
 };
 use crate::model::ids::{DiskId, Name};
 use crate::model::job::SNAPSHOTS_MAX;
-use crate::names::Names as _;
+use crate::model::names::Names as _;
+use crate::query::disks::{DiskCommand, DiskEvent, MemberEvent, best_member};
 use crate::state::State;
 
 /// Sizes of an image: from the smallest file system with a journal to the largest that can grow.

@@ -10,7 +10,6 @@ use super::node_history::Failed;
 use super::{Done, Outcome, Step, valid, wrong_state};
 use crate::command::HealthChange;
 use crate::event::Event;
-use crate::groups::is_optional;
 use crate::level::AVAILABILITY;
 use crate::model::container::{
     Assignment, Class, Container, Desired, End, Exit, Observed, Order, Placement, RestartCondition, Unplaced,
@@ -21,9 +20,10 @@ use crate::model::failures::{
 };
 use crate::model::health::HealthPolicy;
 use crate::model::ids::{ContainerId, NodeId};
+use crate::model::names::Names;
 use crate::model::time::WallTime;
-use crate::names::Names;
-use crate::placement::{self, Unplaceable};
+use crate::query::groups::is_optional;
+use crate::query::placement::{self, Unplaceable};
 use crate::state::{Claim, State};
 
 /// Whether a held container is tried again by itself.

@@ -15,7 +15,7 @@ use crate::model::ids::{Incarnation, NodeId};
 use crate::model::node::{Health, Node};
 use crate::model::planned_work::RETURN_AWAITED;
 
-use crate::names::Names;
+use crate::model::names::Names;
 use crate::state::{Brake, Claim};
 
 /// With fewer voters the end of a lease must not be used: the loss of one member stops every lease *(b12)*.

@@ -8,14 +8,14 @@ use planted::planted;
 use super::containers::doing;
 use super::{Rejected, Step, invalid, wrong_state};
 use crate::event::{Event, PlannedEvent};
-use crate::groups::{is_optional, needs, runs_on};
 use crate::model::container::{AfterStop, AntiAffinity, Container, ContainerSpec, Desired, Order, Placement};
 use crate::model::decision::Trigger;
 use crate::model::failback::Failback;
 use crate::model::group::{FailedFailback, GROUP_MEMBERS_MAX, Group, GroupSpec};
 use crate::model::ids::{ContainerId, Name, NodeId};
+use crate::query::groups::{is_optional, needs, runs_on};
 
-use crate::names::Names;
+use crate::model::names::Names;
 
 impl Step<'_> {
     /// Checks that the container of this spec may join, stay in, or leave its group.

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, valid, wrong_state};
 use crate::command::GroupCommand;
 use crate::event::{Event, PlannedEvent};
-use crate::groups::{Members, is_optional};
 use crate::model::container::{Container, Desired, Order};
 use crate::model::decision::{Decision, Trigger};
 use crate::model::group::{GROUPS_MAX, Group, GroupSpec};
 use crate::model::ids::{ContainerId, Epoch, Name, NodeId};
+use crate::model::names::Names;
 use crate::model::planned_work::WORK_MAX;
-use crate::names::Names;
-use crate::placement::{NodeLoad, Piece, Unplaceable};
+use crate::query::groups::{Members, is_optional};
+use crate::query::placement::{NodeLoad, Piece, Unplaceable};
 
 impl Step<'_> {
     pub(super) fn group_command(&mut self, command: &GroupCommand) -> Outcome {

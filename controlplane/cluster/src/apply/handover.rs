@@ -13,8 +13,8 @@ use crate::event::Event;
 use crate::model::container::{Assignment, Container, Order, Placement, Unplaced};
 use crate::model::decision::{Decision, Trigger};
 use crate::model::ids::{ContainerId, Epoch, Incarnation, NodeId};
-use crate::names::Names;
-use crate::placement;
+use crate::model::names::Names;
+use crate::query::placement;
 
 impl Step<'_> {
     pub(super) fn begin_handover(

@@ -12,9 +12,9 @@ use crate::model::container::{Container, ContainerSpec, Desired, End, Exit, Plac
 use crate::model::decision::Trigger;
 use crate::model::ids::{ContainerId, Epoch, Name, NodeId};
 use crate::model::job::{Job, SNAPSHOTS_MAX, Snapshot};
+use crate::model::names::Tell as _;
 use crate::model::network::Attachment;
-use crate::names::Tell as _;
-use crate::placement;
+use crate::query::placement;
 
 impl Step<'_> {
     pub(super) fn begin_job(&mut self, id: ContainerId, job: &Job) -> Outcome {

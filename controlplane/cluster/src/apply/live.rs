@@ -13,11 +13,11 @@ use crate::model::container::{Assignment, Container, Order, Placement, Unplaced}
 use crate::model::decision::Trigger;
 use crate::model::ids::{ContainerId, Incarnation, NodeId, Revision};
 use crate::model::live::{FailedMigration, Live, LiveStage, MoveMethod, Moves, Receiver};
+use crate::model::names::Names as _;
 use crate::model::node::{Intent, Node};
 use crate::model::time::Span;
-use crate::moves::{self, Method};
-use crate::names::Names as _;
-use crate::placement;
+use crate::query::moves::{self, Method};
+use crate::query::placement;
 
 /// The method of a handover that is about to begin.
 pub(super) enum HandoverMethod {

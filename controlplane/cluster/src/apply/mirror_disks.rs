@@ -8,12 +8,12 @@ use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, wrong_state
 use crate::model::ids::{Name, NodeId, VolumeId};
 use crate::model::mirror::{CopyState, Mirror, MirrorCopy};
 use crate::model::mirror_disk::{ForeignCopy, MirrorDisk};
+use crate::model::names::Names as _;
 use crate::model::node::Health;
 use crate::model::repairs::DeletedContainer;
 use crate::model::report::NodeReport;
-use crate::names::Names as _;
+use crate::query::volumes::{self, MirrorNews};
 use crate::state::State;
-use crate::volumes::{self, MirrorNews};
 
 /// Maximum length of the folder of a foreign copy.
 const FOLDER_MAX: usize = 200;

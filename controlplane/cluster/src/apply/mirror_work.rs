@@ -10,8 +10,8 @@ use crate::model::mirror_work::{
     BLOCKS_MAX, BlockVersion, CopyStep, CopyTask, CopyTaskResult, Damage, EXTENTS_MAX, Extent, MirrorVerification,
     Seed, SyncStage,
 };
-use crate::names::Names as _;
-use crate::volumes::{self, MirrorNews, Reach, space};
+use crate::model::names::Names as _;
+use crate::query::volumes::{self, MirrorNews, Reach, space};
 
 pub(super) fn check_result(result: &CopyTaskResult) -> Result<(), Rejected> {
     let CopyTaskResult { extents, blocks, files, generations, fault, .. } = result;

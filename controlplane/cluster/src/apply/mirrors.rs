@@ -15,11 +15,11 @@ use crate::model::container::ContainerSpec;
 use crate::model::ids::{ContainerId, Incarnation, Name, NodeId, VolumeId};
 use crate::model::mirror::{CopyState, DroppedCopy, MIRROR_PORTS, Mirror, MirrorAsk, MirrorCopy, MirrorFinding, Swap};
 use crate::model::mirror_work::{CopyStep, CopyTask, MirrorWork, SyncStage};
+use crate::model::names::Names as _;
 use crate::model::storage::{Storage, StorageKind};
 use crate::model::time::Span;
-use crate::names::Names as _;
+use crate::query::volumes::{self, MirrorCommand, MirrorEvent, MirrorNews, Reach, space};
 use crate::state::State;
-use crate::volumes::{self, MirrorCommand, MirrorEvent, MirrorNews, Reach, space};
 
 /// A copy is given up for a move only after a verification, unless the last one is younger than this.
 const VERIFIED_LATELY: Span = Span::seconds(24 * 60 * 60);

@@ -49,6 +49,7 @@ mod rebalancing;
 mod updates;
 mod findings;
 mod stored_texts;
+pub mod recovery;
 #[cfg(test)]
 mod tests;
 
@@ -70,18 +71,18 @@ use std::sync::Arc;
 use planted::checked;
 
 use crate::command::{Command, Entry};
-use crate::digest::StableHash;
 use crate::event::Event;
 use crate::level::{BACKUP_RECORDS, REVISIONS, RULES};
 use crate::model::container::Container;
+use crate::model::digest::StableHash;
 use crate::model::ids::{ContainerId, Epoch, Incarnation, MemberId, NodeId, Revision};
 use crate::model::member::Membership;
+use crate::model::names::{Ids, Names, Tell};
 use crate::model::node::{Intent, Node};
 use crate::model::report::NodeReport;
 use crate::model::template::Template;
-use crate::names::{Ids, Names, Tell};
-use crate::sessions::{Remembered, Seen};
 use crate::state::State;
+use crate::state::sessions::{Remembered, Seen};
 
 /// The outcome of an entry. The same on every member, and remembered under the request id.
 pub type Outcome = Result<Done, Rejected>;

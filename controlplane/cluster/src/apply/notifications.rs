@@ -11,7 +11,7 @@ use crate::model::notification::{
     Channel, INCIDENTS_MAX, Incident, NOTIFICATION_TARGETS_MAX, Notification, NotificationTarget,
 };
 use crate::model::time::Span;
-use crate::notifications::{NotificationCommand, NotificationEvent, NotificationNews};
+use crate::query::notifications::{NotificationCommand, NotificationEvent, NotificationNews};
 
 impl Step<'_> {
     pub(super) fn change_notifications(&mut self, command: &NotificationCommand) -> Outcome {

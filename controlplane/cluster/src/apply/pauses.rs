@@ -6,7 +6,6 @@ use std::sync::Arc;
 use super::Step;
 use crate::command::Registration;
 use crate::event::Event;
-use crate::groups::runs_on;
 use crate::level::READINESS;
 use crate::model::container::{
     Assignment, Container, ContainerSpec, Desired, LastPause, OnQuorumLoss, Order, Placement, Unplaced,
@@ -17,6 +16,7 @@ use crate::model::ids::{ContainerId, Incarnation};
 use crate::model::node::{Health, Node};
 use crate::model::node_history::FrozenEpoch;
 use crate::model::time::Span;
+use crate::query::groups::runs_on;
 
 impl Step<'_> {
     /// Gives the new incarnation the frozen containers whose epoch is still open on the node. A fencing that somebody

@@ -8,7 +8,7 @@ use crate::command::Reported;
 use crate::event::{Event, PlannedEvent};
 use crate::model::container::{Container, Observed, Placement, Status};
 use crate::model::time::WallTime;
-use crate::readiness::{is_fresh_pass, rechecks};
+use crate::query::readiness::{is_fresh_pass, rechecks};
 
 impl Step<'_> {
     /// Its probes pass. The report that it runs may have been lost.

@@ -11,9 +11,9 @@ use crate::model::container::Container;
 use crate::model::disk::{Disk, DiskSnapshot, DiskUse};
 use crate::model::ids::{Epoch, Name};
 use crate::model::job::{SNAPSHOTS_MAX, Snapshot};
+use crate::model::names::Names as _;
 use crate::model::replaced::Replaced;
 use crate::model::time::WallTime;
-use crate::names::Names as _;
 
 /// Errs if the container is protected. `files` names what would be overwritten.
 fn check_protection(container: &Container, files: &str) -> Result<(), Rejected> {
@@ -148,7 +148,7 @@ impl Step<'_> {
         }
         self.check_members(&disk.name)?;
         if let Some(held) = member.assignment()
-            && !crate::backups::keeps_files(self.state, held.node)
+            && !crate::query::backups::keeps_files(self.state, held.node)
         {
             let node = self.state.node_name(held.node);
             return Err(wrong_state(format!("the agent of {node} would not keep the present files; upgrade it")));

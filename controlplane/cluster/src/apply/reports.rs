@@ -16,8 +16,8 @@ use crate::model::container::{
 };
 use crate::model::failures::FORGIVEN_AFTER;
 use crate::model::ids::{ContainerId, Epoch, Incarnation, NodeId};
+use crate::model::names::Names;
 use crate::model::time::Span;
-use crate::names::Names;
 
 impl Step<'_> {
     pub(super) fn report_status(&mut self, node: NodeId, incarnation: Incarnation, reports: &[Report]) -> Outcome {

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use planted::planted;
 
 use super::{Rejected, Step, invalid, valid, wrong_state};
-use crate::disks::{DiskEligibility, DiskEvent, MemberEvent, best_member, drains, eligibility, is_news, next_member};
 use crate::event::Event;
 use crate::model::container::{Container, Observed};
 use crate::model::disk::{
@@ -15,7 +14,10 @@ use crate::model::disk::{
     Reservation, ReservationStage, Urgency,
 };
 use crate::model::ids::{ContainerId, Epoch, Incarnation, NodeId};
-use crate::names::Names as _;
+use crate::model::names::Names as _;
+use crate::query::disks::{
+    DiskEligibility, DiskEvent, MemberEvent, best_member, drains, eligibility, is_news, next_member,
+};
 
 /// Maximum length of a fault in a report, in bytes.
 const FAULT_MAX: usize = 1_024;

@@ -14,7 +14,7 @@ use crate::model::service::{
     SERVICE_MEMBERS_MAX, SERVICES_JOINED_MAX, SERVICES_MAX, Service, ServiceAddress, ServiceFinding, ServiceSpec,
 };
 use crate::model::time::Span;
-use crate::services::{ServiceCommand, ServiceEvent, backend_status};
+use crate::query::services::{ServiceCommand, ServiceEvent, backend_status};
 use crate::state::State;
 
 /// Longest drain time. A stop that waits longer looks like one that hangs.
@@ -149,7 +149,7 @@ impl Step<'_> {
     }
 
     fn end_drain(&mut self, service: &mut Service, id: ContainerId) -> Result<(), Rejected> {
-        use crate::services::BackendStatus::{NotRunning, Parted, Stopping};
+        use crate::query::services::BackendStatus::{NotRunning, Parted, Stopping};
         let container = self.container(id)?;
         if !matches!(backend_status(self.state, service, &container), Stopping | Parted | NotRunning) {
             let (name, service) = (&container.spec.name, &service.name);

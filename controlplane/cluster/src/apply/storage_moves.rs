@@ -5,11 +5,11 @@
 use std::sync::Arc;
 
 use super::{Kind, Rejected, Step, invalid, not_found, valid, wrong_state};
-use crate::backups::BackupNews;
 use crate::model::backup::{Run, StorageMove, Work};
 use crate::model::container::{Container, Desired};
-use crate::names::Names as _;
-use crate::placement;
+use crate::model::names::Names as _;
+use crate::query::backups::BackupNews;
+use crate::query::placement;
 
 impl Step<'_> {
     pub(super) fn check_move(&self, container: &Container, order: &StorageMove) -> Result<(), Rejected> {

@@ -1,4 +1,4 @@
-//! Takes an update through its steps, with the drain and the reboot that belong to them. `crate::updates` says when.
+//! Takes an update through its steps, with the drain and the reboot that belong to them. `crate::query::updates` says when.
 //! Rule: at most one node is under way, and every end of an update gives that node its intent back.
 
 use std::collections::BTreeSet;
@@ -16,8 +16,8 @@ use crate::model::ids::{ContainerId, NodeId, Revision};
 use crate::model::node::{Intent, Node};
 use crate::model::planned_work::DrainOptions;
 use crate::model::update::{NodeUpdate, Update, UpdateCommand, UpdateOptions, UpdateStatus, UpdateStep};
+use crate::query::updates::{awaits_retry, container_fault, dependencies, held_on, is_in_repair, unproven, watched};
 use crate::state::Claim;
-use crate::updates::{awaits_retry, container_fault, dependencies, held_on, is_in_repair, unproven, watched};
 
 impl Step<'_> {
     pub(super) fn update(&mut self, command: &UpdateCommand) -> Outcome {
@@ -94,7 +94,7 @@ impl Step<'_> {
         let (fault, unwell) = (Arc::default(), self.unwell());
         self.state.set_update(Update { begun, begun_at: now, options, status, since: now, fault, unwell });
         let text = format!("of {} nodes has begun", self.state.updates().nodes.len()).replace(" 1 nodes", " 1 node");
-        let warning = crate::updates::majority_warning(self.state).filter(|_| self.state.has_level(READINESS));
+        let warning = crate::query::updates::majority_warning(self.state).filter(|_| self.state.has_level(READINESS));
         let text = warning.into_iter().fold(text, |text, warning| format!("{text}; {warning}"));
         self.events.push(Event::Planned(PlannedEvent::UpdateChanged { text: text.into() }));
         Ok(())
@@ -239,7 +239,7 @@ impl Step<'_> {
             .state
             .claims(node)
             .filter(|(_, claim)| *claim == Claim::Owner && !planted!("update-trusts-old-probes"));
-        let probed = owned.filter(|(it, _)| crate::readiness::has_probes(self.state, it));
+        let probed = owned.filter(|(it, _)| crate::query::readiness::has_probes(self.state, it));
         for container in probed.map(|(it, _)| Container::clone(it)).collect::<Vec<_>>() {
             let container = self.recheck(container);
             self.put(container);

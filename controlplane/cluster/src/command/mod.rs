@@ -7,11 +7,11 @@ mod drains_and_groups;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::digest::StableHash;
 use crate::level::Level;
 use crate::model::access::{AccountRole, AccountToken, Authorities, JoinRequest, JoinToken};
 use crate::model::container::{ContainerSpec, Desired, Observed, OnQuorumLoss};
 use crate::model::decision::Decision;
+use crate::model::digest::StableHash;
 use crate::model::fence::{FenceCause, FencingClass, Proof};
 use crate::model::health::Probe;
 use crate::model::ids::{
@@ -304,22 +304,22 @@ pub enum Command {
     /// Changes a balanced service.
     Service {
         service: Name,
-        command: crate::services::ServiceCommand,
+        command: crate::query::services::ServiceCommand,
     },
     /// Changes a shared disk or its reservations.
     Disk {
         disk: Name,
-        command: crate::disks::DiskCommand,
+        command: crate::query::disks::DiskCommand,
     },
     /// Changes a notification target or an incident.
-    Notification(crate::notifications::NotificationCommand),
+    Notification(crate::query::notifications::NotificationCommand),
     /// Changes a backup target or a run.
-    Backup(crate::backups::BackupCommand),
+    Backup(crate::query::backups::BackupCommand),
     /// Changes the copies of a mirrored volume.
     Mirror {
         volume: crate::VolumeId,
         storage: Name,
-        command: crate::volumes::MirrorCommand,
+        command: crate::query::volumes::MirrorCommand,
     },
 
     // Failures and budgets.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 use crate::model::ids::{ContainerId, Name};
 use crate::model::network::Address;
 

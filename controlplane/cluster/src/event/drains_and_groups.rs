@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::digest::StableHash;
 use crate::model::decision::Trigger;
+use crate::model::digest::StableHash;
 use crate::model::ids::{ContainerId, Name, NodeId};
+use crate::model::names::{Names, Tell};
 use crate::model::planned_work::AtDeadline;
 use crate::model::time::Span;
-use crate::names::{Names, Tell};
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub enum PlannedEvent {

@@ -13,10 +13,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::digest::StableHash;
 use crate::model::access::AccountRole;
 use crate::model::container::{Desired, End, OnQuorumLoss};
 use crate::model::decision::Trigger;
+use crate::model::digest::StableHash;
 use crate::model::fence::{FenceCause, FencingClass, Proof};
 use crate::model::ids::{BootId, ContainerId, Epoch, Incarnation, MemberId, Name, NodeId};
 use crate::model::job::Job;
@@ -449,15 +449,15 @@ pub enum Event {
     },
     Service {
         service: Name,
-        what: crate::services::ServiceEvent,
+        what: crate::query::services::ServiceEvent,
     },
     Disk {
         disk: Name,
-        what: crate::disks::DiskEvent,
+        what: crate::query::disks::DiskEvent,
     },
-    Backup(crate::backups::BackupEvent),
-    Mirror(crate::volumes::MirrorEvent),
-    Notification(crate::notifications::NotificationEvent),
+    Backup(crate::query::backups::BackupEvent),
+    Mirror(crate::query::volumes::MirrorEvent),
+    Notification(crate::query::notifications::NotificationEvent),
     /// The new incarnation of its node has adopted it, frozen.
     ContainerThawed {
         container: ContainerId,

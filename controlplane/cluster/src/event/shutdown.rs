@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 use crate::model::shutdown::ShutdownCause;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]

@@ -5,7 +5,7 @@ use std::fmt;
 use super::Event;
 use crate::model::container::OnQuorumLoss;
 use crate::model::ids::{Incarnation, MemberId, Name};
-use crate::names::{Ids, Names, Tell};
+use crate::model::names::{Ids, Names, Tell};
 
 /// Returns what an operator must do to end the wait.
 pub fn confirm_down(node: &Name) -> String {
@@ -170,7 +170,7 @@ impl Tell for Event {
             NetworkRegistered { name } => write!(f, "network {name} registered"),
             NetworkRemoved { name } => write!(f, "network {name} removed"),
             Service { service, what } => write!(f, "service {service} {}", what.told(names)),
-            Disk { disk, what } => crate::disks::OfDisk(disk, what).tell(names, f),
+            Disk { disk, what } => crate::query::disks::OfDisk(disk, what).tell(names, f),
             Backup(event) => event.tell(names, f),
             Notification(event) => f.write_str(&event.text),
             ContainerThawed { name, node, took, .. } => {

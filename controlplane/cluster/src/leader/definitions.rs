@@ -111,7 +111,7 @@ fn places(state: &State, container: &Container) -> Vec<(StorageLocation, u64)> {
     }
     // A copy has its folder, and an agent that can write there, once its disk is known.
     let copies = state.mirror(container.id.into(), &storage.name).into_iter().flat_map(|mirror| &mirror.copies);
-    let known = copies.filter(|copy| copy.disk.is_known() && crate::backups::keeps_files(state, copy.node));
+    let known = copies.filter(|copy| copy.disk.is_known() && crate::query::backups::keeps_files(state, copy.node));
     known.map(|copy| ((storage.name.clone(), Some(copy.node)), copy.born)).collect()
 }
 
@@ -124,7 +124,7 @@ fn hash(state: &State, container: &Container) -> u128 {
     let group = state.group_of(container).map(|group| &group.spec);
     // The first epochs may have failed before there was an area.
     let has_run = state.status(container.id).is_some_and(|it| it.observed == Observed::Running);
-    crate::digest::of(&(spec, &container.annotations, container.desired, services, disks, group, has_run))
+    crate::model::digest::of(&(spec, &container.annotations, container.desired, services, disks, group, has_run))
 }
 
 fn writer(turn: &Turn<'_>, (storage, home): &StorageLocation) -> Option<NodeId> {

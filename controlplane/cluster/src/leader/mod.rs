@@ -27,8 +27,8 @@ pub use updates::next_of_update;
 
 use crate::model::alarm::{Alarm, AlarmKind};
 use crate::model::ids::Revision;
+use crate::model::names::Tell as _;
 use crate::model::time::{Span, WallTime};
-use crate::names::Tell as _;
 use crate::state::State;
 
 /// Number of failures in a row that raise an alarm. Fewer come from commands that another has overtaken.

@@ -10,7 +10,7 @@ use crate::command::Command;
 use crate::model::ids::Name;
 use crate::model::notification::{Channel, NotificationTarget};
 use crate::model::time::{Span, WallTime};
-use crate::notifications::{AlarmWatch, NotificationCommand, RETRY_MAX, RETRY_MIN, undelivered};
+use crate::query::notifications::{AlarmWatch, NotificationCommand, RETRY_MAX, RETRY_MIN, undelivered};
 use crate::state::State;
 
 const EVERY: Span = Span::seconds(1);

@@ -1,4 +1,4 @@
-//! Proposes the steps that `crate::backups` finds for runs and schedules, and follows each attempt on its node. A new
+//! Proposes the steps that `crate::query::backups` finds for runs and schedules, and follows each attempt on its node. A new
 //! leader asks the nodes about the attempts that are under way, so those go on.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,12 +7,12 @@ use planted::planted;
 
 use super::task::{Failure, Reply, Subject, Task};
 use super::turn::{Ended, Loop, Turn, by_size};
-use crate::backups::{self, BackupCommand};
 use crate::command::Command;
 use crate::model::ids::NodeId;
 use crate::model::time::{Span, WallTime};
+use crate::query::backups::{self, BackupCommand};
+use crate::query::updates::one_line;
 use crate::state::State;
-use crate::updates::one_line;
 
 /// Interval of looks at the schedules.
 const DUE_EVERY: Span = Span::seconds(1);

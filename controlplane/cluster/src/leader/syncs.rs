@@ -4,8 +4,8 @@ use super::task::Subject;
 use super::turn::{Loop, Turn, by_size};
 use crate::command::Command;
 use crate::model::time::Span;
+use crate::query::volumes;
 use crate::state::State;
-use crate::volumes;
 
 /// Interval of steps while a copy waits to be replaced or to connect. One that does not connect loses its place by time
 /// alone.

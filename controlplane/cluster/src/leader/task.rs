@@ -9,12 +9,12 @@ use crate::model::alarm::Alarm;
 use crate::model::container::AddressedLink;
 use crate::model::dhcp::DhcpGrant;
 use crate::model::ids::{BootId, ContainerId, Epoch, MemberId, Name, NodeId, Revision, VolumeId};
+use crate::model::names::{Names, Tell};
 use crate::model::network::{Address, HardwareAddress};
 use crate::model::notification::{Channel, Notification};
 use crate::model::time::{Span, WallTime};
-use crate::names::{Names, Tell};
+use crate::query::updates::ProgramEnd;
 use crate::state::State;
-use crate::updates::ProgramEnd;
 
 /// What a task is about. A subject has one task at a time, and a failure delays only the next task of that subject.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -11,8 +11,8 @@ use crate::level::TEMPLATE_REPLICATION;
 use crate::model::ids::NodeId;
 use crate::model::time::{Span, WallTime};
 use crate::planner::{MissingTemplate, missing_templates};
+use crate::query::updates::one_line;
 use crate::state::State;
-use crate::updates::one_line;
 
 /// Interval of looks. Nodes check their storages every few seconds themselves.
 const EVERY: Span = Span::seconds(2);

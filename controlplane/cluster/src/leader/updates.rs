@@ -1,4 +1,4 @@
-//! Takes the steps that `crate::updates` finds. Agents take each order once, however often it comes.
+//! Takes the steps that `crate::query::updates` finds. Agents take each order once, however often it comes.
 
 use super::task::{Failure, Observations, Reply, Subject, Task};
 use super::turn::{Ended, Loop, Turn};
@@ -6,8 +6,8 @@ use crate::command::Command;
 use crate::model::ids::{MemberId, Revision};
 use crate::model::time::{Span, WallTime};
 use crate::model::update::UpdateCommand;
+use crate::query::updates::{self, LeaderView, Next};
 use crate::state::State;
-use crate::updates::{self, LeaderView, Next};
 
 const EVERY: Span = Span::millis(500);
 

@@ -1,10 +1,10 @@
 //! The feature levels of backup targets, records and runs.
 
 use super::{BACKUP_RECORDS, BACKUPS, Level, WAYS_BACK};
-use crate::backups::{BackupCommand, Creation, RunEnd};
 use crate::model::backup::{Backup, BackupSpec, BackupTarget, Backups, Coverage, Repository, Run, Schedule, Work};
 use crate::model::ids::Revision;
 use crate::model::time::{Span, WallTime};
+use crate::query::backups::{BackupCommand, Creation, RunEnd};
 
 fn since(uses_records: bool) -> u32 {
     if uses_records { BACKUP_RECORDS } else { BACKUPS }

@@ -1,16 +1,14 @@
 //! The feature level of every command of the log. Each names all its fields, so that a new one does not compile without a level.
 
-use super::{
-    ACCESS, BUDGETS, CAPACITY, DEFAULTS, FIRST, Level, SYSTEM, TEMPLATE_REPLICATION, TEMPLATES, newest,
-    rules::of_addresses,
-};
+use super::rules::of_addresses;
+use super::{ACCESS, BUDGETS, CAPACITY, DEFAULTS, FIRST, Level, SYSTEM, TEMPLATE_REPLICATION, TEMPLATES, newest};
 use crate::command::{Command, GroupCommand};
 use crate::model::catalogue_and_folders::ExternalsCommand;
 use crate::model::mirror::{CopyState, MirrorAsk};
 use crate::model::network::NetworkCommand;
 use crate::model::repairs::RepairCommand;
 use crate::model::template::TemplateDefaults;
-use crate::volumes::MirrorCommand;
+use crate::query::volumes::MirrorCommand;
 
 impl Level for Command {
     fn level(&self) -> u32 {

@@ -12,7 +12,7 @@ use crate::model::ids::NodeId;
 use crate::model::live::{Live, LiveReport, MoveMethod, Moves};
 use crate::model::network::NetworkRole;
 use crate::model::storage::StorageKind;
-use crate::placement::{Rejection, Score};
+use crate::query::placement::{Rejection, Score};
 
 impl Level for OnQuorumLoss {
     fn level(&self) -> u32 {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::ids::{Name, NodeId, SecretHash};
 use super::node::Role;
 use super::time::WallTime;
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 /// What an account may do. Each role includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, StableHash, Serialize, Deserialize)]

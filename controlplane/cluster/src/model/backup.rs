@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::{ContainerId, DiskId, Epoch, Name, NodeId, Revision};
 use super::time::{Span, WallTime};
-use crate::digest::{StableHash, Stream};
+use crate::model::digest::{StableHash, Stream};
 
 /// Maximum number of targets. Each has a record for every container.
 pub const BACKUP_TARGETS_MAX: usize = 8;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::ids::Name;
-use crate::digest::StableHash;
 use crate::level::Level;
+use crate::model::digest::StableHash;
 
 /// Maximum number of folders of the cluster. Every node checks and reports each.
 pub const FOLDERS_MAX: usize = 64;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::ids::{ContainerId, Name, NodeId, Revision};
-use crate::digest::StableHash;
 use crate::level::Level;
-use crate::names::{Ids, Names, Tell};
-use crate::placement::{Rejection, Score};
+use crate::model::digest::StableHash;
+use crate::model::names::{Ids, Names, Tell};
+use crate::query::placement::{Rejection, Score};
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
 #[first_level(container, chosen, feasible, based_on)]

@@ -10,7 +10,7 @@ use super::ids::{ContainerId, Epoch, Name};
 use super::link_options::ClientId;
 use super::network::{Address, FollowsLeases, HardwareAddress, NameService, Subnet};
 use super::time::{Span, WallTime};
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 /// Maximum number of routes that are taken from a lease.
 pub const LEASED_ROUTES_MAX: usize = 64;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::ids::{ContainerId, DiskId, Epoch, Name};
 use super::replaced::Replaced;
 use super::time::WallTime;
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 /// Maximum number of shared disks. Every plan looks at each, and every node reports on each device.
 pub const DISKS_MAX: usize = 1_000;

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use super::container::{Class, Container, ContainerSpec, Observed, Placement, StartFailure, Status, Unplaced, added};
 use super::ids::NodeId;
 use super::time::{Span, WallTime};
-use crate::digest::{StableHash, Stream};
 use crate::level::Level;
+use crate::model::digest::{StableHash, Stream};
 
 /// Delay before the first restart after a failure. Each further one is twice as long, up to [`BACKOFF_MAX`].
 pub const BACKOFF: Span = Span::seconds(5);

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::{BootId, Incarnation, MemberId, NodeId, Revision};
 use super::time::Span;
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 /// How reliably a node can be fenced, from the weakest class to the strongest. docs/reference/guarantees.md states the promise for
 /// each.

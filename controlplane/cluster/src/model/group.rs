@@ -10,7 +10,7 @@ use super::failures::Budget;
 use super::ids::{ContainerId, Incarnation, Name, NodeId, Revision};
 use super::start_condition::After;
 use super::time::{Span, WallTime};
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 /// Maximum number of members of a group. Each is judged on every node whenever the group needs a place.
 pub const GROUP_MEMBERS_MAX: usize = 32;

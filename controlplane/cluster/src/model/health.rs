@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use super::container::Container;
 use super::ids::Revision;
 use super::time::{Span, WallTime};
-use crate::digest::StableHash;
 use crate::level::Level;
+use crate::model::digest::StableHash;
 
 /// Maximum number of probes of a container. Each costs the node a connection or a process every few seconds.
 pub const PROBES_MAX: usize = 8;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::time::WallTime;
-use crate::digest::{StableHash, Stream};
+use crate::model::digest::{StableHash, Stream};
 
 macro_rules! numbers {
     ($($(#[$doc:meta])* $name:ident $prefix:literal)*) => {$(
@@ -192,7 +192,7 @@ impl SessionId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, StableHash, Serialize, Deserialize)]
 pub struct RequestId {
     pub session: SessionId,
-    /// Chosen by the client; may arrive out of order within the window of [`crate::sessions::WINDOW`].
+    /// Chosen by the client; may arrive out of order within the window of [`crate::state::sessions::WINDOW`].
     pub sequence: u64,
     /// Hash of the request, which tells a repetition from another request under the same id; 0 if it is not known.
     pub fingerprint: u64,

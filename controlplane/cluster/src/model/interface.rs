@@ -9,7 +9,7 @@ use super::dhcp::LeasedRouting;
 use super::ids::Name;
 use super::link_options::{Gateway, LinkOptions};
 use super::network::{Address, HardwareAddress, NameService};
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 /// One address of a container, with its interface.
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]

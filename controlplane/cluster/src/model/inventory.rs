@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::ids::{Name, Revision};
 use super::storage::Storage;
 use super::template::Template;
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 /// By storage. A storage that the node could not read, or not yet, is missing here: nothing is known of its templates.
 #[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]

@@ -10,8 +10,8 @@ use super::container::{Container, Desired, Placement};
 use super::ids::{ContainerId, Epoch, Name, NodeId};
 use super::replaced::Replaced;
 use super::time::WallTime;
-use crate::digest::StableHash;
-use crate::names::{Ids, Names, Tell};
+use crate::model::digest::StableHash;
+use crate::model::names::{Ids, Names, Tell};
 
 /// Maximum number of snapshots that users take of a container, and of those with replaced files. Each is part of the
 /// replicated state and takes room on the storage.

@@ -5,7 +5,7 @@ use planted::planted;
 use serde::{Deserialize, Serialize};
 
 use super::time::Span;
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 /// One set of lease terms. Every heartbeat names its terms, so that two sets can be legal during a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, StableHash, Serialize, Deserialize)]

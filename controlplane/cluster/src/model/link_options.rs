@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::network::Address;
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct LinkOptions {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::container::{Assignment, Container, End, Order};
 use super::ids::{ContainerId, Epoch, Incarnation, NodeId, Revision};
 use super::time::{Span, WallTime};
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 /// The planned moves that a container allows. The loss of its node moves it in any case.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, StableHash, Serialize, Deserialize)]

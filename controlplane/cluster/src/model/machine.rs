@@ -7,8 +7,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::resources::Resources;
-use crate::digest::StableHash;
 use crate::level::Level;
+use crate::model::digest::StableHash;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
 #[first_level(total, disk_bytes, kernel, cgroups, clock_source, hypervisor, checkpoint, checkpoint_fault)]

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::ids::{MemberId, Name, Revision, SecretHash};
-use crate::digest::StableHash;
 use crate::level::Level;
+use crate::model::digest::StableHash;
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
 #[first_level(id, name, api_address, secret, added)]

@@ -7,7 +7,7 @@ use super::ids::{Incarnation, Name, NodeId, VolumeId};
 use super::mirror_disk::CopyDisk;
 use super::mirror_work::{CopyStep, CopyTaskResult, MirrorWork};
 use super::time::WallTime;
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 /// Number of ports that a storage of kind mirror uses at most, one for each volume.
 pub const MIRROR_PORTS: u32 = 4_000;

@@ -10,7 +10,7 @@ use planted::planted;
 use serde::{Deserialize, Serialize};
 
 use super::ids::NodeId;
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 /// Number of stamps that a disk keeps. Its node may start this often before the log hears of it.
 pub const STAMPS_MAX: usize = 24;

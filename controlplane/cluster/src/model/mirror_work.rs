@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::ids::NodeId;
 use super::time::WallTime;
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 /// Maximum number of extents in a task, which keeps an entry of the log near 32 KiB. Agents join the nearest ones.
 pub const EXTENTS_MAX: usize = 2_048;

@@ -1,6 +1,8 @@
 //! Plain data, in reading order. Ids are types, states are enums with data, and nothing here decides.
 
+pub mod digest;
 pub mod ids;
+pub mod names;
 pub mod access;
 pub mod time;
 pub mod resources;

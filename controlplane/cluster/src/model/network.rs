@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::dhcp::DhcpLease;
 use super::ids::{ClusterId, ContainerId, Name, Revision, ServiceId};
 use super::link_options::LinkOptions;
-use crate::digest::{StableHash, Stream};
 use crate::level::Level;
+use crate::model::digest::{StableHash, Stream};
 
 /// Resolvers read no more than three.
 pub const NAME_SERVERS_MAX: usize = 3;

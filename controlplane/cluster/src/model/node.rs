@@ -12,8 +12,8 @@ use super::ids::{AgentRun, BootId, Incarnation, Name, NodeId, Revision, SecretHa
 use super::lease::LeaseTerms;
 use super::planned_work::PlannedWork;
 use super::resources::Resources;
-use crate::digest::{StableHash, Stream};
 use crate::level::Level;
+use crate::model::digest::{StableHash, Stream};
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
 #[first_level(id, name, role, intent, health, secret, labels, failure_domain, joined, registered_by)]

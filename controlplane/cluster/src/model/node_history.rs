@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::container::{Assignment, Container};
 use super::ids::{BootId, Name, NodeId};
 use super::time::WallTime;
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct NodeHistory {

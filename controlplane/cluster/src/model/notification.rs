@@ -8,7 +8,7 @@ use imbl::OrdMap;
 use super::alarm::Severity;
 use super::ids::Name;
 use super::time::{Span, WallTime};
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 pub const NOTIFICATION_TARGETS_MAX: usize = 16;
 pub const INCIDENTS_MAX: usize = 500;

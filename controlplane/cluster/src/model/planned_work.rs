@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::node::{Intent, Node};
 use super::time::{Span, WallTime};
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 /// Longest deadline of a drain, and longest time that containers wait for a reboot. Longer work is maintenance.
 pub const WORK_MAX: Span = Span::seconds(7 * 24 * 60 * 60);

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 /// Maximum number of published ports of a container. Each is a firewall rule on its node.
 pub const FORWARDS_MAX: usize = 64;

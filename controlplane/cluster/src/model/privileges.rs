@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::container::ContainerSpec;
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, StableHash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::ids::{ContainerId, NodeId, Revision};
 use super::time::WallTime;
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, StableHash)]
 pub struct Rebalancing {

@@ -11,7 +11,7 @@ use super::mirror::Mirror;
 use super::storage::Storage;
 use super::template::Template;
 use super::time::{Span, WallTime};
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 /// Maximum number of deleted containers that can be brought back. It bounds the state where nobody discards leftovers.
 pub const DELETED_MAX: usize = 10_000;

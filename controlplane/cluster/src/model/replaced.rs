@@ -9,7 +9,7 @@ use super::container::Container;
 use super::ids::Name;
 use super::job::{Job, Snapshot};
 use super::time::{Span, WallTime};
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 /// Time for which replaced files stay. A mistake of Friday can be undone on Monday.
 pub const REPLACED_KEPT_FOR: Span = Span::seconds(3 * 24 * 60 * 60);

@@ -13,8 +13,8 @@ use super::live::LiveReport;
 use super::machine::Machine;
 use super::network::Address;
 use super::time::Span;
-use crate::digest::{StableHash, Stream};
 use crate::level::Level;
+use crate::model::digest::{StableHash, Stream};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
 pub struct NodeReport {

@@ -11,7 +11,7 @@ use super::ids::{ContainerId, Epoch, Incarnation, Name, NodeId, ServiceId};
 use super::network::{Address, Attachment};
 use super::port::Protocol;
 use super::time::{Span, WallTime};
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 /// Number of buckets that connections are hashed into: 16 for each member of the largest service.
 pub const BUCKETS: usize = 1_024;

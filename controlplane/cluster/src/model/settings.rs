@@ -8,8 +8,8 @@ use super::failures::{BudgetSettings, Budgets};
 use super::health::{HealthSettings, HealthSettingsChange};
 use super::lease::{LeaseTerms, Profile};
 use super::time::Span;
-use crate::digest::{StableHash, Stream};
 use crate::level::Level;
+use crate::model::digest::{StableHash, Stream};
 
 /// The table of plain settings. `$then` is a macro that gets all rows; each reads the columns it needs:
 ///

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::{ContainerId, Epoch, Incarnation, MemberId, NodeId};
 use super::time::{Span, WallTime};
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, StableHash)]
 pub struct Power {

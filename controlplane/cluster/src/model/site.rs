@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::ids::{MemberId, Revision};
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, StableHash)]
 pub struct Site {

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::ids::Name;
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 /// Maximum length of a condition: enough to name every other member of the largest group.
 const BYTES_MAX: usize = 4_096;

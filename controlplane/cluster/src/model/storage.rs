@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::{Name, Revision};
 use super::time::Span;
-use crate::digest::{StableHash, Stream};
 use crate::level::Level;
+use crate::model::digest::{StableHash, Stream};
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
 #[first_level(name, registered)]

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::container::added;
 use super::ids::{Name, Revision};
-use crate::digest::{StableHash, Stream};
 use crate::level::Level;
+use crate::model::digest::{StableHash, Stream};
 
 /// Prefix of an origin whose registry is read without TLS.
 pub const PLAIN_HTTP: &str = "http://";

@@ -5,7 +5,7 @@ use std::ops::{Add, Mul, Sub};
 
 use serde::{Deserialize, Serialize};
 
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 /// A reading of one machine's lease clock (`CLOCK_BOOTTIME`), in nanoseconds. Not comparable between machines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, StableHash, Serialize, Deserialize)]

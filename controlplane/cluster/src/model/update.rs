@@ -8,7 +8,7 @@ use imbl::OrdMap;
 use super::ids::{BootId, ContainerId, NodeId, Revision};
 use super::node::Intent;
 use super::time::{Span, WallTime};
-use crate::digest::StableHash;
+use crate::model::digest::StableHash;
 
 /// The last update. It stays until the next one begins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

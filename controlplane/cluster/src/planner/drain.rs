@@ -17,10 +17,10 @@ use crate::model::ids::{Name, NodeId};
 use crate::model::live::Moves;
 use crate::model::node::{Intent, Node};
 use crate::model::planned_work::AtDeadline;
-use crate::moves::{self, Method};
-use crate::placement::{self, Unplaceable};
+use crate::query::moves::{self, Method};
+use crate::query::placement::{self, Unplaceable};
+use crate::query::volumes::move_obstacle;
 use crate::state::{Claim, State};
-use crate::volumes::move_obstacle;
 
 /// The reason why a container stays, and its remedy.
 type Obstacle = (String, String);

@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use super::{Draft, Observed, capacity, failed_nodes, groups, siblings};
 use crate::command::{Command, GroupCommand};
-use crate::groups::{Members, is_optional};
 use crate::model::container::Container;
 use crate::model::decision::{Decision, Trigger};
 use crate::model::failback::Failback;
 use crate::model::group::Group;
 use crate::model::ids::Incarnation;
+use crate::model::names::Names;
 use crate::model::time::{Span, WallTime};
-use crate::names::Names;
-use crate::placement::Unplaceable;
-use crate::readiness::is_ready;
+use crate::query::groups::{Members, is_optional};
+use crate::query::placement::Unplaceable;
+use crate::query::readiness::is_ready;
 use crate::state::State;
 
 /// Maximum number of groups that return at the same time, so that a node that comes back is not flooded.

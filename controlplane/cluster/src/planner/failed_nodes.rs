@@ -5,9 +5,9 @@ use std::sync::Arc;
 use planted::planted;
 
 use crate::model::container::Container;
+use crate::model::names::Names as _;
 use crate::model::node_history::NodeFailure;
 use crate::model::time::Span;
-use crate::names::Names as _;
 use crate::state::State;
 
 /// Time for which a failed start counts. Its cause is often a storage or network that comes back.

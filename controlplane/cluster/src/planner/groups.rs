@@ -8,17 +8,17 @@ use planted::planted;
 
 use super::{Draft, place};
 use crate::command::{Command, GroupCommand};
-use crate::groups::{Members, is_optional, runs_on};
 use crate::model::container::{Container, Desired, Placement, Unplaced};
 use crate::model::decision::{Decision, Trigger};
 use crate::model::group::Group;
 use crate::model::ids::{ContainerId, Name, NodeId};
 use crate::model::resources::Resources;
 use crate::model::time::WallTime;
-use crate::moves::{self, Method};
-use crate::placement::{NodeLoad, Piece};
+use crate::query::groups::{Members, is_optional, runs_on};
+use crate::query::moves::{self, Method};
+use crate::query::placement::{NodeLoad, Piece};
+use crate::query::volumes::{Reach, reach};
 use crate::state::State;
-use crate::volumes::{Reach, reach};
 
 /// The memory of one plan about groups.
 #[derive(Default)]

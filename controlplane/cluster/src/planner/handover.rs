@@ -6,8 +6,8 @@ use crate::command::Command;
 use crate::level::BUDGETS;
 use crate::model::container::{Assignment, Container, Order};
 use crate::model::decision::Trigger;
-use crate::names::Names;
-use crate::placement;
+use crate::model::names::Names;
+use crate::query::placement;
 use crate::state::State;
 
 pub(super) fn carry_on(draft: &mut Draft) {
@@ -25,7 +25,7 @@ pub(super) fn carry_on(draft: &mut Draft) {
             draft.propose(Command::AbortHandover { container: id, epoch, reason: reason.into() }, Some(target));
         } else if *ready
             && !draft.observed.suspects.contains(&target)
-            && crate::volumes::awaited_copies(&draft.scratch, &container, target).next().is_none()
+            && crate::query::volumes::awaited_copies(&draft.scratch, &container, target).next().is_none()
         {
             let source =
                 container.assignment().map(|held| held.node).filter(|from| lacks(&draft.scratch, &container, *from));

@@ -15,9 +15,9 @@ use crate::model::container::Container;
 use crate::model::decision::Trigger;
 use crate::model::ids::{Name, NodeId};
 use crate::model::report::NodeReport;
-use crate::placement;
+use crate::query::placement;
+use crate::query::volumes::stalls;
 use crate::state::State;
-use crate::volumes::stalls;
 
 /// Returns the running nodes that have lost something.
 fn nodes_with_losses(state: &State) -> Vec<NodeId> {

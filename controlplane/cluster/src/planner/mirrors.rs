@@ -10,11 +10,11 @@ use crate::model::container::{Container, Desired};
 use crate::model::ids::{Name, NodeId, VolumeId};
 use crate::model::mirror::{CopyState, Mirror, MirrorCopy};
 use crate::model::mirror_work::SyncStage;
+use crate::model::names::Names as _;
 use crate::model::node::{Intent, Node, Role};
-use crate::names::Names as _;
-use crate::placement;
+use crate::query::placement;
+use crate::query::volumes::{self, MirrorCommand, Reach, users};
 use crate::state::State;
-use crate::volumes::{self, MirrorCommand, Reach, users};
 
 /// The node that is to get a copy, and why.
 type Wish = (NodeId, String);

@@ -11,9 +11,9 @@ use crate::model::group::Group;
 use crate::model::ids::{NodeId, Revision};
 use crate::model::live::Moves;
 use crate::model::resources::Resources;
-use crate::moves::Method;
-use crate::placement::{self, Unplaceable};
-use crate::readiness::{Readiness, readiness};
+use crate::query::moves::Method;
+use crate::query::placement::{self, Unplaceable};
+use crate::query::readiness::{Readiness, readiness};
 use crate::state::{Claim, State};
 
 #[derive(Clone)]

@@ -11,14 +11,14 @@ use super::Draft;
 use super::groups::{self, Turn};
 use crate::apply::unused_failover;
 use crate::command::Command;
-use crate::groups::Members;
 use crate::level::DEFAULTS;
 use crate::model::container::{Class, Container, Placement, Unplaced};
 use crate::model::decision::{Decision, RejectionCount, Trigger};
 use crate::model::ids::NodeId;
 use crate::model::node::Intent;
 use crate::model::time::WallTime;
-use crate::placement::{self, NodeLoad, Rejection};
+use crate::query::groups::Members;
+use crate::query::placement::{self, NodeLoad, Rejection};
 use crate::state::State;
 
 /// Ends the hold of containers that have a failover left, as soon as a node can take them.

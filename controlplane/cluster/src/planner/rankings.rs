@@ -13,7 +13,7 @@ use crate::model::ids::{Name, NodeId, Revision};
 use crate::model::port::PortForward;
 use crate::model::privileges::Privileges;
 use crate::model::resources::Resources;
-use crate::placement::{NodeLoad, Ranking};
+use crate::query::placement::{NodeLoad, Ranking};
 use crate::state::State;
 
 /// Maximum number of verdicts, shapes × nodes. Each takes about 40 bytes.

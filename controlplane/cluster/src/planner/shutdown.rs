@@ -12,7 +12,7 @@ use crate::model::live::LiveStage;
 use crate::model::node::Intent;
 use crate::model::shutdown::PowerCommand;
 use crate::model::time::{Span, WallTime};
-use crate::shutdown::{self, TOGETHER_WITHIN};
+use crate::query::shutdown::{self, TOGETHER_WITHIN};
 use crate::state::State;
 
 /// Time in which a node that has registered again gets its lease and thaws its containers, in heartbeats.

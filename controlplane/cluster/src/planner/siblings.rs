@@ -6,14 +6,14 @@ use std::sync::Arc;
 use planted::planted;
 
 use super::Draft;
-use crate::disks::{self, DiskEligibility};
 use crate::model::container::{AfterStop, Assignment, Container, Desired, Observed, Order, Placement, Unplaced};
 use crate::model::disk::{Disk, DiskMode, ReservationStage};
 use crate::model::ids::{Name, NodeId};
+use crate::model::names::Names as _;
 use crate::model::time::Span;
-use crate::names::Names as _;
-use crate::readiness::{Readiness, has_finished, is_ready, readiness};
-use crate::services::{self, BackendStatus};
+use crate::query::disks::{self, DiskEligibility};
+use crate::query::readiness::{Readiness, has_finished, is_ready, readiness};
+use crate::query::services::{self, BackendStatus};
 use crate::state::State;
 
 /// Time for which a sibling that starts is waited for, beside the grace of its probes. It may never get ready.

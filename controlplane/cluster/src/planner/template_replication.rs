@@ -12,7 +12,7 @@ use crate::model::inventory::{Inventory, TemplateSight};
 use crate::model::node::Node;
 use crate::model::storage::Storage;
 use crate::model::template::Template;
-use crate::placement::lacks_templates_only;
+use crate::query::placement::lacks_templates_only;
 use crate::state::State;
 
 /// A template that a storage lacks.

@@ -4,13 +4,13 @@
 use super::movers::{Mover, is_on_its_way};
 use super::{Blocker, Draft, Observed, drain_blockers, groups, place};
 use crate::command::{Command, GroupCommand, IntentOrder};
-use crate::groups::runs_on;
 use crate::model::decision::{Decision, Trigger};
 use crate::model::ids::ContainerId;
+use crate::model::names::Names as _;
 use crate::model::time::WallTime;
 use crate::model::update::{NodeUpdate, UpdateCommand, UpdateStep};
-use crate::names::Names as _;
-use crate::readiness::{Readiness, readiness};
+use crate::query::groups::runs_on;
+use crate::query::readiness::{Readiness, readiness};
 use crate::state::State;
 
 pub(super) fn bring_back(draft: &mut Draft) {
@@ -106,7 +106,8 @@ pub(super) fn outlook(state: &State) -> Vec<String> {
     let of_node = |node: &crate::NodeId| {
         let blocked: Vec<_> = blocked(state, *node).map(|it| it.container).collect();
         let leaving = state.claims(*node).map(|(it, _)| it).filter(|it| !blocked.contains(&it.spec.name));
-        let (live, restart): (Vec<_>, Vec<_>) = leaving.partition(|it| crate::moves::outlook(state, it).is_live());
+        let (live, restart): (Vec<_>, Vec<_>) =
+            leaving.partition(|it| crate::query::moves::outlook(state, it).is_live());
         let stay = if update.options.stop_blocked { "stop meanwhile" } else { "cannot leave" };
         let counts = [
             (live.len(), "leave and return live"),
@@ -123,5 +124,12 @@ pub(super) fn outlook(state: &State) -> Vec<String> {
         format!("{} runs its update program, {reboots}: {moves}", state.node_name(*node))
     };
     let order = "the nodes take turns, and that of the leader comes last".to_owned();
-    state.updates().nodes.keys().map(of_node).chain([order]).chain(crate::updates::majority_warning(state)).collect()
+    state
+        .updates()
+        .nodes
+        .keys()
+        .map(of_node)
+        .chain([order])
+        .chain(crate::query::updates::majority_warning(state))
+        .collect()
 }

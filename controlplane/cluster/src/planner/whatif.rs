@@ -10,14 +10,14 @@ use super::drain::{Blocker, drain_blockers};
 use super::{Observed, explain, plan, rebalance, siblings, updates};
 use crate::apply::{Rejected, apply};
 use crate::command::{Command, Entry, GroupCommand, IntentOrder, Registration, Report, Reported, WorkCommand};
-use crate::digest::StableHash;
-use crate::groups::Members;
 use crate::model::container::{
     self, Assignment, Container, ContainerSpec, Desired, End, OnQuorumLoss, Order, Placement, Unplaced,
 };
 use crate::model::decision::Trigger;
+use crate::model::digest::StableHash;
 use crate::model::fence::{FenceCause, Proof};
 use crate::model::ids::{AgentRun, BootId, ContainerId, Name, NodeId, Revision};
+use crate::model::names::{Names, Tell};
 use crate::model::network::Attachment;
 use crate::model::planned_work::AtDeadline;
 use crate::model::rebalancing::RebalanceCommand;
@@ -25,10 +25,10 @@ use crate::model::resources::Resources;
 use crate::model::settings::Settings;
 use crate::model::time::{Span, WallTime};
 use crate::model::update::UpdateCommand;
-use crate::moves;
-use crate::names::{Names, Tell};
-use crate::placement::Unplaceable;
-use crate::readiness::is_ready;
+use crate::query::groups::Members;
+use crate::query::moves;
+use crate::query::placement::Unplaceable;
+use crate::query::readiness::is_ready;
 use crate::state::State;
 
 /// Maximum number of containers that a question may add: as many as the largest cluster that was measured has.
@@ -90,7 +90,7 @@ impl Forecast {
     pub fn digest(&self, action: &[u8]) -> String {
         let moves: BTreeMap<_, _> = self.moves.iter().map(|it| (&it.container, (it.from, it.to, it.method))).collect();
         let blockers: BTreeSet<_> = self.blockers.iter().map(|it| (&it.container, it.stays_on)).collect();
-        format!("{:012x}", crate::digest::of(&(action, moves, blockers)) >> 80)
+        format!("{:012x}", crate::model::digest::of(&(action, moves, blockers)) >> 80)
     }
 }
 
@@ -423,7 +423,7 @@ impl Comparison<'_> {
             .collect();
         for storage in self.after.state.storages() {
             let [before, after] =
-                [self.before, &self.after.state].map(|state| crate::volumes::space::overcommit(state, storage));
+                [self.before, &self.after.state].map(|state| crate::query::volumes::space::overcommit(state, storage));
             let after = after.filter(|after| before.as_ref() != Some(after));
             notes.extend(after.map(|found| format!("storage {} is overcommitted then: {found}", storage.name)));
         }
@@ -533,9 +533,9 @@ fn stays_down(state: &State, container: &Container) -> Option<Blocker> {
 /// Returns the note for a move to a node that lacks a copy.
 fn time_on_one_copy(state: &State, container: &Container, to: NodeId) -> Option<String> {
     let seconds = |it: &crate::Mirror| Some(it.content_bytes().div_ceil(state.storage(&it.storage)?.sync_rate()));
-    let time = match crate::volumes::awaited_copies(state, container, to).filter_map(seconds).max()? {
+    let time = match crate::query::volumes::awaited_copies(state, container, to).filter_map(seconds).max()? {
         0 => String::new(),
-        seconds => format!(", for at least {}", crate::volumes::time_text(seconds)),
+        seconds => format!(", for at least {}", crate::query::volumes::time_text(seconds)),
     };
     Some(format!("after its mirror has synced to that node; until then it has one copy{time}"))
 }

@@ -2,6 +2,10 @@
 //! it. Indexes are rebuilt after a restart and never stored. The leader's suspicions are not part of it.
 
 mod persistent;
+pub mod sessions;
+mod results;
+mod writers;
+pub mod shareable;
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -10,11 +14,11 @@ use imbl::{OrdMap, OrdSet};
 use planted::planted;
 
 pub use self::persistent::{Brake, PersistentState};
-use crate::digest::StateHash;
 use crate::model::access::{Account, Authorities, JoinToken};
 use crate::model::backup::{Backups, Coverage, Subject};
 use crate::model::container::{Container, ContainerSpec, Order, Status};
 use crate::model::decision::Decision;
+use crate::model::digest::StateHash;
 use crate::model::disk::Disk;
 use crate::model::ids::{
     ClusterId, ContainerId, Generation, Incarnation, MemberId, Name, NodeId, Revision, SecretHash, VolumeId,
@@ -33,7 +37,7 @@ use crate::model::storage::Storage;
 use crate::model::template::Template;
 use crate::model::time::WallTime;
 use crate::model::update::Updates;
-use crate::sessions::Sessions;
+use crate::state::sessions::Sessions;
 
 /// Number of decisions kept for `why`. For older ones `why` says that they are gone.
 pub const DECISIONS: usize = 20_000;

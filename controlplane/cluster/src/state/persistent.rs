@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::digest::StableHash;
 use crate::level::Level;
 use crate::model::access::{Account, Authorities, JoinToken};
 use crate::model::backup::Backups;
 use crate::model::container::{Container, Status};
 use crate::model::decision::Decision;
+use crate::model::digest::StableHash;
 use crate::model::disk::Disk;
 use crate::model::group::Group;
 use crate::model::ids::{ClusterId, ContainerId, Generation, MemberId, Name, NodeId, Revision, SecretHash, VolumeId};
@@ -26,7 +26,7 @@ use crate::model::storage::Storage;
 use crate::model::template::Template;
 use crate::model::time::WallTime;
 use crate::model::update::Updates;
-use crate::sessions::Sessions;
+use crate::state::sessions::Sessions;
 
 /// The content of a snapshot: everything that cannot be derived.
 #[derive(Clone, Debug, PartialEq, Eq, Level)]

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::command::{Command, TARGET_WAS_LATE};
-use cluster::moves::{pause_max, pre_copy_max};
-use cluster::volumes::awaited_copies;
+use cluster::query::moves::{pause_max, pre_copy_max};
+use cluster::query::volumes::awaited_copies;
 use cluster::{
     Assignment, Container, ContainerId, Epoch, FenceCause, Health, Incarnation, Moment, NodeId, OnQuorumLoss, Order,
     Placement, Revision, Span, State,
@@ -77,7 +77,7 @@ pub fn node_with_lost_storage(
     let found = state.node_report(node.id)?.report.storages.get(&container.spec.storage);
     let mut disks = container.spec_in_force().disks.iter().filter_map(|part| state.disk(&part.disk));
     let is_lost = found.is_some_and(|found| !found.is_usable())
-        || disks.any(|disk| cluster::disks::loss_on(state, disk, node.id).is_some());
+        || disks.any(|disk| cluster::query::disks::loss_on(state, disk, node.id).is_some());
     (is_lost && node.up() == Some(assignment.incarnation)).then_some((node.id, assignment.incarnation))
 }
 
@@ -109,7 +109,7 @@ impl Overdue {
     fn watch_stops(&mut self, draft: &mut Draft<'_>, pending: &mut BTreeSet<Pending>) {
         let (state, before) = (draft.state, std::mem::take(&mut self.stopping));
         self.late_stops.clear();
-        for container in state.stopping().filter(|it| !cluster::services::is_draining(state, it)) {
+        for container in state.stopping().filter(|it| !cluster::query::services::is_draining(state, it)) {
             let is_up = |held: &&Assignment| state.node(held.node).and_then(|node| node.up()) == Some(held.incarnation);
             let Some(held) = container.assignment().filter(is_up) else { continue };
             let since = before.get(&(container.id, held.epoch)).copied().unwrap_or(draft.now);
@@ -140,7 +140,7 @@ impl Overdue {
                 }
                 Order::Prepare { since, .. } => (Phase::Prepare, since, PREPARE_BUDGET),
                 // The budget begins when the node is told to stop it.
-                Order::Handoff { .. } if cluster::services::is_draining(draft.state, container) => continue,
+                Order::Handoff { .. } if cluster::query::services::is_draining(draft.state, container) => continue,
                 Order::Handoff { since, .. } => {
                     // A live migration that fails may go on by restart.
                     let live = |_| pre_copy_max(draft.state, container) + pause_max(draft.state, container);

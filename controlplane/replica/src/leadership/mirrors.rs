@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use cluster::apply::{Done, check_mirror_finding};
-use cluster::volumes::{MirrorCommand, is_news};
+use cluster::query::volumes::{MirrorCommand, is_news};
 use cluster::{Command, Event, Incarnation, MirrorFinding, NodeId, Outcome, State, VolumeId};
 
 use super::Draft;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use cluster::apply::{Done, check_finding};
 use cluster::command::Command;
-use cluster::services::ServiceCommand;
+use cluster::query::services::ServiceCommand;
 use cluster::{ContainerId, Event, Incarnation, Moment, Name, NodeId, Outcome, ServiceFinding, Span, State};
 
 use super::Draft;

@@ -8,12 +8,13 @@ use std::sync::Arc;
 use cluster::agent::{DesiredItem, DesiredSet, SpecDigest, ToAgent, ToLeader, Wanted, WantedSpec, Watch};
 use cluster::apply::Done;
 use cluster::command::{Command, Registration, Report, Reported};
-use cluster::disks::DiskEvent;
-use cluster::services::{self, ServiceEvent, WantedService};
+use cluster::query::disks::DiskEvent;
+use cluster::query::services::{self, ServiceEvent, WantedService};
+use cluster::query::{pauses, readiness};
 use cluster::{
     Address, Claim, Container, ContainerId, Event, ExternalsEvent, FenceCause, Health, Incarnation, LeaseTerms,
     LiveStage, Moment, NodeId, NodeReport, Observed, OnQuorumLoss, Order, Outcome, Privileges, Proof, ReceiptScope,
-    Rejected, Revision, Span, State, pauses, readiness,
+    Rejected, Revision, Span, State,
 };
 use planted::planted;
 
@@ -235,8 +236,8 @@ impl Session {
         }
         let (items, wanted) = desired(draft.state, self.node, incarnation);
         let services = services::wanted_services(draft.state, self.node, incarnation).into();
-        let volumes = cluster::volumes::watched(draft.state, self.node);
-        let recheck = cluster::updates::recheck(draft.state, self.node);
+        let volumes = cluster::query::volumes::watched(draft.state, self.node);
+        let recheck = cluster::query::updates::recheck(draft.state, self.node);
         let reports_ready = readiness::must_report(draft.state, self.node);
         let mut watch = Watch { takeovers_fence, volumes, recheck, reports_ready, ..Watch::of(draft.state) };
         if wanted.iter().any(|(_, it)| it.spec.privileges == Privileges::System && !it.interfaces.is_empty()) {

@@ -3,15 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::backups::{BackupCommand, RunEnd, drill_note};
 use cluster::level::BACKUP_RECORDS;
+use cluster::query::backups::{BackupCommand, RunEnd, drill_note};
 use cluster::{Command, Job, NodeId, Run, State, Work};
 use prost::Message as _;
 use proto::convert::request;
 use proto::repository::{corrections, tags};
-use proto::v1;
-use proto::wire;
 use proto::wire::task_report::Report;
+use proto::{v1, wire};
 use tokio::time::{Instant, sleep};
 
 use super::orders;

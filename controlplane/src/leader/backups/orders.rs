@@ -1,19 +1,19 @@
 //! Writes the order for a node from a run and the state.
 
-use cluster::NodeId;
 use cluster::agent::WantedSpec;
-use cluster::backups::{RunEnd, is_check_due, is_index_check_due, is_prune_due, keeps_files, records};
 use cluster::level::BACKUP_RECORDS;
-use cluster::volumes::{self, Loan, Owner};
+use cluster::query::backups::{RunEnd, is_check_due, is_index_check_due, is_prune_due, keeps_files, records};
+use cluster::query::volumes::{self, Loan, Owner};
 use cluster::{
-    Attempt, BackupTarget, Claim, Container, ContainerId, Disk, Keep, ReservationStage, Run, Span, State, Subject, Work,
+    Attempt, BackupTarget, Claim, Container, ContainerId, Disk, Keep, NodeId, ReservationStage, Run, Span, State,
+    Subject, Work,
 };
 use proto::convert::view::backups::{id_of, name_of};
 use proto::convert::view::definitions;
 use proto::repository::tags;
-use proto::wire::agent_task;
+use proto::v1;
 use proto::wire::backup_task::What;
-use proto::{v1, wire};
+use proto::wire::{self, agent_task};
 use serde_json::json;
 
 /// A check reads one of this many parts of the repository, each in its turn.

@@ -1,6 +1,6 @@
 //! Has a node read a repository for a caller who waits.
 
-use cluster::backups::{keeps_files, knows_records};
+use cluster::query::backups::{keeps_files, knows_records};
 use cluster::{Node, Repository, State};
 use proto::Problem;
 use proto::wire::task_report::Report;

@@ -74,7 +74,7 @@ fn identify<'a>(session: &Session, ids: impl Iterator<Item = &'a mut String>) ->
 
 /// Returns an id in a session that is as old as that of `batch`, and that no other request uses.
 fn item_id(batch: RequestId, place: u64) -> String {
-    let random_bits = cluster::digest::of(&(batch.sequence, place / ITEMS_OF_SESSION)) & ((1 << 62) - 1);
+    let random_bits = cluster::model::digest::of(&(batch.sequence, place / ITEMS_OF_SESSION)) & ((1 << 62) - 1);
     format!("{}/{}", Uuid::from_u128(batch.session.0 ^ random_bits), place % ITEMS_OF_SESSION)
 }
 

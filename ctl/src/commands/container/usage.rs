@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
-use cluster::volumes::fill::Fill;
+use cluster::query::volumes::fill::Fill;
 use proto::v1;
 
 use crate::commands::disk;

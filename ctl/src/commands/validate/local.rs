@@ -1,4 +1,4 @@
-//! Checks this machine before it joins a cluster. `cluster::validation` judges, as for machines of a cluster.
+//! Checks this machine before it joins a cluster. `cluster::query::validation` judges, as for machines of a cluster.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use cluster::{Span, validation};
+use cluster::Span;
+use cluster::query::validation;
 use proto::convert::validation::checks;
 use proto::v1::Check;
 

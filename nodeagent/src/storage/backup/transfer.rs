@@ -78,7 +78,7 @@ struct Greeting {
 }
 
 fn name_of(file: &Path, tree: &Path) -> u64 {
-    cluster::digest::of(&file.strip_prefix(tree).unwrap_or(file).as_os_str().as_bytes().to_vec()) as u64
+    cluster::model::digest::of(&file.strip_prefix(tree).unwrap_or(file).as_os_str().as_bytes().to_vec()) as u64
 }
 
 /// Returns the path of a part in a volume, or at the top of an image.
@@ -114,7 +114,7 @@ pub fn send(stage: &Stage, link: &mut Link, plan: &SendPlan) -> Result<()> {
     for entry in walk(&parts.iter().map(|name| tree.join(name)).collect::<Vec<_>>(), link) {
         let (entry, found) = entry?;
         bytes += share(&found);
-        let stamp = cluster::digest::of(&(found.ino(), found.ctime() as u64, found.ctime_nsec() as u64)) as u64;
+        let stamp = cluster::model::digest::of(&(found.ino(), found.ctime() as u64, found.ctime_nsec() as u64)) as u64;
         stamps.extend((found.is_file() && found.ctime() < since).then(|| (name_of(&entry.path(), &tree), stamp)));
     }
     // From here on a write through a mapping changes the ctime again.

@@ -100,7 +100,8 @@ pub struct BlockSnapshot {
 /// Returns the free room above the floor.
 fn spare(folder: &Path) -> io::Result<u64> {
     let room = rustix::fs::statvfs(folder)?;
-    Ok((room.f_bavail * room.f_frsize).saturating_sub(cluster::volumes::space::floor(room.f_blocks * room.f_frsize)))
+    Ok((room.f_bavail * room.f_frsize)
+        .saturating_sub(cluster::query::volumes::space::floor(room.f_blocks * room.f_frsize)))
 }
 
 impl Layered {

@@ -17,7 +17,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use cluster::agent::AreaJob;
-use cluster::disks::JobOrder;
+use cluster::query::disks::JobOrder;
 use cluster::{AreaMethod, ContainerId, DiskId, LateWrites, Storage, VolumeId};
 use guard::containment::Writes;
 use proto::wire::{AreaFound, OrphansFound};

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cluster::agent::AreaJob;
-use cluster::disks::JobOrder;
+use cluster::query::disks::JobOrder;
 use cluster::{AreaMethod, ContainerId, DiskId, Epoch, LateWrites, Name, Storage};
 use guard::containment::Writes;
 use proto::wire::{AreaFound, OrphansFound};

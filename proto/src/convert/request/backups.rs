@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster::backups::{BackupCommand, Creation, subjects};
+use cluster::query::backups::{BackupCommand, Creation, subjects};
 use cluster::{
     BackupSpec, BackupTarget, Command, ContainerId, Desired, DiskFill, DiskId, DiskSource, FileRestore, ForeignCopy,
     Job, Keep, NodeId, Repository, Schedule, Span, State, Subject, Work,
@@ -240,7 +240,7 @@ pub fn drill(
     };
     let (mut spec, _) = spec::asked(alone, state, &SpecDefaults::of_restored(state))?;
     spec.possible_owners = Arc::clone(&original.spec.possible_owners);
-    let spec = Arc::new(cluster::backups::drill_spec(&spec, run));
+    let spec = Arc::new(cluster::query::backups::drill_spec(&spec, run));
     Ok(Command::Backup(BackupCommand::Create(Box::new(Creation {
         spec,
         annotations: Arc::default(),

@@ -14,11 +14,11 @@ pub(super) mod templates;
 
 use std::sync::Arc;
 
-use cluster::backups::BackupCommand;
 use cluster::command::{ChangeOfSpec, Command, GroupCommand, IntentOrder};
-use cluster::disks::DiskCommand;
-use cluster::notifications::NotificationCommand;
-use cluster::services::ServiceCommand;
+use cluster::query::backups::BackupCommand;
+use cluster::query::disks::DiskCommand;
+use cluster::query::notifications::NotificationCommand;
+use cluster::query::services::ServiceCommand;
 use cluster::{
     Class, Desired, FenceCause, Health, Name, NodeId, OnQuorumLoss, Profile, Proof, Protocol, RebalanceCommand,
     RequestId, Resources, RestartCondition, Role, SecretHash, Span, State, TemplateKind,
@@ -202,7 +202,7 @@ macro_rules! identified {
             }
 
             fn fingerprint(&self) -> u64 {
-                cluster::digest::of(&(stringify!($request), prost::Message::encode_to_vec(self))) as u64
+                cluster::model::digest::of(&(stringify!($request), prost::Message::encode_to_vec(self))) as u64
             }
         }
     )+};

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use cluster::volumes::{MirrorCommand, Owner};
+use cluster::query::placement;
+use cluster::query::volumes::{MirrorCommand, Owner};
 use cluster::{
     Command, Name, NodeId, Privileges, Span, State, StorageKind, StorageMove, StorageSettings, VolumeId, Work,
-    placement,
 };
 
 use crate::convert::{ConvertError, Result, name, required};

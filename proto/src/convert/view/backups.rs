@@ -1,6 +1,6 @@
 //! Shows backup targets without their secrets, the last results, and runs.
 
-use cluster::backups::{is_overdue, subjects};
+use cluster::query::backups::{is_overdue, subjects};
 use cluster::{
     Backup, BackupSpec, BackupTarget, NOT_VERIFIED, Names as _, Run, Schedule, Span, State, Subject, WallTime, Work,
 };

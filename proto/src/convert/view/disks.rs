@@ -1,6 +1,6 @@
 //! Shows shared disks, and the part of a container in them.
 
-use cluster::disks::{DiskEligibility, eligibility, explain, summary};
+use cluster::query::disks::{DiskEligibility, eligibility, explain, summary};
 use cluster::{Backing, Container, ContainerSpec, Disk, DiskMode, DiskUse, Names as _, ReservationStage, State};
 
 use crate::convert::disk::words;

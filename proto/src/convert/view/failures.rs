@@ -1,6 +1,6 @@
 //! Shows budgets, failures and holds, and what happens next to a container that failed.
 
-use cluster::placement::{CommonFailure, common_failure};
+use cluster::query::placement::{CommonFailure, common_failure};
 use cluster::{
     Budget, Budgets, Container, Limit, Names as _, NodeId, Placement, RestartPolicy, Span, State, Status, Unplaced,
 };
@@ -40,7 +40,7 @@ fn refusal<'s>(state: &'s State, container: &Container) -> Option<&'s cluster::D
 pub(super) fn no_place(state: &State, container: &Container) -> String {
     let nowhere = refusal(state, container)
         .filter(|_| container.start_failures.is_empty())
-        .and_then(cluster::placement::Unplaceable::of);
+        .and_then(cluster::query::placement::Unplaceable::of);
     nowhere.map(|nowhere| format!("; no node can take it: {}", nowhere.summary())).unwrap_or_default()
 }
 
@@ -125,7 +125,7 @@ pub(super) fn why(state: &State, of: &Container) -> Vec<String> {
         let name = &of.spec.name;
         lines.push(format!("its health checks are suspended; `quoratectl container unhold {name}` resumes them"));
     }
-    lines.extend(cluster::moves::loss_text(of));
+    lines.extend(cluster::query::moves::loss_text(of));
     if spent.restarts > 0 {
         let Limit { max, period } = budgets.restarts(&of.spec);
         lines.push(format!("{} of {} restarts in {period} are used", spent.restarts, max.unwrap_or_default()));
@@ -147,6 +147,6 @@ pub(super) fn pauses(state: &cluster::State, container: &cluster::Container) -> 
         let ago = cluster::Span::seconds(state.clock().since(last.ended).as_millis() / 1_000);
         format!("it was paused for {}: no majority; that ended at least {ago} ago", last.took)
     });
-    let fallback = held.and_then(|held| cluster::pauses::fallback(state, container.spec_in_force(), held));
+    let fallback = held.and_then(|held| cluster::query::pauses::fallback(state, container.spec_in_force(), held));
     last.into_iter().chain(fallback.map(|why| format!("without a majority it is stopped, not paused: {why}")))
 }

@@ -1,7 +1,7 @@
 //! Shows the objects of the state in the form of the public API, with names instead of ids. Adds what only the leader
 //! knows. Nothing here can fail.
 
-use cluster::placement::{Score, after_return};
+use cluster::query::placement::{Score, after_return};
 use cluster::{
     Assignment, Container, Decision, Health, Intent, Member, Membership, Names as _, Node, NodeId, Observed, Order,
     Placement, Proof, Receipt, ReceiptScope, Revision, Span, State, Status, Tell as _, Template, TemplateSight,
@@ -215,12 +215,12 @@ pub fn container(state: &State, container: &Container, suspect: impl Fn(NodeId) 
         created_revision: container.created.0,
         since_revision: since.0,
         unready: unready(container, status).to_owned(),
-        is_ready: cluster::readiness::is_ready(state, container),
+        is_ready: cluster::query::readiness::is_ready(state, container),
         is_in_rescue: state.open_rescue(container).is_some(),
         addresses: networks::addresses(state, container),
         upkeep: Some(failures::failure_history(state, container, status)),
         snapshots: container.snapshots.iter().map(|it| jobs::snapshot(state, it)).collect(),
-        move_outlook: container.assignment().map(|_| (&cluster::moves::outlook(state, container)).into()),
+        move_outlook: container.assignment().map(|_| (&cluster::query::moves::outlook(state, container)).into()),
     }
 }
 
@@ -302,7 +302,7 @@ fn state_of(
             Some((Observed::Starting, since)) => (Shown::Starting, since, String::new()),
             Some((Observed::Running, since)) => {
                 let text = match unready(container, status) {
-                    "" if cluster::readiness::is_ready(state, container) => String::new(),
+                    "" if cluster::query::readiness::is_ready(state, container) => String::new(),
                     "" => "its health checks have not passed yet".to_owned(),
                     fault => format!("health checks fail: {fault}"),
                 };

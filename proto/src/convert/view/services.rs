@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster::services::{BackendStatus, backend_status, explain};
+use cluster::query::services::{BackendStatus, backend_status, explain};
 use cluster::{
     Container, ContainerSpec, FIRST_BUCKET, HardwareAddress, MemberOf, Names as _, PortRule, Service, State,
 };

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cluster::placement::{self, Unplaceable};
-use cluster::volumes;
+use cluster::query::placement::{self, Unplaceable};
+use cluster::query::volumes;
 use cluster::{
     AreaMethod, CgroupMode, Container, FencingClass, Forwarding, LateWrites, Machine, Name, Names, Node, NodeReport,
     Order, PathFinding, State, Storage, StorageFinding, StorageKind, Tell as _, Template, TemplateSight, Trigger,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster::backups::{BackupCommand, Correction, Creation, RunEnd};
+use cluster::query::backups::{BackupCommand, Correction, Creation, RunEnd};
 use cluster::*;
 
 use super::name;

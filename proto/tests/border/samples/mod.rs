@@ -25,8 +25,8 @@ use cluster::agent::{
 };
 use cluster::apply::{Done, Kind, Rejected};
 use cluster::command::{ChangeOfSpec, Command, Entry, IntentOrder, Registration, Report, Reported, SettingsChange};
-use cluster::placement::{Rejection, Score};
-use cluster::sessions::{Remembered, Session, Sessions};
+use cluster::query::placement::{Rejection, Score};
+use cluster::state::sessions::{Remembered, Session, Sessions};
 use cluster::*;
 
 pub use self::agents::*;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster::notifications::NotificationCommand;
+use cluster::query::notifications::NotificationCommand;
 use cluster::*;
 
 use super::name;

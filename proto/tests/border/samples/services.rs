@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster::services::ServiceCommand;
+use cluster::query::services::ServiceCommand;
 use cluster::*;
 
 pub fn web() -> Name {

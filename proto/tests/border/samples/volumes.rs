@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use cluster::backups::BackupCommand;
-use cluster::volumes::{MirrorCommand, MirrorOrder, WatchedVolume};
+use cluster::query::backups::BackupCommand;
+use cluster::query::volumes::{MirrorCommand, MirrorOrder, WatchedVolume};
 use cluster::*;
 
 use super::name;

@@ -4,7 +4,8 @@
 //! An image is taken of a machine that is off, or of a running one whose next stamp then reaches the log. No stamp can
 //! tell a later snapshot from its original.
 
-use cluster::{Command, MirrorDisk, RepairCommand, volumes};
+use cluster::query::volumes;
+use cluster::{Command, MirrorDisk, RepairCommand};
 
 use super::drbd::Files;
 use super::log::id_of;

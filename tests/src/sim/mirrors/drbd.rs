@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster::volumes::MirrorOrder;
+use cluster::query::volumes::MirrorOrder;
 use decide::mirror::{Action, Content, Device, Disk, Link};
 
 pub type Writes = BTreeSet<u64>;

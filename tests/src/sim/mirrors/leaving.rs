@@ -2,7 +2,8 @@
 //! after the repair. Then a node that leaves must not freeze its peer's writes (NoFreeze), and after a shutdown either
 //! copy must start alone (EitherCopyStarts).
 
-use cluster::{Command, PowerCommand, Proof, shutdown};
+use cluster::query::shutdown;
+use cluster::{Command, PowerCommand, Proof};
 use decide::mirror::{Stage, is_released};
 
 use super::log::id_of;

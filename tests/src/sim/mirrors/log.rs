@@ -91,7 +91,7 @@ impl Log {
     pub fn plan(&mut self) {
         let about =
             |(it, command): (&Mirror, _)| Command::Mirror { volume: it.volume, storage: it.storage.clone(), command };
-        let due = cluster::volumes::due_work(&self.state, self.now, &Default::default());
+        let due = cluster::query::volumes::due_work(&self.state, self.now, &Default::default());
         for command in due.into_iter().map(about).collect::<Vec<_>>() {
             let _ = self.commit(command);
         }

@@ -10,7 +10,7 @@ mod log;
 
 use std::collections::BTreeSet;
 
-use cluster::volumes::{self, MirrorCommand, MirrorOrder};
+use cluster::query::volumes::{self, MirrorCommand, MirrorOrder};
 use cluster::{
     Command, CopyState, CopyTaskResult, Desired, End, Epoch, Incarnation, MirrorFinding, Moment, Observed, Order,
     Reported, Span,

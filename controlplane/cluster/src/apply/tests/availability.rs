@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use crate::command::{GroupCommand, WorkCommand};
 use crate::planner::drain_blockers;
-use crate::shutdown::{progress_text, work_under_way};
+use crate::query::shutdown::{progress_text, work_under_way};
+use crate::query::updates::{LeaderView, Next, ProgramEnd};
 use crate::test_cluster::*;
-use crate::updates::{LeaderView, Next, ProgramEnd};
 use crate::*;
 
 const N1: NodeId = NodeId(1);

@@ -11,7 +11,7 @@ use crate::model::node::Role;
 use crate::model::resources::Resources;
 use crate::model::template::TemplateKind;
 use crate::model::time::Span;
-use crate::placement::common_failure;
+use crate::query::placement::common_failure;
 use crate::test_cluster::*;
 
 const N1: NodeId = NodeId(1);
@@ -123,10 +123,10 @@ fn templates_laid_over_others_are_kept_while_a_container_is_made_of_them() {
 #[test]
 fn what_a_spec_is_made_of_counts_in_its_hash_and_nothing_that_it_does_not_say() {
     let plain = spec("a");
-    let hash = crate::digest::of(&plain);
+    let hash = crate::model::digest::of(&plain);
     let layered = |names: &[&str]| {
         let application_templates = names.iter().map(|text| name(text)).collect();
-        crate::digest::of(&ContainerSpec { application_templates, ..plain.clone() })
+        crate::model::digest::of(&ContainerSpec { application_templates, ..plain.clone() })
     };
     assert_eq!(layered(&[]), hash);
     let [one, two, turned] = [layered(&["x"]), layered(&["x", "y"]), layered(&["y", "x"])];

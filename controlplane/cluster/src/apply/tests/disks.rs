@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::disks::DiskCommand;
-use crate::placement::Rejection;
+use crate::query::disks::DiskCommand;
+use crate::query::placement::Rejection;
 use crate::test_cluster::{TestCluster, name, spec};
 use crate::*;
 

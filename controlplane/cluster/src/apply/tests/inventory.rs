@@ -11,7 +11,7 @@ use crate::model::inventory::{Inventory, StorageTemplates, TemplateSight};
 use crate::model::report::{NodeReport, StorageFinding};
 use crate::model::storage::StorageKind;
 use crate::model::template::TemplateKind;
-use crate::placement::{self, Rejection};
+use crate::query::placement::{self, Rejection};
 use crate::test_cluster::*;
 
 const N1: NodeId = NodeId(1);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::agent::WantedSpec;
-use crate::moves::{self, Method};
+use crate::query::moves::{self, Method};
 use crate::test_cluster::{GIB, TestCluster, spec};
 use crate::*;
 
@@ -323,7 +323,7 @@ fn expected_pause_counts_on_a_pre_copy_only_where_the_node_makes_one() {
     let [with, without] = [false, true].map(|skips_pre_copy| {
         let finding = LiveFinding { epoch: Epoch(1), memory_bytes: 1 << 30, skips_pre_copy, ..LiveFinding::default() };
         reports(&mut story, N1, LiveReport { findings: [(web, finding)].into(), pre_copies: true, ..able("avx sse2") });
-        crate::moves::method_on_request(&story.state, story.container(web), None).to_string()
+        crate::query::moves::method_on_request(&story.state, story.container(web), None).to_string()
     });
     assert_eq!([with, without], ["live, with a pause of about 1.8 s", "live, with a pause of about 4.5 s"]);
 }

@@ -6,16 +6,15 @@ use std::sync::Arc;
 
 use crate::apply::Rejected;
 use crate::command::{ChangeOfSpec, Command, Reported};
-use crate::level;
 use crate::model::container::*;
 use crate::model::ids::*;
 use crate::model::network::*;
 use crate::model::node::NodeFacts;
 use crate::model::port::*;
 use crate::model::report::{Forwarding, NodeReport};
-use crate::placement::{self, Rejection};
-use crate::planner;
+use crate::query::placement::{self, Rejection};
 use crate::test_cluster::*;
+use crate::{level, planner};
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::agent::AreaJob;
-use crate::backups::{self, BackupCommand, RunEnd};
-use crate::disks::DiskCommand;
+use crate::query::backups::{self, BackupCommand, RunEnd};
+use crate::query::disks::DiskCommand;
 use crate::test_cluster::*;
 use crate::*;
 

@@ -7,8 +7,8 @@ use crate::model::container::Desired;
 use crate::model::ids::*;
 use crate::model::member::Membership;
 use crate::model::time::{Span, WallTime};
-use crate::sessions::{Remembered, SESSIONS, WINDOW};
 use crate::state::State;
+use crate::state::sessions::{Remembered, SESSIONS, WINDOW};
 use crate::test_cluster::*;
 
 fn request(session: u128, sequence: u64) -> Option<RequestId> {
@@ -218,7 +218,12 @@ fn id_of_one_request_is_refused_for_another() {
 #[test]
 fn state_hash_covers_the_code_of_a_refusal_and_not_its_text() {
     let hash = |rejected, fingerprint| {
-        crate::digest::of(&Remembered { revision: Revision(1), outcome: Err(rejected), fingerprint, changed: None })
+        crate::model::digest::of(&Remembered {
+            revision: Revision(1),
+            outcome: Err(rejected),
+            fingerprint,
+            changed: None,
+        })
     };
     let said = |text: &str| Rejected::WrongState { problem: text.into() };
     assert_eq!(hash(said("one"), Some(0)), hash(said("other"), Some(0)));

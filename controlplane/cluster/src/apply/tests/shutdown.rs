@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::command::GroupCommand;
 use crate::planner::{Leave, begin_leaving, may_leave};
-use crate::shutdown::{TOGETHER_WITHIN, may_member_end};
+use crate::query::shutdown::{TOGETHER_WITHIN, may_member_end};
 use crate::test_cluster::*;
 use crate::*;
 
@@ -237,7 +237,7 @@ fn shutdown_waits_for_a_reboot_for_as_long_as_that_is_expected() {
         story.done(Command::Power(PowerCommand::ShutDown { within: None }));
         story.plan();
         story.pass(Span::seconds(minutes * 60));
-        assert_eq!(crate::shutdown::work_under_way(&story.state.at(story.now)).is_some(), is_awaited);
+        assert_eq!(crate::query::shutdown::work_under_way(&story.state.at(story.now)).is_some(), is_awaited);
         story.register(N1, 77, false, crate::test_cluster::facts(8)).expect("it is back");
         story.plan();
         assert_eq!(story.state.shutdown().is_some(), is_awaited, "after {minutes} min");

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::networks::{at, network, plugged};
 use crate::agent::Interface;
-use crate::evidence::{self, Missing};
-use crate::placement::without_standby;
+use crate::query::evidence::{self, Missing};
+use crate::query::placement::without_standby;
 use crate::test_cluster::*;
 use crate::*;
 

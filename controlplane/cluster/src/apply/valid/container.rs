@@ -11,12 +11,12 @@ use crate::model::failures::Budget;
 use crate::model::health::{HealthPolicy, PROBES_MAX, ProbeKind};
 use crate::model::ids::{Name, NodeId};
 use crate::model::member;
+use crate::model::names::Names;
 use crate::model::port::{FORWARDS_MAX, PortForward, Protocol};
 use crate::model::privileges::Privileges;
 use crate::model::resources::Resources;
 use crate::model::template::TemplateKind;
 use crate::model::time::Span;
-use crate::names::Names;
 use crate::state::State;
 
 const PRIORITY_MAX: u16 = 1_000;

@@ -19,9 +19,9 @@ use super::network::{Address, HardwareAddress};
 use super::node_history::NodeHistory;
 use super::port::PortForward;
 use super::time::{Span, WallTime};
-use crate::digest::{StableHash, Stream};
 use crate::level::Level;
-use crate::names::{Ids, Names, Tell};
+use crate::model::digest::{StableHash, Stream};
+use crate::model::names::{Ids, Names, Tell};
 
 pub use self::links::AddressedLink;
 pub(crate) use self::links::{chosen_hardware, interface_places};
@@ -267,7 +267,7 @@ pub struct Status {
     /// Why its probes fail, while it runs.
     #[level(CAPACITY)]
     pub unready: Option<Arc<str>>,
-    /// When its probes last began to pass; 0 if they have yet to. Ask [`crate::readiness`] instead of reading this.
+    /// When its probes last began to pass; 0 if they have yet to. Ask [`crate::query::readiness`] instead of reading this.
     #[level(CAPACITY)]
     pub ready_since: WallTime,
 }

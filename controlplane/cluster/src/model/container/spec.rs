@@ -6,10 +6,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::added;
-use crate::digest::{StableHash, Stream};
 use crate::level::Level;
 use crate::model::backup::BackupSpec;
 use crate::model::catalogue_and_folders::FolderUse;
+use crate::model::digest::{StableHash, Stream};
 use crate::model::disk::DiskUse;
 use crate::model::failures::{Budget, Limit};
 use crate::model::group::GroupMember;

@@ -11,12 +11,12 @@ use crate::model::decision::{Decision, Trigger};
 use crate::model::failback::Failback;
 use crate::model::ids::{Name, NodeId, Revision};
 use crate::model::live::Moves;
+use crate::model::names::Names as _;
 use crate::model::node::{Intent, Node, Role};
 use crate::model::rebalancing::Pass;
-use crate::names::Names as _;
-use crate::placement;
 use crate::planner::movers::Mover;
 use crate::planner::{Blocker, Draft, capacity, siblings};
+use crate::query::placement;
 use crate::state::{Claim, State};
 
 /// Difference between two loads, in thousandths, below which no container moves.
@@ -300,7 +300,7 @@ impl<'a> Search<'a> {
     }
 
     fn is_live(&self, mover: &Mover) -> bool {
-        mover.group.is_none() && crate::moves::method(self.state, mover.first(), None).is_live()
+        mover.group.is_none() && crate::query::moves::method(self.state, mover.first(), None).is_live()
     }
 }
 

@@ -12,14 +12,14 @@ use super::movers::{Mover, is_on_its_way};
 use super::{Blocker, Draft, Observed};
 use crate::command::Command;
 use crate::model::alarm::{Alarm, AlarmKind};
+use crate::model::names::Names as _;
 use crate::model::node::{Intent, Node, Role};
 use crate::model::rebalancing::{Pass, RebalanceCommand, RebalanceMove};
 use crate::model::time::Span;
-use crate::names::Names as _;
-use crate::placement::{self, Rejection};
-use crate::readiness::{Readiness, readiness};
+use crate::query::placement::{self, Rejection};
+use crate::query::readiness::{Readiness, readiness};
+use crate::query::updates::one_line;
 use crate::state::{Claim, State};
-use crate::updates::one_line;
 
 /// Time after which a pass gives up waiting for a move. Longer than every budget of a handover.
 const MOVE_MAX: Span = Span::seconds(2 * 60 * 60);

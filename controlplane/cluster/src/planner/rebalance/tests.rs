@@ -16,8 +16,8 @@ use crate::model::resources::Resources;
 use crate::model::time::Span;
 use crate::model::update::{UpdateCommand, UpdateOptions, UpdateStatus};
 use crate::planner::{self, Question, foresee, misplaced};
+use crate::query::updates::{self, LeaderView, Next, ProgramEnd};
 use crate::test_cluster::*;
-use crate::updates::{self, LeaderView, Next, ProgramEnd};
 
 const NODES: [NodeId; 4] = [NodeId(1), NodeId(2), NodeId(3), NodeId(4)];
 const BEGIN: Command = Command::Rebalance(RebalanceCommand::Begin { live_only: false });
@@ -341,7 +341,10 @@ fn update_needs_new_probes_also_when_it_is_resumed() {
     story.done(begin_update(false));
     assert_eq!(update(&mut story, None), ["run n2", "reboot n2 with 0", "run n3"]);
     tell(&mut story, ids[0], Reported::Ready);
-    assert!(!crate::readiness::is_ready(&story.state, story.container(ids[0])), "that probe is older than the program");
+    assert!(
+        !crate::query::readiness::is_ready(&story.state, story.container(ids[0])),
+        "that probe is older than the program"
+    );
     tell(&mut story, ids[0], unready());
     story.done(Command::Update(UpdateCommand::Resume));
     assert_eq!(update(&mut story, None), ["run n3"]);

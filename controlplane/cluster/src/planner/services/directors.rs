@@ -4,11 +4,11 @@
 use super::super::{Draft, Observed};
 use crate::level::BALANCE;
 use crate::model::ids::Name;
+use crate::model::names::Names;
 use crate::model::node::{Intent, Node};
 use crate::model::service::Service;
 use crate::model::time::Span;
-use crate::names::Names;
-use crate::services::ServiceCommand;
+use crate::query::services::ServiceCommand;
 use crate::state::State;
 
 /// Time that a director gets to overcome a fault before another node tries.

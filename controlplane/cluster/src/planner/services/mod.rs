@@ -19,7 +19,7 @@ use crate::model::ids::{ContainerId, Epoch, NodeId};
 use crate::model::node::Intent;
 use crate::model::service::{BUCKETS, Backend, Bucket, FIRST_BUCKET, HeldBuckets, RuleMode, Service};
 use crate::model::time::{Span, WallTime};
-use crate::services::{BackendStatus, ServiceCommand, backend_status, member_finding};
+use crate::query::services::{BackendStatus, ServiceCommand, backend_status, member_finding};
 use crate::state::State;
 
 /// Time for a node to confirm a table. Silent nodes are noticed sooner, so this is for an agent that hangs or restarts.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::services::{Routing, ServiceCommand, WantedService, is_draining, wanted_services};
+use crate::query::services::{Routing, ServiceCommand, WantedService, is_draining, wanted_services};
 use crate::test_cluster::{TestCluster, facts, name, spec};
 use crate::*;
 

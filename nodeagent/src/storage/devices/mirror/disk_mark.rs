@@ -38,7 +38,7 @@ pub fn check(state_dir: &Path, storage: &Storage) -> Result<()> {
 
 /// Returns the mark in `folder` as a number; `None` if it has none.
 pub fn number(folder: &Path) -> Result<Option<u64>> {
-    Ok(read(&folder.join(MARK))?.map(|mark| cluster::digest::of(&mark) as u64))
+    Ok(read(&folder.join(MARK))?.map(|mark| cluster::model::digest::of(&mark) as u64))
 }
 
 /// Makes the node take whatever disk it finds next for `storage`. Returns false if it knows no such storage.

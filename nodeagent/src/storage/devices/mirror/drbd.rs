@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cluster::volumes::MirrorOrder;
+use cluster::query::volumes::MirrorOrder;
 use cluster::{Extent, StorageSettings, VolumeId};
 use decide::mirror::{Action, Content, Device, Disk, Link};
 use rustix::fs::{FallocateFlags, IFlags, OFlags, fallocate, fcntl_setfl, ioctl_getflags, ioctl_setflags};
@@ -479,7 +479,7 @@ impl Resource {
         };
         meta(&["create-md"])?;
         // Both first copies of a volume get the same generation, so DRBD takes them for equal.
-        let generation = (cluster::digest::of(&(self.volume, self.minor)) as u64 | 1 << 63) & !1;
+        let generation = (cluster::model::digest::of(&(self.volume, self.minor)) as u64 | 1 << 63) & !1;
         let text = match content {
             Content::Zeros => Some(metadata::of_zeros(generation, self.order.bytes)),
             Content::None => self.order.seed.as_ref().and_then(|seed| metadata::of_seed(seed, self.order.bytes)),

@@ -6,13 +6,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use cluster::MirrorDisk;
-use cluster::volumes::MirrorOrder;
-use cluster::{CopyState, Name, Storage, VolumeId};
+use cluster::query::volumes::MirrorOrder;
+use cluster::{CopyState, MirrorDisk, Name, Storage, VolumeId};
 use decide::gauges::Disks;
 use decide::mirror::{Stage, Turn};
-use proto::wire::AreaFound;
-use proto::wire::OrphansFound;
+use proto::wire::{AreaFound, OrphansFound};
 
 use super::orphans;
 use super::{Id, Kept, PROMOTED_WITHIN, Shared, copies_in, copy_directory, drbd, durability};

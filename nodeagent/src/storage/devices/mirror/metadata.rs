@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use cluster::volumes::adoption::FoundCopy;
+use cluster::query::volumes::adoption::FoundCopy;
 use cluster::{Extent, Seed};
 use decide::extents;
 

@@ -20,7 +20,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use cluster::agent::Watch;
-use cluster::volumes::MirrorOrder;
+use cluster::query::volumes::MirrorOrder;
 use cluster::{
     ContainerId, CopyState, CopyStep, CopyTaskResult, CopyUsage, Epoch, Generation, MirrorAsk, MirrorFinding, Name,
     Storage, VolumeId,

@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use cluster::VolumeId;
-use cluster::volumes::adoption::{FoundCopy, Peer};
+use cluster::query::volumes::adoption::{FoundCopy, Peer};
 use proto::wire::OrphansFound;
 
 use super::{drbd, metadata, stamps};

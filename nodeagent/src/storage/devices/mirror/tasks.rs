@@ -37,7 +37,7 @@ pub struct Work<'a> {
 }
 
 fn digest_of(content: &[u8]) -> u64 {
-    cluster::digest::of(&content.to_vec()) as u64
+    cluster::model::digest::of(&content.to_vec()) as u64
 }
 
 impl Work<'_> {

@@ -196,7 +196,7 @@ impl Rbd {
     /// Errs if the device is in another pool, or in another Ceph, than the cluster knows. Returns the mark.
     fn mark_of(&self, device: &Path) -> Result<String> {
         let mark = format!("{}-{}", setting(device, "cluster_fsid")?.replace('-', ""), setting(device, "pool_id")?);
-        let mark = format!("{:032x}", cluster::digest::of(&mark));
+        let mark = format!("{:032x}", cluster::model::digest::of(&mark));
         if self.mark.is_empty() || self.mark == mark { Ok(mark) } else { Err(StorageError::OtherPool) }
     }
 

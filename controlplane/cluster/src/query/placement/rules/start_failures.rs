@@ -1,0 +1,14 @@
+//! A node that could not start the container, or not keep it running, is left out for some time.
+
+use super::Case;
+use crate::query::placement::Rejection;
+
+pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
+    match case.container.start_failures.iter().find(|failure| failure.node == case.node.id) {
+        Some(failure) if failure.counts(case.request.now()) => {
+            Err(Rejection::StartFailedHere { reason: std::sync::Arc::clone(&failure.reason) })
+        }
+        _ if case.container.gave_up(case.node.id, case.request.now()) => Err(Rejection::GaveUpHere),
+        _ => Ok(()),
+    }
+}
