@@ -14,8 +14,7 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
-use cluster::agent::{Interface, WatchedNetwork};
-use cluster::query::services::{Endpoint, WantedAddress, WantedMember, WantedService};
+use cluster::agent::{Endpoint, Interface, WantedAddress, WantedMember, WantedService, WatchedNetwork};
 use cluster::{
     Address, Affinity, ContainerId, Epoch, Forwarding, HardwareAddress, Name, NameService, NodePort, PortForward,
     PortRule, Protocol, RuleMode, ServiceId,

@@ -3,9 +3,10 @@
 use cluster::Command;
 use cluster::level::{FIRST, Level};
 
+pub use cluster::command::reduced::{made_plain, of_report, plain, reduced};
 pub use cluster::level::{
     ACCESS, BACKUPS, BALANCE, BUDGETS, CAPACITY, DEFAULTS, DRAINS, EXTERNALS, NETWORK_LOSS, PORTS_AND_USERS,
-    PRIVILEGES, RECOVERY, SYSTEM, TEMPLATE_REPLICATION, TEMPLATES, UPDATES, made_plain, of_report, plain, reduced,
+    PRIVILEGES, RECOVERY, SYSTEM, TEMPLATE_REPLICATION, TEMPLATES, UPDATES,
 };
 
 /// The highest level that this build reads, and says in its hellos. Raised with every change of what logs, snapshots or orders mean.

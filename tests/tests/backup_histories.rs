@@ -4,8 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster::query::backups::BackupCommand;
-use cluster::query::disks::DiskCommand;
+use cluster::command::{BackupCommand, DiskCommand};
 use cluster::*;
 use proto::convert::view::backups::{id_of, name_of};
 use proto::convert::view::definitions;

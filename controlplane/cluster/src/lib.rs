@@ -20,7 +20,8 @@ pub mod invariants;
 #[cfg(test)]
 mod test_cluster;
 
-pub use apply::{Applied, Outcome, Rejected, apply, apply_membership};
+pub use apply::{apply, apply_membership};
+pub use command::{Applied, Outcome, Rejected};
 pub use command::{Brought, ChangeOfSpec, Command, Entry, IntentOrder, Registration, Report, Reported, SettingsChange};
 pub use event::{Event, ExternalsEvent, SiteEvent};
 pub use model::access::*;
@@ -57,10 +58,12 @@ pub use model::planned_work::*;
 pub use model::port::*;
 pub use model::privileges::*;
 pub use model::rebalancing::*;
+pub use model::rejection::Rejection;
 pub use model::repairs::*;
 pub use model::replaced::*;
 pub use model::report::*;
 pub use model::resources::Resources;
+pub use model::score::Score;
 pub use model::service::*;
 pub use model::settings::*;
 pub use model::shutdown::*;

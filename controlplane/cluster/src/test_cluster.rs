@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::apply::{Applied, Done, Outcome, Rejected, apply};
-use crate::command::{Command, Entry, Registration, Report, Reported};
+use crate::apply::apply;
+use crate::command::{Applied, Command, Done, Entry, Outcome, Registration, Rejected, Report, Reported};
 use crate::event::Event;
 use crate::model::container::*;
 use crate::model::decision::{Decision, Trigger};

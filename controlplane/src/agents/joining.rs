@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use cluster::apply::Done;
+use cluster::command::Done;
 use cluster::query::validation::clock_of_new_member;
 use cluster::{Command, Generation, JoinRequest, RequestId, WallTime, addresses};
 use proto::convert::generation_id;

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use cluster::query::backups::{BackupCommand, is_overdue, knows_records, subjects};
+use cluster::command::BackupCommand;
+use cluster::query::backups::{is_overdue, knows_records, subjects};
 use cluster::{Command, Repository, State};
 use futures_util::future::join_all;
 use prometheus_client::encoding::EncodeLabelSet;

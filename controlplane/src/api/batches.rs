@@ -6,7 +6,7 @@ use std::future::Future;
 use std::net::IpAddr;
 use std::pin::{Pin, pin};
 
-use cluster::apply::Done;
+use cluster::command::Done;
 use cluster::{Command, RequestId};
 use futures_util::stream::FuturesOrdered;
 use prost::Message;

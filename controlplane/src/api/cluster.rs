@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::apply::Done;
+use cluster::command::Done;
 use cluster::{Member, MemberId, Membership, Name, Names as _, Profile, RequestId, State};
 use proto::convert::capacity::capacity;
 use proto::convert::request::{self, Mutation, add_member, said_as};

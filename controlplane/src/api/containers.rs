@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use cluster::apply::Done;
+use cluster::command::Done;
 use cluster::{Applied, ContainerId, Names as _};
 use proto::convert::{request, view};
 use proto::v1::container_service_server::ContainerService;

@@ -34,7 +34,7 @@ pub(crate) mod validation;
 pub(crate) mod peer;
 
 use ::cluster::Applied;
-use ::cluster::apply::Done;
+use ::cluster::command::Done;
 use proto::v1;
 
 use crate::runtime::View;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::query::backups::BackupCommand;
+use cluster::command::BackupCommand;
 use cluster::query::volumes::adoption::{self, Doubt, FoundCopy};
 use cluster::{Command, ContainerId, Name, State, Storage};
 use proto::convert::request;

@@ -106,7 +106,7 @@ impl Examination {
         let rehearsed = tokio::task::spawn_blocking(move || capacity(&copy));
         let (members, nodes, rehearsed) = tokio::join!(join_all(members), join_all(nodes), rehearsed);
         let mut found = vec![validation::voters(state.membership())];
-        found.extend(rehearsed.iter().map(validation::spare_room));
+        found.extend(rehearsed.iter().map(cluster::planner::spare_room));
         let mut versions = Vec::new();
         for (member, (version, checks)) in state.members().zip(members) {
             versions.extend(version.map(|version| (member.name.as_str(), version)));

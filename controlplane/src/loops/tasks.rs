@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::leader::update_steps::ProgramEnd;
 use cluster::leader::{Failure, Reply, Task, TaskResult};
-use cluster::query::updates::ProgramEnd;
 use cluster::{Command, ContainerId, Epoch, Name, Names as _, NodeId, Span, State, Tell as _};
 use proto::convert::view::definitions;
 use proto::wire::agent_task::What;

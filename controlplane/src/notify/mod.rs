@@ -9,7 +9,7 @@ mod transport;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::query::notifications::NotificationCommand;
+use cluster::command::NotificationCommand;
 use cluster::{AlarmKind, Channel, Notification, State};
 use tokio::time::sleep;
 

@@ -36,7 +36,7 @@ pub fn rejected(rejected: &Rejected, state: Option<&State>) -> Problem {
     };
     let text = match (rejected, state) {
         // The field has a place of its own in the problem.
-        (Rejected::Invalid { problem, .. }, _) => cluster::apply::plain_words(problem),
+        (Rejected::Invalid { problem, .. }, _) => cluster::model::stored_texts::plain_words(problem),
         (other, Some(state)) => other.told(state).to_string(),
         (other, None) => other.to_string(),
     };
@@ -145,7 +145,7 @@ mod tests {
     fn the_table_is_what_clients_were_told() {
         let (node, container) = (NodeId(3), ContainerId(7));
         let (given, current) = (Incarnation(1), Incarnation(2));
-        let kind = cluster::apply::Kind::Node;
+        let kind = cluster::command::Kind::Node;
         let all = [
             Rejected::NotFound { kind, what: "web".into() },
             Rejected::NameTaken { kind, name: "a".into(), holder: "n1".into() },

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cluster::apply::Done;
+use cluster::command::Done;
 use cluster::{Applied, Command, RequestId, State};
 use prost::Message;
 use proto::Problem;

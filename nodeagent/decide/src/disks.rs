@@ -5,8 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::agent::ToLeader;
-use cluster::query::disks::{MountOrder, WantedDisk};
+use cluster::agent::{MountOrder, ToLeader, WantedDisk};
 use cluster::{DiskAsk, DiskClaim, DiskFinding, DiskId, End, Moment, MountState, Name, Span, Urgency};
 use planted::planted;
 

@@ -33,7 +33,7 @@ impl Findings {
         self.owed = self.report.as_ref().map(|_| Repeat::at_once(now));
     }
 
-    pub fn mirror_orders(&self) -> impl Iterator<Item = &cluster::query::volumes::MirrorOrder> {
+    pub fn mirror_orders(&self) -> impl Iterator<Item = &cluster::agent::MirrorOrder> {
         self.watch.iter().flat_map(|watch| &watch.volumes).filter_map(|volume| volume.mirror.as_ref())
     }
 

@@ -345,7 +345,7 @@ pub enum Effect {
     Disk {
         container: ContainerId,
         epoch: Epoch,
-        disk: Arc<cluster::query::disks::WantedDisk>,
+        disk: Arc<cluster::agent::WantedDisk>,
         step: crate::DiskStep,
     },
     /// The node leaves, and its copies of mirrors enter this stage.

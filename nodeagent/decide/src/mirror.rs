@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use cluster::query::volumes::MirrorOrder;
+use cluster::agent::MirrorOrder;
 use cluster::{CopyState, MirrorAsk, MirrorCopy, Moment, Span};
 use planted::planted;
 use serde::{Deserialize, Serialize};

@@ -5,8 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster::agent::WantedSpec;
-use cluster::query::disks::{Source, WantedDisk};
+use cluster::agent::{Source, WantedDisk, WantedSpec};
 use cluster::{LateWrites, Moment, Name, Span};
 
 use crate::actual::{Key, Phase};

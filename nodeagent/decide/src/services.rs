@@ -5,8 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster::agent::ToLeader;
-use cluster::query::services::WantedService;
+use cluster::agent::{ToLeader, WantedService};
 use cluster::{
     ContainerId, DirectorFinding, Epoch, Incarnation, MemberFinding, Moment, Name, ServiceFinding, ServiceId, Span,
 };

@@ -13,7 +13,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
-use cluster::query::services::{WantedMember, WantedService};
+use cluster::agent::{WantedMember, WantedService};
 use cluster::{ContainerId, DirectorFinding, Epoch, HeldBuckets, Incarnation, MemberFinding, ServiceId};
 use decide::{Balanced, Balancing, Input, Readiness};
 use proto::wire;

@@ -10,7 +10,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 use cluster::DiskId;
-use cluster::query::disks::{MountOrder, Source, WantedDisk};
+use cluster::agent::{MountOrder, Source, WantedDisk};
 use decide::{DiskHappened, DiskStep, Happened, Input};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot::error::TryRecvError;

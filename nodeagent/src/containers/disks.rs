@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster::query::disks::{MountOrder, Source, WantedDisk};
+use cluster::agent::{MountOrder, Source, WantedDisk};
 use cluster::{ContainerId, DiskMode, DiskOperation, Epoch};
 use guard::containment::Writes;
 

@@ -7,8 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster::agent::WantedSpec;
-use cluster::query::volumes::Loan;
+use cluster::agent::{Loan, WantedSpec};
 use cluster::{Epoch, Incarnation, Privileges, Receiver};
 
 use super::Containers;

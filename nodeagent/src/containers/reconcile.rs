@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, Weak};
 
-use cluster::query::services::WantedService;
+use cluster::agent::WantedService;
 use cluster::{Address, Storage};
 use decide::Input;
 use tokio::sync::mpsc::UnboundedSender;

@@ -40,7 +40,7 @@ impl Progress {
         Progress { subject: "its file system".to_owned(), notes: folder(run_dir).join(leaf) }
     }
 
-    pub fn of_disk(run_dir: &Path, leaf: &str, disk: &cluster::query::disks::WantedDisk) -> Progress {
+    pub fn of_disk(run_dir: &Path, leaf: &str, disk: &cluster::agent::WantedDisk) -> Progress {
         let subject = format!("the file system of disk {}", disk.part.disk);
         Progress { subject, notes: folder(run_dir).join(format!("{leaf}+{}", disk.id.0)) }
     }

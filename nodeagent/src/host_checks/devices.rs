@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::Name;
-use cluster::agent::Watch;
-use cluster::query::disks::WatchedDevice;
+use cluster::agent::{Watch, WatchedDevice};
 use tokio::sync::watch;
 
 use super::{Findings, MissingSince};

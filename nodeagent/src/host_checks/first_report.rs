@@ -57,7 +57,7 @@ fn wait(watch: &Watch, report: &NodeReport) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use cluster::query::disks::WatchedDevice;
+    use cluster::agent::WatchedDevice;
     use cluster::{Name, Revision, Storage, StorageFinding, StorageKind};
 
     use super::*;

@@ -73,7 +73,7 @@ pub struct StartSpec {
     /// Lines for `authorized_keys` of a system's root.
     pub ssh_keys: Vec<String>,
     /// Its shared disks. `process` accepts none.
-    pub disks: Arc<[Arc<cluster::query::disks::WantedDisk>]>,
+    pub disks: Arc<[Arc<cluster::agent::WantedDisk>]>,
     /// Saved processes, which are resumed in place of `command`. `process` cannot do this.
     pub memory: Option<Memory>,
     /// `USER` or `USER:GROUP` of `command`; empty for root. `process` accepts none.

@@ -5,9 +5,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use cluster::agent::{AreaJob, AreaOperation};
-use cluster::query::disks::JobOrder;
-use cluster::query::volumes::{Loan, WatchedVolume};
+use cluster::agent::{AreaJob, AreaOperation, JobOrder, Loan, WatchedVolume};
 use cluster::{
     AreaMethod, BootId, ClusterId, ContainerId, DiskId, DiskOperation, Epoch, Generation, Incarnation, Name, NodeId,
     Revision, Storage, StorageKind, VolumeId,

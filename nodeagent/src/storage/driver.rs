@@ -6,9 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::agent::{AreaJob, Watch};
-use cluster::query::disks::JobOrder;
-use cluster::query::volumes::Loan;
+use cluster::agent::{AreaJob, JobOrder, Loan, Watch};
 use cluster::{
     AreaMethod, ClusterId, ContainerId, DiskId, Generation, LateWrites, NfsMount, NodeId, Storage, StorageKind,
     VolumeId,

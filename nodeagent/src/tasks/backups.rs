@@ -6,9 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use cluster::agent::WantedSpec;
-use cluster::query::disks::{self, WantedDisk};
-use cluster::query::volumes::Loan;
+use cluster::agent::{Loan, WantedDisk, WantedSpec};
 use cluster::{BACKUP_PAUSE_MAX, DiskFill, DiskId, DiskSource, Epoch, FileRestore, Repository, Storage};
 use prost::Message as _;
 use proto::convert::ConvertError;
@@ -234,7 +232,7 @@ fn beside(spec: &WantedSpec, epoch: u64, pause_max_ns: u64) -> Beside {
 
 fn held_disks(containers: &Containers, spec: &WantedSpec, protected: &[u64]) -> Vec<SharedDisk> {
     let backing = |disk: &WantedDisk| {
-        let disks::Source::Image { storage, .. } = &disk.source else { return None };
+        let cluster::agent::Source::Image { storage, .. } = &disk.source else { return None };
         let driver = containers.storages().driver(storage);
         Some(Backing { folder: driver.disk_source(disk.id).ok()?.folder, room: driver.room(disk.id.into()) })
     };

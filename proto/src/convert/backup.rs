@@ -1,6 +1,6 @@
 //! Backup targets and runs as they are stored, and their commands.
 
-use cluster::query::backups::{BackupCommand, Correction, Creation, RunEnd};
+use cluster::command::{BackupCommand, Correction, Creation, RunEnd};
 use cluster::{
     Attempt, Backup, BackupSpec, BackupTarget, ContainerId, Coverage, DiskFill, DiskSource, FileRestore, Keep,
     Maintenance, Repository, Run, Schedule, StorageMove, Subject, Work,

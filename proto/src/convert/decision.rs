@@ -1,7 +1,6 @@
 //! Decisions of the planner, with their reasons.
 
-use cluster::query::placement::{Rejection, Score};
-use cluster::{Decision, NodeId, RejectionCount, Trigger};
+use cluster::{Decision, NodeId, Rejection, RejectionCount, Score, Trigger};
 
 use super::fields::{field_types, same_fields};
 use super::oneof::same_oneof;

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::query::disks::{DiskCommand, JobOrder, MountOrder, Source, WantedDisk, WatchedDevice};
+use cluster::agent::{JobOrder, MountOrder, Source, WantedDisk, WatchedDevice};
+use cluster::command::DiskCommand;
 use cluster::{
     Backing, Command, ContainerId, Disk, DiskAsk, DiskClaim, DiskFinding, DiskId, DiskJob, DiskMemberState, DiskMode,
     DiskOperation, DiskSnapshot, DiskSpec, DiskUse, Epoch, Incarnation, MountState, Name, Release, Reservation,

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use cluster::query::notifications::{NotificationCommand, undelivered};
+use cluster::command::NotificationCommand;
+use cluster::query::notifications::undelivered;
 use cluster::{Alarm, Channel, Command, Incident, Notification, NotificationTarget, Severity, State, WallTime};
 use serde_json::Value;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
-use cluster::apply::{Done, Kind, Outcome, Rejected};
+use cluster::command::{Done, Kind, Outcome, Rejected};
 
 use super::oneof::same_oneof;
 use super::{ConvertError, Result, part, required, same_variants, text};

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use cluster::query::services::{Endpoint, Routing, ServiceCommand, WantedAddress, WantedMember, WantedService};
+use cluster::agent::{Endpoint, Routing, WantedAddress, WantedMember, WantedService};
+use cluster::command::ServiceCommand;
 use cluster::{
     Affinity, BUCKETS, Backend, Bucket, BucketTable, Command, ContainerId, Director, DirectorFinding, Epoch,
     HardwareAddress, HeldBuckets, Incarnation, MemberFinding, MemberOf, Name, NodeId, PortRule, RuleMode, Service,

@@ -1,7 +1,8 @@
 //! Mirrors as they are stored, and the orders and reports about volumes.
 
+use cluster::agent::{Loan, MirrorOrder, WatchedVolume};
+use cluster::command::MirrorCommand;
 use cluster::query::volumes::adoption::{FoundCopy, Peer};
-use cluster::query::volumes::{Loan, MirrorCommand, MirrorOrder, WatchedVolume};
 use cluster::{
     BlockVersion, Command, CopyDisk, CopyState, CopyStep, CopyTask, CopyTaskResult, CopyUsage, Damage, DroppedCopy,
     Extent, ForeignCopy, Mirror, MirrorAsk, MirrorCopy, MirrorDisk, MirrorFinding, MirrorVerification, MirrorWork,

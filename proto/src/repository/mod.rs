@@ -13,7 +13,8 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster::query::backups::{Correction, records};
+use cluster::command::Correction;
+use cluster::query::backups::records;
 use cluster::{BackupTarget, DiskId, State, Subject, WallTime};
 
 use crate::convert::view::backups::{id_of, kind_of, name_of};

@@ -157,7 +157,7 @@ fn client_that_does_not_know_keep_within_leaves_it() {
     let target = Some(proto::v1::BackupTarget { name: "vault".into(), ..Default::default() });
     let command =
         proto::v1::ApplyBackupTargetRequest { target, ..Default::default() }.command(&State::restore(persistent));
-    let Ok(Command::Backup(backups::BackupCommand::SetTarget { schedule, .. })) = command else {
+    let Ok(Command::Backup(cluster::command::BackupCommand::SetTarget { schedule, .. })) = command else {
         panic!("{command:?}")
     };
     assert_eq!(schedule.keep_within, keep_within);

@@ -9,8 +9,7 @@ use super::samples;
 /// Anti-affinity groups and their effects on nodes need the level that brought them.
 #[test]
 fn groups_that_are_kept_apart_come_back_and_ask_for_their_level() {
-    use cluster::query::placement::Rejection;
-    use cluster::{AntiAffinity, Command, RejectionCount};
+    use cluster::{AntiAffinity, Command, Rejection, RejectionCount};
     let group = samples::name("db");
     let mut changed = 0;
     for (_, entry) in samples::entries() {

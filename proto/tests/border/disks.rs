@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster::agent::{DesiredSet, ToAgent, WantedSpec, Watch};
-use cluster::query::disks::{JobOrder, MountOrder, Source, WantedDisk, WatchedDevice};
+use cluster::agent::{DesiredSet, JobOrder, MountOrder, Source, ToAgent, WantedDisk, WantedSpec, Watch, WatchedDevice};
 use cluster::*;
 use proto::{snapshot, wire};
 
@@ -89,6 +88,6 @@ fn older_members_keep_a_report_without_its_devices() {
         (Arc::new([(pg(), "".into())].into()), Arc::new(LiveReport { works: true, ..Default::default() }));
     let report = Arc::new(NodeReport { devices, live, ..NodeReport::default() });
     assert_eq!(NodeReport::try_from(wire::NodeReport::from(&*report)).as_ref(), Ok(&*report));
-    let older = level::reduced(report, level::MIGRATION);
+    let older = cluster::command::reduced::reduced(report, level::MIGRATION);
     assert!(older.devices.is_empty() && older.live.works);
 }

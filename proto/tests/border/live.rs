@@ -116,8 +116,8 @@ fn older_members_learn_of_no_node_that_moves_live() {
     let live = Arc::new(LiveReport { own_users: true, ..(*report.live).clone() });
     let newer = Arc::new(NodeReport { live, ..samples::report() });
     assert_eq!(NodeReport::try_from(wire::NodeReport::from(&*newer)).expect("reads"), *newer);
-    assert_eq!(cluster::level::reduced(newer, MIGRATION), report);
-    assert_eq!(*cluster::level::reduced(report, MIGRATION - 1), samples::report());
+    assert_eq!(cluster::command::reduced::reduced(newer, MIGRATION), report);
+    assert_eq!(*cluster::command::reduced::reduced(report, MIGRATION - 1), samples::report());
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn older_members_restart_a_container_whose_state_only_new_agents_restore() {
     let machine = cluster::Machine { os: "debian 13".into(), runtime: "crun 1.21".into(), ..Default::default() };
     let stalls = Arc::new([(ContainerId(3), Epoch(2))].into());
     let report = NodeReport { live: live.into(), machine: machine.into(), stalls, ..NodeReport::default() };
-    let kept = cluster::level::reduced(report.into(), 16);
-    assert!(cluster::level::of_report(&kept) <= 16);
+    let kept = cluster::command::reduced::reduced(report.into(), 16);
+    assert!(cluster::command::reduced::of_report(&kept) <= 16);
     assert!(!kept.live.findings[&ContainerId(3)].obstacle.is_empty());
 }

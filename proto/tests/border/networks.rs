@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use cluster::agent::{Interface, ToAgent, Watch, WatchedNetwork};
 use cluster::command::{ChangeOfSpec, Report, Reported};
-use cluster::query::placement::Rejection;
 use cluster::{
     Attachment, Command, ContainerId, End, Entry, Exit, Forwarding, HardwareAddress, MemberId, NameService, NodePort,
-    NodeReport, Observed, PathFinding, PortForward, Protocol, RejectionCount, State,
+    NodeReport, Observed, PathFinding, PortForward, Protocol, Rejection, RejectionCount, State,
 };
 use proto::{log, snapshot, wire};
 

@@ -55,8 +55,8 @@ fn older_members_get_a_report_without_systems() {
     let networks_lost = Arc::new([samples::name("lan")].into());
     let report = Arc::new(NodeReport { runs_systems: true, networks_lost, ..NodeReport::default() });
     assert_eq!(NodeReport::try_from(wire::NodeReport::from(&*report)).expect("reads"), *report);
-    assert!(level::reduced(report.clone(), level::PRIVILEGES).runs_systems);
-    let older = level::reduced(report, level::PRIVILEGES - 1);
+    assert!(cluster::command::reduced::reduced(report.clone(), level::PRIVILEGES).runs_systems);
+    let older = cluster::command::reduced::reduced(report, level::PRIVILEGES - 1);
     assert!(!older.runs_systems && !older.networks_lost.is_empty(), "{older:?}");
 }
 
@@ -65,8 +65,8 @@ fn older_members_get_a_report_without_addresses() {
     let addresses = [cluster::Address([10, 0, 0, 2].into())].into();
     let report = Arc::new(NodeReport { runs_systems: true, addresses, ..NodeReport::default() });
     assert_eq!(NodeReport::try_from(wire::NodeReport::from(&*report)).expect("reads"), *report);
-    assert_eq!(level::reduced(report.clone(), cluster::level::FILTERS), report);
-    let older = level::reduced(report.clone(), cluster::level::FILTERS - 1);
+    assert_eq!(cluster::command::reduced::reduced(report.clone(), cluster::level::FILTERS), report);
+    let older = cluster::command::reduced::reduced(report.clone(), cluster::level::FILTERS - 1);
     assert_eq!(*older, NodeReport { addresses: Arc::default(), ..(*report).clone() });
 }
 

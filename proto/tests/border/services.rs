@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster::agent::{DesiredSet, ToAgent};
-use cluster::query::services::{Endpoint, Routing, WantedAddress, WantedMember, WantedService};
+use cluster::agent::{DesiredSet, Endpoint, Routing, ToAgent, WantedAddress, WantedMember, WantedService};
 use cluster::*;
 use proto::{snapshot, wire};
 

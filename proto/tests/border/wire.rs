@@ -342,7 +342,7 @@ fn what_a_container_is_given_of_its_node_comes_back_and_asks_for_its_level() {
 
 #[test]
 fn where_templates_are_comes_back_and_so_does_who_is_refused_for_it() {
-    use cluster::query::placement::Rejection;
+    use cluster::Rejection;
     use std::sync::Arc;
     let names = |names: &[&str]| names.iter().map(|text| samples::name(text)).collect();
     let templates =
@@ -517,8 +517,7 @@ fn snapshots_and_jobs_come_back_and_ask_for_their_level() {
 /// These came with reports of nodes. No entry of the first level has any of them.
 #[test]
 fn what_came_after_the_first_level_comes_back_and_asks_for_its_own() {
-    use cluster::query::placement::Rejection;
-    use cluster::{Command, Entry, NodeId, RejectionCount, StorageKind, Trigger};
+    use cluster::{Command, Entry, NodeId, Rejection, RejectionCount, StorageKind, Trigger};
     let (disks, fault) = (samples::name("disks"), "it hangs".into());
     let triggers = [
         Trigger::StorageLost { from: NodeId(4), storage: disks.clone() },

@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::apply::Done;
-use cluster::command::{ChangeOfSpec, IntentOrder, SettingsChange};
+use cluster::command::{ChangeOfSpec, Done, IntentOrder, SettingsChange};
 use cluster::{
     Access, Address, AntiAffinity, Attachment, Command, ContainerId, ContainerSpec, Desired, FenceCause, HealthPolicy,
     MemberId, Name, NetworkPlan, NetworkRole, NodeId, OnQuorumLoss, Pool, Probe, ProbeKind, RequestId, Resources,

@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use cluster::query::disks::{DiskCommand, DiskEligibility, WantedDisk, eligibility, summary};
+use cluster::agent::WantedDisk;
+use cluster::command::DiskCommand;
+use cluster::query::disks::{DiskEligibility, eligibility, summary};
 use cluster::{
     Backing, Command, ContainerId, DiskAsk, DiskClaim, DiskId, DiskMode, DiskOperation, DiskSpec, DiskUse, Epoch, Name,
     NodeId, OnQuorumLoss, ReservationStage,

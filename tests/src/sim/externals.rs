@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster::agent::Watch;
-use cluster::command::GroupCommand;
+use cluster::command::{BackupCommand, GroupCommand, NotificationCommand};
 use cluster::leader::Reply;
-use cluster::query::backups::{BackupCommand, is_live};
-use cluster::query::notifications::NotificationCommand;
+use cluster::query::backups::is_live;
 use cluster::{
     Access, Address, ChangeOfSpec, Channel, Command, ContainerId, ContainerSpec, Desired, ExternalsCommand, Failback,
     Folder, GroupSpec, HardwareAddress, Inventory, NetworkPlan, NetworkRole, Pool, Repository, Schedule,

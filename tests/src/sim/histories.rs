@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::apply::{Done, Kind, Rejected};
+use cluster::command::{Done, Kind, Rejected};
 use cluster::{Command, Container, Desired, Event as Told, MemberId, Outcome, Revision};
 
 use super::clock::SimTime;

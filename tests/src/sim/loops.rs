@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cluster::command::{BackupCommand, Creation, RunEnd};
 use cluster::leader::{Failure, Loops, Observations, Order, Reply, Subject, Task, TaskResult, Ticket};
-use cluster::query::backups::{BackupCommand, Creation, RunEnd, drill_note, drill_spec};
+use cluster::query::backups::{drill_note, drill_spec};
 use cluster::{
     Address, Alarm, AlarmKind, Backup, Command, Job, MemberId, NodeId, PowerAction, Run, Span, State, Work, planner,
 };

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use cluster::apply::Done;
+use cluster::command::Done;
 use cluster::{Command, MemberId, Name, NodeId, SecretHash};
 use decide::Journal;
 use replica::Change;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster::query::updates::ProgramEnd;
+use cluster::leader::update_steps::ProgramEnd;
 use cluster::{Container, ContainerId, Epoch, NodeId, ProbeKind, UpdateStep};
 use serde::{Deserialize, Serialize};
 

@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
-use cluster::query::services::{
-    BackendStatus, Routing, ServiceCommand, WantedMember, WantedService, backend_status, is_draining,
-};
+use cluster::agent::{Routing, WantedMember, WantedService};
+use cluster::command::ServiceCommand;
+use cluster::query::services::{BackendStatus, backend_status, is_draining};
 use cluster::{
     Affinity, Attachment, Command, DirectorFinding, HeldBuckets, MemberFinding, MemberOf, Name, NodeId, OnQuorumLoss,
     PortRule, Protocol, RuleMode, ServiceSpec, Span,
@@ -156,7 +156,10 @@ impl World {
         };
         let is_excused = |id| {
             let parted = state.container(id).filter(|it| backend_status(state, service, it) == BackendStatus::Parted);
-            self.excuses(Excuse::BackendWithLoss, parted.is_some_and(|it| cluster::planner::loss(state, it).is_some()))
+            self.excuses(
+                Excuse::BackendWithLoss,
+                parted.is_some_and(|it| cluster::query::losses::loss(state, it).is_some()),
+            )
         };
         let fault = old.buckets.iter().zip(new.buckets.iter()).find_map(|(before, after)| {
             let (from, to) = (backend(old, before.owner)?, backend(new, after.owner)?);

@@ -36,7 +36,7 @@ fn arm<P: ToTokens>(path: P, place: Option<u64>, fields: &Fields) -> impl ToToke
     let feeds = fields.iter().zip(&values).map(|(field, value)| {
         if let Some(added) = attribute(&field.attrs, "added") {
             let number: syn::LitInt = added.parse_args().expect("`added` takes the number of the field");
-            quote!(crate::model::container::added(#number, #value, stream);)
+            quote!(crate::model::digest::added(#number, #value, stream);)
         } else if let Some(hashed_by) = attribute(&field.attrs, "hashed_by") {
             let function: syn::Path = hashed_by.parse_args().expect("`hashed_by` takes a function");
             quote!(#function(#value, stream);)

@@ -29,12 +29,12 @@ pub fn derive(DeriveInput { ident: name, attrs, data, .. }: &DeriveInput) -> Res
                 of_parts = quote!(self.#field_name.level());
             } else if item.path.is_ident("by") {
                 let function: Ident = item.value()?.parse()?;
-                of_parts = quote!(crate::level::rules::#function(#value));
+                of_parts = quote!(crate::model::levels::rules::#function(#value));
             } else if item.path.is_ident("agent") {
                 let level: Ident = item.value()?.parse()?;
                 of_agents.push(match level == "FIRST" {
                     true => quote!(crate::level::FIRST),
-                    false => quote!(crate::level::rules::unless_default(#value, || crate::level::#level)),
+                    false => quote!(crate::model::levels::rules::unless_default(#value, || crate::level::#level)),
                 });
             } else {
                 since = Some(item.path);
@@ -42,7 +42,9 @@ pub fn derive(DeriveInput { ident: name, attrs, data, .. }: &DeriveInput) -> Res
             Ok(())
         })?;
         of_members.push(match since {
-            Some(level) => quote!(crate::level::rules::unless_default(#value, || #of_parts.max(crate::level::#level))),
+            Some(level) => {
+                quote!(crate::model::levels::rules::unless_default(#value, || #of_parts.max(crate::level::#level)))
+            }
             None => of_parts,
         });
     }

@@ -21,7 +21,7 @@ pub fn stable_hash(input: TokenStream) -> TokenStream {
 /// - `#[first_level(FIELD, …)]` on the struct: these fields need no level.
 /// - `#[level(LEVEL)]`: a value other than the default needs that level.
 /// - `#[level(inside)]`, `#[level(LEVEL, inside)]`: the parts of the value have levels of their own.
-/// - `#[level(by = FUNCTION)]`: that function of `level/rules.rs` returns the level.
+/// - `#[level(by = FUNCTION)]`: that function of `model/levels/rules.rs` returns the level.
 /// - `#[level(…, agent = LEVEL)]`: the level of agents that act on the value, for `agent_level()`. If one `level` of a
 ///   struct has this, all must.
 #[proc_macro_derive(Level, attributes(first_level, level))]

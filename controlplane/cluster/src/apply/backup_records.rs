@@ -4,15 +4,14 @@
 use std::sync::Arc;
 
 use super::Step;
-use crate::command::{Command, GroupCommand};
-use crate::event::Event;
+use crate::command::{
+    BackupCommand, Command, Correction, DiskCommand, GroupCommand, NotificationCommand, RunEnd, ServiceCommand,
+};
+use crate::event::{BackupEvent, BackupNews, Event};
 use crate::model::backup::{BackupTarget, Coverage, Maintenance, Run, Subject, Work};
 use crate::model::ids::{Name, Revision};
 use crate::model::time::{Span, WallTime};
-use crate::query::backups::{self, BackupCommand, BackupEvent, BackupNews, Correction, RunEnd};
-use crate::query::disks::DiskCommand;
-use crate::query::notifications::NotificationCommand;
-use crate::query::services::ServiceCommand;
+use crate::query::backups;
 
 /// Time by which a node has ended an attempt that the leader no longer asks about, with a margin.
 pub(super) const ATTEMPT_ENDS: Span = Span::seconds(30);

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use super::backup_records::ATTEMPT_ENDS;
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, valid, wrong_state};
-use crate::event::Event;
+use crate::command::{BackupCommand, Creation, RunEnd};
+use crate::event::{BackupEvent, BackupNews, Event};
 use crate::level::{BACKUP_RECORDS, WAYS_BACK};
 use crate::model::backup::{
     Attempt, BACKUP_TARGETS_MAX, Backup, BackupTarget, DiskFill, DiskSource, FileRestore, NOT_VERIFIED, RUNS_MAX,
@@ -19,8 +20,7 @@ use crate::model::ids::{ContainerId, Name};
 use crate::model::job::{Job, SNAPSHOTS_MAX, Snapshot};
 use crate::model::names::Names as _;
 use crate::model::time::{Span, WallTime};
-use crate::query::backups::{self, BackupCommand, BackupEvent, BackupNews, Creation, RunEnd};
-use crate::query::placement;
+use crate::query::{backups, placement};
 
 /// Number of lost attempts after which a run has failed.
 const LOSSES_MAX: u32 = 5;

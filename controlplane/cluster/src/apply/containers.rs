@@ -16,9 +16,10 @@ use crate::model::decision::{Decision, Trigger};
 use crate::model::ids::{ContainerId, Epoch, Incarnation, NodeId};
 use crate::model::live::MoveMethod;
 use crate::model::names::{Names as _, Tell as _};
+use crate::model::rejection::Rejection;
 use crate::model::time::WallTime;
 use crate::query::moves;
-use crate::query::placement::{self, Rejection, Unplaceable};
+use crate::query::placement::{self, Unplaceable};
 
 impl Step<'_> {
     pub(super) fn create_container(

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, valid, wrong_state};
-use crate::event::Event;
+use crate::command::DiskCommand;
+use crate::event::{DiskEvent, Event, MemberEvent};
 use crate::model::container::ContainerSpec;
 use crate::model::disk::{
     Backing, DISK_MEMBERS_MAX, DISKS_JOINED_MAX, DISKS_MAX, Disk, DiskJob, DiskMode, DiskOperation, DiskSpec, DiskUse,
@@ -13,7 +14,7 @@ use crate::model::disk::{
 use crate::model::ids::{DiskId, Name};
 use crate::model::job::SNAPSHOTS_MAX;
 use crate::model::names::Names as _;
-use crate::query::disks::{DiskCommand, DiskEvent, MemberEvent, best_member};
+use crate::query::disks::best_member;
 use crate::state::State;
 
 /// Sizes of an image: from the smallest file system with a journal to the largest that can grow.

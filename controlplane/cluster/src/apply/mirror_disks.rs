@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::mirror_work::interrupt;
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, wrong_state};
+use crate::event::MirrorNews;
 use crate::model::ids::{Name, NodeId, VolumeId};
 use crate::model::mirror::{CopyState, Mirror, MirrorCopy};
 use crate::model::mirror_disk::{ForeignCopy, MirrorDisk};
@@ -12,7 +13,7 @@ use crate::model::names::Names as _;
 use crate::model::node::Health;
 use crate::model::repairs::DeletedContainer;
 use crate::model::report::NodeReport;
-use crate::query::volumes::{self, MirrorNews};
+use crate::query::volumes;
 use crate::state::State;
 
 /// Maximum length of the folder of a foreign copy.

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use super::{Rejected, Step, invalid, valid, wrong_state};
+use crate::event::MirrorNews;
 use crate::model::ids::NodeId;
 use crate::model::mirror::{Mirror, Swap};
 use crate::model::mirror_work::{
@@ -11,7 +12,7 @@ use crate::model::mirror_work::{
     Seed, SyncStage,
 };
 use crate::model::names::Names as _;
-use crate::query::volumes::{self, MirrorNews, Reach, space};
+use crate::query::volumes::{self, Reach, space};
 
 pub(super) fn check_result(result: &CopyTaskResult) -> Result<(), Rejected> {
     let CopyTaskResult { extents, blocks, files, generations, fault, .. } = result;
@@ -25,12 +26,6 @@ pub(super) fn check_result(result: &CopyTaskResult) -> Result<(), Rejected> {
         return Err(invalid("result", "one of its lists is too long or out of order"));
     }
     files.iter().chain([fault]).try_for_each(|text| valid::reason(text))
-}
-
-/// Whether a request to open the closed pair has yet to go through the queue of syncs.
-pub(super) fn awaits_turn(state: &crate::State, mirror: &Mirror) -> bool {
-    let is_due = mirror.work.sync == SyncStage::Running && mirror.work.task.is_none();
-    !mirror.is_open && !is_due && volumes::takes_tasks(state, mirror)
 }
 
 /// Ends the work that depends on the link. Versions that differ are still saved, because the next sync replaces one.

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use planted::planted;
 
 use super::mirror_disks::{follow_disk, is_attached};
-use super::mirror_work::{awaits_turn, check_result, interrupt, note_renewal, note_stale_copies, put_off_comparison};
+use super::mirror_work::{check_result, interrupt, note_renewal, note_stale_copies, put_off_comparison};
 use super::{Done, Outcome, Rejected, Step, invalid, valid, wrong_state};
-use crate::event::Event;
+use crate::command::MirrorCommand;
+use crate::event::{Event, MirrorEvent, MirrorNews};
 use crate::level::DISK_FAULTS;
 use crate::model::container::ContainerSpec;
 use crate::model::ids::{ContainerId, Incarnation, Name, NodeId, VolumeId};
@@ -18,48 +19,11 @@ use crate::model::mirror_work::{CopyStep, CopyTask, MirrorWork, SyncStage};
 use crate::model::names::Names as _;
 use crate::model::storage::{Storage, StorageKind};
 use crate::model::time::Span;
-use crate::query::volumes::{self, MirrorCommand, MirrorEvent, MirrorNews, Reach, space};
-use crate::state::State;
+use crate::query::volumes::asks::{awaits_turn, check_ask, is_on_image};
+use crate::query::volumes::{self, Reach, space};
 
 /// A copy is given up for a move only after a verification, unless the last one is younger than this.
 const VERIFIED_LATELY: Span = Span::seconds(24 * 60 * 60);
-
-/// Errs unless the copy, which is in `reported` state, may have what it asks for.
-pub(crate) fn check_ask(
-    state: &State,
-    mirror: &Mirror,
-    copy: &MirrorCopy,
-    ask: MirrorAsk,
-    reported: &CopyState,
-) -> Result<(), &'static str> {
-    let is_proven = *reported == CopyState::Ready || !mirror.is_open || planted!("unproven-copy-goes-on-alone");
-    let has_source = || mirror.copies.iter().any(|it| volumes::reach(state, mirror, it.node) == Reach::Here);
-    match ask {
-        MirrorAsk::Renew if copy.is_current || mirror.is_open => Err("its copy may be in use"),
-        MirrorAsk::Renew if is_on_image(state, mirror, copy) && !has_source() => {
-            Err("its image may be all that is left to promote")
-        }
-        MirrorAsk::Renew => Ok(()),
-        _ if !copy.is_current && !planted!("stale-copy-is-promoted") => Err("its copy is stale"),
-        MirrorAsk::Alone if volumes::holder(state, mirror).is_some_and(|it| it != copy.node) => {
-            Err("another node holds it")
-        }
-        MirrorAsk::Seal if copy.is_sealed || !mirror.is_open => Err("the log proves it already"),
-        MirrorAsk::Alone | MirrorAsk::Seal if !is_proven => Err("its copy has not been compared with the other"),
-        MirrorAsk::Open | MirrorAsk::Rejoined if mirror.copies.len() < 2 => Err("there is no other copy"),
-        MirrorAsk::Open if awaits_turn(state, mirror) && mirror.work.task.is_some() => {
-            Err("its sync has not had its turn")
-        }
-        MirrorAsk::Rejoined if !mirror.is_open || mirror.is_whole() => Err("no copy is catching up"),
-        MirrorAsk::Alone | MirrorAsk::Seal | MirrorAsk::Open | MirrorAsk::Rejoined => Ok(()),
-    }
-}
-
-/// Whether the node of `copy` has an older image in place of its disk.
-fn is_on_image(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> bool {
-    volumes::disk_of(state, copy.node, &mirror.storage).is_some_and(|disk| disk.mark == copy.disk.mark)
-        && volumes::has_other_disk(state, mirror, copy)
-}
 
 pub fn check_mirror_finding(finding: &MirrorFinding) -> Result<(), Rejected> {
     if !finding.address.is_empty() && finding.address.parse::<core::net::IpAddr>().is_err() {

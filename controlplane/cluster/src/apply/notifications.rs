@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, valid, wrong_state};
-use crate::event::Event;
+use crate::command::NotificationCommand;
+use crate::event::{Event, NotificationEvent, NotificationNews};
 use crate::model::alarm::Severity;
 use crate::model::ids::Name;
 use crate::model::notification::{
     Channel, INCIDENTS_MAX, Incident, NOTIFICATION_TARGETS_MAX, Notification, NotificationTarget,
 };
 use crate::model::time::Span;
-use crate::query::notifications::{NotificationCommand, NotificationEvent, NotificationNews};
 
 impl Step<'_> {
     pub(super) fn change_notifications(&mut self, command: &NotificationCommand) -> Outcome {

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::{Rejected, Step, invalid, valid, wrong_state};
+use crate::event::BackupNews;
 use crate::model::backup::{BackupTarget, Work};
 use crate::model::ids::Name;
-use crate::query::backups::BackupNews;
 
 /// Maximum number of pins of a target, and maximum length of a note. Both are part of the replicated state.
 const PINS_MAX: usize = 1_000;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use planted::planted;
 
-use crate::apply::order_for;
+use crate::apply::containers::order_for;
 use crate::model::container::{Container, Placement};
 use crate::model::fence::{FenceCause, LogsRead};
 use crate::model::ids::{BootId, ContainerId, Epoch, Generation, Incarnation, NodeId, Revision};

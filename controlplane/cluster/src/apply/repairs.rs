@@ -3,15 +3,13 @@
 use std::sync::Arc;
 
 use super::{Done, Outcome, Step, valid, wrong_state};
-use crate::command::Command;
+use crate::command::{BackupCommand, Command, MirrorCommand};
 use crate::event::{Event, RepairEvent, RepairNews};
 use crate::model::container::{AfterStop, Container, ContainerSpec, Desired, Order, Placement};
 use crate::model::ids::ContainerId;
 use crate::model::names::Names as _;
 use crate::model::repairs::{OomKills, RepairCommand};
 use crate::model::time::Span;
-use crate::query::backups::BackupCommand;
-use crate::query::volumes::MirrorCommand;
 
 impl Step<'_> {
     pub(super) fn carry_out_repair(&mut self, command: &RepairCommand) -> Outcome {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use planted::planted;
 
 use super::{Rejected, Step, invalid, valid, wrong_state};
-use crate::event::Event;
+use crate::event::{DiskEvent, Event, MemberEvent};
 use crate::model::container::{Container, Observed};
 use crate::model::disk::{
     Disk, DiskAsk, DiskClaim, DiskFinding, DiskMemberState, DiskMode, DiskOperation, DiskSnapshot, MountState, Release,
@@ -15,9 +15,7 @@ use crate::model::disk::{
 };
 use crate::model::ids::{ContainerId, Epoch, Incarnation, NodeId};
 use crate::model::names::Names as _;
-use crate::query::disks::{
-    DiskEligibility, DiskEvent, MemberEvent, best_member, drains, eligibility, is_news, next_member,
-};
+use crate::query::disks::{DiskEligibility, best_member, drains, eligibility, is_news, next_member};
 
 /// Maximum length of a fault in a report, in bytes.
 const FAULT_MAX: usize = 1_024;

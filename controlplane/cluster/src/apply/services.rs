@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, wrong_state};
-use crate::event::Event;
+use crate::command::ServiceCommand;
+use crate::event::{Event, ServiceEvent};
 use crate::model::container::{Container, ContainerSpec};
 use crate::model::ids::{ContainerId, Name, NodeId, ServiceId};
 use crate::model::service::{
@@ -14,7 +15,7 @@ use crate::model::service::{
     SERVICE_MEMBERS_MAX, SERVICES_JOINED_MAX, SERVICES_MAX, Service, ServiceAddress, ServiceFinding, ServiceSpec,
 };
 use crate::model::time::Span;
-use crate::query::services::{ServiceCommand, ServiceEvent, backend_status};
+use crate::query::services::backend_status;
 use crate::state::State;
 
 /// Longest drain time. A stop that waits longer looks like one that hangs.

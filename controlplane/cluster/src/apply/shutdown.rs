@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::planned_work::time_limit;
 use super::{Done, Outcome, Rejected, Step, wrong_state};
-use crate::command::{Command, GroupCommand};
+use crate::command::{BackupCommand, Command, GroupCommand};
 use crate::event::{Event, ShutdownEvent};
 use crate::level::{AVAILABILITY, SHUTDOWN};
 use crate::model::container::{Container, Order, Placement, Unplaced};
@@ -15,7 +15,6 @@ use crate::model::rebalancing::RebalanceCommand;
 use crate::model::shutdown::{LeavingNode, Power, PowerCommand, Shutdown, ShutdownCause};
 use crate::model::time::Span;
 use crate::model::update::{Update, UpdateCommand};
-use crate::query::backups::BackupCommand;
 use crate::query::shutdown;
 
 const REASON: &str = "the cluster shuts down";

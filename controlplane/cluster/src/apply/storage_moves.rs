@@ -5,10 +5,10 @@
 use std::sync::Arc;
 
 use super::{Kind, Rejected, Step, invalid, not_found, valid, wrong_state};
+use crate::event::BackupNews;
 use crate::model::backup::{Run, StorageMove, Work};
 use crate::model::container::{Container, Desired};
 use crate::model::names::Names as _;
-use crate::query::backups::BackupNews;
 use crate::query::placement;
 
 impl Step<'_> {

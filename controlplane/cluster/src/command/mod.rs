@@ -2,7 +2,15 @@
 //! A new variant also needs an arm in `apply`, a feature level, a field in `log.proto` and frozen bytes in
 //! `proto/tests/border`.
 
+mod backups;
+mod services;
+mod disks;
+mod notifications;
+mod mirrors;
+mod outcome;
 mod drains_and_groups;
+mod levels;
+pub mod reduced;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +38,13 @@ use crate::model::time::{Span, WallTime};
 
 pub use crate::model::health::HealthSettingsChange;
 pub use crate::model::settings::SettingsChange;
+pub use backups::{BackupCommand, Correction, Creation, RunEnd};
+pub use disks::DiskCommand;
 pub use drains_and_groups::{GroupCommand, WorkCommand};
+pub use mirrors::MirrorCommand;
+pub use notifications::NotificationCommand;
+pub use outcome::{Applied, Done, Kind, Outcome, Rejected};
+pub use services::ServiceCommand;
 
 /// The reason of an `AbortHandover` whose target never got ready. `apply` compares it, so the words must stay.
 pub const TARGET_WAS_LATE: &str = "the target node was not ready in time";
@@ -304,22 +318,22 @@ pub enum Command {
     /// Changes a balanced service.
     Service {
         service: Name,
-        command: crate::query::services::ServiceCommand,
+        command: crate::command::ServiceCommand,
     },
     /// Changes a shared disk or its reservations.
     Disk {
         disk: Name,
-        command: crate::query::disks::DiskCommand,
+        command: crate::command::DiskCommand,
     },
     /// Changes a notification target or an incident.
-    Notification(crate::query::notifications::NotificationCommand),
+    Notification(crate::command::NotificationCommand),
     /// Changes a backup target or a run.
-    Backup(crate::query::backups::BackupCommand),
+    Backup(crate::command::BackupCommand),
     /// Changes the copies of a mirrored volume.
     Mirror {
         volume: crate::VolumeId,
         storage: Name,
-        command: crate::query::volumes::MirrorCommand,
+        command: crate::command::MirrorCommand,
     },
 
     // Failures and budgets.

@@ -3,6 +3,11 @@
 
 mod subjects;
 mod text;
+mod backups;
+mod services;
+mod disks;
+mod notifications;
+mod mirrors;
 mod drains_and_groups;
 mod shutdown;
 mod repairs;
@@ -23,9 +28,14 @@ use crate::model::job::Job;
 use crate::model::node::Role;
 use crate::model::time::Span;
 
+pub use backups::{BackupEvent, BackupNews};
 pub use catalogue_and_folders::ExternalsEvent;
+pub use disks::{DiskEvent, MemberEvent};
 pub use drains_and_groups::PlannedEvent;
+pub use mirrors::{MirrorEvent, MirrorNews};
+pub use notifications::{NotificationEvent, NotificationNews};
 pub use repairs::{RepairEvent, RepairNews};
+pub use services::ServiceEvent;
 pub use shutdown::ShutdownEvent;
 pub use site::SiteEvent;
 pub use text::confirm_down;
@@ -449,15 +459,15 @@ pub enum Event {
     },
     Service {
         service: Name,
-        what: crate::query::services::ServiceEvent,
+        what: crate::event::ServiceEvent,
     },
     Disk {
         disk: Name,
-        what: crate::query::disks::DiskEvent,
+        what: crate::event::DiskEvent,
     },
-    Backup(crate::query::backups::BackupEvent),
-    Mirror(crate::query::volumes::MirrorEvent),
-    Notification(crate::query::notifications::NotificationEvent),
+    Backup(crate::event::BackupEvent),
+    Mirror(crate::event::MirrorEvent),
+    Notification(crate::event::NotificationEvent),
     /// The new incarnation of its node has adopted it, frozen.
     ContainerThawed {
         container: ContainerId,

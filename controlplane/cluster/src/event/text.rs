@@ -170,7 +170,7 @@ impl Tell for Event {
             NetworkRegistered { name } => write!(f, "network {name} registered"),
             NetworkRemoved { name } => write!(f, "network {name} removed"),
             Service { service, what } => write!(f, "service {service} {}", what.told(names)),
-            Disk { disk, what } => crate::query::disks::OfDisk(disk, what).tell(names, f),
+            Disk { disk, what } => crate::event::disks::OfDisk(disk, what).tell(names, f),
             Backup(event) => event.tell(names, f),
             Notification(event) => f.write_str(&event.text),
             ContainerThawed { name, node, took, .. } => {

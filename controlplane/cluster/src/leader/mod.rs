@@ -11,6 +11,7 @@ mod dhcp;
 mod runs;
 mod definitions;
 mod updates;
+pub mod update_steps;
 mod notifications;
 mod syncs;
 #[cfg(test)]

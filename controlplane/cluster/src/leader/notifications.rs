@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use super::task::{Failure, Subject, Task};
 use super::turn::{Ended, Loop, Turn, doubling};
-use crate::command::Command;
+use crate::command::{Command, NotificationCommand};
 use crate::model::ids::Name;
 use crate::model::notification::{Channel, NotificationTarget};
 use crate::model::time::{Span, WallTime};
-use crate::query::notifications::{AlarmWatch, NotificationCommand, RETRY_MAX, RETRY_MIN, undelivered};
+use crate::query::notifications::{AlarmWatch, RETRY_MAX, RETRY_MIN, undelivered};
 use crate::state::State;
 
 const EVERY: Span = Span::seconds(1);

@@ -7,10 +7,10 @@ use planted::planted;
 
 use super::task::{Failure, Reply, Subject, Task};
 use super::turn::{Ended, Loop, Turn, by_size};
-use crate::command::Command;
+use crate::command::{BackupCommand, Command};
 use crate::model::ids::NodeId;
 use crate::model::time::{Span, WallTime};
-use crate::query::backups::{self, BackupCommand};
+use crate::query::backups;
 use crate::query::updates::one_line;
 use crate::state::State;
 

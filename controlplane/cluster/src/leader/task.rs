@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::command::Command;
+use crate::leader::update_steps::ProgramEnd;
 use crate::model::alarm::Alarm;
 use crate::model::container::AddressedLink;
 use crate::model::dhcp::DhcpGrant;
@@ -13,7 +14,6 @@ use crate::model::names::{Names, Tell};
 use crate::model::network::{Address, HardwareAddress};
 use crate::model::notification::{Channel, Notification};
 use crate::model::time::{Span, WallTime};
-use crate::query::updates::ProgramEnd;
 use crate::state::State;
 
 /// What a task is about. A subject has one task at a time, and a failure delays only the next task of that subject.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::templates::Templates;
 use super::*;
+use crate::command::NotificationCommand;
 use crate::planner::MissingTemplate;
-use crate::query::notifications::NotificationCommand;
 use crate::test_cluster::*;
 use crate::{Channel, Command, MemberId, NodeId, Severity};
 

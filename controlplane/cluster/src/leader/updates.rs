@@ -1,12 +1,14 @@
-//! Takes the steps that `crate::query::updates` finds. Agents take each order once, however often it comes.
+//! Takes the steps that `update_steps` finds. Agents take each order once, however often it comes.
 
 use super::task::{Failure, Observations, Reply, Subject, Task};
 use super::turn::{Ended, Loop, Turn};
+use super::update_steps;
 use crate::command::Command;
+use crate::leader::update_steps::{LeaderView, Next};
 use crate::model::ids::{MemberId, Revision};
 use crate::model::time::{Span, WallTime};
 use crate::model::update::UpdateCommand;
-use crate::query::updates::{self, LeaderView, Next};
+use crate::query::updates;
 use crate::state::State;
 
 const EVERY: Span = Span::millis(500);
@@ -52,7 +54,7 @@ impl Loop for Updates {
             return None;
         };
         Some(Command::Update(match ended.result {
-            Ok(Reply::ProgramEnded(end)) => updates::after_program(ended.state, node, entered, end),
+            Ok(Reply::ProgramEnded(end)) => update_steps::after_program(ended.state, node, entered, end),
             Err(Failure::Refused(reason)) => {
                 UpdateCommand::Fail { node, entered, fault: updates::one_line(reason), output: None }
             }
@@ -76,5 +78,5 @@ pub fn next_of_update(state: &State, seen: &dyn Observations, now: WallTime) -> 
         member_behind: behind.into_iter().filter_map(name).find(|name| !is_spared(name)),
         suspect: state.updates().nodes.keys().copied().find(|node| seen.is_suspect(*node)),
     };
-    updates::next(state, &view, now)
+    update_steps::next(state, &view, now)
 }

@@ -404,3 +404,24 @@ impl DiskFill {
         Name::new(&format!("backup-{number}")).expect("it is a short name of letters and digits")
     }
 }
+
+/// Returns the size, the pause, and whether it is of one moment.
+impl fmt::Display for Backup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mib = |bytes: u64| bytes.div_ceil(1 << 20);
+        match self.id.get(..8) {
+            Some(id) => write!(f, "{id}, {} MiB, {} MiB new", mib(self.bytes), mib(self.added_bytes))?,
+            None => write!(f, "{} MiB", mib(self.bytes))?,
+        }
+        if self.pause.0 > 0 {
+            write!(f, ", paused for {}", self.pause)?;
+        }
+        if self.is_smeared {
+            f.write_str("; not crash-consistent, because its files could not be read within the longest pause")?;
+        }
+        if !self.left_out.is_empty() {
+            write!(f, "; {}", self.left_out)?;
+        }
+        Ok(())
+    }
+}

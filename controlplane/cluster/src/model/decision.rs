@@ -9,7 +9,8 @@ use super::ids::{ContainerId, Name, NodeId, Revision};
 use crate::level::Level;
 use crate::model::digest::StableHash;
 use crate::model::names::{Ids, Names, Tell};
-use crate::query::placement::{Rejection, Score};
+use crate::model::rejection::Rejection;
+use crate::model::score::Score;
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
 #[first_level(container, chosen, feasible, based_on)]

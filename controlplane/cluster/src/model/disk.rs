@@ -244,3 +244,20 @@ impl DiskUse {
         DiskUse { disk, path, rank: DiskUse::RANK, claim: DiskClaim::Auto, up, down }
     }
 }
+
+impl Urgency {
+    pub fn of(now: bool) -> Urgency {
+        if now { Urgency::Now } else { Urgency::Gentle }
+    }
+}
+
+impl DiskOperation {
+    /// Returns what is done, to be followed by the name of the snapshot.
+    pub fn doing(self) -> &'static str {
+        match self {
+            DiskOperation::Snapshot => "taking snapshot",
+            DiskOperation::Restore => "restoring snapshot",
+            DiskOperation::RemoveSnapshot => "removing snapshot",
+        }
+    }
+}

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::container::{Class, Container, ContainerSpec, Observed, Placement, StartFailure, Status, Unplaced, added};
+use super::container::{Class, Container, ContainerSpec, Observed, Placement, StartFailure, Status, Unplaced};
 use super::ids::NodeId;
 use super::time::{Span, WallTime};
 use crate::level::Level;
-use crate::model::digest::{StableHash, Stream};
+use crate::model::digest::{StableHash, Stream, added};
 
 /// Delay before the first restart after a failure. Each further one is twice as long, up to [`BACKOFF_MAX`].
 pub const BACKOFF: Span = Span::seconds(5);

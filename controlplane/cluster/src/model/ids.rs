@@ -263,6 +263,18 @@ impl<'de> Deserialize<'de> for Name {
     }
 }
 
+impl From<ContainerId> for VolumeId {
+    fn from(id: ContainerId) -> VolumeId {
+        VolumeId(id.0)
+    }
+}
+
+impl From<DiskId> for VolumeId {
+    fn from(id: DiskId) -> VolumeId {
+        VolumeId(id.0)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

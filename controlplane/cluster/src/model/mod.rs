@@ -47,4 +47,8 @@ pub mod inventory;
 pub mod machine;
 pub mod report;
 pub mod settings;
+pub mod rejection;
+pub mod score;
 pub mod decision;
+pub mod stored_texts;
+pub(crate) mod levels;

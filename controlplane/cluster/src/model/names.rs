@@ -4,7 +4,6 @@
 use std::fmt;
 
 use crate::model::ids::{ContainerId, MemberId, NodeId};
-use crate::state::State;
 
 /// Returns the word for an id.
 pub trait Names {
@@ -39,21 +38,6 @@ impl Names for Ids {
     }
 }
 
-/// The names in this state. A removed object appears as `@` with its id, as in references.
-impl Names for State {
-    fn node_name(&self, id: NodeId) -> String {
-        self.node(id).map_or_else(|| format!("@{id}"), |node| node.name.to_string())
-    }
-
-    fn member_name(&self, id: MemberId) -> String {
-        self.member(id).map_or_else(|| format!("@{id}"), |member| member.name.to_string())
-    }
-
-    fn container_name(&self, id: ContainerId) -> String {
-        self.container(id).map_or_else(|| format!("@{id}"), |container| container.spec.name.to_string())
-    }
-}
-
 /// A value with one line of text that mentions nodes, members or containers. Its `Display` uses ids.
 pub trait Tell {
     fn tell(&self, names: &impl Names, f: &mut fmt::Formatter<'_>) -> fmt::Result;
@@ -79,7 +63,7 @@ impl<T: Tell + ?Sized, N: Names> fmt::Display for Told<'_, T, N> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::apply::Rejected;
+    use crate::command::Rejected;
     use crate::event::Event;
     use crate::model::container::Unplaced;
     use crate::model::decision::Trigger;

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::container::added;
 use super::ids::{Name, Revision};
 use crate::level::Level;
-use crate::model::digest::{StableHash, Stream};
+use crate::model::digest::{StableHash, Stream, added};
 
 /// Prefix of an origin whose registry is read without TLS.
 pub const PLAIN_HTTP: &str = "http://";

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use planted::planted;
 
 use super::Draft;
-use crate::command::Command;
+use crate::command::{Command, DiskCommand};
 use crate::model::container::Container;
 use crate::model::disk::{Disk, DiskClaim, DiskMode};
 use crate::model::names::Names as _;
-use crate::query::disks::{DiskCommand, DiskEligibility, best_member, drains, eligibility, loss_on, next_member};
+use crate::query::disks::{DiskEligibility, best_member, drains, eligibility, loss_on, next_member};
 
 pub(super) fn reserve(draft: &mut Draft) {
     for disk in draft.scratch.disks().cloned().collect::<Vec<_>>() {

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use planted::planted;
 
 use super::{Draft, Observed, failed_nodes, groups, siblings};
-use crate::apply::plain_words;
 use crate::command::{Command, WorkCommand};
 use crate::event::confirm_down;
 use crate::model::container::{Class, Container, Desired, Order, StartFailure};
@@ -17,6 +16,7 @@ use crate::model::ids::{Name, NodeId};
 use crate::model::live::Moves;
 use crate::model::node::{Intent, Node};
 use crate::model::planned_work::AtDeadline;
+use crate::model::stored_texts::plain_words;
 use crate::query::moves::{self, Method};
 use crate::query::placement::{self, Unplaceable};
 use crate::query::volumes::move_obstacle;

@@ -243,8 +243,9 @@ pub(super) fn method(state: &State, container: &Container, target: NodeId) -> Me
 mod tests {
     use std::sync::Arc;
 
-    use crate::apply::Rejected;
-    use crate::command::{ChangeOfSpec, Command, GroupCommand, IntentOrder, Reported, SettingsChange, WorkCommand};
+    use crate::command::{
+        ChangeOfSpec, Command, GroupCommand, IntentOrder, Rejected, Reported, SettingsChange, WorkCommand,
+    };
     use crate::event::Event;
     use crate::model::container::*;
     use crate::model::failures::Budget;

@@ -1,12 +1,12 @@
 //! Continues handovers whose target is ready, and returns those whose target is lost.
 
 use super::Draft;
-use super::losses::lacks;
 use crate::command::Command;
 use crate::level::BUDGETS;
 use crate::model::container::{Assignment, Container, Order};
 use crate::model::decision::Trigger;
 use crate::model::names::Names;
+use crate::query::losses::lacks;
 use crate::query::placement;
 use crate::state::State;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Draft;
-use crate::command::Command;
+use crate::command::{Command, MirrorCommand};
 use crate::model::container::{Container, Desired};
 use crate::model::ids::{Name, NodeId, VolumeId};
 use crate::model::mirror::{CopyState, Mirror, MirrorCopy};
@@ -13,7 +13,7 @@ use crate::model::mirror_work::SyncStage;
 use crate::model::names::Names as _;
 use crate::model::node::{Intent, Node, Role};
 use crate::query::placement;
-use crate::query::volumes::{self, MirrorCommand, Reach, users};
+use crate::query::volumes::{self, Reach, users};
 use crate::state::State;
 
 /// The node that is to get a copy, and why.

@@ -28,15 +28,14 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+pub use capacity::spare_room::spare_room;
 pub use capacity::{Capacity, Gap, Loss, capacity, first_gap, gap, is_weighed, weigh};
 pub use drain::{Blocker, drain_blockers, drains_wait};
 pub use failback::{awaits_idleness, is_idle, why_no_failback};
 pub use failed_nodes::node_failures;
-pub use losses::loss;
 pub use place::explain;
-pub(crate) use place::has_node;
 pub use rebalance::misplaced;
-pub use services::{may_direct, services_wait};
+pub use services::services_wait;
 pub use shutdown::{Leave, begin_leaving, may_leave};
 pub use template_replication::{MissingTemplate, missing_templates};
 pub(crate) use updates::kept_down;

@@ -9,16 +9,17 @@ use planted::planted;
 
 use super::Draft;
 use super::groups::{self, Turn};
-use crate::apply::unused_failover;
 use crate::command::Command;
 use crate::level::DEFAULTS;
 use crate::model::container::{Class, Container, Placement, Unplaced};
 use crate::model::decision::{Decision, RejectionCount, Trigger};
 use crate::model::ids::NodeId;
 use crate::model::node::Intent;
+use crate::model::rejection::Rejection;
 use crate::model::time::WallTime;
-use crate::query::groups::Members;
-use crate::query::placement::{self, NodeLoad, Rejection};
+use crate::query::failures::unused_failover;
+use crate::query::groups::has_node;
+use crate::query::placement;
 use crate::state::State;
 
 /// Ends the hold of containers that have a failover left, as soon as a node can take them.
@@ -35,17 +36,6 @@ pub(super) fn fail_over_held(draft: &mut Draft) {
             draft.propose(command, None);
         }
     }
-}
-
-/// Whether one of the nodes that `may` be chosen can take `container`, together with its group.
-pub(crate) fn has_node(state: &State, container: &Container, may: impl Fn(NodeId) -> bool) -> bool {
-    let Some(group) = state.shared_group_of(container) else {
-        return state.nodes().any(|node| may(node.id) && placement::feasible(state, container, node.id).is_ok());
-    };
-    let mut loads = NodeLoad::all(state);
-    loads.retain(|load| may(load.node()));
-    let decision = Members::of(state, group, state.clock()).decide(&loads, &BTreeSet::new(), None, Trigger::Retry);
-    decision.is_some_and(|decision| decision.chosen.is_some())
 }
 
 pub(super) fn place_waiting(draft: &mut Draft) {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use planted::checked;
 
-use crate::level;
 use crate::model::container::{Class, Container, ContainerSpec, Order, Placement, Unplaced};
 use crate::model::decision::{Decision, Trigger};
 use crate::model::ids::{Name, NodeId, Revision};
@@ -155,7 +154,7 @@ impl Shape {
             networks: networks.iter().map(|it| it.network.clone()).collect(),
             folders: folders.iter().filter(|_| is_complete).map(|it| it.folder.clone()).collect(),
             privileges: *privileges,
-            agent_level: if is_complete { level::of_agent(state, spec) } else { 0 },
+            agent_level: if is_complete { crate::query::placement::agent_level(state, spec) } else { 0 },
             ports: container.published(spec).to_vec(),
             families: container.addresses.iter().map(|address| address.0.is_ipv4()).collect(),
             bound_to: container.home.filter(|_| state.storage(storage).is_some_and(|it| it.kind.is_local())),

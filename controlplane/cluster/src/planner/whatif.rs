@@ -8,8 +8,10 @@ use std::sync::Arc;
 use super::capacity::{self, Gap};
 use super::drain::{Blocker, drain_blockers};
 use super::{Observed, explain, plan, rebalance, siblings, updates};
-use crate::apply::{Rejected, apply};
-use crate::command::{Command, Entry, GroupCommand, IntentOrder, Registration, Report, Reported, WorkCommand};
+use crate::apply::apply;
+use crate::command::{
+    Command, Entry, GroupCommand, IntentOrder, Registration, Rejected, Report, Reported, WorkCommand,
+};
 use crate::model::container::{
     self, Assignment, Container, ContainerSpec, Desired, End, OnQuorumLoss, Order, Placement, Unplaced,
 };
@@ -353,7 +355,7 @@ impl Comparison<'_> {
         let changes_node = alone.filter(|_| method == Method::Restart && from != to);
         let way = changes_node.map(|it| moves::method(self.before, it, to));
         let why_not_live = match &way {
-            Some(moves::Method::Restart { reason }) => Some(crate::apply::plain_words(reason)),
+            Some(moves::Method::Restart { reason }) => Some(crate::model::stored_texts::plain_words(reason)),
             _ => None,
         };
         notes.extend(why_not_live.as_deref());
@@ -510,7 +512,7 @@ fn stays_down(state: &State, container: &Container) -> Option<Blocker> {
     let members = state.group_of(container).map(|group| Members::of(state, group, state.clock()));
     let (text, remedy) = match reason {
         Unplaced::Held { .. } => (
-            crate::apply::plain_words(&reason.told(state).to_string()),
+            crate::model::stored_texts::plain_words(&reason.told(state).to_string()),
             format!("`quoratectl container unhold {name}`"),
         ),
         _ if !container.wants_place() => (

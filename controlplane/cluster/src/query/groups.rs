@@ -14,7 +14,7 @@ use crate::model::ids::{ContainerId, Name, NodeId};
 use crate::model::names::Names;
 use crate::model::start_condition::After;
 use crate::model::time::WallTime;
-use crate::query::placement::{NodeLoad, Piece};
+use crate::query::placement::{self, NodeLoad, Piece};
 use crate::query::readiness::is_ready;
 use crate::state::State;
 
@@ -170,4 +170,15 @@ fn should_run(member: &Container, now: WallTime) -> bool {
         Placement::Unplaced { reason: Unplaced::Held { .. }, .. } => member.wants_place() && member.is_due(now),
         Placement::Unplaced { .. } => member.wants_place(),
     }
+}
+
+/// Whether one of the nodes that `may` be chosen can take `container`, together with its group.
+pub(crate) fn has_node(state: &State, container: &Container, may: impl Fn(NodeId) -> bool) -> bool {
+    let Some(group) = state.shared_group_of(container) else {
+        return state.nodes().any(|node| may(node.id) && placement::feasible(state, container, node.id).is_ok());
+    };
+    let mut loads = NodeLoad::all(state);
+    loads.retain(|load| may(load.node()));
+    let decision = Members::of(state, group, state.clock()).decide(&loads, &BTreeSet::new(), None, Trigger::Retry);
+    decision.is_some_and(|decision| decision.chosen.is_some())
 }

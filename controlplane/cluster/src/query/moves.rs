@@ -14,9 +14,10 @@ use crate::model::ids::NodeId;
 use crate::model::live::{FailedMigration, LastMigration, LiveFinding, LiveReport, Moves};
 use crate::model::names::Names as _;
 use crate::model::report::NodeReport;
+use crate::model::score::Score;
 use crate::model::time::Span;
-use crate::planner::loss;
-use crate::query::placement::{self, Score};
+use crate::query::losses::loss;
+use crate::query::placement;
 use crate::state::State;
 
 /// Pause of a container without memory: freezing, two entries of the log, and resuming.
@@ -61,7 +62,7 @@ impl fmt::Display for Method {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Method::Live { pause } => write!(f, "live, with a pause of about {pause}"),
-            Method::Restart { reason } => write!(f, "by restart: {}", crate::apply::plain_words(reason)),
+            Method::Restart { reason } => write!(f, "by restart: {}", crate::model::stored_texts::plain_words(reason)),
         }
     }
 }

@@ -16,8 +16,7 @@ use crate::model::node::Node;
 use crate::model::shutdown::{LeavingMember, Power, PowerAction, Shutdown, ShutdownCause};
 use crate::model::time::{Span, WallTime};
 use crate::model::update::UpdateStep;
-use crate::planner;
-use crate::query::groups::{needs, runs_on};
+use crate::query::groups::{has_node, needs, runs_on};
 use crate::query::volumes;
 use crate::state::State;
 
@@ -242,8 +241,7 @@ pub fn progress_text(state: &State) -> String {
         let Placement::Unplaced { reason: Unplaced::Moving { from }, .. } = container.placement else { return None };
         let node = state.node(from).filter(|node| !node.keeps_containers())?;
         let is_updated = state.node_update().is_some_and(|part| part.node == from && part.intent.is_some());
-        (!is_updated && !planner::has_node(state, container, |_| true))
-            .then(|| (container.spec.name.clone(), &node.name))
+        (!is_updated && !has_node(state, container, |_| true)).then(|| (container.spec.name.clone(), &node.name))
     };
     let mut stranded = state.unplaced().filter_map(is_stranded);
     let Some((name, node)) = stranded.next() else { return text };

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use planted::planted;
 
-pub use self::persistent::{Brake, PersistentState};
 use crate::model::access::{Account, Authorities, JoinToken};
 use crate::model::backup::{Backups, Coverage, Subject};
 use crate::model::container::{Container, ContainerSpec, Order, Status};
@@ -25,6 +24,7 @@ use crate::model::ids::{
 };
 use crate::model::inventory::TemplateSight;
 use crate::model::member::{Member, Membership};
+use crate::model::names::Names;
 use crate::model::network::{Address, Network};
 use crate::model::node::Node;
 use crate::model::notification::Notifications;
@@ -38,6 +38,8 @@ use crate::model::template::Template;
 use crate::model::time::WallTime;
 use crate::model::update::Updates;
 use crate::state::sessions::Sessions;
+
+pub use self::persistent::{Brake, PersistentState};
 
 /// Number of decisions kept for `why`. For older ones `why` says that they are gone.
 pub const DECISIONS: usize = 20_000;
@@ -568,5 +570,20 @@ impl State {
 
     pub fn sessions(&self) -> &Sessions {
         &self.persistent.sessions
+    }
+}
+
+/// The names in this state. A removed object appears as `@` with its id, as in references.
+impl Names for State {
+    fn node_name(&self, id: NodeId) -> String {
+        self.node(id).map_or_else(|| format!("@{id}"), |node| node.name.to_string())
+    }
+
+    fn member_name(&self, id: MemberId) -> String {
+        self.member(id).map_or_else(|| format!("@{id}"), |member| member.name.to_string())
+    }
+
+    fn container_name(&self, id: ContainerId) -> String {
+        self.container(id).map_or_else(|| format!("@{id}"), |container| container.spec.name.to_string())
     }
 }

@@ -149,7 +149,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::apply::Done;
+    use crate::command::Done;
     use crate::model::ids::Revision;
     use crate::state::sessions::WINDOW;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use planted::planted;
 
-use crate::apply::{Applied, Outcome, Rejected};
+use crate::command::{Applied, Outcome, Rejected};
 use crate::model::digest::{Header, StableHash, StateHash, Stream, Table};
 use crate::model::ids::{RequestId, Revision, SessionId};
 use crate::model::time::WallTime;
@@ -65,7 +65,7 @@ impl StableHash for Remembered {
             Some(fingerprint) => (revision, outcome.as_ref().map_err(Rejected::code), fingerprint).feed(stream),
             None => (revision, outcome).feed(stream),
         }
-        crate::model::container::added(5, changed, stream);
+        crate::model::digest::added(5, changed, stream);
     }
 }
 

@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster::apply::{Done, check_disk_finding};
-use cluster::command::Command;
-use cluster::query::disks::{DiskCommand, is_news};
+use cluster::apply::check_disk_finding;
+use cluster::command::{Command, DiskCommand, Done};
+use cluster::query::disks::is_news;
 use cluster::{DiskFinding, DiskId, FenceCause, Incarnation, Moment, Name, NodeId, Outcome, Span, State};
 
 use super::handovers::{OtherFencing, node_with_lost_storage, other_fencing};

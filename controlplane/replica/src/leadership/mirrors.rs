@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use cluster::apply::{Done, check_mirror_finding};
-use cluster::query::volumes::{MirrorCommand, is_news};
+use cluster::apply::check_mirror_finding;
+use cluster::command::{Done, MirrorCommand};
+use cluster::query::volumes::is_news;
 use cluster::{Command, Event, Incarnation, MirrorFinding, NodeId, Outcome, State, VolumeId};
 
 use super::Draft;

@@ -4,9 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster::apply::{Done, check_finding};
-use cluster::command::Command;
-use cluster::query::services::ServiceCommand;
+use cluster::apply::check_finding;
+use cluster::command::{Command, Done, ServiceCommand};
 use cluster::{ContainerId, Event, Incarnation, Moment, Name, NodeId, Outcome, ServiceFinding, Span, State};
 
 use super::Draft;

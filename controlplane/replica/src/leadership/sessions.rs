@@ -5,12 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use cluster::agent::{DesiredItem, DesiredSet, SpecDigest, ToAgent, ToLeader, Wanted, WantedSpec, Watch};
-use cluster::apply::Done;
-use cluster::command::{Command, Registration, Report, Reported};
-use cluster::query::disks::DiskEvent;
-use cluster::query::services::{self, ServiceEvent, WantedService};
-use cluster::query::{pauses, readiness};
+use cluster::agent::{
+    DesiredItem, DesiredSet, SpecDigest, ToAgent, ToLeader, Wanted, WantedService, WantedSpec, Watch,
+};
+use cluster::command::{Command, Done, Registration, Report, Reported};
+use cluster::event::{DiskEvent, ServiceEvent};
+use cluster::query::{pauses, readiness, services};
 use cluster::{
     Address, Claim, Container, ContainerId, Event, ExternalsEvent, FenceCause, Health, Incarnation, LeaseTerms,
     LiveStage, Moment, NodeId, NodeReport, Observed, OnQuorumLoss, Order, Outcome, Privileges, Proof, ReceiptScope,

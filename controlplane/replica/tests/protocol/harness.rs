@@ -272,7 +272,7 @@ impl Harness {
             failure_domain: "".into(),
             secret: SecretHash(7),
         });
-        let Ok(apply::Done::Node(node)) = joined.outcome else { panic!("{joined:?}") };
+        let Ok(cluster::command::Done::Node(node)) = joined.outcome else { panic!("{joined:?}") };
         let registered = self.register(node, Incarnation(0), 1, link);
         (node, registered)
     }

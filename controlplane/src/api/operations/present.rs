@@ -1,6 +1,6 @@
 //! Shows the work that the state and the leader know of as operations, each with the way to cancel it.
 
-use cluster::query::backups::BackupCommand;
+use cluster::command::BackupCommand;
 use cluster::{
     Command, Container, Desired, Intent, IntentOrder, Names as _, NodeId, Order, PowerCommand, RebalanceCommand,
     RepairCommand, Revision, State, Tell as _, UpdateCommand, UpdateStatus, UpdateStep,

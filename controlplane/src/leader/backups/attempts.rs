@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::command::{BackupCommand, RunEnd};
 use cluster::level::BACKUP_RECORDS;
-use cluster::query::backups::{BackupCommand, RunEnd, drill_note};
+use cluster::query::backups::drill_note;
 use cluster::{Command, Job, NodeId, Run, State, Work};
 use prost::Message as _;
 use proto::convert::request;

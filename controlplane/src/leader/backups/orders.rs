@@ -1,9 +1,10 @@
 //! Writes the order for a node from a run and the state.
 
-use cluster::agent::WantedSpec;
+use cluster::agent::{Loan, WantedSpec};
+use cluster::command::RunEnd;
 use cluster::level::BACKUP_RECORDS;
-use cluster::query::backups::{RunEnd, is_check_due, is_index_check_due, is_prune_due, keeps_files, records};
-use cluster::query::volumes::{self, Loan, Owner};
+use cluster::query::backups::{is_check_due, is_index_check_due, is_prune_due, keeps_files, records};
+use cluster::query::volumes::{self, Owner};
 use cluster::{
     Attempt, BackupTarget, Claim, Container, ContainerId, Disk, Keep, NodeId, ReservationStage, Run, Span, State,
     Subject, Work,

@@ -1,6 +1,6 @@
 //! Rules of a mirror that depend on what the simulator lacks: DRBD's bitmap, and disks that hang.
 
-use cluster::query::volumes::MirrorOrder;
+use cluster::agent::MirrorOrder;
 use cluster::{CopyState, MirrorAsk, MirrorCopy, Moment, Span};
 use decide::mirror::{Action, Device, Disk, Fault, Keeper, Link};
 

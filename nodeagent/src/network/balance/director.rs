@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use cluster::query::services::{WantedAddress, WantedService};
+use cluster::agent::{WantedAddress, WantedService};
 use cluster::{ContainerId, Incarnation, ServiceId};
 use rustix::mount::UnmountFlags;
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space};

@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use cluster::query::services::{WantedMember, WantedService};
+use cluster::agent::{WantedMember, WantedService};
 use cluster::{PortRule, Protocol, RuleMode, ServiceId};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 

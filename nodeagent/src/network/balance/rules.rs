@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use cluster::query::services::{Endpoint, Routing, WantedMember, WantedService};
+use cluster::agent::{Endpoint, Routing, WantedMember, WantedService};
 use cluster::{Affinity, BUCKETS, ContainerId, FIRST_BUCKET, PortRule, Protocol, RuleMode, ServiceId};
 
 /// The table of a director, in its own namespace.

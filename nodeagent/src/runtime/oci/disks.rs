@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 
 use cluster::DiskMode;
-use cluster::query::disks::{Source, WantedDisk};
+use cluster::agent::{Source, WantedDisk};
 use oci_spec::OciSpecError;
 use oci_spec::runtime::{
     Capability, LinuxDeviceBuilder, LinuxDeviceCgroupBuilder, LinuxDeviceType, Mount, MountBuilder, Spec,

@@ -16,8 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use cluster::agent::AreaJob;
-use cluster::query::disks::JobOrder;
+use cluster::agent::{AreaJob, JobOrder};
 use cluster::{AreaMethod, ContainerId, DiskId, LateWrites, Storage, VolumeId};
 use guard::containment::Writes;
 use proto::wire::{AreaFound, OrphansFound};

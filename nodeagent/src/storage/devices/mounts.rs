@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use cluster::query::volumes::{Loan, WatchedVolume};
+use cluster::agent::{Loan, WatchedVolume};
 use cluster::{Name, Storage, VolumeId};
 use rustix::fs::CWD;
 use rustix::mount::{MountAttrFlags, MoveMountFlags, move_mount};

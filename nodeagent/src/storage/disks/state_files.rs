@@ -7,7 +7,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 
-use cluster::query::disks::WantedDisk;
+use cluster::agent::WantedDisk;
 use cluster::{DiskAsk, Name};
 use rustix::fs::{CWD, FileType, Mode, OFlags, mknodat};
 

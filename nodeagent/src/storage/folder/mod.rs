@@ -19,8 +19,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cluster::agent::AreaJob;
-use cluster::query::disks::JobOrder;
+use cluster::agent::{AreaJob, JobOrder};
 use cluster::{AreaMethod, ContainerId, DiskId, Epoch, LateWrites, Name, Storage};
 use guard::containment::Writes;
 use proto::wire::{AreaFound, OrphansFound};

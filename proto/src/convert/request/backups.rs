@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use cluster::query::backups::{BackupCommand, Creation, subjects};
+use cluster::command::{BackupCommand, Creation};
+use cluster::query::backups::subjects;
 use cluster::{
     BackupSpec, BackupTarget, Command, ContainerId, Desired, DiskFill, DiskId, DiskSource, FileRestore, ForeignCopy,
     Job, Keep, NodeId, Repository, Schedule, Span, State, Subject, Work,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster::query::disks::DiskCommand;
+use cluster::command::DiskCommand;
 use cluster::{Backing, Command, Disk, DiskClaim, DiskMode, DiskOperation, DiskSpec, DiskUse, State};
 
 use super::{container, storage, unset_or};

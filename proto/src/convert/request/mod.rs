@@ -14,11 +14,9 @@ pub(super) mod templates;
 
 use std::sync::Arc;
 
-use cluster::command::{ChangeOfSpec, Command, GroupCommand, IntentOrder};
-use cluster::query::backups::BackupCommand;
-use cluster::query::disks::DiskCommand;
-use cluster::query::notifications::NotificationCommand;
-use cluster::query::services::ServiceCommand;
+use cluster::command::{
+    BackupCommand, ChangeOfSpec, Command, DiskCommand, GroupCommand, IntentOrder, NotificationCommand, ServiceCommand,
+};
 use cluster::{
     Class, Desired, FenceCause, Health, Name, NodeId, OnQuorumLoss, Profile, Proof, Protocol, RebalanceCommand,
     RequestId, Resources, RestartCondition, Role, SecretHash, Span, State, TemplateKind,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster::query::services::ServiceCommand;
+use cluster::command::ServiceCommand;
 use cluster::{
     Affinity, Attachment, Command, ContainerId, MemberOf, PortRule, Protocol, RuleMode, Service, ServiceSpec, State,
 };

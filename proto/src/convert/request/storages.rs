@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use cluster::command::MirrorCommand;
 use cluster::query::placement;
-use cluster::query::volumes::{MirrorCommand, Owner};
+use cluster::query::volumes::Owner;
 use cluster::{
     Command, Name, NodeId, Privileges, Span, State, StorageKind, StorageMove, StorageSettings, VolumeId, Work,
 };

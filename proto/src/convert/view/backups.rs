@@ -155,7 +155,7 @@ pub fn run(state: &State, run: &Run) -> v1::Run {
             run.copy.map_or_else(String::new, |it| format!("with the copy {}", state.container_name(it))),
         ),
         _ if run.fault.is_empty() => (v1::RunState::Done, result(run)),
-        _ => (v1::RunState::Failed, cluster::apply::plain_words(&run.fault)),
+        _ => (v1::RunState::Failed, cluster::model::stored_texts::plain_words(&run.fault)),
     };
     let subject = match run.work {
         Work::Save { subject, .. } => Some(subject),
@@ -164,7 +164,7 @@ pub fn run(state: &State, run: &Run) -> v1::Run {
     let bytes = run.made.as_ref().map_or(0, |made| made.bytes);
     v1::Run {
         number: run.number,
-        work: cluster::apply::plain_words(&run.text),
+        work: cluster::model::stored_texts::plain_words(&run.text),
         state: shown.into(),
         text,
         node: run.attempt.map_or_else(String::new, |attempt| state.node_name(attempt.node)),

@@ -21,7 +21,7 @@ pub fn event(state: &State, revision: Revision, ordinal: u32, at: WallTime, even
     let text = match event {
         // The record of a request is shown as it was typed.
         Event::Repair(_) => event.told(state).to_string(),
-        _ => cluster::apply::plain_words(&event.told(state).to_string()),
+        _ => cluster::model::stored_texts::plain_words(&event.told(state).to_string()),
     };
     v1::Event {
         revision: revision.0,

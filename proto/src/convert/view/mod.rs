@@ -1,10 +1,10 @@
 //! Shows the objects of the state in the form of the public API, with names instead of ids. Adds what only the leader
 //! knows. Nothing here can fail.
 
-use cluster::query::placement::{Score, after_return};
+use cluster::query::placement::after_return;
 use cluster::{
     Assignment, Container, Decision, Health, Intent, Member, Membership, Names as _, Node, NodeId, Observed, Order,
-    Placement, Proof, Receipt, ReceiptScope, Revision, Span, State, Status, Tell as _, Template, TemplateSight,
+    Placement, Proof, Receipt, ReceiptScope, Revision, Score, Span, State, Status, Tell as _, Template, TemplateSight,
     Unplaced,
 };
 
@@ -271,7 +271,7 @@ fn state_of(
                         + &failures::no_place(state, container)
                 }
             };
-            return (shown, *since, cluster::apply::plain_words(&text));
+            return (shown, *since, cluster::model::stored_texts::plain_words(&text));
         }
         Placement::Assigned(held) => held,
     };

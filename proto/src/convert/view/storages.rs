@@ -8,7 +8,6 @@ use cluster::query::volumes;
 use cluster::{
     AreaMethod, CgroupMode, Container, FencingClass, Forwarding, LateWrites, Machine, Name, Names, Node, NodeReport,
     Order, PathFinding, State, Storage, StorageFinding, StorageKind, Tell as _, Template, TemplateSight, Trigger,
-    planner,
 };
 
 use super::millis;
@@ -136,7 +135,7 @@ pub fn storage_finding(node: &Node, storage: &Name, found: &StorageFinding) -> v
 
 /// Returns what `of` needs and its node has lost, and why it is still there.
 pub(super) fn loss(state: &State, of: &Container) -> Option<String> {
-    let (lost, fault) = planner::loss(state, of)?;
+    let (lost, fault) = cluster::query::losses::loss(state, of)?;
     let lost_there = format!("{}: {fault}", lost.told(state));
     if of.assignment().is_some_and(|held| held.order == Order::Job) {
         let stop = format!("`quoratectl container stop {}`", of.spec.name);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster::query::backups::{BackupCommand, Correction, Creation, RunEnd};
+use cluster::command::{BackupCommand, Correction, Creation, RunEnd};
 use cluster::*;
 
 use super::name;

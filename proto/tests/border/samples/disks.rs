@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster::query::disks::DiskCommand;
+use cluster::command::DiskCommand;
 use cluster::*;
 
 pub fn pg() -> Name {

@@ -23,11 +23,11 @@ use cluster::agent::{
     Answer, AreaJob, AreaOperation, DesiredItem, DesiredSet, Heartbeat, HeartbeatReply, MembershipIdentity, Refusal,
     SpecDigest, ToAgent, ToLeader, Wanted, WantedSpec, Watch,
 };
-use cluster::apply::{Done, Kind, Rejected};
-use cluster::command::{ChangeOfSpec, Command, Entry, IntentOrder, Registration, Report, Reported, SettingsChange};
-use cluster::query::placement::{Rejection, Score};
+use cluster::command::{
+    ChangeOfSpec, Command, Done, Entry, IntentOrder, Kind, Registration, Rejected, Report, Reported, SettingsChange,
+};
 use cluster::state::sessions::{Remembered, Session, Sessions};
-use cluster::*;
+use cluster::{Rejection, Score, *};
 
 pub use self::agents::*;
 pub use self::objects::*;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster::query::notifications::NotificationCommand;
+use cluster::command::NotificationCommand;
 use cluster::*;
 
 use super::name;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster::query::services::ServiceCommand;
+use cluster::command::ServiceCommand;
 use cluster::*;
 
 pub fn web() -> Name {

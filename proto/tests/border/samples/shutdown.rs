@@ -1,6 +1,6 @@
 //! Samples of feature level 16: shutdowns, copies that leave, the default network, and rechecks.
 
-use cluster::query::volumes::MirrorCommand;
+use cluster::command::MirrorCommand;
 use cluster::*;
 
 use super::name;

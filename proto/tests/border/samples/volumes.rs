@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use cluster::query::backups::BackupCommand;
-use cluster::query::volumes::{MirrorCommand, MirrorOrder, WatchedVolume};
+use cluster::agent::{MirrorOrder, WatchedVolume};
+use cluster::command::{BackupCommand, MirrorCommand};
 use cluster::*;
 
 use super::name;
@@ -203,10 +203,10 @@ pub fn disk_commands() -> Vec<Command> {
     let copy = Some(ForeignCopy { node, folder: "ab-own/3-4".into(), bytes: 4_096 });
     let job = Job::Adopt { from: ContainerId(3) };
     let (spec, annotations, note) = (Arc::new(super::spec()), Arc::default(), Arc::default());
-    let creation = backups::Creation { spec, annotations, job, home: None, run: None, note, copy };
+    let creation = cluster::command::Creation { spec, annotations, job, home: None, run: None, note, copy };
     vec![
         Command::ReportNode { node, incarnation: Incarnation(9), report },
         Command::Repair(RepairCommand::TakeCopies { storage: name("own"), node }),
-        Command::Backup(backups::BackupCommand::Create(Box::new(creation))),
+        Command::Backup(cluster::command::BackupCommand::Create(Box::new(creation))),
     ]
 }

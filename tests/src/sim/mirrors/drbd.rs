@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster::query::volumes::MirrorOrder;
+use cluster::agent::MirrorOrder;
 use decide::mirror::{Action, Content, Device, Disk, Link};
 
 pub type Writes = BTreeSet<u64>;

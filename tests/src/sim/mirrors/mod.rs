@@ -10,7 +10,9 @@ mod log;
 
 use std::collections::BTreeSet;
 
-use cluster::query::volumes::{self, MirrorCommand, MirrorOrder};
+use cluster::agent::MirrorOrder;
+use cluster::command::MirrorCommand;
+use cluster::query::volumes;
 use cluster::{
     Command, CopyState, CopyTaskResult, Desired, End, Epoch, Incarnation, MirrorFinding, Moment, Observed, Order,
     Reported, Span,

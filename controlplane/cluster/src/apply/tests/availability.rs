@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use crate::command::{GroupCommand, WorkCommand};
+use crate::leader::update_steps::{self, LeaderView, Next, ProgramEnd};
 use crate::planner::drain_blockers;
-use crate::query::shutdown::{progress_text, work_under_way};
-use crate::query::updates::{LeaderView, Next, ProgramEnd};
+use crate::query::shutdown::{self, progress_text, work_under_way};
 use crate::test_cluster::*;
 use crate::*;
 
@@ -52,7 +52,7 @@ fn is_held(story: &TestCluster, id: ContainerId) -> bool {
 }
 
 fn next(story: &TestCluster) -> Next {
-    updates::next(&story.state, &LeaderView::default(), story.now).expect("an update takes steps")
+    update_steps::next(&story.state, &LeaderView::default(), story.now).expect("an update takes steps")
 }
 
 /// Begins an update of n1, and takes it to `step`.
@@ -199,7 +199,7 @@ fn shutdown_waits_for_an_update_program_and_the_update_for_the_shutdown() {
     assert_eq!(progress_text(&story.state), "the shutdown waits for the end of the update program on node-1");
     let Next::RunProgram { node, run } = next(&story) else { panic!("{:?}", next(&story)) };
     let end = ProgramEnd { fault: String::new(), output: String::new(), is_reboot_due: true };
-    story.done(Command::Update(updates::after_program(&story.state, node, run, &end)));
+    story.done(Command::Update(update_steps::after_program(&story.state, node, run, &end)));
     assert_eq!((work_under_way(&story.state), next(&story)), (None, Next::Wait("the cluster to resume".to_owned())));
 }
 

@@ -2,8 +2,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::agent::WantedSpec;
-use crate::apply::Rejected;
-use crate::command::{Command, IntentOrder, Reported, SettingsChange};
+use crate::command::{Command, IntentOrder, Rejected, Reported, SettingsChange};
 use crate::model::container::*;
 use crate::model::failures::BACKOFF;
 use crate::model::ids::*;

@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::query::disks::DiskCommand;
-use crate::query::placement::Rejection;
+use crate::apply::recovery;
+use crate::command::DiskCommand;
+use crate::model::rejection::Rejection;
+use crate::query::placement;
 use crate::test_cluster::{TestCluster, name, spec};
 use crate::*;
 

@@ -1,7 +1,6 @@
 use std::sync::Arc;
 
-use crate::apply::{Done, Rejected};
-use crate::command::{Command, Registration, SettingsChange};
+use crate::command::{Command, Done, Registration, Rejected, SettingsChange};
 use crate::event::Event;
 use crate::model::container::*;
 use crate::model::fence::{FenceCause, FencingClass, Proof};

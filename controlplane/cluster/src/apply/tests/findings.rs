@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::apply::Rejected;
-use crate::command::Command;
+use crate::command::{Command, Rejected};
 use crate::event::Event;
 use crate::model::fence::{FenceCause, Proof};
 use crate::model::ids::{Incarnation, NodeId};

@@ -1,7 +1,6 @@
 use std::sync::Arc;
 
-use crate::apply::Rejected;
-use crate::command::{Command, IntentOrder, Report, Reported};
+use crate::command::{Command, IntentOrder, Rejected, Report, Reported};
 use crate::event::Event;
 use crate::model::container::*;
 use crate::model::fence::{FenceCause, Proof};

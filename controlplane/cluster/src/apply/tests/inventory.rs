@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use crate::apply::Rejected;
-use crate::command::{Command, Entry};
+use crate::command::{Command, Entry, Rejected};
 use crate::level;
 use crate::model::container::*;
 use crate::model::ids::*;
 use crate::model::inventory::{Inventory, StorageTemplates, TemplateSight};
+use crate::model::rejection::Rejection;
 use crate::model::report::{NodeReport, StorageFinding};
 use crate::model::storage::StorageKind;
 use crate::model::template::TemplateKind;
-use crate::query::placement::{self, Rejection};
+use crate::query::placement;
 use crate::test_cluster::*;
 
 const N1: NodeId = NodeId(1);

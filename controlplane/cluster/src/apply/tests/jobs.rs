@@ -4,8 +4,7 @@
 use std::sync::Arc;
 
 use crate::agent::{AreaJob, AreaOperation};
-use crate::apply::{Done, Rejected};
-use crate::command::{ChangeOfSpec, Command};
+use crate::command::{ChangeOfSpec, Command, Done, Rejected};
 use crate::model::container::*;
 use crate::model::ids::*;
 use crate::model::job::{Job, SNAPSHOTS_MAX};

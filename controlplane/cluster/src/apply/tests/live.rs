@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::agent::WantedSpec;
 use crate::query::moves::{self, Method};
+use crate::query::validation;
 use crate::test_cluster::{GIB, TestCluster, spec};
 use crate::*;
 

@@ -4,17 +4,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::apply::Rejected;
-use crate::command::{ChangeOfSpec, Command, Reported};
+use crate::command::{ChangeOfSpec, Command, Rejected, Reported};
+use crate::level;
 use crate::model::container::*;
 use crate::model::ids::*;
 use crate::model::network::*;
 use crate::model::node::NodeFacts;
 use crate::model::port::*;
+use crate::model::rejection::Rejection;
 use crate::model::report::{Forwarding, NodeReport};
-use crate::query::placement::{self, Rejection};
+use crate::query::placement;
 use crate::test_cluster::*;
-use crate::{level, planner};
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -296,7 +296,7 @@ fn network_lost_everywhere_moves_nothing_and_is_named() {
         story.done(gone);
     }
     assert_eq!(story.plan(), 0, "nowhere to go");
-    let (lost, fault) = planner::loss(&story.state, story.container(node_with_loss)).expect("it is lost");
+    let (lost, fault) = crate::query::losses::loss(&story.state, story.container(node_with_loss)).expect("it is lost");
     assert_eq!((lost.to_string().as_str(), &*fault), ("n1 has lost network lan", "it is down"));
     let back = finds(&story, N2, "", true);
     story.done(back);

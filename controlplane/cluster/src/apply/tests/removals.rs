@@ -1,6 +1,7 @@
 //! The removal of a template or a storage knows of snapshots and deleted containers.
 
 use super::replaced::{newest, with_snapshot};
+use crate::query::volumes;
 use crate::test_cluster::*;
 use crate::*;
 

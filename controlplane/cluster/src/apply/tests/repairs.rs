@@ -1,6 +1,6 @@
 //! Undelete, protection, rescue, forced stops, and kills for memory.
 
-use crate::apply::Rejected;
+use crate::command::Rejected;
 use crate::test_cluster::*;
 use crate::*;
 

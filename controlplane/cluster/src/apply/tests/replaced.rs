@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::agent::AreaJob;
-use crate::query::backups::{self, BackupCommand, RunEnd};
-use crate::query::disks::DiskCommand;
+use crate::command::{BackupCommand, DiskCommand, RunEnd};
+use crate::query::backups;
 use crate::test_cluster::*;
 use crate::*;
 

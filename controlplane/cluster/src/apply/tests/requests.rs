@@ -1,8 +1,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::apply::{Done, Rejected, apply_membership};
-use crate::command::{Command, Entry, SettingsChange};
+use crate::apply::apply_membership;
+use crate::command::{Command, Done, Entry, Rejected, SettingsChange};
 use crate::model::container::Desired;
 use crate::model::ids::*;
 use crate::model::member::Membership;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::command::GroupCommand;
 use crate::planner::{Leave, begin_leaving, may_leave};
-use crate::query::shutdown::{TOGETHER_WITHIN, may_member_end};
+use crate::query::shutdown::{self, TOGETHER_WITHIN, may_member_end};
 use crate::test_cluster::*;
 use crate::*;
 

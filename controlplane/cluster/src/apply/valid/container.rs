@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
-use crate::apply::{Kind, Rejected, invalid, not_found};
+use crate::apply::{invalid, not_found};
+use crate::command::{Kind, Rejected};
 use crate::model::container::{
     APART_MAX, ContainerSpec, IO_WEIGHT_MAX, PIDS_MAX_DEFAULT, PIDS_MAX_HIGHEST, PIDS_MAX_LOWEST, SSH_KEYS_MAX,
 };

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::*;
-use crate::apply::{Rejected, invalid};
+use crate::apply::invalid;
+use crate::command::Rejected;
 use crate::model::ids::{ContainerId, Name};
 use crate::model::inventory::Inventory;
 use crate::model::live::{LiveReport, Receiver};

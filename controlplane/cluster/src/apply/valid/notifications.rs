@@ -1,6 +1,7 @@
 //! Limits of notification targets. No refusal repeats a value, because most are secrets.
 
-use crate::apply::{Rejected, invalid};
+use crate::apply::invalid;
+use crate::command::Rejected;
 use crate::model::notification::{Channel, Transport};
 use crate::model::time::Span;
 

@@ -1,7 +1,8 @@
 //! Limits on the settings of a cluster.
 
 use super::{GRACE_MAX, MEMORY_MIN, budget, failures, pace, terms};
-use crate::apply::{Rejected, invalid};
+use crate::apply::invalid;
+use crate::command::Rejected;
 use crate::model::container::Class;
 use crate::model::resources::Resources;
 use crate::model::settings::Settings;

@@ -20,7 +20,7 @@ use super::node_history::NodeHistory;
 use super::port::PortForward;
 use super::time::{Span, WallTime};
 use crate::level::Level;
-use crate::model::digest::{StableHash, Stream};
+use crate::model::digest::{StableHash, added};
 use crate::model::names::{Ids, Names, Tell};
 
 pub use self::links::AddressedLink;
@@ -98,13 +98,6 @@ pub struct Container {
     #[added(48)]
     #[level(SAFE_ACTIONS)]
     pub checks_hold: Option<Arc<ChecksHold>>,
-}
-
-/// Hashes a later field unless it has its default. `number` is the number of the field in the API.
-pub(crate) fn added<T: StableHash + Default + PartialEq>(number: u8, value: &T, stream: &mut Stream) {
-    if *value != T::default() {
-        (number, value).feed(stream);
-    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, StableHash, Serialize, Deserialize)]

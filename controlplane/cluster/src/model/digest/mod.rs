@@ -121,6 +121,13 @@ fn object(table: Table, key: &impl StableHash, value: &impl StableHash) -> u128 
     stream.wide()
 }
 
+/// Hashes a later field unless it has its default. `number` is the number of the field in the API.
+pub(crate) fn added<T: StableHash + Default + PartialEq>(number: u8, value: &T, stream: &mut Stream) {
+    if *value != T::default() {
+        (number, value).feed(stream);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,6 +6,7 @@
 
 mod admission;
 mod rehearsal;
+pub(super) mod spare_room;
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

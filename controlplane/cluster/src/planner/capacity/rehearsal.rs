@@ -11,9 +11,10 @@ use crate::model::decision::{Decision, RejectionCount, Trigger};
 use crate::model::fence::{FenceCause, Proof};
 use crate::model::ids::{ContainerId, Name, Revision};
 use crate::model::node::Node;
+use crate::model::rejection::Rejection;
 use crate::planner::groups::{self, Turn};
 use crate::planner::{Draft, Observed, place};
-use crate::query::placement::{Rejection, Unplaceable};
+use crate::query::placement::Unplaceable;
 use crate::state::State;
 
 /// Returns `state` as it will be when everything under way is done: containers have stopped or restarted, handovers are

@@ -442,6 +442,6 @@ fn validate_capacity_and_forecast_agree_that_a_bound_container_is_not_covered() 
     let forecast = crate::planner::foresee(&story.state, &Observed::default(), story.now, &lose).expect("a forecast");
     let capacity = capacity(&story.state);
     assert_eq!((forecast.blockers.len(), capacity.covered), (1, 0));
-    assert!(crate::query::validation::spare_room(&capacity).measured.contains("no other node may take bound"));
+    assert!(crate::planner::spare_room(&capacity).measured.contains("no other node may take bound"));
     assert_eq!(weighed(&story, &create(sized("other", 1))), None, "it is no reason to refuse anything");
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::command::{Command, IntentOrder, Reported, SettingsChange};
 use crate::event::Event;
+use crate::leader::update_steps::{self, LeaderView, Next, ProgramEnd};
 use crate::model::container::{AntiAffinity, ContainerSpec, End, Observed, Order};
 use crate::model::fence::Proof;
 use crate::model::ids::{ContainerId, NodeId};
@@ -16,7 +17,7 @@ use crate::model::resources::Resources;
 use crate::model::time::Span;
 use crate::model::update::{UpdateCommand, UpdateOptions, UpdateStatus};
 use crate::planner::{self, Question, foresee, misplaced};
-use crate::query::updates::{self, LeaderView, Next, ProgramEnd};
+use crate::query::updates;
 use crate::test_cluster::*;
 
 const NODES: [NodeId; 4] = [NodeId(1), NodeId(2), NodeId(3), NodeId(4)];
@@ -187,14 +188,14 @@ fn cluster_rebalances_only_what_has_survived_a_live_migration() {
 /// Plays the leader and the nodes of an update until it takes no more steps. Returns what the nodes were asked.
 fn update(story: &mut TestCluster, fails_on: Option<NodeId>) -> Vec<String> {
     let (mut asked, mut view) = (Vec::new(), LeaderView { leader: Some(name("node-1")), ..LeaderView::default() });
-    while let Some(next) = updates::next(&story.state, &view, story.now) {
+    while let Some(next) = update_steps::next(&story.state, &view, story.now) {
         match next {
             Next::Propose(command) => _ = story.done(Command::Update(command)),
             Next::RunProgram { node, run } => {
                 asked.push(format!("run {node}"));
                 let fault = if fails_on == Some(node) { "code 1" } else { "" }.to_owned();
                 let end = ProgramEnd { fault, output: "é".repeat(5_000), is_reboot_due: node != NODES[2] };
-                story.done(Command::Update(updates::after_program(&story.state, node, run, &end)));
+                story.done(Command::Update(update_steps::after_program(&story.state, node, run, &end)));
             }
             Next::Reboot { node, boot, .. } => {
                 asked.push(format!("reboot {node} with {}", story.state.claim_count(node)));
@@ -209,7 +210,7 @@ fn update(story: &mut TestCluster, fails_on: Option<NodeId>) -> Vec<String> {
             story.done(command);
         }
         if story.state.handovers().next().is_some() {
-            let next = updates::next(&story.state, &view, story.now);
+            let next = update_steps::next(&story.state, &view, story.now);
             assert!(!matches!(next, Some(Next::Propose(UpdateCommand::Advance { .. }))), "it goes on during a move");
         }
         settle(story, &Default::default());
@@ -389,13 +390,13 @@ fn resumed_update_tries_a_held_container_on_the_repaired_node() {
 fn resumed_update_stops_if_the_held_container_crashes_again() {
     let (mut story, id) = held_by_update(NODES[2]);
     let next =
-        |story: &TestCluster| updates::next(&story.state, &LeaderView::default(), story.now).expect("it goes on");
+        |story: &TestCluster| update_steps::next(&story.state, &LeaderView::default(), story.now).expect("it goes on");
     for _ in 0..2 {
         let command = match next(&story) {
             Next::Propose(command) => command,
             Next::RunProgram { node, run } => {
                 let end = ProgramEnd { fault: String::new(), output: String::new(), is_reboot_due: false };
-                updates::after_program(&story.state, node, run, &end)
+                update_steps::after_program(&story.state, node, run, &end)
             }
             other => panic!("{other:?}"),
         };

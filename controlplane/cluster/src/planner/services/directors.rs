@@ -2,13 +2,13 @@
 //! drained or unable. It moves at suspicion and needs no receipt: directors keep no state, so two of them do no harm.
 
 use super::super::{Draft, Observed};
-use crate::level::BALANCE;
+use crate::command::ServiceCommand;
 use crate::model::ids::Name;
 use crate::model::names::Names;
-use crate::model::node::{Intent, Node};
+use crate::model::node::Node;
 use crate::model::service::Service;
 use crate::model::time::Span;
-use crate::query::services::ServiceCommand;
+use crate::query::services::{is_leaving, may_direct};
 use crate::state::State;
 
 /// Time that a director gets to overcome a fault before another node tries.
@@ -66,27 +66,8 @@ fn reason_to_move(draft: &Draft, service: &Service, place: usize) -> Option<Stri
     }
 }
 
-/// Whether `node` is up, has the network of the address at `place`, and has not failed with that address.
-pub fn may_direct(state: &State, service: &Service, place: usize, node: &Node) -> bool {
-    let Some(kept) = state.node_report(node.id).filter(|kept| node.up() == Some(kept.incarnation)) else {
-        return false;
-    };
-    let found = service.findings.get(&node.id).filter(|found| found.incarnation == kept.incarnation);
-    let mut tried = found.into_iter().flat_map(|found| &found.directors);
-    let has_failed = tried.any(|it| usize::from(it.place) == place && it.fault.is_some());
-    let has_network = kept.report.has_network(&service.spec.addresses[place].network);
-    let is_outside =
-        state.network(&service.spec.addresses[place].network).is_some_and(|it| it.plan.has_gateway_outside());
-    let level = if is_outside { crate::level::MOVING_IN } else { BALANCE };
-    kept.report.feature_level >= level && has_network && !has_failed && !is_leaving(node)
-}
-
 fn drops_test_frame(state: &State, node: &Node, network: &Name) -> bool {
     state.node_report(node.id).is_some_and(|kept| kept.report.drops_test_frame(network))
-}
-
-fn is_leaving(node: &Node) -> bool {
-    matches!(node.intent, Intent::Draining { .. } | Intent::Maintenance { .. })
 }
 
 /// Lowest first: nodes that were heard all along, that take new work, that are steady, with the fewest addresses.

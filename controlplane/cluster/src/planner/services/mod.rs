@@ -9,17 +9,15 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub use directors::may_direct;
-
 use super::Draft;
-use super::losses::lacks;
-use crate::command::Command;
+use crate::command::{Command, ServiceCommand};
 use crate::model::container::Container;
 use crate::model::ids::{ContainerId, Epoch, NodeId};
 use crate::model::node::Intent;
 use crate::model::service::{BUCKETS, Backend, Bucket, FIRST_BUCKET, HeldBuckets, RuleMode, Service};
 use crate::model::time::{Span, WallTime};
-use crate::query::services::{BackendStatus, ServiceCommand, backend_status, member_finding};
+use crate::query::losses::lacks;
+use crate::query::services::{BackendStatus, backend_status, member_finding};
 use crate::state::State;
 
 /// Time for a node to confirm a table. Silent nodes are noticed sooner, so this is for an agent that hangs or restarts.

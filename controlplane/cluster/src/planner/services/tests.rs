@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::query::services::{Routing, ServiceCommand, WantedService, is_draining, wanted_services};
+use crate::agent::{Routing, WantedService};
+use crate::command::ServiceCommand;
+use crate::query::services::{is_draining, wanted_services};
 use crate::test_cluster::{TestCluster, facts, name, spec};
 use crate::*;
 

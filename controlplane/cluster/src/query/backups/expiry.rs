@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use super::BackupCommand;
 use super::dispatch::Load;
-use crate::command::Command;
+use crate::command::{Command, DiskCommand};
 use crate::model::backup::Work;
 use crate::model::container::Container;
 use crate::model::disk::{Disk, DiskOperation};
 use crate::model::ids::{ContainerId, Epoch};
 use crate::model::replaced::Replaced;
 use crate::model::time::WallTime;
-use crate::query::disks::{DiskCommand, best_member};
+use crate::query::disks::best_member;
 use crate::state::State;
 
 impl State {

@@ -1,8 +1,10 @@
 //! Schedules, runs and alarms, with a leader that takes every step and nodes that answer as told.
 
 use super::*;
-use crate::model::backup::{Keep, Run};
-use crate::model::container::{Desired, End, Observed};
+use crate::command::{Correction, Creation};
+use crate::model::backup::{Backup, Keep, Repository, Run, Schedule};
+use crate::model::container::{ContainerSpec, Desired, End, Observed};
+use crate::model::job::Job;
 use crate::model::report::NodeReport;
 use crate::model::time::Span;
 use crate::test_cluster::{TestCluster, name, spec};
@@ -227,7 +229,7 @@ fn files_that_a_job_puts_on_a_local_storage_bind_the_container_to_that_node() {
     let import =
         Command::ImportContainer { spec: local("imported"), annotations: Arc::default(), archive: name("old") };
     for command in [restore(local("restored")), import] {
-        let crate::apply::Done::Container(id) = story.done(command) else { panic!("nothing was created") };
+        let crate::command::Done::Container(id) = story.done(command) else { panic!("nothing was created") };
         story.plan();
         let node = story.on(id).expect("a node has the job");
         story.close(id, End::Done { bytes: 0 });
@@ -243,7 +245,9 @@ fn old_agent_gets_no_restore_whose_definition_it_cannot_read() {
     patient.backup.pause_max = Span::seconds(60);
     assert_eq!(level::Level::level(&drill_spec(&patient, 1).backup), level::BACKUP_RECORDS);
     for (spec, is_placed) in [(spec("plain"), true), (patient, false)] {
-        let crate::apply::Done::Container(id) = story.done(restore(spec.into())) else { panic!("nothing was created") };
+        let crate::command::Done::Container(id) = story.done(restore(spec.into())) else {
+            panic!("nothing was created")
+        };
         story.plan();
         assert_eq!(story.on(id).is_some(), is_placed);
     }

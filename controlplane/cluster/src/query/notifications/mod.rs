@@ -7,75 +7,19 @@ mod tests;
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
-pub use watch::{AlarmWatch, announcement};
-
+use crate::command::NotificationCommand;
 use crate::model::alarm::{Alarm, AlarmKind, Severity};
-use crate::model::digest::StableHash;
-use crate::model::ids::Name;
-use crate::model::notification::{Channel, Notification, NotificationTarget};
+use crate::model::notification::{Notification, NotificationTarget};
 use crate::model::time::{Span, WallTime};
 use crate::state::State;
+
+pub use watch::{AlarmWatch, announcement};
 
 /// The wait after a failed delivery doubles from the first of these to the second.
 pub const RETRY_MIN: Span = Span::seconds(1);
 pub const RETRY_MAX: Span = Span::seconds(60);
 /// Age at which a message is given up, so that one that a server never takes does not block the others for good.
 pub const DELIVERY_ENDS: Span = Span::seconds(24 * 60 * 60);
-
-/// A command of the log about notifications.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum NotificationCommand {
-    /// Creates the target, or replaces the existing one.
-    SetTarget {
-        name: Name,
-        channel: Arc<Channel>,
-        severity: Severity,
-        ping_every: Span,
-    },
-    RemoveTarget {
-        name: Name,
-    },
-    /// Opens an incident. `apply` gives its message a number and a time.
-    Announce(Arc<Notification>),
-    /// These alarms have ended. The incident ends with its last one.
-    Resolve {
-        incident: u64,
-        alarms: Arc<[Arc<str>]>,
-    },
-    /// The target has got everything up to `number`. `fault` is the result of the last attempt.
-    NoteDelivery {
-        target: Name,
-        number: u64,
-        fault: Arc<str>,
-    },
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
-pub struct NotificationEvent {
-    pub what: NotificationNews,
-    pub text: Arc<str>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
-pub enum NotificationNews {
-    TargetChanged,
-    TargetRemoved,
-    IncidentBegun,
-    IncidentEnded,
-}
-
-impl NotificationEvent {
-    pub fn kind(&self) -> &'static str {
-        match self.what {
-            NotificationNews::TargetChanged => "notification-target-changed",
-            NotificationNews::TargetRemoved => "notification-target-removed",
-            NotificationNews::IncidentBegun => "incident-begun",
-            NotificationNews::IncidentEnded => "incident-ended",
-        }
-    }
-}
 
 impl NotificationTarget {
     pub fn wants(&self, severity: Severity) -> bool {

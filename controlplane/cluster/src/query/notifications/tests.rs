@@ -1,9 +1,8 @@
 //! Tests of incidents and their messages.
 
 use super::*;
-use crate::apply::Rejected;
-use crate::command::Command;
-use crate::model::notification::MESSAGES_KEPT;
+use crate::command::{Command, Rejected};
+use crate::model::notification::{Channel, MESSAGES_KEPT};
 use crate::model::time::WallTime;
 use crate::test_cluster::{TestCluster, name};
 

@@ -1,11 +1,11 @@
 //! Explains to people why nodes do not take a container. Nothing here is stored or decides anything.
 
 use super::{Rejection, feasible};
-use crate::apply::plain_words;
 use crate::model::container::Container;
 use crate::model::decision::{Decision, RejectionCount};
 use crate::model::ids::NodeId;
 use crate::model::names::Names as _;
+use crate::model::stored_texts::plain_words;
 use crate::state::State;
 
 /// Returns what keeps a container from the node that it has waited for. `None` unless that node is back.

@@ -170,7 +170,7 @@ impl Unplaceable {
 
     /// Returns one line: each reason with its count.
     pub fn summary(&self) -> String {
-        self.summarize(|reason| crate::apply::plain_words(&reason.to_string()))
+        self.summarize(|reason| crate::model::stored_texts::plain_words(&reason.to_string()))
     }
 
     /// The same in the words that `apply` stores.

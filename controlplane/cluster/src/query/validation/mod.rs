@@ -10,7 +10,7 @@ mod storages;
 mod cluster_wide;
 
 pub use clocks::{ClockSample, clock_of_new_member, clocks, local_clock};
-pub use cluster_wide::{platforms, spare_room, templates, versions, voters};
+pub use cluster_wide::{platforms, templates, versions, voters};
 pub use disks::disks;
 pub use machine::{
     Link, absent_node, address_conflict, connection, kernel, lxcfs, node_class, port, round_trip, runtimes, storage,
@@ -50,7 +50,7 @@ pub enum Verdict {
 }
 
 impl Check {
-    fn new(id: &'static str, subject: &str, limit: impl Into<String>) -> Check {
+    pub(crate) fn new(id: &'static str, subject: &str, limit: impl Into<String>) -> Check {
         Check {
             id,
             subject: subject.to_owned(),
@@ -61,11 +61,11 @@ impl Check {
         }
     }
 
-    fn good(self, measured: impl Into<String>) -> Check {
+    pub(crate) fn good(self, measured: impl Into<String>) -> Check {
         Check { measured: measured.into(), ..self }
     }
 
-    fn bad(self, verdict: Verdict, measured: impl Into<String>, remedy: impl Into<String>) -> Check {
+    pub(crate) fn bad(self, verdict: Verdict, measured: impl Into<String>, remedy: impl Into<String>) -> Check {
         Check { verdict, measured: measured.into(), remedy: remedy.into(), ..self }
     }
 }

@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{Check, Verdict};
 use crate::model::service::Service;
-use crate::planner::may_direct;
-use crate::query::services::{BackendStatus, backend_status};
+use crate::query::services::{BackendStatus, backend_status, may_direct};
 use crate::state::State;
 
 /// Returns one check for each service.

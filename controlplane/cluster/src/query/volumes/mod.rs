@@ -6,6 +6,7 @@
 
 mod alarms;
 pub mod adoption;
+pub(crate) mod asks;
 mod damage;
 pub mod fill;
 mod orders;
@@ -20,7 +21,17 @@ mod tests;
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use crate::command::MirrorCommand;
+use crate::model::backup::{StorageMove, Subject, Work};
+use crate::model::container::{Container, ContainerSpec};
+use crate::model::disk::{Backing, Disk};
+use crate::model::ids::{ContainerId, DiskId, Name, NodeId, VolumeId};
+use crate::model::job::Job;
+use crate::model::mirror::Mirror;
+use crate::model::names::Names as _;
+use crate::model::node::Node;
+use crate::model::storage::{Storage, StorageKind};
+use crate::state::State;
 
 pub use self::alarms::{
     IsSilent, alarms, copy_text, copy_text_seen, is_usable, of_storage as storage_alarms, swap_text, trouble,
@@ -28,107 +39,14 @@ pub use self::alarms::{
 };
 pub use self::damage::{damage_text, verification_text};
 pub use self::failing::FailingSyncs;
-pub use self::orders::{Loan, MirrorOrder, WatchedVolume, is_news, loan, watched};
+pub use self::orders::{is_news, loan, watched};
 pub use self::queue::{due_work, move_obstacle, next_verification};
 pub use self::reach::{Reach, awaited_copies, reach, state_of, wanted_node};
-use crate::model::backup::{StorageMove, Subject, Work};
-use crate::model::container::{Container, ContainerSpec};
-use crate::model::digest::StableHash;
-use crate::model::disk::{Backing, Disk};
-use crate::model::ids::{ContainerId, DiskId, Incarnation, Name, NodeId, VolumeId};
-use crate::model::job::Job;
-use crate::model::mirror::{Mirror, MirrorFinding};
-use crate::model::names::Names as _;
-use crate::model::node::Node;
-use crate::model::storage::{Storage, StorageKind};
-use crate::state::State;
 
 /// The size up to which a file system can grow.
 pub(crate) const BYTES_MAX: u64 = 8 << 40;
 /// Room for the journal and the tables of the file system that holds the image of a shared disk, beside a sixteenth of it.
 const DISK_OVERHEAD: u64 = 128 << 20;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MirrorCommand {
-    Report {
-        node: NodeId,
-        incarnation: Incarnation,
-        finding: Box<MirrorFinding>,
-    },
-    /// Adds a copy on `comes`, in place of that on `leaves`.
-    Bring {
-        version: u64,
-        comes: NodeId,
-        leaves: Option<NodeId>,
-        reason: Arc<str>,
-    },
-    Grow {
-        bytes: u64,
-    },
-    /// An operator makes the copy on `node` the only current one, whatever it lacks.
-    AcceptLoss {
-        node: NodeId,
-    },
-    /// Gives a queued sync its turn.
-    StartSync,
-    /// Keeps the copies as they are, because nothing needs the queued swap any more.
-    CancelSwap,
-    /// An operator requests a verification.
-    Verify,
-    VerifyNextPart,
-    /// An operator keeps the version of damaged blocks that this node has.
-    Repair {
-        keeps: NodeId,
-        accepts_loss: bool,
-    },
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
-pub struct MirrorEvent {
-    pub what: MirrorNews,
-    pub text: Arc<str>,
-    pub container: Option<ContainerId>,
-    pub node: NodeId,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
-pub enum MirrorNews {
-    CopyAdded,
-    CopyFailed,
-    Degraded,
-    Whole,
-    LossAccepted,
-    Verified,
-    Damaged,
-    RepairBegun,
-}
-
-impl MirrorEvent {
-    pub fn kind(&self) -> &'static str {
-        match self.what {
-            MirrorNews::CopyAdded => "mirror-copy-added",
-            MirrorNews::CopyFailed => "mirror-copy-failed",
-            MirrorNews::Degraded => "mirror-degraded",
-            MirrorNews::Whole => "mirror-whole",
-            MirrorNews::LossAccepted => "mirror-loss-accepted",
-            MirrorNews::Verified => "mirror-verified",
-            MirrorNews::Damaged => "mirror-damaged",
-            MirrorNews::RepairBegun => "mirror-repair-begun",
-        }
-    }
-}
-
-impl From<ContainerId> for VolumeId {
-    fn from(id: ContainerId) -> VolumeId {
-        VolumeId(id.0)
-    }
-}
-
-impl From<DiskId> for VolumeId {
-    fn from(id: DiskId) -> VolumeId {
-        VolumeId(id.0)
-    }
-}
 
 /// The container or shared disk that a volume belongs to.
 #[derive(Clone, Copy)]

@@ -5,17 +5,17 @@ mod moved_disks;
 mod stalled;
 
 use super::*;
-use crate::command::GroupCommand;
+use crate::command::{BackupCommand, DiskCommand, GroupCommand, RunEnd};
+use crate::leader::update_steps;
 use crate::model::container::{Desired, End, Observed, Order};
 use crate::model::disk::{DiskMode, DiskSpec, DiskUse};
 use crate::model::group::GroupMember;
-use crate::model::mirror::{CopyState, MirrorAsk};
+use crate::model::mirror::{CopyState, MirrorAsk, MirrorFinding};
 use crate::model::node::Role;
 use crate::model::report::{NodeReport, StorageFinding};
 use crate::model::time::Span;
 use crate::planner::{self, Question};
-use crate::query::backups::{BackupCommand, RunEnd, steps};
-use crate::query::disks::DiskCommand;
+use crate::query::backups::steps;
 use crate::test_cluster::{GIB, TestCluster, name, spec};
 use crate::{Command, IntentOrder, Reported, level};
 
@@ -141,8 +141,8 @@ fn copy_on_a_silent_node_is_not_called_current_and_no_port_is_blamed() {
 
 #[test]
 fn update_may_repair_the_node_of_a_stale_copy_and_touches_no_other() {
+    use crate::leader::update_steps::{LeaderView, Next};
     use crate::model::update::{UpdateCommand, UpdateOptions, UpdateStep};
-    use crate::query::updates::{self, LeaderView, Next};
 
     let mut story = cluster(&["a", "b"]);
     let web = run_whole(&mut story, "web");
@@ -152,7 +152,7 @@ fn update_may_repair_the_node_of_a_stale_copy_and_touches_no_other() {
         story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
     }
     says(&mut story, web, N[1], CopyState::Ready, Some(MirrorAsk::Alone));
-    let next = |story: &TestCluster| updates::next(&story.state, &LeaderView::default(), story.now).unwrap();
+    let next = |story: &TestCluster| update_steps::next(&story.state, &LeaderView::default(), story.now).unwrap();
     let entered = |story: &TestCluster, node| story.state.updates().nodes[&node].entered;
     let advance = |story: &TestCluster, node, to| UpdateCommand::Advance {
         node,

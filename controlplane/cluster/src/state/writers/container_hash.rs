@@ -1,7 +1,7 @@
 //! The part of a container that the state hash takes as one item.
 
-use crate::model::container::{Container, added};
-use crate::model::digest::{StableHash, Stream};
+use crate::model::container::Container;
+use crate::model::digest::{StableHash, Stream, added};
 
 /// A container without spec and annotations. Taken apart field by field, so that a new field cannot be forgotten.
 pub(super) struct ContainerHashFields<'a>(pub &'a Container);

@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cluster::query::volumes::MirrorOrder;
+use cluster::agent::MirrorOrder;
 use cluster::{Extent, StorageSettings, VolumeId};
 use decide::mirror::{Action, Content, Device, Disk, Link};
 use rustix::fs::{FallocateFlags, IFlags, OFlags, fallocate, fcntl_setfl, ioctl_getflags, ioctl_setflags};

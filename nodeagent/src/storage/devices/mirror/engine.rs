@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use cluster::query::volumes::MirrorOrder;
+use cluster::agent::MirrorOrder;
 use cluster::{CopyState, MirrorDisk, Name, Storage, VolumeId};
 use decide::gauges::Disks;
 use decide::mirror::{Stage, Turn};

@@ -19,8 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use cluster::agent::Watch;
-use cluster::query::volumes::MirrorOrder;
+use cluster::agent::{MirrorOrder, Watch};
 use cluster::{
     ContainerId, CopyState, CopyStep, CopyTaskResult, CopyUsage, Epoch, Generation, MirrorAsk, MirrorFinding, Name,
     Storage, VolumeId,

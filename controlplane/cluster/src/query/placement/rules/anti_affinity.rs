@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::{Case, PlacementRequest};
 use crate::model::container::AntiAffinity;
 use crate::model::ids::NodeId;
-use crate::query::placement::Rejection;
+use crate::model::rejection::Rejection;
 use crate::state::GroupCount;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {

@@ -1,7 +1,7 @@
 //! The node must run programs of the templates' architecture. A node that has not reported its own refuses nothing.
 
 use super::Case;
-use crate::query::placement::Rejection;
+use crate::model::rejection::Rejection;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     for template in case.request.templates().filter(|template| !template.architecture.is_empty()) {

@@ -4,7 +4,7 @@
 use super::Case;
 use crate::model::mirror::Mirror;
 use crate::model::names::Names as _;
-use crate::query::placement::Rejection;
+use crate::model::rejection::Rejection;
 use crate::query::volumes::{self, Owner, Reach, space};
 use crate::state::State;
 

@@ -2,7 +2,7 @@
 //! slows them down.
 
 use super::Case;
-use crate::query::placement::Rejection;
+use crate::model::rejection::Rejection;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     let wanted = case.used_by_others.plus(case.container.spec.resources).cpu_millis;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::Case;
 use crate::model::container::Container;
+use crate::model::rejection::Rejection;
 use crate::query::disks::{fault_on, loss_on};
-use crate::query::placement::Rejection;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     let (state, node) = (case.request.state(), case.node.id);

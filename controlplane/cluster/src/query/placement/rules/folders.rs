@@ -1,7 +1,7 @@
 //! The node must have reported each folder that the container mounts.
 
 use super::Case;
-use crate::query::placement::Rejection;
+use crate::model::rejection::Rejection;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     for mount in case.container.spec.folders.iter().filter(|_| case.container.job.is_none()) {

@@ -3,8 +3,8 @@
 use planted::planted;
 
 use super::Case;
+use crate::model::rejection::Rejection;
 use crate::query::groups::runs_on;
-use crate::query::placement::Rejection;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     let Some(group) = case.request.group.filter(|_| case.request.follows_group) else { return Ok(()) };

@@ -1,7 +1,7 @@
 //! Memory is promised once: a node never promises more than it has.
 
 use super::Case;
-use crate::query::placement::Rejection;
+use crate::model::rejection::Rejection;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     let wanted = case.used_by_others.plus(case.container.spec.resources).memory_bytes;

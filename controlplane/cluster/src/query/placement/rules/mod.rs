@@ -6,7 +6,7 @@ mod schedulable;
 mod group;
 mod possible_owners;
 mod architecture;
-mod agent;
+pub(super) mod agent;
 mod systems;
 mod template;
 mod storage;
@@ -83,7 +83,7 @@ impl<'a> PlacementRequest<'a> {
             template: template(&spec.template),
             applications: spec.application_templates.iter().filter_map(template).collect(),
             storage: state.storage(&spec.storage).map(|storage| &**storage),
-            agent_level: level::of_agent(state, spec).max(of_job.unwrap_or(level::FIRST)),
+            agent_level: agent::agent_level(state, spec).max(of_job.unwrap_or(level::FIRST)),
             near: OnceCell::new(),
             has_no_open_bridge: OnceCell::new(),
             may_claim: container.assignment().is_some(),

@@ -5,7 +5,7 @@ use super::Case;
 use crate::level::BACKUP_RECORDS;
 use crate::model::job::Job;
 use crate::model::node::Node;
-use crate::query::placement::Rejection;
+use crate::model::rejection::Rejection;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     let networks = &case.container.spec.networks;

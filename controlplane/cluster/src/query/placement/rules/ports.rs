@@ -2,7 +2,7 @@
 //! has not checked this yet counts as able.
 
 use super::Case;
-use crate::query::placement::Rejection;
+use crate::model::rejection::Rejection;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     let (container, state) = (case.container, case.request.state());

@@ -5,7 +5,7 @@ use super::Case;
 use crate::level::RULES;
 use crate::model::container::{Class, Placement, Unplaced};
 use crate::model::ids::NodeId;
-use crate::query::placement::Rejection;
+use crate::model::rejection::Rejection;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     let spec = &case.container.spec;

@@ -1,7 +1,7 @@
 //! A node without a working runtime can start nothing.
 
 use super::Case;
-use crate::query::placement::Rejection;
+use crate::model::rejection::Rejection;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     match &case.node.facts {

@@ -6,7 +6,7 @@ use crate::level::RULES;
 use crate::model::container::{Order, Placement, Unplaced};
 use crate::model::ids::NodeId;
 use crate::model::node::Intent;
-use crate::query::placement::Rejection;
+use crate::model::rejection::Rejection;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     if case.node.accepts_new_work() || belongs_there(case) { Ok(()) } else { Err(Rejection::NotSchedulable) }

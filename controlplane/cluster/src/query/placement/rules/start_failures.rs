@@ -1,7 +1,7 @@
 //! A node that could not start the container, or not keep it running, is left out for some time.
 
 use super::Case;
-use crate::query::placement::Rejection;
+use crate::model::rejection::Rejection;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     match case.container.start_failures.iter().find(|failure| failure.node == case.node.id) {

@@ -2,7 +2,7 @@
 //! checked yet counts as there. A local storage has the area on one node only: the container's home.
 
 use super::Case;
-use crate::query::placement::Rejection;
+use crate::model::rejection::Rejection;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     let wanted = &case.container.spec.storage;

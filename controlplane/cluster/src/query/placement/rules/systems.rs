@@ -2,7 +2,7 @@
 
 use super::Case;
 use crate::model::privileges::Privileges;
-use crate::query::placement::Rejection;
+use crate::model::rejection::Rejection;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     let can = || case.request.report_of(case.node.id).is_some_and(|report| report.runs_systems);

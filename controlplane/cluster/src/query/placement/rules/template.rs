@@ -6,8 +6,8 @@
 use super::Case;
 use crate::model::inventory::{Inventory, TemplateSight};
 use crate::model::job::Job;
+use crate::model::rejection::Rejection;
 use crate::model::template::Template;
-use crate::query::placement::Rejection;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     let request = case.request;

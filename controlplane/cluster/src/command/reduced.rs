@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use super::{
+use crate::command::{Command, IntentOrder, Report, Reported, WorkCommand};
+use crate::level::{
     CAPACITY, DISKS, FILTERS, LATE_WRITES, Level, MIGRATION, NETWORK_LOSS, PAUSES, PORTS_AND_USERS, PRIVILEGES,
     READINESS, REHEARSALS, SYSTEM,
 };
-use crate::command::{Command, IntentOrder, Report, Reported, WorkCommand};
 use crate::model::container::{End, Observed};
 use crate::model::failures::Limit;
 use crate::model::live::LiveReport;
@@ -39,17 +39,17 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
         return report;
     }
     let mut kept = (*report).clone();
-    if level < super::SITE {
+    if level < crate::level::SITE {
         // These members know no last resort: a container that they stop on such a node might start nowhere.
         for (network, _) in std::mem::take(&mut kept.test_frames).iter().filter(|(_, has_passed)| !**has_passed) {
             Arc::make_mut(&mut kept.networks_lost).remove(network);
         }
         kept.addresses_missing = Arc::default();
     }
-    if level < super::WAYS_BACK {
+    if level < crate::level::WAYS_BACK {
         Arc::make_mut(&mut kept.storages).values_mut().for_each(|finding| finding.disk = Default::default());
     }
-    if level < super::SAFE_ACTIONS {
+    if level < crate::level::SAFE_ACTIONS {
         kept.stalls = Arc::default();
         let machine = Arc::make_mut(&mut kept.machine);
         (machine.os, machine.runtime) = Default::default();
@@ -63,12 +63,12 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
             (finding.lost, finding.needs_new_target) = Default::default();
         }
     }
-    if level < super::DISK_FAULTS {
+    if level < crate::level::DISK_FAULTS {
         for finding in Arc::make_mut(&mut kept.storages).values_mut() {
             (finding.hazard, finding.bytes_reserved) = Default::default();
         }
     }
-    if level < super::MOVING_IN {
+    if level < crate::level::MOVING_IN {
         kept.interfaces_down = Arc::default();
     }
     if level < READINESS {
@@ -110,7 +110,7 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
     Arc::new(kept)
 }
 
-/// Returns `command` without budgets that say what is usual anyway: members below [`BUDGETS`](super::BUDGETS) read them as left out.
+/// Returns `command` without budgets that say what is usual anyway: members below [`BUDGETS`](crate::level::BUDGETS) read them as left out.
 /// A drain without options becomes the drain that all versions know.
 pub fn made_plain(mut command: Command) -> Command {
     if let Command::Work(WorkCommand::Drain { node, options }) = command

@@ -1,23 +1,22 @@
 //! The feature levels of backup targets, records and runs.
 
-use super::{BACKUP_RECORDS, BACKUPS, Level, WAYS_BACK};
+use crate::level::{BACKUP_RECORDS, BACKUPS, Level, WAYS_BACK};
 use crate::model::backup::{Backup, BackupSpec, BackupTarget, Backups, Coverage, Repository, Run, Schedule, Work};
 use crate::model::ids::Revision;
 use crate::model::time::{Span, WallTime};
-use crate::query::backups::{BackupCommand, Creation, RunEnd};
 
-fn since(uses_records: bool) -> u32 {
+pub(crate) fn since(uses_records: bool) -> u32 {
     if uses_records { BACKUP_RECORDS } else { BACKUPS }
 }
 
-fn of_target(repository: &Repository, schedule: &Schedule) -> u32 {
+pub(crate) fn of_target(repository: &Repository, schedule: &Schedule) -> u32 {
     if schedule.keep_within.is_some() {
         return WAYS_BACK;
     }
     since(repository.is_read_only || schedule.at >= Span::seconds(24 * 60 * 60))
 }
 
-fn is_of_ways_back(work: &Work) -> bool {
+pub(crate) fn is_of_ways_back(work: &Work) -> bool {
     match work {
         Work::RestoreFiles(files) => files.snapshot.is_some(),
         Work::FillDisk(fill) => fill.copy.is_some(),
@@ -65,32 +64,5 @@ impl Level for BackupSpec {
     fn level(&self) -> u32 {
         let BackupSpec { is_off: _, before: _, after: _, is_drill: _, exclude, pause_max } = self;
         since(!exclude.is_empty() || *pause_max != Span::ZERO)
-    }
-}
-
-impl Level for BackupCommand {
-    fn level(&self) -> u32 {
-        match self {
-            BackupCommand::SetTarget { name: _, repository, schedule } => of_target(repository, schedule),
-            BackupCommand::End(end) => {
-                let RunEnd { made, note, is_busy, corrections, .. } = &**end;
-                since(!note.is_empty() || *is_busy || !corrections.is_empty()).max(made.level())
-            }
-            BackupCommand::Create(creation) => {
-                let Creation { spec, annotations: _, job, home: _, run: _, note, copy } = &**creation;
-                if copy.is_some() {
-                    return WAYS_BACK;
-                }
-                since(!note.is_empty()).max(job.level()).max(spec.level())
-            }
-            BackupCommand::Pin { .. } => WAYS_BACK,
-            BackupCommand::Ask { works, .. } if works.iter().any(is_of_ways_back) => WAYS_BACK,
-            BackupCommand::RemoveTarget { .. }
-            | BackupCommand::Ask { .. }
-            | BackupCommand::Begin { .. }
-            | BackupCommand::Lose { .. }
-            | BackupCommand::Cancel { .. }
-            | BackupCommand::SkipIds { .. } => BACKUPS,
-        }
     }
 }

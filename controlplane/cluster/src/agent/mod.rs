@@ -1,31 +1,34 @@
 //! Messages between nodes and members: heartbeats with every voter, and a session with the leader. Used by `replica`
 //! and `decide`, and encoded by `proto`. Addresses and secrets belong to the connection. See docs/reference/guarantees.md.
 
+mod disks;
+mod services;
+mod volumes;
+
 use std::sync::Arc;
 
 use crate::command::{Registration, Report};
 use crate::model::backup::Repository;
 use crate::model::catalogue_and_folders::Folder;
-use crate::model::container::{Container, ContainerSpec, OnQuorumLoss, Order, added};
-use crate::model::digest::{StableHash, Stream};
+use crate::model::container::{ContainerSpec, OnQuorumLoss};
+use crate::model::digest::{StableHash, Stream, added};
 use crate::model::disk::DiskFinding;
 use crate::model::fence::{FencingClass, Proof};
 use crate::model::health::Probing;
 use crate::model::ids::{BootId, ContainerId, Epoch, Generation, Incarnation, MemberId, Name, NodeId, Revision};
-pub use crate::model::interface::Interface;
-use crate::model::job::Job;
 use crate::model::lease::LeaseTerms;
-use crate::model::live::{LiveOrder, LiveStage, Moves};
-use crate::model::network::{Address, Network, Subnet};
+use crate::model::live::LiveOrder;
+use crate::model::network::{Address, Subnet};
 use crate::model::report::NodeReport;
 use crate::model::service::ServiceFinding;
 use crate::model::storage::Storage;
 use crate::model::template::Template;
 use crate::model::time::{Moment, Span};
-use crate::query::disks::{WantedDisk, WatchedDevice, wanted_disks, watched_devices};
-use crate::query::services::WantedService;
-use crate::query::volumes::{self, Loan, Owner, WatchedVolume};
-use crate::state::{Claim, State};
+
+pub use self::disks::{JobOrder, MountOrder, Source, WantedDisk, WatchedDevice};
+pub use self::services::{Endpoint, Routing, WantedAddress, WantedMember, WantedService};
+pub use self::volumes::{Loan, MirrorOrder, WatchedVolume};
+pub use crate::model::interface::Interface;
 
 /// Sent to every voter each `terms.heartbeat`. Never enters the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, StableHash)]
@@ -223,57 +226,6 @@ pub struct WatchedTemplate {
     pub registered: Revision,
 }
 
-impl Watch {
-    pub fn of(state: &State) -> Watch {
-        let templates = state.templates().filter(|template| !template.path.is_empty());
-        let watched = |template: &Arc<Template>| WatchedTemplate {
-            name: template.name.clone(),
-            digest: Arc::clone(&template.digest),
-            path: Arc::clone(&template.path),
-            registered: template.registered,
-        };
-        let network = |network: &Arc<Network>| WatchedNetwork {
-            name: network.name.clone(),
-            subnet: network.plan.subnet,
-            mtu: network.plan.mtu,
-            bridge: network.plan.access().map(|access| access.bridge_of_containers()),
-            vlan: network.plan.access().map_or(0, |access| access.vlan),
-        };
-        Watch {
-            storages: state.storages().cloned().collect(),
-            templates: templates.map(watched).collect(),
-            networks: state.networks().map(network).collect(),
-            devices: watched_devices(state),
-            nodes: Arc::default(),
-            takeovers_fence: false,
-            volumes: Vec::new(),
-            kill_paused_after: Some(state.settings().kill_paused_after)
-                .filter(|limit| *limit != crate::Settings::default().kill_paused_after)
-                .unwrap_or_default(),
-            recheck: Revision(0),
-            reports_ready: false,
-            folders: Arc::clone(&state.externals().folders),
-        }
-    }
-
-    /// Whether a storage refuses late writes, and every node that could take an image over shuts out its last holder. An
-    /// older agent does not, so until it is upgraded no node may abandon a container.
-    pub fn takeovers_fence(state: &State) -> bool {
-        let up = || state.nodes().filter(|node| node.up().is_some()).filter_map(|node| state.node_report(node.id));
-        let refuses = |finding: &crate::StorageFinding| finding.late_writes == crate::LateWrites::Refused;
-        up().any(|kept| kept.report.storages.values().any(refuses))
-            && up().all(|kept| kept.report.feature_level >= crate::level::LATE_WRITES)
-    }
-
-    /// Returns the addresses for [`Watch::nodes`], those of the oldest nodes first.
-    pub fn node_addresses(state: &State) -> Arc<[Address]> {
-        /// The filter of an interface has room for little more.
-        const MAX: usize = 512;
-        let reports = state.nodes().filter_map(|node| state.node_report(node.id));
-        reports.flat_map(|kept| kept.report.addresses.iter().copied()).take(MAX).collect()
-    }
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, StableHash)]
 pub struct SpecDigest(pub u128);
 
@@ -349,43 +301,6 @@ impl Wanted {
     }
 }
 
-impl AreaJob {
-    /// Returns the work to do for `container`; `None` where there is none.
-    pub fn of(state: &State, container: &Container) -> Option<AreaJob> {
-        let job = container.job.as_deref()?;
-        let operation = match job {
-            Job::TakeSnapshot { .. } => AreaOperation::Take,
-            Job::Restore { snapshot } => {
-                AreaOperation::Fill { from: container.id, snapshot: Some(container.snapshot(snapshot)?.epoch) }
-            }
-            Job::RemoveSnapshot { .. } => AreaOperation::Tidy,
-            Job::Clone { source, snapshot } => AreaOperation::Fill { from: *source, snapshot: *snapshot },
-            Job::Export { archive } => AreaOperation::Pack { archive: archive.clone() },
-            Job::Import { archive } => AreaOperation::Unpack { archive: archive.clone() },
-            Job::Retrieve { target, backup, bytes, origin, is_copy, .. } => {
-                // The target of a verification may be removed while its copy is still being stopped.
-                let repository = state.backups().targets.get(target).map(|it| Arc::clone(&it.repository));
-                AreaOperation::Retrieve {
-                    repository: repository.unwrap_or_default(),
-                    backup: Arc::clone(backup),
-                    bytes: *bytes,
-                    is_original: !origin.is_empty(),
-                    is_copy: *is_copy,
-                }
-            }
-            Job::Adopt { from } => AreaOperation::Adopt { from: *from },
-            Job::Rescue => AreaOperation::Rescue,
-            Job::MoveIn { upload, .. } => {
-                AreaOperation::MoveIn { upload: upload.clone(), name: container.spec.name.clone() }
-            }
-        };
-        let source = container.copies().and_then(|(source, _)| state.container(source));
-        let source = source.and_then(|source| volumes::loan(state, Owner::Container(source)));
-        let keep = container.snapshots.iter().map(|snapshot| snapshot.epoch).collect();
-        Some(AreaJob { operation, keep, source, keeps_as: container.snapshot_of_job().map(|snapshot| snapshot.epoch) })
-    }
-}
-
 /// Everything needed to start a container. The leader looks it up, so that the agent needs no state of its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WantedSpec {
@@ -445,50 +360,6 @@ impl StableHash for WantedSpec {
 }
 
 impl WantedSpec {
-    /// Returns what a node with that claim needs to know of `container`; `None` if a template or its storage is no
-    /// longer registered.
-    pub fn of(state: &State, container: &Container, claim: Claim) -> Option<WantedSpec> {
-        let mut spec = claim.spec(container).clone();
-        // The policy travels in the item, and an older agent could not read this one.
-        if spec.on_quorum_loss == OnQuorumLoss::Pause {
-            Arc::make_mut(&mut spec).on_quorum_loss = OnQuorumLoss::Stop;
-        }
-        // Only members use it, and an older agent could not read this one.
-        if spec.moves == Moves::Restart {
-            Arc::make_mut(&mut spec).moves = Moves::Any;
-        }
-        let template = state.template(&spec.template)?.clone();
-        let applications = spec.application_templates.iter().map(|name| state.template(name).cloned());
-        let applications: Arc<[Arc<Template>]> = applications.collect::<Option<_>>()?;
-        let mut wanted = WantedSpec {
-            container: container.id,
-            spec: spec.clone(),
-            template,
-            storage: state.storage(&spec.storage)?.clone(),
-            applications,
-            health: None,
-            interfaces: match claim {
-                Claim::Owner => Interface::in_force(state, container)?,
-                Claim::Target => Interface::all_of(state, container, &spec)?,
-            },
-            folders: spec.folders.iter().map(|it| state.externals().mounted(it)).collect::<Option<_>>()?,
-            job: AreaJob::of(state, container).map(Arc::new),
-            live: live_order(state, container, claim).map(Arc::new),
-            disks: wanted_disks(state, container, claim)?,
-        };
-        if container.is_in_rescue() {
-            (wanted.interfaces, wanted.folders) = Default::default();
-        } else if !container.is_on_hold() {
-            let settings = &state.settings().health;
-            let policy = &container.spec.health;
-            let runs_init = wanted.command().is_none() && !wanted.template.path.is_empty();
-            let probing = if runs_init { policy.with_boot().in_force(settings) } else { policy.in_force(settings) };
-            let recheck = container.assignment().filter(|_| claim == Claim::Owner).map_or(Revision(0), |it| it.recheck);
-            wanted.health = probing.map(|probing| Arc::new(Probing { recheck, ..probing }));
-        }
-        Some(wanted)
-    }
-
     /// Returns program and arguments: the container's own, or those of its uppermost template that has any. `None`
     /// means that it runs an init.
     pub fn command(&self) -> Option<&[Box<str>]> {
@@ -508,22 +379,6 @@ impl WantedSpec {
     /// Returns all its templates, the lowest first.
     pub fn layers(&self) -> impl DoubleEndedIterator<Item = &Arc<Template>> {
         std::iter::once(&self.template).chain(self.applications.iter())
-    }
-}
-
-/// Returns the part that a node with that claim has in a live migration of `container`.
-fn live_order(state: &State, container: &Container, claim: Claim) -> Option<LiveOrder> {
-    let assignment = container.assignment()?;
-    match (assignment.stage(), claim, &assignment.order) {
-        (LiveStage::Leaving { attempt, .. }, Claim::Target, _) => Some(LiveOrder::Receive { attempt: *attempt }),
-        (LiveStage::Leaving { attempt, receiver, .. }, Claim::Owner, Order::Handoff { .. }) => {
-            let (receiver, pause_max) = (receiver.clone()?, crate::query::moves::pause_max(state, container));
-            let (pre_copy_max, rehearses) =
-                (crate::query::moves::pre_copy_max(state, container), assignment.rehearses());
-            Some(LiveOrder::Send { attempt: *attempt, receiver, pause_max, pre_copy_max, rehearses })
-        }
-        (LiveStage::Arriving { attempt, .. }, Claim::Owner, _) => Some(LiveOrder::Resume { attempt: *attempt }),
-        _ => None,
     }
 }
 

@@ -1,28 +1,15 @@
 //! Feature levels: what each version brought, and the lowest level that reads something.
 //!
 //! An entry of the log and a snapshot name the lowest level that reads all they hold, so that members of two versions work together until
-//! something new is really used. Each stored field has its level in an attribute, and each variant in [`variants`].
+//! something new is really used. Each stored field has its level in an attribute, and each variant in `model/levels/`.
 //! One without a level does not compile.
 //! This module does not know the levels of members and agents: members say them in their hellos, agents in their reports.
 
-pub(crate) mod rules;
-mod variants;
-mod commands;
-mod jobs;
-mod backups;
-mod reduced;
-
-pub use reduced::{made_plain, of_report, plain, reduced};
-
 use std::sync::Arc;
 
-pub(crate) use cluster_derive::Level;
 use imbl::OrdMap;
 
-use crate::model::container::ContainerSpec;
-use crate::model::network::{Attachment, NameService, NetworkRole};
-use crate::model::privileges::Privileges;
-use crate::state::State;
+pub(crate) use cluster_derive::Level;
 
 /// The level of everything that the first version stored.
 pub const FIRST: u32 = 1;
@@ -178,37 +165,4 @@ impl<K: Ord, V: Level> Level for std::collections::BTreeMap<K, V> {
 /// Returns the highest of the levels whose condition holds.
 pub(crate) fn newest<const N: usize>(levels: [(u32, bool); N]) -> u32 {
     levels.into_iter().filter(|(_, used)| *used).fold(FIRST, |highest, (level, _)| highest.max(level))
-}
-
-/// Returns the lowest level of an agent that runs `spec` as it is meant. An agent that does not know a probe passes over it, and the container
-/// runs as before.
-pub(crate) fn of_agent(state: &State, spec: &ContainerSpec) -> u32 {
-    let image = || state.storage(&spec.storage).is_some_and(|storage| storage.kind.has_sizes());
-    let named = |network: &Attachment| {
-        let role = state.network(&network.network).map(|network| &network.plan.role);
-        matches!(role, Some(NetworkRole::Public(access)) if access.names != NameService::default())
-    };
-    let strict = |network: &Attachment| {
-        state.network(&network.network).and_then(|network| network.plan.access()).is_some_and(|access| access.strict)
-    };
-    let is_unusual = |attachment: &Attachment| {
-        attachment.options != Default::default()
-            || attachment.hardware.is_some_and(|hardware| hardware.0[0] == 0xfe)
-            || state.network(&attachment.network).is_some_and(|network| network.plan.has_gateway_outside())
-    };
-    // An older agent could give it a default route to itself.
-    let is_gateway = |attachment: &Attachment| {
-        let gateway = || state.network(&attachment.network)?.plan.access()?.gateway;
-        attachment.address.is_some() && attachment.address == gateway()
-    };
-    let is_filtered = spec.privileges == Privileges::System && spec.networks.iter().any(strict);
-    let own = newest([
-        (PORTS_AND_USERS, image() || spec.networks.iter().any(named)),
-        (FILTERS, is_filtered),
-        (MOVING_IN, spec.networks.iter().any(is_unusual)),
-        (BACKUPS, spec.backup.is_drill),
-        (SITE, spec.networks.iter().any(|it| is_gateway(it) || !it.options.name_servers.is_empty())),
-        (VOLUMES, crate::query::volumes::volumes_of(state, crate::ContainerId(0), spec).next().is_some()),
-    ]);
-    spec.agent_level().max(own)
 }

@@ -1,6 +1,6 @@
 //! The feature levels of jobs and snapshots.
 
-use super::{BACKUPS, Level, SYSTEM};
+use crate::level::{BACKUPS, Level, SYSTEM};
 use crate::model::backup::LIVE_SNAPSHOTS;
 use crate::model::job::{Job, Snapshot};
 
@@ -9,10 +9,10 @@ impl Level for Job {
         match self {
             Job::TakeSnapshot { .. } | Job::Restore { .. } | Job::RemoveSnapshot { .. } => SYSTEM,
             Job::Clone { .. } | Job::Export { .. } | Job::Import { .. } => SYSTEM,
-            Job::Retrieve { origin, is_copy, .. } if !origin.is_empty() || *is_copy => super::BACKUP_RECORDS,
+            Job::Retrieve { origin, is_copy, .. } if !origin.is_empty() || *is_copy => crate::level::BACKUP_RECORDS,
             Job::Retrieve { .. } | Job::Adopt { .. } => BACKUPS,
-            Job::MoveIn { .. } => super::EXTERNALS,
-            Job::Rescue => super::REPAIRS,
+            Job::MoveIn { .. } => crate::level::EXTERNALS,
+            Job::Rescue => crate::level::REPAIRS,
         }
     }
 }
@@ -21,7 +21,7 @@ impl Level for Snapshot {
     fn level(&self) -> u32 {
         let Snapshot { name: _, epoch, taken: _, templates: _, bytes: _, is_smeared, replaced } = self;
         if replaced.is_some() {
-            return super::WAYS_BACK;
+            return crate::level::WAYS_BACK;
         }
         if *is_smeared || epoch.0 >= LIVE_SNAPSHOTS { BACKUPS } else { SYSTEM }
     }

@@ -1,18 +1,18 @@
 //! The feature level of every stored enum, and of the structs whose level depends on a value.
 
-use super::{
+use crate::level::{
     ACCESS, CAPACITY, DISKS, DRAINS, FIRST, GROUPS, Level, MIGRATION, NETWORK_LOSS, PAUSES, PORTS_AND_USERS, PRE_COPY,
     PRIVILEGES, READINESS, REBALANCE, REHEARSALS, SAFE_ACTIONS, SYSTEM, TEMPLATE_REPLICATION, UPDATES, VOLUMES, newest,
 };
-use crate::command::Reported;
 use crate::model::container::{End, Exit, Observed, OnQuorumLoss, Order, Placement, Unplaced};
 use crate::model::decision::Trigger;
 use crate::model::health::ProbeKind;
 use crate::model::ids::NodeId;
 use crate::model::live::{Live, LiveReport, MoveMethod, Moves};
 use crate::model::network::NetworkRole;
+use crate::model::rejection::Rejection;
+use crate::model::score::Score;
 use crate::model::storage::StorageKind;
-use crate::query::placement::{Rejection, Score};
 
 impl Level for OnQuorumLoss {
     fn level(&self) -> u32 {
@@ -31,21 +31,6 @@ impl Level for ProbeKind {
             | ProbeKind::Http { port: _, path: _ }
             | ProbeKind::Ping => FIRST,
             ProbeKind::Boot => TEMPLATE_REPLICATION,
-        }
-    }
-}
-
-impl Level for Reported {
-    fn level(&self) -> u32 {
-        match self {
-            Reported::Observed(observed) => observed.level(),
-            Reported::Unready { fault: _, ready_for: _ } => CAPACITY,
-            Reported::Ready => GROUPS,
-            Reported::Rechecked { after: _ } => READINESS,
-            Reported::Prepared | Reported::CannotPrepare { reason: _ } => FIRST,
-            Reported::Receiving { attempt: _, receiver: _ } => MIGRATION,
-            Reported::NotLive { attempt: _, reason: _, refused: _ } => MIGRATION,
-            Reported::Rehearsed { attempt: _, took: _ } => REHEARSALS,
         }
     }
 }
@@ -185,7 +170,7 @@ impl Level for Rejection {
             Rejection::RunsNoSystems => PRIVILEGES,
             Rejection::DiskUnseen { disk: _, fault: _ } | Rejection::DiskMemberThere { disk: _ } => DISKS,
             Rejection::NoCopy { reason: _ } => VOLUMES,
-            Rejection::FolderMissing { folder: _, fault: _ } => super::EXTERNALS,
+            Rejection::FolderMissing { folder: _, fault: _ } => crate::level::EXTERNALS,
             Rejection::PortTaken { port: _, by: _ } | Rejection::ForwardsNothing { fault: _ } => PORTS_AND_USERS,
             Rejection::GroupElsewhere { group: _ } => GROUPS,
             Rejection::TooClose { group: _ } | Rejection::WrongArchitecture { template: _, architecture: _ } => {

@@ -1,14 +1,17 @@
 //! The feature level of every command of the log. Each names all its fields, so that a new one does not compile without a level.
 
-use super::rules::of_addresses;
-use super::{ACCESS, BUDGETS, CAPACITY, DEFAULTS, FIRST, Level, SYSTEM, TEMPLATE_REPLICATION, TEMPLATES, newest};
-use crate::command::{Command, GroupCommand};
+use crate::command::{BackupCommand, Command, Creation, GroupCommand, MirrorCommand, Reported, RunEnd};
+use crate::level::{
+    ACCESS, BACKUPS, BUDGETS, CAPACITY, DEFAULTS, FIRST, GROUPS, Level, MIGRATION, READINESS, REHEARSALS, SYSTEM,
+    TEMPLATE_REPLICATION, TEMPLATES, WAYS_BACK, newest,
+};
 use crate::model::catalogue_and_folders::ExternalsCommand;
+use crate::model::levels::backups::{is_of_ways_back, of_target, since};
+use crate::model::levels::rules::of_addresses;
 use crate::model::mirror::{CopyState, MirrorAsk};
 use crate::model::network::NetworkCommand;
 use crate::model::repairs::RepairCommand;
 use crate::model::template::TemplateDefaults;
-use crate::query::volumes::MirrorCommand;
 
 impl Level for Command {
     fn level(&self) -> u32 {
@@ -42,14 +45,16 @@ impl Level for Command {
             Command::CreateContainer { spec, annotations: _, desired: _ } => spec.level(),
             Command::ApplyContainer { if_revision: Some(_), .. }
             | Command::AnnotateContainer { if_revision: Some(_), .. }
-            | Command::RenameContainer { container: _, name: _ } => super::REVISIONS,
-            Command::LeaseAddress { container: _, hardware: _, address: _ } => super::NETWORK_CHANGES,
-            Command::Power(_) | Command::Externals(ExternalsCommand::SetDefaultNetwork { name: _ }) => super::SHUTDOWN,
-            Command::Site(_) | Command::Network(NetworkCommand::Update { .. }) => super::SITE,
+            | Command::RenameContainer { container: _, name: _ } => crate::level::REVISIONS,
+            Command::LeaseAddress { container: _, hardware: _, address: _ } => crate::level::NETWORK_CHANGES,
+            Command::Power(_) | Command::Externals(ExternalsCommand::SetDefaultNetwork { name: _ }) => {
+                crate::level::SHUTDOWN
+            }
+            Command::Site(_) | Command::Network(NetworkCommand::Update { .. }) => crate::level::SITE,
             Command::Network(NetworkCommand::StoreLease { lease, .. }) => lease.level(),
-            Command::Network(_) => super::MOVING_IN,
-            Command::Externals(_) => super::EXTERNALS,
-            Command::MoveIn { spec, annotations: _, node: _, upload: _ } => spec.level().max(super::EXTERNALS),
+            Command::Network(_) => crate::level::MOVING_IN,
+            Command::Externals(_) => crate::level::EXTERNALS,
+            Command::MoveIn { spec, annotations: _, node: _, upload: _ } => spec.level().max(crate::level::EXTERNALS),
             Command::ApplyContainer { spec, annotations: _, desired: _, change: _, if_revision: None }
             | Command::ImportContainer { spec, annotations: _, archive: _ } => spec.level().max(SYSTEM),
             Command::SetDesired { container: _, desired: _ }
@@ -87,31 +92,31 @@ impl Level for Command {
             Command::RegisterStorage { name: _, kind } => kind.level(),
             Command::RegisterNetwork { name: _, plan } => plan.level().max(SYSTEM),
             Command::RemoveNetwork { name: _ } => SYSTEM,
-            Command::Service { service: _, command: _ } => super::BALANCE,
-            Command::Disk { disk: _, command: _ } => super::DISKS,
-            Command::Notification(_) => super::NOTIFICATIONS,
+            Command::Service { service: _, command: _ } => crate::level::BALANCE,
+            Command::Disk { disk: _, command: _ } => crate::level::DISKS,
+            Command::Notification(_) => crate::level::NOTIFICATIONS,
             Command::Backup(command) => command.level(),
-            Command::ConfigureStorage { name: _, kind: _, settings: _ } => super::DISK_FAULTS,
+            Command::ConfigureStorage { name: _, kind: _, settings: _ } => crate::level::DISK_FAULTS,
             Command::Mirror { command: MirrorCommand::Report { finding, .. }, .. }
                 if finding.result.is_some() || finding.usage != Default::default() =>
             {
-                super::DISK_FAULTS
+                crate::level::DISK_FAULTS
             }
             Command::Mirror { command: MirrorCommand::Report { finding, .. }, .. }
                 if finding.ask == Some(MirrorAsk::Seal) || finding.state == CopyState::Leaving =>
             {
-                super::SHUTDOWN
+                crate::level::SHUTDOWN
             }
             Command::Mirror { command, .. } => match command {
                 MirrorCommand::Report { .. }
                 | MirrorCommand::Bring { .. }
                 | MirrorCommand::Grow { .. }
-                | MirrorCommand::AcceptLoss { .. } => super::VOLUMES,
+                | MirrorCommand::AcceptLoss { .. } => crate::level::VOLUMES,
                 MirrorCommand::StartSync
                 | MirrorCommand::CancelSwap
                 | MirrorCommand::Verify
                 | MirrorCommand::VerifyNextPart
-                | MirrorCommand::Repair { .. } => super::DISK_FAULTS,
+                | MirrorCommand::Repair { .. } => crate::level::DISK_FAULTS,
             },
 
             Command::ResetBudget { container: _ }
@@ -121,19 +126,19 @@ impl Level for Command {
             | Command::CloneContainer { source: _, snapshot: _, name: _ } => SYSTEM,
             Command::BeginJob { container: _, job } => job.level(),
             Command::SetHealth { container: _, change } => change.level().max(SYSTEM),
-            Command::Work(_) => super::DRAINS,
+            Command::Work(_) => crate::level::DRAINS,
             Command::Group(GroupCommand::Place { group: _, from: _, decision }) => match decision.trigger.level() {
-                level if level >= super::REBALANCE => level,
-                _ => super::GROUPS,
+                level if level >= crate::level::REBALANCE => level,
+                _ => crate::level::GROUPS,
             },
-            Command::Group(_) => super::GROUPS,
+            Command::Group(_) => crate::level::GROUPS,
             Command::Repair(RepairCommand::HoldChecks { .. } | RepairCommand::ResumeChecks { .. }) => {
-                super::SAFE_ACTIONS
+                crate::level::SAFE_ACTIONS
             }
-            Command::Repair(RepairCommand::TakeCopies { .. }) => super::WAYS_BACK,
-            Command::Repair(_) => super::REPAIRS,
-            Command::Rebalance(_) => super::REBALANCE,
-            Command::Update(_) => super::UPDATES,
+            Command::Repair(RepairCommand::TakeCopies { .. }) => crate::level::WAYS_BACK,
+            Command::Repair(_) => crate::level::REPAIRS,
+            Command::Rebalance(_) => crate::level::REBALANCE,
+            Command::Update(_) => crate::level::UPDATES,
             Command::SetResources { container: _, resources: _ } => ACCESS,
             Command::TryAgain { container: _ } => TEMPLATE_REPLICATION,
             Command::RetryStart { container: _ } => DEFAULTS,
@@ -145,12 +150,54 @@ impl Level for Command {
 
 impl Level for crate::DhcpLease {
     fn level(&self) -> u32 {
-        if self.grant.router.is_some() { super::SITE } else { super::MOVING_IN }
+        if self.grant.router.is_some() { crate::level::SITE } else { crate::level::MOVING_IN }
     }
 }
 
 impl Level for crate::LinkOptions {
     fn level(&self) -> u32 {
-        if self.name_servers.is_empty() { super::FIRST } else { super::SITE }
+        if self.name_servers.is_empty() { crate::level::FIRST } else { crate::level::SITE }
+    }
+}
+
+impl Level for BackupCommand {
+    fn level(&self) -> u32 {
+        match self {
+            BackupCommand::SetTarget { name: _, repository, schedule } => of_target(repository, schedule),
+            BackupCommand::End(end) => {
+                let RunEnd { made, note, is_busy, corrections, .. } = &**end;
+                since(!note.is_empty() || *is_busy || !corrections.is_empty()).max(made.level())
+            }
+            BackupCommand::Create(creation) => {
+                let Creation { spec, annotations: _, job, home: _, run: _, note, copy } = &**creation;
+                if copy.is_some() {
+                    return WAYS_BACK;
+                }
+                since(!note.is_empty()).max(job.level()).max(spec.level())
+            }
+            BackupCommand::Pin { .. } => WAYS_BACK,
+            BackupCommand::Ask { works, .. } if works.iter().any(is_of_ways_back) => WAYS_BACK,
+            BackupCommand::RemoveTarget { .. }
+            | BackupCommand::Ask { .. }
+            | BackupCommand::Begin { .. }
+            | BackupCommand::Lose { .. }
+            | BackupCommand::Cancel { .. }
+            | BackupCommand::SkipIds { .. } => BACKUPS,
+        }
+    }
+}
+
+impl Level for Reported {
+    fn level(&self) -> u32 {
+        match self {
+            Reported::Observed(observed) => observed.level(),
+            Reported::Unready { fault: _, ready_for: _ } => CAPACITY,
+            Reported::Ready => GROUPS,
+            Reported::Rechecked { after: _ } => READINESS,
+            Reported::Prepared | Reported::CannotPrepare { reason: _ } => FIRST,
+            Reported::Receiving { attempt: _, receiver: _ } => MIGRATION,
+            Reported::NotLive { attempt: _, reason: _, refused: _ } => MIGRATION,
+            Reported::Rehearsed { attempt: _, took: _ } => REHEARSALS,
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! The functions that derived levels call.
 
-use super::{BUDGETS, FIRST, PORTS_AND_USERS, RECOVERY, SYSTEM, newest};
+use crate::level::{BUDGETS, FIRST, PORTS_AND_USERS, RECOVERY, SYSTEM, newest};
 use crate::model::failures::{Budget, Limit};
 use crate::model::ids::Generation;
 use crate::model::member::addresses;
