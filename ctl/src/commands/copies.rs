@@ -152,3 +152,9 @@ pub async fn repair(session: &Session, Repair { container, disk, keep, accept_da
     let request = v1::RepairCopiesRequest { request_id: String::new(), container, disk, keep, accept_data_loss };
     session.change(request, &doing, &done).await
 }
+
+/// Describes the copies of a mirror, a line each.
+pub fn listed(mirror: Option<&v1::Mirror>) -> String {
+    let copies = mirror.iter().flat_map(|mirror| &mirror.copies);
+    copies.map(|copy| format!("{}: {}", copy.node, copy.text)).collect::<Vec<_>>().join("\n")
+}

@@ -141,7 +141,7 @@ pub async fn run(session: &Session, command: Group) -> Result<()> {
         Group::Start(Target { group, planning, wait }) => {
             let request = v1::StartGroupRequest { request_id, group: group.clone() };
             let change = planning.order(session, request, &format!("start group {group}")).await?;
-            super::cluster::shutdown::note_delayed_start(session).await;
+            crate::commands::warnings::note_delayed_start(session).await;
             follow(session, &group, change, "starting", wait.or(false)).await.map(drop)
         }
         Group::Stop(Target { group, planning, wait }) => {
@@ -155,7 +155,7 @@ pub async fn run(session: &Session, command: Group) -> Result<()> {
             let begun = change.as_ref().map(|change| change.revision);
             let moved = follow(session, &group, change, "moving", wait.or(true)).await;
             if let Some(revision) = begun.filter(|_| wait.or(true)) {
-                super::container::moves::warn_of_losses(session, revision).await;
+                crate::commands::warnings::warn_of_losses(session, revision).await;
             }
             match moved? {
                 Some(now) if now.node != now.home => {

@@ -18,14 +18,12 @@ use tonic::Code;
 use tonic::transport::Endpoint;
 
 use crate::access::{Access, SOCKET};
-use crate::args;
 use crate::client::{Client, Failure};
-use crate::commands::cluster::Joining;
+use crate::commands::joining::Joining;
 use crate::commands::validate::{self, Local};
 use crate::errors::CliError;
-use crate::identity;
-use crate::output;
 use crate::session::Session;
+use crate::{args, identity, output};
 
 /// Path at which an agent looks for its identity by default.
 const IDENTITY: &str = "/var/lib/quorate/agent/identity.json";

@@ -6,11 +6,10 @@ use anyhow::{Context, Result};
 use clap::Subcommand;
 use proto::v1;
 
-use crate::args;
-use crate::commands::cluster::Joining;
+use crate::commands::joining::Joining;
 use crate::errors::CliError;
 use crate::session::{Session, Wait};
-use crate::text;
+use crate::{args, text};
 
 #[derive(Subcommand)]
 pub enum Member {

@@ -8,12 +8,10 @@ use proto::v1::storage::Kind;
 
 use super::copies::{self, name_of};
 use crate::args;
-use crate::errors::CliError;
-use crate::output::{count, dash, facts, memory, moment, table, time, utc, word};
+use crate::commands::storage_facts::{place, seen};
+use crate::output::{count, dash, facts, memory, moment, table, time, utc};
 use crate::session::{Awaited, PATIENCE, Session, WaitStatus};
 
-/// A storage with less than this part (1/20) free is shown as nearly full.
-const NEARLY_FULL: u64 = 20;
 /// Default size of a container's data where it has a size; it takes room only for what is written.
 const AREA_BYTES: u64 = 10 << 30;
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
@@ -307,24 +305,6 @@ pub async fn run(session: &Session, command: Storage) -> Result<()> {
     }
 }
 
-/// Returns the storage to use if none is named: the only shared one, or the only one. Errs with the names of all if
-/// there are several.
-pub async fn only(session: &Session) -> Result<String> {
-    let reply = session.client.ask_all(v1::ListStoragesRequest::default()).await.context("list the storages")?;
-    Ok(the_only(&reply.storages)?.to_owned())
-}
-
-fn the_only(storages: &[v1::Storage]) -> Result<&str, CliError> {
-    let is_shared = |storage: &&v1::Storage| !matches!(storage.kind, Some(Kind::Local(_)));
-    let shared: Vec<&str> = storages.iter().filter(is_shared).map(|storage| storage.name.as_str()).collect();
-    let names: Vec<&str> = storages.iter().map(|storage| storage.name.as_str()).collect();
-    match (&shared[..], &names[..]) {
-        ([only], _) | ([], [only]) => Ok(only),
-        ([], []) => Err(CliError::missing("there is no storage", "`quoratectl storage add` registers one")),
-        _ => Err(CliError::usage(format!("there are several storages; name one with --storage: {}", names.join(", ")))),
-    }
-}
-
 async fn leftovers(session: &Session, storage: &str, node: String) -> Result<v1::LeftoversReply> {
     let request = v1::LeftoversRequest { storage: storage.to_owned(), node };
     session.client.ask_slowly(request).await.with_context(|| format!("look for leftovers on {storage}"))
@@ -354,31 +334,6 @@ fn left(leftovers: &[v1::Leftover], more: bool) -> String {
     });
     let table = table(&["container", "takes", "last changed", "name", "deleted (utc)", "by", "undelete"], rows);
     if more { format!("{table}\nand more; discard these to see them") } else { table }
-}
-
-/// Describes in a line what a node reports about a storage.
-pub fn seen(found: &v1::StorageFinding) -> String {
-    if found.fault == cluster::StorageFinding::POOL_FULL {
-        return "full: writes wait for space in the pool".to_owned();
-    } else if !found.usable {
-        return format!("lost: {}", found.fault);
-    }
-    let mut words = vec!["usable".to_owned()];
-    if found.bytes_total > 0 {
-        let room = format!("{} free of {}", memory(found.bytes_free), memory(found.bytes_total));
-        words.push(match found.bytes_total / found.bytes_free.max(1) {
-            _ if found.bytes_free == 0 => format!("full: {room}"),
-            parts if parts >= NEARLY_FULL => format!("nearly full: {room}"),
-            _ => room,
-        });
-    }
-    if found.latency_ms > 0 {
-        words.push(format!("a write takes {}", time(found.latency_ms)));
-    }
-    if !matches!(found.areas(), v1::AreaMethod::Unspecified | v1::AreaMethod::Unknown) {
-        words.push(format!("volumes by {}", word(found.areas().as_str_name(), "AREA_METHOD_")));
-    }
-    words.join(", ")
 }
 
 /// The cluster refuses a storage that no node can use. If only some can use it, it is registered, and this errs with
@@ -417,23 +372,6 @@ async fn add(session: &Session, name: &str, place: StorageOptions) -> Result<()>
         );
     }
     Ok(())
-}
-
-pub fn place(storage: &v1::Storage) -> (&str, &str) {
-    match &storage.kind {
-        Some(Kind::Directory(directory)) => ("directory", &directory.path),
-        Some(Kind::Local(local)) => ("local", &local.path),
-        Some(Kind::Loop(images)) => ("loop", &images.path),
-        Some(Kind::Mirror(mirror)) => ("mirror", &mirror.path),
-        Some(Kind::Rbd(rbd)) => ("rbd", &rbd.pool),
-        None => ("-", "-"),
-    }
-}
-
-/// Describes the copies of a mirror, a line each.
-pub fn copies(mirror: Option<&v1::Mirror>) -> String {
-    let copies = mirror.iter().flat_map(|mirror| &mirror.copies);
-    copies.map(|copy| format!("{}: {}", copy.node, copy.text)).collect::<Vec<_>>().join("\n")
 }
 
 fn listed(storages: &[v1::Storage]) -> String {
@@ -489,8 +427,9 @@ fn shown(storage: &v1::Storage) -> String {
         Some(Kind::Rbd(it)) => format!("client.{} with {}; templates in {}", it.user, it.config, it.path),
         _ => String::new(),
     };
-    let mirror =
-        |it: &v1::Mirror| format!("{} (port {}): {}", name_of(it), it.port, copies(Some(it)).replace('\n', "; "));
+    let mirror = |it: &v1::Mirror| {
+        format!("{} (port {}): {}", name_of(it), it.port, copies::listed(Some(it)).replace('\n', "; "))
+    };
     let advice = |check: &v1::Check| match check.remedy.as_str() {
         "" => check.measured.clone(),
         remedy => format!("{}\n  to do: {remedy}", check.measured),
@@ -515,6 +454,7 @@ fn shown(storage: &v1::Storage) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::storage_facts::the_only;
 
     fn storage() -> v1::Storage {
         let found = |node: &str, fault: &str| v1::StorageFinding {

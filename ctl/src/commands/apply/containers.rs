@@ -8,8 +8,8 @@ use proto::convert::import::{is_alias, name_of_alias};
 use proto::v1;
 
 use super::{called, is_container, plan};
-use crate::commands::container::wait;
 use crate::commands::template;
+use crate::commands::waiting;
 use crate::errors::CliError;
 use crate::manifest::{self, Object, What};
 use crate::session::Session;
@@ -104,7 +104,7 @@ pub(super) async fn until_running(session: &Session, objects: &[Object]) -> Resu
     let wanted = listed.containers.into_iter().filter(|it| it.desired() == v1::DesiredState::Running);
     let began = Instant::now();
     for spec in wanted.filter_map(|it| it.spec).filter(|spec| names.contains(spec.name.as_str())) {
-        wait::until(session, &spec.name, v1::DesiredState::Running, began).await?;
+        waiting::until(session, &spec.name, v1::DesiredState::Running, began).await?;
     }
     Ok(())
 }

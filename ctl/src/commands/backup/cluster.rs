@@ -19,7 +19,7 @@ use super::{On, called, cluster_of, find, latest, settings};
 use crate::args;
 use crate::commands::container::replacing;
 use crate::commands::container::snapshots::{DONE, until_filled};
-use crate::commands::{apply, storage};
+use crate::commands::{apply, storage_facts};
 use crate::errors::CliError;
 use crate::manifest::What;
 use crate::progress::SOON;
@@ -234,7 +234,7 @@ fn notes(source: &Source, plan: &ClusterPlan<'_>) -> Vec<String> {
 /// Returns what the nodes must have, and what a restore would do beside containers.
 fn needs(source: &Source, plan: &ClusterPlan<'_>, asked: &RestoreCluster) -> Vec<String> {
     let storage = |it: &v1::Storage| {
-        let (kind, place) = storage::place(it);
+        let (kind, place) = storage_facts::place(it);
         let what = if kind == "rbd" { "Ceph pool" } else { "directory" };
         format!("storage {} needs the {what} {place} on the nodes, unless --storage names another", it.name)
     };

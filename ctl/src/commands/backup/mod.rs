@@ -7,7 +7,6 @@ mod cluster;
 mod files;
 mod rebuild;
 mod restore;
-pub mod runs;
 mod settings;
 mod targets;
 
@@ -18,11 +17,14 @@ use clap::{Args, Subcommand};
 use proto::repository::{short, unreadable_note};
 use proto::v1;
 
-pub use self::adoption::{Adopt, adopt};
+use super::runs;
+use crate::commands::spec::backups::words;
 use crate::errors::CliError;
 use crate::output::{dash, facts, memory, table, time, utc, word};
 use crate::session::{Session, Wait};
 use crate::{args, manifest};
+
+pub use self::adoption::{Adopt, adopt};
 
 #[derive(Subcommand)]
 pub enum Backup {
@@ -171,51 +173,6 @@ pub struct Set {
     /// Include it again
     #[arg(long, overrides_with = "off")]
     on: bool,
-}
-
-/// The options of a new container for its backups.
-#[derive(Args, Debug)]
-pub struct Wishes {
-    /// Leave it out of scheduled backups and their alarms
-    #[arg(long)]
-    no_backup: bool,
-    /// Program to run inside before a backup or snapshot; split at spaces, no shell
-    #[arg(long, value_name = "COMMAND")]
-    backup_before: Option<String>,
-    /// Program to run inside after a backup or snapshot, also after a failure
-    #[arg(long, value_name = "COMMAND")]
-    backup_after: Option<String>,
-    /// Path that backups leave out, in which * stands for any part of a name; may be repeated
-    #[arg(long, value_name = "PATH")]
-    backup_exclude: Vec<String>,
-}
-
-impl Wishes {
-    pub fn message(self) -> Option<v1::BackupSpec> {
-        let [before, after] = [self.backup_before, self.backup_after].map(|it| it.map(words).unwrap_or_default());
-        let (off, exclude) = (self.no_backup, self.backup_exclude);
-        Some(v1::BackupSpec { off, before, after, exclude, pause_max_ms: None })
-            .filter(|it| *it != v1::BackupSpec::default())
-    }
-}
-
-fn words(command: String) -> Vec<String> {
-    command.split_whitespace().map(str::to_owned).collect()
-}
-
-/// Returns a container's wishes for its backups, one in each line.
-pub fn described(wishes: &v1::BackupSpec) -> String {
-    let program = |when, words: &[String]| (!words.is_empty()).then(|| format!("{when}: {}", words.join(" ")));
-    let off = wishes.off.then(|| "only on request".to_owned());
-    let pause = wishes.pause_max_ms.map(|millis| format!("longest pause: {}", time(millis)));
-    let lines = [
-        off,
-        program("before", &wishes.before),
-        program("after", &wishes.after),
-        program("excluded", &wishes.exclude),
-        pause,
-    ];
-    lines.into_iter().flatten().collect::<Vec<_>>().join("\n")
 }
 
 pub async fn run(session: &Session, command: Backup) -> Result<()> {

@@ -9,7 +9,7 @@ use proto::v1;
 use serde_json::json;
 
 use super::runs;
-use crate::commands::{apply, storage};
+use crate::commands::{apply, storage_facts};
 use crate::errors::CliError;
 use crate::manifest::What;
 use crate::output::{self, count, table};
@@ -81,7 +81,7 @@ impl<'s> Rebuild<'s> {
     pub async fn storage(&mut self, saved: &v1::Manifest, name: &str) -> Result<String> {
         let old = saved.storages.iter().find(|it| it.name == name).cloned().unwrap_or_default();
         let same_name = self.here.storages.iter().find(|it| it.name == name);
-        let same_place = self.here.storages.iter().find(|it| storage::place(it) == storage::place(&old));
+        let same_place = self.here.storages.iter().find(|it| storage_facts::place(it) == storage_facts::place(&old));
         let found = same_name.or(same_place).map(|it| &it.name);
         if let Some(found) = self.storages.get(name).or(self.storage.as_ref()).or(found) {
             return Ok(found.clone());
@@ -89,7 +89,7 @@ impl<'s> Rebuild<'s> {
         let request = v1::RegisterStorageRequest { storage: Some(old.clone()), probe: true, ..Default::default() };
         let doing = format!(
             "register storage {name} at {} again; mount it on the nodes, or name another with --storage",
-            storage::place(&old).1
+            storage_facts::place(&old).1
         );
         self.session.order(request, &doing).await?;
         self.note(format!("storage {name} is created"));

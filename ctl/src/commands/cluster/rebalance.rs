@@ -6,8 +6,8 @@ use anyhow::Result;
 use clap::Args;
 use proto::v1;
 
-use crate::commands::container::moves::warn_of_losses;
 use crate::commands::plan::Planning;
+use crate::commands::warnings::warn_of_losses;
 use crate::session::{Awaited, Session, Wait, WaitStatus};
 
 #[derive(Args)]

@@ -75,14 +75,6 @@ pub async fn resume(session: &Session) -> Result<()> {
     Ok(())
 }
 
-/// Prints a note if a start that was just ordered must wait for the end of a shutdown.
-pub async fn note_delayed_start(session: &Session) {
-    // Older members lack this call.
-    if let Some(reply) = progress(session).await.ok().filter(|reply| !reply.text.is_empty()) {
-        eprintln!("note: nothing starts for now: {}", reply.text);
-    }
-}
-
 async fn progress(session: &Session) -> Result<v1::GetShutdownReply> {
     session.client.ask(v1::GetShutdownRequest::default()).await.context("read the state of the shutdown")
 }

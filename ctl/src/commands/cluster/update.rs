@@ -8,8 +8,8 @@ use proto::v1::{self, UpdateControl, UpdateStatus, UpdateStep};
 
 use crate::args;
 use crate::client::Failure;
-use crate::commands::container::moves::warn_of_losses;
 use crate::commands::plan::Planning;
+use crate::commands::warnings::warn_of_losses;
 use crate::errors::CliError;
 use crate::output::{facts, table, utc, word};
 use crate::session::{Awaited, Session, Wait, WaitStatus};

@@ -96,7 +96,7 @@ pub(super) fn shown(container: &v1::Container, volume: Option<v1::VolumeUsage>) 
         ("desired", word(container.desired().as_str_name(), "DESIRED_STATE_")),
         ("place", place.unwrap_or_else(|| format!("none; its last epoch was {}", container.epoch))),
         ("home", container.home.clone()),
-        ("copies", crate::commands::storage::copies(container.mirror.as_ref())),
+        ("copies", crate::commands::copies::listed(container.mirror.as_ref())),
         ("last end", container.last_end.clone()),
         (
             "failed by its node",
@@ -142,9 +142,9 @@ pub(super) fn shown(container: &v1::Container, volume: Option<v1::VolumeUsage>) 
         ("group", format!("{}{}", spec.group, if spec.is_optional { ", optional" } else { "" })),
         ("starts after", spec.after.clone()),
         ("services", spec.services.iter().map(crate::commands::service::described).collect::<Vec<_>>().join("\n")),
-        ("shared disks", spec.disks.iter().map(crate::commands::disk::described).collect::<Vec<_>>().join("\n")),
+        ("shared disks", spec.disks.iter().map(crate::commands::spec::disks::described).collect::<Vec<_>>().join("\n")),
         ("folders", spec.folders.iter().map(crate::commands::folder::described).collect::<Vec<_>>().join("\n")),
-        ("backups", spec.backup.as_ref().map_or(String::new(), crate::commands::backup::described)),
+        ("backups", spec.backup.as_ref().map_or(String::new(), crate::commands::spec::backups::described)),
         ("kept apart from", spec.apart.iter().map(group).collect::<Vec<_>>().join("\n")),
         (
             "restart",

@@ -27,13 +27,13 @@ use clap::{Args, Subcommand, ValueEnum};
 use proto::convert::import::is_alias;
 use proto::v1;
 
-use super::cluster::shutdown::note_delayed_start;
 use super::health::Probes;
 use super::member::read;
 use super::plan::Planning;
 use super::spec::{OnQuorumLoss, Spec};
 use super::template;
 use crate::args;
+use crate::commands::warnings::note_delayed_start;
 use crate::errors::CliError;
 use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus, returns_at_once};
 use before::Before;

@@ -6,11 +6,9 @@ use proto::v1;
 use super::before::Before;
 use super::display::{node_of, runs, state};
 use super::{Target, awaited, get, moved, ordered};
+use crate::commands::warnings::LOSSES;
 use crate::output::time;
 use crate::session::{Session, WaitStatus};
-
-/// The kinds of events that tell of a live migration that has done harm.
-const LOSSES: [&str; 2] = ["memory-lost", "network-state-lost"];
 
 pub(super) async fn run(session: &Session, target: Target, to: String, method: v1::MoveMethod) -> Result<()> {
     let Target { container, wait, planning } = target;
@@ -75,18 +73,6 @@ async fn rehearsed(session: &Session, container: &str, from: u64) -> Result<()> 
     Ok(())
 }
 
-/// Warns of what live migrations have lost from that revision on, for commands that move many containers.
-pub async fn warn_of_losses(session: &Session, from_revision: u64) {
-    // One request for each, because an older member refuses a kind that it does not know.
-    for kind in LOSSES {
-        let filter = Some(v1::EventFilter { kinds: vec![kind.to_owned()], ..v1::EventFilter::default() });
-        let request = v1::ListEventsRequest { from_revision, filter, ..Default::default() };
-        for event in session.client.ask_all(request).await.map(|reply| reply.events).unwrap_or_default() {
-            eprintln!("warning: {}", event.text);
-        }
-    }
-}
-
 /// Returns the events of a container from that revision on; none if they cannot be read, for the move is done anyway.
 async fn events_since(session: &Session, container: &str, from_revision: u64) -> Vec<v1::Event> {
     let filter = Some(v1::EventFilter { container: container.to_owned(), ..v1::EventFilter::default() });
@@ -127,7 +113,7 @@ pub async fn to_storage(
         node,
         disk_bytes,
     };
-    crate::commands::backup::runs::order(session, request, &doing, target.wait).await.map_err(|error| match error {
+    crate::commands::runs::order(session, request, &doing, target.wait).await.map_err(|error| match error {
         _ if error.to_string().contains("No space left") => {
             error.context("its files do not fit there; give it more with --disk, or free space on that storage")
         }

@@ -9,7 +9,8 @@ use proto::v1::{self, ContainerState, DesiredState};
 
 use super::display::state;
 use super::exec::{self, Exec};
-use super::{get, wait};
+use super::get;
+use crate::commands::waiting;
 use crate::errors::CliError;
 use crate::progress::with_spinner;
 use crate::session::{PATIENCE, Session};
@@ -92,7 +93,7 @@ pub(super) async fn with_files(
         };
         return visit.await.map_err(hint);
     }
-    wait::until(session, container, DesiredState::Stopped, Instant::now()).await?;
+    waiting::until(session, container, DesiredState::Stopped, Instant::now()).await?;
     let request = v1::RescueContainerRequest { request_id: String::new(), container: container.to_owned() };
     session.order(request, &format!("open the files of {container}")).await?;
     with_spinner(|| format!("opening the files of {container}"), until_open(session, container)).await?;

@@ -14,7 +14,7 @@ use super::super::spec::{LeftOut, Spec};
 use super::{awaited, get, ordered, replacing, rescue, state, whole};
 use crate::args;
 use crate::client::Failure;
-use crate::commands::backup::runs;
+use crate::commands::runs;
 use crate::errors::CliError;
 use crate::output::{memory, part, table, utc};
 use crate::session::{Awaited, PATIENCE, Session, UNLIMITED, Wait, WaitStatus};

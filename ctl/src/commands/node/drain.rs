@@ -9,8 +9,8 @@ use proto::{Problem, v1};
 use super::{about, get, health, intent};
 use crate::args;
 use crate::client::Failure;
-use crate::commands::container::moves::warn_of_losses;
 use crate::commands::plan::Planning;
+use crate::commands::warnings::warn_of_losses;
 use crate::output::{count, time, utc, word};
 use crate::session::{Awaited, Session, Wait, WaitStatus};
 

@@ -2,7 +2,7 @@
 
 use proto::v1;
 
-use crate::commands::storage;
+use crate::commands::storage_facts;
 use crate::output::{cores, memory, word};
 
 /// Describes the machine, one fact per line.
@@ -35,7 +35,7 @@ pub(super) fn machine(node: &v1::Node) -> Vec<String> {
 /// Describes the storages as the node sees them, one per line.
 pub(super) fn storages(node: &v1::Node) -> Vec<String> {
     let found = node.report.iter().flat_map(|report| &report.storages);
-    found.map(|found| format!("{}: {}", found.storage, storage::seen(found))).collect()
+    found.map(|found| format!("{}: {}", found.storage, storage_facts::seen(found))).collect()
 }
 
 /// Returns why published ports of the node do not work, one reason per line.

@@ -13,7 +13,7 @@ use proto::convert::import::{EMPTY, NO_CATALOGUE};
 use proto::v1;
 
 use crate::client::Failure;
-use crate::commands::storage;
+use crate::commands::storage_facts;
 use crate::commands::upload::Upload;
 use crate::errors::CliError;
 use crate::output::{Format, dash, memory, part, table, word};
@@ -230,7 +230,7 @@ pub async fn run(session: &Session, command: Template) -> Result<()> {
             let password = password_file.map(|file| crate::text::read(&file)).transpose()?.unwrap_or_default();
             let storage = match storage {
                 Some(storage) => storage,
-                None => storage::only(session).await.with_context(|| format!("import template {name}"))?,
+                None => storage_facts::only(session).await.with_context(|| format!("import template {name}"))?,
             };
             let request = v1::ImportTemplateRequest {
                 request_id: String::new(),

@@ -9,7 +9,7 @@ use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use proto::v1;
 
 use super::how_far;
-use crate::commands::storage;
+use crate::commands::storage_facts;
 use crate::errors::CliError;
 use crate::output::{Format, dash, escaped, table};
 use crate::session::Session;
@@ -41,7 +41,7 @@ pub async fn run(session: &Session, wanted: Sync) -> Result<()> {
     let Sync { names, storage, node, from, plain_http, verify } = wanted;
     let storage = match storage {
         Some(storage) => storage,
-        None => storage::only(session).await.context("choose a storage")?,
+        None => storage_facts::only(session).await.context("choose a storage")?,
     };
     let what = match &names[..] {
         [] => format!("copy all templates to {storage}"),

@@ -30,7 +30,7 @@ use super::snapshots::until_filled;
 use crate::client::Failure;
 use crate::commands::spec::Spec;
 use crate::commands::upload::Upload;
-use crate::commands::{apply, network, storage, template};
+use crate::commands::{apply, network, storage_facts, template};
 use crate::progress::Progress;
 use crate::session::{Session, UNLIMITED, Wait};
 use crate::{manifest, output};
@@ -41,7 +41,7 @@ pub async fn run(session: &Session, options: Spec, path: &Path, only_plan: bool,
     let doing = || format!("create {name} from {from}");
     network::name_by_address(session, &mut options.networks).await?;
     if options.storage.is_empty() {
-        options.storage = storage::only(session).await.with_context(doing)?;
+        options.storage = storage_facts::only(session).await.with_context(doing)?;
     }
     let reading = Progress::new(session.format, &format!("read {from}"));
     let source = Source::open(path).with_context(doing)?;

@@ -1,5 +1,8 @@
 //! Options that describe a new container.
 
+pub mod backups;
+pub mod disks;
+
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
@@ -47,12 +50,12 @@ pub struct Options {
     #[arg(long = "service", value_name = "NAME[,OPTION…]", value_parser = super::service::part)]
     services: Vec<v1::MemberOf>,
     #[command(flatten)]
-    disks: super::disk::Uses,
+    disks: disks::Uses,
     /// Registered folder of the nodes to mount, for example media=/srv/media or media=/srv/media,ro; may be repeated
     #[arg(long = "folder", value_name = "NAME=PATH[,ro]", value_parser = super::folder::mount)]
     folders: Vec<v1::FolderUse>,
     #[command(flatten)]
-    backup: super::backup::Wishes,
+    backup: backups::Wishes,
     /// Memory reserved for it and its limit, for example 512MiB or 1.5GiB [default: 512MiB, unless the cluster's
     /// settings say otherwise]
     #[arg(long, value_name = "SIZE", value_parser = args::bytes)]
