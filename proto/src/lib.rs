@@ -62,8 +62,6 @@ mod needs;
 #[cfg(feature = "services")]
 mod problem;
 #[cfg(feature = "services")]
-pub mod repository;
-#[cfg(feature = "services")]
 pub mod rest;
 #[cfg(feature = "services")]
 mod unary;

@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use backup_history::choice::Living;
+use backup_history::{Histories, Series, cluster_plan, retention, tags};
 use cluster::command::{BackupCommand, DiskCommand};
 use cluster::*;
 use proto::convert::view::backups::{id_of, name_of};
 use proto::convert::view::definitions;
-use proto::repository::choice::Living;
-use proto::repository::{Histories, Series, cluster_plan, retention, tags};
 use proto::v1::{self, BackupKind};
 use proto::wire;
 use tests::backup_histories::{History, Step};

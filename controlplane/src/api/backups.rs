@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use backup_history::choice::{Living, PresentDisk};
+use backup_history::{Histories, Series, tags, unreadable_note};
 use cluster::query::backups::subjects;
 use cluster::{AccountRole, BackupTarget, Desired, State, Subject};
 use futures_util::future::OptionFuture;
 use prost::Message as _;
 use proto::convert::request;
 use proto::convert::view::backups as view;
-use proto::repository::choice::{Living, PresentDisk};
-use proto::repository::{Histories, Series, tags, unreadable_note};
 use proto::v1::backup_service_server::BackupService;
 use proto::wire::{self, backup_task};
 use proto::{Problem, methods, v1};

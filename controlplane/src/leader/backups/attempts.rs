@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use backup_history::{corrections, tags};
 use cluster::command::{BackupCommand, RunEnd};
 use cluster::level::BACKUP_RECORDS;
 use cluster::query::backups::drill_note;
 use cluster::{Command, Job, NodeId, Run, State, Work};
 use prost::Message as _;
 use proto::convert::request;
-use proto::repository::{corrections, tags};
 use proto::wire::task_report::Report;
 use proto::{v1, wire};
 use tokio::time::{Instant, sleep};

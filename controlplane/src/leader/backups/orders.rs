@@ -1,5 +1,6 @@
 //! Writes the order for a node from a run and the state.
 
+use backup_history::tags;
 use cluster::agent::{Loan, WantedSpec};
 use cluster::command::RunEnd;
 use cluster::level::BACKUP_RECORDS;
@@ -11,7 +12,6 @@ use cluster::{
 };
 use proto::convert::view::backups::{id_of, name_of};
 use proto::convert::view::definitions;
-use proto::repository::tags;
 use proto::v1;
 use proto::wire::backup_task::What;
 use proto::wire::{self, agent_task};

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use backup_history::cluster_plan::{self, ClusterPlan, Planned};
+use backup_history::short;
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
-use proto::repository::cluster_plan::{self, ClusterPlan, Planned};
-use proto::repository::short;
 use proto::v1::restore_backup_request::Into;
 use proto::v1::{self, BackupKind};
 use tokio::sync::Mutex;

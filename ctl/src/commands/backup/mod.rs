@@ -13,8 +13,8 @@ mod targets;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
+use backup_history::{short, unreadable_note};
 use clap::{Args, Subcommand};
-use proto::repository::{short, unreadable_note};
 use proto::v1;
 
 use super::runs;

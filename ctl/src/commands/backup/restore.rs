@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail};
+use backup_history::{Series, cluster_plan, short};
 use clap::Args;
-use proto::repository::{Series, cluster_plan, short};
 use proto::v1::restore_backup_request::Into;
 use proto::v1::{self, BackupKind};
 use tonic::Code;

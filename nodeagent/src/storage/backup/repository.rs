@@ -6,8 +6,8 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
+use backup_history::{Histories, Series, retention, tags, unreadable_note};
 use cluster::Keep;
-use proto::repository::{Histories, Series, retention, tags, unreadable_note};
 use proto::{v1, wire};
 use rustix::fs::{Mode, OFlags};
 use rustix::thread::{UnshareFlags, unshare_unsafe};

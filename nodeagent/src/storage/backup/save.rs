@@ -9,8 +9,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use backup_history::tags;
 use cluster::Epoch;
-use proto::repository::tags;
 use serde::{Deserialize, Serialize};
 
 use super::excludes::{self, Excludes};

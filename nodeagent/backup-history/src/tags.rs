@@ -4,8 +4,8 @@
 
 use cluster::{ClusterId, Disk, Subject};
 
-use crate::convert::view::backups::{kind_of, kind_tag};
-use crate::{v1, wire};
+use proto::convert::view::backups::{kind_of, kind_tag};
+use proto::{v1, wire};
 
 pub const BACKUP: &str = "quorate";
 /// A first pass over the files of a running container, which is no backup.

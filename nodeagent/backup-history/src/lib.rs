@@ -17,8 +17,8 @@ use cluster::command::Correction;
 use cluster::query::backups::records;
 use cluster::{BackupTarget, DiskId, State, Subject, WallTime};
 
-use crate::convert::view::backups::{id_of, kind_of, name_of};
-use crate::v1::{Backup, BackupKind};
+use proto::convert::view::backups::{id_of, kind_of, name_of};
+use proto::v1::{Backup, BackupKind};
 
 /// A container, a disk or the manifest of one cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -10,10 +10,10 @@ use cluster::{BackupTarget, Desired, Name, State, Subject};
 use tonic::Code;
 
 use super::{Histories, Series, short, unreadable_note};
-use crate::Problem;
-use crate::convert::request;
-use crate::convert::view::backups::{kind_tag, name_of};
-use crate::v1::{Backup, BackupKind, SavedDefinition};
+use proto::Problem;
+use proto::convert::request;
+use proto::convert::view::backups::{kind_tag, name_of};
+use proto::v1::{Backup, BackupKind, SavedDefinition};
 
 /// Maximum number of candidates in a message.
 const NAMED_MAX: usize = 10;

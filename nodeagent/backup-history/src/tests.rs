@@ -6,7 +6,7 @@ use cluster::{Bootstrap, ClusterId, Keep, Name, Settings};
 
 use super::choice::Living;
 use super::*;
-use crate::v1;
+use proto::v1;
 
 const HOUR_MS: i64 = 3_600_000;
 

@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use cluster::Keep;
 
 use super::{Histories, is_consistent};
-use crate::v1::Backup;
+use proto::v1::Backup;
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Histories, Series};
-use crate::v1::{Backup, BackupKind, SavedDefinition};
+use proto::v1::{Backup, BackupKind, SavedDefinition};
 
 /// Maximum length of a name.
 const NAME_MAX: usize = 63;
