@@ -77,21 +77,25 @@ type Outcome<T, M> = Result<T, ClaimFault<<M as Medium>::Error>>;
 impl<M: Medium> Ring<M> {
     /// Checks the ring, writes the claim, syncs, and reads it back. The same claim may be made again.
     pub fn claim(&self, wanted: &Claim) -> Outcome<(), M> {
-        if let Some(found) = self.newest()? {
-            judge(wanted, found)?;
+        if let Some(newest) = self.newest()? {
+            check_succession(wanted, newest)?;
         }
-        let slot = wanted.epoch.0 % SLOTS;
-        self.write(slot, wanted)?;
-        self.write((slot + 1) % SLOTS, wanted)
+        // The claim goes into two slots, one after the other. With a single copy, the delayed write of an epoch a whole
+        // ring earlier could overwrite it.
+        let first_slot = wanted.epoch.0 % SLOTS;
+        let second_slot = (first_slot + 1) % SLOTS;
+        self.write(first_slot, wanted)?;
+        self.write(second_slot, wanted)
     }
 
     /// Returns the newest claim, or `None` if there is none.
     pub fn newest(&self) -> Outcome<Option<Claim>, M> {
         let mut newest: Option<Claim> = None;
         for slot in 0..SLOTS {
-            let Some(found) = self.read(slot)? else { continue };
-            if newest.is_none_or(|newest| (newest.generation, newest.epoch) < (found.generation, found.epoch)) {
-                newest = Some(found);
+            // An unreadable slot is an error and is not skipped, because it may have held the newest claim *(19)*.
+            let Some(claim) = self.read(slot)? else { continue };
+            if newest.is_none_or(|newest| newest.rank() < claim.rank()) {
+                newest = Some(claim);
             }
         }
         Ok(newest)
@@ -100,84 +104,114 @@ impl<M: Medium> Ring<M> {
     /// Returns the claim in a slot, or `None` if the slot was never written.
     fn read(&self, slot: u64) -> Outcome<Option<Claim>, M> {
         let mut page = Page([0; SLOT_BYTES]);
-        let read = self.medium.read(&mut page.0, slot * SLOT_BYTES as u64);
-        read.map_err(|source| ClaimFault::Storage { operation: "read", source })?;
+        let offset = slot * SLOT_BYTES as u64;
+        self.medium.read(&mut page.0, offset).map_err(|source| ClaimFault::Storage { operation: "read", source })?;
         if page.0 == [0; SLOT_BYTES] {
             return Ok(None);
         }
-        decode(&page.0).map(Some).ok_or_else(|| ClaimFault::Unreadable { slot })
+        match decode(&page.0) {
+            Some(claim) => Ok(Some(claim)),
+            None => Err(ClaimFault::Unreadable { slot }),
+        }
     }
 
+    /// Writes `claim` to a slot, and checks that the storage has kept it.
     fn write(&self, slot: u64, claim: &Claim) -> Outcome<(), M> {
         let page = Page(encode(claim));
-        let failed = |operation| move |source| ClaimFault::Storage { operation, source };
-        self.medium.write(&page.0, slot * SLOT_BYTES as u64).map_err(failed("write"))?;
-        self.medium.sync().map_err(failed("sync"))?;
+        let offset = slot * SLOT_BYTES as u64;
+        self.medium.write(&page.0, offset).map_err(|source| ClaimFault::Storage { operation: "write", source })?;
+        self.medium.sync().map_err(|source| ClaimFault::Storage { operation: "sync", source })?;
         if planted!("claim-not-read-back") {
             return Ok(());
         }
-        match self.read(slot)? {
-            Some(kept) if kept == *claim => Ok(()),
-            _ => Err(ClaimFault::NotKept { slot }),
+        // A storage may confirm a write and lose it. Other nodes would then not see that this epoch uses the volume *(19)*.
+        let stored = self.read(slot)?;
+        if stored != Some(*claim) {
+            return Err(ClaimFault::NotKept { slot });
         }
+        Ok(())
     }
 }
 
-/// Decides whether `wanted` may take the volume from `found`.
-fn judge<E: Error>(wanted: &Claim, found: Claim) -> Result<(), ClaimFault<E>> {
+impl Claim {
+    /// Returns the key by which claims are ordered: the higher one is the newer.
+    fn rank(&self) -> (Generation, Epoch) {
+        (self.generation, self.epoch)
+    }
+}
+
+/// Errs unless `wanted` may take the volume from `found`, the newest claim in it.
+fn check_succession<E: Error>(wanted: &Claim, found: Claim) -> Result<(), ClaimFault<E>> {
     let found = Box::new(found);
-    if (found.cluster, found.container) != (wanted.cluster, wanted.container) {
+    if found.cluster != wanted.cluster || found.container != wanted.container {
         return Err(ClaimFault::Foreign { found });
     }
     let wanted = Box::new(*wanted);
+
     // Two recoveries without a common majority made two generations of the same number, and neither is the later one.
     if wanted.generation.number == found.generation.number && wanted.generation.id != found.generation.id {
         return Err(ClaimFault::Other { wanted, found });
     }
-    match (wanted.generation, wanted.epoch).cmp(&(found.generation, found.epoch)) {
-        std::cmp::Ordering::Less => Err(ClaimFault::Newer { wanted, found }),
-        std::cmp::Ordering::Equal if *wanted != *found => Err(ClaimFault::Other { wanted, found }),
-        // Epochs rise across generations too, so a newer generation with a lower epoch is not of this cluster.
-        _ if wanted.epoch < found.epoch => Err(ClaimFault::Newer { wanted, found }),
-        _ => Ok(()),
+    if wanted.rank() < found.rank() {
+        return Err(ClaimFault::Newer { wanted, found });
     }
+    // Only the holder itself may claim an epoch again. Another node, boot or incarnation would run it a second time.
+    if wanted.rank() == found.rank() && wanted != found {
+        return Err(ClaimFault::Other { wanted, found });
+    }
+    // Epochs rise across generations too, so a newer generation with a lower epoch is not of this cluster.
+    if wanted.epoch < found.epoch {
+        return Err(ClaimFault::Newer { wanted, found });
+    }
+    Ok(())
 }
 
-/// Layout: magic 8 bytes, version 4, zero 4, cluster 16, boot 16; then 8 bytes each for generation, container, epoch, node and
-/// incarnation; the id of the generation 16; zeros; CRC-32 of everything before it. All numbers are little-endian.
+/// Returns the content of a slot that holds `claim`. Numbers are little-endian, and unused bytes are zero. The last four
+/// bytes are the CRC-32 of everything before them.
 fn encode(claim: &Claim) -> [u8; SLOT_BYTES] {
     let mut page = [0; SLOT_BYTES];
     page[..8].copy_from_slice(MAGIC);
     page[8..12].copy_from_slice(&VERSION.to_le_bytes());
     page[16..32].copy_from_slice(&claim.cluster.0.to_le_bytes());
     page[32..48].copy_from_slice(&claim.boot.0.to_le_bytes());
-    let numbers = [claim.generation.number, claim.container.0, claim.epoch.0, claim.node.0, claim.incarnation.0];
-    for (place, number) in page[48..88].chunks_exact_mut(8).zip(numbers) {
-        place.copy_from_slice(&number.to_le_bytes());
-    }
+    page[48..56].copy_from_slice(&claim.generation.number.to_le_bytes());
+    page[56..64].copy_from_slice(&claim.container.0.to_le_bytes());
+    page[64..72].copy_from_slice(&claim.epoch.0.to_le_bytes());
+    page[72..80].copy_from_slice(&claim.node.0.to_le_bytes());
+    page[80..88].copy_from_slice(&claim.incarnation.0.to_le_bytes());
     page[88..104].copy_from_slice(&claim.generation.id.to_le_bytes());
     let checksum = crc32fast::hash(&page[..CHECKSUM_AT]);
     page[CHECKSUM_AT..].copy_from_slice(&checksum.to_le_bytes());
     page
 }
 
+/// Returns the claim in a slot, or `None` if the slot is damaged or of an unknown format.
 fn decode(page: &[u8; SLOT_BYTES]) -> Option<Claim> {
-    let checksum = u32::from_le_bytes(page[CHECKSUM_AT..].try_into().ok()?);
-    if crc32fast::hash(&page[..CHECKSUM_AT]) != checksum || page[..8] != *MAGIC || page[8..12] != VERSION.to_le_bytes()
-    {
+    let checksum = crc32fast::hash(&page[..CHECKSUM_AT]);
+    let is_intact = page[CHECKSUM_AT..] == checksum.to_le_bytes();
+    let is_known_format = page[..8] == *MAGIC && page[8..12] == VERSION.to_le_bytes();
+    if !is_intact || !is_known_format {
         return None;
     }
-    let wide = |at: usize| Some(u128::from_le_bytes(page[at..at + 16].try_into().ok()?));
-    let number = |at: usize| Some(u64::from_le_bytes(page[at..at + 8].try_into().ok()?));
     Some(Claim {
-        cluster: ClusterId(wide(16)?),
-        boot: BootId(wide(32)?),
-        generation: Generation { number: number(48)?, id: wide(88)? },
-        container: ContainerId(number(56)?),
-        epoch: Epoch(number(64)?),
-        node: NodeId(number(72)?),
-        incarnation: Incarnation(number(80)?),
+        cluster: ClusterId(u128_at(page, 16)?),
+        boot: BootId(u128_at(page, 32)?),
+        generation: Generation { number: u64_at(page, 48)?, id: u128_at(page, 88)? },
+        container: ContainerId(u64_at(page, 56)?),
+        epoch: Epoch(u64_at(page, 64)?),
+        node: NodeId(u64_at(page, 72)?),
+        incarnation: Incarnation(u64_at(page, 80)?),
     })
+}
+
+fn u64_at(page: &[u8], offset: usize) -> Option<u64> {
+    let bytes = page[offset..].first_chunk()?;
+    Some(u64::from_le_bytes(*bytes))
+}
+
+fn u128_at(page: &[u8], offset: usize) -> Option<u128> {
+    let bytes = page[offset..].first_chunk()?;
+    Some(u128::from_le_bytes(*bytes))
 }
 
 #[cfg(test)]

@@ -44,32 +44,46 @@ pub fn owner_of(epoch: Epoch) -> u32 {
 
 /// Whether a holder behind the fence has set this owner.
 pub fn is_fenced(owner: u32) -> bool {
+    // A user below `FIRST_OWNER` wraps around to a number far above `OWNERS`.
     u64::from(owner.wrapping_sub(FIRST_OWNER)) < OWNERS
 }
 
 /// Takes the image for `epoch`. From then on the storage refuses every earlier holder that was behind the fence.
 pub fn take<I: Image>(image: &I, epoch: Epoch, fence: Fence) -> Result<I::Disk, I::Error> {
-    let before = image.owner()?;
-    let user = match fence {
-        Fence::Works if planted!("owner-stays") && is_fenced(before) => before,
+    let previous_owner = image.owner()?;
+    let new_owner = match fence {
+        Fence::Works if planted!("owner-stays") && is_fenced(previous_owner) => previous_owner,
         Fence::Works => owner_of(epoch),
         Fence::Missing => ROOT,
     };
-    // A holder that cannot be fenced still shuts out those that can.
-    if fence == Fence::Works || is_fenced(before) && !planted!("unfenced-holder-shuts-nobody-out") {
-        image.set_owner(user)?;
+
+    // The change of owner makes the server refuse the late writes of earlier holders *(d1)*.
+    let changes_owner = match fence {
+        Fence::Works => true,
+        // A holder that cannot be fenced itself must still shut out a previous one that can.
+        Fence::Missing => is_fenced(previous_owner) && !planted!("unfenced-holder-shuts-nobody-out"),
+    };
+    if changes_owner {
+        image.set_owner(new_owner)?;
     }
+
     // If this node was slow, it has just taken the image from a later epoch. That one starts again, and loses nothing
     // as long as this one writes nothing *(d2)*.
     if !planted!("claim-not-read-again") {
         image.check_claim(epoch)?;
     }
-    // Another owner than that of the last epoch means that some holder has written as root *(d3)*.
-    let last_was_fenced = before == owner_of(Epoch(epoch.0.saturating_sub(1)));
+
+    // Unless the image belonged to the user of the last epoch, some holder may have written as root. The server does
+    // not refuse such writes, so they must have ceased before this epoch mounts the image *(d3)*.
+    let last_epoch = Epoch(epoch.0.saturating_sub(1));
+    let last_was_fenced = previous_owner == owner_of(last_epoch);
     if !last_was_fenced && !planted!("stillness-never-awaited") {
         image.await_quiescence()?;
     }
-    let disk = image.open_as(if planted!("image-opened-as-root") { ROOT } else { user })?;
+
+    // The next epoch can shut this one out only if it writes as the owner, and punches no holes *(d1)*.
+    let user = if planted!("image-opened-as-root") { ROOT } else { new_owner };
+    let disk = image.open_as(user)?;
     if fence == Fence::Works && !planted!("discards-pass-the-fence") {
         image.forbid_discards(&disk)?;
     }
