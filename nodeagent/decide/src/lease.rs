@@ -12,10 +12,11 @@ use planted::planted;
 /// The lease of one incarnation.
 #[derive(Clone, Debug)]
 pub struct Lease {
-    /// L, counted from the time at which the heartbeat was sent.
+    /// The length of the lease, L, counted from the time at which the heartbeat was sent.
     length: Span,
-    /// The newest acknowledged heartbeat of each voter, by membership: only identical memberships count together *(1)*.
+    /// When the newest heartbeat was sent that each voter has acknowledged, by the membership that the voter named.
     acknowledged: BTreeMap<Arc<MembershipIdentity>, BTreeMap<MemberId, Moment>>,
+    /// `None` until a majority has acknowledged a heartbeat.
     end: Option<Moment>,
     /// When the newest heartbeat was sent that a majority acknowledged to this agent.
     renewed: Option<Moment>,
@@ -34,8 +35,8 @@ impl Lease {
         Lease { end, ..Lease::none(length) }
     }
 
-    /// Counts an acknowledgement. Returns the new end if it moved. After the end of the lease no acknowledgement revives it,
-    /// however new its heartbeat is *(a2)*.
+    /// Counts the acknowledgement by `member` of the heartbeat that was sent at `sent_at`. `identity` is the membership
+    /// that the member named. Returns the new end of the lease if it moved.
     pub fn acknowledge(
         &mut self,
         now: Moment,
@@ -43,36 +44,47 @@ impl Lease {
         sent_at: Moment,
         identity: &Arc<MembershipIdentity>,
     ) -> Option<Moment> {
-        let votes = identity.voters.contains(&member) || identity.outgoing.contains(&member);
-        if sent_at > now || !votes || self.is_over(now) {
+        // A fencing proof asks only voters, so it would overlook a lease that a learner has granted.
+        let is_voter = identity.voters.contains(&member) || identity.outgoing.contains(&member);
+        let is_from_future = sent_at > now;
+        if !is_voter || is_from_future {
             return None;
         }
-        self.forget(now);
-        let counted = match self.acknowledged.keys().next() {
+        // The guard begins to kill at the end of the lease, so nothing revives it, however new the heartbeat is *(a2)*.
+        if self.is_over(now) {
+            return None;
+        }
+        self.forget_expired(now);
+
+        // Each membership is counted apart. Voters of different ones could add up to a majority that does not overlap
+        // with the majority of a fencing proof *(1)*.
+        let membership = match self.acknowledged.keys().next() {
             Some(first) if planted!("memberships-count-together") => first,
             _ => identity,
         };
-        let sends = self.acknowledged.entry(counted.clone()).or_default();
-        let newest = sends.entry(member).or_default();
-        *newest = sent_at.max(*newest);
+        let sent_by_voter = self.acknowledged.entry(membership.clone()).or_default();
+        let newest_sent_at = sent_by_voter.entry(member).or_default();
+        *newest_sent_at = sent_at.max(*newest_sent_at);
 
-        let end = start(identity, sends)? + self.length;
-        self.renewed = self.renewed.max(Some(end - self.length));
-        if end <= now || self.end.is_some_and(|held| end <= held) {
+        let start = lease_start(identity, sent_by_voter)?;
+        self.renewed = self.renewed.max(Some(start));
+
+        let new_end = start + self.length;
+        let extends_lease = self.end.is_none_or(|end| end < new_end);
+        if new_end <= now || !extends_lease {
             return None;
         }
         self.earned = true;
-        self.end = Some(end);
-        self.end
+        self.end = Some(new_end);
+        Some(new_end)
     }
 
-    /// Drops acknowledgements that cannot extend the lease, so that memory stays bounded.
-    fn forget(&mut self, now: Moment) {
-        let length = self.length;
-        self.acknowledged.retain(|_, sends| {
-            sends.retain(|_, sent_at| *sent_at + length > now);
-            !sends.is_empty()
-        });
+    /// Drops acknowledgements that are too old to extend the lease, so that memory stays bounded.
+    fn forget_expired(&mut self, now: Moment) {
+        for sent_by_voter in self.acknowledged.values_mut() {
+            sent_by_voter.retain(|_, sent_at| *sent_at + self.length > now);
+        }
+        self.acknowledged.retain(|_, sent_by_voter| !sent_by_voter.is_empty());
     }
 
     /// Limits the end to `length` from now, and later renewals to the same. Only this brings an end nearer; it happens before
@@ -80,7 +92,8 @@ impl Lease {
     pub fn tighten(&mut self, now: Moment, length: Span) -> Option<Moment> {
         self.length = self.length.min(length);
         let limit = now + self.length;
-        if self.end.is_none_or(|end| end <= limit) {
+        let end = self.end?;
+        if end <= limit {
             return None;
         }
         self.end = Some(limit);
@@ -92,7 +105,7 @@ impl Lease {
         self.length = length;
     }
 
-    /// From now on only acknowledgements of the newly named terms count.
+    /// Switches to newly named terms with a lease of `length`. Acknowledgements of the old terms no longer count.
     pub fn rename(&mut self, length: Span) {
         self.length = length;
         self.acknowledged.clear();
@@ -103,6 +116,7 @@ impl Lease {
         self.end
     }
 
+    /// Returns when the newest heartbeat was sent that a majority has acknowledged.
     pub fn renewed(&self) -> Option<Moment> {
         self.renewed
     }
@@ -122,20 +136,24 @@ impl Lease {
     }
 }
 
-/// Returns the latest time for which a majority, or both majorities of a joint membership, acknowledged a heartbeat sent then
-/// or later.
-fn start(identity: &MembershipIdentity, sends: &BTreeMap<MemberId, Moment>) -> Option<Moment> {
-    let incoming = quorum_ack_time(&identity.voters, sends)?;
-    if identity.outgoing.is_empty() || planted!("joint-needs-one-majority") {
+/// Returns the time from which the acknowledgements of one membership grant a lease, or `None` without a majority.
+fn lease_start(identity: &MembershipIdentity, sent_by_voter: &BTreeMap<MemberId, Moment>) -> Option<Moment> {
+    let incoming = quorum_ack_time(&identity.voters, sent_by_voter)?;
+    let is_joint = !identity.outgoing.is_empty();
+    if !is_joint || planted!("joint-needs-one-majority") {
         return Some(incoming);
     }
-    Some(incoming.min(quorum_ack_time(&identity.outgoing, sends)?))
+    // A joint membership needs a majority of both sets of voters, because a fencing proof may come from either *(b15)*.
+    let outgoing = quorum_ack_time(&identity.outgoing, sent_by_voter)?;
+    Some(incoming.min(outgoing))
 }
 
-fn quorum_ack_time(voters: &[MemberId], sends: &BTreeMap<MemberId, Moment>) -> Option<Moment> {
-    let mut newest: Vec<Moment> = voters.iter().filter_map(|voter| sends.get(voter).copied()).collect();
-    newest.sort_unstable_by(|a, b| b.cmp(a));
-    newest.get(if planted!("one-acknowledgement-enough") { 0 } else { voters.len() / 2 }).copied()
+/// Returns the latest time such that a majority of `voters` has acknowledged a heartbeat that was sent then or later.
+fn quorum_ack_time(voters: &[MemberId], sent_by_voter: &BTreeMap<MemberId, Moment>) -> Option<Moment> {
+    let mut newest_first: Vec<Moment> = voters.iter().filter_map(|voter| sent_by_voter.get(voter).copied()).collect();
+    newest_first.sort_unstable_by(|a, b| b.cmp(a));
+    let majority = if planted!("one-acknowledgement-enough") { 1 } else { voters.len() / 2 + 1 };
+    newest_first.get(majority - 1).copied()
 }
 
 #[cfg(test)]
