@@ -5,6 +5,7 @@ use cluster::Span;
 /// A session that ends sooner counts as failed, because what ended it will probably end the next one too.
 const SHORT: Span = Span::millis(1_000);
 
+/// Holds the length of the next wait.
 #[derive(Clone, Copy, Debug)]
 pub struct Backoff(Span);
 
@@ -15,9 +16,10 @@ impl Backoff {
 
     /// Returns the wait before the next try.
     pub fn again(&mut self) -> Span {
-        let backoff = self.0;
-        self.0 = Span(backoff.0 * 2).min(Backoff::LAST);
-        backoff
+        let wait = self.0;
+        let doubled = Span(wait.0 * 2);
+        self.0 = doubled.min(Backoff::LAST);
+        wait
     }
 
     /// Returns the wait before the next session. `lasted` is the length of the last one.

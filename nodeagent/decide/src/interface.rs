@@ -103,7 +103,7 @@ pub enum Input {
     Leave,
 }
 
-/// The result of an order, or an event without one.
+/// The result of an order, or an event without one. "It" is the epoch that `Input::Happened` names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Happened {
     /// Its claim is written and its first process runs.
@@ -189,10 +189,11 @@ pub enum Shape {
 pub struct GuardReport {
     /// 0 if no incarnation was opened since this boot.
     pub incarnation: Incarnation,
+    /// The end of the incarnation's lease. `None` before its first lease.
     pub deadline: Option<Moment>,
-    /// L in force: the slot accepts no deadline further away.
+    /// The length of the lease in force, L: the slot accepts no deadline further away.
     pub lease: Span,
-    /// K in force.
+    /// The kill time in force, K: the time that killing may take after the deadline.
     pub kill: Span,
     /// The incarnation is latched. The slot accepts no deadline for it any more.
     pub latched: bool,
@@ -243,7 +244,7 @@ pub enum Effect {
         incarnation: Incarnation,
         at: Option<Moment>,
     },
-    /// Write L and K to the guard's slot: the furthest deadline that it accepts, and the time that killing may take.
+    /// Write to the guard's slot how far away a deadline may be, and how long killing may take.
     GuardTerms {
         lease: Span,
         kill: Span,
@@ -253,8 +254,8 @@ pub enum Effect {
     Latch {
         incarnation: Incarnation,
     },
-    /// Kill every container of policy `pause` but those `spared`, and what works for them, without waiting. Not after a
-    /// `Thaw` for a later incarnation. This order overtakes those that hang.
+    /// Kill every container of policy `pause` but those `spared`, and the programs that work for the killed ones. Do
+    /// not wait for their end. Ignore this order after a `Thaw` for a later incarnation. It overtakes orders that hang.
     KillPaused {
         incarnation: Incarnation,
         spared: Arc<[(ContainerId, Epoch)]>,
@@ -265,7 +266,7 @@ pub enum Effect {
         incarnation: Incarnation,
         spared: Arc<[(ContainerId, Epoch)]>,
     },
-    /// Read cgroups and mount table, then send `Input::Found`. Before the first look of an agent, empty the `starters`
+    /// Read cgroups and mount table, then send `Input::Found`. Before the first listing of an agent, empty the `starters`
     /// group of every incarnation.
     ListWorkloads {
         ask: u64,
@@ -287,9 +288,9 @@ pub enum Effect {
         epoch: Epoch,
         grace: Span,
     },
-    /// Kill an epoch that is being stopped, and do not wait for its tasks and mounts. Only if it uses a storage among
-    /// `lost`, and all that it writes to is fenced or local; then it ends in `Abandoned`, otherwise in nothing. This order
-    /// overtakes those that hang.
+    /// Kill an epoch that is being stopped, and do not wait for its tasks and mounts. Ends in `Abandoned`. Ignore this
+    /// order unless the epoch uses a storage among `lost`, and all that it writes to is fenced or local. It overtakes
+    /// orders that hang.
     Abandon {
         container: ContainerId,
         epoch: Epoch,
