@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 
 use cluster::{ContainerId, End, Epoch, Incarnation, Moment, OnQuorumLoss, Span};
 
+use crate::journal::Begun;
+
+/// Identifies one epoch of one container.
 pub type Key = (ContainerId, Epoch);
 
 /// One epoch of one container on this node.
@@ -19,23 +22,25 @@ pub struct Work {
 /// The state of an epoch. It only moves down this list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// The intent to start it is being written. Nothing else has happened.
+    /// The intent to start it is being written, as the journal record `intent`. The driver knows nothing of it yet.
     Beginning {
         intent: u64,
     },
     /// The driver was told to start it.
     Starting,
     Running,
-    /// The intent to stop it is being written, so that the next agent goes on stopping it. Nothing else has happened.
+    /// The intent to stop it is being written, as the journal record `intent`, so that the next agent goes on stopping
+    /// it. The driver was not yet told to stop it.
     Halting {
         intent: u64,
     },
-    /// The driver was told to stop it. There is no way back *(handover)*. `end` is the reason to report.
+    /// The driver was told to stop it. There is no way back *(handover)*. `end` is the reason to report, and `again`
+    /// the time at which a failed stop is repeated.
     Stopping {
         end: End,
         again: Option<Moment>,
     },
-    /// Nothing of it is left. Its closing is being written.
+    /// Nothing of it is left. Its closing is being written, as the journal record `record`.
     Closing {
         end: End,
         record: u64,
@@ -73,14 +78,39 @@ impl Actual {
         self.works.is_empty()
     }
 
-    /// Whether any epoch of `container` is here, including those that are ending.
-    pub fn has(&self, container: ContainerId) -> bool {
-        self.works.range((container, Epoch(0))..=(container, Epoch(u64::MAX))).next().is_some()
+    pub fn contains(&self, key: Key) -> bool {
+        self.works.contains_key(&key)
     }
 
-    /// Returns the keys of epochs for which `claim` holds.
-    pub fn keys_where(&self, claim: impl Fn(Key, &Work) -> bool) -> Vec<Key> {
-        self.iter().filter(|(key, work)| claim(*key, work)).map(|(key, _)| key).collect()
+    pub fn is_running(&self, key: Key) -> bool {
+        self.get(key).is_some_and(|work| work.phase == Phase::Running)
+    }
+
+    pub fn has_policy(&self, key: Key, policy: OnQuorumLoss) -> bool {
+        self.get(key).is_some_and(|work| work.policy == policy)
+    }
+
+    /// Returns the stop grace of an epoch, or zero if it is not here.
+    pub fn stop_grace(&self, key: Key) -> Span {
+        self.get(key).map_or(Span::ZERO, |work| work.stop_grace)
+    }
+
+    /// Sets the phase of an epoch, if it is here.
+    pub fn set_phase(&mut self, key: Key, phase: Phase) {
+        if let Some(work) = self.get_mut(key) {
+            work.phase = phase;
+        }
+    }
+
+    /// Whether any epoch of `container` is here, including those that are ending.
+    pub fn has(&self, container: ContainerId) -> bool {
+        let all_epochs = (container, Epoch(0))..=(container, Epoch(u64::MAX));
+        self.works.range(all_epochs).next().is_some()
+    }
+
+    /// Returns the keys of the epochs that `is_selected` accepts, in ascending order.
+    pub fn keys_where(&self, is_selected: impl Fn(Key, &Work) -> bool) -> Vec<Key> {
+        self.iter().filter(|(key, work)| is_selected(*key, work)).map(|(key, _)| key).collect()
     }
 }
 
@@ -93,5 +123,20 @@ impl Work {
     /// Whether the driver was not yet told to stop it.
     pub fn is_untouched(&self) -> bool {
         self.is_living() || matches!(self.phase, Phase::Halting { .. })
+    }
+
+    /// Returns the time at which its failed stop is to be repeated.
+    pub fn next_stop_retry(&self) -> Option<Moment> {
+        match self.phase {
+            Phase::Stopping { again, .. } => again,
+            _ => None,
+        }
+    }
+}
+
+impl Begun {
+    /// Returns the entry of [`Actual`] for this begun epoch.
+    pub(crate) fn work(self, phase: Phase) -> Work {
+        Work { incarnation: self.incarnation, policy: self.policy, stop_grace: self.stop_grace, phase }
     }
 }

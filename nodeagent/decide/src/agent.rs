@@ -8,7 +8,7 @@ use cluster::agent::{MembershipIdentity, ToAgent};
 use cluster::{Generation, Incarnation, Moment, Span};
 use planted::planted;
 
-use crate::actual::{Actual, Key, Phase};
+use crate::actual::{Actual, Key};
 use crate::departure::Departures;
 use crate::desired::Desired;
 use crate::fencing_class::ClassMessage;
@@ -25,12 +25,17 @@ use crate::limits::Given;
 use crate::reports::Reports;
 use crate::terms::Terms;
 
+/// Minimum time to the next tick. Anything that is due sooner is done in the current turn.
+const TURN: Span = Span::millis(1);
+
 pub struct Agent {
     pub(crate) config: Config,
     pub(crate) journal: Journal,
-    /// The last journal record that was ordered, and the last one that is known to be on disk.
+    /// The sequence number of the last journal record that was ordered.
     pub(crate) written: u64,
+    /// The sequence number of the last journal record that is known to be on disk.
     pub(crate) durable: u64,
+    /// The newest content of the guard's slot. `None` until the driver has read it.
     pub(crate) guard: Option<GuardReport>,
     pub(crate) phase: AgentPhase,
     /// The node has begun to leave. There is no way back.
@@ -41,7 +46,7 @@ pub struct Agent {
     pub(crate) class: ClassMessage,
     pub(crate) findings: Findings,
     pub(crate) heartbeats: Heartbeats,
-    /// The newest membership that it has heard of.
+    /// The newest membership that a voter has named.
     pub(crate) membership: Option<Arc<MembershipIdentity>>,
     pub(crate) session: Session,
     pub(crate) desired: Desired,
@@ -57,11 +62,13 @@ pub struct Agent {
     pub(crate) disks: crate::disks::Disks,
     pub(crate) outages: crate::outages::Outages,
     pub(crate) pauses: crate::pauses::Pauses,
-    /// The last look at the node that was ordered, and the last one that was answered.
-    pub(crate) asked: u64,
-    pub(crate) seen: u64,
+    /// The number of the last `Effect::ListWorkloads` that was ordered.
+    pub(crate) listings_ordered: u64,
+    /// The number of the last one that was answered.
+    pub(crate) listings_answered: u64,
     /// Something has changed that reconciliation depends on.
-    pub(crate) stirred: bool,
+    pub(crate) needs_reconcile: bool,
+    /// The effects of the current turn, in order.
     pub(crate) out: Vec<Effect>,
 }
 
@@ -72,7 +79,8 @@ impl Agent {
         if planted!("epoch-memory-lost") {
             journal.closed.clear();
         }
-        let (terms, departures) = (journal.terms, Departures::after(&journal));
+        let terms = journal.terms;
+        let departures = Departures::after(&journal);
         Agent {
             config,
             journal,
@@ -101,9 +109,9 @@ impl Agent {
             disks: Default::default(),
             outages: Default::default(),
             pauses: Default::default(),
-            asked: 0,
-            seen: 0,
-            stirred: false,
+            listings_ordered: 0,
+            listings_answered: 0,
+            needs_reconcile: false,
             out: Vec::new(),
         }
     }
@@ -111,25 +119,33 @@ impl Agent {
     /// Takes one input and returns the effects to carry out in order. `now` must never go back during the life of an agent. A
     /// lease that ended while the agent slept is over, whatever the input says *(a2)*.
     pub fn handle(&mut self, now: Moment, input: Input) -> Vec<Effect> {
-        self.absorb(now, input);
-        self.watch(now);
+        self.take_input(now, input);
+
+        // The lease is checked first, so that no later step starts a container or sends a heartbeat after its end.
+        self.end_if_expired_or_latched(now);
         self.finish_closings(now);
         self.advance_phase(now);
         self.advance_terms(now);
+
+        // These steps act on containers.
         self.reconcile(now);
         self.tend_disks(now);
         self.give_up_hung_departures(now);
-        self.abandon(now);
+        self.abandon_hung_stops(now);
         self.probe(now);
         self.balance(now);
-        self.beat(now);
-        self.speak(now);
-        self.order_wake(now);
+
+        // Messages go last, so that they tell the result of this turn.
+        self.send_heartbeats(now);
+        self.send_to_leader(now);
+        self.order_next_tick(now);
         std::mem::take(&mut self.out)
     }
 
-    fn absorb(&mut self, now: Moment, input: Input) {
-        self.stirred |= !matches!(
+    /// Passes the input to the part of the agent that it concerns.
+    fn take_input(&mut self, now: Moment, input: Input) {
+        // Reconciliation visits every container, so the inputs that arrive all the time do not cause one by themselves.
+        let is_routine = matches!(
             input,
             Input::Tick
                 | Input::Reply(_)
@@ -138,21 +154,24 @@ impl Agent {
                 | Input::StillBooting { .. }
                 | Input::Balanced { .. }
         );
+        if !is_routine {
+            self.needs_reconcile = true;
+        }
+
         match input {
             Input::Tick => {}
-            Input::Reply(reply) => self.hear(now, *reply),
+            Input::Reply(reply) => self.take_heartbeat_reply(now, *reply),
             Input::LeaderConnected { member } => self.open_session(now, member),
             Input::LeaderLost => self.close_session(now),
-            Input::FromLeader(ToAgent::Registered { generation, incarnation, revision, terms }) => {
-                self.registered(now, generation, incarnation, revision, terms)
+            Input::FromLeader(message) => self.take_leader_message(now, message),
+            Input::JournalDurable { sequence } => {
+                // A record that was not ordered yet must not count as on disk.
+                let confirmed = sequence.min(self.written);
+                self.durable = self.durable.max(confirmed);
             }
-            Input::FromLeader(ToAgent::NotRegistered { current, reason }) => self.not_registered(now, current, &reason),
-            Input::FromLeader(ToAgent::Desired(set)) => self.accept(&set),
-            Input::FromLeader(ToAgent::Void { incarnation }) => self.void(incarnation),
-            Input::JournalDurable { sequence } => self.durable = self.durable.max(sequence.min(self.written)),
-            Input::Guard(says) => self.hear_guard(now, says),
-            Input::Found { ask, workloads } => self.found(now, ask, &workloads),
-            Input::Happened { container, epoch, what } => self.happened(now, (container, epoch), what),
+            Input::Guard(report) => self.take_guard_report(now, report),
+            Input::Found { ask, workloads } => self.take_listing(now, ask, &workloads),
+            Input::Happened { container, epoch, what } => self.take_event(now, (container, epoch), what),
             Input::StillBooting { container, epoch, ask } => self.still_booting(now, (container, epoch), ask),
             Input::Probed { container, epoch, ask, fault } => {
                 self.probed(now, (container, epoch), ask, fault.as_deref())
@@ -163,9 +182,22 @@ impl Agent {
             Input::Balanced { service, what } => self.services.found(service, what),
             Input::Disk { container, epoch, disk, what } => self.disk_happened(now, ((container, epoch), disk), what),
             Input::Mirrors { findings, frozen, hung } => {
-                (self.findings.mirrors, self.outages.frozen, self.outages.hung) = (findings, frozen, hung);
+                self.findings.mirrors = findings;
+                self.outages.frozen = frozen;
+                self.outages.hung = hung;
             }
             Input::Leave => self.ask_to_leave(now),
+        }
+    }
+
+    fn take_leader_message(&mut self, now: Moment, message: ToAgent) {
+        match message {
+            ToAgent::Registered { generation, incarnation, revision, terms } => {
+                self.take_registration(now, generation, incarnation, revision, terms)
+            }
+            ToAgent::NotRegistered { current, reason } => self.take_registration_refusal(now, current, &reason),
+            ToAgent::Desired(set) => self.take_desired_set(&set),
+            ToAgent::Void { incarnation } => self.take_void(incarnation),
         }
     }
 
@@ -196,11 +228,21 @@ impl Agent {
         }
     }
 
+    pub(crate) fn is_serving(&self) -> bool {
+        matches!(self.phase, AgentPhase::Serving { .. })
+    }
+
+    /// Whether the machine has not rebooted since the incarnation in the journal was registered.
+    pub(crate) fn is_same_boot(&self) -> bool {
+        self.journal.boot == self.config.boot
+    }
+
     /// Whether the journal is of an earlier generation. Then everything that runs, `keep` or not, ends before the node enters
     /// the new one, whose members may have assigned the containers elsewhere *(8)*.
-    pub(crate) fn is_crossing(&self) -> bool {
-        let of = self.journal.generation;
-        of != Generation::default() && of != self.config.generation
+    pub(crate) fn changes_generation(&self) -> bool {
+        let served = self.journal.generation;
+        let has_served_any = served != Generation::default();
+        has_served_any && served != self.config.generation
     }
 
     /// Orders a journal record and applies it at once. Returns its sequence number, for steps that must wait until it is on
@@ -212,46 +254,53 @@ impl Agent {
         self.written
     }
 
+    /// Writes a line to the agent's log.
     pub(crate) fn say(&mut self, line: String) {
         self.out.push(Effect::Say(line));
     }
 
-    /// Whether heartbeats may name the incarnation: its registration is on disk, and the guard watches it.
-    pub(crate) fn is_armed(&self) -> bool {
+    /// Whether the incarnation may send heartbeats, and so earn a lease.
+    pub(crate) fn may_send_heartbeats(&self) -> bool {
         let registered = match self.phase {
             AgentPhase::Serving { registered } => registered,
             AgentPhase::Ending(_) if planted!("latched-goes-on-beating") => return true,
             _ => return false,
         };
-        let ready = |guard: &GuardReport| {
-            guard.incarnation == self.journal.incarnation
-                && guard.alive
-                && !guard.latched
-                && self.terms.is_kept_by(guard)
-        };
-        self.durable >= registered && self.journal.life == Life::Current && self.guard.as_ref().is_some_and(ready)
+        // The registration must be on disk, or a restarted agent would not know the incarnation that holds the lease.
+        if self.durable < registered || self.journal.life != Life::Current {
+            return false;
+        }
+        // The members count on the guard to kill the containers when the lease ends, and within the named terms.
+        let Some(guard) = &self.guard else { return false };
+        let watches_incarnation = guard.alive && guard.incarnation == self.journal.incarnation && !guard.latched;
+        watches_incarnation && self.terms.are_enforced_by(guard)
     }
 
     /// Whether a container may start: the lease holds now, and the incarnation is not about to end.
     pub(crate) fn may_start(&self, now: Moment) -> bool {
-        self.is_armed() && !self.leaving && (self.lease.is_held(now) || planted!("start-without-a-lease"))
+        if !self.may_send_heartbeats() || self.leaving {
+            return false;
+        }
+        self.lease.is_held(now) || planted!("start-without-a-lease")
     }
 
     /// Orders the next tick for the earliest time at which something is due.
-    fn order_wake(&mut self, now: Moment) {
-        let stops = self.actual.iter().filter_map(|(_, work)| match work.phase {
-            Phase::Stopping { again, .. } => again,
-            _ => None,
-        });
-        let lease = self.lease.end().filter(|_| matches!(self.phase, AgentPhase::Serving { .. }));
-        let stops = stops.chain(self.next_muting(now)).chain(self.next_release(now)).chain(self.outages.next());
-        let stops = stops.chain(self.next_leaving(now));
-        let due = stops.chain(lease).chain(self.next_probe()).chain(self.next_beat()).chain(self.next_words()).min();
-        if let Some(due) = due {
-            self.out.push(Effect::Wake { at: due.max(now + Agent::TURN) });
+    fn order_next_tick(&mut self, now: Moment) {
+        let stop_retry = self.actual.iter().filter_map(|(_, work)| work.next_stop_retry()).min();
+        let lease_end = if self.is_serving() { self.lease.end() } else { None };
+        let due_times = [
+            stop_retry,
+            self.next_muting(now),
+            self.next_release(now),
+            self.outages.next_abandon(),
+            self.next_leaving_deadline(now),
+            lease_end,
+            self.next_probe(),
+            self.next_heartbeat(),
+            self.next_leader_message(),
+        ];
+        if let Some(earliest) = due_times.into_iter().flatten().min() {
+            self.out.push(Effect::Wake { at: earliest.max(now + TURN) });
         }
     }
-
-    /// Minimum time to the next tick. What is due sooner is done in this turn.
-    const TURN: Span = Span::millis(1);
 }

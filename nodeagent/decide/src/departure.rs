@@ -18,11 +18,14 @@ use crate::journal::Journal;
 
 const STORAGE_LOST: &str = "its node has lost the storage";
 
+/// The live migrations of which this node is the source. An attempt is identified by a revision.
 #[derive(Clone, Debug)]
 pub(crate) struct Departures {
+    /// The incarnation that the journal had when this agent started.
+    inherited_incarnation: Incarnation,
     /// The newest revision that an earlier agent has acted on. It may have begun any attempt up to that.
-    inherited: (Incarnation, Revision),
-    all: BTreeMap<Key, Departure>,
+    inherited_revision: Revision,
+    by_epoch: BTreeMap<Key, Departure>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -33,121 +36,197 @@ struct Departure {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// Waits until this record is on disk, and with it the revision of the order.
-    Noting(u64),
-    /// Since this moment.
-    Sending(Moment),
-    /// It hangs with its storage. The failure is being reported, and the driver has yet to answer.
+    /// The attempt waits until the journal record `record` is on disk, and with it the revision of the order.
+    AwaitingJournal { record: u64 },
+    /// The driver was told to send the memory.
+    Sending { since: Moment },
+    /// The attempt hangs with its storage. The failure is being reported, and the driver has yet to answer.
     GivenUp,
     /// The container runs on, and that is being reported.
     RunsOn,
 }
 
+/// The reason for which the leader has ordered an attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    /// The container is to go on at the target.
+    Move,
+    /// The memory is sent only as a trial, and the container runs on here.
+    Rehearsal,
+}
+
 impl Departures {
+    /// Returns the state of a new agent that has found `journal`.
     pub fn after(journal: &Journal) -> Departures {
-        Departures { inherited: (journal.incarnation, journal.revision), all: BTreeMap::new() }
+        Departures {
+            inherited_incarnation: journal.incarnation,
+            inherited_revision: journal.revision,
+            by_epoch: BTreeMap::new(),
+        }
     }
 
-    /// Whether the container may be frozen now.
+    /// Whether a live migration may have frozen the container.
     pub fn is_paused(&self, key: Key) -> bool {
-        self.all.get(&key).is_some_and(|departure| matches!(departure.step, Step::Sending(_) | Step::GivenUp))
+        matches!(self.step(key), Some(Step::Sending { .. } | Step::GivenUp))
+    }
+
+    fn step(&self, key: Key) -> Option<Step> {
+        self.by_epoch.get(&key).map(|departure| departure.step)
+    }
+
+    fn set_step(&mut self, key: Key, attempt: Revision, step: Step) {
+        self.by_epoch.insert(key, Departure { attempt, step });
     }
 }
 
 impl Agent {
-    /// Takes the next step of a live migration, if `item` asks for one.
-    pub(crate) fn move_live(&mut self, now: Moment, item: &DesiredItem) {
-        let key @ (container, epoch) = (item.container, item.epoch);
-        let order = self.desired.spec(item.spec).and_then(|spec| spec.live.as_deref());
-        let Some(LiveOrder::Send { attempt, receiver, pause_max, pre_copy_max, .. }) = order.cloned() else { return };
-        if !self.actual.get(key).is_some_and(|work| work.phase == Phase::Running) {
+    /// Begins to send the memory of a container, if `item` asks for that and the attempt may begin.
+    pub(crate) fn advance_departure(&mut self, now: Moment, item: &DesiredItem) {
+        let DesiredItem { container, epoch, .. } = *item;
+        let key = (container, epoch);
+        let Some(spec) = self.desired.spec(item.spec) else { return };
+        let order = spec.live.as_deref().cloned();
+        let Some(LiveOrder::Send { attempt, receiver, pause_max, pre_copy_max, .. }) = order else { return };
+        if !self.actual.is_running(key) {
             return;
         }
-        let (incarnation, seen) = self.departures.inherited;
-        let noting = Departure { attempt, step: Step::Noting(self.written) };
-        let departure = *self.departures.all.entry(key).or_insert(noting);
-        let Step::Noting(record) = departure.step else { return };
-        if incarnation == self.journal.incarnation && attempt <= seen {
-            return self.stay(now, key, attempt, "the agent of its node was restarted".into(), false);
+        if !self.is_departing(key) {
+            self.departures.set_step(key, attempt, Step::AwaitingJournal { record: self.written });
         }
-        if self.durable >= record && self.may_start(now) && !self.is_paused(key) {
-            self.departures.all.insert(key, Departure { attempt, step: Step::Sending(now) });
-            self.out.push(Effect::Depart { container, epoch, attempt, receiver, pause_max, pre_copy_max });
+        let Some(Step::AwaitingJournal { record }) = self.departures.step(key) else { return };
+
+        // An earlier agent may have sent memory for this attempt, and the container has run on since. If the attempt
+        // went on, the target could resume that outdated memory.
+        let may_have_begun_before = self.departures.inherited_incarnation == self.journal.incarnation
+            && attempt <= self.departures.inherited_revision;
+        if may_have_begun_before {
+            self.fail_attempt(now, key, attempt, "the agent of its node was restarted");
+            return;
         }
+        // The next agent can make the same check only if the revision of the order is on disk.
+        if self.durable < record {
+            return;
+        }
+        if !self.may_start(now) || self.is_paused(key) {
+            return;
+        }
+        self.departures.set_step(key, attempt, Step::Sending { since: now });
+        self.out.push(Effect::Depart { container, epoch, attempt, receiver, pause_max, pre_copy_max });
     }
 
-    /// The container is frozen, and the target has confirmed its memory.
-    pub(crate) fn sent(&mut self, now: Moment, key @ (container, epoch): Key, attempt: Revision) {
-        let runs = self.actual.get(key).is_some_and(|work| work.phase == Phase::Running);
-        let is_given_up = self.departures.all.get(&key).is_some_and(|departure| departure.step == Step::GivenUp);
-        let rehearses = self.rehearses(key, attempt).filter(|_| runs && !is_given_up);
-        if rehearses == Some(false) && self.may_start(now) {
+    /// Takes the driver's event that the container is frozen and the target has confirmed its memory. Kills the
+    /// container if it is still to move, and otherwise lets it run on.
+    pub(crate) fn take_memory_sent(&mut self, now: Moment, key: Key, attempt: Revision) {
+        let (container, epoch) = key;
+        let step = self.departures.step(key);
+        // An attempt that was reported as failed must not succeed after all, whatever the desired set still says.
+        let is_open = self.actual.is_running(key) && step != Some(Step::GivenUp);
+        let purpose = if is_open { self.ordered_purpose(key, attempt) } else { None };
+
+        // The kill is the point of no return. It gets no grace, because that would thaw the container, and whatever
+        // it did then would be missing from the memory at the target.
+        if purpose == Some(Purpose::Move) && self.may_start(now) {
             if planted!("runs-on-after-it-was-sent") {
                 self.out.push(Effect::Resume { container, epoch });
             }
-            self.departures.all.remove(&key);
-            return self.stop(now, key, End::HandedOver { attempt }, Span::ZERO);
+            self.departures.by_epoch.remove(&key);
+            self.stop(now, key, End::HandedOver { attempt }, Span::ZERO);
+            return;
         }
+
         self.out.push(Effect::Resume { container, epoch });
-        match self.departures.all.get(&key).map(|departure| departure.step) {
-            Some(Step::Sending(since)) if rehearses == Some(true) => {
+        match step {
+            Some(Step::Sending { since }) if purpose == Some(Purpose::Rehearsal) => {
                 let took = Span::millis(now.since(since).as_millis());
-                self.run_on(now, key, attempt, Reported::Rehearsed { attempt, took });
+                self.report_runs_on(now, key, attempt, Reported::Rehearsed { attempt, took });
             }
-            Some(Step::GivenUp) => self.stay(now, key, attempt, STORAGE_LOST.into(), false),
-            _ => self.stay(now, key, attempt, "its node had no lease when the memory was sent".into(), false),
+            Some(Step::GivenUp) => self.fail_attempt(now, key, attempt, STORAGE_LOST),
+            _ => self.fail_attempt(now, key, attempt, "its node had no lease when the memory was sent"),
         }
     }
 
     /// Gives up the attempts that hang with a lost storage, so that the leader can move their containers by restart.
     pub(crate) fn give_up_hung_departures(&mut self, now: Moment) {
-        let sending = self.departures.all.iter().filter(|(_, it)| matches!(it.step, Step::Sending(_)));
-        for (key, attempt) in sending.map(|(key, it)| (*key, it.attempt)).collect::<Vec<_>>() {
-            let spec = self.desired.item(key.0).and_then(|item| self.desired.spec(item.spec));
-            if spec.is_some_and(|spec| self.outages.hangs(spec)) {
-                self.stay(now, key, attempt, STORAGE_LOST.into(), false);
-                self.departures.all.insert(key, Departure { attempt, step: Step::GivenUp });
+        let mut hung = Vec::new();
+        for (&key, departure) in &self.departures.by_epoch {
+            if matches!(departure.step, Step::Sending { .. }) && self.has_lost_storage(key) {
+                hung.push((key, departure.attempt));
             }
         }
-    }
-
-    /// Reports that the attempt has failed and the container runs on.
-    pub(crate) fn stay(&mut self, now: Moment, key: Key, attempt: Revision, reason: Arc<str>, refused: bool) {
-        self.say(format!("{} {} cannot migrate live: {reason}", key.0, key.1));
-        self.run_on(now, key, attempt, Reported::NotLive { attempt, reason, refused });
-    }
-
-    fn run_on(&mut self, now: Moment, key: Key, attempt: Revision, report: Reported) {
-        self.departures.all.insert(key, Departure { attempt, step: Step::RunsOn });
-        if let Some(work) = self.actual.get(key).filter(|work| work.phase == Phase::Running) {
-            self.reports.say_aside(now, key, work.policy, report);
+        for (key, attempt) in hung {
+            self.fail_attempt(now, key, attempt, STORAGE_LOST);
+            // The driver has not answered, so the container may still be frozen.
+            self.departures.set_step(key, attempt, Step::GivenUp);
         }
     }
 
-    /// Forgets attempts that are no longer ordered. One that is being sent stays until the driver has answered.
+    fn has_lost_storage(&self, (container, _): Key) -> bool {
+        let Some(item) = self.desired.item(container) else { return false };
+        let Some(spec) = self.desired.spec(item.spec) else { return false };
+        self.outages.hangs(spec)
+    }
+
+    /// Reports that the attempt has failed for a reason that need not hinder another one.
+    fn fail_attempt(&mut self, now: Moment, key: Key, attempt: Revision, reason: &str) {
+        let refused = false;
+        self.report_not_live(now, key, attempt, reason.into(), refused);
+    }
+
+    /// Reports that the attempt has failed and the container runs on. With `refused`, another attempt would fail alike.
+    pub(crate) fn report_not_live(
+        &mut self,
+        now: Moment,
+        key: Key,
+        attempt: Revision,
+        reason: Arc<str>,
+        refused: bool,
+    ) {
+        let (container, epoch) = key;
+        self.say(format!("{container} {epoch} cannot migrate live: {reason}"));
+        self.report_runs_on(now, key, attempt, Reported::NotLive { attempt, reason, refused });
+    }
+
+    /// Ends the attempt, and sends `report` about it unless the container has ended meanwhile.
+    fn report_runs_on(&mut self, now: Moment, key: Key, attempt: Revision, report: Reported) {
+        self.departures.set_step(key, attempt, Step::RunsOn);
+        if let Some(work) = self.actual.get(key)
+            && work.phase == Phase::Running
+        {
+            self.reports.report_migration(now, key, work.policy, report);
+        }
+    }
+
+    /// Forgets the attempts that are over, and their reports.
     pub(crate) fn forget_departures(&mut self) {
-        let is_over = |key: Key, it: &Departure| match it.step {
-            Step::Sending(_) | Step::GivenUp => self.actual.get(key).is_none(),
-            Step::Noting(_) | Step::RunsOn => self.rehearses(key, it.attempt).is_none(),
-        };
-        let all = self.departures.all.iter();
-        let over: Vec<Key> = all.filter(|(key, it)| is_over(**key, it)).map(|(key, _)| *key).collect();
-        for key in over {
-            self.departures.all.remove(&key);
-            self.reports.retract_aside(key);
+        let mut finished = Vec::new();
+        for (&key, departure) in &self.departures.by_epoch {
+            let is_finished = match departure.step {
+                // The driver still works on these, so they stay until it has answered or the epoch is gone.
+                Step::Sending { .. } | Step::GivenUp => !self.actual.contains(key),
+                Step::AwaitingJournal { .. } | Step::RunsOn => self.ordered_purpose(key, departure.attempt).is_none(),
+            };
+            if is_finished {
+                finished.push(key);
+            }
+        }
+        for key in finished {
+            self.departures.by_epoch.remove(&key);
+            self.reports.retract_migration(key);
         }
     }
 
-    /// Returns whether the attempt is only a rehearsal; `None` if it is no longer ordered.
-    fn rehearses(&self, (container, epoch): Key, attempt: Revision) -> Option<bool> {
-        let item = self.desired.item(container).filter(|item| item.epoch == epoch && item.wanted == Wanted::Run);
-        match self.desired.spec(item?.spec)?.live.as_deref()? {
-            LiveOrder::Send { attempt: ordered, rehearses, .. } if *ordered == attempt => Some(*rehearses),
-            _ => None,
+    /// Returns the purpose of the attempt, or `None` if the desired set no longer orders it.
+    fn ordered_purpose(&self, key: Key, attempt: Revision) -> Option<Purpose> {
+        let spec = self.desired.spec_if_wanted(key, Wanted::Run)?;
+        let Some(LiveOrder::Send { attempt: ordered, rehearses, .. }) = spec.live.as_deref() else { return None };
+        if *ordered != attempt {
+            return None;
         }
+        Some(if *rehearses { Purpose::Rehearsal } else { Purpose::Move })
     }
 
+    /// Whether this node is the source of an attempt to migrate this epoch live.
     pub(crate) fn is_departing(&self, key: Key) -> bool {
-        self.departures.all.contains_key(&key)
+        self.departures.by_epoch.contains_key(&key)
     }
 }

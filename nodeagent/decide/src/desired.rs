@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use cluster::agent::{DesiredItem, DesiredSet, SpecDigest, WantedSpec};
+use cluster::agent::{DesiredItem, DesiredSet, SpecDigest, Wanted, WantedSpec};
 use cluster::{ContainerId, Generation, Incarnation, LeaseTerms, Revision};
 use planted::planted;
 
+use crate::actual::Key;
 use crate::journal::{Journal, Life};
 
 #[derive(Clone, Debug, Default)]
@@ -39,18 +40,33 @@ impl Desired {
         if set.generation != journal.generation {
             return Err(Dropped::OtherGeneration { theirs: set.generation });
         }
-        let other = set.incarnation != journal.incarnation;
-        let believed = other && planted!("desired-set-of-another-incarnation");
-        if other && !believed || journal.life != Life::Current {
+        // The containers of another incarnation, or of one that is ending, may have been assigned elsewhere since.
+        let is_for_other = set.incarnation != journal.incarnation;
+        let skips_checks = is_for_other && planted!("desired-set-of-another-incarnation");
+        let has_ended = journal.life != Life::Current;
+        if (is_for_other && !skips_checks) || has_ended {
             return Err(Dropped::OtherIncarnation { theirs: set.incarnation });
         }
-        if set.revision < journal.revision && !believed && !planted!("desired-set-out-of-order") {
+        // A late set could name an epoch that this node has closed and forgotten, and so start it a second time.
+        let is_outdated = set.revision < journal.revision;
+        if is_outdated && !skips_checks && !planted!("desired-set-out-of-order") {
             return Err(Dropped::Older { revision: set.revision, than: journal.revision });
         }
-        let mut known = self.accepted.take().map(|accepted| accepted.specs).unwrap_or_default();
-        known.extend(set.specs.iter().cloned());
+
+        // A set need not repeat the specs that came with earlier ones.
+        let mut known_specs = match self.accepted.take() {
+            Some(previous) => previous.specs,
+            None => BTreeMap::new(),
+        };
+        known_specs.extend(set.specs.iter().cloned());
+
         let items: BTreeMap<_, _> = set.items.iter().map(|item| (item.container, *item)).collect();
-        let specs = items.values().filter_map(|item| Some((item.spec, known.get(&item.spec)?.clone()))).collect();
+        let mut specs = BTreeMap::new();
+        for item in items.values() {
+            if let Some(spec) = known_specs.get(&item.spec) {
+                specs.insert(item.spec, spec.clone());
+            }
+        }
         self.accepted = Some(Accepted { terms: set.terms, items, specs });
         Ok(())
     }
@@ -75,6 +91,20 @@ impl Desired {
 
     pub fn item(&self, container: ContainerId) -> Option<&DesiredItem> {
         self.accepted.as_ref()?.items.get(&container)
+    }
+
+    /// Returns the item of the container, if it names exactly this epoch.
+    pub(crate) fn item_of_epoch(&self, (container, epoch): Key) -> Option<&DesiredItem> {
+        self.item(container).filter(|item| item.epoch == epoch)
+    }
+
+    /// Returns the spec of an epoch, if the set asks for `wanted` of exactly this epoch and the spec has arrived.
+    pub(crate) fn spec_if_wanted(&self, key: Key, wanted: Wanted) -> Option<&Arc<WantedSpec>> {
+        let item = self.item_of_epoch(key)?;
+        if item.wanted != wanted {
+            return None;
+        }
+        self.spec(item.spec)
     }
 
     pub fn spec(&self, digest: SpecDigest) -> Option<&Arc<WantedSpec>> {

@@ -9,49 +9,60 @@ use crate::incarnation::AgentPhase;
 use crate::interface::Effect;
 use crate::reports::Repeat;
 
+/// The message that tells the leader the node's fencing class.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClassMessage {
-    /// When to send it again. `None` while the registration already says it.
-    owed: Option<Repeat>,
+    /// When to send it next. `None` while the registration already names the right class.
+    schedule: Option<Repeat>,
 }
 
 impl ClassMessage {
-    pub fn owe(&mut self, now: Moment) {
-        self.owed = Some(Repeat::at_once(now));
+    /// Makes the message due now.
+    pub fn send_soon(&mut self, now: Moment) {
+        self.schedule = Some(Repeat::at_once(now));
     }
 
-    /// Sends it to the new leader at once.
+    /// Makes the message due now if it is needed at all, because the leader has changed.
     pub fn repeat(&mut self, now: Moment) {
-        if self.owed.is_some() {
-            self.owe(now);
+        if self.schedule.is_some() {
+            self.send_soon(now);
         }
     }
 }
 
 impl Agent {
     pub(crate) fn take_facts(&mut self, now: Moment, facts: NodeFacts) {
-        // A repeated registration carries the first facts, so the class is sent separately from its first change on.
+        // The cluster ignores the facts in a repeated registration, so a changed class needs a message of its own.
         if facts.class != self.config.facts.class {
-            self.class.owe(now);
+            self.class.send_soon(now);
         }
         self.config.facts = facts;
     }
 
     /// Sends the class if that is due. An ending incarnation does it too, because an end that takes too long lowers the class.
     pub(crate) fn tell_class(&mut self, now: Moment) {
-        let Some(owed) = self.class.owed.as_mut().filter(|owed| owed.due <= now) else { return };
-        owed.said(now);
-        let (incarnation, facts) = (self.journal.incarnation, &self.config.facts);
-        let (class, reason) = (facts.class, facts.class_reason.clone());
-        self.out.push(Effect::ToLeader(ToLeader::ClassChanged { incarnation, class, reason }));
+        let Some(schedule) = &mut self.class.schedule else { return };
+        if now < schedule.due {
+            return;
+        }
+        schedule.said(now);
+        self.out.push(Effect::ToLeader(ToLeader::ClassChanged {
+            incarnation: self.journal.incarnation,
+            class: self.config.facts.class,
+            reason: self.config.facts.class_reason.clone(),
+        }));
     }
 
-    pub(crate) fn next_class(&self) -> Option<Moment> {
-        let speaks = match self.phase {
+    /// Returns when `tell_class` has to run next.
+    pub(crate) fn next_class_message(&self) -> Option<Moment> {
+        let may_send = match self.phase {
             AgentPhase::Serving { registered } => registered <= self.durable,
             AgentPhase::Ending(_) => true,
             AgentPhase::Waking | AgentPhase::Registering { .. } | AgentPhase::Left { .. } => false,
         };
-        self.class.owed.filter(|_| speaks).map(|owed| owed.due)
+        if !may_send {
+            return None;
+        }
+        self.class.schedule.map(|schedule| schedule.due)
     }
 }

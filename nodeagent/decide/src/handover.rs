@@ -13,73 +13,86 @@ use crate::actual::Key;
 use crate::agent::Agent;
 use crate::interface::{Effect, Happened};
 
-/// Preparations by container and the epoch that is handed over.
+/// The preparations that were ordered from the driver.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Preparations {
-    /// Each with its part in a live migration. Another attempt needs another preparation.
+    /// Keyed by the container and the epoch that is handed over. The value is this node's part in a live migration.
     ordered: BTreeMap<Key, Option<Arc<LiveOrder>>>,
 }
 
 impl Agent {
+    /// Orders the preparation that `item` asks for, unless that was done.
     pub(crate) fn prepare(&mut self, now: Moment, item: &DesiredItem) {
         let key = (item.container, item.epoch);
         let Some(spec) = self.desired.spec(item.spec).cloned() else { return };
-        if self.preparations.ordered.get(&key).is_some_and(|live| *live != spec.live)
-            && !planted!("memory-of-a-failed-attempt-used")
-        {
-            self.drop_preparation(key, false);
+
+        // The preparation for an earlier attempt may hold memory from before the container ran on at its source.
+        // Resuming that would undo what the container has done since.
+        let is_for_other_attempt = self.preparations.ordered.get(&key).is_some_and(|live| *live != spec.live);
+        if is_for_other_attempt && !planted!("memory-of-a-failed-attempt-used") {
+            self.undo_preparation(key);
         }
+
         if self.preparations.ordered.contains_key(&key) || !self.may_start(now) {
             return;
         }
         self.preparations.ordered.insert(key, spec.live.clone());
-        self.out.push(Effect::Prepare { container: key.0, epoch: key.1, spec });
+        self.out.push(Effect::Prepare { container: item.container, epoch: item.epoch, spec });
     }
 
-    pub(crate) fn prepared(&mut self, now: Moment, key: Key, what: Happened) {
+    /// Passes the result of a preparation on to the leader, unless the preparation was dropped meanwhile.
+    pub(crate) fn report_preparation(&mut self, now: Moment, key: Key, result: Happened) {
         if !self.preparations.ordered.contains_key(&key) {
             return;
         }
-        let word = match what {
+        let report = match result {
             Happened::CannotPrepare { reason } => Reported::CannotPrepare { reason },
             Happened::Receiving { attempt, receiver } => Reported::Receiving { attempt, receiver },
             Happened::NotLive { attempt, reason, refused } => Reported::NotLive { attempt, reason, refused },
             _ => Reported::Prepared,
         };
-        let policy = self.desired.item(key.0).map(|item| item.on_quorum_loss).unwrap_or_default();
-        self.reports.say(now, key, policy, word);
+        let (container, _) = key;
+        let policy = self.desired.item(container).map(|item| item.on_quorum_loss).unwrap_or_default();
+        self.reports.say(now, key, policy, report);
     }
 
-    /// Undoes preparations for handovers that were cancelled. A start of the next epoch uses them up instead.
+    /// Drops the preparations that the desired set no longer asks for.
     pub(crate) fn drop_stale_preparations(&mut self) {
-        let wanted = |key: &Key, wants: fn(Wanted) -> bool| {
-            self.desired.item(key.0).is_some_and(|item| wants(item.wanted) && item.epoch >= key.1)
-        };
-        let stale: Vec<(Key, bool)> = self
-            .preparations
-            .ordered
-            .keys()
-            .filter(|key| {
-                !self.desired.item(key.0).is_some_and(|item| item.wanted == Wanted::Prepare && item.epoch == key.1)
-            })
-            .map(|key| (*key, wanted(key, |wanted| wanted == Wanted::Run)))
-            .collect();
-        for (key, used) in stale {
-            self.drop_preparation(key, used);
+        let stale: Vec<Key> =
+            self.preparations.ordered.keys().copied().filter(|key| !self.is_preparation_wanted(*key)).collect();
+        for key in stale {
+            // If the handover went through, the start of the container uses what was prepared, so that must stay.
+            let (container, epoch) = key;
+            let item = self.desired.item(container);
+            let starts_here = item.is_some_and(|item| item.wanted == Wanted::Run && item.epoch >= epoch);
+            if starts_here {
+                self.forget_preparation(key);
+            } else {
+                self.undo_preparation(key);
+            }
         }
     }
 
-    pub(crate) fn drop_preparations(&mut self) {
-        for key in self.preparations.ordered.clone().into_keys() {
-            self.drop_preparation(key, false);
+    fn is_preparation_wanted(&self, key: Key) -> bool {
+        self.desired.item_of_epoch(key).is_some_and(|item| item.wanted == Wanted::Prepare)
+    }
+
+    pub(crate) fn undo_all_preparations(&mut self) {
+        let keys: Vec<Key> = self.preparations.ordered.keys().copied().collect();
+        for key in keys {
+            self.undo_preparation(key);
         }
     }
 
-    fn drop_preparation(&mut self, key: Key, used: bool) {
+    /// Forgets a preparation, and has the driver release what it holds.
+    fn undo_preparation(&mut self, key: Key) {
+        self.forget_preparation(key);
+        let (container, epoch) = key;
+        self.out.push(Effect::Unprepare { container, epoch });
+    }
+
+    fn forget_preparation(&mut self, key: Key) {
         self.preparations.ordered.remove(&key);
         self.reports.retract(key);
-        if !used {
-            self.out.push(Effect::Unprepare { container: key.0, epoch: key.1 });
-        }
     }
 }

@@ -2,12 +2,14 @@
 //! A refusal counts as a missing acknowledgement; the voter is asked again after 50 ms *(b11)*. Leases do not need a leader.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use cluster::agent::{Answer, Heartbeat, HeartbeatReply};
-use cluster::{MemberId, Moment, Span};
+use cluster::agent::{Answer, Heartbeat, HeartbeatReply, MembershipIdentity};
+use cluster::{MemberId, Moment, Revision, Span};
 use planted::planted;
 
 use crate::agent::Agent;
+use crate::incarnation::EndScope;
 use crate::interface::{Audience, Effect};
 
 /// Time to the next heartbeat after a refusal: short beside the heartbeat interval, and long enough for the commit of the entry
@@ -16,33 +18,42 @@ const RETRY: Span = Span::millis(50);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Heartbeats {
+    /// The sequence number of the last heartbeat.
     sequence: u64,
-    next: Moment,
+    /// When the next heartbeat to all voters is due.
+    next_round: Moment,
     /// The voters that refused, and when to ask them again.
     retries: BTreeMap<MemberId, Moment>,
 }
 
 impl Heartbeats {
-    pub fn hasten(&mut self, now: Moment) {
-        self.next = now;
+    /// Makes the next heartbeat to all voters due now.
+    pub fn send_soon(&mut self, now: Moment) {
+        self.next_round = now;
     }
 }
 
 impl Agent {
-    pub(crate) fn beat(&mut self, now: Moment) {
-        if !self.is_armed() {
+    /// Sends the heartbeats that are due: one to all voters, or else one to each voter that has refused.
+    pub(crate) fn send_heartbeats(&mut self, now: Moment) {
+        if !self.may_send_heartbeats() {
             return;
         }
-        if self.heartbeats.next <= now {
-            self.heartbeats.next = now + self.terms.named.heartbeat;
+        if self.heartbeats.next_round <= now {
+            self.heartbeats.next_round = now + self.terms.named.heartbeat;
             self.heartbeats.retries.clear();
-            return self.send_heartbeat(now, Audience::Voters);
+            self.send_heartbeat(now, Audience::Voters);
+            return;
         }
-        let due: Vec<MemberId> =
-            self.heartbeats.retries.iter().filter(|(_, at)| **at <= now).map(|(member, _)| *member).collect();
-        for member in due {
-            self.heartbeats.retries.remove(&member);
-            self.send_heartbeat(now, Audience::Member(member));
+        let mut due_voters = Vec::new();
+        for (&voter, &retry_at) in &self.heartbeats.retries {
+            if retry_at <= now {
+                due_voters.push(voter);
+            }
+        }
+        for voter in due_voters {
+            self.heartbeats.retries.remove(&voter);
+            self.send_heartbeat(now, Audience::Member(voter));
         }
     }
 
@@ -60,54 +71,81 @@ impl Agent {
         self.out.push(Effect::Heartbeat { to, heartbeat });
     }
 
-    /// Counts an acknowledgement if its heartbeat is one that this incarnation would send now. Others are late and ignored.
-    pub(crate) fn hear(&mut self, now: Moment, reply: HeartbeatReply) {
+    /// Takes a voter's answer to a heartbeat.
+    pub(crate) fn take_heartbeat_reply(&mut self, now: Moment, reply: HeartbeatReply) {
         let HeartbeatReply { member, echo, answer } = reply;
-        let ours = self.is_armed()
-            && echo.generation == self.journal.generation
+        if !self.may_send_heartbeats() {
+            return;
+        }
+        // A voter grants a lease only to the incarnation, and under the terms, that the heartbeat named. Counting a late
+        // answer to another heartbeat would give this node a lease that no voter waits for.
+        let is_current = echo.generation == self.journal.generation
             && echo.node == self.config.node
             && echo.incarnation == self.journal.incarnation
             && echo.boot == self.config.boot
             && echo.terms == self.terms.named;
-        if !ours {
+        if !is_current {
             return;
         }
-        let identity = match answer {
+
+        match answer {
+            // A refusal ends nothing: the voter may lag behind, or hold a `Fencing` that never takes effect *(b11)*.
             Answer::Refused(_) => {
                 if planted!("refusal-ends") {
-                    self.end("a voter refused it", false);
+                    self.end_incarnation("a voter refused it", EndScope::StopContainers);
                 }
                 self.heartbeats.retries.entry(member).or_insert(now + RETRY);
-                return;
             }
-            Answer::Acknowledged(identity) => identity,
-        };
-        let newer = |known: &std::sync::Arc<_>| order(known) < order(&identity);
-        if self.membership.as_ref().is_none_or(newer) {
-            self.membership = Some(identity.clone());
-            self.out.push(Effect::Membership(identity.clone()));
-        }
-        let held = self.lease.is_held(now);
-        let sent_at = if planted!("lease-from-reply") { now } else { echo.sent_at };
-        if let Some(end) = self.lease.acknowledge(now, member, sent_at, &identity) {
-            let incarnation = self.journal.incarnation;
-            self.out.push(Effect::Deadline { incarnation, at: Some(end) });
-            if !held {
-                self.stirred = true;
-                self.say(format!("{incarnation}: no lease -> leased"));
+            Answer::Acknowledged(membership) => {
+                self.learn_membership(&membership);
+                // The lease counts from the sending of the heartbeat. The answer may have been delayed for any time, and
+                // a lease counted from its arrival could outlast the voter's wait.
+                let sent_at = if planted!("lease-from-reply") { now } else { echo.sent_at };
+                self.count_acknowledgement(now, member, sent_at, &membership);
             }
         }
     }
 
-    pub(crate) fn next_beat(&self) -> Option<Moment> {
-        if !self.is_armed() {
+    /// Directs further heartbeats to the voters of `membership`, if it is the newest so far.
+    fn learn_membership(&mut self, membership: &Arc<MembershipIdentity>) {
+        let is_newer = self.membership.as_ref().is_none_or(|known| rank(known) < rank(membership));
+        if is_newer {
+            self.membership = Some(membership.clone());
+            self.out.push(Effect::Membership(membership.clone()));
+        }
+    }
+
+    /// Counts an acknowledgement. If that extends the lease, gives the guard the new deadline.
+    fn count_acknowledgement(
+        &mut self,
+        now: Moment,
+        voter: MemberId,
+        sent_at: Moment,
+        membership: &Arc<MembershipIdentity>,
+    ) {
+        let had_lease = self.lease.is_held(now);
+        let Some(lease_end) = self.lease.acknowledge(now, voter, sent_at, membership) else { return };
+        let incarnation = self.journal.incarnation;
+        self.out.push(Effect::Deadline { incarnation, at: Some(lease_end) });
+        if !had_lease {
+            // Starts and thaws may have waited for this lease.
+            self.needs_reconcile = true;
+            self.say(format!("{incarnation}: no lease -> leased"));
+        }
+    }
+
+    /// Returns when `send_heartbeats` has to run next.
+    pub(crate) fn next_heartbeat(&self) -> Option<Moment> {
+        if !self.may_send_heartbeats() {
             return None;
         }
-        self.heartbeats.retries.values().copied().chain([self.heartbeats.next]).min()
+        let retries = self.heartbeats.retries.values().copied();
+        retries.chain([self.heartbeats.next_round]).min()
     }
 }
 
-/// Orders memberships by term and index: one of a later term replaces those that a deposed leader had appended.
-fn order(identity: &cluster::agent::MembershipIdentity) -> (u64, u64, cluster::Revision) {
-    (identity.term, identity.index, identity.readdressed)
+/// Returns the key by which memberships are ordered. The term comes first, because a membership of a later term replaces
+/// those that a deposed leader had appended.
+fn rank(membership: &MembershipIdentity) -> (u64, u64, Revision) {
+    (membership.term, membership.index, membership.readdressed)
 }

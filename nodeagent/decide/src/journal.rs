@@ -24,7 +24,7 @@ pub struct Journal {
     /// The newest revision that was acted on under `incarnation`. Older desired sets are dropped *(9)*.
     pub revision: Revision,
     /// The highest closed epoch of each container. It and all before it never start again. An entry is removed when no
-    /// acceptable desired set can name the epoch any more: see `Agent::forget_what_cannot_come`.
+    /// acceptable desired set can name the epoch any more: see `Agent::forget_closed_epochs`.
     pub closed: BTreeMap<ContainerId, Closed>,
     /// Epochs that were begun and are not closed.
     pub begun: BTreeMap<ContainerId, BTreeMap<Epoch, Begun>>,
@@ -69,8 +69,8 @@ pub struct Begun {
     pub stop_grace: Span,
     /// It was seen running. An epoch without this mark that is gone after a restart never started.
     pub ran: bool,
-    /// Its end was ordered. The next agent goes on ending it, and nothing can revoke that *(handover)*. Written only for
-    /// `keep` epochs, because no others outlive the incarnation.
+    /// Its end was ordered. The next agent goes on ending it, and nothing can revoke that *(handover)*. Written for
+    /// `keep` epochs, which outlive the incarnation, and for graceful stops that the leader has not ordered.
     #[serde(default)]
     pub stopping: bool,
 }
@@ -177,8 +177,12 @@ impl Journal {
     /// Errs if a node with this journal cannot serve `generation`: it has served a later one, or another with the same number,
     /// and this generation does not know what that one assigned to the node.
     pub fn admits(&self, generation: Generation) -> Result<(), OtherGeneration> {
-        let fits = self.generation == generation || self.generation.number < generation.number;
-        if fits { Ok(()) } else { Err(OtherGeneration { served: self.generation, told: generation }) }
+        let is_same = generation == self.generation;
+        let is_later = generation.number > self.generation.number;
+        if is_same || is_later {
+            return Ok(());
+        }
+        Err(OtherGeneration { served: self.generation, told: generation })
     }
 
     /// Adds a record. Repeated records, and those for an earlier incarnation, change nothing.
@@ -198,6 +202,7 @@ impl Journal {
                 self.life = Life::Over(None);
             }
             Record::Latched { incarnation } => {
+                // A late latch must not take an incarnation back from `Over`, which would lose its proof.
                 if *incarnation == self.incarnation && self.life == Life::Current {
                     self.life = Life::Latched;
                 }
@@ -235,11 +240,15 @@ impl Journal {
     }
 
     fn close(&mut self, container: ContainerId, epoch: Epoch, end: &End) {
+        // The highest closed epoch never goes back, or the epochs above the new value could start again.
         let highest = self.closed_epoch(container);
         if highest.is_none_or(|highest| highest < epoch) {
             self.closed.insert(container, Closed { epoch, end: end.clone() });
         }
-        if self.disks.get(&container).is_some_and(|notes| notes.values().all(|(of, _)| *of <= epoch)) {
+        // The notes about shared disks stay while a later epoch has one among them.
+        if let Some(notes) = self.disks.get(&container)
+            && notes.values().all(|(note_epoch, _)| *note_epoch <= epoch)
+        {
             self.disks.remove(&container);
         }
         if let Some(epochs) = self.begun.get_mut(&container) {
@@ -259,24 +268,30 @@ impl Journal {
         self.closed_epoch(container).is_some_and(|highest| epoch <= highest)
     }
 
-    /// Returns the epochs in ascending order of container and epoch.
+    /// Returns the epochs that were begun and are not closed, in ascending order of container and epoch.
     pub fn begun_epochs(&self) -> Vec<((ContainerId, Epoch), Begun)> {
-        let epochs = |(container, epochs): (&ContainerId, &BTreeMap<Epoch, Begun>)| {
-            let container = *container;
-            epochs.iter().map(|(epoch, begun)| ((container, *epoch), *begun)).collect::<Vec<_>>()
-        };
-        self.begun.iter().flat_map(epochs).collect()
+        let mut all = Vec::new();
+        for (&container, epochs) in &self.begun {
+            for (&epoch, &begun) in epochs {
+                all.push(((container, epoch), begun));
+            }
+        }
+        all
     }
 
     pub fn begun(&self, container: ContainerId, epoch: Epoch) -> Option<&Begun> {
         self.begun.get(&container)?.get(&epoch)
     }
 
-    /// Returns the note of that epoch about `disk`, for an agent that has not looked at it yet.
+    /// Returns the note of that epoch about `disk`, or a blank note if the epoch has not used the disk.
     pub fn disk(&self, container: ContainerId, epoch: Epoch, disk: DiskId) -> DiskNote {
-        let noted = self.disks.get(&container).and_then(|notes| notes.get(&disk)).filter(|(of, _)| *of == epoch);
-        let unused = DiskNote { number: 0, mount: MountNote::LetGo { fault: None }, job: 0, job_outcome: None };
-        noted.map_or(unused, |(_, note)| note.clone())
+        if let Some(notes) = self.disks.get(&container)
+            && let Some((note_epoch, note)) = notes.get(&disk)
+            && *note_epoch == epoch
+        {
+            return note.clone();
+        }
+        DiskNote { number: 0, mount: MountNote::LetGo { fault: None }, job: 0, job_outcome: None }
     }
 
     fn begun_mut(&mut self, container: ContainerId, epoch: Epoch) -> Option<&mut Begun> {

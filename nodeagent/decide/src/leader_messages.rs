@@ -11,24 +11,28 @@ use crate::interface::Effect;
 /// Interval of looking for a leader, short enough that it does not delay a failover.
 const SEEK: Span = Span::millis(500);
 
+/// The connection to the leader.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Session {
+    /// `None` while there is no session.
     leader: Option<MemberId>,
-    /// Without a session: when to look for a leader again.
-    seek: Moment,
-    /// The list of what runs here and of what is missing is due.
-    holding_owed: bool,
+    /// When to look for a leader again, while there is no session.
+    next_seek: Moment,
+    /// A `ToLeader::Holding` is to be sent.
+    is_holding_due: bool,
 }
 
 impl Session {
-    pub fn owe_holding(&mut self) {
-        self.holding_owed = true;
+    /// Makes a `ToLeader::Holding` due, which tells the leader this node's revision and the specs that it lacks.
+    pub fn send_holding_soon(&mut self) {
+        self.is_holding_due = true;
     }
 }
 
 impl Agent {
+    /// Begins a session with `member`. Makes every message due again, because the last leader may have died with it.
     pub(crate) fn open_session(&mut self, now: Moment, member: MemberId) {
-        self.session = Session { leader: Some(member), seek: now, holding_owed: true };
+        self.session = Session { leader: Some(member), next_seek: now, is_holding_due: true };
         self.reports.repeat_all(now);
         self.terms.repeat();
         self.class.repeat(now);
@@ -42,19 +46,17 @@ impl Agent {
     }
 
     pub(crate) fn close_session(&mut self, now: Moment) {
-        self.session = Session { leader: None, seek: now, holding_owed: false };
+        self.session = Session { leader: None, next_seek: now, is_holding_due: false };
     }
 
-    pub(crate) fn speak(&mut self, now: Moment) {
+    /// Sends the messages that are due in the current phase, or looks for a leader if there is none.
+    pub(crate) fn send_to_leader(&mut self, now: Moment) {
         if self.session.leader.is_none() {
-            return self.seek_leader(now);
+            self.seek_leader(now);
+            return;
         }
         match self.phase {
-            AgentPhase::Waking => {}
-            AgentPhase::Ending(_) => self.tell_class(now),
-            AgentPhase::Registering { again, .. } if again <= now => self.register(now),
-            AgentPhase::Left { again: Some(again) } if again <= now => self.say_left(now),
-            AgentPhase::Registering { .. } | AgentPhase::Left { .. } => {}
+            // These messages name the incarnation, so they wait until its registration is on disk.
             AgentPhase::Serving { registered } if registered <= self.durable => {
                 self.tell_holding();
                 self.tell_reports(now);
@@ -65,66 +67,88 @@ impl Agent {
                 self.tell_disks(now);
                 self.tell_mirrors();
             }
-            AgentPhase::Serving { .. } => {}
+            AgentPhase::Ending(_) => self.tell_class(now),
+            AgentPhase::Registering { again, .. } if again <= now => self.register(now),
+            AgentPhase::Left { again: Some(again) } if again <= now => self.tell_left(now),
+            AgentPhase::Waking
+            | AgentPhase::Serving { .. }
+            | AgentPhase::Registering { .. }
+            | AgentPhase::Left { .. } => {}
         }
     }
 
     fn seek_leader(&mut self, now: Moment) {
-        if self.session.seek <= now {
-            self.session.seek = now + SEEK;
+        if self.session.next_seek <= now {
+            self.session.next_seek = now + SEEK;
             self.out.push(Effect::SeekLeader);
         }
     }
 
-    /// Sends the list of what runs here. With it an agent introduces itself to a new leader.
+    /// Tells the leader this node's revision and the specs that it lacks, if that is due. With this message an agent
+    /// also introduces itself to a new leader.
     fn tell_holding(&mut self) {
-        if !std::mem::take(&mut self.session.holding_owed) {
+        if !self.session.is_holding_due {
             return;
         }
-        let missing = self.desired.items().filter(|item| self.misses_spec(item)).map(|item| item.container).collect();
-        let (incarnation, revision) = (self.journal.incarnation, self.journal.revision);
-        self.out.push(Effect::ToLeader(ToLeader::Holding { incarnation, revision, missing }));
+        self.session.is_holding_due = false;
+        let missing = self.desired.items().filter(|item| self.lacks_spec(item)).map(|item| item.container).collect();
+        self.out.push(Effect::ToLeader(ToLeader::Holding {
+            incarnation: self.journal.incarnation,
+            revision: self.journal.revision,
+            missing,
+        }));
     }
 
-    fn misses_spec(&self, item: &DesiredItem) -> bool {
-        let needed = match item.wanted {
+    /// Whether `item` cannot be carried out until the leader sends its spec.
+    fn lacks_spec(&self, item: &DesiredItem) -> bool {
+        let needs_spec = match item.wanted {
             Wanted::Stop => false,
             Wanted::Prepare => true,
             Wanted::Run | Wanted::Job => {
-                !self.is_under_way(item.container) && !self.journal.is_closed(item.container, item.epoch)
+                !self.has_living_epoch(item.container) && !self.journal.is_closed(item.container, item.epoch)
             }
         };
-        needed && self.desired.spec(item.spec).is_none()
+        needs_spec && self.desired.spec(item.spec).is_none()
     }
 
-    fn is_under_way(&self, container: ContainerId) -> bool {
-        self.actual.iter().any(|((of, _), work)| of == container && work.is_living())
+    fn has_living_epoch(&self, container: ContainerId) -> bool {
+        self.actual.iter().any(|((id, _), work)| id == container && work.is_living())
     }
 
-    /// Sends reports that are due. A leaving node holds back closings: the leader would answer them by new starts here, and the
-    /// end of the incarnation covers them all.
+    /// Sends the reports about containers that are due.
     fn tell_reports(&mut self, now: Moment) {
-        let reports = self.reports.take_due(now, self.journal.revision, self.leaving);
+        // A leaving node holds back closings. The leader would answer them by new starts here, and the end of the
+        // incarnation covers them all.
+        let hold_closings = self.leaving;
+        let reports = self.reports.take_due(now, self.journal.revision, hold_closings);
         if !reports.is_empty() {
             let incarnation = self.journal.incarnation;
             self.out.push(Effect::ToLeader(ToLeader::Report { incarnation, reports }));
         }
     }
 
-    pub(crate) fn next_words(&self) -> Option<Moment> {
+    /// Returns when `send_to_leader` has to run next.
+    pub(crate) fn next_leader_message(&self) -> Option<Moment> {
         if self.session.leader.is_none() {
-            return Some(self.session.seek);
+            return Some(self.session.next_seek);
         }
         match self.phase {
+            AgentPhase::Serving { registered } if registered <= self.durable => {
+                let hold_closings = self.leaving;
+                let due_times = [
+                    self.reports.next_due(hold_closings),
+                    self.next_terms_message(),
+                    self.next_disk_report(),
+                    self.next_class_message(),
+                    self.next_account(),
+                    self.next_services(),
+                ];
+                due_times.into_iter().flatten().min()
+            }
+            AgentPhase::Ending(_) => self.next_class_message(),
             AgentPhase::Registering { again, .. } => Some(again),
             AgentPhase::Left { again } => again,
-            AgentPhase::Serving { registered } if registered <= self.durable => {
-                let words = self.reports.next_due(self.leaving).into_iter().chain(self.next_terms());
-                let words = words.chain(self.next_disk_report());
-                words.chain(self.next_class()).chain(self.next_account()).chain(self.next_services()).min()
-            }
-            AgentPhase::Ending(_) => self.next_class(),
-            AgentPhase::Serving { .. } | AgentPhase::Waking => None,
+            AgentPhase::Waking | AgentPhase::Serving { .. } => None,
         }
     }
 }

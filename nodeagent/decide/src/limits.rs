@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use cluster::Resources;
 use cluster::agent::Wanted;
 
-use crate::actual::{Key, Phase};
+use crate::actual::Key;
 use crate::agent::Agent;
 use crate::interface::Effect;
 
@@ -14,17 +14,23 @@ use crate::interface::Effect;
 pub type Given = BTreeMap<Key, Resources>;
 
 impl Agent {
+    /// Orders the limits that have changed. Forgets those of epochs that are no longer wanted.
     pub(crate) fn resize(&mut self) {
-        let mut before = std::mem::take(&mut self.given);
+        let mut given_before = std::mem::take(&mut self.given);
         for item in self.desired.items().filter(|item| item.wanted == Wanted::Run) {
-            let (container, epoch) = (item.container, item.epoch);
-            let known = before.remove(&(container, epoch));
-            let runs = self.actual.get((container, epoch)).is_some_and(|work| work.phase == Phase::Running);
-            let wanted = self.desired.spec(item.spec).map(|spec| spec.spec.resources).filter(|_| runs);
-            if let Some(resources) = wanted.filter(|wanted| known != Some(*wanted)) {
-                self.out.push(Effect::Resize { container, epoch, resources });
+            let key = (item.container, item.epoch);
+            let mut given = given_before.remove(&key);
+            if self.actual.is_running(key)
+                && let Some(spec) = self.desired.spec(item.spec)
+                && given != Some(spec.spec.resources)
+            {
+                let resources = spec.spec.resources;
+                self.out.push(Effect::Resize { container: item.container, epoch: item.epoch, resources });
+                given = Some(resources);
             }
-            self.given.extend(wanted.or(known).map(|resources| ((container, epoch), resources)));
+            if let Some(resources) = given {
+                self.given.insert(key, resources);
+            }
         }
     }
 }

@@ -25,24 +25,31 @@ pub(crate) struct Outages {
     pub frozen: BTreeSet<Name>,
     /// The epochs whose mirror hangs for good while its storage answers, each with that storage.
     pub hung: BTreeMap<Key, Name>,
-    /// As in the newest `Watch`.
+    /// The value of `Watch::takeovers_fence` in the newest desired set: a node that takes over an image fences it.
     pub takeovers_fence: bool,
-    /// Time of the next orders, while anything is to be abandoned.
-    due: Option<Moment>,
+    /// When to order `Effect::Abandon` again, while anything is to be abandoned.
+    next_abandon: Option<Moment>,
 }
 
 impl Outages {
+    /// Takes from the node's report the storages that are lost and refuse late writes.
     pub fn note(&mut self, report: &cluster::NodeReport) {
-        let lost = report.storages.iter().filter(|(_, it)| !it.is_usable() && it.late_writes == LateWrites::Refused);
-        self.lost = lost.map(|(storage, _)| storage.clone()).collect();
+        self.lost.clear();
+        for (name, storage) in report.storages.iter() {
+            if !storage.is_usable() && storage.late_writes == LateWrites::Refused {
+                self.lost.insert(name.clone());
+            }
+        }
     }
 
     /// Whether the container or one of its disks is on a storage that stalls.
     pub fn stalls(&self, spec: &WantedSpec) -> bool {
-        let of_disks = spec.disks.iter().filter_map(|disk| storage_of(disk));
-        of_disks
-            .chain([&spec.storage.name])
-            .any(|storage| self.stalled.contains(storage) || self.frozen.contains(storage))
+        let mut disk_storages = spec.disks.iter().filter_map(|disk| storage_of(disk));
+        disk_storages.any(|storage| self.is_stalling(storage)) || self.is_stalling(&spec.storage.name)
+    }
+
+    fn is_stalling(&self, storage: &Name) -> bool {
+        self.stalled.contains(storage) || self.frozen.contains(storage)
     }
 
     /// Whether the storage of the container is lost here, and refuses late writes.
@@ -50,16 +57,27 @@ impl Outages {
         self.lost.contains(&spec.storage.name)
     }
 
-    /// Whether the disk cannot be unmounted now, and need not be.
+    /// Whether the disk cannot be unmounted now, and need not be, because its next holder shuts this node out.
     pub fn has_lost(&self, disk: &WantedDisk) -> bool {
         self.takeovers_fence && storage_of(disk).is_some_and(|storage| self.lost.contains(storage))
     }
 
-    pub fn next(&self) -> Option<Moment> {
-        self.due
+    pub fn next_abandon(&self) -> Option<Moment> {
+        self.next_abandon
+    }
+
+    /// Returns the storages on which the stop of this epoch may hang.
+    fn blocking_storages(&self, key: Key) -> BTreeSet<Name> {
+        let mut storages = self.lost.clone();
+        storages.extend(self.frozen.iter().cloned());
+        if let Some(storage) = self.hung.get(&key) {
+            storages.insert(storage.clone());
+        }
+        storages
     }
 }
 
+/// Returns the storage that holds the image of a shared disk, or `None` if the disk is a device.
 fn storage_of(disk: &WantedDisk) -> Option<&Name> {
     match &disk.source {
         Source::Image { storage, .. } => Some(&storage.name),
@@ -68,19 +86,29 @@ fn storage_of(disk: &WantedDisk) -> Option<&Name> {
 }
 
 impl Agent {
-    /// Offers every container that is being stopped to the driver, which knows what each has mounted.
-    pub(crate) fn abandon(&mut self, now: Moment) {
-        let Outages { lost, frozen, hung, takeovers_fence, due, .. } = &mut self.outages;
-        if lost.is_empty() && frozen.is_empty() && hung.is_empty() || !*takeovers_fence {
-            *due = None;
-        } else if due.is_none_or(|due| due <= now) {
-            let stopping = self.actual.keys_where(|_, work| matches!(work.phase, Phase::Stopping { .. }));
-            *due = (!stopping.is_empty()).then_some(now + ABANDON_EVERY);
-            let order = |key @ (container, epoch): Key| {
-                let lost: BTreeSet<Name> = lost.iter().chain(&*frozen).chain(hung.get(&key)).cloned().collect();
-                (!lost.is_empty()).then(|| Effect::Abandon { container, epoch, lost: Arc::new(lost) })
-            };
-            self.out.extend(stopping.into_iter().filter_map(order));
+    /// During an outage, orders the driver to abandon the containers that are being stopped. The driver knows what each
+    /// has mounted, and ignores the order for those that do not use an affected storage.
+    pub(crate) fn abandon_hung_stops(&mut self, now: Moment) {
+        let outages = &mut self.outages;
+        let has_outage = !outages.lost.is_empty() || !outages.frozen.is_empty() || !outages.hung.is_empty();
+        // An abandoned container may still write when its storage returns. That is safe only if the node that takes it
+        // over makes the storage refuse those writes *(d4)*.
+        if !has_outage || !outages.takeovers_fence {
+            outages.next_abandon = None;
+            return;
+        }
+        if outages.next_abandon.is_some_and(|due| now < due) {
+            return;
+        }
+
+        let stopping = self.actual.keys_where(|_, work| matches!(work.phase, Phase::Stopping { .. }));
+        outages.next_abandon = if stopping.is_empty() { None } else { Some(now + ABANDON_EVERY) };
+        for key in stopping {
+            let lost = outages.blocking_storages(key);
+            if !lost.is_empty() {
+                let (container, epoch) = key;
+                self.out.push(Effect::Abandon { container, epoch, lost: Arc::new(lost) });
+            }
         }
     }
 }

@@ -13,92 +13,130 @@ use crate::agent::Agent;
 use crate::interface::{Effect, PauseState};
 use crate::journal::Life;
 
-/// The last incarnations for which each effect was ordered.
+/// Remembers the orders about `pause` containers, because each is given once for an incarnation.
 #[derive(Debug, Default)]
 pub(crate) struct Pauses {
+    /// The last incarnation for which `Effect::KillPaused` was ordered.
     killed: Incarnation,
+    /// The last incarnation for which `Effect::Thaw` was ordered.
     thawed: Incarnation,
 }
 
 impl Agent {
-    /// Whether containers of policy `pause` may be frozen now.
+    /// Whether containers of policy `pause` may be frozen now. They count as frozen unless the guard's slot shows that
+    /// they run under the current incarnation.
     pub(crate) fn are_paused(&self) -> bool {
-        let runs = PauseState::Runs(self.journal.incarnation);
-        self.journal.life != Life::Current || self.guard.is_none_or(|guard| guard.latched || guard.pause != runs)
+        let Some(guard) = self.guard else { return true };
+        let has_ended = self.journal.life != Life::Current || guard.latched;
+        has_ended || guard.pause != PauseState::Runs(self.journal.incarnation)
     }
 
+    /// Whether this epoch is of policy `pause` and may be frozen now.
     pub(crate) fn is_paused(&self, key: Key) -> bool {
-        self.actual.get(key).is_some_and(|work| work.policy == OnQuorumLoss::Pause) && self.are_paused()
+        self.actual.has_policy(key, OnQuorumLoss::Pause) && self.are_paused()
     }
 
-    /// Whether a paused container is still assigned to this node. If it is to stop, it is thawed first and gets its grace.
-    pub(crate) fn awaits_thaw(&self, key @ (container, epoch): Key) -> bool {
-        self.is_paused(key)
-            && self.actual.get(key).is_some_and(|work| work.phase == Phase::Running)
-            && self.desired.item(container).is_some_and(|item| item.epoch == epoch && item.wanted == Wanted::Stop)
+    /// Whether a frozen container is still assigned to this node and is to stop. It is thawed first, so that it gets its
+    /// grace.
+    pub(crate) fn awaits_thaw(&self, key: Key) -> bool {
+        if !self.is_paused(key) || !self.actual.is_running(key) {
+            return false;
+        }
+        self.desired.item_of_epoch(key).is_some_and(|item| item.wanted == Wanted::Stop)
     }
 
     /// Returns the policy under which `item` starts here.
     pub(crate) fn policy_for(&self, item: &DesiredItem) -> OnQuorumLoss {
+        let guard_can_pause = self.guard.is_some_and(|guard| guard.can_pause);
         match item.on_quorum_loss {
-            OnQuorumLoss::Pause if !self.guard.is_some_and(|guard| guard.can_pause) => OnQuorumLoss::Stop,
+            // A guard that cannot freeze the container must kill it, or it would run on after the lease.
+            OnQuorumLoss::Pause if !guard_can_pause => OnQuorumLoss::Stop,
             policy => policy,
         }
     }
 
-    /// Kills the frozen containers that were in the middle of something: the programs that worked for them are dead.
-    pub(crate) fn kill_unsettled(&mut self, now: Moment) {
-        let is_settled = |key, work: &Work| {
-            work.phase == Phase::Running && !self.departures.is_paused(key) && self.disks.are_at_rest(key)
-        };
+    /// Kills the `pause` containers that were in the middle of something when their incarnation ended. They cannot go on
+    /// after a thaw, because the programs that worked for them are dead.
+    pub(crate) fn kill_unsettled_pauses(&mut self, now: Moment) {
         let unsettled =
-            self.actual.keys_where(|key, work| work.policy == OnQuorumLoss::Pause && !is_settled(key, work));
+            self.actual.keys_where(|key, work| work.policy == OnQuorumLoss::Pause && !self.is_settled(key, work));
         let incarnation = self.journal.incarnation;
-        if unsettled.is_empty() || std::mem::replace(&mut self.pauses.killed, incarnation) == incarnation {
+        if unsettled.is_empty() || self.pauses.killed == incarnation {
             return;
         }
-        self.stop_all(now, |key, _| unsettled.contains(&key));
+        self.pauses.killed = incarnation;
+        self.kill_where(now, |key, _| unsettled.contains(&key));
+        // An ordinary stop queues behind an order that hangs in the frozen container. This order overtakes both.
         self.out.push(Effect::KillPaused { incarnation, spared: self.running_pauses() });
     }
 
-    /// Closes the epochs that the guard has killed. Their starter may hang before it tells of their end.
-    pub(crate) fn close_killed(&mut self, now: Moment) {
-        if self.guard.is_some_and(|guard| guard.alive && guard.pause == PauseState::Nothing) && !self.actual.is_empty()
-        {
-            for key in self.running_pauses().iter() {
-                self.kill(now, *key, End::Stopped);
-            }
-        }
+    /// Whether the container simply runs: no start, stop, live migration or step with a shared disk is under way.
+    fn is_settled(&self, key: Key, work: &Work) -> bool {
+        work.phase == Phase::Running && !self.departures.is_paused(key) && self.disks.are_at_rest(key)
     }
 
-    /// Returns the epochs to name in a registration, and for how long they have been frozen.
-    pub(crate) fn paused(&self, now: Moment) -> (Arc<[Key]>, Span) {
-        let is_recorded = self.is_same_boot() && self.journal.life == Life::Over(Some(Proof::Guard));
-        let paused = self.running_pauses();
-        match self.guard.map(|guard| guard.pause) {
-            Some(PauseState::Frozen { since }) if is_recorded && !paused.is_empty() => (paused, now.since(since)),
-            _ => Default::default(),
-        }
-    }
-
-    /// Orders the thaw once the incarnation has a lease, and everything that it does not want is being killed.
-    pub(crate) fn thaw(&mut self, now: Moment) {
-        let incarnation = self.journal.incarnation;
-        let is_due = self.guard.is_some_and(|guard| guard.can_pause && guard.thaw_wanted < incarnation);
-        if !is_due || self.pauses.thawed == incarnation || !self.may_start(now) {
+    /// Ends the epochs of policy `pause` if the guard has killed them. The agent does not wait for their exits, because
+    /// their starter may hang before it tells of them.
+    pub(crate) fn end_pauses_killed_by_guard(&mut self, now: Moment) {
+        let none_is_left = self.guard.is_some_and(|guard| guard.alive && guard.pause == PauseState::Nothing);
+        if !none_is_left || self.actual.is_empty() {
             return;
         }
-        let spared = match planted!("thaw-without-adoption") {
-            true => self.actual.keys_where(|_, work| work.policy == OnQuorumLoss::Pause).into(),
-            false => self.running_pauses(),
-        };
-        let pauses = |item: &DesiredItem| item.on_quorum_loss == OnQuorumLoss::Pause && item.wanted != Wanted::Stop;
-        if !spared.is_empty() || self.desired.items().any(pauses) {
-            self.pauses.thawed = incarnation;
-            self.out.push(Effect::Thaw { incarnation, spared });
+        for &key in self.running_pauses().iter() {
+            self.kill(now, key, End::Stopped);
         }
     }
 
+    /// Returns the frozen epochs that the next incarnation asks to adopt, and for how long they have been frozen.
+    pub(crate) fn pauses_to_adopt(&self, now: Moment) -> (Arc<[Key]>, Span) {
+        // The cluster takes a registration with frozen epochs as the guard's proof of the end *(p2)*. So the journal
+        // must have that proof, from this boot.
+        let has_guard_proof = self.is_same_boot() && self.journal.life == Life::Over(Some(Proof::Guard));
+        let epochs = self.running_pauses();
+        if has_guard_proof
+            && !epochs.is_empty()
+            && let Some(guard) = self.guard
+            && let PauseState::Frozen { since } = guard.pause
+        {
+            return (epochs, now.since(since));
+        }
+        (Arc::default(), Span::ZERO)
+    }
+
+    /// Orders the guard to let `pause` containers run under this incarnation. The caller has already ordered the kill of
+    /// those that the desired set omits.
+    pub(crate) fn thaw(&mut self, now: Moment) {
+        let incarnation = self.journal.incarnation;
+        let Some(guard) = self.guard else { return };
+        let was_ordered = guard.thaw_wanted >= incarnation || self.pauses.thawed == incarnation;
+        if !guard.can_pause || was_ordered {
+            return;
+        }
+        // Without a lease, the cluster may be starting these containers elsewhere *(p3)*.
+        if !self.may_start(now) {
+            return;
+        }
+
+        // Only epochs that still count as running are spared. The others may have a successor on another node.
+        let spared = if planted!("thaw-without-adoption") {
+            self.actual.keys_where(|_, work| work.policy == OnQuorumLoss::Pause).into()
+        } else {
+            self.running_pauses()
+        };
+        // A new `pause` container needs the thaw too, because it cannot start before that.
+        if spared.is_empty() && !self.wants_pause_container() {
+            return;
+        }
+        self.pauses.thawed = incarnation;
+        self.out.push(Effect::Thaw { incarnation, spared });
+    }
+
+    /// Whether the desired set has a container of policy `pause` that is not to stop.
+    fn wants_pause_container(&self) -> bool {
+        self.desired.items().any(|item| item.on_quorum_loss == OnQuorumLoss::Pause && item.wanted != Wanted::Stop)
+    }
+
+    /// Returns the epochs of policy `pause` in the phase `Running`, whether they are frozen or not.
     fn running_pauses(&self) -> Arc<[Key]> {
         self.actual.keys_where(|_, work| work.policy == OnQuorumLoss::Pause && work.phase == Phase::Running).into()
     }

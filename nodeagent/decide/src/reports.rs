@@ -4,15 +4,17 @@
 use std::collections::BTreeMap;
 
 use cluster::command::{Report, Reported};
-use cluster::{ContainerId, Epoch, Moment, Observed, OnQuorumLoss, Revision, Span};
+use cluster::{Moment, Observed, OnQuorumLoss, Revision, Span};
 
 use crate::actual::Key;
+use crate::desired::Desired;
 
 /// When to send a message again that may have been lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Repeat {
     pub due: Moment,
-    pause: Span,
+    /// The time from the next sending to the one after it.
+    interval: Span,
 }
 
 impl Repeat {
@@ -23,111 +25,144 @@ impl Repeat {
     /// The interval while a handover waits. It may have been cancelled and ordered again, which looks the same from here.
     const AWAITED: Span = Span::seconds(2);
 
+    /// Returns a schedule whose first sending is due at `now`.
     pub fn at_once(now: Moment) -> Repeat {
-        Repeat { due: now, pause: Repeat::FIRST }
+        Repeat { due: now, interval: Repeat::FIRST }
     }
 
+    /// Notes that the message was sent at `now`, and schedules the next sending.
     pub fn said(&mut self, now: Moment) {
-        self.said_up_to(now, Repeat::LAST);
+        self.schedule_next(now, Repeat::LAST);
     }
 
-    fn said_up_to(&mut self, now: Moment, longest: Span) {
-        self.due = now + self.pause;
-        self.pause = (self.pause * 2).min(longest);
+    /// Schedules the next sending, and doubles the interval up to `longest`.
+    fn schedule_next(&mut self, now: Moment, longest: Span) {
+        self.due = now + self.interval;
+        self.interval = (self.interval * 2).min(longest);
     }
 }
 
+/// A report that the leader may not have yet.
 #[derive(Clone, Debug)]
 struct PendingReport {
-    what: Reported,
+    content: Reported,
+    /// The policy of the epoch, which decides whether the report outlives the incarnation.
     policy: OnQuorumLoss,
     repeat: Repeat,
-    /// The newest revision that was known when it was first sent.
-    said: Option<Revision>,
+    /// The newest revision that was known when it was first sent. `None` before that.
+    sent_at_revision: Option<Revision>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct Reports {
-    words: BTreeMap<Key, PendingReport>,
-    /// Reports of failed live migrations, which must not replace the report that the epoch runs.
-    asides: BTreeMap<Key, PendingReport>,
+    /// The newest report about the state of each epoch.
+    states: BTreeMap<Key, PendingReport>,
+    /// Reports of live migrations after which the container runs on. They must not replace the report that it runs.
+    migrations: BTreeMap<Key, PendingReport>,
 }
 
 impl Reports {
-    /// Sets the report of an epoch. The same report again changes nothing. An epoch closes once; what was reported then may say
-    /// more than the journal has kept.
-    pub fn say(&mut self, now: Moment, (container, epoch): Key, policy: OnQuorumLoss, what: Reported) {
-        let word = PendingReport { what, policy, repeat: Repeat::at_once(now), said: None };
-        match self.words.get(&(container, epoch)) {
-            Some(phase) if phase.what == word.what || phase.is_closing() && word.is_closing() => {}
-            _ => drop(self.words.insert((container, epoch), word)),
+    /// Sets the report about the state of an epoch. The same report again changes nothing.
+    pub fn say(&mut self, now: Moment, key: Key, policy: OnQuorumLoss, content: Reported) {
+        let report = PendingReport::new(now, policy, content);
+        if let Some(pending) = self.states.get(&key) {
+            let is_same = pending.content == report.content;
+            // An epoch closes once. The first report of that may say more than a repetition from the journal.
+            let closes_again = pending.is_closing() && report.is_closing();
+            if is_same || closes_again {
+                return;
+            }
         }
+        self.states.insert(key, report);
     }
 
-    /// Sets a second report of an epoch, which stands until it is retracted.
-    pub fn say_aside(&mut self, now: Moment, key: Key, policy: OnQuorumLoss, what: Reported) {
-        self.asides.insert(key, PendingReport { what, policy, repeat: Repeat::at_once(now), said: None });
-    }
-
-    pub fn retract_aside(&mut self, key: Key) {
-        self.asides.remove(&key);
-    }
-
+    /// Stops repeating the report about the state of an epoch.
     pub fn retract(&mut self, key: Key) {
-        self.words.remove(&key);
+        self.states.remove(&key);
     }
 
-    /// Drops reports of closed epochs if a desired set of `revision`, accepted after they were sent, no longer names the epoch.
-    /// `asks` tells whether it does.
-    pub fn settle(&mut self, revision: Revision, asks: impl Fn(ContainerId, Epoch) -> bool) {
-        self.words.retain(|(container, epoch), word| {
-            !word.is_closing() || asks(*container, *epoch) || word.said.is_none_or(|said| revision <= said)
+    /// Sets the report about a live migration of an epoch, which stands until it is retracted.
+    pub fn report_migration(&mut self, now: Moment, key: Key, policy: OnQuorumLoss, content: Reported) {
+        self.migrations.insert(key, PendingReport::new(now, policy, content));
+    }
+
+    pub fn retract_migration(&mut self, key: Key) {
+        self.migrations.remove(&key);
+    }
+
+    /// Drops the reports of closed epochs that the leader no longer needs. `desired` is the set just accepted, and
+    /// `revision` is its revision.
+    pub fn drop_confirmed_closings(&mut self, revision: Revision, desired: &Desired) {
+        self.states.retain(|&(container, epoch), report| {
+            if !report.is_closing() {
+                return true;
+            }
+            let is_still_named = desired.item(container).is_some_and(|item| item.epoch <= epoch);
+            // A set that is no newer than the report cannot show its effect.
+            let is_set_newer = report.sent_at_revision.is_some_and(|sent_at| sent_at < revision);
+            is_still_named || !is_set_newer
         });
     }
 
-    /// Drops the reports of the last incarnation, which its fencing proof covers. Epochs of policy `stop` end with it.
-    pub fn begin_anew(&mut self, now: Moment) {
-        self.words.retain(|_, word| word.policy != OnQuorumLoss::Stop);
-        self.asides.clear();
+    /// Begins a new incarnation. Epochs of policy `stop` have ended with the last one, and its fencing proof covers
+    /// them, so their reports are dropped. The other states are reported again.
+    pub fn begin_incarnation(&mut self, now: Moment) {
+        self.states.retain(|_, report| report.policy != OnQuorumLoss::Stop);
+        self.migrations.clear();
         self.repeat_all(now);
     }
 
     /// Makes all reports due, because the leader has changed.
     pub fn repeat_all(&mut self, now: Moment) {
-        for word in self.words.values_mut().chain(self.asides.values_mut()) {
-            word.repeat = Repeat::at_once(now);
-            word.said = None;
+        for report in self.states.values_mut().chain(self.migrations.values_mut()) {
+            report.repeat = Repeat::at_once(now);
+            report.sent_at_revision = None;
         }
     }
 
-    /// Returns the reports that are due, by container and epoch. Leaves out closings while `hold_closings` is true.
-    pub fn take_due(&mut self, now: Moment, seen: Revision, hold_closings: bool) -> Vec<Report> {
-        let all = self.words.iter_mut().chain(&mut self.asides);
-        let due = all.filter(|(_, word)| word.repeat.due <= now && !(hold_closings && word.is_closing()));
-        due.map(|((container, epoch), word)| {
-            word.repeat.said_up_to(now, if word.is_awaited() { Repeat::AWAITED } else { Repeat::LAST });
-            word.said.get_or_insert(seen);
-            Report { container: *container, epoch: *epoch, what: word.what.clone() }
-        })
-        .collect()
+    /// Returns the reports that are due, and notes them as sent at `revision`, the newest that this node knows. Leaves out
+    /// closings while `hold_closings` is true.
+    pub fn take_due(&mut self, now: Moment, revision: Revision, hold_closings: bool) -> Vec<Report> {
+        let mut due = Vec::new();
+        for (&(container, epoch), report) in self.states.iter_mut().chain(&mut self.migrations) {
+            if now < report.repeat.due || report.is_held_back(hold_closings) {
+                continue;
+            }
+            let longest_interval = if report.is_about_handover() { Repeat::AWAITED } else { Repeat::LAST };
+            report.repeat.schedule_next(now, longest_interval);
+            if report.sent_at_revision.is_none() {
+                report.sent_at_revision = Some(revision);
+            }
+            due.push(Report { container, epoch, what: report.content.clone() });
+        }
+        due
     }
 
+    /// Returns when `take_due` has a report next.
     pub fn next_due(&self, hold_closings: bool) -> Option<Moment> {
-        let waiting =
-            self.words.values().chain(self.asides.values()).filter(|word| !(hold_closings && word.is_closing()));
-        waiting.map(|word| word.repeat.due).min()
+        let all = self.states.values().chain(self.migrations.values());
+        all.filter(|report| !report.is_held_back(hold_closings)).map(|report| report.repeat.due).min()
     }
 }
 
 impl PendingReport {
-    fn is_awaited(&self) -> bool {
+    fn new(now: Moment, policy: OnQuorumLoss, content: Reported) -> PendingReport {
+        PendingReport { content, policy, repeat: Repeat::at_once(now), sent_at_revision: None }
+    }
+
+    /// Whether a handover waits for this report. That holds for all but those about a container's state and health.
+    fn is_about_handover(&self) -> bool {
         !matches!(
-            self.what,
+            self.content,
             Reported::Observed(_) | Reported::Unready { .. } | Reported::Ready | Reported::Rechecked { .. }
         )
     }
 
     fn is_closing(&self) -> bool {
-        matches!(self.what, Reported::Observed(Observed::Closed { .. }))
+        matches!(self.content, Reported::Observed(Observed::Closed { .. }))
+    }
+
+    fn is_held_back(&self, hold_closings: bool) -> bool {
+        hold_closings && self.is_closing()
     }
 }
