@@ -5,24 +5,24 @@
 //! docs/reference/guarantees.md.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use cluster::command::Command;
-use cluster::{Brake, FenceCause, Health, Moment, Node, NodeId};
+use cluster::{Brake, FenceCause, Health, Moment, Node, NodeId, State};
 use planted::planted;
 
 use super::silence::Silence;
 use super::{Draft, Pending};
-use crate::proposals::Origin;
 
 /// Leases for which the brake stays on after enough nodes are back, so that the last ones can follow.
 const CALM_LEASES: u64 = 4;
 
 #[derive(Default)]
 pub struct BrakeWatch {
-    /// Since when this leadership has watched without having slept.
-    begun: Option<Moment>,
-    tripped: Option<Moment>,
+    /// Since when this leader has watched without a stall.
+    watching_since: Option<Moment>,
+    /// When this leader first saw the brake on.
+    tripped_at: Option<Moment>,
+    /// When a node last fell silent.
     newest_silence: Option<Moment>,
     silent: BTreeSet<NodeId>,
     /// Since when the brake is on although too few nodes are silent to trip it.
@@ -30,83 +30,115 @@ pub struct BrakeWatch {
 }
 
 impl BrakeWatch {
+    /// Counts the silent nodes, and proposes to trip or release the brake.
     pub fn watch(&mut self, draft: &mut Draft<'_>, silence: &Silence, pending: &mut BTreeSet<Pending>) {
-        let settings = draft.state.settings();
-        let missed = settings.terms.heartbeat * 2;
-        self.begun.get_or_insert(draft.now);
-        let silent = silence.older_than(missed).map(|(node, ..)| node);
-        let silent: BTreeSet<NodeId> = silent.chain(fenced_for_it(draft)).collect();
-        if silent.difference(&self.silent).next().is_some() {
+        self.watching_since.get_or_insert(draft.now);
+        self.update_silent_nodes(draft, silence);
+        match draft.state.brake() {
+            Brake::Off => self.trip_if_due(draft, pending),
+            Brake::On { .. } => self.release_if_due(draft, pending),
+        }
+    }
+
+    fn update_silent_nodes(&mut self, draft: &Draft<'_>, silence: &Silence) {
+        let two_heartbeats = draft.state.settings().terms.heartbeat * 2;
+        let mut silent: BTreeSet<NodeId> = silence.older_than(two_heartbeats).map(|silent| silent.node).collect();
+        // A node is no longer suspect once its fencing has begun. If it then ceased to count, nodes that fall silent
+        // shortly after each other could all be fenced without tripping the brake *(14)*.
+        silent.extend(being_fenced_for_silence(draft.state));
+
+        let has_new_silence = !silent.is_subset(&self.silent);
+        if has_new_silence {
             self.newest_silence = Some(draft.now);
         }
         self.silent = silent;
-        let is_calm = draft.state.brake() != Brake::Off && !self.are_many(draft);
-        self.calm_since = is_calm.then(|| self.calm_since.unwrap_or(draft.now));
-        match draft.state.brake() {
-            Brake::Off => {
-                // The brake was released, by time or by an operator. Nodes that are silent now do not trip it again.
-                if self.tripped.take().is_some() {
-                    self.newest_silence = None;
-                }
-                if self.trips(draft) && pending.insert(Pending::Brake) {
-                    let command = Command::TripBrake { silent: self.silent.len() as u32, of: nodes(draft) };
-                    draft.propose.push((Origin::Duty, Some(Pending::Brake), command));
-                }
-            }
-            Brake::On { .. } => {
-                let tripped = *self.tripped.get_or_insert(draft.now);
-                let newest = self.newest_silence.unwrap_or(tripped).max(tripped);
-                let over = draft.now.since(newest) >= settings.brake.quiet
-                    || draft.now.since(tripped) >= settings.brake.longest
-                    || self
-                        .calm_since
-                        .is_some_and(|since| draft.now.since(since) >= settings.terms.lease * CALM_LEASES)
-                    || !settings.brake.enabled;
-                if over && pending.insert(Pending::Brake) {
-                    draft.propose.push((Origin::Duty, Some(Pending::Brake), Command::ReleaseBrake));
-                }
-            }
+    }
+
+    fn trip_if_due(&mut self, draft: &mut Draft<'_>, pending: &mut BTreeSet<Pending>) {
+        self.calm_since = None;
+        if self.tripped_at.is_some() {
+            // The brake was just released, by time or by an operator. The nodes that are still silent must not trip it
+            // again, or the release would have no effect.
+            self.tripped_at = None;
+            self.newest_silence = None;
+        }
+        if self.should_trip(draft) {
+            let command = Command::TripBrake { silent: self.silent.len() as u32, of: count_nodes(draft.state) };
+            draft.propose_once(pending, Pending::Brake, command);
         }
     }
 
-    /// Forgets the silence that was known before the clock stood still.
+    fn release_if_due(&mut self, draft: &mut Draft<'_>, pending: &mut BTreeSet<Pending>) {
+        let now = draft.now;
+        let settings = draft.state.settings();
+        let tripped_at = *self.tripped_at.get_or_insert(now);
+        if self.are_many_silent(draft.state) {
+            self.calm_since = None;
+        } else {
+            self.calm_since.get_or_insert(now);
+        }
+
+        // The quiet time begins with the trip, and again with each node that falls silent after it.
+        let quiet_since = self.newest_silence.unwrap_or(tripped_at).max(tripped_at);
+        let has_been_quiet = now.since(quiet_since) >= settings.brake.quiet;
+        let has_reached_limit = now.since(tripped_at) >= settings.brake.longest;
+        let calm_needed = settings.terms.lease * CALM_LEASES;
+        let are_nodes_back = self.calm_since.is_some_and(|since| now.since(since) >= calm_needed);
+        if has_been_quiet || has_reached_limit || are_nodes_back || !settings.brake.enabled {
+            draft.propose_once(pending, Pending::Brake, Command::ReleaseBrake);
+        }
+    }
+
+    /// Starts the observation again, because this member heard nothing while its clock stood still.
     pub fn stalled(&mut self) {
-        (self.begun, self.calm_since) = (None, None);
+        self.watching_since = None;
+        self.calm_since = None;
     }
 
-    /// Whether this leadership is old enough to have heard from all voters which nodes are silent. A leader that acts
-    /// on the first report never sees how many there are.
-    pub fn knows(&self, draft: &Draft<'_>) -> bool {
-        self.begun.is_some_and(|begun| draft.now.since(begun) >= draft.state.settings().terms.heartbeat * 2)
+    /// Whether this leader has had the time to hear from all voters which nodes are silent. A leader that acts on the
+    /// first report never sees how many there are *(14)*.
+    pub fn has_watched_long_enough(&self, draft: &Draft<'_>) -> bool {
+        let two_heartbeats = draft.state.settings().terms.heartbeat * 2;
+        self.watching_since.is_some_and(|since| draft.now.since(since) >= two_heartbeats)
     }
 
-    /// Whether enough nodes have fallen silent together. Silence that was already let pass does not trip the brake
+    /// Whether enough nodes have fallen silent together. Silence that has outlasted an earlier brake does not trip it
     /// again.
-    pub fn trips(&self, draft: &Draft<'_>) -> bool {
+    pub fn should_trip(&self, draft: &Draft<'_>) -> bool {
         let brake = draft.state.settings().brake;
-        let recent = self.newest_silence.is_some_and(|newest| draft.now.since(newest) < brake.quiet);
-        brake.enabled && !planted!("brake-never-trips") && recent && self.are_many(draft)
+        if !brake.enabled || planted!("brake-never-trips") {
+            return false;
+        }
+        let is_silence_recent = self.newest_silence.is_some_and(|newest| draft.now.since(newest) < brake.quiet);
+        is_silence_recent && self.are_many_silent(draft.state)
     }
 
-    fn are_many(&self, draft: &Draft<'_>) -> bool {
-        let (brake, silent) = (draft.state.settings().brake, self.silent.len() as u64);
-        // The nodes are counted last: most of the time none is silent, and there are many.
-        silent >= u64::from(brake.nodes_min) && silent >= share(brake.percent, draft)
+    fn are_many_silent(&self, state: &State) -> bool {
+        let brake = state.settings().brake;
+        let silent = self.silent.len() as u64;
+        // This check comes first because it is cheap: most of the time no node is silent, and there are many to count.
+        if silent < u64::from(brake.nodes_min) {
+            return false;
+        }
+        let nodes = u64::from(count_nodes(state));
+        let threshold = (nodes * u64::from(brake.percent)).div_ceil(100);
+        silent >= threshold
     }
-}
-
-fn share(percent: u32, draft: &Draft<'_>) -> u64 {
-    (u64::from(nodes(draft)) * u64::from(percent)).div_ceil(100)
 }
 
 /// Counts nodes that are up, silent or not, and nodes that are being fenced for silence.
-fn nodes(draft: &Draft<'_>) -> u32 {
-    (draft.state.nodes().filter(|node| node.up().is_some()).count() + fenced_for_it(draft).count()) as u32
+fn count_nodes(state: &State) -> u32 {
+    let up = state.nodes().filter(|node| node.up().is_some()).count();
+    let being_fenced = being_fenced_for_silence(state).count();
+    (up + being_fenced) as u32
 }
 
-/// Nodes that are being fenced for silence are still silent. Nodes of class F0 do not count: their fencing stays open
-/// until an operator acts, and says nothing about the present.
-fn fenced_for_it(draft: &Draft<'_>) -> impl Iterator<Item = NodeId> {
-    let silent = |node: &&Arc<Node>| matches!(node.health, Health::Fencing { cause: FenceCause::Silence, .. });
-    draft.state.fencing().filter(silent).filter(|node| node.class().lease_proves_end()).map(|node| node.id)
+fn being_fenced_for_silence(state: &State) -> impl Iterator<Item = NodeId> {
+    state.fencing().filter(|node| still_counts_as_silent(node)).map(|node| node.id)
+}
+
+fn still_counts_as_silent(node: &Node) -> bool {
+    let is_for_silence = matches!(node.health, Health::Fencing { cause: FenceCause::Silence, .. });
+    // The fencing of a node of class F0 stays open until an operator acts, so it says nothing about the present.
+    is_for_silence && node.class().lease_proves_end()
 }

@@ -3,181 +3,205 @@
 //! Proposes `BeginFencing` and `RecordFenced`. Answers of voters and waits are known to the leader only. A new leader,
 //! or one whose clock stood still, asks and waits again. See docs/reference/guarantees.md.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster::command::Command;
-use cluster::{
-    Assignment, Brake, FenceCause, Health, Incarnation, MemberId, Moment, NodeId, Order, Proof, Span, State,
-};
+use cluster::{Brake, FenceCause, Health, Incarnation, MemberId, Moment, NodeId, Order, Proof, Span, State};
 use planted::planted;
 use record::LogPoint;
 
+use super::silence::SilentNode;
 use super::{ASK_EVERY, Draft, Leadership, Pending};
 use crate::Effect;
 use crate::message::PeerMessage;
-use crate::proposals::Origin;
 
-/// One open fencing.
+/// The leader's progress towards the proof of one open fencing.
 pub struct Duty {
     incarnation: Incarnation,
+    /// The entry that began the fencing.
     fencing: LogPoint,
-    /// Rounds are numbered, so that an answer to an earlier question does not count.
+    /// Identifies the questions of this duty, so that an answer to an earlier duty does not count.
     round: u64,
-    since: Moment,
-    asked: Option<Moment>,
+    started_at: Moment,
+    asked_at: Option<Moment>,
     /// Keyed by voter: when the last lease that it may have helped to grant is over, by this member's clock.
-    over_at: BTreeMap<MemberId, Moment>,
+    lease_ends: BTreeMap<MemberId, Moment>,
     barrier: Option<Barrier>,
 }
 
 /// An entry of the own term that was appended after the fencing was applied. A full W is waited from its commit *(a1)*.
 struct Barrier {
-    membership: u64,
-    index: Option<u64>,
-    applied: Option<Moment>,
+    /// The log index of the membership under which it was proposed.
+    membership_index: u64,
+    applied_at: Option<Moment>,
 }
 
-impl Duty {
-    pub fn barrier_dropped(&mut self) {
-        self.barrier = None;
-    }
-
-    pub fn barrier_applied(&mut self, index: u64, now: Moment) {
-        if let Some(barrier) = &mut self.barrier
-            && barrier.applied.is_none()
-        {
-            barrier.index = Some(index);
-            barrier.applied = Some(now);
-        }
-    }
+/// A fencing that the state has begun and for which it has no proof yet.
+struct OpenFencing {
+    node: NodeId,
+    incarnation: Incarnation,
+    /// The log index of the entry that began it.
+    index: u64,
 }
 
 impl Leadership {
+    /// Proposes to fence each node that a majority has not heard for a whole lease, or records why it is spared.
     pub(super) fn begin_fencing(&mut self, draft: &mut Draft<'_>) {
-        let settings = draft.state.settings();
-        let mut longest = settings.terms_fading.iter().map(|terms| terms.lease).fold(settings.terms.lease, Ord::max);
-        if planted!("fencing-at-suspicion") {
-            longest = settings.terms.suspicion();
-        }
-        let silent: Vec<(NodeId, Incarnation, Span)> = self.silence.older_than(longest).collect();
-        if silent.is_empty() {
+        let silent_nodes: Vec<SilentNode> = self.silence.older_than(silence_limit(draft.state)).collect();
+        if silent_nodes.is_empty() {
             return;
         }
-        let for_all = self.held_back(draft);
-        let outage = self.returns.outage(draft, &self.silence);
-        for (node, incarnation, age) in silent {
-            let held_back = match () {
-                () if for_all.is_some() => for_all,
-                () if self.silence.may_be_booting(draft, node) => {
-                    Some("the whole cluster has just started, and the node may still be booting")
-                }
-                () if outage.is_some_and(|ago| age > ago) => {
-                    Some("all nodes have lost their lease, and this one may be about to register")
-                }
-                () => None,
+        let reason_for_all = self.reason_to_spare_all(draft);
+        let majority_back_for = self.returns.time_since_majority_returned(draft, &self.silence);
+        for silent in silent_nodes {
+            let reason = match reason_for_all {
+                Some(reason) => Some(reason),
+                None => self.reason_to_spare_node(draft, &silent, majority_back_for),
             };
-            self.silence.hold_back(node, held_back);
-            let pending = Pending::Fencing(node, incarnation);
-            if held_back.is_none() && self.pending_keys.insert(pending.clone()) {
-                let command = Command::BeginFencing { node, incarnation, cause: FenceCause::Silence };
-                draft.propose.push((Origin::Duty, Some(pending), command));
-                self.note_power_cut(draft, node, incarnation);
-                if planted!("fence-method-before-fencing") {
-                    draft.effects.push(Effect::Fence { node, incarnation });
-                }
+            self.silence.hold_back(silent.node, reason);
+            if reason.is_none() {
+                self.fence_for_silence(draft, silent.node, silent.incarnation);
             }
         }
     }
 
-    /// Follows the beginning of a fencing, which blames a container that was started on the node lately.
-    pub(super) fn note_power_cut(&self, draft: &mut Draft<'_>, node: NodeId, incarnation: Incarnation) {
-        let matters = draft.state.has_level(cluster::level::READINESS) && draft.state.claim_count(node) > 0;
-        if matters
-            && self.silence.ended_with_members(draft, node, incarnation)
-            && !planted!("power-cut-blames-a-container")
-        {
-            draft.propose.push((Origin::Duty, None, Command::Power(cluster::PowerCommand::NotePowerCut { node })));
-        }
-    }
-
     /// Returns why no fencing may begin on time alone now.
-    fn held_back(&self, draft: &Draft<'_>) -> Option<&'static str> {
+    fn reason_to_spare_all(&self, draft: &Draft<'_>) -> Option<&'static str> {
         let membership = draft.tail.newest_membership();
-        let fewest = if membership.is_joint() {
-            membership.voters.len().min(membership.outgoing.len())
-        } else {
-            membership.voters.len()
-        };
-        if fewest < 3 && !planted!("small-cluster-fences") {
+        let mut voter_count = membership.voters.len();
+        if membership.is_joint() {
+            voter_count = voter_count.min(membership.outgoing.len());
+        }
+        // With fewer than three voters the loss of one member ends every lease, so healthy nodes look silent *(b12)*.
+        if voter_count < 3 && !planted!("small-cluster-fences") {
             return Some("the cluster has fewer than three voters, so silence alone fences no node");
         }
         if draft.tail.has_unapplied_change() {
             return Some("a membership change is not applied yet");
         }
-        if draft.state.brake() != Brake::Off || self.brake.trips(draft) {
+        // The brake holds as soon as it is due, because the proposal that trips it takes time and can be lost.
+        if draft.state.brake() != Brake::Off || self.brake.should_trip(draft) {
             return Some("the brake is on: too many nodes fell silent together");
         }
-        if !self.brake.knows(draft) && !planted!("brake-never-trips") {
+        if !self.brake.has_watched_long_enough(draft) && !planted!("brake-never-trips") {
             return Some("the leader is new and first asks the voters which other nodes are silent");
         }
         None
     }
 
-    pub(super) fn finish_fencing(&mut self, draft: &mut Draft<'_>) {
-        let open: Vec<(NodeId, Incarnation, u64)> = draft
-            .state
-            .fencing()
-            .filter_map(|node| match &node.health {
-                Health::Fencing { incarnation, begun, .. } => Some((node.id, *incarnation, begun.0)),
-                _ => None,
-            })
-            .filter(|(_, _, index)| {
-                !planted!("open-fencing-is-the-beginners")
-                    || draft.tail.term(*index) == Some(draft.tail.hard_state.term)
-            })
-            .collect();
-        self.duties.retain(|node, duty| open.iter().any(|(id, of, _)| id == node && *of == duty.incarnation));
-        self.confirmed.retain(|(node, incarnation), _| open.iter().any(|(id, of, _)| id == node && of == incarnation));
-        for (node, incarnation, index) in open {
-            if let Entry::Vacant(place) = self.duties.entry(node) {
-                let term = draft.tail.term(index).unwrap_or(0);
-                let fencing = LogPoint { index, term };
-                place.insert(Duty::new(draft.now, incarnation, fencing));
-                // Proof about the boot that is known here says nothing of a later boot.
-                if !draft.state.node(node).is_some_and(|node| node.may_serve_elsewhere()) {
-                    draft.effects.push(Effect::Fence { node, incarnation });
-                }
-            }
-            self.finish(draft, node);
+    /// Returns why the silence of this node is no evidence against it yet.
+    fn reason_to_spare_node(
+        &self,
+        draft: &Draft<'_>,
+        silent: &SilentNode,
+        majority_back_for: Option<Span>,
+    ) -> Option<&'static str> {
+        if self.silence.may_be_booting(draft, silent.node) {
+            return Some("the whole cluster has just started, and the node may still be booting");
+        }
+        let was_silent_during_outage = majority_back_for.is_some_and(|back_for| silent.majority_age > back_for);
+        if was_silent_during_outage {
+            return Some("all nodes have lost their lease, and this one may be about to register");
+        }
+        None
+    }
+
+    fn fence_for_silence(&mut self, draft: &mut Draft<'_>, node: NodeId, incarnation: Incarnation) {
+        let command = Command::BeginFencing { node, incarnation, cause: FenceCause::Silence };
+        let is_proposed = draft.propose_once(&mut self.pending_keys, Pending::Fencing(node, incarnation), command);
+        if !is_proposed {
+            return;
+        }
+        self.note_power_cut(draft, node, incarnation);
+        // No fence method may start here: the proposal can still be lost, and a power switch would then turn off a node
+        // that the state counts as up *(12)*.
+        if planted!("fence-method-before-fencing") {
+            draft.effects.push(Effect::Fence { node, incarnation });
         }
     }
 
-    fn finish(&mut self, draft: &mut Draft<'_>, node: NodeId) {
-        let Some(duty) = self.duties.get_mut(&node) else { return };
-        if let Some(proof) = self.confirmed.get(&(node, duty.incarnation)) {
-            let receipt = Pending::Receipt(node, duty.incarnation);
-            if !draft.tail.has_unapplied_change() && self.pending_keys.insert(receipt.clone()) {
-                let command = Command::RecordFenced { node, incarnation: duty.incarnation, proof: proof.clone() };
-                draft.propose.push((Origin::Duty, Some(receipt), command));
+    /// Proposes `NotePowerCut` if the node went down together with the members. Call it after proposing `BeginFencing`,
+    /// which blames a container that was started on the node lately: no container is the cause of a power cut.
+    pub(super) fn note_power_cut(&self, draft: &mut Draft<'_>, node: NodeId, incarnation: Incarnation) {
+        let is_command_supported = draft.state.has_level(cluster::level::READINESS);
+        let has_containers = draft.state.claim_count(node) > 0;
+        if !is_command_supported || !has_containers {
+            return;
+        }
+        let was_power_cut = self.silence.ended_with_members(draft, node, incarnation);
+        if was_power_cut && !planted!("power-cut-blames-a-container") {
+            draft.propose(Command::Power(cluster::PowerCommand::NotePowerCut { node }));
+        }
+    }
+
+    /// Works towards the proof of every open fencing.
+    pub(super) fn finish_fencing(&mut self, draft: &mut Draft<'_>) {
+        let open = open_fencings(draft);
+
+        // A duty or a confirmation proves nothing about a later incarnation of its node, so it ends with its fencing.
+        self.duties.retain(|node, duty| is_among(&open, *node, duty.incarnation));
+        self.confirmed.retain(|(node, incarnation), _| is_among(&open, *node, *incarnation));
+
+        for fencing in open {
+            if !self.duties.contains_key(&fencing.node) {
+                self.start_duty(draft, &fencing);
             }
+            self.seek_proof(draft, fencing.node);
+        }
+    }
+
+    /// Takes up a committed fencing, and starts the fence methods of its node *(12)*.
+    fn start_duty(&mut self, draft: &mut Draft<'_>, fencing: &OpenFencing) {
+        let OpenFencing { node, incarnation, index } = *fencing;
+        let term = draft.tail.term(index).unwrap_or(0);
+        self.duties.insert(node, Duty::new(draft.now, incarnation, LogPoint { index, term }));
+
+        // After a recovery the node may serve an earlier generation, in a boot that this state does not know. A fence
+        // method confirms only the end of the known boot, which would prove nothing.
+        let may_serve_elsewhere = draft.state.node(node).is_some_and(|node| node.may_serve_elsewhere());
+        if !may_serve_elsewhere {
+            draft.effects.push(Effect::Fence { node, incarnation });
+        }
+    }
+
+    /// Proposes `RecordFenced` once a fence method has succeeded or every lease of the node is over.
+    fn seek_proof(&mut self, draft: &mut Draft<'_>, node: NodeId) {
+        let Some(duty) = self.duties.get_mut(&node) else { return };
+        // Around a change of members two majorities may not overlap, so no proof is proposed until the change is
+        // applied *(a1)*.
+        if draft.tail.has_unapplied_change() {
             return;
         }
-        let proves = draft.state.node(node).is_some_and(|node| node.lease_proves_end());
-        if !proves || draft.tail.has_unapplied_change() {
+        let incarnation = duty.incarnation;
+        let receipt = Pending::Receipt(node, incarnation);
+
+        if let Some(proof) = self.confirmed.get(&(node, incarnation)) {
+            let command = Command::RecordFenced { node, incarnation, proof: proof.clone() };
+            draft.propose_once(&mut self.pending_keys, receipt, command);
             return;
         }
-        duty.ask(draft, node);
-        let receipt = Pending::Receipt(node, duty.incarnation);
-        if let Some(voters) = duty.is_over(draft, node, &mut self.pending_keys)
-            && self.pending_keys.insert(receipt.clone())
-        {
-            let proof = Proof::LeaseOver { voters, waited: draft.now.since(duty.since) };
-            let command = Command::RecordFenced { node, incarnation: duty.incarnation, proof };
-            draft.propose.push((Origin::Duty, Some(receipt), command));
+
+        // The containers of a node of class F0, or of one that may serve an earlier generation, can outlive every lease
+        // that is known here.
+        let does_time_prove_end = draft.state.node(node).is_some_and(|node| node.lease_proves_end());
+        if !does_time_prove_end {
+            return;
         }
+
+        duty.record_own_lease_end(draft, node);
+        duty.ask_for_lease_ends(draft, node);
+        let Some(voters) = duty.majority_with_leases_over(draft) else { return };
+
+        if duty.needs_barrier(draft) && !planted!("young-membership-not-waited") {
+            duty.propose_barrier_if_missing(draft, node, &mut self.pending_keys);
+            if !duty.has_waited_since_barrier(draft) {
+                return;
+            }
+        }
+
+        let proof = Proof::LeaseOver { voters, waited: draft.now.since(duty.started_at) };
+        draft.propose_once(&mut self.pending_keys, receipt, Command::RecordFenced { node, incarnation, proof });
     }
 
     /// A fence method succeeded for exactly this incarnation, whose fencing is open.
@@ -185,10 +209,11 @@ impl Leadership {
         self.confirmed.insert((node, incarnation), proof);
     }
 
-    /// The end of the lease was proven first. Containers that keep running without a lease still wait for this proof.
+    /// A fence method succeeded after the end of the lease was proven. Containers that keep running without a lease
+    /// still wait for this proof.
     pub fn confirmed_late(&mut self, node: NodeId, incarnation: Incarnation, proof: Proof, draft: &mut Draft<'_>) {
         if self.settled && awaits_receipt(draft.state, node, incarnation) {
-            draft.propose.push((Origin::Duty, None, Command::RecordFenced { node, incarnation, proof }));
+            draft.propose(Command::RecordFenced { node, incarnation, proof });
         }
     }
 
@@ -201,83 +226,174 @@ impl Leadership {
         remaining: Span,
         drift_ppm: u32,
     ) {
-        if let Some(duty) = self.duties.get_mut(&node)
-            && duty.incarnation == incarnation
-            && duty.fencing == fencing
-            && duty.round == round
-        {
-            // The voter measured by its own clock, and this member waits by its own, which may run faster.
-            let drift = if planted!("drift-forgotten") { 0 } else { u64::from(drift_ppm) };
-            let over_at = now + remaining.scaled_up(1_000_000 + drift, 1_000_000 - drift);
-            // After the refusal nothing more is granted, so a shorter answer is simply more accurate.
-            duty.over_at.entry(from).and_modify(|known| *known = over_at.min(*known)).or_insert(over_at);
+        let Some(duty) = self.duties.get_mut(&node) else { return };
+        // An answer about another fencing does not show that the voter refuses this incarnation now.
+        let answers_this_duty = duty.incarnation == incarnation && duty.fencing == fencing && duty.round == round;
+        if !answers_this_duty {
+            return;
         }
+
+        // The voter measured by its own clock, and this member waits by its own, which may run faster.
+        let drift_ppm = if planted!("drift-forgotten") { 0 } else { drift_ppm };
+        let lease_end = now + with_drift(remaining, drift_ppm);
+
+        // A voter answers only after it has begun to refuse the node. So each of its answers is a safe bound, and the
+        // earliest is the most accurate.
+        let known_end = duty.lease_ends.entry(from).or_insert(lease_end);
+        *known_end = lease_end.min(*known_end);
     }
+}
+
+/// Returns the silence after which a node is fenced: the longest lease that it may still hold. Fencing sooner would end
+/// the containers of an agent that has crashed and can still return within its lease *(13)*.
+fn silence_limit(state: &State) -> Span {
+    let settings = state.settings();
+    if planted!("fencing-at-suspicion") {
+        return settings.terms.suspicion();
+    }
+    let earlier_leases = settings.terms_fading.iter().map(|terms| terms.lease);
+    earlier_leases.fold(settings.terms.lease, Ord::max)
+}
+
+/// Returns all open fencings, whichever leader began them. Otherwise a change of leader would leave a fencing open, and
+/// the containers of its node would not fail over *(2)*.
+fn open_fencings(draft: &Draft<'_>) -> Vec<OpenFencing> {
+    let mut open = Vec::new();
+    for node in draft.state.fencing() {
+        let Health::Fencing { incarnation, begun, .. } = node.health else { continue };
+        if planted!("open-fencing-is-the-beginners") && draft.tail.term(begun.0) != Some(draft.tail.hard_state.term) {
+            continue;
+        }
+        open.push(OpenFencing { node: node.id, incarnation, index: begun.0 });
+    }
+    open
+}
+
+fn is_among(open: &[OpenFencing], node: NodeId, incarnation: Incarnation) -> bool {
+    open.iter().any(|fencing| fencing.node == node && fencing.incarnation == incarnation)
 }
 
 /// Whether something on `node` may still run under `incarnation`, although that incarnation is over.
 pub(super) fn awaits_receipt(state: &State, node: NodeId, incarnation: Incarnation) -> bool {
-    let awaits = |assignment: &Assignment| {
-        assignment.incarnation == incarnation && matches!(assignment.order, Order::AwaitingReceipt { .. })
-    };
-    state.claims(node).any(|(container, _)| container.assignment().is_some_and(awaits))
+    for (container, _) in state.claims(node) {
+        let Some(assignment) = container.assignment() else { continue };
+        if assignment.incarnation == incarnation && matches!(assignment.order, Order::AwaitingReceipt { .. }) {
+            return true;
+        }
+    }
+    false
 }
 
 impl Duty {
     fn new(now: Moment, incarnation: Incarnation, fencing: LogPoint) -> Duty {
-        // The moment distinguishes the questions of this duty from those of one that was given up after a stall.
-        Duty { incarnation, fencing, round: now.0, since: now, asked: None, over_at: BTreeMap::new(), barrier: None }
-    }
-
-    fn ask(&mut self, draft: &mut Draft<'_>, node: NodeId) {
-        let longest = draft.state.settings().longest_wait();
-        let own = draft.leases.remaining(draft.now, node, self.incarnation, longest);
-        self.over_at.insert(draft.me, draft.now + own);
-        let complete = draft.tail.newest_membership().all_voters().iter().all(|id| self.over_at.contains_key(id));
-        let due = self.asked.is_none_or(|asked| draft.now.since(asked) >= ASK_EVERY);
-        if due && !complete {
-            self.asked = Some(draft.now);
-            draft.ask_voters(PeerMessage::AskRemaining {
-                round: self.round,
-                node,
-                incarnation: self.incarnation,
-                fencing: self.fencing,
-            });
+        Duty {
+            incarnation,
+            fencing,
+            // The moment distinguishes the questions of this duty from those of one that was given up after a stall.
+            round: now.0,
+            started_at: now,
+            asked_at: None,
+            lease_ends: BTreeMap::new(),
+            barrier: None,
         }
     }
 
-    /// Returns the majority for which every lease is over; `None` while there is none.
-    fn is_over(
-        &mut self,
-        draft: &mut Draft<'_>,
-        node: NodeId,
-        pending: &mut std::collections::BTreeSet<Pending>,
-    ) -> Option<Arc<[MemberId]>> {
+    fn record_own_lease_end(&mut self, draft: &Draft<'_>, node: NodeId) {
+        let longest_wait = draft.state.settings().longest_wait();
+        let remaining = draft.leases.remaining(draft.now, node, self.incarnation, longest_wait);
+        self.lease_ends.insert(draft.me, draft.now + remaining);
+    }
+
+    /// Asks the voters until all have answered. A question can be lost, and a voter ignores it until the fencing is
+    /// durable in its own log.
+    fn ask_for_lease_ends(&mut self, draft: &mut Draft<'_>, node: NodeId) {
+        let voters = draft.tail.newest_membership().all_voters();
+        let have_all_answered = voters.iter().all(|voter| self.lease_ends.contains_key(voter));
+        let has_just_asked = self.asked_at.is_some_and(|asked_at| draft.now.since(asked_at) < ASK_EVERY);
+        if have_all_answered || has_just_asked {
+            return;
+        }
+        self.asked_at = Some(draft.now);
+        draft.ask_voters(PeerMessage::AskRemaining {
+            round: self.round,
+            node,
+            incarnation: self.incarnation,
+            fencing: self.fencing,
+        });
+    }
+
+    /// Returns the voters whose leases to the node are all over, if they are a majority. Every lease was acknowledged
+    /// by a majority too, and two majorities of one membership overlap, so the node then has no lease left.
+    fn majority_with_leases_over(&self, draft: &Draft<'_>) -> Option<Arc<[MemberId]>> {
         let membership = draft.tail.newest_membership();
-        let over = |member: MemberId| self.over_at.get(&member).is_some_and(|at| *at <= draft.now);
-        let earliest = membership.majority_value(|member| self.over_at.get(&member).copied().map(Reverse))?.0;
-        if earliest > draft.now {
+        if !membership.majority(|voter| self.are_leases_over(voter, draft.now)) {
             return None;
         }
-        let voters = membership.all_voters().into_iter().filter(|member| over(*member)).collect();
-        let drift = u64::from(draft.state.settings().terms.drift_ppm);
-        let full = draft.state.settings().longest_wait().scaled_up(1_000_000 + drift, 1_000_000 - drift);
-        let young = membership.index > 0 && draft.now.since(draft.membership_since) < full;
-        let settled = !membership.is_joint() && !young && self.barrier.is_none();
-        if settled || planted!("young-membership-not-waited") {
-            return Some(voters);
-        }
-        // The current membership is newer than what voters remember of the one before. So a full W is waited, from an
-        // entry of this leader that every voter that could still acknowledge has behind the refusal.
-        if self.barrier.as_ref().is_none_or(|barrier| barrier.membership != membership.index) {
-            if !pending.insert(Pending::Barrier(node)) {
-                return None;
-            }
-            self.barrier = Some(Barrier { membership: membership.index, index: None, applied: None });
-            draft.propose.push((Origin::Duty, Some(Pending::Barrier(node)), Command::Settle));
-            return None;
-        }
-        let waited = self.barrier.as_ref().and_then(|barrier| barrier.applied)?;
-        (draft.now.since(waited) >= full).then_some(voters)
+        let mut voters = membership.all_voters();
+        voters.retain(|voter| self.are_leases_over(*voter, draft.now));
+        Some(voters.into())
     }
+
+    fn are_leases_over(&self, voter: MemberId, now: Moment) -> bool {
+        self.lease_ends.get(&voter).is_some_and(|lease_end| *lease_end <= now)
+    }
+
+    /// Whether the answers of a majority are not enough for a proof. Around a change of members, a lease may rest on a
+    /// majority that has no voter in common with the one that answered *(a1)*.
+    fn needs_barrier(&self, draft: &Draft<'_>) -> bool {
+        let membership = draft.tail.newest_membership();
+        let has_ever_changed = membership.index > 0;
+        let has_changed_lately = has_ever_changed && draft.now.since(draft.membership_since) < full_wait(draft.state);
+        // A wait that has begun is completed, even if the membership has grown old meanwhile.
+        membership.is_joint() || has_changed_lately || self.barrier.is_some()
+    }
+
+    /// Proposes a barrier, unless there is one for the newest membership. The barrier follows the fencing in the log,
+    /// so once it is committed, no majority can acknowledge the node any more.
+    fn propose_barrier_if_missing(&mut self, draft: &mut Draft<'_>, node: NodeId, pending: &mut BTreeSet<Pending>) {
+        if self.current_barrier(draft).is_some() {
+            return;
+        }
+        // While an earlier barrier is under way, none is proposed or recorded. Its commit would be mistaken for that of
+        // the new one, and the wait would begin too early.
+        let is_proposed = draft.propose_once(pending, Pending::Barrier(node), Command::Settle);
+        if is_proposed {
+            let membership_index = draft.tail.newest_membership().index;
+            self.barrier = Some(Barrier { membership_index, applied_at: None });
+        }
+    }
+
+    fn has_waited_since_barrier(&self, draft: &Draft<'_>) -> bool {
+        let Some(barrier) = self.current_barrier(draft) else { return false };
+        let Some(applied_at) = barrier.applied_at else { return false };
+        draft.now.since(applied_at) >= full_wait(draft.state)
+    }
+
+    /// Returns the barrier, unless the members have changed again since it was proposed.
+    fn current_barrier(&self, draft: &Draft<'_>) -> Option<&Barrier> {
+        let membership_index = draft.tail.newest_membership().index;
+        self.barrier.as_ref().filter(|barrier| barrier.membership_index == membership_index)
+    }
+
+    pub fn barrier_dropped(&mut self) {
+        self.barrier = None;
+    }
+
+    pub fn barrier_applied(&mut self, now: Moment) {
+        if let Some(barrier) = &mut self.barrier {
+            barrier.applied_at.get_or_insert(now);
+        }
+    }
+}
+
+/// Returns a full W: the time by this member's clock after which any lease that was granted before is over.
+fn full_wait(state: &State) -> Span {
+    let settings = state.settings();
+    with_drift(settings.longest_wait(), settings.terms.drift_ppm)
+}
+
+/// Returns how long to wait on a clock that may run fast, so that `span` has passed on one that may run slow.
+fn with_drift(span: Span, drift_ppm: u32) -> Span {
+    let drift = u64::from(drift_ppm);
+    span.scaled_up(1_000_000 + drift, 1_000_000 - drift)
 }

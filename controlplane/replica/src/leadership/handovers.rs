@@ -9,14 +9,13 @@ use cluster::command::{Command, TARGET_WAS_LATE};
 use cluster::query::moves::{pause_max, pre_copy_max};
 use cluster::query::volumes::awaited_copies;
 use cluster::{
-    Assignment, Container, ContainerId, Epoch, FenceCause, Health, Incarnation, Moment, NodeId, OnQuorumLoss, Order,
-    Placement, Revision, Span, State,
+    Assignment, Container, ContainerId, Epoch, FenceCause, Health, Incarnation, Moment, Node, NodeId, OnQuorumLoss,
+    Order, Revision, Span, State,
 };
 use planted::planted;
 
 use super::disks::RELEASE_BUDGET;
 use super::{Draft, Pending};
-use crate::proposals::Origin;
 
 /// Time from `Prepare` until the target must be ready. Templates and storage are there already, so this is generous.
 const PREPARE_BUDGET: Span = Span::seconds(30);
@@ -25,69 +24,35 @@ const REPORT_BUDGET: Span = Span::seconds(5);
 
 #[derive(Default)]
 pub struct Overdue {
-    /// Keyed by container: the phase it is in, identified by the entry that began it, and when this leader first saw
-    /// that.
-    seen: BTreeMap<ContainerId, (Revision, Moment)>,
+    /// When this leader first saw each phase of a handover, which is identified by the entry that began it.
+    phase_seen_at: BTreeMap<(ContainerId, Revision), Moment>,
     /// When this leader first saw the order to stop each epoch.
-    stopping: BTreeMap<(ContainerId, Epoch), Moment>,
+    stop_seen_at: BTreeMap<(ContainerId, Epoch), Moment>,
     late_stops: Vec<ContainerId>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OtherFencing {
-    Soon,
-    AwaitsOperator,
+/// A phase of a handover whose time is being counted.
+struct TimedPhase {
+    phase: Phase,
+    /// The entry that began it.
+    begun: Revision,
+    budget: Span,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Prepare,
     Handoff,
 }
 
-/// The node that runs it is being fenced because it could not stop a container. The proof will settle this handover
-/// too.
-fn is_ending(state: &State, assignment: &Assignment) -> bool {
-    let node = state.node(assignment.node);
-    node.is_some_and(|node| matches!(node.health, Health::Fencing { cause: FenceCause::StopOverdue, .. }))
-}
-
-/// Another node that is being fenced, or about to be. A storage that is lost everywhere must not end the nodes one
-/// beside the other. Where an operator is needed, nobody knows how long that takes.
-pub fn other_fencing(state: &State, pending: &BTreeSet<Pending>, node: NodeId) -> Option<OtherFencing> {
-    let ending = |health: &Health| matches!(health, Health::Fencing { cause: FenceCause::StopOverdue, .. });
-    let mut others = state.nodes().filter(|other| other.id != node && ending(&other.health)).peekable();
-    let about_to = pending.iter().any(|duty| matches!(duty, Pending::Fencing(other, _) if *other != node));
-    let began = others.peek().is_some();
-    let stuck = others.any(|other| other.awaits_operator());
-    (began || about_to).then_some(if stuck { OtherFencing::AwaitsOperator } else { OtherFencing::Soon })
-}
-
-/// Returns the node that still runs `container` after its storage or a disk was lost there, if the end of the node's lease would
-/// end the container.
-pub fn node_with_lost_storage(
-    state: &State,
-    container: &Container,
-    assignment: &Assignment,
-) -> Option<(NodeId, Incarnation)> {
-    if assignment.on_quorum_loss == OnQuorumLoss::Keep {
-        return None;
-    }
-    let node = state.node(assignment.node).filter(|node| node.class().lease_proves_end())?;
-    let found = state.node_report(node.id)?.report.storages.get(&container.spec.storage);
-    let mut disks = container.spec_in_force().disks.iter().filter_map(|part| state.disk(&part.disk));
-    let is_lost = found.is_some_and(|found| !found.is_usable())
-        || disks.any(|disk| cluster::query::disks::loss_on(state, disk, node.id).is_some());
-    (is_lost && node.up() == Some(assignment.incarnation)).then_some((node.id, assignment.incarnation))
-}
-
-/// Returns the time from the order to stop `container` until its node must have reported the end.
-fn stop_budget(state: &State, container: &Container) -> Span {
-    let spec = container.spec_in_force();
-    let grace = spec.stop_grace.max(container.spec.stop_grace);
-    // It lets go of its disks before it gets the stop signal.
-    let release = if spec.disks.is_empty() { Span::ZERO } else { grace + RELEASE_BUDGET };
-    release + grace + state.settings().handover_budget + REPORT_BUDGET
+/// The leader's answer to a container that does not stop, or does not release a disk, in time.
+#[derive(PartialEq)]
+pub enum Remedy {
+    /// The container hangs on a lost storage, and ends only with its node.
+    FenceNode(NodeId, Incarnation),
+    /// Its node should be fenced, but another node comes first.
+    Wait,
+    /// The leader cannot end the container, so an operator must be told.
+    Alarm,
 }
 
 impl Overdue {
@@ -104,90 +69,209 @@ impl Overdue {
         self.watch_stops(draft, pending);
     }
 
-    /// A member that hangs with its storage holds up the move of its whole group, so its node is fenced. Every other
-    /// late stop raises an alarm.
-    fn watch_stops(&mut self, draft: &mut Draft<'_>, pending: &mut BTreeSet<Pending>) {
-        let (state, before) = (draft.state, std::mem::take(&mut self.stopping));
-        self.late_stops.clear();
-        for container in state.stopping().filter(|it| !cluster::query::services::is_draining(state, it)) {
-            let is_up = |held: &&Assignment| state.node(held.node).and_then(|node| node.up()) == Some(held.incarnation);
-            let Some(held) = container.assignment().filter(is_up) else { continue };
-            let since = before.get(&(container.id, held.epoch)).copied().unwrap_or(draft.now);
-            self.stopping.insert((container.id, held.epoch), since);
-            if draft.now.since(since) < stop_budget(state, container) {
+    fn watch_handovers(&mut self, draft: &mut Draft<'_>, pending: &mut BTreeSet<Pending>) {
+        // The map is built anew, so that it forgets the phases that are over.
+        let seen_before = std::mem::take(&mut self.phase_seen_at);
+        for container in draft.state.handovers() {
+            let Some(assignment) = container.assignment() else { continue };
+            let Some(timed) = timed_phase(draft.state, container, assignment) else { continue };
+            let key = (container.id, timed.begun);
+            let seen_at = seen_before.get(&key).copied().unwrap_or(draft.now);
+            self.phase_seen_at.insert(key, seen_at);
+
+            let is_late = draft.now.since(seen_at) >= timed.budget;
+            if !is_late || pending.contains(&Pending::Handover(container.id)) {
                 continue;
             }
-            self.late_stops.push(container.id);
-            let moves = state.shared_group_of(container).is_some_and(|it| it.node.is_some_and(|to| to != held.node));
-            if let Some((node, incarnation)) = node_with_lost_storage(state, container, held).filter(|_| moves)
-                && other_fencing(state, pending, node).is_none()
-                && pending.insert(Pending::Fencing(node, incarnation))
-            {
-                let command = Command::BeginFencing { node, incarnation, cause: FenceCause::StopOverdue };
-                draft.propose.push((Origin::Duty, Some(Pending::Fencing(node, incarnation)), command));
+            match timed.phase {
+                // The source has not been told to stop yet, so the container can simply stay there.
+                Phase::Prepare => abort_handover(draft, pending, container.id, assignment.epoch, TARGET_WAS_LATE),
+                Phase::Handoff => escalate_handoff(draft, pending, container, assignment),
             }
         }
     }
 
-    fn watch_handovers(&mut self, draft: &mut Draft<'_>, pending: &mut BTreeSet<Pending>) {
-        let mut seen = BTreeMap::new();
-        for container in draft.state.handovers() {
-            let Placement::Assigned(assignment) = &container.placement else { continue };
-            let (phase, begun, budget) = match assignment.order {
-                // The budget begins when the target has the files.
-                Order::Prepare { target, .. } if awaited_copies(draft.state, container, target).next().is_some() => {
-                    continue;
-                }
-                Order::Prepare { since, .. } => (Phase::Prepare, since, PREPARE_BUDGET),
-                // The budget begins when the node is told to stop it.
-                Order::Handoff { .. } if cluster::query::services::is_draining(draft.state, container) => continue,
-                Order::Handoff { since, .. } => {
-                    // A live migration that fails may go on by restart.
-                    let live = |_| pre_copy_max(draft.state, container) + pause_max(draft.state, container);
-                    let pause = assignment.live.as_ref().map_or(Span::ZERO, live);
-                    (Phase::Handoff, since, pause + stop_budget(draft.state, container))
-                }
-                _ => continue,
-            };
-            let since = match self.seen.get(&container.id) {
-                Some((known, since)) if *known == begun => *since,
-                _ => draft.now,
-            };
-            seen.insert(container.id, (begun, since));
-            if draft.now.since(since) < budget || !pending.insert(Pending::Handover(container.id)) {
+    /// Lists the late stops, which raise an alarm, and fences a node whose hung container holds up a group.
+    fn watch_stops(&mut self, draft: &mut Draft<'_>, pending: &mut BTreeSet<Pending>) {
+        let state = draft.state;
+        // The map is built anew, so that it forgets the stops that are over.
+        let seen_before = std::mem::take(&mut self.stop_seen_at);
+        self.late_stops.clear();
+        for container in state.stopping() {
+            // The budget begins when the node is told to stop it, which is after its connections have drained.
+            if cluster::query::services::is_draining(state, container) {
                 continue;
             }
-            let node_with_loss =
-                node_with_lost_storage(draft.state, container, assignment).filter(|_| phase == Phase::Handoff);
-            let another = node_with_loss.and_then(|(node, _)| other_fencing(draft.state, pending, node));
-            let node_with_loss = node_with_loss.filter(|_| another != Some(OtherFencing::AwaitsOperator));
-            let waits = another == Some(OtherFencing::Soon);
-            if phase == Phase::Handoff && (waits || is_ending(draft.state, assignment)) {
-                pending.remove(&Pending::Handover(container.id));
+            let Some(assignment) = container.assignment() else { continue };
+            if !is_incarnation_up(state, assignment) {
                 continue;
             }
-            let (container, epoch) = (container.id, assignment.epoch);
-            let mut duty = Pending::Handover(container);
-            let command = match phase {
-                Phase::Prepare => Command::AbortHandover { container, epoch, reason: TARGET_WAS_LATE.into() },
-                Phase::Handoff if planted!("handoff-goes-back") => {
-                    let reason = "the source node did not stop it in time".into();
-                    Command::AbortHandover { container, epoch, reason }
-                }
-                // A container that hangs with its storage ends only with its node, where the end of the lease proves
-                // anything.
-                Phase::Handoff if let Some((node, incarnation)) = node_with_loss => {
-                    pending.remove(&duty);
-                    duty = Pending::Fencing(node, incarnation);
-                    if !pending.insert(duty.clone()) {
-                        continue;
-                    }
-                    Command::BeginFencing { node, incarnation, cause: FenceCause::StopOverdue }
-                }
-                Phase::Handoff => Command::BlockHandover { container, epoch },
-            };
-            draft.propose.push((Origin::Duty, Some(duty), command));
+            let key = (container.id, assignment.epoch);
+            let seen_at = seen_before.get(&key).copied().unwrap_or(draft.now);
+            self.stop_seen_at.insert(key, seen_at);
+            if draft.now.since(seen_at) < stop_budget(state, container) {
+                continue;
+            }
+            self.late_stops.push(container.id);
+
+            // Fencing also hits the healthy containers of the node, so it is used only if this one holds up its group.
+            if is_group_moving_away(state, container, assignment)
+                && let Remedy::FenceNode(node, incarnation) = choose_remedy(state, pending, container, assignment)
+            {
+                fence_for_overdue_stop(draft, pending, node, incarnation);
+            }
         }
-        self.seen = seen;
     }
+}
+
+/// Returns the phase of the handover with its budget; `None` while no time is counted.
+fn timed_phase(state: &State, container: &Container, assignment: &Assignment) -> Option<TimedPhase> {
+    match assignment.order {
+        Order::Prepare { target, since, .. } => {
+            // The budget begins when the target has the files.
+            let is_copying = awaited_copies(state, container, target).next().is_some();
+            if is_copying {
+                return None;
+            }
+            Some(TimedPhase { phase: Phase::Prepare, begun: since, budget: PREPARE_BUDGET })
+        }
+        Order::Handoff { since, .. } => {
+            // The budget begins when the node is told to stop it, which is after its connections have drained.
+            if cluster::query::services::is_draining(state, container) {
+                return None;
+            }
+            let mut budget = stop_budget(state, container);
+            // A live migration that fails may go on by restart, so it needs the time for both.
+            if assignment.live.is_some() {
+                budget = budget + pre_copy_max(state, container) + pause_max(state, container);
+            }
+            Some(TimedPhase { phase: Phase::Handoff, begun: since, budget })
+        }
+        _ => None,
+    }
+}
+
+/// Returns the time from the order to stop `container` until its node must have reported the end.
+fn stop_budget(state: &State, container: &Container) -> Span {
+    let spec = container.spec_in_force();
+    let grace = spec.stop_grace.max(container.spec.stop_grace);
+    // A container releases its disks before it gets the stop signal.
+    let release = if spec.disks.is_empty() { Span::ZERO } else { grace + RELEASE_BUDGET };
+    release + grace + state.settings().handover_budget + REPORT_BUDGET
+}
+
+fn abort_handover(
+    draft: &mut Draft<'_>,
+    pending: &mut BTreeSet<Pending>,
+    container: ContainerId,
+    epoch: Epoch,
+    reason: &str,
+) {
+    let command = Command::AbortHandover { container, epoch, reason: reason.into() };
+    draft.propose_once(pending, Pending::Handover(container), command);
+}
+
+/// Fences the source of a late handoff, or marks the handover as blocked. It cannot be aborted: the source was told to
+/// stop, and may be closing the epoch at this moment *(b14)*.
+fn escalate_handoff(
+    draft: &mut Draft<'_>,
+    pending: &mut BTreeSet<Pending>,
+    container: &Container,
+    assignment: &Assignment,
+) {
+    let remedy = choose_remedy(draft.state, pending, container, assignment);
+    // If the source is being fenced already, the proof will settle this handover too.
+    let is_source_being_fenced = draft.state.node(assignment.node).is_some_and(|node| is_fencing_for_stop(node));
+    if remedy == Remedy::Wait || is_source_being_fenced {
+        return;
+    }
+    if planted!("handoff-goes-back") {
+        abort_handover(draft, pending, container.id, assignment.epoch, "the source node did not stop it in time");
+        return;
+    }
+    if let Remedy::FenceNode(node, incarnation) = remedy {
+        fence_for_overdue_stop(draft, pending, node, incarnation);
+        return;
+    }
+    let command = Command::BlockHandover { container: container.id, epoch: assignment.epoch };
+    draft.propose_once(pending, Pending::Handover(container.id), command);
+}
+
+/// Whether the incarnation that was given the assignment is still up.
+fn is_incarnation_up(state: &State, assignment: &Assignment) -> bool {
+    state.node(assignment.node).is_some_and(|node| node.up() == Some(assignment.incarnation))
+}
+
+/// Whether `container` has a group with further members, and that group is bound for another node.
+fn is_group_moving_away(state: &State, container: &Container, assignment: &Assignment) -> bool {
+    let Some(group) = state.shared_group_of(container) else { return false };
+    group.node.is_some_and(|group_node| group_node != assignment.node)
+}
+
+/// Decides how to deal with `container`, which has not stopped or released a disk in time.
+pub fn choose_remedy(
+    state: &State,
+    pending: &BTreeSet<Pending>,
+    container: &Container,
+    assignment: &Assignment,
+) -> Remedy {
+    if !would_fencing_end_it(state, assignment) || !has_lost_storage(state, container, assignment.node) {
+        return Remedy::Alarm;
+    }
+
+    // Nodes are fenced one at a time. Otherwise a storage that is lost everywhere would end all of them at once.
+    let mut is_other_being_fenced = false;
+    for other in state.nodes() {
+        if other.id == assignment.node || !is_fencing_for_stop(other) {
+            continue;
+        }
+        // Nobody knows how long an operator takes, so an alarm is better than a wait.
+        if other.awaits_operator() {
+            return Remedy::Alarm;
+        }
+        is_other_being_fenced = true;
+    }
+    let is_other_proposed =
+        pending.iter().any(|key| matches!(key, Pending::Fencing(node, _) if *node != assignment.node));
+    if is_other_being_fenced || is_other_proposed {
+        return Remedy::Wait;
+    }
+    Remedy::FenceNode(assignment.node, assignment.incarnation)
+}
+
+/// Whether the end of its node's lease would prove that the container has ended.
+fn would_fencing_end_it(state: &State, assignment: &Assignment) -> bool {
+    // A `keep` container runs on without a lease.
+    if assignment.on_quorum_loss == OnQuorumLoss::Keep {
+        return false;
+    }
+    let Some(node) = state.node(assignment.node) else { return false };
+    node.class().lease_proves_end() && node.up() == Some(assignment.incarnation)
+}
+
+/// Whether `node` has reported the loss of the container's storage, or of one of its shared disks.
+fn has_lost_storage(state: &State, container: &Container, node: NodeId) -> bool {
+    let Some(kept) = state.node_report(node) else { return false };
+    if let Some(finding) = kept.report.storages.get(&container.spec.storage)
+        && !finding.is_usable()
+    {
+        return true;
+    }
+    let mut disks = container.spec_in_force().disks.iter().filter_map(|part| state.disk(&part.disk));
+    disks.any(|disk| cluster::query::disks::loss_on(state, disk, node).is_some())
+}
+
+/// Whether `node` is being fenced because it could not stop a container.
+fn is_fencing_for_stop(node: &Node) -> bool {
+    matches!(node.health, Health::Fencing { cause: FenceCause::StopOverdue, .. })
+}
+
+pub fn fence_for_overdue_stop(
+    draft: &mut Draft<'_>,
+    pending: &mut BTreeSet<Pending>,
+    node: NodeId,
+    incarnation: Incarnation,
+) {
+    let command = Command::BeginFencing { node, incarnation, cause: FenceCause::StopOverdue };
+    draft.propose_once(pending, Pending::Fencing(node, incarnation), command);
 }

@@ -1,4 +1,5 @@
-//! The leader's part in mirrors: turns the reports of nodes into commands, and finds the nodes whose orders may have changed.
+//! The leader's part in mirrors: turns the reports of nodes into commands, and finds the nodes whose orders may have
+//! changed.
 
 use std::collections::BTreeSet;
 
@@ -8,47 +9,85 @@ use cluster::query::volumes::is_news;
 use cluster::{Command, Event, Incarnation, MirrorFinding, NodeId, Outcome, State, VolumeId};
 
 use super::Draft;
-use crate::proposals::Origin;
 
 /// Whether an entry without an event may change a plan: a copy has another state, or a node has found a storage.
 pub fn are_concerned(state: &State, outcome: &Outcome) -> bool {
-    matches!(outcome, Ok(Done::Volume(_) | Done::Node(_))) && state.mirrors().next().is_some()
+    let is_about_volume_or_node = matches!(outcome, Ok(Done::Volume(_) | Done::Node(_)));
+    is_about_volume_or_node && state.mirrors().next().is_some()
 }
 
+/// Returns the nodes whose orders about mirrors an applied entry may have changed.
 pub fn nodes_concerned(state: &State, events: &[Event], outcome: &Outcome) -> BTreeSet<NodeId> {
     if !state.storages().any(|storage| storage.kind.has_devices()) {
         return BTreeSet::new();
     }
-    let mut volumes: BTreeSet<VolumeId> = BTreeSet::new();
-    volumes.extend(if let Ok(Done::Volume(volume)) = outcome { Some(*volume) } else { None });
-    // Its peers follow the room and the loss of its disk.
-    if let Ok(Done::Node(node)) = outcome {
-        volumes.extend(state.storages().flat_map(|storage| state.mirrors_on(*node, &storage.name)).map(|it| it.volume));
+    // The state does not name the nodes of a mirror that is gone, or the disk of a backup run, so all nodes count.
+    let concerns_all = events.iter().any(|event| matches!(event, Event::ContainerDeleted { .. } | Event::Backup(_)));
+    if concerns_all {
+        return state.nodes().map(|node| node.id).collect();
     }
+
+    let mut volumes = volumes_of_outcome(state, outcome);
     for event in events {
-        match event {
-            // Nothing names the nodes of a mirror that is gone, or the disk of a run.
-            Event::ContainerDeleted { .. } | Event::Backup(_) => return state.nodes().map(|node| node.id).collect(),
-            Event::Shutdown(_) | Event::LevelRaised { .. } => volumes.extend(state.mirrors().map(|it| it.volume)),
-            Event::NodeRegistered { node, .. } | Event::FencingBegun { node, .. } | Event::NodeFenced { node, .. } => {
-                volumes.extend(state.mirrors().filter(|it| it.copy_on(*node).is_some()).map(|it| it.volume))
-            }
-            Event::Disk { disk, .. } => volumes.extend(state.disk(disk).map(|disk| VolumeId::from(disk.id))),
-            _ => {}
-        }
-        let containers = event.container().and_then(|id| state.container(id)).into_iter();
-        volumes.extend(containers.flat_map(|it| state.mirrors_for(it.id, it.spec_in_force())).map(|it| it.volume));
+        add_volumes_of_event(&mut volumes, state, event);
     }
-    volumes.into_iter().flat_map(|volume| state.mirrors_of(volume)).flat_map(|mirror| mirror.nodes()).collect()
+
+    let mut nodes = BTreeSet::new();
+    for volume in volumes {
+        for mirror in state.mirrors_of(volume) {
+            nodes.extend(mirror.nodes());
+        }
+    }
+    nodes
 }
 
-/// Proposes what is new in the report of `node`.
+fn volumes_of_outcome(state: &State, outcome: &Outcome) -> BTreeSet<VolumeId> {
+    let mut volumes = BTreeSet::new();
+    match outcome {
+        Ok(Done::Volume(volume)) => {
+            volumes.insert(*volume);
+        }
+        // The orders of a node's peers depend on its free room, and on whether it has lost its disk.
+        Ok(Done::Node(node)) => {
+            for storage in state.storages() {
+                volumes.extend(state.mirrors_on(*node, &storage.name).map(|mirror| mirror.volume));
+            }
+        }
+        _ => {}
+    }
+    volumes
+}
+
+fn add_volumes_of_event(volumes: &mut BTreeSet<VolumeId>, state: &State, event: &Event) {
+    match event {
+        Event::Shutdown(_) | Event::LevelRaised { .. } => volumes.extend(state.mirrors().map(|mirror| mirror.volume)),
+        Event::NodeRegistered { node, .. } | Event::FencingBegun { node, .. } | Event::NodeFenced { node, .. } => {
+            let with_copy_on_node = state.mirrors().filter(|mirror| mirror.copy_on(*node).is_some());
+            volumes.extend(with_copy_on_node.map(|mirror| mirror.volume));
+        }
+        Event::Disk { disk, .. } => {
+            if let Some(disk) = state.disk(disk) {
+                volumes.insert(VolumeId::from(disk.id));
+            }
+        }
+        _ => {}
+    }
+    if let Some(id) = event.container()
+        && let Some(container) = state.container(id)
+    {
+        let mirrors = state.mirrors_for(container.id, container.spec_in_force());
+        volumes.extend(mirrors.map(|mirror| mirror.volume));
+    }
+}
+
+/// Proposes the findings of `node` that are new and valid.
 pub fn reported(node: NodeId, incarnation: Incarnation, findings: Vec<MirrorFinding>, draft: &mut Draft<'_>) {
     for finding in findings {
         if is_news(draft.state, (node, incarnation), &finding) && check_mirror_finding(&finding).is_ok() {
-            let (volume, storage) = (finding.volume, finding.storage.clone());
+            let volume = finding.volume;
+            let storage = finding.storage.clone();
             let command = MirrorCommand::Report { node, incarnation, finding: Box::new(finding) };
-            draft.propose.push((Origin::Duty, None, Command::Mirror { volume, storage, command }));
+            draft.propose(Command::Mirror { volume, storage, command });
         }
     }
 }

@@ -13,18 +13,19 @@ mod disks;
 mod mirrors;
 mod silence;
 mod outages;
+mod planning;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use cluster::command::Command;
-use cluster::planner::Observed;
 use cluster::{Event, Incarnation, MemberId, Moment, NodeId, Outcome, Proof, Span, State, WallTime};
 use planted::planted;
 
 use crate::leadership::brake::BrakeWatch;
 use crate::leadership::fencing::Duty;
 use crate::leadership::handovers::Overdue;
+use crate::leadership::planning::Planning;
 use crate::leadership::sessions::Sessions;
 use crate::leadership::silence::Silence;
 use crate::leases::Leases;
@@ -33,17 +34,13 @@ use crate::message::{NodeAge, PeerMessage};
 use crate::proposals::Origin;
 use crate::{Effect, Link};
 
-/// Time without a new leader and without trouble of nodes, after which the cluster may rebalance itself.
-const CALM_AFTER: Span = Span::seconds(5 * 60);
-/// Interval of plans in a cluster that rebalances itself, because load changes without an entry.
-const LOAD_EVERY: Span = Span::seconds(30);
 /// How often voters are asked about nodes that are silent or being fenced: a fraction of the shortest margin.
 const ASK_EVERY: Span = Span::millis(60);
 /// Number of changes of the leader's view that are kept for display.
 const TRANSITIONS: usize = 256;
 
-/// A node that is suspect this often within an hour is not used while others are healthy. Source: docs/guides/placement.md,
-/// and Windows failover clustering.
+/// A node that is suspect this often within an hour is not used while others are healthy. Source:
+/// docs/guides/placement.md, and Windows failover clustering.
 const FLAPS: usize = 3;
 const FLAPS_WITHIN: Span = Span::seconds(60 * 60);
 const FLAPS_FOR: Span = Span::seconds(2 * 60 * 60);
@@ -95,18 +92,26 @@ pub struct Leadership {
     outages: outages::Outages,
     returns: returns::Returns,
     sessions: Sessions,
-    /// Proposals of duties that are under way, so that none is made twice. Removed by the outcome or by the loss of the
-    /// proposal.
+    /// Keyed by log index: the proposals of duties that are appended and not applied yet.
     pending: BTreeMap<u64, Pending>,
+    /// All proposals of duties that are under way, so that none is made twice. A key is removed when its entry is
+    /// applied or its proposal is dropped.
     pending_keys: BTreeSet<Pending>,
     planning: Planning,
     transitions: VecDeque<Transition>,
-    /// When leadership was last moved because of a node that this member does not hear, and to which member *(b16)*.
-    moved_for_node: Option<(Moment, MemberId)>,
+    /// The last attempt to move leadership because of a node that this member does not hear *(b16)*.
+    last_transfer: Option<Transfer>,
     /// When this leadership began, or a node last registered or was suspect.
-    stirred: Option<Moment>,
+    calm_since: Option<Moment>,
 }
 
+#[derive(Clone, Copy)]
+struct Transfer {
+    at: Moment,
+    to: MemberId,
+}
+
+/// Identifies a proposal that must not be made again while it is under way.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pending {
     Fencing(NodeId, Incarnation),
@@ -118,16 +123,7 @@ pub enum Pending {
     Planned,
 }
 
-#[derive(Default)]
-struct Planning {
-    /// Something changed that could lead to a new plan.
-    wanted: bool,
-    under_way: bool,
-    last: Option<Moment>,
-    suspects: BTreeSet<NodeId>,
-}
-
-/// What a duty reads and writes.
+/// The inputs and outputs of a duty.
 pub struct Draft<'a> {
     pub now: Moment,
     pub wall: WallTime,
@@ -149,6 +145,19 @@ pub struct Draft<'a> {
 }
 
 impl Draft<'_> {
+    fn propose(&mut self, command: Command) {
+        self.propose.push((Origin::Duty, None, command));
+    }
+
+    /// Proposes `command`, unless a proposal with this key is under way. Returns whether it did.
+    fn propose_once(&mut self, pending: &mut BTreeSet<Pending>, key: Pending, command: Command) -> bool {
+        let is_new = pending.insert(key.clone());
+        if is_new {
+            self.propose.push((Origin::Duty, Some(key), command));
+        }
+        is_new
+    }
+
     fn ask_voters(&mut self, message: PeerMessage) {
         for voter in self.tail.newest_membership().all_voters() {
             if voter != self.me {
@@ -174,66 +183,55 @@ impl Leadership {
 
     /// Runs every duty that depends on time.
     pub fn tick(&mut self, draft: &mut Draft<'_>) {
+        // Until an entry of the own term is applied, the state may lack entries that earlier leaders have committed.
         if !self.is_settled() {
             return;
         }
+
         self.silence.watch(draft, &mut self.transitions);
-        self.planning.wanted |= self.returns.watch(draft.now, draft.state) && !planted!("drain-is-not-resumed");
+        self.end_waits_for_nodes(draft);
+        // The brake comes before fencing, so that it has counted all silent nodes before the first one is fenced.
         self.brake.watch(draft, &self.silence, &mut self.pending_keys);
         self.begin_fencing(draft);
         self.finish_fencing(draft);
+
         self.overdue.watch(draft, &mut self.pending_keys);
         self.releases.watch(draft, &mut self.pending_keys);
         self.move_for_unheard(draft);
-        let joint = draft.tail.membership.is_joint() && !planted!("joint-never-left");
-        if joint && !draft.tail.has_unapplied_change() {
+
+        // Any leader completes an open change of members, or a change of leader would leave it open for ever *(b15)*.
+        let is_joint = draft.tail.membership.is_joint() && !planted!("joint-never-left");
+        if is_joint && !draft.tail.has_unapplied_change() {
             draft.leave_joint = true;
         }
+
         self.sessions.repeat(draft);
-        self.planning.wanted |= self.unheard.watch(draft, &self.silence);
-        self.planning.wanted |= self.outages.watch(draft.now, draft.state);
-        let suspects = self.silence.suspects();
-        if self.stirred.is_none() || !suspects.is_empty() {
-            self.stirred = Some(draft.now);
-        }
-        let unfinished = draft.state.unplaced().next().is_some()
-            || draft.state.handovers().next().is_some()
-            || draft.state.has_timers()
-            || !draft.state.has_level(cluster::level::NEWEST);
-        let stale = self.planning.last.is_none_or(|last| draft.now.since(last) >= Span::seconds(1));
-        self.planning.wanted |= self.planning.suspects != suspects || (unfinished && stale);
-        self.planning.wanted |= stale && cluster::planner::services_wait(draft.state);
-        self.planning.wanted |= stale && cluster::planner::drains_wait(draft.state);
-        let is_load_stale = self.planning.last.is_some_and(|last| draft.now.since(last) >= LOAD_EVERY);
-        self.planning.wanted |= is_load_stale && draft.state.settings().rebalance_moves > 0;
+        self.want_plan_after_tick(draft);
         self.plan(draft);
     }
 
-    /// Returns when to run the duties again, at the latest at `limit`. `None` while a node is silent or being fenced, or a
-    /// decision is under way. The other duties count in seconds.
+    /// Returns when to run the duties again, at the latest at `limit`. `None` while a node is silent or being fenced,
+    /// or a decision is under way. The other duties count in seconds.
     pub fn idle_until(&self, limit: Moment) -> Option<Moment> {
-        let is_idle = self.settled && self.duties.is_empty() && self.pending_keys.is_empty() && !self.planning.wanted;
-        self.silence.idle_until(limit).filter(|_| is_idle)
+        let has_work = !self.duties.is_empty() || !self.pending_keys.is_empty() || self.planning.wanted;
+        if !self.settled || has_work {
+            return None;
+        }
+        self.silence.idle_until(limit)
     }
 
     /// Entries were applied: updates plans, agents and duties.
     pub fn applied(&mut self, draft: &mut Draft<'_>, events: &[Event], outcome: &Outcome) {
         for event in events {
-            self.planning.wanted |= !matches!(
-                event,
-                Event::ContainerAnnotated { .. }
-                    | Event::ContainerStarting { .. }
-                    | Event::ContainerUnready { .. }
-                    | Event::ContainerReady { .. }
-            );
             self.outages.applied(draft.now, draft.state, &self.silence, event);
             match event {
                 Event::NodeRegistered { node, .. } => {
-                    self.stirred = Some(draft.now);
+                    self.calm_since = Some(draft.now);
                     self.silence.registered(draft.now, *node);
                     self.returns.registered(draft, &self.silence, *node);
                 }
                 Event::NodeRemoved { node, .. } => self.silence.forget(*node),
+                // The lease terms may have changed. They set the suspicion time, and are part of every desired set.
                 Event::SettingsChanged { .. } => {
                     self.silence.look_at_all();
                     self.sessions.all_dirty();
@@ -241,12 +239,10 @@ impl Leadership {
                 _ => {}
             }
         }
-        self.planning.wanted |=
-            self.is_settled() && self.returns.watch(draft.now, draft.state) && !planted!("drain-is-not-resumed");
-        self.planning.wanted |= services::are_concerned(draft.state, events, outcome);
-        self.planning.wanted |= draft.state.is_going_off() && outcome.is_ok();
-        self.planning.wanted |= disks::are_concerned(draft.state, outcome);
-        self.planning.wanted |= mirrors::are_concerned(draft.state, outcome);
+        if self.is_settled() {
+            self.end_waits_for_nodes(draft);
+        }
+        self.want_plan_after_entry(draft.state, events, outcome);
         self.sessions.applied(draft.state, events, outcome);
     }
 
@@ -255,46 +251,6 @@ impl Leadership {
         if self.is_settled() {
             self.sessions.push(draft);
             self.plan(draft);
-        }
-    }
-
-    fn plan(&mut self, draft: &mut Draft<'_>) {
-        let in_flight = self.pending_keys.contains(&Pending::Planned);
-        if !self.planning.wanted || self.planning.under_way || in_flight {
-            return;
-        }
-        let suspects = self.silence.suspects();
-        self.planning = Planning { wanted: false, under_way: true, last: Some(draft.now), suspects: suspects.clone() };
-        self.outages.watch(draft.now, draft.state);
-        let state = Box::new(draft.state.clone());
-        draft.effects.push(Effect::Plan {
-            state,
-            observed: Observed {
-                suspects,
-                flapping: self.flapping(draft.wall),
-                unheard: self.unheard.nodes(),
-                awaited_losses: self.outages.awaited(),
-                awaited_nodes: self.returns.awaited(),
-                unreported: self.returns.unreported(),
-                awaits_proof: self.returns.awaits_proof(),
-                read_by_all: None,
-                loads: Arc::default(),
-                is_calm: self.stirred.is_some_and(|at| draft.now.since(at) >= CALM_AFTER),
-            },
-            now: draft.wall,
-        });
-    }
-
-    /// A plan is ready. All its commands are proposed; `apply` checks each against the state at that time.
-    pub fn planned(&mut self, plan: cluster::planner::Plan, draft: &mut Draft<'_>) {
-        self.planning.under_way = false;
-        let count = plan.commands.len();
-        for (at, command) in plan.commands.into_iter().enumerate() {
-            let last = at + 1 == count;
-            draft.propose.push((Origin::Duty, last.then_some(Pending::Planned), command));
-        }
-        if count > 0 {
-            self.pending_keys.insert(Pending::Planned);
         }
     }
 
@@ -316,19 +272,25 @@ impl Leadership {
         }
     }
 
-    /// The entry at `index` was applied, as proposed or replaced by another one. What waited for it may be tried again.
+    /// The entry at `index` was applied, as proposed or replaced by another one. Duties may repeat the proposals up to
+    /// that index.
     pub fn entry_done(&mut self, index: u64, now: Moment) {
-        while let Some(first) = self.pending.first_entry().filter(|first| *first.key() <= index) {
-            let (at, key) = first.remove_entry();
+        while let Some(oldest) = self.pending.first_entry()
+            && *oldest.key() <= index
+        {
+            let key = oldest.remove();
             self.pending_keys.remove(&key);
-            if let Pending::Receipt(node, incarnation) = key {
-                // Taken or refused: a proof that the state refuses does not get better by repetition.
-                self.confirmed.remove(&(node, incarnation));
-            }
-            if let Pending::Barrier(node) = key
-                && let Some(duty) = self.duties.get_mut(&node)
-            {
-                duty.barrier_applied(at, now);
+            match key {
+                // The proof is forgotten even if the state refused it, because the state would refuse it again.
+                Pending::Receipt(node, incarnation) => {
+                    self.confirmed.remove(&(node, incarnation));
+                }
+                Pending::Barrier(node) => {
+                    if let Some(duty) = self.duties.get_mut(&node) {
+                        duty.barrier_applied(now);
+                    }
+                }
+                _ => {}
             }
         }
     }
@@ -358,25 +320,39 @@ impl Leadership {
     /// Returns the view of each node that is not plainly healthy.
     pub fn views(&self, wall: WallTime) -> BTreeMap<NodeId, NodeView> {
         let mut views = self.silence.views();
-        if self.is_settled() {
-            self.flapping(wall).into_iter().for_each(|node| views.entry(node).or_default().flapping = true);
-            self.returns.awaited().into_iter().for_each(|node| views.entry(node).or_default().is_awaited = true);
+        if !self.is_settled() {
+            return views;
+        }
+        for node in self.flapping(wall) {
+            views.entry(node).or_default().flapping = true;
+        }
+        for node in self.returns.awaited() {
+            views.entry(node).or_default().is_awaited = true;
         }
         views
     }
 
-    /// Returns nodes that were suspect this often within [`FLAPS_WITHIN`], until [`FLAPS_FOR`] after the last time.
-    /// Counts only what this member saw while it led.
+    /// Returns nodes that were suspect [`FLAPS`] times within [`FLAPS_WITHIN`], until [`FLAPS_FOR`] after the last
+    /// time. Counts only what this member saw while it led.
     fn flapping(&self, wall: WallTime) -> BTreeSet<NodeId> {
-        let mut times: BTreeMap<NodeId, Vec<WallTime>> = BTreeMap::new();
-        for seen in self.transitions.iter().rev().filter(|seen| seen.what == Seen::Suspected) {
-            times.entry(seen.node).or_default().push(seen.at);
+        let mut suspected_at: BTreeMap<NodeId, Vec<WallTime>> = BTreeMap::new();
+        for transition in self.transitions.iter().rev() {
+            if transition.what == Seen::Suspected {
+                suspected_at.entry(transition.node).or_default().push(transition.at);
+            }
         }
-        let flaps = |times: &[WallTime]| {
-            let (Some(last), Some(first)) = (times.first(), times.get(FLAPS - 1)) else { return false };
-            last.is_within(FLAPS_FOR, wall) && first.is_within(FLAPS_WITHIN, *last)
-        };
-        times.into_iter().filter(|(_, times)| flaps(times)).map(|(node, _)| node).collect()
+
+        let mut flapping = BTreeSet::new();
+        for (node, newest_first) in suspected_at {
+            let Some(&first_flap) = newest_first.get(FLAPS - 1) else { continue };
+            let last_flap = newest_first[0];
+            let is_recent = last_flap.is_within(FLAPS_FOR, wall);
+            let is_frequent = first_flap.is_within(FLAPS_WITHIN, last_flap);
+            if is_recent && is_frequent {
+                flapping.insert(node);
+            }
+        }
+        flapping
     }
 
     /// Returns the containers that their nodes should have stopped by now.
@@ -388,18 +364,19 @@ impl Leadership {
         self.transitions.iter().cloned().collect()
     }
 
-    /// If a majority has heard a node for two leases and this leader has not, a member that hears the node takes over
-    /// *(b16)*. If this member still leads a lease later, the transfer failed, because that member was out of reach or
-    /// its disk stood still. Then another member is asked.
+    /// Passes leadership on if a majority hears a node that this member has not heard for two leases *(b16)*. Such a
+    /// node keeps its lease and is not fenced, but it cannot reach this leader to get orders.
     fn move_for_unheard(&mut self, draft: &mut Draft<'_>) {
         let lease = draft.state.settings().terms.lease;
-        let recently = self.moved_for_node.is_some_and(|(moved, _)| draft.now.since(moved) < lease);
-        if recently || draft.transfer.is_some() {
+        let has_just_tried = self.last_transfer.is_some_and(|transfer| draft.now.since(transfer.at) < lease);
+        if has_just_tried || draft.transfer.is_some() {
             return;
         }
-        let in_vain = self.moved_for_node.map(|(_, to)| to);
-        if let Some(to) = self.silence.heard_elsewhere(draft, in_vain) {
-            self.moved_for_node = Some((draft.now, to));
+        // If this member still leads a lease after a transfer, that transfer failed: its target was out of reach, or
+        // the target's disk stood still. Another member is preferred now.
+        let failed_target = self.last_transfer.map(|transfer| transfer.to);
+        if let Some(to) = self.silence.heard_elsewhere(draft, failed_target) {
+            self.last_transfer = Some(Transfer { at: draft.now, to });
             draft.transfer = Some(to);
         }
     }

@@ -2,8 +2,9 @@
 //! and without a wait the first would get all containers. The times are known to the leader only.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use cluster::{Incarnation, Moment, NodeId, RETURN_AWAITED, Span, State};
+use cluster::{Incarnation, Moment, Node, NodeId, NodeReport, RETURN_AWAITED, Span, State};
 use planted::planted;
 
 use super::Draft;
@@ -16,48 +17,58 @@ const PROVES_WITHIN: Span = Span::seconds(10);
 
 #[derive(Default)]
 pub struct Returns {
-    /// The first tick of this leadership, and the last incarnation that can have begun before it.
-    begun: Option<(Moment, Incarnation)>,
+    start: Option<LeadershipStart>,
     /// Nodes that were still away when the first one came back, and the end of the wait for each.
     awaited: BTreeMap<NodeId, Moment>,
     /// Nodes that have registered and not reported since, and the end of the wait for each.
     unreported: BTreeMap<NodeId, Moment>,
-    /// The same for the report on live migrations, which comes later.
+    /// Nodes that have yet to report whether they can take containers live, and the end of the wait for each.
     unproven: BTreeMap<NodeId, Moment>,
 }
 
+#[derive(Clone, Copy)]
+struct LeadershipStart {
+    at: Moment,
+    /// No incarnation that began before this leadership has a higher number.
+    last_incarnation: Incarnation,
+}
+
 impl Returns {
+    /// Begins the waits that follow the registration of `node`.
     pub fn registered(&mut self, draft: &Draft<'_>, silence: &Silence, node: NodeId) {
-        let others = || draft.state.nodes().filter(|other| other.id != node && other.facts.is_some());
-        if others().all(|other| other.up().is_none() || silence.is_suspect(other.id))
-            && !planted!("cold-start-piles-up")
-        {
-            self.awaited = others().map(|other| (other.id, draft.now + RETURN_AWAITED)).collect();
+        let state = draft.state;
+
+        // If the containers of the others did not wait, the first node that is back would get them all.
+        let is_first_back = other_nodes(state, node).all(|other| is_away(other, silence));
+        if is_first_back && !planted!("cold-start-piles-up") {
+            let wait_end = draft.now + RETURN_AWAITED;
+            self.awaited = other_nodes(state, node).map(|other| (other.id, wait_end)).collect();
         }
         self.awaited.remove(&node);
+
         self.unreported.insert(node, draft.now + REPORTS_WITHIN);
-        if others().any(|other| draft.state.node_report(other.id).is_some_and(|kept| kept.report.live.works)) {
+
+        // This node's CRIU is worth waiting for only if another node could send it a container live.
+        let has_live_peer = other_nodes(state, node).any(|other| can_migrate_live(state, other.id));
+        if has_live_peer {
             self.unproven.insert(node, draft.now + PROVES_WITHIN);
         }
     }
 
-    /// Ends the waits that are over. Returns whether there were any.
-    pub fn watch(&mut self, now: Moment, state: &State) -> bool {
-        self.begun.get_or_insert((now, Incarnation(state.revision().0)));
-        let waits = self.waits();
-        let report = |node: NodeId| {
-            state.node_report(node).filter(|kept| state.node(node).and_then(|it| it.up()) == Some(kept.incarnation))
-        };
-        let has_proven = |node| {
-            report(node).is_some_and(|it| it.report.live.works || !it.report.machine.checkpoint_fault.is_empty())
-        };
-        self.awaited.retain(|_, until| now < *until);
-        self.unreported.retain(|node, until| now < *until && report(*node).is_none());
-        self.unproven.retain(|node, until| now < *until && !has_proven(*node));
-        self.waits() < waits
+    /// Ends the waits whose time is over or whose report has come. Returns whether there were any.
+    pub fn end_waits(&mut self, now: Moment, state: &State) -> bool {
+        if self.start.is_none() {
+            // An incarnation is numbered by the revision of its registration.
+            self.start = Some(LeadershipStart { at: now, last_incarnation: Incarnation(state.revision().0) });
+        }
+        let waits_before = self.wait_count();
+        self.awaited.retain(|_, wait_end| now < *wait_end);
+        self.unreported.retain(|node, wait_end| now < *wait_end && current_report(state, *node).is_none());
+        self.unproven.retain(|node, wait_end| now < *wait_end && !has_reported_on_criu(state, *node));
+        self.wait_count() < waits_before
     }
 
-    fn waits(&self) -> usize {
+    fn wait_count(&self) -> usize {
         self.awaited.len() + self.unreported.len() + self.unproven.len()
     }
 
@@ -67,11 +78,27 @@ impl Returns {
 
     /// Returns the age of this leadership, if it is young and no node has kept its lease from before it. Then the
     /// majority was away, and the silence of a node says nothing about the node.
-    pub fn outage(&self, draft: &Draft<'_>, silence: &Silence) -> Option<Span> {
-        let (since, last) = self.begun.filter(|_| !planted!("cold-start-piles-up"))?;
-        let age = Some(draft.now.since(since)).filter(|age| *age < RETURN_AWAITED)?;
-        let mut earlier = draft.state.nodes().filter(|node| node.up().is_some_and(|incarnation| incarnation <= last));
-        (draft.state.node_count() > 1 && earlier.all(|node| silence.is_suspect(node.id))).then_some(age)
+    pub fn time_since_majority_returned(&self, draft: &Draft<'_>, silence: &Silence) -> Option<Span> {
+        let start = self.start?;
+        if planted!("cold-start-piles-up") {
+            return None;
+        }
+        let leadership_age = draft.now.since(start.at);
+        if leadership_age >= RETURN_AWAITED {
+            return None;
+        }
+        // If the only node is silent, its own failure explains that just as well.
+        if draft.state.node_count() <= 1 {
+            return None;
+        }
+        for node in draft.state.nodes() {
+            let is_from_before = node.up().is_some_and(|incarnation| incarnation <= start.last_incarnation);
+            let has_kept_lease = is_from_before && !silence.is_suspect(node.id);
+            if has_kept_lease {
+                return None;
+            }
+        }
+        Some(leadership_age)
     }
 
     pub fn awaited(&self) -> BTreeSet<NodeId> {
@@ -81,4 +108,30 @@ impl Returns {
     pub fn unreported(&self) -> BTreeSet<NodeId> {
         self.unreported.keys().copied().collect()
     }
+}
+
+/// Returns the nodes besides `node` that have ever registered.
+fn other_nodes(state: &State, node: NodeId) -> impl Iterator<Item = &Arc<Node>> {
+    state.nodes().filter(move |other| other.id != node && other.facts.is_some())
+}
+
+fn is_away(node: &Node, silence: &Silence) -> bool {
+    node.up().is_none() || silence.is_suspect(node.id)
+}
+
+fn can_migrate_live(state: &State, node: NodeId) -> bool {
+    state.node_report(node).is_some_and(|kept| kept.report.live.works)
+}
+
+/// Returns the report of the incarnation that is up. The state also keeps one from before the last registration.
+fn current_report(state: &State, node: NodeId) -> Option<&NodeReport> {
+    let kept = state.node_report(node)?;
+    let incarnation = state.node(node)?.up()?;
+    if kept.incarnation == incarnation { Some(&kept.report) } else { None }
+}
+
+/// Whether the node has said that its CRIU works, or why it does not.
+fn has_reported_on_criu(state: &State, node: NodeId) -> bool {
+    let Some(report) = current_report(state, node) else { return false };
+    report.live.works || !report.machine.checkpoint_fault.is_empty()
 }
