@@ -8,6 +8,9 @@ mod fencing;
 mod handovers;
 mod returns;
 mod sessions;
+mod desired;
+mod agent_messages;
+mod reports;
 mod services;
 mod disks;
 mod mirrors;
@@ -18,6 +21,7 @@ mod planning;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use cluster::agent::ToAgent;
 use cluster::command::Command;
 use cluster::{Event, Incarnation, MemberId, Moment, NodeId, Outcome, Proof, Span, State, WallTime};
 use planted::planted;
@@ -158,6 +162,10 @@ impl Draft<'_> {
         is_new
     }
 
+    fn tell_agent(&mut self, link: Link, message: ToAgent) {
+        self.effects.push(Effect::ToAgent { link, message });
+    }
+
     fn ask_voters(&mut self, message: PeerMessage) {
         for voter in self.tail.newest_membership().all_voters() {
             if voter != self.me {
@@ -205,7 +213,7 @@ impl Leadership {
             draft.leave_joint = true;
         }
 
-        self.sessions.repeat(draft);
+        self.sessions.resend_unacknowledged(draft);
         self.want_plan_after_tick(draft);
         self.plan(draft);
     }
@@ -234,7 +242,7 @@ impl Leadership {
                 // The lease terms may have changed. They set the suspicion time, and are part of every desired set.
                 Event::SettingsChanged { .. } => {
                     self.silence.look_at_all();
-                    self.sessions.all_dirty();
+                    self.sessions.mark_all();
                 }
                 _ => {}
             }
