@@ -3,13 +3,14 @@
 //! A holder that does not let go in time is killed, and the end of its epoch frees the disk.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use cluster::agent::{MountOrder, ToLeader, WantedDisk};
 use cluster::{DiskAsk, DiskClaim, DiskFinding, DiskId, End, Moment, MountState, Name, Span, Urgency};
 use planted::planted;
 
-use crate::actual::{Key, Phase};
+use crate::actual::Key;
 use crate::agent::Agent;
 use crate::interface::Effect;
 use crate::journal::{DiskNote, MountNote, Record};
@@ -52,47 +53,58 @@ pub enum DiskHappened {
     },
 }
 
+/// The shared disks of all running containers.
 #[derive(Debug, Default)]
 pub(crate) struct Disks {
-    attachments: BTreeMap<(Key, DiskId), Attachment>,
+    attachments: BTreeMap<AttachmentKey, Attachment>,
+    /// The newest report for the leader, and when it is sent next.
     report: Vec<(Name, DiskFinding)>,
-    owed: Option<Repeat>,
+    next_report: Option<Repeat>,
 }
+
+/// A container with its epoch, and one of its disks.
+type AttachmentKey = (Key, DiskId);
 
 /// One disk of one running epoch.
 #[derive(Debug)]
 struct Attachment {
     /// The newest order.
     wanted: Arc<WantedDisk>,
-    /// A copy of the journal's note, and the record that wrote it.
+    /// A copy of the journal's note.
     note: DiskNote,
+    /// The number of the journal's record that wrote the note.
     record: u64,
     step: Step,
     /// The driver was told to do the job of the note.
-    is_working: bool,
+    is_job_running: bool,
     /// The number of a job that an earlier agent may have begun, or 0.
     earlier_job: u64,
     has_booted: bool,
     /// The container is to stop once it has let go.
     is_ending: bool,
+    /// The newest request of a program in the container, with its serial number.
     ask: Option<(u64, DiskAsk)>,
-    shown: String,
+    /// The line that was last ordered for the file `state` in the container.
+    shown_line: String,
 }
 
+/// How far the mount of one reservation has come.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
     /// Nothing is mounted.
     Idle,
-    /// The number is being written. Nothing else has happened.
+    /// The reservation's number is being written to the journal. Nothing else has happened.
     Noting,
     Mounting,
-    /// `up` runs.
+    /// The disk is mounted, and the container's program `up` runs.
     Mounted,
+    /// `up` has succeeded.
     Held,
     /// It must be released, because `up` has failed, or because an earlier agent ended midway.
     Unsound {
         fault: Option<Arc<str>>,
     },
+    /// The driver unmounts the disk. The container is killed if that has not succeeded by `until`.
     Releasing {
         until: Moment,
         urgency: Urgency,
@@ -101,60 +113,105 @@ enum Step {
 }
 
 impl Attachment {
+    /// Continues from the journal's `note`, which an earlier agent may have written.
     fn new(wanted: Arc<WantedDisk>, note: DiskNote) -> Attachment {
         let step = match note.mount {
+            // Nobody knows how far the mount or the release has come, so the disk may be mounted.
             MountNote::Begun => Step::Unsound { fault: None },
             MountNote::Held => Step::Held,
             MountNote::LetGo { .. } => Step::Idle,
         };
-        let has_booted = wanted.part.claim == DiskClaim::Asked;
-        let (record, is_working, is_ending, ask, shown) = Default::default();
-        Attachment { earlier_job: note.job, wanted, note, record, step, is_working, has_booted, is_ending, ask, shown }
-    }
-
-    /// Returns the line for the file `state`.
-    fn line(&self) -> String {
-        let number = self.note.number;
-        match (&self.step, &self.wanted.holder) {
-            (Step::Noting | Step::Mounting | Step::Mounted, _) => format!("starting {number}"),
-            (Step::Held, _) => format!("held {number}"),
-            (Step::Unsound { .. } | Step::Releasing { .. }, _) => format!("stopping {number}"),
-            (Step::Idle, Some((holder, number))) => format!("{holder} {number}"),
-            (Step::Idle, None) => "free".to_owned(),
+        Attachment {
+            has_booted: wanted.part.claim == DiskClaim::Asked,
+            earlier_job: note.job,
+            wanted,
+            note,
+            record: 0,
+            step,
+            is_job_running: false,
+            is_ending: false,
+            ask: None,
+            shown_line: String::new(),
         }
     }
 
-    /// Returns its report. Ends are left out until they are on disk.
+    /// Returns the line for the file `state`.
+    fn state_line(&self) -> String {
+        let number = self.note.number;
+        match self.step {
+            Step::Noting | Step::Mounting | Step::Mounted => format!("starting {number}"),
+            Step::Held => format!("held {number}"),
+            Step::Unsound { .. } | Step::Releasing { .. } => format!("stopping {number}"),
+            Step::Idle => match &self.wanted.holder {
+                Some((holder, number)) => format!("{holder} {number}"),
+                None => "free".to_owned(),
+            },
+        }
+    }
+
+    /// Returns why the reservation in the note must be released, or `None` if it may be kept.
+    fn reason_to_release(&self) -> Option<(Urgency, Arc<str>)> {
+        let order = self.wanted.mount.as_ref().filter(|order| order.number == self.note.number);
+        match order {
+            Some(MountOrder { release: Some(release), .. }) => Some(release.clone()),
+            Some(_) if !self.is_ending => None,
+            // The container is to stop, or the leader no longer orders this reservation.
+            _ => Some((Urgency::Gentle, "".into())),
+        }
+    }
+
+    /// Returns its report. `durable` is the number of the journal's last record that is on disk.
     fn finding(&self, (container, epoch): Key, durable: u64) -> DiskFinding {
+        // The end of a mount or a job is reported only once it is on disk. The leader hands the disk on after that
+        // report, so the next agent must find the end in the journal.
         let is_durable = self.record <= durable;
-        let mount = match (&self.step, &self.note.mount) {
+        let mount_state = match (&self.step, &self.note.mount) {
             (_, MountNote::LetGo { fault }) if is_durable => Some(MountState::LetGo { fault: fault.clone() }),
             (Step::Mounted, _) => Some(MountState::Mounted),
             (Step::Held, _) => Some(MountState::Held),
             _ => None,
         };
-        let job = self.note.job_outcome.clone().filter(|_| is_durable).map(|outcome| (self.note.job, outcome.err()));
-        let mount = mount.filter(|_| self.note.number > 0).map(|mount| (self.note.number, mount));
-        DiskFinding { container, epoch, is_ready: self.has_booted && !self.is_ending, ask: self.ask, mount, job }
+        let has_had_reservation = self.note.number > 0;
+        let mount = match mount_state {
+            Some(state) if has_had_reservation => Some((self.note.number, state)),
+            _ => None,
+        };
+        let job = match &self.note.job_outcome {
+            Some(outcome) if is_durable => Some((self.note.job, outcome.clone().err())),
+            _ => None,
+        };
+        let is_ready = self.has_booted && !self.is_ending;
+        DiskFinding { container, epoch, is_ready, ask: self.ask, mount, job }
     }
+
+    /// Whether no program works on the disk.
+    fn is_at_rest(&self) -> bool {
+        let is_mount_settled = matches!(self.step, Step::Idle | Step::Noting | Step::Held);
+        is_mount_settled && !self.is_job_running && !self.is_ending
+    }
+}
+
+/// Returns the range of attachments that has all disks of one container.
+fn all_disks_of(key: Key) -> RangeInclusive<AttachmentKey> {
+    (key, DiskId(0))..=(key, DiskId(u64::MAX))
 }
 
 impl Disks {
     /// Whether the container has begun to let go of its disks in order to stop. There is no way back.
     pub fn is_ending(&self, key: Key) -> bool {
-        self.attachments.range((key, DiskId(0))..=(key, DiskId(u64::MAX))).any(|(_, attachment)| attachment.is_ending)
+        self.attachments.range(all_disks_of(key)).any(|(_, attachment)| attachment.is_ending)
     }
 
     /// Whether no program works on a disk of the container.
     pub fn are_at_rest(&self, key: Key) -> bool {
-        let mut attachments = self.attachments.range((key, DiskId(0))..=(key, DiskId(u64::MAX)));
-        attachments
-            .all(|(_, it)| matches!(it.step, Step::Idle | Step::Noting | Step::Held) && !it.is_working && !it.is_ending)
+        self.attachments.range(all_disks_of(key)).all(|(_, attachment)| attachment.is_at_rest())
     }
 
     /// Repeats the report, because the leader has changed.
     pub fn repeat(&mut self, now: Moment) {
-        self.owed = self.owed.map(|_| Repeat::at_once(now));
+        if self.next_report.is_some() {
+            self.next_report = Some(Repeat::at_once(now));
+        }
     }
 }
 
@@ -163,49 +220,64 @@ impl Agent {
     pub(crate) fn attach_disks(&mut self) {
         for item in self.desired.items() {
             let key = (item.container, item.epoch);
-            let Some(spec) = self.desired.spec(item.spec).filter(|spec| !spec.disks.is_empty()) else { continue };
-            if !self.actual.get(key).is_some_and(|work| work.phase == Phase::Running) {
+            let Some(spec) = self.desired.spec(item.spec) else { continue };
+            if spec.disks.is_empty() || !self.actual.is_running(key) {
                 continue;
             }
             for wanted in spec.disks.iter().filter(|wanted| wanted.mode != cluster::DiskMode::PassThrough) {
-                let fresh = || Attachment::new(wanted.clone(), self.journal.disk(key.0, key.1, wanted.id));
-                self.disks.attachments.entry((key, wanted.id)).or_insert_with(fresh).wanted = wanted.clone();
+                if let Some(attachment) = self.disks.attachments.get_mut(&(key, wanted.id)) {
+                    attachment.wanted = wanted.clone();
+                } else {
+                    let note = self.journal.disk(item.container, item.epoch, wanted.id);
+                    self.disks.attachments.insert((key, wanted.id), Attachment::new(wanted.clone(), note));
+                }
             }
         }
     }
 
     /// Makes a container that is to stop let go of its disks. Returns whether it still has any.
     pub(crate) fn releases_first(&mut self, key: Key) -> bool {
-        let attachments = self.disks.attachments.range_mut((key, DiskId(0))..=(key, DiskId(u64::MAX)));
-        attachments.fold(false, |has_any, (_, attachment)| {
+        let mut has_any = false;
+        for (_, attachment) in self.disks.attachments.range_mut(all_disks_of(key)) {
             attachment.is_ending = true;
-            has_any || attachment.step != Step::Idle
-        })
+            if attachment.step != Step::Idle {
+                has_any = true;
+            }
+        }
+        has_any
     }
 
-    pub(crate) fn disk_happened(&mut self, now: Moment, at: (Key, DiskId), what: DiskHappened) {
+    /// Takes an event from the driver. Ignores a result that does not belong to the present step.
+    pub(crate) fn disk_happened(&mut self, now: Moment, at: AttachmentKey, event: DiskHappened) {
         let Some(mut attachment) = self.disks.attachments.remove(&at) else { return };
-        match (what, attachment.step.clone()) {
+        match (event, attachment.step.clone()) {
             (DiskHappened::Booted, _) => attachment.has_booted = true,
-            // The clock of this boot serves as serial number, because it outlives the agent.
             (DiskHappened::Asked(ask), _) => {
-                attachment.ask = Some((now.0.max(attachment.ask.map_or(0, |it| it.0) + 1), ask))
+                // The clock of this boot serves as serial number, because it outlives the agent.
+                let last_serial = attachment.ask.map_or(0, |(serial, _)| serial);
+                let serial = now.0.max(last_serial + 1);
+                attachment.ask = Some((serial, ask));
             }
             (DiskHappened::Mounted, Step::Mounting) => attachment.step = Step::Mounted,
             (DiskHappened::Up, Step::Mounted) => {
                 attachment.step = Step::Held;
-                self.note_disk(at, &mut attachment, |note| note.mount = MountNote::Held);
+                attachment.note.mount = MountNote::Held;
+                self.write_disk_note(at, &mut attachment);
             }
             (DiskHappened::Failed { fault }, Step::Mounting | Step::Mounted) => {
                 attachment.step = Step::Unsound { fault: Some(fault) };
             }
             (DiskHappened::LetGo, Step::Releasing { fault, .. }) => {
                 let number = attachment.note.number;
-                self.let_go(at, &mut attachment, number, fault);
+                self.end_reservation(at, &mut attachment, number, fault);
             }
-            (DiskHappened::JobOver { fault }, _) if attachment.is_working => {
-                attachment.is_working = false;
-                self.note_disk(at, &mut attachment, |note| note.job_outcome = Some(fault.map_or(Ok(()), Err)));
+            (DiskHappened::JobOver { fault }, _) if attachment.is_job_running => {
+                attachment.is_job_running = false;
+                attachment.note.job_outcome = match fault {
+                    Some(fault) => Some(Err(fault)),
+                    None => Some(Ok(())),
+                };
+                self.write_disk_note(at, &mut attachment);
             }
             _ => {}
         }
@@ -215,165 +287,234 @@ impl Agent {
     /// Takes the next step for every disk, and makes the report.
     pub(crate) fn tend_disks(&mut self, now: Moment) {
         let mut attachments = std::mem::take(&mut self.disks.attachments);
-        // The closing of an epoch says all about its disks. A report before that may hand one on sooner.
+        // The end of an epoch frees all its disks, so they need no report after it. Until then they are reported,
+        // which may hand a disk on sooner.
         attachments.retain(|(key, _), _| self.actual.get(*key).is_some());
         for (at, attachment) in &mut attachments {
-            if self.actual.get(at.0).is_some_and(|work| work.phase == Phase::Running) {
-                if self.is_paused(at.0) {
-                    continue;
-                }
-                let steps = [self.tend_mount(now, *at, attachment), self.tend_job(now, *at, attachment)];
-                let line = attachment.line();
-                let show =
-                    (std::mem::replace(&mut attachment.shown, line.clone()) != line).then_some(DiskStep::Show(line));
-                let is_running = self.actual.get(at.0).is_some_and(|work| work.phase == Phase::Running);
-                for step in show.into_iter().chain(steps.into_iter().flatten()).filter(|_| is_running) {
-                    self.out.push(Effect::Disk {
-                        container: at.0.0,
-                        epoch: at.0.1,
-                        disk: attachment.wanted.clone(),
-                        step,
-                    });
-                }
-            } else {
-                attachment.is_ending = true;
-            }
+            self.tend_attachment(now, *at, attachment);
         }
-        let found = |(at, attachment): (&(Key, DiskId), &Attachment)| {
-            (attachment.wanted.part.disk.clone(), attachment.finding(at.0, self.durable))
-        };
-        let report: Vec<_> = attachments.iter().map(found).collect();
+
+        let mut report = Vec::new();
+        for ((key, _), attachment) in &attachments {
+            let name = attachment.wanted.part.disk.clone();
+            report.push((name, attachment.finding(*key, self.durable)));
+        }
         if report != self.disks.report {
-            self.disks.owed = (!report.is_empty()).then(|| Repeat::at_once(now));
+            self.disks.next_report = if report.is_empty() { None } else { Some(Repeat::at_once(now)) };
             self.disks.report = report;
         }
         self.disks.attachments = attachments;
     }
 
-    fn tend_mount(&mut self, now: Moment, at: (Key, DiskId), attachment: &mut Attachment) -> Option<DiskStep> {
-        let order = attachment.wanted.mount.clone();
-        let own = order.as_ref().filter(|order| order.number == attachment.note.number);
-        // The reason to let go of the number in the note.
-        let release = match own.map(|order| order.release.clone()) {
-            Some(None) if !attachment.is_ending => None,
-            Some(Some(release)) => Some(release),
-            _ => Some((Urgency::Gentle, "".into())),
-        };
-        match (attachment.step.clone(), release) {
-            (Step::Idle, _) => {
-                let is_new = |order: &MountOrder| {
-                    order.number > attachment.note.number
-                        || planted!("number-mounted-twice") && attachment.record <= self.durable
-                };
-                let order = order.filter(is_new)?;
-                if order.release.is_some() || attachment.is_ending {
-                    self.let_go(at, attachment, order.number, None);
-                } else if self.may_start(now) && self.desired.is_known() {
-                    attachment.step = Step::Noting;
-                    self.note_disk(at, attachment, |note| (note.number, note.mount) = (order.number, MountNote::Begun));
-                }
-                None
-            }
-            (Step::Noting, Some(_)) => {
-                self.let_go(at, attachment, attachment.note.number, None);
-                None
-            }
-            (Step::Noting, None)
-                if attachment.record <= self.durable && self.may_start(now) && self.desired.is_known() =>
-            {
-                attachment.step = Step::Mounting;
-                order.map(DiskStep::Mount)
-            }
-            (Step::Noting | Step::Mounting | Step::Mounted | Step::Held, None) => None,
-            // Nothing can be unmounted now. The end of the epoch frees the disk.
-            (_, Some(_)) if self.outages.has_lost(&attachment.wanted) && attachment.is_ending => {
-                self.kill(now, at.0, End::Stopped);
-                None
-            }
-            (_, Some(_)) if self.outages.has_lost(&attachment.wanted) => self.end_holder(
-                now,
-                at.0,
-                format!("the storage of disk {} is lost", attachment.wanted.part.disk).into(),
-            ),
-            (_, Some((Urgency::End, reason))) => self.end_holder(now, at.0, reason),
-            (Step::Releasing { until, .. }, _) if until <= now => {
-                self.end_holder(now, at.0, format!("it did not release disk {}", attachment.wanted.part.disk).into())
-            }
-            (Step::Releasing { urgency: Urgency::Gentle, fault, .. }, Some((Urgency::Now, _))) => {
-                self.release(now, at, attachment, Urgency::Now, fault)
-            }
-            (Step::Releasing { .. }, _) => None,
-            (Step::Unsound { fault }, _) => self.release(now, at, attachment, Urgency::Gentle, fault),
-            (Step::Mounting | Step::Mounted | Step::Held, Some((urgency, _))) => {
-                self.release(now, at, attachment, urgency, None)
-            }
+    /// Orders the next steps for one disk from the driver.
+    fn tend_attachment(&mut self, now: Moment, at: AttachmentKey, attachment: &mut Attachment) {
+        let (key @ (container, epoch), _) = at;
+        if !self.actual.is_running(key) {
+            attachment.is_ending = true;
+            return;
+        }
+        // A frozen container can run neither `up` nor `down`.
+        if self.is_paused(key) {
+            return;
+        }
+
+        let mount_step = self.tend_mount(now, at, attachment);
+        let job_step = self.tend_job(now, at, attachment);
+        let line = attachment.state_line();
+        let mut show_step = None;
+        if line != attachment.shown_line {
+            attachment.shown_line = line.clone();
+            show_step = Some(DiskStep::Show(line));
+        }
+
+        // `tend_mount` may have killed the container.
+        if !self.actual.is_running(key) {
+            return;
+        }
+        for step in [show_step, mount_step, job_step].into_iter().flatten() {
+            self.out.push(Effect::Disk { container, epoch, disk: attachment.wanted.clone(), step });
         }
     }
 
-    fn release(
+    /// Moves the mount one step towards its order. Returns the driver's part in that, if it has one.
+    fn tend_mount(&mut self, now: Moment, at: AttachmentKey, attachment: &mut Attachment) -> Option<DiskStep> {
+        let release = attachment.reason_to_release();
+        match attachment.step {
+            Step::Idle => {
+                self.take_reservation(now, at, attachment);
+                None
+            }
+            // The driver has not heard of this reservation, so there is nothing to unmount.
+            Step::Noting if release.is_some() => {
+                self.end_reservation(at, attachment, attachment.note.number, None);
+                None
+            }
+            Step::Noting => {
+                // The number must be on disk before the mount, or the next agent could mount it a second time.
+                let is_number_durable = attachment.record <= self.durable;
+                if !is_number_durable || !self.may_use_disks(now) {
+                    return None;
+                }
+                attachment.step = Step::Mounting;
+                attachment.wanted.mount.clone().map(DiskStep::Mount)
+            }
+            Step::Mounting | Step::Mounted | Step::Held if release.is_none() => None,
+            _ => self.tend_release(now, at, attachment, release),
+        }
+    }
+
+    /// Whether a mount or a job may begin. Without a lease and orders, the disk may already belong to another node.
+    fn may_use_disks(&self, now: Moment) -> bool {
+        self.may_start(now) && self.desired.is_known()
+    }
+
+    /// Writes the number of a new reservation to the journal.
+    fn take_reservation(&mut self, now: Moment, at: AttachmentKey, attachment: &mut Attachment) {
+        let Some(order) = attachment.wanted.mount.clone() else { return };
+        // A late order may name a number that was released. The disk may have another holder by now.
+        let is_new = order.number > attachment.note.number
+            || (planted!("number-mounted-twice") && attachment.record <= self.durable);
+        if !is_new {
+            return;
+        }
+
+        if order.release.is_some() || attachment.is_ending {
+            // The leader waits for the end of a reservation even if it was never mounted.
+            self.end_reservation(at, attachment, order.number, None);
+        } else if self.may_use_disks(now) {
+            attachment.step = Step::Noting;
+            attachment.note.number = order.number;
+            attachment.note.mount = MountNote::Begun;
+            self.write_disk_note(at, attachment);
+        }
+    }
+
+    /// Begins or hastens the release of a disk that may be mounted, or kills the container that holds it.
+    fn tend_release(
         &mut self,
         now: Moment,
-        at: (Key, DiskId),
+        at: AttachmentKey,
+        attachment: &mut Attachment,
+        release: Option<(Urgency, Arc<str>)>,
+    ) -> Option<DiskStep> {
+        let (key, _) = at;
+        // Nothing can be unmounted from a storage that is lost. The end of the epoch frees the disk instead.
+        if release.is_some() && self.outages.has_lost(&attachment.wanted) {
+            if attachment.is_ending {
+                self.kill(now, key, End::Stopped);
+            } else {
+                let reason = format!("the storage of disk {} is lost", attachment.wanted.part.disk);
+                self.kill_unhealthy(now, key, reason.into());
+            }
+            return None;
+        }
+        if let Some((Urgency::End, reason)) = release {
+            self.kill_unhealthy(now, key, reason);
+            return None;
+        }
+
+        let ordered_urgency = release.map(|(urgency, _)| urgency);
+        match attachment.step.clone() {
+            // The disk must not be handed on while it may be mounted, so only the end of the epoch can free it now.
+            Step::Releasing { until, .. } if until <= now => {
+                let reason = format!("it did not release disk {}", attachment.wanted.part.disk);
+                self.kill_unhealthy(now, key, reason.into());
+                None
+            }
+            Step::Releasing { urgency: Urgency::Gentle, fault, .. } if ordered_urgency == Some(Urgency::Now) => {
+                self.begin_release(now, at, attachment, Urgency::Now, fault)
+            }
+            Step::Unsound { fault } => self.begin_release(now, at, attachment, Urgency::Gentle, fault),
+            Step::Mounting | Step::Mounted | Step::Held => {
+                self.begin_release(now, at, attachment, ordered_urgency?, None)
+            }
+            Step::Idle | Step::Noting | Step::Releasing { .. } => None,
+        }
+    }
+
+    fn begin_release(
+        &mut self,
+        now: Moment,
+        at: AttachmentKey,
         attachment: &mut Attachment,
         urgency: Urgency,
         fault: Option<Arc<str>>,
     ) -> Option<DiskStep> {
-        let grace = if urgency == Urgency::Gentle { self.actual.get(at.0)?.stop_grace } else { Span::ZERO };
+        let (key, _) = at;
+        let grace = if urgency == Urgency::Gentle { self.actual.get(key)?.stop_grace } else { Span::ZERO };
         attachment.step = Step::Releasing { until: now + grace + UNMOUNT_WITHIN, urgency, fault };
-        let mount =
+        // `Begun` makes the next agent finish the release. `LetGo` would hand on a disk that is still mounted.
+        attachment.note.mount =
             if planted!("disk-free-before-unmount") { MountNote::LetGo { fault: None } } else { MountNote::Begun };
-        self.note_disk(at, attachment, |note| note.mount = mount);
+        self.write_disk_note(at, attachment);
         Some(DiskStep::Release { grace })
     }
 
-    fn let_go(&mut self, at: (Key, DiskId), attachment: &mut Attachment, number: u64, fault: Option<Arc<str>>) {
+    /// Writes to the journal that the reservation `number` is over. The disk must not be mounted.
+    fn end_reservation(
+        &mut self,
+        at: AttachmentKey,
+        attachment: &mut Attachment,
+        number: u64,
+        fault: Option<Arc<str>>,
+    ) {
         attachment.step = Step::Idle;
-        self.note_disk(at, attachment, |note| (note.number, note.mount) = (number, MountNote::LetGo { fault }));
+        attachment.note.number = number;
+        attachment.note.mount = MountNote::LetGo { fault };
+        self.write_disk_note(at, attachment);
     }
 
-    fn end_holder(&mut self, now: Moment, key: Key, reason: Arc<str>) -> Option<DiskStep> {
-        self.kill_unhealthy(now, key, reason);
-        None
-    }
-
-    /// A job is begun once, too: a late restore would replace what a later holder has written.
-    fn tend_job(&mut self, now: Moment, at: (Key, DiskId), attachment: &mut Attachment) -> Option<DiskStep> {
+    /// Returns the step that begins the ordered job. A job is begun at most once, as a mount is: a late restore would
+    /// replace what a later holder has written.
+    fn tend_job(&mut self, now: Moment, at: AttachmentKey, attachment: &mut Attachment) -> Option<DiskStep> {
         let number = attachment.wanted.job.as_ref()?.number;
         if number > attachment.note.job {
-            self.note_disk(at, attachment, |note| (note.job, note.job_outcome) = (number, None));
+            attachment.note.job = number;
+            attachment.note.job_outcome = None;
+            self.write_disk_note(at, attachment);
         }
-        let is_open = number == attachment.note.job && attachment.note.job_outcome.is_none() && !attachment.is_working;
-        attachment.is_working |=
-            is_open && attachment.record <= self.durable && self.may_start(now) && self.desired.is_known();
-        (is_open && attachment.is_working).then_some(if number == attachment.earlier_job {
-            DiskStep::EndJob
-        } else {
-            DiskStep::Job
-        })
+
+        let is_unfinished = number == attachment.note.job && attachment.note.job_outcome.is_none();
+        if !is_unfinished || attachment.is_job_running {
+            return None;
+        }
+        // The number must be on disk first, or the next agent would begin the job again.
+        let is_number_durable = attachment.record <= self.durable;
+        if !is_number_durable || !self.may_use_disks(now) {
+            return None;
+        }
+
+        attachment.is_job_running = true;
+        // An earlier agent may have begun this job, so this one only waits for its end.
+        if number == attachment.earlier_job { Some(DiskStep::EndJob) } else { Some(DiskStep::Job) }
     }
 
-    fn note_disk(&mut self, at: (Key, DiskId), attachment: &mut Attachment, change: impl FnOnce(&mut DiskNote)) {
-        change(&mut attachment.note);
+    fn write_disk_note(&mut self, at: AttachmentKey, attachment: &mut Attachment) {
         let ((container, epoch), disk) = at;
         attachment.record = self.write(Record::Disk { container, epoch, disk, note: attachment.note.clone() });
     }
 
+    /// Sends the report about the disks, if it is due.
     pub(crate) fn tell_disks(&mut self, now: Moment) {
-        let Some(owed) = self.disks.owed.as_mut().filter(|owed| owed.due <= now) else { return };
-        owed.said(now);
-        let (incarnation, findings) = (self.journal.incarnation, self.disks.report.clone());
-        self.out.push(Effect::ToLeader(ToLeader::Disks { incarnation, findings }));
+        let Some(repeat) = &mut self.disks.next_report else { return };
+        if now < repeat.due {
+            return;
+        }
+        repeat.said(now);
+        let report = ToLeader::Disks { incarnation: self.journal.incarnation, findings: self.disks.report.clone() };
+        self.out.push(Effect::ToLeader(report));
     }
 
     pub(crate) fn next_disk_report(&self) -> Option<Moment> {
-        self.disks.owed.map(|owed| owed.due)
+        self.disks.next_report.map(|repeat| repeat.due)
     }
 
     /// Returns the earliest time at which a holder is killed.
     pub(crate) fn next_release(&self, now: Moment) -> Option<Moment> {
-        let until = |attachment: &Attachment| {
-            if let Step::Releasing { until, .. } = attachment.step { Some(until) } else { None }
-        };
-        self.disks.attachments.values().filter_map(until).filter(|until| *until > now).min()
+        let deadlines = self.disks.attachments.values().filter_map(|attachment| match attachment.step {
+            Step::Releasing { until, .. } if until > now => Some(until),
+            _ => None,
+        });
+        deadlines.min()
     }
 }

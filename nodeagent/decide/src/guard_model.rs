@@ -12,16 +12,17 @@ use crate::interface::{Effect, GuardReport, PauseState};
 #[derive(Clone, Debug)]
 pub struct Guardian {
     slot: GuardReport,
-    /// While latched: the time of the next sweep, and when the lease ended. K counts from there.
+    /// While latched: the time of the next sweep.
     next_sweep: Moment,
-    over_since: Moment,
-    /// The time of the last look at a latched incarnation, and for how long the guard has been killing it, without pauses of the
-    /// machine.
-    looked: Moment,
-    awake: Span,
-    /// The sweep found nothing left.
-    emptied: bool,
-    overdue_said: bool,
+    /// While latched: when the lease ended. K, the time limit for killing, counts from there.
+    lease_ended_at: Moment,
+    /// The time of the last look at a latched incarnation.
+    looked_at: Moment,
+    /// For how long the guard has been killing that incarnation, without pauses of the machine.
+    killing_for: Span,
+    /// A sweep found nothing left.
+    is_emptied: bool,
+    has_reported_overdue: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,14 +103,15 @@ impl Guardian {
         let mut guardian = Guardian {
             slot,
             next_sweep: now,
-            over_since: now,
-            looked: Moment(0),
-            awake: Span::ZERO,
-            emptied: slot.ended,
-            overdue_said: false,
+            lease_ended_at: now,
+            looked_at: Moment(0),
+            killing_for: Span::ZERO,
+            is_emptied: slot.ended,
+            has_reported_overdue: false,
         };
-        let opened = slot.incarnation != Incarnation(0);
-        if opened && (slot.latched || slot.deadline.is_none_or(|at| at <= now)) {
+        let has_incarnation = slot.incarnation != Incarnation(0);
+        let has_valid_lease = !slot.latched && slot.deadline.is_some_and(|deadline| now < deadline);
+        if has_incarnation && !has_valid_lease {
             guardian.latch(now);
         }
         guardian
@@ -117,9 +119,10 @@ impl Guardian {
 
     /// Returns the slot after the agent has written to it without a guard. The next guard will find that.
     pub fn unwatched(slot: GuardReport, now: Moment, written: GuardInput) -> GuardReport {
-        let mut shared = Guardian::restarted(slot, now);
-        shared.handle(now, written);
-        GuardReport { alive: false, pause: slot.pause, ..shared.slot }
+        // The slot has the same rules with and without a guard, so a temporary one applies the write.
+        let mut temporary = Guardian::restarted(slot, now);
+        temporary.handle(now, written);
+        GuardReport { alive: false, pause: slot.pause, ..temporary.slot }
     }
 
     pub fn slot(&self) -> GuardReport {
@@ -136,143 +139,189 @@ impl Guardian {
         }
     }
 
+    /// Takes one input, and returns what the guard does then.
     pub fn handle(&mut self, now: Moment, input: GuardInput) -> Vec<GuardEffect> {
-        let before = self.slot;
-        let mut effects = self.take(now, input);
+        let slot_before = self.slot;
+        let mut effects = self.apply(now, input);
         self.tend_pauses(now, &mut effects);
-        self.sweep(now, &mut effects);
-        if self.slot != before {
+        if self.slot.latched {
+            self.sweep_if_due(now, &mut effects);
+            self.report_if_overdue(now, &mut effects);
+        }
+        if self.slot != slot_before {
             effects.push(GuardEffect::Show(self.slot));
         }
-        effects.extend(self.next().map(|at| GuardEffect::Wake { at }));
+        if let Some(at) = self.next_wake() {
+            effects.push(GuardEffect::Wake { at });
+        }
         effects
     }
 
     /// Applies a write of the agent while the guard is stopped. The guard sees it when it continues.
     pub fn written(&mut self, now: Moment, input: GuardInput) -> GuardReport {
-        self.take(now, input);
+        self.apply(now, input);
         self.slot
     }
 
-    fn take(&mut self, now: Moment, input: GuardInput) -> Vec<GuardEffect> {
+    fn apply(&mut self, now: Moment, input: GuardInput) -> Vec<GuardEffect> {
+        // The deadline is checked before the input, or a late renewal would revive a lease that has ended.
+        self.latch_if_expired(now);
+
         let mut effects = Vec::new();
-        self.watch(now);
         match input {
             GuardInput::Tick => {}
             GuardInput::Deadline { incarnation, at } => self.take_deadline(now, incarnation, at),
-            GuardInput::Terms { lease, kill } => {
-                self.slot = GuardReport { lease, kill, ..self.slot };
-                self.slot.deadline = self.slot.deadline.map(|at| self.within_a_lease(now, at));
-            }
+            GuardInput::Terms { lease, kill } => self.take_terms(now, lease, kill),
             GuardInput::Latch { incarnation } => {
                 self.open(incarnation);
-                if incarnation == self.slot.incarnation && !self.slot.latched {
+                if self.is_unlatched(incarnation) {
                     self.latch(now);
                 }
             }
             GuardInput::Thaw { incarnation } => self.slot.thaw_wanted = self.slot.thaw_wanted.max(incarnation),
             GuardInput::Emptied { incarnation } => {
-                if incarnation == self.slot.incarnation && self.slot.latched && !self.emptied {
-                    self.emptied = true;
+                let is_being_killed = incarnation == self.slot.incarnation && self.slot.latched;
+                if is_being_killed && !self.is_emptied {
+                    self.is_emptied = true;
                     effects.push(GuardEffect::Record { incarnation });
                 }
             }
             GuardInput::Recorded { incarnation } => {
-                self.slot.ended |= incarnation == self.slot.incarnation && self.emptied;
+                // `ended` tells the agent that nothing is left, so it needs both an empty sweep and the record.
+                if incarnation == self.slot.incarnation && self.is_emptied {
+                    self.slot.ended = true;
+                }
             }
         }
         effects
     }
 
-    fn watch(&mut self, now: Moment) {
-        if !self.slot.latched && self.slot.deadline.is_some_and(|at| at <= now) {
-            if planted!("gap-is-forgiven") && self.slot.deadline.is_some_and(|at| now.since(at) > Span::millis(500)) {
-                self.slot.deadline = Some(now + self.slot.lease);
-                return;
-            }
-            self.latch(now);
+    fn latch_if_expired(&mut self, now: Moment) {
+        let Some(deadline) = self.slot.deadline else { return };
+        if self.slot.latched || now < deadline {
+            return;
+        }
+        if planted!("gap-is-forgiven") && now.since(deadline) > Span::millis(500) {
+            self.slot.deadline = Some(now + self.slot.lease);
+            return;
+        }
+        self.latch(now);
+    }
+
+    /// Puts a new incarnation into the slot, if it may begin.
+    fn open(&mut self, incarnation: Incarnation) {
+        // The slot holds one incarnation. If it were replaced before its end, nobody would kill its containers.
+        let is_slot_free = self.slot.incarnation == Incarnation(0) || self.slot.ended;
+        // An incarnation that has ended never comes back, because its containers may run elsewhere.
+        let is_new = incarnation > self.slot.incarnation;
+        if is_slot_free && is_new {
+            self.slot = GuardReport { incarnation, deadline: None, latched: false, ended: false, ..self.slot };
+            self.is_emptied = false;
+            self.has_reported_overdue = false;
         }
     }
 
-    /// Opens an incarnation. One that was there before never comes back, and a new one must wait for the end of the last.
-    fn open(&mut self, incarnation: Incarnation) {
-        let free = self.slot.incarnation == Incarnation(0) || self.slot.ended;
-        if free && incarnation > self.slot.incarnation {
-            self.slot = GuardReport { incarnation, deadline: None, latched: false, ended: false, ..self.slot };
-            (self.emptied, self.overdue_said) = (false, false);
-        }
+    /// Whether `incarnation` is the one in the slot, and may still get a deadline.
+    fn is_unlatched(&self, incarnation: Incarnation) -> bool {
+        incarnation == self.slot.incarnation && !self.slot.latched
     }
 
     /// Takes a deadline. An earlier one never shortens a lease.
-    fn take_deadline(&mut self, now: Moment, incarnation: Incarnation, at: Option<Moment>) {
+    fn take_deadline(&mut self, now: Moment, incarnation: Incarnation, deadline: Option<Moment>) {
         self.open(incarnation);
-        if incarnation == self.slot.incarnation && !self.slot.latched {
-            let at = at.map(|at| self.within_a_lease(now, at));
-            self.slot.deadline = self.slot.deadline.max(at);
+        if self.is_unlatched(incarnation) {
+            let deadline = deadline.map(|deadline| self.within_a_lease(now, deadline));
+            self.slot.deadline = self.slot.deadline.max(deadline);
+        }
+    }
+
+    /// Takes new lease terms. Shorter ones also cut the deadline that was accepted under the old terms.
+    fn take_terms(&mut self, now: Moment, lease: Span, kill: Span) {
+        self.slot.lease = lease;
+        self.slot.kill = kill;
+        if let Some(deadline) = self.slot.deadline {
+            self.slot.deadline = Some(self.within_a_lease(now, deadline));
         }
     }
 
     /// Limits a deadline to what the lease terms allow *(a3)*. Without terms every deadline is accepted.
-    fn within_a_lease(&self, now: Moment, at: Moment) -> Moment {
-        if self.slot.lease == Span::ZERO { at } else { at.min(now + self.slot.lease) }
+    fn within_a_lease(&self, now: Moment, deadline: Moment) -> Moment {
+        if self.slot.lease == Span::ZERO { deadline } else { deadline.min(now + self.slot.lease) }
     }
 
+    /// Ends the lease for good, and makes the first sweep due.
     fn latch(&mut self, now: Moment) {
         self.slot.latched = true;
         self.next_sweep = now;
-        self.awake = Span::ZERO;
-        self.over_since = self.slot.deadline.unwrap_or(now).min(now);
+        self.killing_for = Span::ZERO;
+        self.lease_ended_at = match self.slot.deadline {
+            Some(deadline) => deadline.min(now),
+            None => now,
+        };
     }
 
+    /// Freezes, thaws or kills the containers of policy `pause`.
     fn tend_pauses(&mut self, now: Moment, effects: &mut Vec<GuardEffect>) {
         let GuardReport { incarnation, latched, deadline, thaw_wanted, .. } = self.slot;
-        let may_run = thaw_wanted == incarnation && !latched && deadline.is_some();
-        let (pause, effect) = match self.slot.pause {
-            PauseState::Runs(_) if latched => (PauseState::Frozen { since: now }, GuardEffect::Freeze),
+        // The agent asks for the thaw after it has killed the frozen containers that may run elsewhere by now.
+        let has_lease = !latched && deadline.is_some();
+        let may_thaw = has_lease && thaw_wanted == incarnation;
+        match self.slot.pause {
+            PauseState::Runs(_) if latched => {
+                self.slot.pause = PauseState::Frozen { since: now };
+                effects.push(GuardEffect::Freeze);
+            }
             PauseState::Frozen { since } if now.since(since) > FROZEN_MAX => {
-                (PauseState::Nothing, GuardEffect::KillFrozen)
+                self.slot.pause = PauseState::Nothing;
+                effects.push(GuardEffect::KillFrozen);
             }
-            PauseState::Nothing | PauseState::Frozen { .. } if may_run => {
-                (PauseState::Runs(incarnation), GuardEffect::Thaw)
+            PauseState::Nothing | PauseState::Frozen { .. } if may_thaw => {
+                self.slot.pause = PauseState::Runs(incarnation);
+                effects.push(GuardEffect::Thaw);
             }
-            _ => return,
-        };
-        self.slot.pause = pause;
-        effects.push(effect);
+            _ => {}
+        }
     }
 
-    fn sweep(&mut self, now: Moment, effects: &mut Vec<GuardEffect>) {
-        if !self.slot.latched {
+    /// Kills what is left of the latched incarnation, at the interval of sweeps.
+    fn sweep_if_due(&mut self, now: Moment, effects: &mut Vec<GuardEffect>) {
+        // A gap of more than one interval was a pause of the machine, in which nothing could be killed.
+        self.killing_for = self.killing_for + now.since(self.looked_at).min(SWEEP);
+        self.looked_at = now;
+        if now < self.next_sweep {
             return;
         }
-        let incarnation = self.slot.incarnation;
-        self.awake = self.awake + now.since(self.looked).min(SWEEP);
-        self.looked = now;
-        if self.next_sweep <= now {
-            self.next_sweep = now + if self.emptied { SWEEP_ON } else { SWEEP };
-            if planted!("guard-sweeps-once") {
-                self.next_sweep = now + Span::seconds(3_600);
-            }
-            effects.push(GuardEffect::Sweep { incarnation });
-            if planted!("nobody-looks-what-is-left") && !self.emptied {
-                self.emptied = true;
-                effects.push(GuardEffect::Record { incarnation });
-            }
+
+        // Sweeps go on after the end, because a process may appear late in the incarnation's group.
+        let interval = if self.is_emptied { SWEEP_ON } else { SWEEP };
+        self.next_sweep = now + interval;
+        if planted!("guard-sweeps-once") {
+            self.next_sweep = now + Span::seconds(3_600);
         }
-        // Without an order from the agent the configured K counts.
-        let kill = if self.slot.kill == Span::ZERO { KILL_AT_FIRST } else { self.slot.kill };
-        let is_over = self.over_since + kill <= now && self.awake >= A_KILL_TAKES;
-        if !self.emptied && !self.overdue_said && is_over {
-            self.overdue_said = true;
-            effects.push(GuardEffect::Overdue { incarnation });
+        let incarnation = self.slot.incarnation;
+        effects.push(GuardEffect::Sweep { incarnation });
+        if planted!("nobody-looks-what-is-left") && !self.is_emptied {
+            self.is_emptied = true;
+            effects.push(GuardEffect::Record { incarnation });
         }
     }
 
-    fn next(&self) -> Option<Moment> {
-        match self.slot.latched {
-            true => Some(self.next_sweep),
-            false => self.slot.deadline,
+    /// Reports once that something of the latched incarnation has outlived the time limit for killing.
+    fn report_if_overdue(&mut self, now: Moment, effects: &mut Vec<GuardEffect>) {
+        // Without an order from the agent the configured K counts.
+        let kill_limit = if self.slot.kill == Span::ZERO { KILL_AT_FIRST } else { self.slot.kill };
+        let has_limit_passed = self.lease_ended_at + kill_limit <= now;
+        // After a long pause of the machine the limit has passed at the first look, which alone is no reason to reboot.
+        let had_time_to_kill = self.killing_for >= A_KILL_TAKES;
+        let is_overdue = !self.is_emptied && has_limit_passed && had_time_to_kill;
+        if is_overdue && !self.has_reported_overdue {
+            self.has_reported_overdue = true;
+            effects.push(GuardEffect::Overdue { incarnation: self.slot.incarnation });
         }
+    }
+
+    fn next_wake(&self) -> Option<Moment> {
+        if self.slot.latched { Some(self.next_sweep) } else { self.slot.deadline }
     }
 }
 
@@ -294,14 +343,22 @@ pub struct Watched {
 }
 
 impl Watched {
-    /// Whether the agent must end the guard, which makes the kernel kill what the guard watches. That is so if the guard did
-    /// not act when the deadline passed. It is also so if K has passed and the guard has been silent for too long to finish:
-    /// only a successor will, and it can have the machine reset. `still_for` is the time since the guard's last sign of life,
-    /// or `None` if a successor could not see that something is left and would report the end.
-    pub fn is_left_undone(&self, now: Moment, still_for: Option<Span>) -> bool {
-        let is_over_for = |span| self.deadline.is_some_and(|at| at + span < now);
-        let is_stuck = self.newest && !self.ended && still_for.is_some_and(|still_for| still_for >= STUCK_AFTER);
-        is_over_for(Span::ZERO) && !self.noted || is_over_for(self.kill) && is_stuck
+    /// Whether the agent must end the guard, which makes the kernel kill what the guard watches. `silent_for` is the time
+    /// since the guard's last sign of life, or `None` if a successor could not see that something is left and would
+    /// report the end.
+    pub fn is_left_undone(&self, now: Moment, silent_for: Option<Span>) -> bool {
+        let Some(deadline) = self.deadline else { return false };
+        // The guard did not act when the deadline passed, so the containers would run on without a lease.
+        if deadline < now && !self.noted {
+            return true;
+        }
+
+        // The guard has begun to kill, but has been silent for too long to finish. Only a successor will, and it can
+        // have the machine reset.
+        let has_kill_limit_passed = deadline + self.kill < now;
+        let may_have_survivors = self.newest && !self.ended;
+        let is_stuck = silent_for.is_some_and(|silent_for| silent_for >= STUCK_AFTER);
+        has_kill_limit_passed && may_have_survivors && is_stuck
     }
 }
 

@@ -4,8 +4,10 @@
 //! blocklists it before it maps. A new client begins with the newest map of the OSDs, and an OSD catches up with a client's
 //! map before it serves that client. So no old write lands on an object that the new holder has touched.
 
+use std::collections::BTreeSet;
+
 /// The key which says that the image was made. A missing image is then never replaced by an empty one.
-const MADE: &str = "made";
+const IMAGE_CREATED: &str = "made";
 
 /// The register and the image of one volume.
 pub trait Register {
@@ -24,71 +26,118 @@ pub trait Register {
     fn unmap(&self, device: &Self::Device);
 }
 
+/// Returns the key which says that the client at `address` may write under `turn`.
 pub fn key_of(turn: u64, address: &str) -> String {
     format!("{turn}@{address}")
 }
 
-/// Returns the turn and the address of each key that has a turn.
-fn parsed(keys: &[String]) -> impl Iterator<Item = (u64, Option<&str>)> {
-    keys.iter().filter_map(|key| {
-        let (turn, address) = key.split_once('@').map_or((key.as_str(), None), |(turn, address)| (turn, Some(address)));
-        Some((turn.parse().ok()?, address))
+/// One key of the register, parsed. A holder adds one without an address before it maps, and one with it afterwards.
+struct Entry<'a> {
+    turn: u64,
+    address: Option<&'a str>,
+}
+
+/// Parses the keys, and leaves out those without a turn.
+fn entries(keys: &[String]) -> impl Iterator<Item = Entry<'_>> {
+    keys.iter().filter_map(|key| match key.split_once('@') {
+        Some((turn, address)) => Some(Entry { turn: turn.parse().ok()?, address: Some(address) }),
+        None => Some(Entry { turn: key.parse().ok()?, address: None }),
     })
 }
 
-/// Returns the device, or `None` if another holder has come in between. Two loans may have the same turn, and then the
-/// later one counts.
+/// Shuts out all earlier holders and maps the image. Returns the device, or `None` if another holder has come in
+/// between. Two loans may have the same turn, and then the later one counts.
 pub fn take<R: Register>(register: &R, turn: u64) -> Result<Option<R::Device>, R::Error> {
-    register.add(&turn.to_string())?;
-    let before = register.keys()?;
-    if parsed(&before).any(|(other, _)| other > turn) {
+    // The turn is added before the keys are listed. So of two holders that come at once, at least one sees the other.
+    let turn_key = turn.to_string();
+    register.add(&turn_key)?;
+    let keys_before = register.keys()?;
+    if entries(&keys_before).any(|entry| entry.turn > turn) {
         return Ok(None);
     }
-    let earlier: std::collections::BTreeSet<&str> = parsed(&before).filter_map(|(_, address)| address).collect();
-    earlier.iter().try_for_each(|address| register.blocklist(address))?;
-    if !before.iter().any(|key| key == MADE) {
-        register.create().and_then(|()| register.add(MADE))?;
+
+    // The blocklist comes before the map, so that no write of an earlier holder can land after one of the new client.
+    let blocklisted: BTreeSet<&str> = entries(&keys_before).filter_map(|entry| entry.address).collect();
+    for address in &blocklisted {
+        register.blocklist(address)?;
     }
-    let (device, own) = register.map()?;
-    let is_rival = |(other, address): (u64, Option<&str>)| {
-        other > turn || other == turn && address.is_some_and(|address| address != own && !earlier.contains(address))
-    };
-    match register.add(&key_of(turn, &own)).and_then(|()| register.keys()) {
-        Ok(after) if !parsed(&after).any(is_rival) => {
-            register.forget(before.into_iter().filter(|key| key != MADE && *key != turn.to_string()).collect());
-            Ok(Some(device))
-        }
-        refused => {
+    if !keys_before.iter().any(|key| key == IMAGE_CREATED) {
+        register.create()?;
+        register.add(IMAGE_CREATED)?;
+    }
+    let (device, address) = register.map()?;
+
+    // A holder that has come meanwhile may have missed the new address, and then it has not blocklisted this client.
+    // So the device is used only if it is certain that nobody has come.
+    let keys_after = match add_and_list(register, &key_of(turn, &address)) {
+        Ok(keys) => keys,
+        Err(error) => {
             register.unmap(&device);
-            refused.map(|_| None)
+            return Err(error);
         }
+    };
+    if has_rival_come(&keys_after, turn, &address, &blocklisted) {
+        register.unmap(&device);
+        return Ok(None);
     }
+
+    // The earlier holders are blocklisted, so no later one needs their keys.
+    let obsolete = keys_before.into_iter().filter(|key| key != IMAGE_CREATED && *key != turn_key);
+    register.forget(obsolete.collect());
+    Ok(Some(device))
 }
 
-/// Lets the client at `address`, which has the image under the turn `old`, go on under `turn`. Returns false if another
-/// holder may have come since. Turns of loans are odd.
-pub fn pass_on<R: Register>(register: &R, address: &str, old: u64, turn: u64) -> Result<bool, R::Error> {
+fn add_and_list<R: Register>(register: &R, key: &str) -> Result<Vec<String>, R::Error> {
+    register.add(key)?;
+    register.keys()
+}
+
+/// Whether `keys` show a later turn, or another client of the same turn that can still write.
+fn has_rival_come(keys: &[String], turn: u64, own_address: &str, blocklisted: &BTreeSet<&str>) -> bool {
+    for entry in entries(keys) {
+        let is_other_writer =
+            entry.address.is_some_and(|address| address != own_address && !blocklisted.contains(address));
+        if entry.turn > turn || (entry.turn == turn && is_other_writer) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Lets the client at `address`, which has the image under `old_turn`, go on under `turn`. Returns false if another
+/// holder may have come since.
+pub fn pass_on<R: Register>(register: &R, address: &str, old_turn: u64, turn: u64) -> Result<bool, R::Error> {
     // Another loan with the same turn may have come and gone without a trace.
-    if old % 2 == 1 {
+    let was_loan = old_turn % 2 == 1;
+    if was_loan {
         return Ok(false);
     }
-    let own = [key_of(old, address), key_of(turn, address), turn.to_string()];
-    own[1..].iter().try_for_each(|key| register.add(key))?;
+    register.add(&key_of(turn, address))?;
+    register.add(&turn.to_string())?;
     let keys = register.keys()?;
-    let is_rival = |(other, by): (u64, Option<&str>)| {
-        other >= old && by != Some(address) && (by.is_some() || ![old, turn].contains(&other))
-    };
-    let is_kept = keys.contains(&own[0]) && !parsed(&keys).any(is_rival);
-    if is_kept {
-        register.forget(vec![own[0].clone(), old.to_string()]);
+
+    // A later holder removes the old key after it has blocklisted this client.
+    let old_key = key_of(old_turn, address);
+    if !keys.contains(&old_key) {
+        return Ok(false);
     }
-    Ok(is_kept)
+    for entry in entries(&keys) {
+        let is_own = match entry.address {
+            Some(other) => other == address,
+            None => entry.turn == old_turn || entry.turn == turn,
+        };
+        if entry.turn >= old_turn && !is_own {
+            return Ok(false);
+        }
+    }
+
+    register.forget(vec![old_key, old_turn.to_string()]);
+    Ok(true)
 }
 
 #[cfg(test)]
 mod tests {
     use std::cell::{Cell, RefCell};
-    use std::collections::BTreeSet;
     use std::convert::Infallible;
 
     use super::*;
