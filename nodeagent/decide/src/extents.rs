@@ -4,40 +4,55 @@ use cluster::Extent;
 
 /// Returns the union of `extents`, with the gaps of up to `gap` bytes closed.
 pub fn joined(extents: impl IntoIterator<Item = Extent>, gap: u64) -> Vec<Extent> {
-    let mut all: Vec<Extent> = extents.into_iter().filter(|it| it.start < it.end).collect();
-    all.sort_unstable();
-    all.dedup_by(|next, last| {
-        let is_near = next.start <= last.end.saturating_add(gap);
-        last.end = if is_near { last.end.max(next.end) } else { last.end };
-        is_near
-    });
-    all
+    let mut sorted: Vec<Extent> = extents.into_iter().filter(|extent| extent.start < extent.end).collect();
+    sorted.sort_unstable();
+
+    let mut union: Vec<Extent> = Vec::new();
+    for next in sorted {
+        match union.last_mut() {
+            Some(last) if next.start <= last.end.saturating_add(gap) => last.end = last.end.max(next.end),
+            _ => union.push(next),
+        }
+    }
+    union
 }
 
 /// Returns at most `count` extents that cover `extents`. The smallest gaps are closed first.
 pub fn at_most(extents: impl IntoIterator<Item = Extent>, count: usize) -> Vec<Extent> {
     let all = joined(extents, 0);
-    let mut firsts: Vec<usize> = (1..all.len()).collect();
-    firsts.sort_by_key(|place| std::cmp::Reverse(all[*place].start - all[place - 1].end));
-    firsts.truncate(count - 1);
-    firsts.extend([0, all.len()]);
-    firsts.sort_unstable();
-    firsts.dedup();
-    firsts.windows(2).map(|pair| Extent { start: all[pair[0]].start, end: all[pair[1] - 1].end }).collect()
+
+    // A cut at an index keeps the gap before that extent open. The `count - 1` widest gaps get one.
+    let gap_before = |index: usize| all[index].start - all[index - 1].end;
+    let mut cuts: Vec<usize> = (1..all.len()).collect();
+    cuts.sort_by_key(|index| std::cmp::Reverse(gap_before(*index)));
+    cuts.truncate(count - 1);
+
+    // With a cut at each end too, the extents between two neighbouring cuts become one.
+    cuts.extend([0, all.len()]);
+    cuts.sort_unstable();
+    cuts.dedup();
+    let mut covering = Vec::new();
+    for neighbours in cuts.windows(2) {
+        let first = all[neighbours[0]];
+        let last = all[neighbours[1] - 1];
+        covering.push(Extent { start: first.start, end: last.end });
+    }
+    covering
 }
 
 /// Returns the parts of `extents` outside of `holes`. Both must be ascending.
 pub fn without(extents: &[Extent], holes: &[Extent]) -> Vec<Extent> {
-    let mut left = Vec::new();
+    let mut remaining = Vec::new();
     for Extent { mut start, end } in extents.iter().copied() {
         for hole in holes.iter().filter(|hole| hole.start < end) {
-            left.push(Extent { start, end: hole.start });
+            remaining.push(Extent { start, end: hole.start });
             start = start.max(hole.end);
         }
-        left.push(Extent { start, end });
+        remaining.push(Extent { start, end });
     }
-    left.retain(|it| it.start < it.end);
-    left
+    // A hole that begins before an extent, or reaches beyond it, has left an empty part.
+    remaining.retain(|extent| extent.start < extent.end);
+    remaining
 }
 
 /// Splits an extent into pieces of at most `bytes`.

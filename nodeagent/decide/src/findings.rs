@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use cluster::agent::{ToLeader, Watch};
-use cluster::{MirrorCopy, MirrorFinding, Moment, NodeReport, Span};
+use cluster::{Incarnation, MirrorCopy, MirrorFinding, Moment, NodeReport, Span};
 
 use crate::agent::Agent;
 use crate::interface::Effect;
@@ -22,34 +22,57 @@ pub(crate) struct Findings {
     pub mirrors: Vec<MirrorFinding>,
     /// `None` until the first finding.
     report: Option<Arc<NodeReport>>,
-    owed: Option<Repeat>,
+    /// When the report is sent next.
+    next_report: Option<Repeat>,
     /// Until then only a report that was already sent is repeated.
-    rest: Moment,
+    no_news_before: Moment,
 }
 
 impl Findings {
     /// Repeats the report, because the leader or the incarnation has changed.
     pub fn repeat(&mut self, now: Moment) {
-        self.owed = self.report.as_ref().map(|_| Repeat::at_once(now));
+        self.next_report = if self.report.is_some() { Some(Repeat::at_once(now)) } else { None };
     }
 
     pub fn mirror_orders(&self) -> impl Iterator<Item = &cluster::agent::MirrorOrder> {
-        self.watch.iter().flat_map(|watch| &watch.volumes).filter_map(|volume| volume.mirror.as_ref())
+        let volumes = self.watch.iter().flat_map(|watch| &watch.volumes);
+        volumes.filter_map(|volume| volume.mirror.as_ref())
     }
 
-    fn take(&mut self, now: Moment, report: Arc<NodeReport>) {
+    fn replace_report(&mut self, now: Moment, report: Arc<NodeReport>) {
         if self.report.as_ref() == Some(&report) {
             return;
         }
         self.report = Some(report);
-        self.owed = Some(Repeat::at_once(now.max(self.rest)));
+        self.next_report = Some(Repeat::at_once(now.max(self.no_news_before)));
+    }
+
+    /// Whether `finding` has a request, a result, or something that the log does not show yet.
+    fn is_news(&self, finding: &MirrorFinding, incarnation: Incarnation) -> bool {
+        if finding.ask.is_some() || finding.has_removed || finding.result.is_some() {
+            return true;
+        }
+        let Some(logged) = self.logged_copy(finding) else { return false };
+        logged.reported != incarnation
+            || logged.state != finding.state
+            || logged.address != finding.address
+            || logged.usage != finding.usage
+    }
+
+    /// Returns the copy that `finding` is about, as the newest orders show it.
+    fn logged_copy(&self, finding: &MirrorFinding) -> Option<&MirrorCopy> {
+        let volumes = &self.watch.as_ref()?.volumes;
+        let id = (finding.volume, &finding.storage);
+        let index = volumes.binary_search_by(|watched| (watched.volume, &watched.storage).cmp(&id)).ok()?;
+        let order = volumes[index].mirror.as_ref()?;
+        order.own.as_ref()
     }
 }
 
 impl Agent {
     pub(crate) fn take_report(&mut self, now: Moment, report: Arc<NodeReport>) {
         self.outages.note(&report);
-        self.findings.take(now, report);
+        self.findings.replace_report(now, report);
     }
 
     /// Orders what an accepted desired set wants watched, if that has changed.
@@ -61,37 +84,30 @@ impl Agent {
         }
     }
 
+    /// Sends the node's report about itself, if it is due.
     pub(crate) fn tell_account(&mut self, now: Moment) {
-        let findings = &mut self.findings;
-        let (Some(owed), Some(report)) = (findings.owed.as_mut().filter(|owed| owed.due <= now), &findings.report)
-        else {
+        let Some(report) = &self.findings.report else { return };
+        let Some(repeat) = &mut self.findings.next_report else { return };
+        if now < repeat.due {
             return;
-        };
-        owed.said(now);
-        findings.rest = now + PACE;
-        let (incarnation, report) = (self.journal.incarnation, report.clone());
-        self.out.push(Effect::ToLeader(ToLeader::Finds { incarnation, report }));
+        }
+        repeat.said(now);
+        self.findings.no_news_before = now + PACE;
+        let message = ToLeader::Finds { incarnation: self.journal.incarnation, report: report.clone() };
+        self.out.push(Effect::ToLeader(message));
     }
 
     /// Sends the reports about mirrors that the newest orders do not show yet.
     pub(crate) fn tell_mirrors(&mut self) {
-        let (incarnation, mut findings) = (self.journal.incarnation, std::mem::take(&mut self.findings.mirrors));
-        let volumes = self.findings.watch.as_ref().map_or(&[][..], |watch| &watch.volumes);
-        findings.retain(|found| {
-            let place = volumes.binary_search_by(|it| (it.volume, &it.storage).cmp(&(found.volume, &found.storage)));
-            let own = place.ok().and_then(|place| volumes[place].mirror.as_ref()?.own.as_ref());
-            let is_new = |own: &MirrorCopy| {
-                (own.reported, &own.state, &own.address) != (incarnation, &found.state, &found.address)
-                    || own.usage != found.usage
-            };
-            found.ask.is_some() || found.has_removed || found.result.is_some() || own.is_some_and(is_new)
-        });
+        let incarnation = self.journal.incarnation;
+        let mut findings = std::mem::take(&mut self.findings.mirrors);
+        findings.retain(|finding| self.findings.is_news(finding, incarnation));
         if !findings.is_empty() {
             self.out.push(Effect::ToLeader(ToLeader::Mirrors { incarnation, findings }));
         }
     }
 
     pub(crate) fn next_account(&self) -> Option<Moment> {
-        self.findings.owed.map(|owed| owed.due)
+        self.findings.next_report.map(|repeat| repeat.due)
     }
 }

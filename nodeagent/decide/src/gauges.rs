@@ -19,6 +19,7 @@ const SLOW_MS: u64 = 1_000;
 pub struct Disks {
     pub bytes_total: u64,
     pub bytes_free: u64,
+    /// The room above the floor on the peer's disk, as last reported.
     pub peer_spare: Option<u64>,
     /// The room that this node's copy takes; `None` where compression may hide it.
     pub allocated: Option<u64>,
@@ -38,15 +39,34 @@ impl Allowance {
     pub fn look(&mut self, now: Moment, used: u64, disks: &Disks) -> u64 {
         self.history.retain(|(at, _)| now.since(*at) <= REPORT_AGE);
         self.history.push_back((now, used));
-        let (floor, unreported) = (floor(disks.bytes_total), used.saturating_sub(self.history[0].1));
-        // Cached pages and preallocated files take their room on the disks later, when nothing can refuse it.
-        let unwritten = used.saturating_sub(disks.allocated.unwrap_or(used));
-        let of_peer = disks.peer_spare.map_or(u64::MAX, |spare| spare.saturating_sub(unreported.max(unwritten)));
-        let spare = disks.bytes_free.saturating_sub(floor + unwritten).min(of_peer);
-        let fresh = used + spare + if disks.bytes_free > floor / 4 { GRACE_BYTES } else { LAST_GRACE_BYTES };
-        let ceiling = self.ceiling.filter(|_| spare == 0).map_or(fresh, |before| before.min(fresh));
+
+        // The floor is the room that is to stay free on a disk.
+        let floor = floor(disks.bytes_total);
+        let spare = self.spare_bytes(used, disks, floor);
+        let grace = if disks.bytes_free > floor / 4 { GRACE_BYTES } else { LAST_GRACE_BYTES };
+        let mut ceiling = used + spare + grace;
+        // Without spare room the ceiling must not rise, or the writer would get the grace again at every look.
+        if spare == 0
+            && let Some(ceiling_before) = self.ceiling
+        {
+            ceiling = ceiling.min(ceiling_before);
+        }
         self.ceiling = Some(ceiling);
         ceiling.saturating_sub(used)
+    }
+
+    /// Returns the room above the floor that the disks of both copies still have.
+    fn spare_bytes(&self, used: u64, disks: &Disks, floor: u64) -> u64 {
+        // Cached pages and preallocated files take their room on the disks later, when nothing can refuse it.
+        let unwritten = used.saturating_sub(disks.allocated.unwrap_or(used));
+        let own_spare = disks.bytes_free.saturating_sub(floor + unwritten);
+        let Some(reported_peer_spare) = disks.peer_spare else { return own_spare };
+
+        // The peer's figure is some seconds old, so it lacks the latest writes.
+        let (_, used_at_report) = self.history[0];
+        let unreported = used.saturating_sub(used_at_report);
+        let peer_spare = reported_peer_spare.saturating_sub(unreported.max(unwritten));
+        own_spare.min(peer_spare)
     }
 }
 
@@ -64,20 +84,29 @@ pub struct Requests {
 }
 
 impl Requests {
-    /// Whether a request has hung for the time `span` since `before`. On Ceph others may complete meanwhile, but their
-    /// times then do not add up to that in which the device was busy.
+    /// Whether a request has hung for the time `span` since `before`.
     pub fn hangs(&self, before: &Requests, span: Span) -> bool {
-        let (waited, busy, span) =
-            (self.waited_since(before), self.busy_ms.saturating_sub(before.busy_ms), span.as_millis());
-        before.in_flight > 0
-            && self.in_flight > 0
-            && (self.completed <= before.completed || busy >= span * 9 / 10 && waited < span / 2)
+        let had_requests_at_both_looks = before.in_flight > 0 && self.in_flight > 0;
+        if !had_requests_at_both_looks {
+            return false;
+        }
+        if self.completed <= before.completed {
+            return true;
+        }
+
+        // On Ceph other requests may complete while one hangs. Their times then do not add up to the time in which the
+        // device was busy.
+        let span_ms = span.as_millis();
+        let was_always_busy = self.busy_ms.saturating_sub(before.busy_ms) >= span_ms * 9 / 10;
+        let were_others_quick = self.waited_since(before) < span_ms / 2;
+        was_always_busy && were_others_quick
     }
 
     /// Whether a request has hung, or those that completed were slow.
     pub fn has_stalled(&self, before: &Requests, span: Span) -> bool {
         let completed = self.completed.saturating_sub(before.completed);
-        self.hangs(before, span) || completed > 0 && self.waited_since(before) / completed >= SLOW_MS
+        let were_slow = completed > 0 && self.waited_since(before) / completed >= SLOW_MS;
+        self.hangs(before, span) || were_slow
     }
 
     fn waited_since(&self, before: &Requests) -> u64 {

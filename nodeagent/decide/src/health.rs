@@ -33,27 +33,35 @@ pub struct HealthProbes {
     /// Containers that an earlier agent has started, until they are watched.
     pub adopted: BTreeSet<Key>,
     /// The number of the last probe.
-    asked: u64,
-    /// As in the newest `Watch`.
+    last_probe: u64,
+    /// The leader takes reports that a container is ready, as the newest `Watch` says.
     pub reports_ready: bool,
 }
 
+/// A running container with health probes.
 #[derive(Debug)]
 struct Watched {
     health: Arc<Probing>,
-    /// When this agent first saw the container run.
-    since: Moment,
     /// The state of each probe in `health`, in the same order.
-    courses: Vec<ProbeState>,
-    /// The container was reported as not ready, and that still stands.
-    unready: bool,
-    /// This agent has seen no failure.
-    flawless: bool,
+    probes: Vec<ProbeState>,
+    history: History,
+    /// Others wait for it to be ready: the rest of its group, or the verification of a backup.
     is_member: bool,
     /// The leader takes reports that it is ready.
-    is_reported: bool,
+    reports_ready: bool,
     /// It has yet to be reported as ready, since its start, a recheck, or a failure during its grace.
-    awaited: bool,
+    is_awaited: bool,
+}
+
+/// The past of a watched container. It is kept when the probes change.
+#[derive(Debug)]
+struct History {
+    /// When this agent first saw the container run.
+    running_since: Moment,
+    /// The container was reported as not ready, and that still stands.
+    is_reported_unready: bool,
+    /// This agent has seen a probe fail.
+    has_failed: bool,
     /// The cluster may take it for ready, so a failure is reported during its grace too.
     was_ready: bool,
 }
@@ -61,77 +69,143 @@ struct Watched {
 #[derive(Clone, Debug)]
 struct ProbeState {
     due: Moment,
-    /// The number of the open probe, and when it counts as lost.
-    open: Option<(u64, Moment)>,
+    /// The number of the probe whose answer is awaited, and when that answer counts as lost.
+    pending: Option<(u64, Moment)>,
     /// Number of failures in a row.
     failures: u32,
     /// Since when the probe has passed.
-    content: Option<Moment>,
+    passing_since: Option<Moment>,
 }
 
 /// The consequence of an answer.
 enum Verdict {
     Nothing,
-    /// The probe failed. `over`: it has failed too often in a row.
+    /// The probe failed.
     Unready {
-        news: Option<Reported>,
-        over: Option<Arc<str>>,
+        /// `None` if the leader knows already.
+        report: Option<Reported>,
+        /// The reason to end the epoch, if the probe has failed too often in a row.
+        end_reason: Option<Arc<str>>,
     },
     Ready,
 }
 
-impl Watched {
-    fn judge(&mut self, now: Moment, place: usize, fault: Option<&str>) -> Verdict {
-        let ready_since = self.ready_since();
-        let Watched { health, since, courses, unready, flawless, awaited, is_member, is_reported, was_ready } = self;
-        let (probe_state, probe) = (&mut courses[place], &health.probes[place]);
-        probe_state.open = None;
-        probe_state.due = now + probe.every;
-        let Some(fault) = fault else {
-            probe_state.failures = 0;
-            probe_state.content.get_or_insert(now);
-            let is_ready = self
-                .ready_since()
-                .is_some_and(|since| self.awaited || self.unready && now.since(since) >= READY_AGAIN_AFTER);
-            if !is_ready {
-                return Verdict::Nothing;
-            }
-            (self.awaited, self.unready, self.was_ready) = (false, false, true);
-            return Verdict::Ready;
-        };
-        probe_state.content = None;
-        // The cluster was told of every earlier failure, so there is nothing to take back.
-        let ready_for = match std::mem::take(flawless) {
-            true => Span(u64::MAX),
-            false => ready_since.map_or(Span::ZERO, |since| now.since(since)),
-        };
-        let age = now.since(*since);
-        // Probes before the end of the first interval only look for readiness, so a short grace costs no restart.
-        let grace = if *is_member { health.grace } else { health.grace.max(probe.every) };
-        *awaited = *is_reported && age < grace;
-        if *awaited {
-            let every = if *is_member { AWAITED_EVERY } else { awaited_every(age) };
-            probe_state.due = probe_state.due.min(now + every);
-        }
-        if age >= grace {
-            probe_state.failures += 1;
-        } else if !(*awaited && *was_ready) {
-            return Verdict::Nothing;
-        }
-        let news = (!std::mem::replace(unready, true))
-            .then(|| Reported::Unready { fault: format!("{}: {fault}", probe.what).into(), ready_for });
-        let enough = probe_state.failures >= health.failures;
-        let over = || format!("{} failed {} times in a row: {fault}", probe.what, probe_state.failures).into();
-        Verdict::Unready { news, over: enough.then(over) }
+impl ProbeState {
+    fn awaits_answer_to(&self, number: u64) -> bool {
+        self.pending.is_some_and(|(pending, _)| pending == number)
     }
 
-    /// Since when all probes have passed. `None` while one fails or has not answered yet.
-    fn ready_since(&self) -> Option<Moment> {
-        let all = self.courses.iter().map(|probe_state| probe_state.content);
-        all.reduce(|one, other| Some(one?.max(other?)))?
+    /// Returns when the probe is ordered next: when it is due, or when its awaited answer counts as lost.
+    fn next_order(&self) -> Moment {
+        match self.pending {
+            Some((_, lost_at)) => lost_at,
+            None => self.due,
+        }
+    }
+
+    /// Awaits no answer any more, and makes the probe due at `due`.
+    fn schedule(&mut self, due: Moment) {
+        self.pending = None;
+        self.due = due;
     }
 }
 
+impl Watched {
+    fn new(now: Moment, health: Arc<Probing>, history: History, is_member: bool, reports_ready: bool) -> Watched {
+        let mut probes = Vec::new();
+        for probe in health.probes.iter() {
+            // If the leader waits to hear that the container is ready, the first probe does not wait for its interval.
+            let due = if reports_ready { now } else { now + probe.every };
+            probes.push(ProbeState { due, pending: None, failures: 0, passing_since: None });
+        }
+        Watched { health, probes, history, is_member, reports_ready, is_awaited: reports_ready }
+    }
+
+    /// Takes the answer to the probe at `index`. `fault` is `None` if it has passed.
+    fn take_answer(&mut self, now: Moment, index: usize, fault: Option<&str>) -> Verdict {
+        self.probes[index].schedule(now + self.health.probes[index].every);
+        match fault {
+            None => self.take_success(now, index),
+            Some(fault) => self.take_failure(now, index, fault),
+        }
+    }
+
+    fn take_success(&mut self, now: Moment, index: usize) -> Verdict {
+        self.probes[index].failures = 0;
+        self.probes[index].passing_since.get_or_insert(now);
+        let Some(ready_since) = self.ready_since() else { return Verdict::Nothing };
+
+        // An awaited container is reported at once. Any other must stay well for a while, because it may be flapping.
+        let has_recovered = self.history.is_reported_unready && now.since(ready_since) >= READY_AGAIN_AFTER;
+        if !self.is_awaited && !has_recovered {
+            return Verdict::Nothing;
+        }
+        self.is_awaited = false;
+        self.history.is_reported_unready = false;
+        self.history.was_ready = true;
+        Verdict::Ready
+    }
+
+    fn take_failure(&mut self, now: Moment, index: usize, fault: &str) -> Verdict {
+        let ready_for = self.ready_for(now);
+        self.history.has_failed = true;
+        let probe = &self.health.probes[index];
+        let state = &mut self.probes[index];
+        state.passing_since = None;
+
+        // Probes before the end of the first interval only look for readiness, so a short grace costs no restart.
+        let grace = if self.is_member { self.health.grace } else { self.health.grace.max(probe.every) };
+        let age = now.since(self.history.running_since);
+        let is_in_grace = age < grace;
+        self.is_awaited = self.reports_ready && is_in_grace;
+        if self.is_awaited {
+            let every = if self.is_member { AWAITED_EVERY } else { awaited_every(age) };
+            state.due = state.due.min(now + every);
+        }
+
+        // A failure during the grace does not count. It is reported only if the cluster takes the container for ready.
+        let is_taken_for_ready = self.is_awaited && self.history.was_ready;
+        if is_in_grace && !is_taken_for_ready {
+            return Verdict::Nothing;
+        }
+        if !is_in_grace {
+            state.failures += 1;
+        }
+
+        let mut report = None;
+        if !self.history.is_reported_unready {
+            self.history.is_reported_unready = true;
+            report = Some(Reported::Unready { fault: format!("{}: {fault}", probe.what).into(), ready_for });
+        }
+        let mut end_reason = None;
+        if state.failures >= self.health.failures {
+            end_reason = Some(format!("{} failed {} times in a row: {fault}", probe.what, state.failures).into());
+        }
+        Verdict::Unready { report, end_reason }
+    }
+
+    /// Returns for how long all probes have passed, for the report of a failure.
+    fn ready_for(&self, now: Moment) -> Span {
+        // The leader renews the restart budgets of a container that was ready for long. It was told of every failure
+        // before this agent began, so an agent that has seen none sets no limit.
+        if !self.history.has_failed {
+            return Span(u64::MAX);
+        }
+        self.ready_since().map_or(Span::ZERO, |since| now.since(since))
+    }
+
+    /// Returns since when all probes have passed. `None` while one fails or has not answered yet.
+    fn ready_since(&self) -> Option<Moment> {
+        let mut latest = None;
+        for probe in &self.probes {
+            let passing_since = probe.passing_since?;
+            latest = latest.max(Some(passing_since));
+        }
+        latest
+    }
+}
+
+/// Returns the interval of probes for an awaited container that has run for `age`.
 fn awaited_every(age: Span) -> Span {
     Span(age.0 / 4).clamp(AWAITED_EVERY, AWAITED_EVERY_MAX)
 }
@@ -139,147 +213,162 @@ fn awaited_every(age: Span) -> Span {
 impl Agent {
     /// Orders the probes that are due.
     pub(crate) fn probe(&mut self, now: Moment) {
-        self.watch_health(now);
+        self.update_watched_containers(now);
         let are_paused = self.are_paused();
-        for (key, watched) in &mut self.health.watched {
-            let spec = self.desired.item(key.0).and_then(|item| self.desired.spec(item.spec));
+        for (&key, watched) in &mut self.health.watched {
+            let (container, epoch) = key;
+            let spec = self.desired.item(container).and_then(|item| self.desired.spec(item.spec));
             let is_stalled = spec.is_some_and(|spec| self.outages.stalls(spec));
-            let is_frozen = are_paused && self.actual.get(*key).is_some_and(|work| work.policy == OnQuorumLoss::Pause);
-            for place in 0..watched.courses.len() {
-                let probe_state = &mut watched.courses[place];
+            let has_policy_pause = self.actual.get(key).is_some_and(|work| work.policy == OnQuorumLoss::Pause);
+            let is_frozen = (are_paused && has_policy_pause) || self.departures.is_paused(key);
+
+            for (state, probe) in watched.probes.iter_mut().zip(watched.health.probes.iter()) {
                 // A probe may have failed because of the stall before that was known.
                 if is_stalled {
-                    probe_state.failures = 0;
+                    state.failures = 0;
                 }
-                // A frozen container answers no probe, and that is not its fault.
-                if self.departures.is_paused(*key) || is_stalled || is_frozen {
-                    (probe_state.open, probe_state.due) = (None, now + watched.health.probes[place].every);
+                // A frozen or stalled container answers no probe, and that is not its fault.
+                if is_frozen || is_stalled {
+                    state.schedule(now + probe.every);
                     continue;
                 }
-                let unanswered = probe_state.open.is_some_and(|(_, until)| until <= now);
-                if unanswered || probe_state.open.is_none() && probe_state.due <= now {
-                    let probe = watched.health.probes[place].clone();
-                    self.health.asked += 1;
-                    probe_state.open = Some((self.health.asked, now + probe.timeout + ANSWER_WITHIN));
-                    let (container, epoch) = *key;
-                    self.out.push(Effect::Probe { container, epoch, ask: self.health.asked, probe });
+                if state.next_order() <= now {
+                    self.health.last_probe += 1;
+                    let number = self.health.last_probe;
+                    state.pending = Some((number, now + probe.timeout + ANSWER_WITHIN));
+                    self.out.push(Effect::Probe { container, epoch, ask: number, probe: probe.clone() });
                 }
             }
         }
     }
 
-    /// Takes the answer to probe `ask`. Ignores it if the probe is no longer open.
-    pub(crate) fn probed(&mut self, now: Moment, key: Key, ask: u64, fault: Option<&str>) {
+    /// Takes the answer to the probe with that `number`. Ignores it if it is no longer awaited.
+    pub(crate) fn probed(&mut self, now: Moment, key: Key, number: u64, fault: Option<&str>) {
         let Some(watched) = self.health.watched.get_mut(&key) else { return };
-        let open = |probe_state: &ProbeState| probe_state.open.is_some_and(|(open, _)| open == ask);
-        let Some(place) = watched.courses.iter().position(open) else { return };
-        let ready = match watched.is_reported {
-            true => Reported::passed(watched.health.recheck),
-            false => Reported::Observed(Observed::Running),
-        };
-        match watched.judge(now, place, fault) {
+        let Some(index) = watched.probes.iter().position(|state| state.awaits_answer_to(number)) else { return };
+        match watched.take_answer(now, index, fault) {
             Verdict::Nothing => {}
-            Verdict::Ready => self.say_of(now, key, ready),
-            Verdict::Unready { news, over } => {
-                if let Some(news) = news {
-                    self.say_of(now, key, news);
+            Verdict::Ready => {
+                let report = if watched.reports_ready {
+                    Reported::passed(watched.health.recheck)
+                } else {
+                    Reported::Observed(Observed::Running)
+                };
+                self.report_health(now, key, report);
+            }
+            Verdict::Unready { report, end_reason } => {
+                if let Some(report) = report {
+                    self.report_health(now, key, report);
                 }
-                if let Some(why) = over {
-                    self.end_unhealthy(now, key, why);
+                if let Some(reason) = end_reason {
+                    self.end_unhealthy(now, key, reason);
                 }
             }
         }
     }
 
-    /// A system is not ready while it boots. One unit that hangs keeps systemd `starting` for good, so that ends with the grace.
-    pub(crate) fn still_booting(&mut self, now: Moment, key: Key, ask: u64) {
+    /// Takes the answer that the container's system still boots, which is neither a success nor a failure.
+    pub(crate) fn still_booting(&mut self, now: Moment, key: Key, number: u64) {
         let Some(watched) = self.health.watched.get_mut(&key) else { return };
-        let age = now.since(watched.since);
+        let age = now.since(watched.history.running_since);
+        // One unit that hangs keeps systemd `starting` for good, so after the grace this answer counts as a success.
         if age >= watched.health.grace {
-            return self.probed(now, key, ask, None);
+            self.probed(now, key, number, None);
+            return;
         }
-        for probe_state in watched.courses.iter_mut().filter(|it| it.open.is_some_and(|(open, _)| open == ask)) {
-            (probe_state.open, probe_state.due) = (None, now + awaited_every(age));
+        for state in &mut watched.probes {
+            if state.awaits_answer_to(number) {
+                state.schedule(now + awaited_every(age));
+            }
         }
     }
 
-    /// Reports something about an epoch that runs.
-    fn say_of(&mut self, now: Moment, key: Key, what: Reported) {
-        if let Some(work) = self.actual.get(key).filter(|work| work.phase == Phase::Running) {
-            self.reports.say(now, key, work.policy, what);
+    /// Reports the health of an epoch, unless it no longer runs.
+    fn report_health(&mut self, now: Moment, key: Key, report: Reported) {
+        let Some(work) = self.actual.get(key) else { return };
+        if work.phase == Phase::Running {
+            self.reports.say(now, key, work.policy, report);
         }
     }
 
     /// Starts to watch containers that run and have probes, continues with those that are unchanged, and forgets the others.
-    fn watch_health(&mut self, now: Moment) {
-        let serves = matches!(self.phase, AgentPhase::Serving { .. }) && !self.leaving;
-        let mut before = std::mem::take(&mut self.health.watched);
-        before.append(&mut self.health.resting);
-        for item in self.desired.items().filter(|item| serves && item.wanted == Wanted::Run) {
-            let key = (item.container, item.epoch);
-            let runs = self.actual.get(key).is_some_and(|work| work.phase == Phase::Running);
-            let Some(health) = self.desired.spec(item.spec).and_then(|spec| spec.health.clone()).filter(|_| runs)
-            else {
-                continue;
-            };
-            // The verification of a backup waits for its copy as a group does for its members.
-            let is_member =
-                self.desired.spec(item.spec).is_some_and(|it| it.spec.group.is_some() || it.spec.backup.is_drill);
-            let is_reported = is_member || self.health.reports_ready;
-            let watched = match before.remove(&key) {
-                Some(watched)
-                    if (&watched.health, watched.is_member, watched.is_reported)
-                        == (&health, is_member, is_reported) =>
-                {
-                    watched
-                }
-                known => {
-                    let known =
-                        known.map(|watched| (watched.since, watched.unready, watched.flawless, watched.was_ready));
-                    let (since, unready, flawless, was_ready) =
-                        known.unwrap_or_else(|| (now, false, true, self.health.adopted.remove(&key)));
-                    let awaited = is_reported;
-                    let probe_state = |probe: &cluster::PacedProbe| ProbeState {
-                        due: if awaited { now } else { now + probe.every },
-                        open: None,
-                        failures: 0,
-                        content: None,
-                    };
-                    let courses = health.probes.iter().map(probe_state).collect();
-                    Watched { health, since, courses, unready, flawless, is_member, is_reported, awaited, was_ready }
-                }
-            };
-            self.health.watched.insert(key, watched);
+    fn update_watched_containers(&mut self, now: Moment) {
+        let mut known = std::mem::take(&mut self.health.watched);
+        known.append(&mut self.health.resting);
+        let is_serving = matches!(self.phase, AgentPhase::Serving { .. }) && !self.leaving;
+        if is_serving {
+            self.watch_running_containers(now, &mut known);
         }
         self.health.adopted.retain(|key| self.actual.get(*key).is_some());
-        for (key, mut watched) in before {
-            let spec = self.desired.item(key.0).and_then(|item| self.desired.spec(item.spec));
-            if serves && spec.is_some_and(|spec| spec.health.is_none()) {
+
+        // The containers that are left in `known` are not to be probed now.
+        for (key @ (container, _), mut watched) in known {
+            let spec = self.desired.item(container).and_then(|item| self.desired.spec(item.spec));
+            let were_probes_removed = is_serving && spec.is_some_and(|spec| spec.health.is_none());
+            if were_probes_removed {
                 // Without probes a container counts as ready.
-                self.say_of(now, key, Reported::Observed(Observed::Running));
-            } else if self.actual.get(key).is_some_and(|work| work.phase == Phase::Running) {
-                watched.courses.iter_mut().for_each(|probe_state| probe_state.open = None);
+                self.report_health(now, key, Reported::Observed(Observed::Running));
+            } else if self.actual.is_running(key) {
+                for state in &mut watched.probes {
+                    state.pending = None;
+                }
                 self.health.resting.insert(key, watched);
             }
         }
     }
 
+    /// Watches each container that is to run, runs, and has probes. Takes its state out of `known`, if it is there.
+    fn watch_running_containers(&mut self, now: Moment, known: &mut BTreeMap<Key, Watched>) {
+        for item in self.desired.items().filter(|item| item.wanted == Wanted::Run) {
+            let key = (item.container, item.epoch);
+            let Some(wanted) = self.desired.spec(item.spec) else { continue };
+            let Some(health) = wanted.health.clone() else { continue };
+            if !self.actual.is_running(key) {
+                continue;
+            }
+            // The verification of a backup waits for its copy as a group does for its members.
+            let is_member = wanted.spec.group.is_some() || wanted.spec.backup.is_drill;
+            let reports_ready = is_member || self.health.reports_ready;
+
+            let is_unchanged = |watched: &Watched| {
+                watched.health == health && watched.is_member == is_member && watched.reports_ready == reports_ready
+            };
+            let watched = match known.remove(&key) {
+                Some(watched) if is_unchanged(&watched) => watched,
+                Some(changed) => Watched::new(now, health, changed.history, is_member, reports_ready),
+                None => {
+                    // An earlier agent may have reported an adopted container as ready.
+                    let was_ready = self.health.adopted.remove(&key);
+                    let history =
+                        History { running_since: now, is_reported_unready: false, has_failed: false, was_ready };
+                    Watched::new(now, health, history, is_member, reports_ready)
+                }
+            };
+            self.health.watched.insert(key, watched);
+        }
+    }
+
+    /// Stops an epoch whose probe has failed too often.
     fn end_unhealthy(&mut self, now: Moment, key: Key, reason: Arc<str>) {
+        // Without a lease nobody could start the container again, so it is left running.
         if !self.may_start(now) {
             return;
         }
         let Some(work) = self.actual.get(key).filter(|work| work.phase == Phase::Running) else { return };
-        let (policy, grace) = (work.policy, work.stop_grace);
-        self.say(format!("{} {} is unhealthy: {reason}", key.0, key.1));
+        let policy = work.policy;
+        let grace = work.stop_grace;
+
+        let (container, epoch) = key;
+        self.say(format!("{container} {epoch} is unhealthy: {reason}"));
         // Another incarnation may adopt this epoch. The note makes the next agent end it.
         if policy == OnQuorumLoss::Keep {
-            self.write(Record::Stopping { container: key.0, epoch: key.1 });
+            self.write(Record::Stopping { container, epoch });
         }
         self.stop(now, key, End::Unhealthy { reason }, grace);
     }
 
     pub(crate) fn next_probe(&self) -> Option<Moment> {
-        let courses = self.health.watched.values().flat_map(|watched| &watched.courses);
-        courses.map(|probe_state| probe_state.open.map_or(probe_state.due, |(_, until)| until)).min()
+        let probes = self.health.watched.values().flat_map(|watched| &watched.probes);
+        probes.map(ProbeState::next_order).min()
     }
 }

@@ -10,7 +10,7 @@ use cluster::{
     ContainerId, DirectorFinding, Epoch, Incarnation, MemberFinding, Moment, Name, ServiceFinding, ServiceId, Span,
 };
 
-use crate::actual::Phase;
+use crate::actual::{Key, Phase};
 use crate::agent::Agent;
 use crate::incarnation::AgentPhase;
 use crate::interface::Effect;
@@ -45,15 +45,21 @@ pub struct Readiness {
     /// `None` before the first check; then the reason why it is not ready, if any.
     verdict: Option<Option<Arc<str>>>,
     /// The last check went against the verdict.
-    doubted: bool,
+    is_in_doubt: bool,
 }
 
 impl Readiness {
     /// Takes the result of a check, and returns why the member is not ready.
     pub fn checked(&mut self, fault: Option<Arc<str>>) -> Option<Arc<str>> {
-        let differs = self.verdict.as_ref().is_some_and(|verdict| verdict.is_some() != fault.is_some());
-        self.doubted = differs && !self.doubted;
-        if !self.doubted {
+        let contradicts_verdict = match &self.verdict {
+            Some(earlier_fault) => earlier_fault.is_some() != fault.is_some(),
+            None => false,
+        };
+        // The first check against the verdict only raises a doubt. The second in a row changes it.
+        if contradicts_verdict && !self.is_in_doubt {
+            self.is_in_doubt = true;
+        } else {
+            self.is_in_doubt = false;
             self.verdict = Some(fault);
         }
         self.verdict.clone().flatten()
@@ -65,7 +71,7 @@ impl Readiness {
 
     /// Returns the time to the next check: short while the member is missed.
     pub fn pause(&self) -> Span {
-        if self.is_ready() && !self.doubted { Span::seconds(2) } else { Span::millis(250) }
+        if self.is_ready() && !self.is_in_doubt { Span::seconds(2) } else { Span::millis(250) }
     }
 }
 
@@ -73,57 +79,105 @@ impl Readiness {
 pub(crate) struct Services {
     /// The services of the newest desired set.
     pub wanted: Arc<[WantedService]>,
+    /// The last order that the driver has got.
     ordered: Option<Arc<Balancing>>,
+    findings: DriverFindings,
+    /// Orders or findings have changed since the report was made.
+    is_report_outdated: bool,
+    /// The newest report for the leader, and when it is sent next.
+    report: Vec<(Name, Arc<ServiceFinding>)>,
+    next_report: Option<Repeat>,
+    /// End of the wait for the first report; `None` before the first desired set.
+    first_report_by: Option<Moment>,
+}
+
+/// The driver's newest finding about each director and each member.
+#[derive(Clone, Debug, Default)]
+struct DriverFindings {
+    /// By service, and by the index of the address in it.
     directors: BTreeMap<(ServiceId, u8), DirectorFinding>,
     members: BTreeMap<(ServiceId, ContainerId, Epoch), MemberFinding>,
-    /// Orders or findings have changed since the report was made.
-    stirred: bool,
-    report: Vec<(Name, Arc<ServiceFinding>)>,
-    owed: Option<Repeat>,
-    /// End of the wait for the first report; `None` before the first desired set.
-    first_by: Option<Moment>,
+}
+
+impl DriverFindings {
+    fn add_director(&mut self, service: ServiceId, director: DirectorFinding) {
+        self.directors.insert((service, director.place), director);
+    }
+
+    fn add_member(&mut self, service: ServiceId, member: MemberFinding) {
+        self.members.insert((service, member.container, member.epoch), member);
+    }
+
+    /// Removes and returns the findings about the directors and members of `service` that are ordered. Also returns
+    /// whether each of those has one.
+    fn take_service(&mut self, service: &WantedService, order: &Balancing) -> (ServiceFinding, bool) {
+        let mut finding = ServiceFinding { incarnation: order.incarnation, ..ServiceFinding::default() };
+        let mut is_complete = true;
+        for (place, address) in (0..=u8::MAX).zip(&service.addresses) {
+            // Only the addresses that this node directs have a term.
+            let Some(term) = address.term else { continue };
+            match self.directors.remove(&(service.id, place)) {
+                Some(director) if director.term == term => finding.directors.push(director),
+                _ => is_complete = false,
+            }
+        }
+        for member in &service.members {
+            if !order.running.contains(&(member.container, member.epoch)) {
+                continue;
+            }
+            match self.members.remove(&(service.id, member.container, member.epoch)) {
+                Some(member) => finding.members.push(member),
+                None => is_complete = false,
+            }
+        }
+        (finding, is_complete)
+    }
 }
 
 impl Services {
-    pub fn found(&mut self, service: ServiceId, what: Balanced) {
-        self.stirred = true;
-        match what {
-            Balanced::Director(found) => drop(self.directors.insert((service, found.place), found)),
-            Balanced::Member(found) => drop(self.members.insert((service, found.container, found.epoch), found)),
+    /// Takes a finding of the driver.
+    pub fn found(&mut self, service: ServiceId, finding: Balanced) {
+        self.is_report_outdated = true;
+        match finding {
+            Balanced::Director(director) => self.findings.add_director(service, director),
+            Balanced::Member(member) => self.findings.add_member(service, member),
         }
     }
 
     /// Repeats the report, because the leader has changed.
     pub fn repeat(&mut self, now: Moment) {
-        self.owed = self.owed.map(|_| Repeat::at_once(now));
+        if self.next_report.is_some() {
+            self.next_report = Some(Repeat::at_once(now));
+        }
     }
 
     /// Makes the report from the findings about what is ordered, and forgets the others.
     fn make_report(&mut self, now: Moment) {
         let Some(order) = self.ordered.clone() else { return };
         let Some(services) = &order.services else { return };
-        let (mut directors, mut members) = (std::mem::take(&mut self.directors), std::mem::take(&mut self.members));
-        let (mut report, mut is_whole) = (Vec::new(), true);
+
+        let mut all_findings = std::mem::take(&mut self.findings);
+        let mut report = Vec::new();
+        let mut is_complete = true;
         for service in services.iter() {
-            let mut finding = ServiceFinding { incarnation: order.incarnation, ..ServiceFinding::default() };
-            for (place, address) in (0..=u8::MAX).zip(&service.addresses).filter(|(_, it)| it.term.is_some()) {
-                let found = directors.remove(&(service.id, place)).filter(|found| Some(found.term) == address.term);
-                is_whole &= found.is_some();
-                finding.directors.extend(found);
+            let (finding, is_service_complete) = all_findings.take_service(service, &order);
+            is_complete &= is_service_complete;
+            // The findings that are reported are kept for the next report.
+            for director in &finding.directors {
+                self.findings.add_director(service.id, director.clone());
             }
-            for member in service.members.iter().filter(|it| order.running.contains(&(it.container, it.epoch))) {
-                let found = members.remove(&(service.id, member.container, member.epoch));
-                is_whole &= found.is_some();
-                finding.members.extend(found);
+            for member in &finding.members {
+                self.findings.add_member(service.id, member.clone());
             }
-            self.directors.extend(finding.directors.iter().map(|it| ((service.id, it.place), it.clone())));
-            self.members.extend(finding.members.iter().map(|it| ((service.id, it.container, it.epoch), it.clone())));
             report.push((service.name.clone(), Arc::new(finding)));
         }
-        let first_by = *self.first_by.get_or_insert(now + FIRST_REPORT_WITHIN);
+
+        let first_report_by = *self.first_report_by.get_or_insert(now + FIRST_REPORT_WITHIN);
         if report != self.report {
+            // A new agent waits for the missing findings. A report without a member would take it out of its service.
+            let due = if is_complete { now } else { now.max(first_report_by) };
             self.report = report;
-            self.owed = Some(Repeat::at_once(if is_whole { now } else { now.max(first_by) }));
+            self.next_report = Some(Repeat::at_once(due));
         }
     }
 }
@@ -137,43 +191,64 @@ impl Agent {
             AgentPhase::Serving { .. } | AgentPhase::Waking => return,
             AgentPhase::Ending(_) | AgentPhase::Registering { .. } | AgentPhase::Left { .. } => None,
         };
-        let members = services.iter().flat_map(|services| services.iter()).flat_map(|service| &service.members);
-        let has_network = |key: &_| {
-            let phase = self.actual.get(*key).map(|work| &work.phase);
-            matches!(phase, Some(Phase::Running | Phase::Halting { .. } | Phase::Stopping { .. }))
-        };
-        let running = members.map(|member| (member.container, member.epoch)).filter(has_network).collect();
+        let running = self.members_with_network(services.as_deref().unwrap_or_default());
         let muted = self.muted_from().is_some_and(|from| from <= now);
         let order = Balancing { incarnation: self.journal.incarnation, services, running, muted };
+
         if self.services.ordered.as_deref() != Some(&order) {
             let order = Arc::new(order);
             self.out.push(Effect::Balance(order.clone()));
-            (self.services.ordered, self.services.stirred) = (Some(order), true);
+            self.services.ordered = Some(order);
+            self.services.is_report_outdated = true;
         }
-        if std::mem::take(&mut self.services.stirred) {
+        if self.services.is_report_outdated {
+            self.services.is_report_outdated = false;
             self.services.make_report(now);
         }
     }
 
-    /// Returns when directors fall silent without a further acknowledgement: a quarter of a heartbeat before suspicion.
+    /// Returns the members of `services` that have started on this node, and have not ended yet.
+    fn members_with_network(&self, services: &[WantedService]) -> BTreeSet<Key> {
+        let mut running = BTreeSet::new();
+        for member in services.iter().flat_map(|service| &service.members) {
+            let key = (member.container, member.epoch);
+            let Some(work) = self.actual.get(key) else { continue };
+            if matches!(work.phase, Phase::Running | Phase::Halting { .. } | Phase::Stopping { .. }) {
+                running.insert(key);
+            }
+        }
+        running
+    }
+
+    /// Returns when directors fall silent without a further acknowledgement, or `None` if this node has no director.
     fn muted_from(&self) -> Option<Moment> {
-        let directs = self.services.wanted.iter().any(|service| service.directing.is_some());
-        Some(self.lease.renewed().filter(|_| directs)? + self.terms.named.heartbeat.scaled_up(9, 4))
+        let has_director = self.services.wanted.iter().any(|service| service.directing.is_some());
+        if !has_director {
+            return None;
+        }
+        // This is a quarter of a heartbeat before a majority can suspect the node and choose another director. Any
+        // later, two directors could answer for one address.
+        let renewed_at = self.lease.renewed()?;
+        Some(renewed_at + self.terms.named.heartbeat.scaled_up(9, 4))
     }
 
     pub(crate) fn next_muting(&self, now: Moment) -> Option<Moment> {
         self.muted_from().filter(|from| *from > now)
     }
 
+    /// Sends the report about services, if it is due.
     pub(crate) fn tell_services(&mut self, now: Moment) {
-        let Some(owed) = self.services.owed.as_mut().filter(|owed| owed.due <= now) else { return };
-        owed.said(now);
-        let (incarnation, findings) = (self.journal.incarnation, self.services.report.clone());
-        self.out.push(Effect::ToLeader(ToLeader::Serves { incarnation, findings }));
+        let Some(repeat) = &mut self.services.next_report else { return };
+        if now < repeat.due {
+            return;
+        }
+        repeat.said(now);
+        let report = ToLeader::Serves { incarnation: self.journal.incarnation, findings: self.services.report.clone() };
+        self.out.push(Effect::ToLeader(report));
     }
 
     pub(crate) fn next_services(&self) -> Option<Moment> {
-        self.services.owed.map(|owed| owed.due)
+        self.services.next_report.map(|repeat| repeat.due)
     }
 }
 
