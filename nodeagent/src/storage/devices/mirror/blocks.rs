@@ -18,6 +18,7 @@ use crate::storage::block::ext4::BLOCK_BYTES;
 use crate::storage::volume::shifted::STORED;
 use crate::storage::volume::{COPY, UPPER};
 
+/// Maximum size of one read.
 pub const BUFFER_BYTES: u64 = 1 << 20;
 /// Time limit of debugfs, which reads all inodes. After it, only the block is named.
 const NAMED_WITHIN: Duration = Duration::from_secs(60);
@@ -42,6 +43,7 @@ impl Blocks {
         Ok(Blocks { file, buffer: vec![0; (BUFFER_BYTES + BLOCK_BYTES) as usize] })
     }
 
+    /// Returns `bytes` of `buffer` that begin at a multiple of the block size in memory, as direct I/O demands.
     fn aligned(buffer: &mut [u8], bytes: u64) -> &mut [u8] {
         let first = buffer.as_ptr().align_offset(BLOCK_BYTES as usize);
         &mut buffer[first..first + bytes as usize]
@@ -57,10 +59,9 @@ impl Blocks {
     /// Returns `None` if the disk cannot read it.
     pub fn try_read(&mut self, extent: Extent) -> io::Result<Option<&[u8]>> {
         match self.read(extent) {
-            Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::IO | Errno::NODATA | Errno::ILSEQ)) => {
-                Ok(None)
-            }
-            read => read.map(Some),
+            Ok(content) => Ok(Some(content)),
+            Err(error) if is_bad_block(&error) => Ok(None),
+            Err(error) => Err(error),
         }
     }
 
@@ -68,42 +69,66 @@ impl Blocks {
     pub fn write(&mut self, offset: u64, content: &[u8; BLOCK_BYTES as usize]) -> io::Result<()> {
         let buffer = Blocks::aligned(&mut self.buffer, BLOCK_BYTES);
         buffer.copy_from_slice(content);
-        self.file.write_all_at(buffer, offset).and_then(|()| self.file.sync_data())
+        self.file.write_all_at(buffer, offset)?;
+        self.file.sync_data()
     }
 
-    /// Returns the parts of `within` that are no holes, up to `bytes_max` in all.
-    pub fn content(&self, within: Extent, mut bytes_max: u64) -> io::Result<Vec<Extent>> {
-        let (mut found, mut from) = (Vec::new(), within.start);
-        while from < within.end && bytes_max > 0 {
-            let first = match seek(&self.file, SeekFrom::Data(from)) {
-                Ok(first) if first < within.end => first,
+    /// Returns the parts of `within` that are no holes, in whole blocks and up to `bytes_max` in all.
+    pub fn content(&self, within: Extent, bytes_max: u64) -> io::Result<Vec<Extent>> {
+        let mut extents = Vec::new();
+        let mut position = within.start;
+        let mut bytes_left = bytes_max;
+        while position < within.end && bytes_left > 0 {
+            let data_at = match seek(&self.file, SeekFrom::Data(position)) {
+                Ok(data_at) if data_at < within.end => data_at,
+                // `NXIO` says that the rest of the file is a hole.
                 Ok(_) | Err(Errno::NXIO) => break,
                 Err(error) => return Err(error.into()),
             };
-            let (start, hole) = (first - first % BLOCK_BYTES, seek(&self.file, SeekFrom::Hole(first))?);
-            from =
-                hole.max(first + 1).next_multiple_of(BLOCK_BYTES).min(within.end).min(start.saturating_add(bytes_max));
-            bytes_max -= from - start;
-            found.push(Extent { start, end: from });
+            // The file may have got a hole at `data_at` between the two calls. The loop must advance even then.
+            let hole_at = seek(&self.file, SeekFrom::Hole(data_at))?.max(data_at + 1);
+
+            let start = data_at - data_at % BLOCK_BYTES;
+            let end_max = within.end.min(start.saturating_add(bytes_left));
+            let end = hole_at.next_multiple_of(BLOCK_BYTES).min(end_max);
+            extents.push(Extent { start, end });
+            bytes_left -= end - start;
+            position = end;
         }
-        Ok(found)
+        Ok(extents)
     }
+}
+
+/// Whether `error` is one with which the kernel reports a failed read, a bad sector or a wrong checksum.
+fn is_bad_block(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::NODATA | Errno::ILSEQ))
 }
 
 /// Returns some of the files that have the blocks at `offsets`. A file that is only in the journal so far is not found.
 pub fn files_at(data: &Path, offsets: impl Iterator<Item = u64>) -> Vec<Arc<str>> {
-    let ask = |verb: &str, numbers: Vec<String>| {
-        let request = format!("{verb} {}", numbers.join(" "));
-        let arguments = ["-cD", "-R", &request, &data.to_string_lossy()];
-        let said = (!numbers.is_empty()).then(|| run("debugfs", "e2fsprogs", &arguments, NAMED_WITHIN).ok()).flatten();
-        let answer = |line: &str| Some(line.split_once('\t')?.1.to_owned());
-        said.unwrap_or_default().lines().skip(1).filter_map(answer).collect::<Vec<_>>()
-    };
-    let mut inodes = ask("icheck", offsets.map(|offset| (offset / BLOCK_BYTES).to_string()).collect());
+    let blocks: Vec<String> = offsets.map(|offset| (offset / BLOCK_BYTES).to_string()).collect();
+    let mut inodes = ask_debugfs(data, "icheck", &blocks);
+    // For a block of no file, debugfs prints a remark in place of the number.
     inodes.retain(|inode| inode.parse::<u64>().is_ok());
     inodes.sort_unstable();
     inodes.dedup();
-    ask("ncheck", inodes).iter().take(Damage::FILES_MAX).map(|path| shown(path)).collect()
+
+    let paths = ask_debugfs(data, "ncheck", &inodes);
+    paths.iter().take(Damage::FILES_MAX).map(|path| shown(path)).collect()
+}
+
+/// Has debugfs look `numbers` up in the ext4 in `data`. Returns its answers, or none if it fails.
+fn ask_debugfs(data: &Path, command: &str, numbers: &[String]) -> Vec<String> {
+    if numbers.is_empty() {
+        return Vec::new();
+    }
+    let request = format!("{command} {}", numbers.join(" "));
+    let arguments = ["-cD", "-R", &request, &data.to_string_lossy()];
+    let Ok(table) = run("debugfs", "e2fsprogs", &arguments, NAMED_WITHIN) else { return Vec::new() };
+
+    // The table has a heading, and then a number and its answer in each row.
+    let rows = table.lines().skip(1).filter_map(|row| row.split_once('\t'));
+    rows.map(|(_, answer)| answer.to_owned()).collect()
 }
 
 /// Returns a path of the volume as its container sees it, in quotes.
@@ -114,6 +139,7 @@ fn shown(path: &str) -> Arc<str> {
         ["containers", id, rest @ ..] if id.parse::<u64>().is_ok() => format!("/data/{}", rest.join("/")),
         _ => parts.join("/"),
     };
+    // The container chooses its file names, and they end up in an alarm.
     let escaped = path.escape_debug().to_string();
     format!("\"{}\"", &escaped[..escaped.floor_char_boundary(PATH_BYTES)]).into()
 }

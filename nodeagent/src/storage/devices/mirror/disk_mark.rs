@@ -13,51 +13,57 @@ use crate::host::files::make_folder;
 use crate::storage::driver::template_folder;
 use crate::storage::error::{Result, StorageError};
 
-/// The file in the storage's folder, and the folder of remembered marks in the state folder.
+/// The file with the mark, in the storage's folder.
 const MARK: &str = "disk-mark";
+/// The folder of remembered marks, in the state folder.
 const REMEMBERED: &str = "disk-marks";
 
-/// Errs unless the folder of `storage` is on the disk that this node has used before.
+/// Errs unless the folder of `storage` is on the disk that this node has used before. Marks the disk at its first use.
 pub fn check(state_dir: &Path, storage: &Storage) -> Result<()> {
     let folder = template_folder(storage);
-    // A storage that is removed and added again may be on another disk.
-    let memory = memories(state_dir, &storage.name).join(storage.registered.0.to_string());
-    let Some(expected) = read(&memory)? else {
+    // A storage that is removed and added again may be on another disk, so each registration has a file of its own.
+    let remembered_file = remembered_folder(state_dir, &storage.name).join(storage.registered.0.to_string());
+    let Some(remembered_mark) = read(&remembered_file)? else {
         // On a full disk the copies that are there must go on. The next check tries again.
-        if let Err(error) = adopt(folder, &memory) {
+        if let Err(error) = mark_and_remember(folder, &remembered_file) {
             tracing::debug!(storage = %storage.name, error = crate::chain(&error), "its disk cannot be marked yet");
         }
         return Ok(());
     };
-    if read(&folder.join(MARK))? == Some(expected) {
-        Ok(())
-    } else {
-        Err(StorageError::OtherDisk { folder: folder.to_owned(), storage: storage.name.clone() })
+
+    let mark = read(&folder.join(MARK))?;
+    if mark != Some(remembered_mark) {
+        return Err(StorageError::OtherDisk { folder: folder.to_owned(), storage: storage.name.clone() });
     }
+    Ok(())
 }
 
 /// Returns the mark in `folder` as a number; `None` if it has none.
 pub fn number(folder: &Path) -> Result<Option<u64>> {
-    Ok(read(&folder.join(MARK))?.map(|mark| cluster::model::digest::of(&mark) as u64))
+    let mark = read(&folder.join(MARK))?;
+    Ok(mark.map(|mark| cluster::model::digest::of(&mark) as u64))
 }
 
 /// Makes the node take whatever disk it finds next for `storage`. Returns false if it knows no such storage.
 pub fn forget(state_dir: &Path, storage: &Name) -> io::Result<bool> {
-    let folder = memories(state_dir, storage);
+    let folder = remembered_folder(state_dir, storage);
     let entries = match fs::read_dir(&folder) {
+        Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        entries => entries?,
+        Err(error) => return Err(error),
     };
     for entry in entries {
         fs::remove_file(entry?.path())?;
     }
-    durable::sync_folder(&folder).map(|()| true)
+    durable::sync_folder(&folder)?;
+    Ok(true)
 }
 
-fn memories(state_dir: &Path, storage: &Name) -> PathBuf {
+fn remembered_folder(state_dir: &Path, storage: &Name) -> PathBuf {
     state_dir.join(REMEMBERED).join(storage.as_str())
 }
 
+/// Returns `None` if the file does not exist.
 fn read(file: &Path) -> Result<Option<Vec<u8>>> {
     match fs::read(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -65,15 +71,30 @@ fn read(file: &Path) -> Result<Option<Vec<u8>>> {
     }
 }
 
-/// Keeps a mark that is there, because other storages may have the same folder.
-fn adopt(folder: &Path, memory: &Path) -> Result<()> {
-    static ALONE: Mutex<()> = Mutex::new(());
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-    let mark = read(&folder.join(MARK))?.unwrap_or_else(|| format!("{}\n", uuid::Uuid::new_v4()).into_bytes());
-    for file in [&folder.join(MARK), memory] {
-        make_folder(&file.with_file_name(""), 0o700)?;
-        durable::replace(file, &mark)?;
-        file.ancestors().skip(2).take(2).try_for_each(durable::sync_folder)?;
+/// Marks the disk of `folder`, and writes the same mark to `remembered_file`.
+fn mark_and_remember(folder: &Path, remembered_file: &Path) -> Result<()> {
+    // Two threads could otherwise give one folder two marks, and one of them would remember the wrong one.
+    static MARKING: Mutex<()> = Mutex::new(());
+    let _marking = MARKING.lock().unwrap_or_else(PoisonError::into_inner);
+
+    // A mark that is there is kept, because other storages may have the same folder.
+    let mark_file = folder.join(MARK);
+    let mark = match read(&mark_file)? {
+        Some(mark) => mark,
+        None => format!("{}\n", uuid::Uuid::new_v4()).into_bytes(),
+    };
+    // The disk comes first. If the node remembered a mark that a crash kept from the disk, it would refuse that disk.
+    write(&mark_file, &mark)?;
+    write(remembered_file, &mark)?;
+    Ok(())
+}
+
+fn write(file: &Path, mark: &[u8]) -> io::Result<()> {
+    make_folder(&file.with_file_name(""), 0o700)?;
+    durable::replace(file, mark)?;
+    // The file's folder and the one above it may be new, so their parents are synced too.
+    for parent in file.ancestors().skip(2).take(2) {
+        durable::sync_folder(parent)?;
     }
     Ok(())
 }

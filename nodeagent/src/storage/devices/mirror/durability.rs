@@ -8,12 +8,13 @@ use rustix::fs::{IFlags, ioctl_getflags};
 
 use crate::host::mountinfo;
 
+/// The types that `statfs` returns for the file systems that obey the flag.
 const EXT4: u32 = 0xEF53;
 const XFS: u32 = 0x5846_5342;
 const BTRFS: u32 = 0x9123_683E;
 
 fn magic(path: &Path) -> Option<u32> {
-    rustix::fs::statfs(path).ok().map(|found| found.f_type as u32)
+    rustix::fs::statfs(path).ok().map(|file_system| file_system.f_type as u32)
 }
 
 pub fn is_btrfs(path: &Path) -> bool {
@@ -27,30 +28,42 @@ pub fn is_known(path: &Path) -> bool {
 
 /// Whether each write to the file is durable when it ends.
 pub fn writes_through(path: &Path) -> bool {
-    let has_flag = |file: File| ioctl_getflags(&file).is_ok_and(|flags| flags.contains(IFlags::SYNC));
-    is_known(path) && hazard(path).is_none() && File::open(path).is_ok_and(has_flag)
-}
-
-/// Returns the hazard of `folder`, which need not exist yet, with its remedy.
-pub fn hazard(folder: &Path) -> Option<String> {
-    let (path, mounts) = (folder.ancestors().find_map(|path| path.canonicalize().ok())?, mountinfo::own());
-    let mount =
-        mounts.iter().filter(|it| path.starts_with(&it.point)).max_by_key(|it| it.point.components().count())?;
-    judge(&rustix::system::uname().release().to_string_lossy(), &mount.kind, &mount.file_system_options)
-}
-
-fn judge(kernel: &str, file_system: &str, options: &str) -> Option<String> {
-    let unflushed = options.split(',').find(|option| matches!(*option, "nobarrier" | "barrier=0"));
-    let is_old = kernel.split('.').next().and_then(|major| major.parse::<u32>().ok()).is_some_and(|major| major < 6);
-    match (file_system, unflushed) {
-        ("ext4" | "xfs" | "btrfs", Some(option)) => Some(format!("it is mounted with {option}; mount it without that")),
-        ("ext4" | "xfs" | "btrfs", None) => is_old.then(|| {
-            format!("loop devices of Linux {kernel} do not pass a sync on to the disk; install Linux 6.0 or later")
-        }),
-        _ => {
-            Some(format!("{file_system} does not pass a sync on to the disk; put the directory on ext4, XFS or Btrfs"))
-        }
+    // The flag means nothing where a sync does not reach the disk.
+    if !is_known(path) || hazard(path).is_some() {
+        return false;
     }
+    let Ok(file) = File::open(path) else { return false };
+    ioctl_getflags(&file).is_ok_and(|flags| flags.contains(IFlags::SYNC))
+}
+
+/// Returns why a power cut may take synced writes in `folder`, with the remedy.
+pub fn hazard(folder: &Path) -> Option<String> {
+    // The folder need not exist yet. It will be on the file system of its nearest ancestor that does.
+    let path = folder.ancestors().find_map(|ancestor| ancestor.canonicalize().ok())?;
+    let mounts = mountinfo::own();
+    let mounts_above = mounts.iter().filter(|mount| path.starts_with(&mount.point));
+    let innermost = mounts_above.max_by_key(|mount| mount.point.components().count())?;
+    let system = rustix::system::uname();
+    judge(&system.release().to_string_lossy(), &innermost.kind, &innermost.file_system_options)
+}
+
+/// Returns the hazard of a file system with these mount `options` under the `kernel` release.
+fn judge(kernel: &str, file_system: &str, options: &str) -> Option<String> {
+    if !matches!(file_system, "ext4" | "xfs" | "btrfs") {
+        return Some(format!(
+            "{file_system} does not pass a sync on to the disk; put the directory on ext4, XFS or Btrfs"
+        ));
+    }
+    if let Some(option) = options.split(',').find(|option| matches!(*option, "nobarrier" | "barrier=0")) {
+        return Some(format!("it is mounted with {option}; mount it without that"));
+    }
+    let major_version = kernel.split('.').next().unwrap_or_default();
+    if major_version.parse::<u32>().is_ok_and(|major| major < 6) {
+        return Some(format!(
+            "loop devices of Linux {kernel} do not pass a sync on to the disk; install Linux 6.0 or later"
+        ));
+    }
+    None
 }
 
 #[cfg(test)]

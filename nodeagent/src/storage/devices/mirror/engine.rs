@@ -7,13 +7,14 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use cluster::agent::MirrorOrder;
+use cluster::query::volumes::adoption::Peer;
 use cluster::{CopyState, MirrorDisk, Name, Storage, VolumeId};
 use decide::gauges::Disks;
-use decide::mirror::{Stage, Turn};
+use decide::mirror::Stage;
 use proto::wire::{AreaFound, OrphansFound};
 
-use super::orphans;
-use super::{Id, Kept, PROMOTED_WITHIN, Shared, copies_in, copy_directory, drbd, durability};
+use super::local_copy::LocalCopy;
+use super::{Id, PROMOTED_WITHIN, Shared, attach, copies_in, copy_directory, copy_files, drbd, durability, orphans};
 use crate::host::error::Step as _;
 use crate::host::progress::Progress;
 use crate::storage::block::{fence, loop_device};
@@ -46,58 +47,155 @@ impl Mirrored {
         copies_in(&self.storages, &self.storage, &self.folder)
     }
 
+    /// Returns the room that the data of a copy takes on its disk.
     fn allocated(&self, volume: VolumeId, born: u64) -> Option<u64> {
-        Some(drbd::data_of(&self.copies(), volume, born).metadata().ok()?.blocks() * 512)
+        let data = copy_files::data_of(&self.copies(), volume, born);
+        Some(data.metadata().ok()?.blocks() * 512)
     }
 
-    /// Returns the order of a volume, and its copy once that was looked at under this order.
-    fn find<'s>(&self, shared: &'s Shared, volume: VolumeId) -> Option<(&'s MirrorOrder, Option<&'s Kept>)> {
-        let (order, _) = shared.orders.as_ref()?.get(&self.id(volume))?;
-        let is_fresh = |kept: &&Kept| kept.id == self.id(volume) && kept.turn.1 == order.version;
-        Some((order, shared.copies.get(&order.port).filter(is_fresh)))
+    /// Returns the copy of `volume`, once the monitor has looked at it under `order`. An earlier look may have found
+    /// it writable or ready under an order that no longer holds.
+    fn copy_under<'s>(&self, shared: &'s Shared, volume: VolumeId, order: &MirrorOrder) -> Option<&'s LocalCopy> {
+        let copy = shared.copies.get(&order.port)?;
+        let is_up_to_date = copy.id == self.id(volume) && copy.turn_version == order.version;
+        is_up_to_date.then_some(copy)
     }
 
-    /// Returns the disk, and notes beside each copy what it knows of the other one.
-    fn stamp(&self) -> Result<MirrorDisk> {
-        let (mut in_use, mut peers) = (Vec::new(), Vec::new());
-        let shared = self.storages.mirrors.lock();
-        for kept in shared.copies.values().filter(|kept| kept.id.1 == self.storage) {
-            let Some((order, _)) = self.find(&shared, kept.id.0) else { continue };
-            let Some(own) = order.own.as_ref().filter(|own| own.born == kept.keeper.notes.born) else { continue };
-            in_use.extend((kept.bytes > 0).then_some(own.disk.stamp));
-            if !matches!(kept.turn.0.state, CopyState::Unknown | CopyState::Failed(_)) {
-                peers.push((drbd::data_of(&self.copies(), kept.id.0, own.born), order.peer.as_ref().map(Into::into)));
-            }
-        }
-        drop(shared);
-        let mut spent = Duration::ZERO;
-        for (data, peer) in peers {
-            let began = Instant::now();
-            // A note that cannot be written only makes an adoption ask.
-            if orphans::note_peer(&data, peer).unwrap_or(true) {
-                spent += began.elapsed();
-            }
-            if spent >= NOTES_WITHIN {
-                break;
-            }
-        }
-        self.storages.mirrors.stamps.renew(&self.copies(), &in_use)
-    }
-
-    /// Returns the device once it is primary, or the reason why it will not be.
-    fn promoted(&self, shared: &Shared, volume: VolumeId) -> Option<Result<PathBuf>> {
+    /// Returns the device once it is primary, or the reason why it will not be. `None` means that it still may be.
+    fn promotion(&self, shared: &Shared, volume: VolumeId) -> Option<Result<PathBuf>> {
         if shared.stage == Stage::TakingDown {
             return Some(Err(StorageError::NotPromoted("the node has left".to_owned())));
         }
-        match self.find(shared, volume)? {
-            (order, _) if !order.own.as_ref().is_some_and(|own| own.is_current) => Some(Err(StorageError::CopyStale)),
-            (order, Some(kept)) if kept.turn.0.is_writable && !kept.is_busy && !order.is_held_elsewhere => {
-                Some(Ok(drbd::device_of(order.port)))
+        let order = shared.order_of(&self.id(volume))?;
+        // A stale copy lacks acknowledged writes, and is never promoted.
+        let is_current = order.own.as_ref().is_some_and(|own| own.is_current);
+        if !is_current {
+            return Some(Err(StorageError::CopyStale));
+        }
+
+        let copy = self.copy_under(shared, volume, order)?;
+        // A step that is under way may change the device, so the last look counts only while there is none.
+        let is_writable = copy.turn.is_writable && !copy.is_busy;
+        if is_writable && !order.is_held_elsewhere {
+            return Some(Ok(drbd::device_of(order.port)));
+        }
+        if let CopyState::Failed(fault) = &copy.turn.state {
+            return Some(Err(StorageError::CopyFailed(fault.to_string())));
+        }
+        None
+    }
+
+    /// Returns the error for a copy that was not promoted in time.
+    fn promotion_timeout(&self, volume: VolumeId) -> StorageError {
+        let shared = self.storages.mirrors.lock();
+        if let Some(order) = shared.order_of(&self.id(volume))
+            && let Some(copy) = self.copy_under(&shared, volume, order)
+            && !copy.last_fault.is_empty()
+        {
+            return StorageError::NotPromoted(copy.last_fault.clone());
+        }
+        StorageError::NotPromoted("the cluster has not confirmed it".to_owned())
+    }
+
+    /// Tells the monitor that nobody needs `volume` any more, so that it demotes the copy.
+    fn stop_wanting(&self, volume: VolumeId) {
+        self.storages.mirrors.update(|shared| {
+            shared.wanted.remove(&self.id(volume));
+        });
+    }
+
+    /// Whether `volume` may be mounted without flushes, because both copies make each write durable by themselves.
+    fn writes_through(&self, volume: VolumeId) -> bool {
+        // Only the saved notes count, because they keep an older agent from turning write-through off.
+        let shared = self.storages.mirrors.lock();
+        let copy = shared.copies.values().find(|copy| copy.id == self.id(volume));
+        let saved_notes = copy.and_then(|copy| copy.saved_notes.clone());
+        drop(shared);
+
+        let Some(notes) = saved_notes else { return false };
+        let data = copy_files::data_of(&self.copies(), volume, notes.born);
+        notes.skips_flushes && durability::writes_through(&data)
+    }
+
+    /// Returns the version that added this node's copy, if that copy is known to have every acknowledged write.
+    fn born_if_readable(&self, shared: &Shared, volume: VolumeId) -> Option<u64> {
+        let order = shared.order_of(&self.id(volume))?;
+        let own = order.own.as_ref()?;
+        let copy = self.copy_under(shared, volume, order)?;
+        let has_every_write = own.is_current && copy.turn.state == CopyState::Ready;
+        has_every_write.then_some(own.born)
+    }
+
+    /// Updates the room that each copy of this storage takes, for the monitor's reports.
+    fn measure_copies(&self) {
+        let mirrors = &self.storages.mirrors;
+        // The files are measured without the lock, because their disk may hang.
+        let mut to_measure = Vec::new();
+        for (port, copy) in &mirrors.lock().copies {
+            let (volume, storage) = &copy.id;
+            if *storage == self.storage {
+                to_measure.push((*port, *volume, copy.keeper.notes.born));
             }
-            (_, Some(Kept { turn: (Turn { state: CopyState::Failed(fault), .. }, _), .. })) => {
-                Some(Err(StorageError::CopyFailed(fault.to_string())))
+        }
+
+        for (port, volume, born) in to_measure {
+            let Some(bytes) = self.allocated(volume, born) else { continue };
+            let mut shared = mirrors.lock();
+            let Some(copy) = shared.copies.get_mut(&port) else { continue };
+            // Small changes are left out, because each report becomes an entry of the log.
+            let reported = copy.usage.bytes;
+            let has_changed_much = bytes.abs_diff(reported) >= USAGE_BYTES.max(reported / USAGE_PART);
+            if reported == 0 || has_changed_much {
+                copy.usage.bytes = bytes;
             }
-            _ => None,
+        }
+    }
+
+    /// Stamps the disk if that is due, and returns it. Also notes beside each copy what it knows of the other one.
+    fn stamp_disk(&self) -> Result<MirrorDisk> {
+        let mut stamps_in_use = Vec::new();
+        let mut peer_notes = Vec::new();
+        let shared = self.storages.mirrors.lock();
+        for copy in shared.copies.values() {
+            let (volume, storage) = &copy.id;
+            if *storage != self.storage {
+                continue;
+            }
+            let Some(order) = shared.order_of(&copy.id) else { continue };
+            // The device may still have the files of an earlier copy.
+            let Some(own) = order.own.as_ref().filter(|own| own.born == copy.keeper.notes.born) else { continue };
+
+            let is_in_use = copy.device_bytes > 0;
+            if is_in_use {
+                stamps_in_use.push(own.disk.stamp);
+            }
+            let is_attached = !matches!(copy.turn.state, CopyState::Unknown | CopyState::Failed(_));
+            if is_attached {
+                let data = copy_files::data_of(&self.copies(), *volume, own.born);
+                peer_notes.push((data, order.peer.as_ref().map(Into::into)));
+            }
+        }
+        // The disk may hang, and must not hold up the monitor.
+        drop(shared);
+
+        write_peer_notes(peer_notes);
+        self.storages.mirrors.stamps.renew(&self.copies(), &stamps_in_use)
+    }
+}
+
+/// Notes each peer beside the data of its copy, until the writes have taken [`NOTES_WITHIN`].
+fn write_peer_notes(notes: Vec<(PathBuf, Option<Peer>)>) {
+    let mut spent = Duration::ZERO;
+    for (data, peer) in notes {
+        let began = Instant::now();
+        // An error is ignored: a note that cannot be written only makes an adoption ask the operator.
+        let result = orphans::note_peer(&data, peer);
+        let was_unchanged = matches!(result, Ok(false));
+        if !was_unchanged {
+            spent += began.elapsed();
+        }
+        if spent >= NOTES_WITHIN {
+            break;
         }
     }
 }
@@ -108,96 +206,96 @@ impl Engine for Mirrored {
     }
 
     fn try_out(&self) -> Result<()> {
-        durability::hazard(&self.folder).map_or_else(drbd::check, |hazard| Err(StorageError::Hazard(hazard)))
+        if let Some(hazard) = durability::hazard(&self.folder) {
+            return Err(StorageError::Hazard(hazard));
+        }
+        drbd::check()
     }
 
-    /// Also measures the copies. A node that has some keeps them in spite of a hazard.
+    /// Also measures the copies and stamps the disk.
     fn probe(&self, storage: &Storage, health: &mut Health) -> Result<()> {
-        let own = |kept: &Kept| (kept.id.1 == self.storage).then_some((kept.id.0, kept.keeper.notes.born));
-        let copies: Vec<_> =
-            self.storages.mirrors.lock().copies.iter().filter_map(|(port, kept)| Some((*port, own(kept)?))).collect();
-        for (port, (volume, born)) in copies {
-            let Some(bytes) = self.allocated(volume, born) else { continue };
-            let is_news = |known: u64| known == 0 || bytes.abs_diff(known) >= USAGE_BYTES.max(known / USAGE_PART);
-            if let Some(kept) =
-                self.storages.mirrors.lock().copies.get_mut(&port).filter(|kept| is_news(kept.usage.bytes))
-            {
-                kept.usage.bytes = bytes;
-            }
-        }
-        health.disk = self.stamp()?;
+        self.measure_copies();
+        health.disk = self.stamp_disk()?;
         health.hazard = durability::hazard(&self.folder);
-        match health.hazard.clone().filter(|_| storage.settings.refuses_hazards) {
-            Some(hazard) if drbd::folders(&self.copies())?.is_empty() => Err(StorageError::Hazard(hazard)),
-            _ => Ok(()),
+
+        let Some(hazard) = &health.hazard else { return Ok(()) };
+        if !storage.settings.refuses_hazards {
+            return Ok(());
         }
+        // A node that has copies keeps them in spite of a hazard.
+        let has_copies = !copy_files::folders(&self.copies())?.is_empty();
+        if has_copies { Ok(()) } else { Err(StorageError::Hazard(hazard.clone())) }
     }
 
     fn disks(&self, volume: VolumeId) -> Option<Disks> {
-        let (peer_spare, born) = self
-            .find(&self.storages.mirrors.lock(), volume)
-            .and_then(|(order, _)| Some((order.peer_spare, order.own.as_ref()?.born)))?;
-        let (room, allocated) = (rustix::fs::statvfs(self.copies()).ok()?, self.allocated(volume, born));
-        let (bytes_total, bytes_free) = (room.f_blocks * room.f_frsize, room.f_bavail * room.f_frsize);
+        let shared = self.storages.mirrors.lock();
+        let order = shared.order_of(&self.id(volume))?;
+        let peer_spare = order.peer_spare;
+        let born = order.own.as_ref()?.born;
+        drop(shared);
+
+        let room = rustix::fs::statvfs(self.copies()).ok()?;
+        let mut allocated = self.allocated(volume, born);
+        // Other file systems may compress a file, and then its room says nothing about the unwritten part.
+        if allocated.is_some() && !durability::is_known(&self.folder) {
+            allocated = None;
+        }
         Some(Disks {
-            bytes_total,
-            bytes_free,
+            bytes_total: room.f_blocks * room.f_frsize,
+            bytes_free: room.f_bavail * room.f_frsize,
             peer_spare,
-            allocated: allocated.filter(|_| durability::is_known(&self.folder)),
+            allocated,
         })
     }
 
     fn check_folder(&self, storage: &Storage) -> Result<()> {
         self.storages.mirrors.check_disk(storage)?;
         let ports: Vec<u32> = self.storages.mirrors.lock().copies.keys().copied().collect();
-        ports
-            .into_iter()
-            .try_for_each(|port| drbd::check_attached(&copy_directory(&self.storages, port), &self.copies()))
+        for port in ports {
+            attach::check_attached(&copy_directory(&self.storages, port), &self.copies())?;
+        }
+        Ok(())
     }
 
     /// The log orders the holders of a mirror, so the turn does not matter.
     fn open(&self, volume: VolumeId, turn: u64, _bytes: u64, progress: &Progress) -> Result<Opened> {
         progress.waits_for("the cluster to confirm that its copy on this node is current");
         let mirrors = &self.storages.mirrors;
-        mirrors.stir(|shared| (shared.wanted.insert(self.id(volume)), shared.asked.replace(Instant::now())));
-        mirrors.asked.notify_all();
-        let device = mirrors.until(PROMOTED_WITHIN, |shared| self.promoted(shared, volume)).unwrap_or_else(|| {
-            let shared = mirrors.lock();
-            let kept = self.find(&shared, volume).and_then(|(_, kept)| kept).filter(|kept| !kept.trouble.is_empty());
-            Err(StorageError::NotPromoted(
-                kept.map_or_else(|| "the cluster has not confirmed it".to_owned(), |it| it.trouble.clone()),
-            ))
+        mirrors.update(|shared| {
+            shared.wanted.insert(self.id(volume));
+            shared.last_start_at = Some(Instant::now());
         });
-        if device.is_err() {
-            mirrors.stir(|shared| shared.wanted.remove(&self.id(volume)));
+        // A step of this copy may be waiting for other starts, and must go on now.
+        mirrors.start_asked.notify_all();
+
+        let promotion = match mirrors.wait_for(PROMOTED_WITHIN, |shared| self.promotion(shared, volume)) {
+            Some(promotion) => promotion,
+            None => Err(self.promotion_timeout(volume)),
+        };
+        match promotion {
+            Ok(device) => Ok(Opened { device, turn, writes_through: self.writes_through(volume) }),
+            Err(error) => {
+                self.stop_wanting(volume);
+                Err(error)
+            }
         }
-        let device = device?;
-        let notes =
-            mirrors.lock().copies.values().find(|kept| kept.id == self.id(volume)).and_then(|it| it.saved.clone());
-        let data = notes.filter(|it| it.skips_flushes).map(|it| drbd::data_of(&self.copies(), volume, it.born));
-        Ok(Opened { device, turn, writes_through: data.is_some_and(|data| durability::writes_through(&data)) })
     }
 
     /// A copy that has lost its turn is detached, and its mount fails.
     fn renew(&self, volume: VolumeId, opened: &mut Opened, turn: u64) -> Result<bool> {
-        let device = self.storages.mirrors.until(SETTLED_WITHIN, |shared| self.promoted(shared, volume));
+        let promotion = self.storages.mirrors.wait_for(SETTLED_WITHIN, |shared| self.promotion(shared, volume));
         opened.turn = turn;
-        Ok(device.is_some_and(|device| device.is_ok()))
+        let is_still_primary = matches!(promotion, Some(Ok(_)));
+        Ok(is_still_primary)
     }
 
     /// DRBD lets nobody open a secondary, so readers get the file of this node's copy.
     fn open_read_only(&self, volume: VolumeId) -> Result<(Opened, Option<File>)> {
-        let born = self.storages.mirrors.until(SETTLED_WITHIN, |shared| {
-            let (order, kept) = self.find(shared, volume)?;
-            order
-                .own
-                .as_ref()
-                .filter(|own| own.is_current && kept.is_some_and(|it| it.turn.0.state == CopyState::Ready))
-                .map(|own| own.born)
-        });
-        let data = drbd::data_of(&self.copies(), volume, born.ok_or(StorageError::CopyStale)?);
-        let (file, device) = loop_device::device_of(&fence::read(&data)?).step("create a loop device")?;
-        Ok((Opened { device, ..Opened::default() }, Some(file)))
+        let born = self.storages.mirrors.wait_for(SETTLED_WITHIN, |shared| self.born_if_readable(shared, volume));
+        let Some(born) = born else { return Err(StorageError::CopyStale) };
+        let data = fence::read(&copy_files::data_of(&self.copies(), volume, born))?;
+        let (handle, device) = loop_device::device_of(&data).step("create a loop device")?;
+        Ok((Opened { device, ..Opened::default() }, Some(handle)))
     }
 
     /// Both copies grow when the log says so.
@@ -207,27 +305,31 @@ impl Engine for Mirrored {
 
     /// Waits for the end of the role of primary, so that the next holder need not disconnect.
     fn close(&self, volume: VolumeId, opened: &Opened) -> Result<()> {
-        if opened.turn == 0 {
+        let was_read_only = opened.turn == 0;
+        if was_read_only {
             return Ok(());
         }
-        let mirrors = &self.storages.mirrors;
-        mirrors.stir(|shared| shared.wanted.remove(&self.id(volume)));
-        let is_over = |shared: &Shared| {
-            !shared.is_stirred && shared.copies.values().all(|it| it.id != self.id(volume) || !it.is_busy)
-        };
-        mirrors.until(SETTLED_WITHIN, |shared| is_over(shared).then_some(()));
+        self.stop_wanting(volume);
+
+        // The monitor's next look begins the demotion, and the copy is busy until that has ended.
+        let id = self.id(volume);
+        self.storages.mirrors.wait_until(SETTLED_WITHIN, |shared| {
+            let is_busy = shared.copies.values().any(|copy| copy.id == id && copy.is_busy);
+            !shared.needs_look && !is_busy
+        });
         Ok(())
     }
 
     fn list(&self) -> Result<BTreeMap<u64, AreaFound>> {
-        let mut all: BTreeMap<u64, AreaFound> = BTreeMap::new();
-        for (VolumeId(container), folder) in drbd::folders(&self.copies()).step("list the copies")? {
-            let found = all.entry(container).or_insert(AreaFound { container, ..AreaFound::default() });
+        let mut areas: BTreeMap<u64, AreaFound> = BTreeMap::new();
+        for (VolumeId(container), folder) in copy_files::folders(&self.copies()).step("list the copies")? {
+            let area = areas.entry(container).or_insert(AreaFound { container, ..AreaFound::default() });
             let Ok(data) = folder.join("data").metadata() else { continue };
-            let changed = data.modified().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
-            (found.bytes, found.changed_unix_ms) = (found.bytes + data.blocks() * 512, changed.as_millis() as i64);
+            let modified = data.modified().unwrap_or(UNIX_EPOCH);
+            area.bytes += data.blocks() * 512;
+            area.changed_unix_ms = modified.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
         }
-        Ok(all)
+        Ok(areas)
     }
 
     fn write_definitions(&self, definitions: &BTreeMap<u64, String>) -> Result<()> {
@@ -239,11 +341,16 @@ impl Engine for Mirrored {
     }
 
     fn remove(&self, volume: VolumeId) -> Result<()> {
-        let is_detached = |shared: &Shared| {
-            let is_ordered = shared.orders.as_ref()?.contains_key(&self.id(volume));
-            (!is_ordered && shared.copies.values().all(|kept| kept.id != self.id(volume))).then_some(())
-        };
-        self.storages.mirrors.until(SETTLED_WITHIN, is_detached).ok_or(StorageError::Busy)?;
-        Ok(drbd::remove(&self.copies(), volume).step("remove its files")?)
+        let id = self.id(volume);
+        let is_detached = self.storages.mirrors.wait_until(SETTLED_WITHIN, |shared| {
+            // Before the first orders nobody knows whether the cluster still needs the copy.
+            let Some(orders) = &shared.orders else { return false };
+            let has_copy = shared.copies.values().any(|copy| copy.id == id);
+            !orders.contains_key(&id) && !has_copy
+        });
+        if !is_detached {
+            return Err(StorageError::Busy);
+        }
+        Ok(copy_files::remove(&self.copies(), volume).step("remove its files")?)
     }
 }

@@ -16,9 +16,11 @@ use crate::storage::block::ext4::BLOCK_BYTES;
 
 /// External metadata has a superblock, eight blocks of the activity log, and then the bitmap.
 const ACTIVITY_LOG: Extent = Extent { start: BLOCK_BYTES, end: 9 * BLOCK_BYTES };
+/// Each block of the activity log that has a transaction begins with this.
 const TRANSACTION_MAGIC: [u8; 4] = 0x69CB_65A2_u32.to_be_bytes();
-/// From here on, a transaction has only numbers of extents of that size.
+/// From this offset on, a transaction has only the numbers of active extents.
 const EXTENTS_AT: usize = 164;
+/// The size of an active extent, which is a range that the primary has written to lately.
 const ACTIVE_EXTENT_BYTES: u64 = 4 << 20;
 /// The bytes that one word of the bitmap stands for.
 const WORD_BYTES: u64 = 64 * BLOCK_BYTES;
@@ -26,41 +28,71 @@ const WORD_BYTES: u64 = 64 * BLOCK_BYTES;
 const UP_TO_DATE: u32 = 0x91;
 const INCONSISTENT: u32 = 0x80;
 
-/// Passes each word of the bitmap that has a bit set to `take`, with the offset of its first block.
+/// Passes each word of the bitmap that has a bit set to `take`, after the offset of the word's first block in the
+/// volume. `bytes` is the size of the volume.
 pub fn read_bitmap(metadata: &Path, bytes: u64, mut take: impl FnMut(u64, u64)) -> io::Result<()> {
-    let (mut file, start) = (Blocks::open(metadata)?, ACTIVITY_LOG.end);
-    let end = start + (bytes / BLOCK_BYTES).div_ceil(8).next_multiple_of(BLOCK_BYTES);
-    for piece in extents::pieces(Extent { start, end }, BUFFER_BYTES) {
-        let words = file.read(piece)?.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word));
-        let words = ((piece.start - start) / 8..).map(|place| place * WORD_BYTES).zip(words);
-        words.filter(|(offset, word)| *word != 0 && *offset < bytes).for_each(|(offset, word)| take(offset, word));
+    let mut file = Blocks::open(metadata)?;
+    // The bitmap has one bit for each block of the volume. Direct I/O reads it in whole blocks.
+    let bitmap_bytes = (bytes / BLOCK_BYTES).div_ceil(8).next_multiple_of(BLOCK_BYTES);
+    let bitmap = Extent { start: ACTIVITY_LOG.end, end: ACTIVITY_LOG.end + bitmap_bytes };
+
+    let mut offset = 0;
+    for piece in extents::pieces(bitmap, BUFFER_BYTES) {
+        let (words, _) = file.read(piece)?.as_chunks();
+        for word in words {
+            let word = u64::from_le_bytes(*word);
+            if word != 0 && offset < bytes {
+                take(offset, word);
+            }
+            offset += WORD_BYTES;
+        }
     }
     Ok(())
 }
 
-/// Returns extents that cover all that the copy counts as out of sync. The bitmap on disk lags in the active extents.
+/// Returns extents that cover all that the copy counts as out of sync. `bytes` is the size of the volume.
 pub fn changed(metadata: &Path, bytes: u64, is_source: bool) -> io::Result<Vec<Extent>> {
-    let mut found: Vec<Extent> = Vec::new();
     let mut file = Blocks::open(metadata)?;
-    let transactions = file.read(ACTIVITY_LOG)?.chunks(BLOCK_BYTES as usize);
-    for transaction in transactions.filter(|it| is_source && it.starts_with(&TRANSACTION_MAGIC)) {
-        let numbers = transaction[EXTENTS_AT..].as_chunks().0.iter().map(|number| u32::from_be_bytes(*number));
-        let starts = numbers.map(|number| u64::from(number) * ACTIVE_EXTENT_BYTES);
-        found.extend(starts.map(|start| Extent { start, end: bytes.min(start + ACTIVE_EXTENT_BYTES) }));
-    }
-    read_bitmap(metadata, bytes, |start, _| match found.last_mut().filter(|last| last.end == start) {
-        Some(last) => last.end += WORD_BYTES,
-        None => found.push(Extent { start, end: start + WORD_BYTES }),
+    let activity_log = file.read(ACTIVITY_LOG)?;
+    // In the extents that the source writes to, the bitmap on disk lags behind. So those count as a whole.
+    let mut changed = if is_source { active_extents(activity_log, bytes) } else { Vec::new() };
+
+    // Each word with a mark counts as a whole too. Neighbours are joined at once, which keeps the list short.
+    read_bitmap(metadata, bytes, |start, _| match changed.last_mut() {
+        Some(last) if last.end == start => last.end += WORD_BYTES,
+        _ => changed.push(Extent { start, end: start + WORD_BYTES }),
     })?;
-    Ok(extents::joined(found, 0))
+    Ok(extents::joined(changed, 0))
 }
 
-/// Parses the output of `drbdsetup get-gi` into [`Seed::generations`]. A copy that has not written alone yet has no
-/// generation for its bitmap, and will take its current one for that.
-pub fn generations(said: &str) -> Option<Vec<u64>> {
-    let numbers: Option<Vec<u64>> = said.trim().split(':').take(4).map(|it| u64::from_str_radix(it, 16).ok()).collect();
-    let [current, bitmap, older, oldest] = numbers?[..] else { return None };
-    Some(vec![if bitmap == 0 { current } else { bitmap } & !1, older, oldest])
+/// Returns the extents that the transactions in `activity_log` name. One beyond the volume's `bytes` is empty.
+fn active_extents(activity_log: &[u8], bytes: u64) -> Vec<Extent> {
+    let mut active = Vec::new();
+    for transaction in activity_log.chunks(BLOCK_BYTES as usize) {
+        if !transaction.starts_with(&TRANSACTION_MAGIC) {
+            continue;
+        }
+        let (numbers, _) = transaction[EXTENTS_AT..].as_chunks();
+        for number in numbers {
+            let start = u64::from(u32::from_be_bytes(*number)) * ACTIVE_EXTENT_BYTES;
+            active.push(Extent { start, end: bytes.min(start + ACTIVE_EXTENT_BYTES) });
+        }
+    }
+    active
+}
+
+/// Parses the output of `drbdsetup get-gi` into [`Seed::generations`].
+pub fn generations(output: &str) -> Option<Vec<u64>> {
+    let mut numbers = Vec::new();
+    for field in output.trim().split(':').take(4) {
+        numbers.push(u64::from_str_radix(field, 16).ok()?);
+    }
+    let [current, bitmap, older, oldest] = numbers[..] else { return None };
+
+    // A copy that has not written alone yet has no generation for its bitmap, and will take its current one for that.
+    let bitmap_since = if bitmap == 0 { current } else { bitmap };
+    // DRBD uses the lowest bit for the role of primary.
+    Some(vec![bitmap_since & !1, older, oldest])
 }
 
 /// Returns what the superblock of a copy that is not attached says of its content; `None` if it has none.
@@ -71,16 +103,24 @@ pub fn superblock(metadata: &Path) -> Option<FoundCopy> {
     const CONSISTENT: u32 = 0x01;
     const PRIMARY: u32 = 0x02;
     const WAS_UP_TO_DATE: u32 = 0x10;
+
     let mut block = [0; 64];
     File::open(metadata).ok()?.read_exact_at(&mut block, 0).ok()?;
-    let [flags, magic] =
-        [56, 60].map(|at| u32::from_be_bytes([block[at], block[at + 1], block[at + 2], block[at + 3]]));
-    let generations = block[8..40].as_chunks().0.iter().map(|number| u64::from_be_bytes(*number));
-    MAGIC.contains(&magic).then(|| FoundCopy {
-        generations: generations.filter(|generation| *generation != 0).collect(),
+    let u32_at = |at: usize| u32::from_be_bytes([block[at], block[at + 1], block[at + 2], block[at + 3]]);
+    let flags = u32_at(56);
+    let magic = u32_at(60);
+    if !MAGIC.contains(&magic) {
+        return None;
+    }
+
+    // The four generations are the current one, that of the bitmap, and two older ones. Zero stands for none.
+    let (fields, _) = block[8..40].as_chunks();
+    let generations: Vec<u64> = fields.iter().map(|field| u64::from_be_bytes(*field)).collect();
+    Some(FoundCopy {
+        has_bitmap: generations[1] != 0,
+        generations: generations.into_iter().filter(|generation| *generation != 0).collect(),
         is_complete: flags & CONSISTENT != 0,
         is_outdated: flags & WAS_UP_TO_DATE == 0,
-        has_bitmap: block[16..24] != [0; 8],
         was_primary: flags & PRIMARY != 0,
         ..FoundCopy::default()
     })
@@ -94,26 +134,41 @@ pub fn of_zeros(generation: u64, bytes: u64) -> String {
 /// Returns the metadata of a copy that lacks what [`mark`] sets. DRBD adds what the source has written since, and sends
 /// nothing else. If the source has changed its generation meanwhile, the common history leads to a full sync.
 pub fn of_seed(seed: &Seed, bytes: u64) -> Option<String> {
-    // DRBD would clear the last word of such a bitmap.
-    (!bytes.is_multiple_of(WORD_BYTES)).then_some(())?;
-    Some(text(seed.generations[..].try_into().ok()?, INCONSISTENT, bytes))
+    // At such a size DRBD clears the last word of a bitmap that it loads, and the sync would skip those blocks.
+    if bytes.is_multiple_of(WORD_BYTES) {
+        return None;
+    }
+    let generations = seed.generations[..].try_into().ok()?;
+    Some(text(generations, INCONSISTENT, bytes))
 }
 
 /// Sets the bits of `lacking`. drbdmeta 9.22 would silently restore only those of the first TiB (`assign_32_of_64bit`).
 pub fn mark(metadata: &File, lacking: &[Extent], bytes: u64) -> io::Result<()> {
+    // Each extent of the volume becomes a range of whole words in the bitmap, of 8 bytes each.
+    let mut bitmap_ranges = Vec::new();
+    for extent in lacking {
+        let first_word = extent.start / WORD_BYTES;
+        let end_word = extent.end.min(bytes).div_ceil(WORD_BYTES);
+        bitmap_ranges.push(Extent { start: first_word * 8, end: end_word * 8 });
+    }
+
     let ones = vec![u8::MAX; BUFFER_BYTES as usize];
-    let words =
-        |it: &Extent| Extent { start: it.start / WORD_BYTES * 8, end: it.end.min(bytes).div_ceil(WORD_BYTES) * 8 };
-    let mut pieces =
-        extents::joined(lacking.iter().map(words), 0).into_iter().flat_map(|it| extents::pieces(it, BUFFER_BYTES));
-    pieces.try_for_each(|it| metadata.write_all_at(&ones[..(it.end - it.start) as usize], ACTIVITY_LOG.end + it.start))
+    for range in extents::joined(bitmap_ranges, 0) {
+        for piece in extents::pieces(range, BUFFER_BYTES) {
+            let length = (piece.end - piece.start) as usize;
+            metadata.write_all_at(&ones[..length], ACTIVITY_LOG.end + piece.start)?;
+        }
+    }
+    Ok(())
 }
 
+/// Returns the input of `drbdmeta restore-md` for a copy with these generations and an empty bitmap.
 fn text([current, older, oldest]: [u64; 3], flags: u32, bytes: u64) -> String {
-    let (sectors, own) = (bytes / 512, uuid::Uuid::new_v4().as_u64_pair().0);
+    let sectors = bytes / 512;
+    let (device_uuid, _) = uuid::Uuid::new_v4().as_u64_pair();
     format!(
         "version \"v08\";\nuuid {{ {current:#018X}; 0x0000000000000000; {older:#018X}; {oldest:#018X}; flags {flags:#010X}; }}\n\
-         la-size-sect {sectors};\nbm-byte-per-bit 4096;\ndevice-uuid {own:#018X};\nla-peer-max-bio-size 0;\n\
+         la-size-sect {sectors};\nbm-byte-per-bit 4096;\ndevice-uuid {device_uuid:#018X};\nla-peer-max-bio-size 0;\n\
          al-stripes 1;\nal-stripe-size-4k 8;\nbm {{ }}\n"
     )
 }

@@ -11,12 +11,13 @@ use cluster::VolumeId;
 use cluster::query::volumes::adoption::{FoundCopy, Peer};
 use proto::wire::OrphansFound;
 
-use super::{drbd, metadata, stamps};
+use super::{copy_files, metadata, stamps};
 use crate::host::durable;
 use crate::host::error::Step as _;
 use crate::host::files::missing_is_fine;
 use crate::storage::error::Result;
 
+/// The files beside a copy with the definition of its container, and with the note about the other copy.
 const DEFINITION: &str = "definition";
 const PEER: &str = "peer";
 /// Limits of one answer, so that it fits a message and comes within seconds.
@@ -25,85 +26,116 @@ const ANSWER_COPIES: usize = 500;
 
 /// Writes `text` unless the file has it. Returns whether it has written.
 fn update(file: &Path, text: &[u8]) -> io::Result<bool> {
-    if fs::read(file).is_ok_and(|there| there == text) {
+    if fs::read(file).is_ok_and(|present| present == text) {
         return Ok(false);
     }
-    // The folder of the copies lets only root in.
-    let fresh = file.with_extension("new");
-    File::create(&fresh).and_then(|mut fresh| fresh.write_all(text).and_then(|()| fresh.sync_all()))?;
-    fs::rename(fresh, file)?;
-    durable::sync_folder(&file.with_file_name("")).map(|()| true)
+    // The file needs no mode of its own, because the folder of the copies lets only root in.
+    let draft_path = file.with_extension("new");
+    let mut draft = File::create(&draft_path)?;
+    draft.write_all(text)?;
+    draft.sync_all()?;
+    drop(draft);
+
+    fs::rename(draft_path, file)?;
+    durable::sync_folder(&file.with_file_name(""))?;
+    Ok(true)
 }
 
-/// Notes the other copy beside the one with `data`. Returns whether that was news.
+/// Notes the other copy beside the one with `data`. Returns whether the note has changed.
 pub fn note_peer(data: &Path, peer: Option<Peer>) -> io::Result<bool> {
     let file = data.with_file_name(PEER);
-    // Without a note an adoption asks, but it would believe an old one.
-    update(&file, &serde_json::to_vec(&peer)?).inspect_err(|_| _ = fs::remove_file(&file))
+    let result = update(&file, &serde_json::to_vec(&peer)?);
+    // Without a note an adoption asks the operator, but it would believe an old one.
+    if result.is_err() {
+        let _ = fs::remove_file(&file);
+    }
+    result
 }
 
 /// Writes each definition beside the copies of its container, or removes it if it is empty.
 pub fn write_definitions(copies: &Path, definitions: &BTreeMap<u64, String>) -> Result<()> {
-    for (VolumeId(id), folder) in drbd::folders(copies).step("list the copies")? {
+    for (VolumeId(container), folder) in copy_files::folders(copies).step("list the copies")? {
+        let Some(definition) = definitions.get(&container) else { continue };
         let file = folder.join(DEFINITION);
-        let written = match definitions.get(&id).map(String::as_str) {
-            None => Ok(()),
-            Some("") => missing_is_fine(fs::remove_file(&file)),
-            Some(text) => update(&file, text.as_bytes()).map(drop),
+        let result = if definition.is_empty() {
+            missing_is_fine(fs::remove_file(&file))
+        } else {
+            update(&file, definition.as_bytes()).map(drop)
         };
-        written.step(format_args!("write {}", file.display()))?;
+        result.step(format_args!("write {}", file.display()))?;
     }
     Ok(())
 }
 
-/// Returns the folder `copies` above the folder of a copy.
+/// Returns the folder `copies` above the folder of a copy. It has one folder for each cluster and storage.
 pub fn top_of(copy: &Path) -> &Path {
     copy.ancestors().nth(2).unwrap_or(copy)
 }
 
-/// Returns the copies of volumes after `after` that other clusters have beside `own`, the copies of `cluster`.
-pub fn find(own: &Path, cluster: &str, after: u64) -> Result<OrphansFound> {
-    let top = own.with_file_name("");
-    let others = fs::read_dir(&top).into_iter().flatten().flatten().map(|entry| entry.path());
-    let is_foreign =
-        |it: &PathBuf| it.is_dir() && it.file_name().is_some_and(|it| !it.to_string_lossy().starts_with(cluster));
-    let mut all = Vec::new();
-    for copies in others.filter(is_foreign) {
-        all.extend(drbd::folders(&copies).step("list the copies")?);
-    }
-    all.sort();
-    let (mut found, mut bytes) = (OrphansFound { highest: all.last().map_or(0, |it| it.0.0), ..Default::default() }, 0);
-    for (VolumeId(volume), folder) in all.into_iter().filter(|(volume, _)| volume.0 > after) {
-        let is_full = bytes > ANSWER_BYTES || found.copies.len() >= ANSWER_COPIES;
-        if is_full && found.copies.last().is_some_and(|last| last.volume < volume) {
-            found.more = true;
+/// Returns one page of the copies that other clusters have beside `own_copies`, the folder of `cluster`. The page
+/// begins behind the volume `after`.
+pub fn find(own_copies: &Path, cluster: &str, after: u64) -> Result<OrphansFound> {
+    let top = own_copies.with_file_name("");
+    let mut folders = foreign_folders(&top, cluster)?;
+    folders.sort();
+    let highest = folders.last().map_or(0, |(VolumeId(volume), _)| *volume);
+
+    let mut page = OrphansFound { highest, ..OrphansFound::default() };
+    let mut page_bytes = 0;
+    for (VolumeId(volume), folder) in folders {
+        if volume <= after {
+            continue;
+        }
+        // A page ends only between two volumes, because the next one begins behind its last volume.
+        let is_full = page_bytes > ANSWER_BYTES || page.copies.len() >= ANSWER_COPIES;
+        let is_next_volume = page.copies.last().is_some_and(|last| last.volume < volume);
+        if is_full && is_next_volume {
+            page.more = true;
             break;
         }
-        if let Some(copy) = read(volume, &folder, &top)? {
-            bytes += copy.definition.len();
-            found.copies.push((&copy).into());
+        if let Some(copy) = read_copy(volume, &folder, &top)? {
+            page_bytes += copy.definition.len();
+            page.copies.push((&copy).into());
         }
     }
-    Ok(found)
+    Ok(page)
 }
 
-/// Returns `None` for a copy that was never finished.
-fn read(volume: u64, folder: &Path, top: &Path) -> Result<Option<FoundCopy>> {
-    let name = folder.strip_prefix(top).unwrap_or(folder).to_string_lossy();
-    let born = name.rsplit('-').next().and_then(|born| born.parse().ok());
-    let Some((born, data)) = born.zip(folder.join("data").metadata().ok()) else {
-        return Ok(None);
-    };
-    let text = |name| fs::read_to_string(folder.join(name)).unwrap_or_default();
+/// Returns the folder of each copy below `top` that does not belong to `cluster`, with its volume.
+fn foreign_folders(top: &Path, cluster: &str) -> Result<Vec<(VolumeId, PathBuf)>> {
+    let mut folders = Vec::new();
+    let Ok(entries) = fs::read_dir(top) else { return Ok(folders) };
+    for entry in entries.flatten() {
+        let copies = entry.path();
+        let is_own = entry.file_name().to_string_lossy().starts_with(cluster);
+        if copies.is_dir() && !is_own {
+            folders.extend(copy_files::folders(&copies).step("list the copies")?);
+        }
+    }
+    Ok(folders)
+}
+
+/// Reads all that an adoption needs to know of the copy in `folder`. Returns `None` for one that was never finished.
+fn read_copy(volume: u64, folder: &Path, top: &Path) -> Result<Option<FoundCopy>> {
+    let relative_folder = folder.strip_prefix(top).unwrap_or(folder);
+    let Ok(data) = folder.join("data").metadata() else { return Ok(None) };
+    let Some(born) = copy_files::born_of(relative_folder) else { return Ok(None) };
+
+    let disk = stamps::read(folder.parent().unwrap_or(folder))?;
+    // A file that is missing or damaged does not hide the copy. The adoption then knows less about it.
+    let peer_note = fs::read_to_string(folder.join(PEER)).unwrap_or_default();
+    let definition = fs::read_to_string(folder.join(DEFINITION)).unwrap_or_default();
+    let superblock = metadata::superblock(&folder.join("metadata")).unwrap_or_default();
     Ok(Some(FoundCopy {
         volume,
         born,
-        folder: name.into(),
+        folder: relative_folder.to_string_lossy().into(),
         bytes: data.len(),
+        // An adoption makes a hard link to the data.
         is_taken: data.nlink() > 1,
-        disk: stamps::read(folder.parent().unwrap_or(folder))?,
-        peer: serde_json::from_str(&text(PEER)).unwrap_or_default(),
-        definition: text(DEFINITION).into(),
-        ..metadata::superblock(&folder.join("metadata")).unwrap_or_default()
+        disk,
+        peer: serde_json::from_str(&peer_note).unwrap_or_default(),
+        definition: definition.into(),
+        ..superblock
     }))
 }

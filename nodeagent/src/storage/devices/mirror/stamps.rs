@@ -21,12 +21,12 @@ use crate::storage::error::Result;
 const EVERY: Duration = Duration::from_secs(5 * 60);
 const SECTOR_BYTES: usize = 512;
 
-/// The last stamp that this agent has written, and when. It is locked while the disk is read and stamped.
-type Written = Mutex<Option<(u64, Instant)>>;
+/// The last stamp that this agent has written to a disk, and when. It is locked while the disk is read and stamped.
+type LastStamp = Mutex<Option<(u64, Instant)>>;
 
-/// By the folder of copies, so that a disk that hangs holds up no other.
+/// The last stamps by folder of copies. Each has its own lock, so that a disk that hangs holds up no other.
 #[derive(Default)]
-pub struct Stamps(Mutex<BTreeMap<PathBuf, Arc<Written>>>);
+pub struct Stamps(Mutex<BTreeMap<PathBuf, Arc<LastStamp>>>);
 
 fn file_of(copies: &Path) -> PathBuf {
     copies.with_added_extension("stamps")
@@ -34,40 +34,57 @@ fn file_of(copies: &Path) -> PathBuf {
 
 /// Returns the disk of a folder of copies. It has no stamps if it has no mark.
 pub fn read(copies: &Path) -> Result<MirrorDisk> {
-    let Some(mark) = disk_mark::number(copies.ancestors().nth(2).unwrap_or(copies))? else {
+    let storage_folder = copies.ancestors().nth(2).unwrap_or(copies);
+    let Some(mark) = disk_mark::number(storage_folder)? else {
         return Ok(MirrorDisk::default());
     };
-    let text = match fs::read(file_of(copies)) {
+    let content = match fs::read(file_of(copies)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        text => text.step("read the stamps of its disk")?,
+        content => content.step("read the stamps of its disk")?,
     };
-    let text = String::from_utf8_lossy(&text);
-    Ok(MirrorDisk { mark, stamps: text.split_whitespace().filter_map(|it| u64::from_str_radix(it, 16).ok()).collect() })
+    let text = String::from_utf8_lossy(&content);
+    let stamps = text.split_whitespace().filter_map(|stamp| u64::from_str_radix(stamp, 16).ok()).collect();
+    Ok(MirrorDisk { mark, stamps })
 }
 
 fn write(copies: &Path, disk: &MirrorDisk) -> io::Result<()> {
-    let (path, text) = (file_of(copies), disk.stamps.iter().map(|it| format!("{it:016x}\n")).collect::<String>());
+    let lines: String = disk.stamps.iter().map(|stamp| format!("{stamp:016x}\n")).collect();
+    let padded_sector = format!("{lines:SECTOR_BYTES$}");
+
+    let path = file_of(copies);
     make_folder(&path.with_file_name(""), 0o700)?;
+    // The file is not truncated, because a full disk might not give its block back.
     let file = File::options().write(true).create(true).truncate(false).open(&path)?;
-    file.write_all_at(format!("{text:SECTOR_BYTES$}").as_bytes(), 0)?;
+    file.write_all_at(padded_sector.as_bytes(), 0)?;
     file.sync_all()?;
-    path.ancestors().skip(1).take(2).try_for_each(durable::sync_folder)
+    // The file and its folder may be new.
+    for parent in path.ancestors().skip(1).take(2) {
+        durable::sync_folder(parent)?;
+    }
+    Ok(())
 }
 
 impl Stamps {
-    /// Returns the disk, with a new stamp if this agent has not written its last one. `in_use` has the stamps that the log
-    /// knows for the copies in use: further stamps wait for it, or the one that it knows would drop out.
+    /// Returns the disk, with a new stamp if one is due. `in_use` has the stamps that the log knows for the copies in use.
     pub fn renew(&self, copies: &Path, in_use: &[u64]) -> Result<MirrorDisk> {
-        let slot =
-            Arc::clone(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(copies.to_owned()).or_default());
-        let mut written = slot.lock().unwrap_or_else(PoisonError::into_inner);
+        let slot = self.slot_of(copies);
+        let mut last_stamp = slot.lock().unwrap_or_else(PoisonError::into_inner);
         let disk = read(copies)?;
-        let own = written.filter(|(stamp, _)| disk.stamps.last() == Some(stamp));
-        let is_due = own.is_none_or(|(stamp, at)| at.elapsed() >= EVERY && in_use.contains(&stamp));
-        if !is_due || disk == MirrorDisk::default() {
+        let is_due = match *last_stamp {
+            // Further stamps wait until the log knows the last one, or the one that it knows would drop out of the file.
+            Some((stamp, written_at)) if disk.stamps.last() == Some(&stamp) => {
+                written_at.elapsed() >= EVERY && in_use.contains(&stamp)
+            }
+            // The agent has just started, or the disk is no longer the one that it has stamped.
+            _ => true,
+        };
+        let has_mark = disk != MirrorDisk::default();
+        if !is_due || !has_mark {
             return Ok(disk);
         }
-        let stamped = disk.stamped(uuid::Uuid::new_v4().as_fields().0);
+
+        let (random, ..) = uuid::Uuid::new_v4().as_fields();
+        let stamped = disk.stamped(random);
         if let Err(error) = write(copies, &stamped) {
             // The copies on a full disk must go on. The next check tries again.
             tracing::debug!(%error, "the disk of a mirror cannot be stamped");
@@ -75,8 +92,13 @@ impl Stamps {
             let _ = write(copies, &disk);
             return Ok(disk);
         }
-        *written = Some((stamped.record().stamp, Instant::now()));
+        *last_stamp = Some((stamped.record().stamp, Instant::now()));
         Ok(stamped)
+    }
+
+    fn slot_of(&self, copies: &Path) -> Arc<LastStamp> {
+        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(slots.entry(copies.to_owned()).or_default())
     }
 }
 
